@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from support.browser import Browser, browser
+from support.browser import Browser, get_browser
 from support.tools import require_tool
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # even if the parent process ignores SIGINT
@@ -24,13 +24,13 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "the same each time")
 TESTS = Path(__file__).parent
 
 
-LONG = ("compat", "interop", "namespaces", "packaging", "simulation", "testnet")
+SLOW_TEST_DIRS = ("compat", "interop", "namespaces", "packaging", "simulation", "testnet")
 """The directories that contain the slowest tests."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Start slow tests first. A slow test that starts last keeps one CPU busy while the others are idle."""
-    items.sort(key=lambda item: item.path.relative_to(TESTS).parts[0] not in LONG)
+    items.sort(key=lambda item: item.path.relative_to(TESTS).parts[0] not in SLOW_TEST_DIRS)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -46,7 +46,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.fixture(scope="session")
 def chromium() -> Browser:
     """The browser that all tests of a process share."""
-    return browser()
+    return get_browser()
 
 
 @pytest.fixture

@@ -90,7 +90,7 @@ _NAMES = {
     "coterie.engine.steps.executor": ("StepCall", "StepExecutor"),
     "coterie.engine.steps.factory": ("StepExecutorFactory",),
 }
-_MODULE_OF = {name: module for module, names in _NAMES.items() for name in names}
+_MODULE_BY_NAME = {name: module for module, names in _NAMES.items() for name in names}
 
 
 def load_name(package: str, module_of: dict[str, str], name: str) -> object:
@@ -109,7 +109,7 @@ def load_name(package: str, module_of: dict[str, str], name: str) -> object:
 if not TYPE_CHECKING:  # hidden from type checkers, which would otherwise accept any attribute name
 
     def __getattr__(name: str) -> object:
-        return load_name(__name__, _MODULE_OF, name)
+        return load_name(__name__, _MODULE_BY_NAME, name)
 
 
 def __dir__() -> list[str]:

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from coterie_protocols.clock.event import Event, ShortFrontier
-from coterie_protocols.clock.excerpt import Excerpt
-from coterie_protocols.clock.ops import Occasion, Placement, Register, RunId, Status
+from coterie_protocols.clock.ops import Placement, Register, RunId, Status, TriggerKey
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.names import Cid, PeerId
-from coterie_protocols.results import KeptOutput as KeptOutput
+from coterie_protocols.results import LargeOutputRef as LargeOutputRef
 from coterie_protocols.results import NeedResult as NeedResult
 
 
@@ -28,7 +28,7 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
-class SendOnEach:
+class SendOnAllConnections:
     """Send a frame on each connection to `peer`, if there are several. Two daemons may be using the same key."""
 
     peer: PeerId
@@ -36,7 +36,7 @@ class SendOnEach:
 
 
 @dataclass(frozen=True, slots=True)
-class TellTwin:
+class DuplicateIdentityChanged:
     """Notify the user that `machine` is using this peer's key. An empty string means that the duplicate is gone."""
 
     machine: str
@@ -51,22 +51,22 @@ class SendEvents:
 
     peer: PeerId
     have: ShortFrontier
-    reply_wanted: bool
-    but_old: bool = False
+    reply_requested: bool
+    skip_prunable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class SendExcerpt:
+class SendPartialSnapshot:
     """Stream a partial snapshot to `peer`, with its events in storage order, followed by a `SyncDone`."""
 
     peer: PeerId
-    excerpt: Excerpt
+    snapshot: PartialSnapshot
     events: tuple[Cid, ...]
-    reply_wanted: bool
+    reply_requested: bool
 
 
 @dataclass(frozen=True, slots=True)
-class SendPart:
+class SendClockChunk:
     """Stream the next chunk of the full clock to `peer` as `ClockChunk` frames, starting at the position `after`.
 
     With `skip_prunable`, omit the events that other peers may have pruned.
@@ -74,7 +74,7 @@ class SendPart:
 
     peer: PeerId
     after: int
-    but_old: bool
+    skip_prunable: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class Broadcast:
 
 
 @dataclass(frozen=True, slots=True)
-class KeepGroupKey:
+class SaveGroupKey:
     """Persist the encoded group key state across restarts, replacing the previous value."""
 
     data: bytes
@@ -97,8 +97,8 @@ class Aliases(NamedTuple):
     It publishes and advertises itself under `published`, and listens under `subscribed`.
     """
 
-    spoken: tuple[str, ...]
-    heard: tuple[str, ...]
+    published: tuple[str, ...]
+    subscribed: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,14 +156,14 @@ class StartWorkflow:
 
     register: Register
     author: PeerId
-    occasion: Occasion
+    trigger_key: TriggerKey
     event: Literal["schedule", "workflow_run"]
     subject: str
     action: str = ""
     plan: Cid | None = None
 
 
-Stop = Literal["lost", "cancelled", "released"]
+StopCause = Literal["lost", "cancelled", "released"]
 """Why a task is stopped early: its claim was lost, its run was cancelled, or it was released to other peers."""
 
 
@@ -175,12 +175,12 @@ class StopTask:
     task: str
     claim: Cid
     reason: str
-    why: Stop = "released"
+    cause: StopCause = "released"
 
     @property
-    def gently(self) -> bool:
+    def is_graceful(self) -> bool:
         """Whether the task's steps may still clean up. Otherwise the task is killed."""
-        return self.why == "cancelled"
+        return self.cause == "cancelled"
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +193,7 @@ class FetchBlobs:
 
 
 @dataclass(frozen=True, slots=True)
-class Remember:
+class RememberAddresses:
     """Record the multiaddrs that a member advertises, and stay connected to it.
 
     `record` is the signed peer record with these addresses, if there is one. The replica needs it at the next start.
@@ -213,23 +213,23 @@ class Disconnect:
 
 
 @dataclass(frozen=True, slots=True)
-class Dismiss:
+class SendRemovalNotice:
     """Send the frames of a removal notice to a former member, and then disconnect it."""
 
     peer: PeerId
-    farewell: tuple[bytes, ...]
+    frames: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class TellRemoval:
+class LocalPeerRemoved:
     """Notify the user that this machine is no longer a member. `message` states who removed it, when and why."""
 
-    said: str
-    by_itself: bool = False
+    message: str
+    is_voluntary: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class TellRefusal:
+class MembershipRejected:
     """Notify the user that `peer` does not accept this machine as a member."""
 
     peer: PeerId
@@ -244,12 +244,12 @@ class Drain:
     """
 
     on: bool
-    keep: bool
+    persistent: bool
     by: PeerId
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Reply:
     """Reply to a local request with the run that it submitted or changed, if any, or with an error for the user."""
 
     request: int
@@ -258,19 +258,19 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True)
-class SetAside:
+class StageEvent:
     """Store an event in the staging clock, which may later replace the current clock."""
 
     event: Event
 
 
 @dataclass(frozen=True, slots=True)
-class DropAside:
+class DiscardStagedEvents:
     """Discard all staged events."""
 
 
 @dataclass(frozen=True, slots=True)
-class TakeOver:
+class ReplaceLog:
     """Atomically replace all stored events with the staged events, before the next stimulus.
 
     `checkpoints` define the horizon of the new clock. `rewritten_runs` maps the old ids of runs that had to be written
@@ -278,17 +278,17 @@ class TakeOver:
     """
 
     checkpoints: tuple[Cid, ...]
-    moved: Mapping[RunId, RunId] = field(default_factory=dict[RunId, RunId])
-    excerpt: Excerpt | None = None
+    rewritten_runs: Mapping[RunId, RunId] = field(default_factory=dict[RunId, RunId])
+    partial_snapshot: PartialSnapshot | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Forget:
+class Prune:
     """Persist the applied checkpoints, and delete the stored events below the horizon that need not be retained."""
 
 
 @dataclass(frozen=True, slots=True)
-class Changed:
+class ViewChanged:
     """Signal that the view of `run` has changed. None means that membership, liveness or the clock has changed."""
 
     run: RunId | None
@@ -297,28 +297,28 @@ class Changed:
 Effect = (
     Save
     | Send
-    | SendOnEach
-    | TellTwin
+    | SendOnAllConnections
+    | DuplicateIdentityChanged
     | SendEvents
-    | SendExcerpt
-    | SendPart
+    | SendPartialSnapshot
+    | SendClockChunk
     | Broadcast
-    | KeepGroupKey
+    | SaveGroupKey
     | UseAliases
     | StartTask
     | StartWorkflow
     | StopTask
     | FetchBlobs
-    | Remember
+    | RememberAddresses
     | Disconnect
-    | Dismiss
-    | TellRemoval
-    | TellRefusal
+    | SendRemovalNotice
+    | LocalPeerRemoved
+    | MembershipRejected
     | Drain
-    | Answer
-    | SetAside
-    | DropAside
-    | TakeOver
-    | Forget
-    | Changed
+    | Reply
+    | StageEvent
+    | DiscardStagedEvents
+    | ReplaceLog
+    | Prune
+    | ViewChanged
 )

@@ -21,9 +21,9 @@ Value = None | bool | int | float | str | bytes | Sequence["Value"] | Mapping[st
 
 _DAG_CBOR_PREFIX = b"\x01\x71\x12\x20"
 _CID_BYTES = 36
-_EVENT_HEAD = b"\xaa"  # CBOR header of a map with ten keys
+_EVENT_PREFIX = b"\xaa"  # CBOR header of a map with ten keys
 _Container = dict[str, object] | list[object]
-_CHECKED = frozenset((bytes, dict, list))
+_CHECKED_TYPES = frozenset((bytes, dict, list))
 
 DEPTH_MAX: Final = 32
 """The maximum nesting depth of lists and maps, including the outermost level."""
@@ -63,12 +63,12 @@ def _check_shape(value: object, remaining_depth: int = DEPTH_MAX) -> None:
             raise BadMessage(f"lists and maps are nested more than {DEPTH_MAX} levels deep")
         container = cast(_Container, value)
         for item in container.values() if isinstance(container, dict) else container:
-            if type(item) in _CHECKED:  # avoid a call for each of the many strings and numbers
+            if type(item) in _CHECKED_TYPES:  # avoid a call for each of the many strings and numbers
                 _check_shape(item, remaining_depth - 1)
 
 
 def _check_bytes(value: bytes) -> None:
-    if not _is_link(value) and not value.startswith(_EVENT_HEAD):
+    if not _is_link(value) and not value.startswith(_EVENT_PREFIX):
         raise BadMessage("a byte string or link is neither an event nor a link to an event")
 
 
@@ -76,32 +76,32 @@ def _is_link(value: bytes) -> bool:
     return len(value) == _CID_BYTES and value.startswith(_DAG_CBOR_PREFIX)
 
 
-def base32(data: bytes) -> str:
+def encode_base32(data: bytes) -> str:
     """Encode `data` in lowercase, unpadded base32 (RFC 4648), as used in CIDs."""
     return cast(str, cast(Any, libipld).encode_multibase("b", data))[1:]  # missing from libipld's stubs
 
 
-def cid_of_event(data: bytes) -> Cid:
+def compute_event_cid(data: bytes) -> Cid:
     """Return the CID of an encoded event."""
-    return event_cid(hashlib.sha256(data).digest())
+    return event_cid_from_digest(hashlib.sha256(data).digest())
 
 
-def event_cid(digest: bytes) -> Cid:
+def event_cid_from_digest(digest: bytes) -> Cid:
     """Return the CID of the event with the 32-byte SHA-256 hash `digest`."""
     return Cid(libipld.encode_cid(_DAG_CBOR_PREFIX + digest))
 
 
-def event_digest(cid: Cid) -> bytes:
+def get_event_digest(cid: Cid) -> bytes:
     """Return the 32-byte SHA-256 hash contained in an event CID."""
-    return link(cid)[len(_DAG_CBOR_PREFIX) :]
+    return encode_link(cid)[len(_DAG_CBOR_PREFIX) :]
 
 
-def cid_of_blob(digest: bytes) -> Cid:
+def blob_cid_from_digest(digest: bytes) -> Cid:
     """Return the CID of a single-leaf blob with the SHA-256 hash `digest`. For larger blobs, see `formats.unixfs`."""
     return Cid(libipld.encode_cid(RAW_PREFIX + digest))
 
 
-def link(cid: Cid) -> bytes:
+def encode_link(cid: Cid) -> bytes:
     """Return the binary form of `cid`, which `encode` writes as a link."""
     decoded: tuple[str, bytes] = libipld.decode_multibase(cid)
     return decoded[1]

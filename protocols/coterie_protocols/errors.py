@@ -58,22 +58,26 @@ class TryLater(UserError):
     exit_code = 75
 
 
-NAMED_MAX = 10
+LISTED_NAMES_MAX = 10
 """The maximum number of names to list in a message."""
 
 
-def some(names: Iterable[str]) -> str:
+def format_truncated_list(names: Iterable[str]) -> str:
     """Join the first LISTED_NAMES_MAX names with commas, and append the number of omitted names."""
     all_names = list(names)
-    omitted_count = len(all_names) - NAMED_MAX
-    return ", ".join(all_names[:NAMED_MAX]) + (f", and {omitted_count} more" if omitted_count > 0 else "")
+    omitted_count = len(all_names) - LISTED_NAMES_MAX
+    return ", ".join(all_names[:LISTED_NAMES_MAX]) + (f", and {omitted_count} more" if omitted_count > 0 else "")
 
 
-def names_like(requested: str, available: Collection[str]) -> str:
+def suggest_names(requested: str, available: Collection[str]) -> str:
     """Return a hint for an unknown name: the names that contain or resemble it, or else the available names."""
     from difflib import get_close_matches  # imported lazily: only needed for errors
 
     similar = [name for name in available if requested.lower() in name.lower()] or get_close_matches(
-        requested, available, NAMED_MAX
+        requested, available, LISTED_NAMES_MAX
     )
-    return f"did you mean: {some(similar)}" if similar else f"available: {some(available) or 'none'}"
+    return (
+        f"did you mean: {format_truncated_list(similar)}"
+        if similar
+        else f"available: {format_truncated_list(available) or 'none'}"
+    )

@@ -26,17 +26,17 @@ class _Membership:
     nodes.
     """
 
-    __slots__ = ("joined",)
+    __slots__ = ("merged_into",)
 
     def __init__(self) -> None:
-        self.joined: _Membership | None = None
+        self.merged_into: _Membership | None = None
 
     def resolve(self) -> "_Membership":
         current = self
-        while current.joined is not None:
-            if current.joined.joined is not None:
-                current.joined = current.joined.joined  # path halving
-            current = current.joined
+        while current.merged_into is not None:
+            if current.merged_into.merged_into is not None:
+                current.merged_into = current.merged_into.merged_into  # path halving
+            current = current.merged_into
         return current
 
 
@@ -94,24 +94,24 @@ class FibonacciHeap(Generic[K, V]):
 
     def decrease_key(self, handle: Node[K, V], key: K) -> None:
         """Decrease the key of an item. Raise ValueError if `key` is greater, or if the handle is not in this heap."""
-        self._check(handle)
+        self._check_handle(handle)
         if handle.key < key:
             raise ValueError(f"decrease_key: {key!r} is greater than {handle.key!r}")
         handle.key = key
         parent = handle.parent
         if parent is not None and key < parent.key:
             self._cut(handle, parent)
-            self._cascade(parent)
+            self._cascading_cut(parent)
         if key < self.minimum().key:
             self._minimum = handle
 
     def delete(self, handle: Node[K, V]) -> None:
         """Remove an item. Raise ValueError if the handle is not in this heap."""
-        self._check(handle)
+        self._check_handle(handle)
         parent = handle.parent
         if parent is not None:
             self._cut(handle, parent)
-            self._cascade(parent)
+            self._cascading_cut(parent)
         self._remove_root(handle)
 
     def merge(self, other: "FibonacciHeap[K, V]") -> None:
@@ -123,10 +123,10 @@ class FibonacciHeap(Generic[K, V]):
         if other._minimum is not None:
             self._minimum = _splice(self._minimum, other._minimum)
         self._size += other._size
-        other._membership.joined = self._membership
+        other._membership.merged_into = self._membership
         other._membership, other._minimum, other._size = _Membership(), None, 0
 
-    def _check(self, handle: Node[K, V]) -> None:
+    def _check_handle(self, handle: Node[K, V]) -> None:
         if handle.membership is None:
             raise ValueError(f"{handle!r} was removed from its heap")
         if handle.membership.resolve() is not self._membership:
@@ -134,28 +134,28 @@ class FibonacciHeap(Generic[K, V]):
 
     def _remove_root(self, node: Node[K, V]) -> None:
         if node.child is not None:
-            for child in _circle(node.child):
+            for child in _list_siblings(node.child):
                 child.parent = None
                 child.marked = False
-            _splice_circles(node, node.child)
+            _splice_rings(node, node.child)
         neighbor = node.right
         _unlink(node)
         self._size -= 1
         if self._minimum is node or self._size == 0:
             self._minimum = self._consolidate(neighbor) if self._size else None
-        _retire(node)
+        _invalidate(node)
 
     def _consolidate(self, start: Node[K, V]) -> Node[K, V]:
         """Link roots until all have different degrees, and return the root with the smallest key."""
         roots_by_degree: dict[int, Node[K, V]] = {}
-        for root in _circle(start):
+        for root in _list_siblings(start):
             top = root
             while (same_degree := roots_by_degree.pop(top.degree, None)) is not None:
                 if same_degree.key < top.key:
                     top, same_degree = same_degree, top
                 self._link(same_degree, top)
             roots_by_degree[top.degree] = top
-        return _make_circle(list(roots_by_degree.values()))
+        return _build_ring(list(roots_by_degree.values()))
 
     def _link(self, child: Node[K, V], parent: Node[K, V]) -> None:
         """Make one root the child of another. The caller rebuilds the root list after all roots are linked."""
@@ -164,7 +164,7 @@ class FibonacciHeap(Generic[K, V]):
         if parent.child is None:
             parent.child = child
         else:
-            _splice_circles(parent.child, child)
+            _splice_rings(parent.child, child)
         parent.degree += 1
 
     def _cut(self, node: Node[K, V], parent: Node[K, V]) -> None:
@@ -174,9 +174,9 @@ class FibonacciHeap(Generic[K, V]):
         _unlink(node)
         node.parent = None
         node.marked = False
-        _splice_circles(self.minimum(), node)
+        _splice_rings(self.minimum(), node)
 
-    def _cascade(self, node: Node[K, V]) -> None:
+    def _cascading_cut(self, node: Node[K, V]) -> None:
         current = node
         while (parent := current.parent) is not None:
             if not current.marked:
@@ -186,7 +186,7 @@ class FibonacciHeap(Generic[K, V]):
             current = parent
 
 
-def _circle(start: Node[K, V]) -> list[Node[K, V]]:
+def _list_siblings(start: Node[K, V]) -> list[Node[K, V]]:
     nodes = [start]
     node = start.right
     while node is not start:
@@ -195,7 +195,7 @@ def _circle(start: Node[K, V]) -> list[Node[K, V]]:
     return nodes
 
 
-def _make_circle(nodes: list[Node[K, V]]) -> Node[K, V]:
+def _build_ring(nodes: list[Node[K, V]]) -> Node[K, V]:
     """Link the nodes into a circular list, overwriting their old links. Return the node with the smallest key."""
     left = least = nodes[-1]
     for node in nodes:
@@ -211,7 +211,7 @@ def _unlink(node: Node[K, V]) -> None:
     node.left = node.right = node
 
 
-def _splice_circles(first: Node[K, V], second: Node[K, V]) -> None:
+def _splice_rings(first: Node[K, V], second: Node[K, V]) -> None:
     """Concatenate two circular lists."""
     first_next, second_last = first.right, second.left
     first.right, second.left = second, first
@@ -222,10 +222,10 @@ def _splice(minimum: Node[K, V] | None, other: Node[K, V]) -> Node[K, V]:
     """Concatenate two root lists, and return whichever of the two roots has the smaller key."""
     if minimum is None:
         return other
-    _splice_circles(minimum, other)
+    _splice_rings(minimum, other)
     return other if other.key < minimum.key else minimum
 
 
-def _retire(node: Node[K, V]) -> None:
+def _invalidate(node: Node[K, V]) -> None:
     node.membership = node.child = None
     del node.left, node.right  # break the self-reference, so that reference counting can free the node

@@ -11,21 +11,21 @@ T = TypeVar("T")
 class Fields:
     """A decoded map from an untrusted peer. Each accessor validates one field. `context` prefixes error messages."""
 
-    __slots__ = ("_map", "what")
+    __slots__ = ("_map", "context")
 
     def __init__(self, value: object, context: str) -> None:
         if not isinstance(value, dict):
             raise BadMessage(f"{context}: not a map")
         self._map = cast(dict[str, object], value)
-        self.what = context
+        self.context = context
 
-    def _bad(self, name: str, expected: str) -> BadMessage:
-        return BadMessage(f"{self.what}: {name} is not {expected}")
+    def _build_error(self, name: str, expected: str) -> BadMessage:
+        return BadMessage(f"{self.context}: {name} is not {expected}")
 
-    def exactly(self, names: frozenset[str]) -> None:
+    def require_keys(self, names: frozenset[str]) -> None:
         """Raise BadMessage unless the map has exactly these keys."""
         if self._map.keys() != names:
-            raise BadMessage(f"{self.what}: expected exactly the keys {', '.join(sorted(names))}")
+            raise BadMessage(f"{self.context}: expected exactly the keys {', '.join(sorted(names))}")
 
     def has(self, name: str) -> bool:
         """Return whether the field is present, even if it is null."""
@@ -39,7 +39,7 @@ class Fields:
         """Return a string of at most `chars_max` characters."""
         value = self._map.get(name)
         if not isinstance(value, str) or len(value) > chars_max:
-            raise self._bad(name, f"a string of at most {chars_max} characters")
+            raise self._build_error(name, f"a string of at most {chars_max} characters")
         return value
 
     def optional_text(self, name: str, chars_max: int = 256) -> str | None:
@@ -50,7 +50,7 @@ class Fields:
         """Return a string that must be in `allowed`."""
         value = self.text(name)
         if value not in allowed:
-            raise self._bad(name, "one of " + ", ".join(sorted(allowed)))
+            raise self._build_error(name, "one of " + ", ".join(sorted(allowed)))
         return value
 
     def hex(self, name: str, length: int) -> bytes:
@@ -59,49 +59,49 @@ class Fields:
         try:
             raw = bytes.fromhex(value)
         except ValueError:
-            raise self._bad(name, "hex") from None
+            raise self._build_error(name, "hex") from None
         if len(raw) != length or raw.hex() != value:
-            raise self._bad(name, f"{length} bytes of lowercase hex")
+            raise self._build_error(name, f"{length} bytes of lowercase hex")
         return raw
 
     def integer(self, name: str, low: int, high: int) -> int:
         """Return an integer from `low` to `high`, inclusive."""
         value = self._map.get(name)
         if type(value) is not int or not low <= value <= high:
-            raise self._bad(name, f"an integer from {low} to {high}")
+            raise self._build_error(name, f"an integer from {low} to {high}")
         return value
 
     def number(self, name: str, low: float, high: float) -> float:
         """Return a finite number from `low` to `high`, inclusive."""
         value = self._map.get(name)
         if type(value) not in (int, float) or not low <= cast(float, value) <= high:
-            raise self._bad(name, f"a number from {low} to {high}")
+            raise self._build_error(name, f"a number from {low} to {high}")
         return float(cast(float, value))
 
     def flag(self, name: str) -> bool:
         """Return a boolean."""
         value = self._map.get(name)
         if type(value) is not bool:
-            raise self._bad(name, "true or false")
+            raise self._build_error(name, "true or false")
         return value
 
     def items(self, name: str, count_max: int, read: Callable[[object], T]) -> tuple[T, ...]:
         """Return at most `count_max` list items, each converted by `read`. An absent field is an empty list."""
-        return tuple([read(item) for item in self._list(name, count_max)])
+        return tuple([read(item) for item in self._read_list(name, count_max)])
 
-    def _list(self, name: str, count_max: int) -> list[object]:
+    def _read_list(self, name: str, count_max: int) -> list[object]:
         value = self._map.get(name, [])
         if not isinstance(value, list) or len(cast(list[object], value)) > count_max:
-            raise self._bad(name, f"a list of at most {count_max} items")
+            raise self._build_error(name, f"a list of at most {count_max} items")
         return cast(list[object], value)
 
-    def texts(self, name: str, count_max: int, chars_max: int = 256) -> tuple[str, ...]:
+    def strings(self, name: str, count_max: int, chars_max: int = 256) -> tuple[str, ...]:
         """Return at most `count_max` strings. An absent field is an empty list."""
-        return tuple([self._one_text(name, item, chars_max) for item in self._list(name, count_max)])
+        return tuple([self._check_string(name, item, chars_max) for item in self._read_list(name, count_max)])
 
-    def _one_text(self, name: str, item: object, chars_max: int) -> str:
+    def _check_string(self, name: str, item: object, chars_max: int) -> str:
         if not isinstance(item, str) or len(item) > chars_max:
-            raise self._bad(name, f"a list of strings of at most {chars_max} characters")
+            raise self._build_error(name, f"a list of strings of at most {chars_max} characters")
         return item
 
     def mapping(self, name: str, count_max: int, read: Callable[[object], T]) -> dict[str, T]:
@@ -110,9 +110,9 @@ class Fields:
         """
         value = self._map.get(name, {})
         if not isinstance(value, dict) or len(cast(dict[str, object], value)) > count_max:
-            raise self._bad(name, f"a map of at most {count_max} entries")
+            raise self._build_error(name, f"a map of at most {count_max} entries")
         return {key: read(item) for key, item in cast(dict[str, object], value).items()}
 
-    def text_map(self, name: str, count_max: int, chars_max: int) -> Mapping[str, str]:
+    def string_map(self, name: str, count_max: int, chars_max: int) -> Mapping[str, str]:
         """Return a map of strings to strings."""
-        return self.mapping(name, count_max, lambda item: self._one_text(name, item, chars_max))
+        return self.mapping(name, count_max, lambda item: self._check_string(name, item, chars_max))

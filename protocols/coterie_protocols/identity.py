@@ -49,13 +49,13 @@ class SigningKey:
     def __init__(self, seed: bytes) -> None:
         self._key = _NaclKey(seed)
         self.seed = seed
-        self.peer_id = peer_id_of(bytes(self._key.verify_key))
+        self.peer_id = peer_id_from_public_key(bytes(self._key.verify_key))
 
     def sign(self, message: bytes) -> bytes:
         """Return the 64-byte signature of `message`."""
         return self._key.sign(message).signature
 
-    def decryption_key(self) -> PrivateKey:
+    def derive_decryption_key(self) -> PrivateKey:
         """Return the Curve25519 form of this key, which decrypts data sealed for this peer."""
         return self._key.to_curve25519_private_key()
 
@@ -63,41 +63,41 @@ class SigningKey:
         return f"SigningKey({self.peer_id})"
 
 
-def peer_id_of(public_key: bytes) -> PeerId:
+def peer_id_from_public_key(public_key: bytes) -> PeerId:
     """Return the libp2p peer id of a 32-byte Ed25519 public key."""
     return PeerId(base58.b58encode(_PREFIX + public_key).decode())
 
 
 @lru_cache(maxsize=4096)
-def _verify_key(peer: str) -> VerifyKey:
+def _parse_verify_key(peer: str) -> VerifyKey:
     try:
         raw = base58.b58decode(peer)
     except ValueError:
         raise BadMessage("not a peer id") from None
     key = raw[len(_PREFIX) :]
-    if len(key) != 32 or not raw.startswith(_PREFIX) or peer_id_of(key) != peer:
+    if len(key) != 32 or not raw.startswith(_PREFIX) or peer_id_from_public_key(key) != peer:
         raise BadMessage("not the peer id of an Ed25519 key")
     if key in _SMALL_ORDER:
         raise BadMessage("the peer id contains a key of small order")
     return VerifyKey(key)
 
 
-def encryption_key_of(peer: PeerId) -> PublicKey:
+def derive_encryption_key(peer: PeerId) -> PublicKey:
     """Return the peer's Curve25519 public key. Only that peer can decrypt data sealed with it."""
-    return _verify_key(peer).to_curve25519_public_key()
+    return _parse_verify_key(peer).to_curve25519_public_key()
 
 
 def decode_peer_id_untrusted(value: object) -> PeerId:
     """Return `value` as a peer id. Raise BadMessage if it is not a valid one."""
     if not isinstance(value, str) or not 40 <= len(value) <= 60:
         raise BadMessage("not a peer id")
-    _verify_key(value)
+    _parse_verify_key(value)
     return PeerId(value)
 
 
 def verify_untrusted(peer: PeerId, message: bytes, signature: bytes) -> None:
     """Raise BadMessage unless `signature` is a valid signature of `message` by `peer`."""
-    key = _verify_key(peer)
+    key = _parse_verify_key(peer)
     try:
         key.verify(message, signature)
     except (BadSignatureError, ValueError):

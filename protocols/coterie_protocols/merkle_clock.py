@@ -4,10 +4,10 @@ from collections.abc import Iterable, Mapping
 from typing import cast
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.entering import found_coterie
 from coterie_protocols.clock.event import Event, Frontier, Header, decode_event_untrusted
+from coterie_protocols.clock.genesis_and_join import create_genesis
 from coterie_protocols.clock.ops import Op
-from coterie_protocols.encoding import Cid, event_digest
+from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
 
@@ -26,7 +26,7 @@ class MerkleClock:
     @classmethod
     def found(cls, key: SigningKey, name: str, nonce: bytes, time_ms: int) -> "MerkleClock":
         """Create a coterie and return its clock, which contains only the genesis."""
-        genesis = found_coterie(key, name, nonce, time_ms)
+        genesis = create_genesis(key, name, nonce, time_ms)
         clock = cls(genesis.cid)
         clock.insert(genesis)
         return clock
@@ -73,7 +73,7 @@ class MerkleClock:
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
         """Return the hashes of an author's events with `after < seq <= until`."""
         authored = (event for event in self._events.values() if event.header.author == author)
-        return (event_digest(event.cid) for event in authored if after < event.header.seq <= until)
+        return (get_event_digest(event.cid) for event in authored if after < event.header.seq <= until)
 
     def append(self, key: SigningKey, ops: Iterable[Op], time_ms: int) -> Event:
         """Create and insert a member's next event, with the current heads as parents."""

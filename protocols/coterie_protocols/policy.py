@@ -17,14 +17,14 @@ from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 if TYPE_CHECKING:
     from coterie_protocols.encoding import Value
 
-NAMES_MAX: Final = 64
+PATTERNS_MAX: Final = 64
 """The maximum number of patterns in one allowlist."""
 POLICY_BYTES_MAX: Final = 3072
 """The maximum encoded size of a policy. This much always fits into an announcement."""
 _FULL_COMMIT: Final = re.compile(r".*@([0-9a-f]{40}|[0-9a-f]{64})", re.DOTALL)
 _IMAGE_DIGEST: Final = re.compile(r".*@sha256:[0-9a-f]{64}", re.DOTALL)
 
-Names = tuple[str, ...] | None
+Allowlist = tuple[str, ...] | None
 """A list of allowed patterns, in which `*` matches any text. None allows everything."""
 
 
@@ -38,21 +38,21 @@ class Policy:
     jobs without network access are allowed.
     """
 
-    submitters: Names = None
-    repositories: Names = None
-    refs: Names = None
-    actions: Names = None
+    submitters: Allowlist = None
+    repositories: Allowlist = None
+    refs: Allowlist = None
+    actions: Allowlist = None
     pinned: bool = False
-    labels: Names = None
-    events: Names = None
+    labels: Allowlist = None
+    events: Allowlist = None
     network: Literal["any", "none"] = "any"
-    tags: Names = None
+    tags: Allowlist = None
 
 
-EVERYTHING: Final = Policy()
+ALLOW_ALL: Final = Policy()
 
 
-class NotServed(UserError):
+class DeniedByPolicy(UserError):
     """This machine's policy denies a task that it has claimed, so another machine must execute the task."""
 
     code = "not-served"
@@ -82,13 +82,13 @@ class TaskFacts:
 
 
 @lru_cache(maxsize=8192)  # the scheduler checks every waiting task repeatedly
-def refusal(policy: Policy, facts: TaskFacts) -> str:
+def find_policy_violation(policy: Policy, facts: TaskFacts) -> str:
     """Return a human-readable reason why the policy denies the task, or an empty string if it allows the task."""
-    checks = (_submitter, _event) if facts.for_worker else _JUDGES
+    checks = (_check_submitter, _check_event) if facts.for_worker else _CHECKS
     return next(filter(None, (check(policy, facts) for check in checks)), "")
 
 
-def allows_found(allowed: Iterable[str], repository: str, ref: str, default_branch: str) -> bool:
+def allows_discovered_workflows(allowed: Iterable[str], repository: str, ref: str, default_branch: str) -> bool:
     """Return whether the workflows on `ref` of a discovered repository may run automatically on this machine.
 
     `allowed` has patterns such as `github.com/acme/app@main`. The ref may be short or fully qualified; a pattern
@@ -98,16 +98,16 @@ def allows_found(allowed: Iterable[str], repository: str, ref: str, default_bran
     for pattern in allowed:
         repository_pattern, separator, ref_pattern = pattern.partition("@")
         ref_matches = (
-            fits(ref_pattern, short_ref) or fits(ref_pattern, ref)
+            matches_pattern(ref_pattern, short_ref) or matches_pattern(ref_pattern, ref)
             if separator
             else ref == f"refs/heads/{default_branch}"
         )
-        if ref_matches and fits(repository_pattern, repository):
+        if ref_matches and matches_pattern(repository_pattern, repository):
             return True
     return False
 
 
-def fits(pattern: str, text: str) -> bool:
+def matches_pattern(pattern: str, text: str) -> bool:
     """Return whether `text` matches `pattern`. This takes linear time, because patterns also come from other peers."""
     if "*" not in pattern:
         return text == pattern
@@ -123,45 +123,45 @@ def fits(pattern: str, text: str) -> bool:
     return position <= end
 
 
-def _submitter(policy: Policy, facts: TaskFacts) -> str:
-    denied = [owner for owner in facts.owners if _lacks(policy.submitters, owner)]
+def _check_submitter(policy: Policy, facts: TaskFacts) -> str:
+    denied = [owner for owner in facts.owners if _is_denied(policy.submitters, owner)]
     if not denied:
         return ""
     subject = "its submitter" if denied[0] == facts.owners[0] else "the member that registered its workflow"
     return f"{subject} is not allowed by `submitters`"
 
 
-def _event(policy: Policy, facts: TaskFacts) -> str:
-    return f"the event {facts.event} is not allowed by `events`" if _lacks(policy.events, facts.event) else ""
+def _check_event(policy: Policy, facts: TaskFacts) -> str:
+    return f"the event {facts.event} is not allowed by `events`" if _is_denied(policy.events, facts.event) else ""
 
 
-def _repository(policy: Policy, facts: TaskFacts) -> str:
-    return _place("repository", "repositories", policy.repositories, facts.repository)
+def _check_repository(policy: Policy, facts: TaskFacts) -> str:
+    return _check_allowlist("repository", "repositories", policy.repositories, facts.repository)
 
 
-def _ref(policy: Policy, facts: TaskFacts) -> str:
-    return _place("ref", "refs", policy.refs, facts.ref)
+def _check_ref(policy: Policy, facts: TaskFacts) -> str:
+    return _check_allowlist("ref", "refs", policy.refs, facts.ref)
 
 
-def _place(subject: str, key: str, allowed: Names, value: str) -> str:
+def _check_allowlist(subject: str, key: str, allowed: Allowlist, value: str) -> str:
     if allowed is not None and not value:
         return f"its {subject} is unknown, and `{key}` is set"
-    return f"the {subject} {value} is not allowed by `{key}`" if _lacks(allowed, value) else ""
+    return f"the {subject} {value} is not allowed by `{key}`" if _is_denied(allowed, value) else ""
 
 
-def _actions(policy: Policy, facts: TaskFacts) -> str:
+def _check_actions(policy: Policy, facts: TaskFacts) -> str:
     if policy.actions is None and not policy.pinned:
         return ""
     if facts.actions is None:
         return f"its actions are unknown, and `{'pinned' if policy.actions is None else 'actions'}` is set"
-    return next(filter(None, (action_refusal(policy, action) for action in facts.actions)), "")
+    return next(filter(None, (find_action_violation(policy, action) for action in facts.actions)), "")
 
 
-def action_refusal(policy: Policy, action: str) -> str:
+def find_action_violation(policy: Policy, action: str) -> str:
     """Return the reason why the policy denies an action, or an empty string. Also used for actions found at run
     time.
     """
-    if _lacks(policy.actions, action):
+    if _is_denied(policy.actions, action):
         return f"the action {action} is not allowed by `actions`"
     if policy.pinned and not _is_pinned(action):
         return f"the action {action} is not pinned to a full commit hash, and `pinned` is set"
@@ -172,43 +172,43 @@ def _is_pinned(action: str) -> bool:
     return (_IMAGE_DIGEST if action.startswith(IMAGE_PREFIX) else _FULL_COMMIT).fullmatch(action) is not None
 
 
-def _labels(policy: Policy, facts: TaskFacts) -> str:
-    if policy.labels is None or not facts.steps or any(not _lacks(policy.labels, label) for label in facts.labels):
+def _check_labels(policy: Policy, facts: TaskFacts) -> str:
+    if policy.labels is None or not facts.steps or any(not _is_denied(policy.labels, label) for label in facts.labels):
         return ""
     return f"it requests none of the allowed `labels`: {', '.join(policy.labels)}"
 
 
-def _tags(policy: Policy, facts: TaskFacts) -> str:
-    if policy.tags is None or any(not _lacks(policy.tags, tag) for tag in facts.tags):
+def _check_tags(policy: Policy, facts: TaskFacts) -> str:
+    if policy.tags is None or any(not _is_denied(policy.tags, tag) for tag in facts.tags):
         return ""
     return f"it has none of the allowed `tags`: {', '.join(policy.tags)}"
 
 
-def _network(policy: Policy, facts: TaskFacts) -> str:
+def _check_network(policy: Policy, facts: TaskFacts) -> str:
     if policy.network == "any" or not facts.steps or OFFLINE_LABEL in facts.labels:
         return ""
     return f"it does not request the label {OFFLINE_LABEL}, and `network` is none"
 
 
-def _lacks(allowed: Names, name: str) -> bool:
-    return allowed is not None and not any(fits(pattern, name) for pattern in allowed)
+def _is_denied(allowed: Allowlist, name: str) -> bool:
+    return allowed is not None and not any(matches_pattern(pattern, name) for pattern in allowed)
 
 
-_JUDGES: Final[tuple[Callable[[Policy, TaskFacts], str], ...]] = (
-    _submitter,
-    _event,
-    _repository,
-    _ref,
-    _actions,
-    _labels,
-    _tags,
-    _network,
+_CHECKS: Final[tuple[Callable[[Policy, TaskFacts], str], ...]] = (
+    _check_submitter,
+    _check_event,
+    _check_repository,
+    _check_ref,
+    _check_actions,
+    _check_labels,
+    _check_tags,
+    _check_network,
 )
 
 
 def policy_to_value(policy: Policy) -> "dict[str, Value]":
     """Return the wire representation of a policy, which contains only the fields that are set."""
-    defaults = asdict(EVERYTHING)
+    defaults = asdict(ALLOW_ALL)
     return {
         key: list(value) if isinstance(value, tuple) else value
         for key, value in asdict(policy).items()
@@ -216,12 +216,12 @@ def policy_to_value(policy: Policy) -> "dict[str, Value]":
     }
 
 
-def policy_untrusted(value: object) -> Policy:
+def parse_policy_untrusted(value: object) -> Policy:
     """Parse a policy from a decoded map, ignoring unknown keys. Raise BadMessage if it is malformed."""
     fields = Fields(value, "policy")
 
-    def names(key: str) -> Names:
-        return fields.texts(key, NAMES_MAX) if fields.has(key) else None
+    def names(key: str) -> Allowlist:
+        return fields.strings(key, PATTERNS_MAX) if fields.has(key) else None
 
     return Policy(
         submitters=names("submitters"),

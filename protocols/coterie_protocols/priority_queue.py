@@ -9,7 +9,7 @@ from coterie_protocols.fibonacci_heap import FibonacciHeap, Node
 PRIORITY_CRITICAL: Final = 1.0
 """The most urgent priority that a task can reach through aging."""
 QUEUE_MAX: Final = 100_000
-AGEING_S: Final = 60.0
+AGING_S: Final = 60.0
 
 
 class TaskId(Protocol):
@@ -56,10 +56,10 @@ class WorkflowPriorityQueue(Generic[T]):
     often `age` is called. Times are in monotonic seconds.
     """
 
-    def __init__(self, ageing_s: float = AGEING_S, queue_max: int = QUEUE_MAX) -> None:
+    def __init__(self, ageing_s: float = AGING_S, queue_max: int = QUEUE_MAX) -> None:
         if not ageing_s > 0.0 or queue_max < 1:
             raise ValueError("ageing_s and queue_max must be greater than 0")
-        self._ageing_s = ageing_s
+        self._aging_s = ageing_s
         self._queue_max = queue_max
         self._entries: dict[T, _Entry[T]] = {}
         self._ready: FibonacciHeap[tuple[float, int, T], T] = FibonacciHeap()
@@ -73,7 +73,9 @@ class WorkflowPriorityQueue(Generic[T]):
 
     def __iter__(self) -> Iterator[ReadyTask[T]]:
         """Iterate over a snapshot of all tasks in order. This takes O(n log n) and is meant for inspection."""
-        return iter([_view(entry) for entry in sorted(self._entries.values(), key=lambda entry: entry.node.key)])
+        return iter(
+            [_to_ready_task(entry) for entry in sorted(self._entries.values(), key=lambda entry: entry.node.key)]
+        )
 
     def push(self, task: T, priority: float, lamport: int, now: float) -> None:
         """Add a task that became ready at `now`.
@@ -90,13 +92,13 @@ class WorkflowPriorityQueue(Generic[T]):
 
     def peek(self) -> ReadyTask[T]:
         """Return the most urgent task. Raise IndexError if the queue is empty."""
-        return _view(self._entries[self._ready.minimum().value])
+        return _to_ready_task(self._entries[self._ready.minimum().value])
 
     def pop(self) -> ReadyTask[T]:
         """Remove and return the most urgent task. Raise IndexError if the queue is empty."""
         entry = self._entries.pop(self._ready.extract_min().value)
         self._unschedule(entry)
-        return _view(entry)
+        return _to_ready_task(entry)
 
     def remove(self, task: T) -> None:
         """Remove a task. Raise KeyError if it is not queued."""
@@ -109,7 +111,7 @@ class WorkflowPriorityQueue(Generic[T]):
         entry = self._entries[task]
         entry.priority = priority
         self._unschedule(entry)
-        self._move(entry)
+        self._update_key(entry)
         self._schedule(entry)
 
     def age(self, now: float) -> int:
@@ -118,8 +120,8 @@ class WorkflowPriorityQueue(Generic[T]):
         while len(self._due) and self._due.minimum().key[0] <= now:
             entry = self._entries[self._due.extract_min().value]
             entry.due = None
-            entry.steps = max(entry.steps + 1, int((now - entry.since) // self._ageing_s))
-            self._move(entry)
+            entry.steps = max(entry.steps + 1, int((now - entry.since) // self._aging_s))
+            self._update_key(entry)
             self._schedule(entry)
             moved += 1
         return moved
@@ -128,9 +130,9 @@ class WorkflowPriorityQueue(Generic[T]):
         """Return the time at which `age` next has a task to promote, or infinity if there is none."""
         return self._due.minimum().key[0] if len(self._due) else float("inf")
 
-    def _move(self, entry: _Entry[T]) -> None:
+    def _update_key(self, entry: _Entry[T]) -> None:
         _, lamport, task = entry.node.key
-        key = (_aged(entry.priority, entry.steps), lamport, task)
+        key = (_apply_aging(entry.priority, entry.steps), lamport, task)
         if entry.node.key < key:
             self._ready.delete(entry.node)
             entry.node = self._ready.insert(key, task)
@@ -139,7 +141,7 @@ class WorkflowPriorityQueue(Generic[T]):
 
     def _schedule(self, entry: _Entry[T]) -> None:
         if entry.node.key[0] > PRIORITY_CRITICAL:
-            due_at = entry.since + (entry.steps + 1) * self._ageing_s
+            due_at = entry.since + (entry.steps + 1) * self._aging_s
             entry.due = self._due.insert((due_at, entry.node.value), entry.node.value)
 
     def _unschedule(self, entry: _Entry[T]) -> None:
@@ -148,15 +150,15 @@ class WorkflowPriorityQueue(Generic[T]):
             entry.due = None
 
 
-def aged_priority(priority: float, waited_s: float, aging_s: float = AGEING_S) -> float:
+def compute_aged_priority(priority: float, waited_s: float, aging_s: float = AGING_S) -> float:
     """Return the priority of a task that has been queued for `waited_s` seconds."""
-    return _aged(priority, int(max(waited_s, 0.0) // aging_s))
+    return _apply_aging(priority, int(max(waited_s, 0.0) // aging_s))
 
 
-def _aged(priority: float, steps: int) -> float:
+def _apply_aging(priority: float, steps: int) -> float:
     return max(min(priority, PRIORITY_CRITICAL), priority - steps)
 
 
-def _view(entry: _Entry[T]) -> ReadyTask[T]:
+def _to_ready_task(entry: _Entry[T]) -> ReadyTask[T]:
     aged, lamport, task = entry.node.key
     return ReadyTask(task, entry.priority, aged, lamport)

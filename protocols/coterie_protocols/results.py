@@ -8,7 +8,7 @@ from coterie_protocols.names import Cid, PeerId, Status
 
 
 @dataclass(frozen=True, slots=True)
-class KeptOutput:
+class LargeOutputRef:
     """A reference to an output that is too large for the clock. It is in `blob`, the step results of `task`, on
     `peer`.
     """
@@ -24,17 +24,17 @@ class NeedResult:
 
     result: Status
     outputs: Mapping[str, str]
-    kept: Mapping[str, KeptOutput] = field(default_factory=dict[str, KeptOutput])
+    kept: Mapping[str, LargeOutputRef] = field(default_factory=dict[str, LargeOutputRef])
 
 
-def worst(results: AbstractSet[Status | None]) -> Status:
+def combine_statuses(results: AbstractSet[Status | None]) -> Status:
     """Return the worst of several statuses. The result is `skipped` only if all of them are."""
     if results == {"skipped"}:
         return "skipped"
     return "failure" if "failure" in results else "cancelled" if "cancelled" in results else "success"
 
 
-def matrix_result(results: AbstractSet[Status | None], outputs: Iterable[Mapping[str, str]]) -> NeedResult:
+def merge_matrix_results(results: AbstractSet[Status | None], outputs: Iterable[Mapping[str, str]]) -> NeedResult:
     """Return the worst status and the merged outputs of a matrix.
 
     `outputs` must be in the order in which the jobs finished. For each name, the last non-empty value wins.
@@ -42,10 +42,10 @@ def matrix_result(results: AbstractSet[Status | None], outputs: Iterable[Mapping
     merged: dict[str, str] = {}
     for job_outputs in outputs:
         merged.update({name: value for name, value in job_outputs.items() if value or name not in merged})
-    return NeedResult(worst(results), merged)
+    return NeedResult(combine_statuses(results), merged)
 
 
-def with_dependents(selected: Iterable[str], dependents: Callable[[str], Iterable[str]]) -> set[str]:
+def expand_with_dependents(selected: Iterable[str], dependents: Callable[[str], Iterable[str]]) -> set[str]:
     """Return the tasks in `selected` together with all their direct and indirect dependents."""
     closure, pending = set[str](), list(selected)
     while pending:

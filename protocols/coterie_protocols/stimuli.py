@@ -3,19 +3,19 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from coterie_protocols.clock.event import NOTHING_SIGNED, Signed
+from coterie_protocols.clock.event import NO_VERIFIED_SIGNATURES, VerifiedSignatures
 from coterie_protocols.clock.ops import (
     Artifact,
     Cache,
     JobReport,
     Note,
-    Occasion,
     Register,
     Role,
     RunId,
     Status,
     Submit,
     TaskSpec,
+    TriggerKey,
     Unregister,
 )
 from coterie_protocols.encoding import Cid
@@ -47,7 +47,7 @@ class PeerDisconnected:
 
 
 @dataclass(frozen=True, slots=True)
-class AcquaintanceMade:
+class HandshakeCompleted:
     """The connected `peer` has proved in the membership handshake that it knows the secret coterie id."""
 
     peer: PeerId
@@ -59,7 +59,7 @@ class FrameReceived:
 
     peer: PeerId
     data: bytes
-    signed: Signed = NOTHING_SIGNED
+    verified: VerifiedSignatures = NO_VERIFIED_SIGNATURES
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +114,7 @@ class RegistrationChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class NoteMade:
+class NoteWritten:
     """This machine wrote a note for the other members. The replica responds with a `Reply`."""
 
     request: int
@@ -122,7 +122,7 @@ class NoteMade:
 
 
 @dataclass(frozen=True, slots=True)
-class RemovalAsked:
+class RemovalRequested:
     """The user removed a member, or this machine is leaving. The replica responds with a `Reply`.
 
     The member's events from `since` onward lose their effect. Without `since`, all its known events stay effective.
@@ -135,7 +135,7 @@ class RemovalAsked:
 
 
 @dataclass(frozen=True, slots=True)
-class RolesAsked:
+class RoleChangeRequested:
     """The user changed the roles of a member. The replica responds with a `Reply`."""
 
     request: int
@@ -144,7 +144,7 @@ class RolesAsked:
 
 
 @dataclass(frozen=True, slots=True)
-class HeirNamed:
+class SuccessorChosen:
     """The user chose the admin that ranks directly after this one. The replica responds with a `Reply`."""
 
     request: int
@@ -152,7 +152,7 @@ class HeirNamed:
 
 
 @dataclass(frozen=True, slots=True)
-class RecoveryKeyMade:
+class RecoveryKeyCreated:
     """The user created a recovery invitation. A peer that joins with the key `invite` outranks this admin.
 
     The replica responds with a `Reply`.
@@ -163,7 +163,7 @@ class RecoveryKeyMade:
 
 
 @dataclass(frozen=True, slots=True)
-class DrainAsked:
+class DrainRequested:
     """The user wants a member, possibly this one, to stop accepting new work (`on`) or to resume.
 
     If `persistent` is set, the setting survives a restart of the member's daemon. The replica responds with a `Reply`.
@@ -172,14 +172,14 @@ class DrainAsked:
     request: int
     member: PeerId
     on: bool
-    keep: bool = False
+    persistent: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class OccasionPassed:
+class TriggerFilteredOut:
     """The filters of a registered workflow exclude a trigger (see `StartWorkflow`)."""
 
-    occasion: Occasion
+    trigger_key: TriggerKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +205,7 @@ class TaskResult:
     jobs: tuple[JobReport, ...] = ()
     artifacts: tuple[Artifact, ...] = ()
     caches: tuple[Cache, ...] = ()
-    cells: tuple[TaskSpec, ...] = ()
+    combinations: tuple[TaskSpec, ...] = ()
     steps: Cid | None = None
 
 
@@ -222,11 +222,11 @@ class TaskEnded:
     claim: Cid
     result: TaskResult | None
     reason: str = ""
-    unfit: bool = False
+    ineligible: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerWaits:
+class WorkerWaiting:
     """A worker is waiting for a task with some of these tags. `worker` is a number that is never reused.
 
     The replica responds with a `Reply`, and later with `StartTask`.
@@ -245,7 +245,7 @@ class WorkerLeft:
 
 
 @dataclass(frozen=True, slots=True)
-class RoomChanged:
+class DiskQuotaChanged:
     """The set of members that have reached their disk quota on this machine has changed. `reached` lists all of
     them.
     """
@@ -254,14 +254,14 @@ class RoomChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class StopBegan:
+class ShutdownStarted:
     """The daemon is shutting down. Stop claiming, and release the running tasks or, with `finish`, let them finish."""
 
     finish: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class HistoryAged:
+class RetentionUpdated:
     """The `seq` of each author's last event that this machine had at two times in the past (Unix milliseconds).
 
     `safe_horizon` is from `safe_ms`, a week ago. Events received after that are never pruned, whatever a checkpoint
@@ -270,12 +270,12 @@ class HistoryAged:
     extended a shorter branch of their log.
     """
 
-    known: Mapping[PeerId, int]
-    known_ms: int
-    old: Mapping[PeerId, int]
-    old_lamport: int
-    old_ms: int
-    branches: frozenset[PeerId] = frozenset()
+    safe_horizon: Mapping[PeerId, int]
+    safe_ms: int
+    retention_horizon: Mapping[PeerId, int]
+    retention_lamport: int
+    retention_ms: int
+    forked_authors: frozenset[PeerId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,7 +286,7 @@ class DeadlineReached:
 Stimulus = (
     PeerConnected
     | PeerDisconnected
-    | AcquaintanceMade
+    | HandshakeCompleted
     | FrameReceived
     | GossipReceived
     | AddressesChanged
@@ -294,19 +294,19 @@ Stimulus = (
     | RunCancelled
     | ApprovalDecided
     | RegistrationChanged
-    | NoteMade
-    | RemovalAsked
-    | RolesAsked
-    | HeirNamed
-    | RecoveryKeyMade
-    | DrainAsked
-    | OccasionPassed
+    | NoteWritten
+    | RemovalRequested
+    | RoleChangeRequested
+    | SuccessorChosen
+    | RecoveryKeyCreated
+    | DrainRequested
+    | TriggerFilteredOut
     | PolicyChanged
     | TaskEnded
-    | WorkerWaits
+    | WorkerWaiting
     | WorkerLeft
-    | RoomChanged
-    | StopBegan
-    | HistoryAged
+    | DiskQuotaChanged
+    | ShutdownStarted
+    | RetentionUpdated
     | DeadlineReached
 )

@@ -26,7 +26,7 @@ from bench.histories import continued_history
 from bench.testnets import Stamp, client_of, restart_timed, stop_and_read_stamps, timed_testnet, wait_until
 from coterie.admin.testnet.processes import stop_daemons
 from coterie.admin.testnet.state import PeerState, TestnetState
-from coterie.app.founding import IDENTITY_FILE
+from coterie.app.init_and_join import IDENTITY_FILE
 from coterie.network.identity_file import load_or_create_identity
 from coterie.network.messaging.framing import LENGTH_BYTES
 from coterie.store.sqlite import SqliteStore

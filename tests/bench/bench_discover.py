@@ -12,43 +12,43 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main, percentile
 from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.hosts import read_host
-from coterie.forge.scanning import Scanner
+from coterie.forge.hosts import parse_host
+from coterie.forge.scanner import RepositoryScanner
 from coterie.forge.tokens import Token
-from support.github_double.double import GitHubDouble
-from support.github_double.server import served
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.server import serve_forge
 
 REPOSITORIES = 200
 PLAIN = "on: push\njobs:\n  a:\n    runs-on: ubuntu-latest\n    steps:\n" + "      - run: make all\n" * 60
 ROUNDS = {Effort.QUICK: 3, Effort.NORMAL: 9, Effort.LONG: 30}
 
 
-def github() -> GitHubDouble:
+def github() -> FakeForge:
     """An organisation whose repositories have three workflows each, of which one is tagged."""
-    double = GitHubDouble()
+    double = FakeForge()
     for number in range(REPOSITORIES):
         texts = {"ci": PLAIN, "release": PLAIN, "scrape": f"env: {{P2P_TAGS: p2p-only}}\n{PLAIN}"}
         files = {f".github/workflows/{name}.yml": f"{text}# {number}\n" for name, text in texts.items()}
-        double.world.push(f"acme/app-{number}", files)
+        double.state.push(f"acme/app-{number}", files)
     return double
 
 
-async def looks(double: GitHubDouble) -> Iterator[tuple[float, int]]:
+async def looks(double: FakeForge) -> Iterator[tuple[float, int]]:
     """Seconds and requests of a first look and of one that finds nothing new."""
     async with http_client() as http:
-        api = GitHubApi(read_host("", double.environment()), Token("token", "bench"), http)
-        scanner, taken = Scanner(api, "acme"), []
+        api = GitHubApi(parse_host("", double.get_environment()), Token("token", "bench"), http)
+        scanner, taken = RepositoryScanner(api, "acme"), []
         for _ in range(2):
             began, before = time.perf_counter(), api.requests
-            await scanner.look()
+            await scanner.scan()
             taken.append((time.perf_counter() - began, api.requests - before))
-        assert sum(len(found.workflows) for found in scanner.found.values()) == REPOSITORIES
+        assert sum(len(found.workflows) for found in scanner.results.values()) == REPOSITORIES
         return iter(taken)
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """The medians."""
-    with served(github()) as double:
+    with serve_forge(github()) as double:
         rounds = [tuple(trio.run(looks, double)) for _ in range(ROUNDS[effort])]
     goals = {"a first look": (2000.0, 3), "a look that finds nothing new": (100.0, 1)}
     for index, (what, (goal_ms, requests_max)) in enumerate(goals.items()):

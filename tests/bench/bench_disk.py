@@ -13,9 +13,9 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie.ports.blobs import KeptBlob
+from coterie.ports.blobs import StoredBlob
 from coterie.source.tree import pack_for_run
-from coterie.store.blobs import KeptBlobs
+from coterie.store.blobs import BlobStore
 from coterie_protocols.encoding import Cid
 
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -25,19 +25,19 @@ WORDS: Final = ("compiling", "linking", "src/main.c", "warning: unused variable"
 MB: Final = 1e6
 
 
-def room_of(blobs: KeptBlobs) -> int:
+def room_of(blobs: BlobStore) -> int:
     """Bytes that all blobs take together."""
-    return sum(blob.bytes for blob in blobs.kept())
+    return sum(blob.bytes for blob in blobs.list_blobs())
 
 
-def pack(blobs: KeptBlobs, cid: Cid) -> None:
+def pack(blobs: BlobStore, cid: Cid) -> None:
     """Packs a blob, however fresh it is."""
-    blobs.pack(KeptBlob(cid, 0, 2**50))
+    blobs.compress(StoredBlob(cid, 0, 2**50))
 
 
 def trees(folder: Path, versions: int) -> tuple[float, float]:
     """The megabytes of this project's source tree as a run has it, and what each further commit adds."""
-    clone, tar, blobs = folder / "clone", folder / "tree.tar", KeptBlobs(folder / "trees", 2**40)
+    clone, tar, blobs = folder / "clone", folder / "tree.tar", BlobStore(folder / "trees", 2**40)
     git = ["git", "-C", str(clone)]
     subprocess.run(["git", "clone", "--quiet", str(ROOT), str(clone)], check=True)
     listed = subprocess.run([*git, "log", "--format=%H", f"-{versions}"], check=True, capture_output=True, text=True)
@@ -53,10 +53,10 @@ def trees(folder: Path, versions: int) -> tuple[float, float]:
     return plain / MB, (room[-1] - room[0]) / (len(room) - 1) / MB
 
 
-def read_s(blobs: KeptBlobs, cid: Cid) -> float:
+def read_s(blobs: BlobStore, cid: Cid) -> float:
     """Processor time to read all of a blob."""
     began = time.process_time()
-    with blobs.opened(cid) as file:
+    with blobs.open_blob(cid) as file:
         while file.read(64 * 1024):
             pass
     return time.process_time() - began
@@ -64,7 +64,7 @@ def read_s(blobs: KeptBlobs, cid: Cid) -> float:
 
 def log(folder: Path, lines: int) -> tuple[float, float, float, float]:
     """The megabytes of a log, those that it takes packed, and its speed to read then and before, in MB/s."""
-    chance, blobs, text = random.Random(1), KeptBlobs(folder / "logs", 2**40), folder / "log"
+    chance, blobs, text = random.Random(1), BlobStore(folder / "logs", 2**40), folder / "log"
     with text.open("w") as file:
         for number in range(lines):
             told = " ".join(chance.choices(WORDS, k=8))

@@ -19,11 +19,11 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import client_of, config_of, submit, testnet, wait_ended, wait_until
-from coterie.admin.testnet.processes import process_of, start_daemon
+from coterie.admin.testnet.processes import find_process, start_daemon
 from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie_protocols.errors import UserError
-from coterie_protocols.presence.announcer import LEASE_SIGNS
-from coterie_protocols.scheduling.leases import OBSERVER_PATIENCE
+from coterie_protocols.presence.announcer import HEARTBEATS_PER_LEASE
+from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR
 
 ROUNDS = {Effort.QUICK: 1, Effort.NORMAL: 10, Effort.LONG: 20}
 PEERS = 3
@@ -55,7 +55,7 @@ def fail_over_once(state: TestnetState, number: int, wait_s: float) -> tuple[Tes
 
 
 def _kill(peer: PeerState) -> int:
-    process = process_of(peer)
+    process = find_process(peer)
     assert process is not None, f"{peer.name} lives"
     killed_ns = time.time_ns()
     os.kill(process.pid, signal.SIGKILL)
@@ -63,7 +63,7 @@ def _kill(peer: PeerState) -> int:
 
 
 def _restarted(state: TestnetState, killed: PeerState) -> TestnetState:
-    wait_until(lambda: process_of(killed) is None, "the end of the killed daemon")
+    wait_until(lambda: find_process(killed) is None, "the end of the killed daemon")
     started = start_daemon(killed, config_of(state))
     state = state.with_peer(replace(killed, pid=started.pid, started=started.started))
     wait_until(lambda: _agreed(state), "the peers to agree again", look_s=0.1)
@@ -86,14 +86,14 @@ def measure(effort: Effort) -> Iterator[Figure]:
     times: list[float] = []
     with testnet(PEERS, lease_s=LEASE_S) as state:
         for number in range(ROUNDS[effort]):
-            state, taken = fail_over_once(state, number, random.uniform(0.1, 0.1 + LEASE_S / LEASE_SIGNS))
+            state, taken = fail_over_once(state, number, random.uniform(0.1, 0.1 + LEASE_S / HEARTBEATS_PER_LEASE))
             times.append(taken)
     yield Figure(
         what=f"SIGKILL to restart elsewhere, worst of {len(times)}",
         value=max(times),
         unit="s",
         goal=GOAL_S,
-        floor=LEASE_S * (OBSERVER_PATIENCE - 1 / LEASE_SIGNS),
+        floor=LEASE_S * (OBSERVER_LEASE_FACTOR - 1 / HEARTBEATS_PER_LEASE),
         floor_is="what the rule leaves of the lease",
         note=f"min {min(times):.2f}, median {percentile(times, 50):.2f}",
     )

@@ -19,7 +19,7 @@ if __name__ == "__main__":
 from bench.figures import Effort, Figure, main
 from coterie.runner.output.logs import FileLogs
 from coterie_protocols.effects import StartTask
-from support.runner_tasks import RUN, Bench, one_job, wall_ms
+from support.runner_harness import RUN, RunnerHarness, get_wall_ms, make_single_job_workflow
 
 LINE: Final = "2026-11-21 building module src/library/component.c with -O2 -Wall and all that belongs to it: done\n"
 LINES: Final = {Effort.QUICK: 200_000, Effort.NORMAL: 1_100_000, Effort.LONG: 11_000_000}
@@ -30,13 +30,13 @@ MATCHER: Final = (
 )
 
 
-async def run_s(bench: Bench, logs: FileLogs, task: StartTask, lines: int) -> float:
+async def run_s(bench: RunnerHarness, logs: FileLogs, task: StartTask, lines: int) -> float:
     """Returns the seconds that a task takes whose step prints `lines`. None of them may be missing."""
     began = time.perf_counter()
     async with logs.open(RUN, task.task, 1) as log:
         result = await bench.runner.run(task, log, lambda _: None, bench.store)
     took_s = time.perf_counter() - began
-    path = logs.finished(RUN, task.task, 1)
+    path = logs.find_finished(RUN, task.task, 1)
     assert path is not None
     with path.open("rb") as file:
         kept = sum(line.endswith(LINE.encode()) for line in file)
@@ -47,7 +47,7 @@ async def run_s(bench: Bench, logs: FileLogs, task: StartTask, lines: int) -> fl
 
 async def times(folder: Path, lines: int) -> tuple[float, float, float, float]:
     """Seconds for plain lines, with a secret to look for, with a problem matcher, and of `cat`."""
-    bench, logs = Bench(folder), FileLogs(folder / "logs", LOG_BYTES_MAX, wall_ms)
+    bench, logs = RunnerHarness(folder), FileLogs(folder / "logs", LOG_BYTES_MAX, get_wall_ms)
     text = folder / "text"
     with text.open("w") as file:
         for _ in range(lines):
@@ -58,7 +58,7 @@ async def times(folder: Path, lines: int) -> tuple[float, float, float, float]:
         await trio.run_process(["/bin/cat", str(text)], stdout=copy)
     cat_s = time.perf_counter() - began
     heads = ("", MASK, f"echo '::add-matcher::{folder / 'matcher.json'}'\n    ")
-    tasks = [bench.task(one_job(f"- run: |\n    {head}cat {text}")) for head in heads]
+    tasks = [bench.make_task(make_single_job_workflow(f"- run: |\n    {head}cat {text}")) for head in heads]
     async with bench.runner.ready():
         plain, masked, matched = [await run_s(bench, logs, task, lines) for task in tasks]
     return plain, masked, matched, cat_s

@@ -20,7 +20,7 @@ from bench.bench_store import bare_checks, bare_commits
 from bench.figures import Effort, Figure, main
 from bench.histories import History, working_history
 from coterie.store.sqlite import SqliteStore
-from coterie_protocols.clock.clock import NoHeaders
+from coterie_protocols.clock.clock import EmptyEventReader
 from coterie_protocols.clock.event import Event
 from coterie_protocols.effects import Save
 from coterie_protocols.identity import SigningKey
@@ -37,7 +37,7 @@ FRAME_EVENTS = 200
 GOAL_PER_S = 5_000
 
 
-def replica_of(key: SigningKey, events: Sequence[Event], stored: SqliteStore | NoHeaders) -> Replica:
+def replica_of(key: SigningKey, events: Sequence[Event], stored: SqliteStore | EmptyEventReader) -> Replica:
     """A peer that knows the members and nothing else, and offers what nobody asks for."""
     settings = ReplicaSettings("merger", SchedulerSettings(labels=frozenset(("linux",)), slots=2))
     replica = Replica(key, events[0].cid, stored, settings, Random(1))

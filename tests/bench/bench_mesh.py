@@ -27,14 +27,14 @@ if __name__ == "__main__":
 
 from bench.bench_idle import Cost, watch
 from bench.figures import Effort, Figure, main
-from contracts.libp2p_station import libp2p_station, until_connected
-from coterie.app.founding import IDENTITY_FILE, found, join
+from contracts.libp2p_node import open_libp2p_node, wait_until_connected
+from coterie.app.init_and_join import IDENTITY_FILE, init_coterie, join
 from coterie.network.identity_file import load_or_create_identity
 from coterie.settings.settings import Settings
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid
 from protocols.building import Pen, key
-from support.real_daemon import Daemon, daemons
+from support.real_daemon import DaemonProcess, kill_on_exit
 
 SIZES: Final = {Effort.QUICK: (3, 10), Effort.NORMAL: (3, 10, 30), Effort.LONG: (3, 10, 30)}
 ROUNDS: Final = {Effort.QUICK: 1, Effort.NORMAL: 3, Effort.LONG: 5}
@@ -116,10 +116,10 @@ def cut(founder: Peers) -> float:
 
 async def handshake_s() -> float:
     """Measures a connection between two hosts in one process: the work of both its ends."""
-    async with libp2p_station(1) as one, libp2p_station(2) as two:
-        one.network.remember(two.peer, two.network.addresses())
-        await until_connected(one, two)
-        swarm = one.libp2p.inside.swarm
+    async with open_libp2p_node(1) as one, open_libp2p_node(2) as two:
+        one.network.keep_connected(two.peer, two.network.addresses())
+        await wait_until_connected(one, two)
+        swarm = one.libp2p.components.swarm
         address, peer = Multiaddr(two.network.addresses()[0]), ID.from_base58(two.peer)
         times: list[float] = []
         for _ in range(HANDSHAKES):
@@ -130,14 +130,14 @@ async def handshake_s() -> float:
 
 
 @contextmanager
-def daemon_with(connections: int) -> Generator[Daemon]:
+def daemon_with(connections: int) -> Generator[DaemonProcess]:
     """A real daemon that so many members have joined and are connected to."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as name, ExitStack() as stack:
         folder = Path(name)
-        founding = found(folder / "daemon", "bench")
-        daemon = Daemon(folder / "daemon", settings={**AS_SHIPPED, **ALONE})
-        stack.enter_context(daemons(daemon))
-        status = daemon.start().ready()
+        founding = init_coterie(folder / "daemon", "bench")
+        daemon = DaemonProcess(folder / "daemon", settings={**AS_SHIPPED, **ALONE})
+        stack.enter_context(kill_on_exit(daemon))
+        status = daemon.start().wait_until_ready()
         token = daemon.client.invite({"roles": ["work"], "uses": connections, "valid_s": 600.0})["token"]
         members: list[tuple[bytes, Sequence[Event]]] = []
         for number in range(connections):

@@ -14,10 +14,10 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main
 from bench.testnets import submit, wait_ended
-from coterie.app.founding import join
+from coterie.app.init_and_join import join
 from coterie.system.wall_clock import unix_ms
-from support.old_daemon import ALONE, old_daemon
-from support.real_daemon import Daemon, daemons, until
+from support.daemon_with_history import OFFLINE_SETTINGS, make_daemon_with_history
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 EVENTS = {Effort.QUICK: 5_000, Effort.NORMAL: 100_000, Effort.LONG: 400_000}
 YOUNG_EVENTS = 1_000
@@ -29,12 +29,12 @@ WHOLE_S_MAX = 600.0
 
 def first_job_s(folder: Path, events: int) -> tuple[float, float]:
     """The seconds until the newcomer's first job has ended, and until it has the whole clock."""
-    old = old_daemon(folder / "old", events, unix_ms() - AGO_MS)
-    new = Daemon(folder / "new", settings={**ALONE, "slots": 1, "labels": [LABEL]})
-    with daemons(old, new):
-        old.start().ready()
+    old = make_daemon_with_history(folder / "old", events, unix_ms() - AGO_MS)
+    new = DaemonProcess(folder / "new", settings={**OFFLINE_SETTINGS, "slots": 1, "labels": [LABEL]})
+    with kill_on_exit(old, new):
+        old.start().wait_until_ready()
         old.stop()  # it took in all events, and leaves a snapshot
-        old.start().ready()
+        old.start().wait_until_ready()
         token = old.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"]
         join(folder / "new", token, "new", (LABEL,), 1)
         run = submit(old.client, "true", LABEL)["run"]

@@ -19,11 +19,11 @@ from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import client_of, config_of, submit, testnet, wait_ended, wait_until
 from coterie.admin.testnet.processes import start_daemon, stop_daemons
 from coterie.client.calls.client import Client
-from coterie.dashboard.files import PageFiles
+from coterie.dashboard.files import StaticFiles
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
-from support.browser import browser
-from support.pages import Visitor
+from support.browser import get_browser
+from support.dashboard_harness import DashboardClient
 
 EVENTS: Final = {Effort.QUICK: 9_200, Effort.NORMAL: 92_000, Effort.LONG: 92_000}
 """About nine make a run."""
@@ -67,7 +67,7 @@ NEWS_SEEN: Final = """
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measures the page of a daemon with a long history."""
-    browser()  # is there one at all?
+    get_browser()  # is there one at all?
     with testnet(1, slots=1) as state:
         stop_daemons(state.peers)
         [peer] = state.peers
@@ -122,11 +122,11 @@ def _long_log(client: Client, size: int) -> Iterator[Figure]:
 
 def _first_page(client: Client) -> Iterator[Figure]:
     url = client.open_dashboard()["url"]
-    told: list[list[float]] = browser().visit(url, PAINT, url)
+    told: list[list[float]] = get_browser().visit(url, PAINT, url)
     paint, answered, empty = (percentile(times, 50) for times in zip(*told, strict=True))
     yield Figure(what="first paint", value=paint, unit="ms", goal=300, floor=empty, floor_is="an empty page")
     yield Figure(what="  what runs, failed and waits is told", value=answered, unit="ms", goal=1000)
-    yield Figure(what="all files of the page", value=PageFiles().bytes_sent() / 1000, unit="KB", goal=100)
+    yield Figure(what="all files of the page", value=StaticFiles().get_transfer_size() / 1000, unit="KB", goal=100)
 
 
 def _news(client: Client, count: int) -> Iterator[Figure]:
@@ -134,7 +134,7 @@ def _news(client: Client, count: int) -> Iterator[Figure]:
     url = client.open_dashboard()["url"]
     submitted: dict[str, int] = {}
     with ThreadPoolExecutor(1) as pool:
-        page = pool.submit(browser().visit, url, NEWS_SEEN, (count + 3) * NEWS_APART_S * 1e3)
+        page = pool.submit(get_browser().visit, url, NEWS_SEEN, (count + 3) * NEWS_APART_S * 1e3)
         time.sleep(2 * NEWS_APART_S)
         for _ in range(count):
             submitted[submit(client, "true", "a-machine-that-is-not-there")["run"]] = unix_ms()
@@ -162,15 +162,15 @@ def _many_pages(client: Client, pid: int, watched_s: float, idle: float) -> Iter
 @contextmanager
 def _open_page(url: str) -> Generator[None]:
     """Listens, and asks what is now whenever it hears of a change."""
-    page = Visitor(url).enter()
+    page = DashboardClient(url).log_in()
     with socket.create_connection(("127.0.0.1", page.port)) as feed:
-        feed.sendall(page.head("/v1/feed"))
+        feed.sendall(page.build_stream_request("/v1/feed"))
 
         def follow() -> None:
             with suppress(ConnectionResetError):  # at its end
                 while told := feed.recv(65536):
                     if b"event: changes" in told:
-                        page.ask("/v1/now")
+                        page.request("/v1/now")
 
         following = threading.Thread(target=follow)
         following.start()

@@ -12,9 +12,9 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main, percentile
 from bench.testnets import testnet
-from support.github_double.runner_program import runner_folder
-from support.github_double.scale_set import ScaleSetDouble
-from support.github_double.scale_set_server import scale_set_double
+from support.fake_forge.runner_program import install_fake_runner
+from support.fake_forge.scale_set import FakeScaleSet
+from support.fake_forge.scale_set_server import serve_fake_scale_set
 
 ROUNDS = {Effort.QUICK: 5, Effort.NORMAL: 30, Effort.LONG: 200}
 WARM_UP = 2
@@ -24,23 +24,23 @@ PAUSE_S = 0.5
 WAIT_S = 60.0
 
 
-def waits_ms(double: ScaleSetDouble, rounds: int) -> list[float]:
+def waits_ms(double: FakeScaleSet, rounds: int) -> list[float]:
     """Milliseconds from each job to the runner that takes it."""
-    double.until(lambda: double.capacity > 0, WAIT_S)
+    double.wait_until(lambda: double.capacity > 0, WAIT_S)
     times: list[float] = []
     for _ in range(rounds):
         time.sleep(PAUSE_S)
-        jobs = double.queue(2)  # a runner that came too late for the job before may take one of them at once
-        double.until(double.ended, WAIT_S)
-        times.append(max(job.taken_at - job.queued_at for job in jobs) * 1e3)
+        jobs = double.queue_jobs(2)  # a runner that came too late for the job before may take one of them at once
+        double.wait_until(double.are_all_jobs_completed, WAIT_S)
+        times.append(max(job.started_at - job.queued_at for job in jobs) * 1e3)
     return times
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Percentiles over three real daemons, beside a double of GitHub."""
-    with scale_set_double() as double, tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
+    with serve_fake_scale_set() as double, tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
         os.environ |= {"GITHUB_API_URL": double.url, "GH_TOKEN": "secret-token"}
-        program = runner_folder(Path(folder) / "program")
+        program = install_fake_runner(Path(folder) / "program")
         with testnet(3, github={"runners": ["acme"], "runner_dir": str(program)}):
             times = waits_ms(double, WARM_UP + ROUNDS[effort])[WARM_UP:]
     for percent in (50, 99):

@@ -17,7 +17,7 @@ if __name__ == "__main__":
 
 from bench.figures import Effort, Figure, main
 from coterie_protocols.clock.ops import Placement
-from support.runner_tasks import Bench
+from support.runner_harness import RunnerHarness
 
 STEPS: Final = 50
 JOBS: Final = 20
@@ -40,9 +40,9 @@ def bare_s(folder: Path, count: int) -> float:
     return time.perf_counter() - began
 
 
-async def run_s(bench: Bench, workflow: str, placement: Placement) -> float:
+async def run_s(bench: RunnerHarness, workflow: str, placement: Placement) -> float:
     """Returns the seconds that a task takes. It has to succeed."""
-    task = bench.task(workflow, placement=placement)
+    task = bench.make_task(workflow, placement=placement)
     began = time.perf_counter()
     result = await bench.run(task, seconds=120)
     took_s = time.perf_counter() - began
@@ -53,7 +53,7 @@ async def run_s(bench: Bench, workflow: str, placement: Placement) -> float:
 
 async def times(folder: Path, rounds: int) -> tuple[list[float], list[float], list[float], list[float]]:
     """Seconds of a step, of a bare shell, of an empty job, and of many small jobs."""
-    bench = Bench(folder)
+    bench = RunnerHarness(folder)
     head = "on: push\njobs:\n"
     many = head + "".join(job(f"j{number}", 5) for number in range(JOBS))
     steps: list[float] = []

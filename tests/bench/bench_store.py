@@ -19,9 +19,9 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie.store.opening import BUSY_TIMEOUT_S
+from coterie.store.database import BUSY_TIMEOUT_S
 from coterie.store.sqlite import SqliteStore
-from coterie_protocols.clock.event import Event, Tip, decode_event_untrusted, shortened, write_event
+from coterie_protocols.clock.event import Event, Tip, decode_event_untrusted, shorten_frontier, write_event
 from coterie_protocols.clock.ops import Claim, Genesis, RunId
 from coterie_protocols.identity import PeerId, SigningKey
 
@@ -130,9 +130,9 @@ def bare_read(path: Path) -> float:
 
 def send_all(store: SqliteStore, have: dict[PeerId, Tip]) -> int:
     """Reads the events that a sync session sends to the holder of `have`, frame by frame, and counts them."""
-    after, sent, short = 0, 0, shortened(have)
+    after, sent, short = 0, 0, shorten_frontier(have)
     while True:
-        after, frame = store.missing(short, after, FRAME_BYTES)
+        after, frame = store.read_missing(short, after, FRAME_BYTES)
         if not frame:
             return sent
         sent += len(frame)

@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from coterie_protocols.clock.entering import enter_coterie, found_coterie, issue_certificate, join_op
 from coterie_protocols.clock.event import PARENTS_MAX, Event, Header, write_event
+from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis, issue_certificate
 from coterie_protocols.clock.ops import Claim, Done, Op, RunId, Submit, TaskSpec
-from coterie_protocols.encoding import Cid, cid_of_blob
+from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.run_records import run_id
+from coterie_protocols.scheduling.run_records import compute_run_id
 
 AUTHORS: Final = 10
 RUNS_AT_ONCE: Final = 12
@@ -42,7 +42,7 @@ class History:
 def working_history(count: int, seed: int = 1) -> History:
     """`count` events over those that found the coterie, parents first; equal for equal arguments."""
     founder = _key(1)
-    pen = _Pen(Random(seed), founder, [found_coterie(founder, "bench", bytes(16), START_MS)])
+    pen = _Pen(Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS)])
     newcomer = pen.admit(AUTHORS + 1)
     workers = [pen.admit(number) for number in range(2, AUTHORS + 1)] + [founder]
     entries = [*pen.events]
@@ -87,10 +87,10 @@ def _work(pen: "_Pen", workers: list[SigningKey], count: int) -> None:
 
 def _run(random: Random, workers: list[PeerId]) -> Generator[Wish, Event, None]:
     """The ops of one run in their order; is sent the event that each of them became."""
-    plan = cid_of_blob(random.randbytes(32))
+    plan = blob_cid_from_digest(random.randbytes(32))
     submit = Submit("ci.yml", "push", plan, plan, {}, 3.0, "job", "normal", 0, TASKS)
     submitted = yield random.choice(workers), submit
-    run = run_id(submitted.cid, 0)
+    run = compute_run_id(submitted.cid, 0)
     results: dict[str, Cid] = {}
     for task in TASKS:
         consumed = {spec.id: results[spec.id] for spec in TASKS if spec.job in task.needs}
@@ -103,7 +103,7 @@ def _run(random: Random, workers: list[PeerId]) -> Generator[Wish, Event, None]:
 
 
 def _done(random: Random, run: RunId, task: str, claim: Cid) -> Done:
-    log = cid_of_blob(random.randbytes(32))
+    log = blob_cid_from_digest(random.randbytes(32))
     return Done(run, task, 1, claim, "success", {"version": "1.2.3"}, log, START_MS, START_MS + 4_000, "")
 
 
@@ -135,9 +135,11 @@ class _Pen:
     def admit(self, number: int) -> SigningKey:
         """Another member."""
         key = _key(number)
-        join = join_op(self._invite, self._certificate, newcomer=key.peer_id, name=f"peer-{number}", labels=(), slots=2)
+        join = build_join_op(
+            self._invite, self._certificate, joining_peer=key.peer_id, name=f"peer-{number}", labels=(), slots=2
+        )
         self._keys[key.peer_id] = key
-        self._add(enter_coterie(key, self._coterie, self.events[0].header, join, START_MS))
+        self._add(create_entry(key, self._coterie, self.events[0].header, join, START_MS))
         return key
 
     def write(self, author: PeerId, op: Op) -> Event:

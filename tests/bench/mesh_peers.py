@@ -26,7 +26,7 @@ from coterie.app.log import configure_log
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.settings import NetworkSettings
-from coterie.peer.copies import Copies
+from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer, PeerSettings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.event import decode_event_untrusted
@@ -38,7 +38,7 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import Stimulus
 from simulation.memory_files import EndlessQuotas, MemoryFiles, server_of
 from simulation.memory_store import MemoryStore
-from support.shell_doubles import RunnerDouble
+from support.peer_harness import FakeRunner
 
 PATIENCE_S: Final = 120.0
 Meet = Callable[[], None]
@@ -53,7 +53,7 @@ async def member(coterie: Cid, seed: str, events: Sequence[str], met: Meet) -> A
     replica = Replica(key, coterie, store, settings, random.Random(seed))
     replica.load(store.replay())
     launcher = WorkflowLauncher(files, key)
-    peer = Peer(replica, store, RunnerDouble(), files, files, launcher, unix_ms, PeerSettings())
+    peer = Peer(replica, store, FakeRunner(), files, files, launcher, unix_ms, PeerSettings())
 
     async def deliver(stimulus: Stimulus) -> None:
         await peer.deliver(stimulus)
@@ -65,7 +65,7 @@ async def member(coterie: Cid, seed: str, events: Sequence[str], met: Meet) -> A
     listen = NetworkSettings(coterie=coterie, listen=("/ip4/127.0.0.1/tcp/0",))
     async with open_network(key, listen, deliver, server_of(files), is_member) as network:
         async with trio.open_nursery() as nursery:
-            copies = Copies(files, network, lambda: tuple(replica.state.members), peer.believes_in, EndlessQuotas())
+            copies = BlobFetcher(files, network, lambda: tuple(replica.state.members), peer.is_alive, EndlessQuotas())
             nursery.start_soon(peer.run, network, copies)
             yield network
             nursery.cancel_scope.cancel()
@@ -95,12 +95,12 @@ async def obey() -> None:
             order, began = json.loads(line), trio.current_time()
             if known := order.get("dial"):
                 for network in networks:
-                    network.remember(PeerId(known["peer"]), [known["address"]])
-                    network.inside.keepers.start_afresh()  # as daemons do that start
+                    network.keep_connected(PeerId(known["peer"]), [known["address"]])
+                    network.components.reconnector.reset()  # as daemons do that start
                     if company == 1:
-                        network.inside.keepers.keep = _nobody_else
+                        network.components.reconnector.track = _nobody_else
             else:
-                networks[0].inside.connections.cut_all()
+                networks[0].components.connections.abort_all()
             with trio.fail_after(PATIENCE_S):
                 while any(len(network.connected()) < company for network in networks):
                     news = trio.Event()

@@ -15,8 +15,8 @@ from unittest.mock import patch
 
 import psutil
 
-from coterie.admin.testnet import running
-from coterie.admin.testnet.processes import last_lines, stop_daemons
+from coterie.admin.testnet import lifecycle
+from coterie.admin.testnet.processes import read_log_tail, stop_daemons
 from coterie.admin.testnet.state import CONFIG_FILE, PeerState, TestnetState
 from coterie.client.calls.client import Client, Document
 
@@ -44,7 +44,7 @@ def testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
         directory = Path(folder) / "net"
         try:
             # The steps of some benches write where these look.
-            state = running.start(directory, peers, {"isolation": "host", **overrides}, _say_nothing)
+            state = lifecycle.start(directory, peers, {"isolation": "host", **overrides}, _say_nothing)
             try:
                 yield state
             except Exception:
@@ -52,13 +52,13 @@ def testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
                 raise
         finally:
             if directory.exists():
-                running.stop(directory)
+                lifecycle.stop(directory)
 
 
 @contextmanager
 def timed_testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
     """Starts a testnet whose daemons note when they made each event durable; see `stop_and_read_stamps`."""
-    with patch.object(running, "start_daemon", _start_timed_daemon):
+    with patch.object(lifecycle, "start_daemon", _start_timed_daemon):
         with testnet(peers, **overrides) as state:
             yield state
 
@@ -141,7 +141,7 @@ def _stamps_of(peer: PeerState) -> list[Stamp]:
 
 def _tell_logs(state: TestnetState) -> None:
     for peer in state.peers:
-        print(f"the end of {peer.log}:", *last_lines(peer, LOG_LINES), sep="\n  ", file=sys.stderr)
+        print(f"the end of {peer.log}:", *read_log_tail(peer, LOG_LINES), sep="\n  ", file=sys.stderr)
 
 
 def _say_nothing(_: str) -> None:

@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from unittest.mock import patch
 
-from coterie.app import app, parts
+from coterie.app import app, components
 from coterie.cli.main import main
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.runner import LocalRunner
@@ -31,7 +31,7 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Submit
 from coterie_protocols.effects import Broadcast, Effect, Send, StartTask
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.run_records import run_id
+from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.stimuli import FrameReceived, Instant, PeerConnected, Stimulus, TaskResult
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import Events, SyncRequest
@@ -103,12 +103,12 @@ def _size(frame: bytes) -> list[str]:
 
 
 def _gist(event: Event) -> tuple[str, str, list[str]]:
-    submitted = [run_id(event.cid, index) for index, op in enumerate(event.ops) if isinstance(op, Submit)]
+    submitted = [compute_run_id(event.cid, index) for index, op in enumerate(event.ops) if isinstance(op, Submit)]
     claimed = [op.run for op in event.ops if isinstance(op, Claim)]
     return ("submit" if submitted else "claim" if claimed else "event"), event.cid, [*submitted, *claimed]
 
 
 if __name__ == "__main__":
     timed = patch.multiple(app, SqliteStore=TimedStore, LocalRunner=TimedRunner)
-    with timed, patch.object(parts, "Replica", TimedReplica):
+    with timed, patch.object(components, "Replica", TimedReplica):
         sys.exit(main())

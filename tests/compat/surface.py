@@ -30,7 +30,7 @@ CORE = {
 }
 
 
-def commands(command, path="coterie") -> Iterator[str]:
+def list_commands(command, path="coterie") -> Iterator[str]:
     yield f"command {path}"
     for parameter in command.params:
         if isinstance(parameter, click.Argument):
@@ -40,37 +40,37 @@ def commands(command, path="coterie") -> Iterator[str]:
     if isinstance(command, click.Group):
         context = click.Context(command)
         for name in command.list_commands(context):
-            yield from commands(command.get_command(context, name), f"{path} {name}")
+            yield from list_commands(command.get_command(context, name), f"{path} {name}")
 
 
-def settings() -> Iterator[str]:
+def list_settings() -> Iterator[str]:
     for name, value in yaml.safe_load(SETTINGS.read_text()).items():
         yield f"setting {name} is {value!r}"
 
 
-def python_names() -> Iterator[str]:
+def list_python_names() -> Iterator[str]:
     for name in coterie.__all__:
-        yield from members(f"python coterie.{name}", getattr(coterie, name))
+        yield from list_members(f"python coterie.{name}", getattr(coterie, name))
     for name in coterie.p2p.__all__:
-        yield from members(f"python coterie.p2p.{name}", getattr(coterie.p2p, name))
+        yield from list_members(f"python coterie.p2p.{name}", getattr(coterie.p2p, name))
     for module, name in CORE.items():
         value = getattr(importlib.import_module(f"coterie_protocols.{module}"), name)
-        yield from members(f"python coterie_protocols.{module}.{name}", value)
+        yield from list_members(f"python coterie_protocols.{module}.{name}", value)
 
 
-def members(path, value) -> Iterator[str]:
+def list_members(path, value) -> Iterator[str]:
     yield path
-    yield from parameters(path, value)
+    yield from list_parameters(path, value)
     if inspect.isclass(value):
         if dataclasses.is_dataclass(value):
             yield from (f"{path}.{field.name}" for field in dataclasses.fields(value))
         for name, member in inspect.getmembers(value):
             if not name.startswith("_"):
                 yield f"{path}.{name}"
-                yield from parameters(f"{path}.{name}", member)
+                yield from list_parameters(f"{path}.{name}", member)
 
 
-def parameters(path, value) -> Iterator[str]:
+def list_parameters(path, value) -> Iterator[str]:
     if callable(value):
         try:
             parameter_names = inspect.signature(value).parameters
@@ -79,7 +79,7 @@ def parameters(path, value) -> Iterator[str]:
         yield from (f"{path}({name})" for name in parameter_names if name != "self")
 
 
-def routes() -> Iterator[str]:
+def list_routes() -> Iterator[str]:
     dependencies = [name for name in inspect.signature(create_app).parameters if name != "version"]
     api = create_app(**dict.fromkeys(dependencies, Mock()), version="0").openapi()
     schemas = api["components"]["schemas"]
@@ -91,24 +91,24 @@ def routes() -> Iterator[str]:
                 if parameter["in"] != "path":
                     yield f"{route} {parameter['in']} {parameter['name']}"
             for body in operation.get("requestBody", {}).get("content", {}).values():
-                yield from (f"{route} takes {field}" for field in fields(body.get("schema", {}), schemas))
+                yield from (f"{route} takes {field}" for field in list_fields(body.get("schema", {}), schemas))
             for code, response in operation["responses"].items():
                 for body in response.get("content", {}).values() if code.startswith("2") else ():
-                    yield from (f"{route} gives {field}" for field in fields(body.get("schema", {}), schemas))
+                    yield from (f"{route} gives {field}" for field in list_fields(body.get("schema", {}), schemas))
 
 
-def fields(schema, schemas, seen=()) -> Iterator[str]:
+def list_fields(schema, schemas, seen=()) -> Iterator[str]:
     if "$ref" in schema:
         name = schema["$ref"].rsplit("/", 1)[-1]
         if name not in seen:
-            yield from fields(schemas[name], schemas, (*seen, name))
+            yield from list_fields(schemas[name], schemas, (*seen, name))
     for part in (subschema for key in ("anyOf", "allOf", "oneOf") for subschema in schema.get(key, [])):
-        yield from fields(part, schemas, seen)
+        yield from list_fields(part, schemas, seen)
     if "items" in schema:
-        yield from (f"[].{field}" for field in fields(schema["items"], schemas, seen))
+        yield from (f"[].{field}" for field in list_fields(schema["items"], schemas, seen))
     for name, value in schema.get("properties", {}).items():
         yield name
-        yield from (f"{name}.{field}" for field in fields(value, schemas, seen))
+        yield from (f"{name}.{field}" for field in list_fields(value, schemas, seen))
 
 
 def list_mcp_tools() -> Iterator[str]:
@@ -117,9 +117,9 @@ def list_mcp_tools() -> Iterator[str]:
         yield from (f"mcp {tool.name}({name})" for name in tool.input_schema.get("properties", {}))
 
 
-def surface() -> set[str]:
-    return {*commands(program), *settings(), *python_names(), *routes(), *list_mcp_tools()}
+def collect_surface() -> set[str]:
+    return {*list_commands(program), *list_settings(), *list_python_names(), *list_routes(), *list_mcp_tools()}
 
 
 if __name__ == "__main__":
-    print(*sorted(surface()), sep="\n")
+    print(*sorted(collect_surface()), sep="\n")

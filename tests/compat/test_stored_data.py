@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from support.real_daemon import Daemon, daemons, environment, until
+from support.real_daemon import DaemonProcess, kill_on_exit, make_isolated_env, until
 
 pytestmark = pytest.mark.daemons
 RELEASES = sorted(Path(__file__).parent.glob("data-*.tgz"))
@@ -52,10 +52,10 @@ def forget_addresses(store):
 
 
 def test_both_daemons_have_all_that_they_had(stored):
-    a, b = Daemon(stored / "a", settings=QUIET), Daemon(stored / "b", settings=QUIET)
-    with daemons(a, b):
-        a.start().ready()
-        b.start().ready()
+    a, b = DaemonProcess(stored / "a", settings=QUIET), DaemonProcess(stored / "b", settings=QUIET)
+    with kill_on_exit(a, b):
+        a.start().wait_until_ready()
+        b.start().wait_until_ready()
         runs = {run["workflow"]: run["run"] for run in a.client.runs(50)["runs"]}
         assert says(a, "success", "workflow", "status", runs["kept"])
         assert says(b, "success", "workflow", "status", runs["kept"])
@@ -68,16 +68,16 @@ def test_both_daemons_have_all_that_they_had(stored):
         assert len(a.client.members()["members"]) == 2
         assert says(a, "bob", "peer", "list")
         new_run = a.submit(stored / "src/fails.yml")
-        assert a.finished(new_run)["status"] == "failure"
-        a.sound()
-        b.sound()
+        assert a.wait_until_finished(new_run)["status"] == "failure"
+        a.assert_store_valid()
+        b.assert_store_valid()
 
 
 @second_format
 def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
-    a = Daemon(stored / "a", settings=QUIET)
-    with daemons(a):
-        a.start().ready()
+    a = DaemonProcess(stored / "a", settings=QUIET)
+    with kill_on_exit(a):
+        a.start().wait_until_ready()
         secrets = query(a, "secret list")["values"]
         assert {(secret["name"], secret["repository"], secret["environment"]) for secret in secrets} == {
             ("TOKEN", "", ""),
@@ -101,32 +101,32 @@ def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
 
 @second_format
 def test_run_waiting_for_approval_succeeds_with_its_environment_secret(stored):
-    a = Daemon(stored / "a", settings=QUIET)
-    with daemons(a):
-        a.start().ready()
+    a = DaemonProcess(stored / "a", settings=QUIET)
+    with kill_on_exit(a):
+        a.start().wait_until_ready()
         [gated] = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "gated"]
         # A daemon that has just started asks the client to retry.
-        approval = until(lambda: a.coterie("approve", gated), lambda result: result.code != os.EX_TEMPFAIL, 30)
+        approval = until(lambda: a.run_command("approve", gated), lambda result: result.code != os.EX_TEMPFAIL, 30)
         assert approval.code == 0, approval.stderr
-        assert a.finished(gated, 60)["status"] == "success"  # its only step checks the value of the secret
+        assert a.wait_until_finished(gated, 60)["status"] == "success"  # its only step checks the value of the secret
 
 
 @first_format  # later releases already have a retention policy
 def test_its_files_stay_until_the_owner_decides(stored):
-    a = Daemon(stored / "a", settings=QUIET)
-    with daemons(a):
-        a.start().ready()
+    a = DaemonProcess(stored / "a", settings=QUIET)
+    with kill_on_exit(a):
+        a.start().wait_until_ready()
         until(lambda: says(a, "stay until you decide: `coterie disk free`", "disk"), bool, 10)
-        assert a.coterie("disk", "free").code == 0
+        assert a.run_command("disk", "free").code == 0
         assert not says(a, "until you decide", "disk")
 
 
 def test_an_execution_that_waited_goes_on(stored):
-    a = Daemon(stored / "a", settings=QUIET)
-    with daemons(a):
-        a.start().ready()
+    a = DaemonProcess(stored / "a", settings=QUIET)
+    with kill_on_exit(a):
+        a.start().wait_until_ready()
         [waits] = [each["id"] for each in a.client.executions(50)]
-        assert a.coterie("workflow", "signal", waits, "go").code == 0
+        assert a.run_command("workflow", "signal", waits, "go").code == 0
         until(lambda: a.client.execution(waits)["status"], lambda status: status == "completed", 30)
 
 
@@ -134,7 +134,7 @@ def test_a_run_without_a_daemon_is_resumed(stored):
     [kept] = stored.glob("home/state/coterie/local/*/run.jsonl")
     kept.write_text(kept.read_text().replace(MADE_IN, str(stored)))  # a run names its file by the whole path
     command = [sys.executable, "-m", "coterie.cli", "workflow", "run", "--resume", "last"]
-    home = environment(stored / "home") | {"XDG_STATE_HOME": str(stored / "home/state")}
+    home = make_isolated_env(stored / "home") | {"XDG_STATE_HOME": str(stored / "home/state")}
     ran = subprocess.run(command, cwd=stored / "src", env=home, capture_output=True, text=True, timeout=60, check=False)
     assert ran.returncode == 1
     assert "exit code 3" in ran.stdout + ran.stderr
@@ -142,13 +142,13 @@ def test_a_run_without_a_daemon_is_resumed(stored):
 
 def says(daemon, word, *command):
     """Tells whether a command succeeds and prints the word."""
-    ended = daemon.coterie(*command)
+    ended = daemon.run_command(*command)
     assert ended.code in (0, 1), ended.stderr
     return word in ended.stdout
 
 
 def query(daemon, command):
     """Run a command with `--json` and return its parsed output."""
-    result = daemon.coterie(*command.split(), "--json")
+    result = daemon.run_command(*command.split(), "--json")
     assert result.code == 0, result.stderr
     return json.loads(result.stdout)

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from compat.surface import surface
+from compat.surface import collect_surface
 from coterie.api.routes.application import create_app
 
 RELEASES = sorted(Path(__file__).parent.glob("surface-*.txt"))
@@ -16,7 +16,7 @@ RELEASES = sorted(Path(__file__).parent.glob("surface-*.txt"))
 def test_nothing_of_a_release_is_gone(release):
     promised = set(release.read_text().splitlines())
     assert len(promised) > 1000
-    assert sorted(promised - surface()) == []
+    assert sorted(promised - collect_surface()) == []
 
 
 def test_schemas_that_are_called_after_modules_keep_their_names():

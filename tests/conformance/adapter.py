@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, cast
 
-from conformance.act_run import run_case
-from conformance.shared_data import FOLDER
+from conformance.act_runner import run_case
+from conformance.shared_data import CONFORMANCE_DIR
 from coterie_protocols.workflow import expressions
-from coterie_protocols.workflow.calls import CALLS_DEEP_MAX
+from coterie_protocols.workflow.calls import CALL_DEPTH_MAX
 from coterie_protocols.workflow.expressions.parser import HOST_FUNCTIONS
 from coterie_protocols.workflow.model import Json, Problem
 from coterie_protocols.workflow.parser import JobFile
@@ -24,46 +24,47 @@ def evaluate(expression: str, contexts: Mapping[str, Json]) -> Json:
 
 def parse(name: str, text: str, files: Mapping[str, str] | None) -> dict[str, Json]:
     """Return a file's jobs and warnings, or its errors, in the format of GitHub's workflow parser."""
-    header = _head(name)
+    header = _read_header(name)
     try:
         workflow, report, _ = read_workflow(
             name,
             text,
             files,
-            depth_max=_limit(header, "max-depth", DEPTH_MAX),
-            calls_deep_max=_limit(header, "max-nested-reusable-workflows-depth", CALLS_DEEP_MAX),
+            depth_max=_parse_limit(header, "max-depth", DEPTH_MAX),
+            call_depth_max=_parse_limit(header, "max-nested-reusable-workflows-depth", CALL_DEPTH_MAX),
         )
     except UnplannableWorkflow as error:
-        return {"errors": [_error(name, problem) for problem in error.problems]}
-    warnings: list[Json] = [_error(name, problem) for problem in report.problems]
-    return {"jobs": [_job(job) for job in workflow.jobs], "warnings": warnings}
+        return {"errors": [_format_error(name, problem) for problem in error.problems]}
+    warnings: list[Json] = [_format_error(name, problem) for problem in report.problems]
+    return {"jobs": [_serialize_job(job) for job in workflow.jobs], "warnings": warnings}
 
 
-def _head(name: str) -> str:
+def _read_header(name: str) -> str:
     """Return the first YAML document of a case. It holds the case's settings, which the driver does not pass on."""
-    file = FOLDER / "reader" / name.rpartition("/")[2]
+    file = CONFORMANCE_DIR / "reader" / name.rpartition("/")[2]
     return file.read_bytes().decode().partition("---")[0] if file.is_file() else ""
 
 
-def _limit(header: str, setting: str, default: int) -> int:
+def _parse_limit(header: str, setting: str, default: int) -> int:
     match = re.search(rf"^{setting}: (\d+)", header, re.MULTILINE)
     return int(match[1]) if match else default
 
 
-def _error(name: str, problem: Problem) -> str:
+def _format_error(name: str, problem: Problem) -> str:
     position = problem.holder or problem.position
     return f"{name} (Line: {position.line}, Col: {position.column}): {problem.message}"
 
 
-def _job(job: JobFile) -> dict[str, Json]:
+def _serialize_job(job: JobFile) -> dict[str, Json]:
     steps: list[Json] = [
-        {"id": step.id, "if": _wrapped(step.if_) if step.run is not None or step.uses else None} for step in job.steps
+        {"id": step.id, "if": _add_status_check(step.if_) if step.run is not None or step.uses else None}
+        for step in job.steps
     ]
     needs = cast(list[Json], [need.job for need in job.needs])
-    return {"id": job.key, "needs": needs, "if": _wrapped(job.if_), "steps": steps}
+    return {"id": job.key, "needs": needs, "if": _add_status_check(job.if_), "steps": steps}
 
 
-def _wrapped(source: str | None) -> str:
+def _add_status_check(source: str | None) -> str:
     """Prefix the condition with `success() &&` if it has no status function, as GitHub does."""
     if not source:
         return "success()"

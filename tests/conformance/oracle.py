@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from support.node_packages import node_packages
+from support.node_packages import install_node_packages
 
 PACKAGES: Final = ("@actions/expressions@0.3.61", "@actions/workflow-parser@0.3.61")
 _SCRIPT: Final = r"""
@@ -60,12 +60,12 @@ class Oracle:
 
     def __init__(self) -> None:
         command = ["node", "--input-type=module", "--eval", _SCRIPT]
-        packages_dir = node_packages(*PACKAGES)
+        packages_dir = install_node_packages(*PACKAGES)
         self._node = subprocess.Popen(
             command, cwd=packages_dir, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
 
-    def ask(self, **request: Any) -> Any:
+    def query(self, **request: Any) -> Any:
         """Evaluate an `expression` with its `contexts`, or parse the `text` of a workflow."""
         assert self._node.stdin is not None
         assert self._node.stdout is not None

@@ -8,22 +8,23 @@ import pytest
 from coterie_protocols.workflow.model import Json
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-FOLDER = next(
+CONFORMANCE_DIR = next(
     (path for parent in CHECKOUT.parents if (path := parent / "shared" / "conformance").is_dir()),
     CHECKOUT.parent / "shared" / "conformance",
 )
 
 needs_shared_data = pytest.mark.skipif(
-    not FOLDER.is_dir(), reason="the conformance data was not found next to the checkout (../shared/conformance)"
+    not CONFORMANCE_DIR.is_dir(),
+    reason="the conformance data was not found next to the checkout (../shared/conformance)",
 )
 
 
 def load_json(name: str) -> Json:
     """Load a JSON file from the conformance directory."""
-    content: Json = json.loads((FOLDER / name).read_text(encoding="utf-8"))
+    content: Json = json.loads((CONFORMANCE_DIR / name).read_text(encoding="utf-8"))
     return content
 
 
-def names(pattern: str) -> list[str]:
+def list_data_files(pattern: str) -> list[str]:
     """Return the relative paths of the matching data files, or an empty list if the directory is missing."""
-    return sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob(pattern))
+    return sorted(str(path.relative_to(CONFORMANCE_DIR)) for path in CONFORMANCE_DIR.glob(pattern))

@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 import pytest
 
-from conformance.act_run import run_case
+from conformance.act_runner import run_case
 from conformance.shared_data import load_json, needs_shared_data
 
 ACT_CHECKOUT: Final = os.environ.get("ACT_CHECKOUT", "")

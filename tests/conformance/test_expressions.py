@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from conformance.adapter import evaluate
-from conformance.shared_data import load_json, names, needs_shared_data
+from conformance.shared_data import list_data_files, load_json, needs_shared_data
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Json
 
@@ -60,14 +60,14 @@ def cases_of(name: str) -> list[dict[str, Any]]:
     return [case for group in groups.values() for case in group if not case.get("options", {}).get("skip")]
 
 
-@pytest.mark.parametrize("name", names("expressions/*.json"))
+@pytest.mark.parametrize("name", list_data_files("expressions/*.json"))
 def test_every_case_of_github_gives_its_value_or_its_error(name: str) -> None:
     failures = {case["expr"]: complaint(case) for case in cases_of(name)}
     assert {expr: text for expr, text in failures.items() if text} == {}
 
 
 def test_no_case_of_github_is_left_out() -> None:
-    assert sum(len(cases_of(name)) for name in names("expressions/*.json")) == CASES_OF_GITHUB
+    assert sum(len(cases_of(name)) for name in list_data_files("expressions/*.json")) == CASES_OF_GITHUB
 
 
 def test_the_cases_of_act_hold_unless_github_contradicts_them() -> None:

@@ -96,7 +96,7 @@ def _plain(value: Any) -> Any:
 def test_an_expression_comes_to_what_github_makes_of_it(oracle: Oracle, expression: str) -> None:
     # The runner writes numbers into JSON as they are, which the editor's library does not.
     assume("tojson" not in expression.lower() or not re.search("NaN|Infinity", expression))
-    theirs = oracle.ask(expression=expression, contexts=CONTEXTS)
+    theirs = oracle.query(expression=expression, contexts=CONTEXTS)
     got = ours(expression)
     if "error" not in theirs:
         assert json.loads(json.dumps(got)) == theirs["value"]

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.main import main
-from support.container_engine import engine_here
+from support.container_engine import require_container_engine
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -54,7 +54,7 @@ def test_feature(
         )
     )
     if told.get("needs") == "engine":
-        engine_here()
+        require_container_engine()
         monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "auto")
     if "setting" in told:
         monkeypatch.setenv(*told["setting"].split("="))

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from conformance.adapter import parse
-from conformance.shared_data import FOLDER, names, needs_shared_data
+from conformance.shared_data import CONFORMANCE_DIR, list_data_files, needs_shared_data
 
 pytestmark = needs_shared_data
 
@@ -22,7 +22,7 @@ EDITORS_ALONE = {"events-single-invalid.yml", "events-single-invalid-config.yml"
 
 def read(name: str) -> tuple[str, dict[str, str], Any]:
     """The workflow of a case, the reusable ones that it calls, and what GitHub says of it."""
-    text = (FOLDER / name).read_bytes().decode()
+    text = (CONFORMANCE_DIR / name).read_bytes().decode()
     _, workflow, *files, expected = re.split(r"\r?\n---\r?\n", text)
     return workflow, dict(zip(files[::2], files[1::2], strict=True)), json.loads(expected)
 
@@ -47,7 +47,7 @@ def listed(jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-@pytest.mark.parametrize("name", [name for name in names("reader/*.yml") if not NOT_LOCAL.search(name)])
+@pytest.mark.parametrize("name", [name for name in list_data_files("reader/*.yml") if not NOT_LOCAL.search(name)])
 def test_a_file_is_read_as_github_reads_it(name: str) -> None:
     short = name.removeprefix("reader/")
     text, files, expected = read(name)

@@ -39,7 +39,7 @@ def fitting(draw: st.DrawFn, shape: Shape, depth: int = 0) -> Any:
     """A value that fits a shape, nearly always."""
     if depth > DEPTH_MAX or (draw(st.integers(0, 60)) == 0 and not shape.condition):
         return draw(JUNK)
-    forms = ["map"] * (2 * bool(shape.kinds)) + ["list"] * (shape.items is not None)
+    forms = ["map"] * (2 * bool(shape.variants)) + ["list"] * (shape.items is not None)
     form = draw(st.sampled_from(forms + ["scalar"] * bool(shape.text or shape.scalars or not forms)))
     if form == "list" and shape.items is not None:
         return draw(st.lists(fitting(shape.items, depth + 1), max_size=2))
@@ -49,8 +49,8 @@ def fitting(draw: st.DrawFn, shape: Shape, depth: int = 0) -> Any:
 def _scalar(shape: Shape) -> st.SearchStrategy[Any]:
     if shape.condition:
         return st.sampled_from(CONDITIONS)
-    if shape.words:
-        return st.sampled_from(sorted(shape.words))
+    if shape.choices:
+        return st.sampled_from(sorted(shape.choices))
     if bool in shape.scalars or int in shape.scalars:
         return st.booleans() if bool in shape.scalars else st.integers(1, 9)
     return st.none() if type(None) in shape.scalars and not shape.text else TEXTS
@@ -58,9 +58,9 @@ def _scalar(shape: Shape) -> st.SearchStrategy[Any]:
 
 @st.composite
 def _map(draw: st.DrawFn, shape: Shape, depth: int) -> dict[str, Any]:
-    kind = draw(st.sampled_from([kind for kind, needed in enumerate(shape.kinds) if not needed & LEFT_OUT]))
+    kind = draw(st.sampled_from([kind for kind, needed in enumerate(shape.variants) if not needed & LEFT_OUT]))
     optional = sorted(key for key, (bits, _) in shape.fields.items() if bits >> kind & 1 and key not in LEFT_OUT)
-    chosen = [key for key in optional if key in shape.kinds[kind] or draw(st.integers(0, 3)) == 0]
+    chosen = [key for key in optional if key in shape.variants[kind] or draw(st.integers(0, 3)) == 0]
     made = {key: draw(fitting(shape.fields[key][1], depth + 1)) for key in chosen}
     if shape.others is not None:
         made.update(draw(st.dictionaries(KEYS, fitting(shape.others, depth + 1), min_size=1, max_size=2)))
@@ -87,7 +87,7 @@ def plain(errors: list[str]) -> set[str]:
 @settings(max_examples=30, phases=[Phase.explicit, Phase.reuse, Phase.generate])
 @given(workflows())
 def test_a_file_is_read_as_github_reads_it(oracle: Oracle, text: str) -> None:
-    theirs = oracle.ask(text=text)
+    theirs = oracle.query(text=text)
     assume(not any("Unexpected type" in error for error in theirs["errors"]))  # the editor gives up, the servers do not
     got: Any = parse("ci.yml", text, None)
     found, expected = plain(got.get("errors", [])), plain(theirs["errors"])

@@ -4,25 +4,25 @@ from typing import Any, cast
 
 import pytest
 
-from conformance.shared_data import FOLDER, load_json, needs_shared_data
-from coterie_protocols.scheduling.cron import FORMAT_PROBLEM, is_too_frequent, next_time, schedule_problem
-from coterie_protocols.workflow.filter_pattern import ignored, included
+from conformance.shared_data import CONFORMANCE_DIR, load_json, needs_shared_data
+from coterie_protocols.scheduling.cron import FORMAT_PROBLEM, check_schedule, find_next_time, is_too_frequent
+from coterie_protocols.workflow.filter_pattern import find_ignoring_pattern, find_including_pattern
 
 pytestmark = needs_shared_data
 
-SCHEDULES = cast("dict[str, Any]", load_json("cron_cases.json") if FOLDER.is_dir() else {})
-PATTERNS = cast("dict[str, Any]", load_json("act_workflowpattern.json") if FOLDER.is_dir() else {})
+SCHEDULES = cast("dict[str, Any]", load_json("cron_cases.json") if CONFORMANCE_DIR.is_dir() else {})
+PATTERNS = cast("dict[str, Any]", load_json("act_workflowpattern.json") if CONFORMANCE_DIR.is_dir() else {})
 
 
 @pytest.mark.parametrize(("cron", "why"), SCHEDULES.get("valid", []))
 def test_a_schedule_that_github_takes_is_taken_and_comes_round(cron: str, why: str) -> None:
-    assert schedule_problem(cron) is None, why
-    assert next_time(cron, "UTC", 0) is not None
+    assert check_schedule(cron) is None, why
+    assert find_next_time(cron, "UTC", 0) is not None
 
 
 @pytest.mark.parametrize(("cron", "why"), SCHEDULES.get("invalid", []))
 def test_a_schedule_that_github_refuses_is_refused(cron: str, why: str) -> None:
-    assert schedule_problem(cron) == FORMAT_PROBLEM, why
+    assert check_schedule(cron) == FORMAT_PROBLEM, why
 
 
 @pytest.mark.parametrize(("cron", "too_frequent"), SCHEDULES.get("shorter_than_5_minutes", []))
@@ -33,5 +33,5 @@ def test_what_github_runs_less_often_than_it_says_is_known(cron: str, too_freque
 @pytest.mark.parametrize("case", PATTERNS.get("cases", []), ids=lambda case: f"{case['patterns']} {case['inputs']}")
 def test_filters_let_through_what_they_should(case: dict[str, Any]) -> None:
     patterns, names = case["patterns"], case["inputs"]
-    assert (bool(patterns) and not any(included(patterns, name) for name in names)) is case["skip"]
-    assert (bool(patterns) and all(ignored(patterns, name) for name in names)) is case["filter"]
+    assert (bool(patterns) and not any(find_including_pattern(patterns, name) for name in names)) is case["skip"]
+    assert (bool(patterns) and all(find_ignoring_pattern(patterns, name) for name in names)) is case["filter"]

@@ -3,8 +3,8 @@
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from contracts.hostile_peer import speak
-from coterie.network.addresses import FoundPeer
+from contracts.hostile_peer import register_protocol
+from coterie.network.addresses import PeerInfo
 from coterie.network.discovery.dht import PROTOCOL
 from coterie.network.discovery.kademlia import (
     MESSAGE_BYTES_MAX,
@@ -25,23 +25,23 @@ class DhtNode:
     """Stores provider records with their announced addresses, like Kubo 0.30 and later. It has no routing table."""
 
     def __init__(self, host: "BasicHost", protocol: str = PROTOCOL) -> None:
-        self.asked: list[KadMessage] = []
-        self._providers: dict[bytes, dict[PeerId, FoundPeer]] = defaultdict(dict)
-        speak(host, protocol, self._answer)
+        self.requests: list[KadMessage] = []
+        self._providers: dict[bytes, dict[PeerId, PeerInfo]] = defaultdict(dict)
+        register_protocol(host, protocol, self._handle_stream)
 
     def keys(self, kind: KadKind) -> set[bytes]:
         """Return the keys of the received requests of this kind."""
-        return {request.key for request in self.asked if request.kind is kind}
+        return {request.key for request in self.requests if request.kind is kind}
 
     def reply(self, request: KadMessage) -> KadMessage:
         """Return the response to a request."""
         return KadMessage(request.kind, request.key, providers=tuple(self._providers[request.key].values()))
 
-    async def _answer(self, stream: "INetStream") -> None:
+    async def _handle_stream(self, stream: "INetStream") -> None:
         reader = MessageReader(stream, MESSAGE_BYTES_MAX, 5.0)
-        while data := await reader.frame():
+        while data := await reader.read_frame():
             request = decode_kad_untrusted(data)
-            self.asked.append(request)
+            self.requests.append(request)
             if request.kind is KadKind.ADD_PROVIDER:
                 self._providers[request.key].update({provider.peer: provider for provider in request.providers})
             else:

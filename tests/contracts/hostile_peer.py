@@ -12,15 +12,15 @@ from libp2p.network.swarm import Swarm
 from libp2p.peer.id import ID
 from libp2p.stream_muxer.exceptions import MuxedStreamError
 
-from contracts.libp2p_station import SETTINGS, Libp2pStation, key_of
+from contracts.libp2p_node import SETTINGS, Libp2pNode, make_node_key
 from coterie.network.addresses import Multiaddr
 from coterie.network.host.gating import Trust
 from coterie.network.host.hardening import HostPolicy, make_host
 from coterie.network.messaging.framing import StreamBroken, open_stream
-from coterie.network.report import Tally
+from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
 from coterie.network.transport.admission import HostAdmission
-from coterie.network.transport.carriers import carrier_of
+from coterie.network.transport.connection import get_transport
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:
@@ -38,13 +38,13 @@ class HostilePeer:
     swarm: Swarm
     peer: PeerId
 
-    async def dial(self, node: Libp2pStation) -> SwarmConn:
+    async def dial(self, node: Libp2pNode) -> SwarmConn:
         """Open an additional connection to the node."""
         address = Multiaddr(node.libp2p.addresses()[0])
         with trio.fail_after(TIMEOUT_S):
             return cast(SwarmConn, await self.swarm.dial_addr(address, ID.from_base58(node.peer)))
 
-    async def say(self, node: Libp2pStation, protocol: str, data: bytes) -> None:
+    async def send_raw(self, node: Libp2pNode, protocol: str, data: bytes) -> None:
         """Send bytes on a new stream and wait for the remote side to close it. An empty `protocol` skips
         negotiation.
         """
@@ -54,10 +54,10 @@ class HostilePeer:
             try:
                 stream = await self.open(cast(SwarmConn, connection), protocol)
             except (StreamBroken, MuxedStreamError, trio.TooSlowError):
-                carrier_of(connection.muxed_conn).cut()
+                get_transport(connection.muxed_conn).abort()
             else:
                 break
-        await exhaust(stream or await self.open(await self.dial(node), protocol), data)
+        await write_and_drain(stream or await self.open(await self.dial(node), protocol), data)
 
     async def open(self, connection: SwarmConn, protocol: str) -> "INetStream":
         """Open a stream and negotiate `protocol`, unless it is empty."""
@@ -67,13 +67,13 @@ class HostilePeer:
             return await connection.new_stream()
 
 
-def speak(host: "BasicHost", protocol: str, handler: Callable[["INetStream"], Awaitable[None]]) -> None:
+def register_protocol(host: "BasicHost", protocol: str, handler: Callable[["INetStream"], Awaitable[None]]) -> None:
     """Register a handler for any protocol, including ones that Coterie's own negotiation does not support."""
     host.multiselect.add_handler(cast(Any, protocol), handler)
     host.get_network().set_stream_handler(host._swarm_stream_handler)  # py-libp2p's default handler
 
 
-async def exhaust(stream: "INetStream", data: bytes) -> None:
+async def write_and_drain(stream: "INetStream", data: bytes) -> None:
     """Write `data`, half-close the stream and read until EOF, ignoring all errors."""
     with trio.move_on_after(TIMEOUT_S), suppress(Exception):
         await stream.write(data)
@@ -85,17 +85,17 @@ async def exhaust(stream: "INetStream", data: bytes) -> None:
 
 
 @asynccontextmanager
-async def hostile_peer(
+async def open_hostile_peer(
     number: int, settings: NetworkSettings = SETTINGS, listen: Sequence[Multiaddr] = ()
 ) -> AsyncGenerator[HostilePeer]:
     async with trio.open_nursery() as nursery:
         policy = HostPolicy(
-            nursery, lambda _: Trust.MEMBER, HostAdmission(settings), lambda stream, reason: None, Tally()
+            nursery, lambda _: Trust.MEMBER, HostAdmission(settings), lambda stream, reason: None, LiveCounters()
         )
-        host = make_host(key_of(number), settings, list, policy)
+        host = make_host(make_node_key(number), settings, list, policy)
         async with host.run(listen):
             try:
-                yield HostilePeer(host, cast(Swarm, host.get_network()), key_of(number).peer_id)
+                yield HostilePeer(host, cast(Swarm, host.get_network()), make_node_key(number).peer_id)
             finally:
                 with trio.CancelScope(deadline=trio.current_time() + TIMEOUT_S, shield=True):
                     await host.close()

@@ -2,17 +2,17 @@
 
 import pytest
 
-from support.cli_runner import cli_for
-from support.control_double import DaemonDouble, served
-from support.trigger_double import TriggerDouble
+from support.cli_runner import open_cli
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
+from support.fake_triggers import FakeTriggers
 
 
 @pytest.fixture
-def double() -> DaemonDouble:
-    return DaemonDouble()
+def double() -> FakeDaemon:
+    return FakeDaemon()
 
 
 @pytest.fixture
 def cli(double, tmp_path, capsys, monkeypatch):
-    with cli_for(served(double, tmp_path, TriggerDouble()), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(double, tmp_path, FakeTriggers()), capsys, monkeypatch) as call:
         yield call

@@ -40,7 +40,7 @@ def test_checkers_see_the_same_names_as_programs() -> None:
         alias.name: node.module for node in block.body if isinstance(node, ast.ImportFrom) for alias in node.names
     }
     assert sorted(imported) == sorted(coterie.__all__)
-    assert imported == coterie._MODULE_OF
+    assert imported == coterie._MODULE_BY_NAME
 
 
 def test_importing_the_package_imports_nothing_else() -> None:

@@ -4,10 +4,10 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
+from coterie.engine.executor.plan_cache import build_validated_plan
 from coterie.engine.files.reader import read_workflow_text
-from coterie.engine.performing.plans import checked_plan
 from coterie.engine.planning.spec_document import spec_from_json, spec_to_bytes
-from coterie.system.given_file import is_engine_file
+from coterie.system.input_files import is_engine_file
 from coterie_protocols.errors import UserError
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "config" / "examples"
@@ -28,7 +28,7 @@ def document(data: bytes) -> None:
         return
     spec = spec_from_json(decoded)
     assert spec_from_json(json.loads(spec_to_bytes(spec))) == spec
-    checked_plan(spec)
+    build_validated_plan(spec)
 
 
 TARGETS: tuple[Callable[[bytes], None], ...] = (file, document)

@@ -8,27 +8,27 @@ from pathlib import Path
 from base58 import b58decode, b58encode
 
 import coterie_protocols
-from coterie_protocols.clock.clock import Clock, NoHeaders
-from coterie_protocols.clock.entering import TOKEN_PREFIX, token_from_text_untrusted, token_to_text
+from coterie_protocols.clock.clock import Clock, EmptyEventReader
 from coterie_protocols.clock.event import decode_event_untrusted
-from coterie_protocols.clock.op_reading import op_untrusted
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.genesis_and_join import TOKEN_PREFIX, token_from_text_untrusted, token_to_text
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Unknown
 from coterie_protocols.encoding import Cid, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.membership.invitation import (
     INVITATION_PREFIX,
+    extract_token_untrusted,
     invitation_from_text_untrusted,
     invitation_to_text,
-    pasted_token_untrusted,
 )
 from coterie_protocols.scheduling.step_records import (
     Annotation,
     JobSteps,
     StepRecord,
     decode_steps_untrusted,
-    steps_to_bytes,
+    encode_steps,
 )
 from coterie_protocols.sync.message_encoding import (
     decode_announcement_untrusted,
@@ -39,9 +39,9 @@ from coterie_protocols.sync.requests import decode_request_untrusted, encode_req
 from coterie_protocols.workflow.registration import (
     RegisteredWorkflow,
     decode_registration_untrusted,
-    registration_to_bytes,
+    encode_registration,
 )
-from coterie_protocols.workflow.sealing import RANDOM_BYTES, NotSealedForUs, open_sealed_untrusted, seal
+from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, open_sealed_untrusted, seal
 
 VECTORS = Path(coterie_protocols.__file__).parent / "vectors"
 SIGNER = SigningKey(bytes(32))
@@ -56,16 +56,16 @@ def value(data: bytes) -> None:
 
 def op(data: bytes) -> None:
     """Any op: what was read can be written and read again."""
-    read = op_untrusted(decode_value_untrusted(data, BYTES_MAX))
+    read = parse_op_untrusted(decode_value_untrusted(data, BYTES_MAX))
     if not isinstance(read, Unknown):
-        assert op_untrusted(decode_value_untrusted(encode(op_to_value(read)), BYTES_MAX)) == read
+        assert parse_op_untrusted(decode_value_untrusted(encode(op_to_value(read)), BYTES_MAX)) == read
 
 
 def event(data: bytes) -> None:
     """An event as if it had been verified, so that the fuzzer gets beyond the signature; then into a clock."""
     read = decode_event_untrusted(data, verify=False)
     assert read.data == data
-    Clock(read.header.coterie or read.cid, NoHeaders()).insert(read)
+    Clock(read.header.coterie or read.cid, EmptyEventReader()).insert(read)
 
 
 def verified_event(data: bytes) -> None:
@@ -111,27 +111,27 @@ def short_token(data: bytes) -> None:
 
 def pasted(data: bytes) -> None:
     """Text around a token."""
-    pasted_token_untrusted(data.decode("latin-1"))
+    extract_token_untrusted(data.decode("latin-1"))
 
 
 def steps(data: bytes) -> None:
     """A record of steps."""
     read = decode_steps_untrusted(data)
-    assert decode_steps_untrusted(steps_to_bytes(read)) == read
+    assert decode_steps_untrusted(encode_steps(read)) == read
 
 
 def sealed(data: bytes) -> None:
     """Sealed secrets: garbage for everybody, and so is what others can read."""
     try:
         open_sealed_untrusted(data.decode("latin-1"), SIGNER.peer_id, SIGNER)
-    except NotSealedForUs:
+    except NotARecipient:
         return
 
 
 def registration(data: bytes) -> None:
     """A registered workflow."""
     read = decode_registration_untrusted(data)
-    assert decode_registration_untrusted(registration_to_bytes(read)) == read
+    assert decode_registration_untrusted(encode_registration(read)) == read
 
 
 TARGETS: tuple[Callable[[bytes], None], ...] = (
@@ -168,9 +168,9 @@ def corpus() -> list[bytes]:
     whole_token = str(invites["token"])
     short = [b58decode(str(each["token"]).removeprefix(INVITATION_PREFIX))[:-4] for each in invites["short tokens"]]
     step = StepRecord(1, "a", "success", "failure", 1, 2, "why", (Annotation("error", "x", line=1),), "# s")
-    record = steps_to_bytes([JobSteps("job", (step,))])
+    record = encode_steps([JobSteps("job", (step,))])
     secrets = seal({"": {"A": "b"}}, SIGNER.peer_id, [SIGNER.peer_id], bytes(RANDOM_BYTES)).encode()
-    registered = registration_to_bytes(RegisteredWorkflow("a.yml", "on: push", variables={"": {"A": "b"}}))
+    registered = encode_registration(RegisteredWorkflow("a.yml", "on: push", variables={"": {"A": "b"}}))
     pasted = f"coterie join {whole_token}".encode()
     return [
         *seeds,

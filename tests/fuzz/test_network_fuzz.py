@@ -21,23 +21,23 @@ from libp2p.pubsub.pb import rpc_pb2
 from libp2p.relay.circuit_v2.pb import circuit_pb2, dcutr_pb2
 from libp2p.utils import encode_varint_prefixed
 
-from contracts.hostile_peer import HostilePeer, hostile_peer
-from contracts.libp2p_station import SETTINGS, Libp2pStation, connect, libp2p_station
+from contracts.hostile_peer import HostilePeer, open_hostile_peer
+from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from coterie.network.addresses import Multiaddr
 from coterie.network.bitswap.messages import PROTOCOL as BITSWAP_PROTOCOL
-from coterie.network.bitswap.messages import Want, encode_answers, encode_wants
-from coterie.network.host.gating import OPEN_TO
+from coterie.network.bitswap.messages import Want, encode_responses, encode_wants
+from coterie.network.host.gating import REQUIRED_TRUST
 from coterie.network.messaging.frames import FRAMES_PROTOCOL
 from coterie.network.messaging.framing import FrameReader, StreamBroken, encode_frame
-from coterie.network.messaging.gossip import topic_of
-from coterie.network.transport.carriers import carrier_of
+from coterie.network.messaging.gossip import derive_topic
+from coterie.network.transport.connection import get_transport
 from coterie_protocols.errors import BadMessage
 
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
 ROUNDS = int(os.environ.get("COTERIE_FUZZ_ROUNDS", "60"))
-PROTOCOLS = ("", *OPEN_TO)
+PROTOCOLS = ("", *REQUIRED_TRUST)
 MESSAGES: Mapping[str, type[Message]] = {
     "/libp2p/autonat/1.0.0": autonat_pb2.Message,
     "/libp2p/circuit/relay/0.2.0/hop": circuit_pb2.HopMessage,
@@ -69,7 +69,7 @@ async def all_frames(pieces: list[bytes], frame_bytes_max: int) -> tuple[list[by
     """The frames that a reader finds, and how it ended."""
     reader, frames = FrameReader(cast("INetStream", Chunks(pieces)), frame_bytes_max, timeout_s=5.0), list[bytes]()
     try:
-        while (frame := await reader.frame()) is not None:
+        while (frame := await reader.read_frame()) is not None:
             frames.append(frame)
     except (StreamBroken, BadMessage) as error:
         return frames, type(error)
@@ -109,15 +109,15 @@ def some_message(rng: random.Random, authors: list[bytes]) -> bytes:
         for name in ("from_id", "seqno", "data", "signature", "key"):
             if rng.random() < 0.7:
                 setattr(publication, name, rng.choice((*authors, some_bytes(rng))))
-        publication.topicIDs.extend(rng.choices([topic_of(SETTINGS.coterie), "another", ""], k=rng.randrange(3)))
+        publication.topicIDs.extend(rng.choices([derive_topic(SETTINGS.coterie), "another", ""], k=rng.randrange(3)))
     for _ in range(rng.randrange(3)):
-        rpc.subscriptions.add(subscribe=rng.random() < 0.5, topicid=rng.choice([topic_of(SETTINGS.coterie), "x"]))
+        rpc.subscriptions.add(subscribe=rng.random() < 0.5, topicid=rng.choice([derive_topic(SETTINGS.coterie), "x"]))
     if rng.random() < 0.5:
         control: Any = rpc.control
         control.ihave.add(topicID="x", messageIDs=[some_bytes(rng)])
         control.iwant.add(messageIDs=[some_bytes(rng), some_bytes(rng)])
-        control.graft.add(topicID=topic_of(SETTINGS.coterie))
-        control.prune.add(topicID=topic_of(SETTINGS.coterie), backoff=rng.randrange(2**40))
+        control.graft.add(topicID=derive_topic(SETTINGS.coterie))
+        control.prune.add(topicID=derive_topic(SETTINGS.coterie), backoff=rng.randrange(2**40))
     if rng.random() < 0.2:
         rpc.senderRecord = some_bytes(rng)
     data = bytearray(rpc.SerializeToString())
@@ -169,11 +169,13 @@ def some_input(rng: random.Random, protocol: str, authors: list[bytes]) -> bytes
         return b"".join(bytes(encode_varint_prefixed(message.SerializePartialToString())) for message in told)
     if protocol == BITSWAP_PROTOCOL and rng.random() < 0.5:
         wants = [Want(some_bytes(rng, 100), rng.choice(("block", "have", "cancel"))) for _ in range(3)]
-        return bytes(encode_varint_prefixed(encode_wants(wants) + encode_answers([(b"", some_bytes(rng))], [], [b"x"])))
+        return bytes(
+            encode_varint_prefixed(encode_wants(wants) + encode_responses([(b"", some_bytes(rng))], [], [b"x"]))
+        )
     return bytes(encode_varint_prefixed(some_bytes(rng)))
 
 
-async def some_muxer_frames(rng: random.Random, hostile: HostilePeer, victim: Libp2pStation) -> None:
+async def some_muxer_frames(rng: random.Random, hostile: HostilePeer, victim: Libp2pNode) -> None:
     """Headers of every type and flag, on a connection of their own."""
     connection = await hostile.dial(victim)
     session: Any = cast(Any, connection.muxed_conn).secured_conn
@@ -183,14 +185,14 @@ async def some_muxer_frames(rng: random.Random, hostile: HostilePeer, victim: Li
             kind, flags, stream = rng.randrange(5), rng.randrange(16), rng.choice((0, 1, 2, 3, 2**32 - 1))
             header = struct.pack("!BBHII", rng.choice((0, 0, 0, 1)), kind, flags, stream, length)
             await session.write(header + bytes(min(length, 100) if kind == 0 else 0))
-    carrier_of(connection.muxed_conn).cut()
+    get_transport(connection.muxed_conn).abort()
 
 
 @pytest.mark.libp2p
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_no_input_reaches_beyond_its_connection(seed: int) -> None:
-    settings = replace(SETTINGS, faults_max=1_000_000, arrivals_at_once_max=1e6)
-    async with libp2p_station(1, settings) as victim, libp2p_station(2) as friend, hostile_peer(3) as hostile:
+    settings = replace(SETTINGS, faults_max=1_000_000, handshake_burst_max=1e6)
+    async with open_libp2p_node(1, settings) as victim, open_libp2p_node(2) as friend, open_hostile_peer(3) as hostile:
         await connect(victim, friend)
         authors = [ID.from_base58(peer).to_bytes() for peer in (victim.peer, friend.peer, hostile.peer)]
         for number in range(ROUNDS):
@@ -200,12 +202,12 @@ async def test_no_input_reaches_beyond_its_connection(seed: int) -> None:
                 await some_muxer_frames(rng, hostile, victim)
             else:
                 with suppress(StreamBroken):  # who does not serve the protocol just now
-                    await hostile.say(victim, protocol, some_input(rng, protocol, authors))
+                    await hostile.send_raw(victim, protocol, some_input(rng, protocol, authors))
         assert friend.network.post(victim.peer, b"still there?")
-        await victim.until(lambda: b"still there?" in victim.frames())
+        await victim.wait_until(lambda: b"still there?" in victim.get_frames())
         assert victim.network.post(friend.peer, b"I am")
-        await friend.until(lambda: b"I am" in friend.frames())
+        await friend.wait_until(lambda: b"I am" in friend.get_frames())
         assert friend.network.connected() == {victim.peer}
         assert len(friend.stimuli) == 2
-        await hostile.say(victim, FRAMES_PROTOCOL, encode_frame(b"a stranger"))
-        await victim.until(lambda: b"a stranger" in victim.frames())  # the input does reach the protocols
+        await hostile.send_raw(victim, FRAMES_PROTOCOL, encode_frame(b"a stranger"))
+        await victim.wait_until(lambda: b"a stranger" in victim.get_frames())  # the input does reach the protocols

@@ -6,9 +6,9 @@ from typing import Final
 
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.workflow.action_file import read_action_untrusted
-from coterie_protocols.workflow.calls import called_workflows
-from coterie_protocols.workflow.deferred_jobs import call_arguments, expand_job, plan_call
-from coterie_protocols.workflow.document import decode_submission_untrusted, submission_to_bytes
+from coterie_protocols.workflow.calls import find_called_workflows
+from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.expressions import ExpressionError, evaluate, evaluate_template
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_workflow
@@ -62,7 +62,7 @@ NEEDS: Final[dict[str, Json]] = {
 def file(data: bytes) -> None:
     """A workflow file: planned, kept, read again, and planned on as a run would."""
     text = data.decode("utf-8", "replace")
-    _plan(text, dict.fromkeys(called_workflows(text), CALLED))
+    _plan(text, dict.fromkeys(find_called_workflows(text), CALLED))
 
 
 def called(data: bytes) -> None:
@@ -73,7 +73,7 @@ def called(data: bytes) -> None:
 def _plan(text: str, files: dict[str, str]) -> None:
     plan = plan_workflow("ci.yml", text, event=None, files=files, require_inputs=False)
     submission = Submission(plan, "push", {}, {}, {"ref": "main"}, files={**files, "ci.yml": text})
-    assert decode_submission_untrusted(submission_to_bytes(submission)) == submission
+    assert decode_submission_untrusted(encode_submission(submission)) == submission
     for job in plan.jobs[:20]:
         _go_on(submission, job)
 
@@ -82,7 +82,7 @@ def _go_on(submission: Submission, job: PlannedJob) -> None:
     if job.deferred:
         assert expand_job(submission, job.job, NEEDS)
     elif job.call is not None:
-        plan_call(submission, job, call_arguments(job.call, {**CONTEXTS, "needs": NEEDS}))
+        plan_call(submission, job, evaluate_call_arguments(job.call, {**CONTEXTS, "needs": NEEDS}))
 
 
 def action(data: bytes) -> None:
@@ -100,7 +100,7 @@ def expression(data: bytes) -> None:
 def submission(data: bytes) -> None:
     """The plan blob of a peer: what is taken can be written and read again."""
     read = decode_submission_untrusted(data)
-    assert decode_submission_untrusted(submission_to_bytes(read)) == read
+    assert decode_submission_untrusted(encode_submission(read)) == read
 
 
 TARGETS: Final[tuple[Callable[[bytes], None], ...]] = (file, called, action, expression, submission)
@@ -109,7 +109,7 @@ TARGETS: Final[tuple[Callable[[bytes], None], ...]] = (file, called, action, exp
 def corpus() -> list[bytes]:
     """Makes a seed for each target, with most of what there is."""
     plan = plan_workflow("ci.yml", WORKFLOW, event="push")
-    written = submission_to_bytes(Submission(plan, "push", {"a": [1]}, {"b": True}, {"sha": "1"}, {"x": "y"}))
+    written = encode_submission(Submission(plan, "push", {"a": [1]}, {"b": True}, {"sha": "1"}, {"x": "y"}))
     return [WORKFLOW.encode(), CALLED.encode(), ACTION.encode(), EXPRESSION.encode(), written]
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import pytest
 
-from support.node_packages import locked_packages
+from support.node_packages import install_locked_packages
 
 OBSERVER: Final = Path(__file__).with_name("observer")
 LINE_S_MAX: Final = 90.0
@@ -78,7 +78,7 @@ class JsProcess:
 @contextmanager
 def js_process(folder: Path, script: str, *arguments: str) -> Generator[JsProcess]:
     """Runs one of the programs in `observer`; its complaints go to a file in `folder`."""
-    process = JsProcess(["node", str(locked_packages(OBSERVER) / script), *arguments], folder / f"{script}.log")
+    process = JsProcess(["node", str(install_locked_packages(OBSERVER) / script), *arguments], folder / f"{script}.log")
     try:
         yield process
     finally:

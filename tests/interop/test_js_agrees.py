@@ -9,19 +9,19 @@ from typing import Any, Final
 import pytest
 
 from coterie_protocols.clock.event import decode_event_untrusted
-from coterie_protocols.encoding import Value, cid_of_blob, link
+from coterie_protocols.encoding import Value, blob_cid_from_digest, encode_link
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.formats.unixfs import LEAF_BYTES, cid_of_file
+from coterie_protocols.formats.unixfs import LEAF_BYTES, compute_file_cid
 from interop.js_process import js_process
 from protocols.building import Pen, key, raw_body, seal
 from protocols.generate_vectors import story
 from protocols.histories import PLANS, RIVALS, History, Observer, random_moves
 from protocols.mangling import spoilt
 from protocols.odd_signatures import peers_of_small_order
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 PEN: Final = Pen()
-EVENT, BLOB, LARGE_BLOB = PEN.coterie, cid_of_blob(bytes(32)), cid_of_file(bytes(LEAF_BYTES + 1))
+EVENT, BLOB, LARGE_BLOB = PEN.coterie, blob_cid_from_digest(bytes(32)), compute_file_cid(bytes(LEAF_BYTES + 1))
 NUMBERS: Final = (*(0, 1, 64, 100, 1000, 1024, 10_000, 1_000_000, 2**53), *(-1, 1.0, 1.5, 1000.5, 2**64 - 1))
 LENGTHS: Final = (32, 64, 256, 400, 512, 16_384)
 BORDERS: Final[tuple[Value, ...]] = (
@@ -31,7 +31,17 @@ BORDERS: Final[tuple[Value, ...]] = (
     *([], {}, ["a"], ["a", "a"], [["a", "b"]], [["a"]], [1], {"a": "b"}, {"a": 1}, {"": "x" * 257}),
     *(["a"] * (most + more) for most in (4, 32, 64, 512) for more in (0, 1)),
     *({str(n): "" for n in range(most)} for most in (32, 33, 64, 65, 256, 257)),
-    *(EVENT, EVENT.upper(), EVENT[:-1] + "b", BLOB, LARGE_BLOB, link(EVENT), link(BLOB), b"\xaa\x00", b"\x00"),
+    *(
+        EVENT,
+        EVENT.upper(),
+        EVENT[:-1] + "b",
+        BLOB,
+        LARGE_BLOB,
+        encode_link(EVENT),
+        encode_link(BLOB),
+        b"\xaa\x00",
+        b"\x00",
+    ),
     *(key(1).peer_id, key(1).peer_id + "1", *peers_of_small_order()[:4]),
     {"name": "g"},
     {"name": "g", "pending": 0},
@@ -54,7 +64,7 @@ def is_taken(data: bytes) -> bool:
         return False
 
 
-@pytest.mark.parametrize("share", [5, *nightly([1])])
+@pytest.mark.parametrize("share", [5, *mark_nightly([1])])
 def test_both_refuse_the_same(tmp_path: Path, share: int) -> None:
     """It tries one in `share` of all events that are spoilt in one place."""
     bodies: dict[str, Any] = {}
@@ -78,7 +88,7 @@ def test_both_refuse_the_same(tmp_path: Path, share: int) -> None:
     assert [data for data, we, they in zip(events, ours, theirs, strict=True) if we != they] == []
 
 
-@pytest.mark.parametrize("seed", [0, *nightly(range(10, 40, 10))])
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(10, 40, 10))])
 def test_both_draw_the_same_from_long_histories(seed: int, tmp_path: Path) -> None:
     with js_process(tmp_path, "compare.js") as other:
         for each in range(seed, seed + 10):

@@ -9,11 +9,11 @@ from pathlib import Path
 import libipld
 import pytest
 
-from coterie.app.founding import found
-from coterie_protocols.formats.protobuf import V0_PREFIX, DagLink, sized, varint
+from coterie.app.init_and_join import init_coterie
+from coterie_protocols.formats.protobuf import V0_PREFIX, DagLink, encode_varint, prefix_with_length
 from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, FileTree
 from interop.kubo import Kubo, kubo_node
-from support.real_daemon import Daemon, coterie, daemons
+from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie
 
 WORKFLOW = """
 on: push
@@ -38,9 +38,11 @@ def name_by_version_0(data: bytes) -> str:
     tree = FileTree()
     for at in range(0, len(data), LEAF_BYTES):
         leaf = data[at : at + LEAF_BYTES]
-        block = b"\x0a" + sized(b"\x08\x02\x12" + sized(leaf) + b"\x18" + varint(len(leaf)))
+        block = b"\x0a" + prefix_with_length(
+            b"\x08\x02\x12" + prefix_with_length(leaf) + b"\x18" + encode_varint(len(leaf))
+        )
         tree.add(DagLink(V0_PREFIX + hashlib.sha256(block).digest(), len(leaf), len(block)))
-    return libipld.encode_cid(tree.root().cid)
+    return libipld.encode_cid(tree.finish().cid)
 
 
 def test_our_trees_are_those_of_kubo(kubo: Kubo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -52,15 +54,15 @@ def test_our_trees_are_those_of_kubo(kubo: Kubo, tmp_path: Path, monkeypatch: py
         assert kubo.add(tmp_path / "file", only_hash=True) == name_by_version_0(data)
 
 
-def daemon_that_trusts(kubo: Kubo, folder: Path) -> Daemon:
+def daemon_that_trusts(kubo: Kubo, folder: Path) -> DaemonProcess:
     """A daemon whose blobs that node may have, and that is connected to it."""
-    found(folder / "one", "with a node")
-    daemon = Daemon(folder / "one", wrapped_in=("env", f"COTERIE_BLOB_READERS={kubo.peer}"))
-    daemon.start().ready()
+    init_coterie(folder / "one", "with a node")
+    daemon = DaemonProcess(folder / "one", wrapper=("env", f"COTERIE_BLOB_READERS={kubo.peer}"))
+    daemon.start().wait_until_ready()
     return daemon
 
 
-def address_of(daemon: Daemon) -> str:
+def address_of(daemon: DaemonProcess) -> str:
     status = daemon.client.status()
     return f"{status['addresses'][0]}/p2p/{status['peer']}"
 
@@ -68,15 +70,15 @@ def address_of(daemon: Daemon) -> str:
 def test_kubo_fetches_the_artifacts_of_a_run(kubo: Kubo, tmp_path: Path) -> None:
     (tmp_path / "ci.yml").write_text(WORKFLOW)
     daemon = daemon_that_trusts(kubo, tmp_path)
-    with daemons(daemon):
+    with kill_on_exit(daemon):
         run = daemon.submit(tmp_path / "ci.yml")
-        assert daemon.finished(run)["status"] == "success"
+        assert daemon.wait_until_finished(run)["status"] == "success"
         kubo.connect(address_of(daemon))
         for artifact in daemon.client.artifacts(run)["artifacts"]:
             fetched, own = tmp_path / artifact["name"], tmp_path / "own"
             kubo.download(artifact["blob"], fetched)
             assert fetched.stat().st_size == artifact["size_bytes"]
-            ended = daemon.coterie("blob", "get", artifact["blob"], "-o", own)
+            ended = daemon.run_command("blob", "get", artifact["blob"], "-o", own)
             assert (ended.code, own.read_bytes()) == (0, fetched.read_bytes())
 
 
@@ -87,26 +89,26 @@ def test_what_kubo_has_can_be_had_here(kubo: Kubo, tmp_path: Path) -> None:
     (folder / "note").write_text("hello")
     cid, of_folder = kubo.add(file), kubo.add(folder)
     daemon = daemon_that_trusts(kubo, tmp_path)
-    with daemons(daemon):
-        ended = daemon.coterie("blob", "get", cid, "--from", kubo.address, "-o", got, "--json")
+    with kill_on_exit(daemon):
+        ended = daemon.run_command("blob", "get", cid, "--from", kubo.address, "-o", got, "--json")
         assert json.loads(ended.stdout)["size_bytes"] == 3_000_000
         assert got.read_bytes() == file.read_bytes()
 
         got.unlink()
-        assert daemon.coterie("blob", "get", cid, "-o", got).code == 0, "our own node is asked without --from"
+        assert daemon.run_command("blob", "get", cid, "-o", got).code == 0, "our own node is asked without --from"
         assert got.read_bytes() == file.read_bytes()
 
-        ended = daemon.coterie("blob", "get", of_folder, "--from", kubo.peer, "-o", got)
-        ended.refused(2, "directory", f"note is {kubo.add(folder / 'note', only_hash=True)}")
+        ended = daemon.run_command("blob", "get", of_folder, "--from", kubo.peer, "-o", got)
+        ended.assert_error(2, "directory", f"note is {kubo.add(folder / 'note', only_hash=True)}")
 
 
 def test_a_stranger_learns_nothing(kubo: Kubo, tmp_path: Path) -> None:
-    found(tmp_path / "one", "closed")
-    daemon = Daemon(tmp_path / "one").start()
-    with daemons(daemon):
-        daemon.ready()
+    init_coterie(tmp_path / "one", "closed")
+    daemon = DaemonProcess(tmp_path / "one").start()
+    with kill_on_exit(daemon):
+        daemon.wait_until_ready()
         (tmp_path / "secret").write_text("secret")
-        cid = coterie("blob", "put", tmp_path / "secret", socket=daemon.socket).stdout.strip()
+        cid = run_coterie("blob", "put", tmp_path / "secret", socket=daemon.socket).stdout.strip()
         kubo.connect(address_of(daemon))
         with pytest.raises(TimeoutError):
             kubo.download(cid, tmp_path / "got", timeout_s=3)

@@ -10,11 +10,11 @@ import pytest
 import trio
 from libp2p.peer.id import ID
 
-from contracts.hostile_peer import HostilePeer, hostile_peer
-from contracts.libp2p_station import SETTINGS, libp2p_station
-from contracts.network_contract import eventually
+from contracts.hostile_peer import HostilePeer, open_hostile_peer
+from contracts.libp2p_node import SETTINGS, open_libp2p_node
+from contracts.network_contract import poll_until
 from coterie.network.addresses import Multiaddr
-from coterie.network.connections.dialling import first_cause
+from coterie.network.connections.dialer import format_root_cause
 from coterie.settings.settings_file import read_network_key
 from coterie_protocols.stimuli import PeerConnected
 from interop.kubo import Kubo, kubo_node
@@ -44,7 +44,7 @@ async def kubo(tmp_path: Path) -> AsyncGenerator[Kubo]:
 @asynccontextmanager
 async def visitor(key: bytes | None) -> AsyncGenerator[HostilePeer]:
     """A host of ours with this key."""
-    async with hostile_peer(2, replace(SETTINGS, network_key=key)) as host:
+    async with open_hostile_peer(2, replace(SETTINGS, network_key=key)) as host:
         yield host
 
 
@@ -52,26 +52,26 @@ async def refusal(host: HostilePeer, node: Kubo) -> str:
     """Dials the node in vain, and returns the reason."""
     with trio.fail_after(20), pytest.raises(Exception) as caught:
         await host.swarm.dial_addr(Multiaddr(node.address.split("/p2p/")[0]), ID.from_base58(node.peer))
-    return first_cause(caught.value)
+    return format_root_cause(caught.value)
 
 
 async def test_with_the_same_key_each_reaches_the_other(kubo: Kubo, tmp_path: Path) -> None:
     settings = replace(SETTINGS, network_key=write_key(tmp_path, KEY))
-    async with libp2p_station(1, settings) as station, visitor(settings.network_key) as host:
+    async with open_libp2p_node(1, settings) as station, visitor(settings.network_key) as host:
         with trio.fail_after(20):
             await host.swarm.dial_addr(Multiaddr(kubo.address.split("/p2p/")[0]), ID.from_base58(kubo.peer))
         address = f"{station.network.addresses()[0]}/p2p/{station.peer}"
         await trio.to_thread.run_sync(kubo.connect, address)
-        await station.until(lambda: bool(station.of(PeerConnected)))
+        await station.wait_until(lambda: bool(station.get_stimuli(PeerConnected)))
 
 
 async def test_without_it_neither_gets_a_word_out_of_the_other(kubo: Kubo, tmp_path: Path) -> None:
     async with visitor(write_key(tmp_path, OTHER_KEY)) as other, visitor(None) as keyless:
         assert "network key" in await refusal(other, kubo)
         await refusal(keyless, kubo)
-    async with libp2p_station(1, replace(SETTINGS, network_key=write_key(tmp_path, OTHER_KEY))) as station:
+    async with open_libp2p_node(1, replace(SETTINGS, network_key=write_key(tmp_path, OTHER_KEY))) as station:
         address = f"{station.network.addresses()[0]}/p2p/{station.peer}"
         with pytest.raises(OSError, match="ConnectToPeer"):
             await trio.to_thread.run_sync(kubo.connect, address)
-        assert station.of(PeerConnected) == []
-        await eventually(lambda: station.libp2p.counters().dropped.get(HAS_ANOTHER, 0) >= 1)
+        assert station.get_stimuli(PeerConnected) == []
+        await poll_until(lambda: station.libp2p.counters().dropped.get(HAS_ANOTHER, 0) >= 1)

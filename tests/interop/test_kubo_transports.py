@@ -8,8 +8,8 @@ import trio
 from libp2p.host.ping import PingService
 from libp2p.peer.id import ID
 
-from contracts.hostile_peer import hostile_peer
-from contracts.libp2p_station import SETTINGS, libp2p_station
+from contracts.hostile_peer import open_hostile_peer
+from contracts.libp2p_node import SETTINGS, open_libp2p_node
 from contracts.network_contract import DEADLINE_S
 from coterie.network.addresses import Multiaddr
 from coterie_protocols.identity import PeerId
@@ -22,11 +22,11 @@ pytestmark = pytest.mark.libp2p
 @pytest.mark.parametrize("listen", ["/ip4/127.0.0.1/tcp/0/ws"])
 async def test_each_side_dials_the_other(listen: str, tmp_path: Path) -> None:
     with kubo_node(tmp_path / "kubo", swarm=[listen]) as kubo:
-        async with hostile_peer(2) as host:
+        async with open_hostile_peer(2) as host:
             with trio.fail_after(DEADLINE_S):
                 await host.swarm.dial_addr(Multiaddr(kubo.address.split("/p2p/")[0]), ID.from_base58(kubo.peer))
                 await PingService(host.host).ping(ID.from_base58(kubo.peer), 3)
-        async with libp2p_station(1, replace(SETTINGS, listen=(listen,))) as station:
+        async with open_libp2p_node(1, replace(SETTINGS, listen=(listen,))) as station:
             address = f"{station.network.addresses()[0]}/p2p/{station.peer}"
             await trio.to_thread.run_sync(kubo.connect, address)
-            await station.until(lambda: station.of(PeerConnected) == [PeerConnected(PeerId(kubo.peer))])
+            await station.wait_until(lambda: station.get_stimuli(PeerConnected) == [PeerConnected(PeerId(kubo.peer))])

@@ -5,12 +5,12 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from coterie.app.founding import found, join
+from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Document
 from interop.js_process import OBSERVER, js_process
-from support.node_packages import locked_packages
-from support.old_daemon import OLD_EVENTS, forgetful_daemon
-from support.real_daemon import Daemon, daemons, until
+from support.daemon_with_history import OLD_EVENTS, make_pruning_daemon
+from support.node_packages import install_locked_packages
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 WORKFLOW = """
 on: push
@@ -30,7 +30,7 @@ jobs:
 def test_it_passes_all_vectors() -> None:
     command = ["node", "check_vectors.js"]
     ended = subprocess.run(
-        command, cwd=locked_packages(OBSERVER), capture_output=True, text=True, timeout=60, check=False
+        command, cwd=install_locked_packages(OBSERVER), capture_output=True, text=True, timeout=60, check=False
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
 
@@ -42,10 +42,10 @@ def same(daemon: Document, observed: Any) -> bool:
 
 
 def test_it_follows_a_coterie_by_gossip(tmp_path: Path) -> None:
-    found(tmp_path / "one", "two")
-    one, two = Daemon(tmp_path / "one"), Daemon(tmp_path / "two")
-    with daemons(one, two):
-        one.start().ready()
+    init_coterie(tmp_path / "one", "two")
+    one, two = DaemonProcess(tmp_path / "one"), DaemonProcess(tmp_path / "two")
+    with kill_on_exit(one, two):
+        one.start().wait_until_ready()
         join(
             tmp_path / "two",
             one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"],
@@ -53,25 +53,25 @@ def test_it_follows_a_coterie_by_gossip(tmp_path: Path) -> None:
             (),
             2,
         )
-        two.start().ready()
+        two.start().wait_until_ready()
         (tmp_path / "ci.yml").write_text(WORKFLOW)
-        assert one.finished(one.submit(tmp_path / "ci.yml"))["status"] == "failure"
+        assert one.wait_until_finished(one.submit(tmp_path / "ci.yml"))["status"] == "failure"
 
-        token = json.loads(one.coterie("invite", "--role", "observe", "--json").stdout)["token"]
+        token = json.loads(one.run_command("invite", "--role", "observe", "--json").stdout)["token"]
         with js_process(tmp_path, "observe.js", token, "--json", "--state", str(tmp_path / "state")) as observer:
             seen = observer.until(lambda it: same(one.client.clock(), it))
             peer = seen["peer"]
             until(one.client.members, lambda it: state_of(peer, it) == "alive", 15)
 
             run = two.submit(tmp_path / "ci.yml")
-            two.finished(run)
+            two.wait_until_finished(run)
             later = observer.until(lambda it: same(two.client.clock(), it))
             assert later["events"] > seen["events"]
-            stored = json.loads(two.coterie("store", "verify", "--json").stdout)  # by now there may be newer events
+            stored = json.loads(two.run_command("store", "verify", "--json").stdout)  # by now there may be newer events
             assert stored["rebuilt_digest"] == stored["live_digest"]
 
-            assert one.coterie("peer", "remove", "two", "--yes").code == 0  # now members speak under another name
-            one.finished(one.submit(tmp_path / "ci.yml"))
+            assert one.run_command("peer", "remove", "two", "--yes").code == 0  # now members speak under another name
+            one.wait_until_finished(one.submit(tmp_path / "ci.yml"))
             observer.until(lambda it: same(one.client.clock(), it))
             assert state_of(peer, one.client.members()) == "alive"
         until(one.client.members, lambda it: state_of(peer, it) == "gone", 15)
@@ -81,11 +81,11 @@ def test_it_follows_a_coterie_by_gossip(tmp_path: Path) -> None:
 
 
 def test_it_takes_over_a_clock_that_forgot(tmp_path: Path) -> None:
-    one = forgetful_daemon(tmp_path / "one")
-    with daemons(one):
-        one.start().ready()
+    one = make_pruning_daemon(tmp_path / "one")
+    with kill_on_exit(one):
+        one.start().wait_until_ready()
         until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, 180)
-        token = json.loads(one.coterie("invite", "--role", "observe", "--json").stdout)["token"]
+        token = json.loads(one.run_command("invite", "--role", "observe", "--json").stdout)["token"]
         with js_process(tmp_path, "observe.js", token, "--json") as observer:
             observer.until(lambda it: same(one.client.clock(), it))
 

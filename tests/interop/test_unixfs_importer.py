@@ -2,8 +2,8 @@
 
 import json
 
-from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, cid_of_file
-from support.node_packages import node_packages, run_node
+from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, compute_file_cid
+from support.node_packages import install_node_packages, run_node
 
 SIZES = (0, 1, LEAF_BYTES, LEAF_BYTES + 1, LEAF_BYTES * LINKS_MAX, LEAF_BYTES * LINKS_MAX + 1)
 SCRIPT = """
@@ -25,7 +25,7 @@ console.log(JSON.stringify(names))
 
 
 def test_the_names_are_those_of_the_importer() -> None:
-    folder = node_packages("ipfs-unixfs-importer@15.4.0")
+    folder = install_node_packages("ipfs-unixfs-importer@15.4.0")
     theirs = json.loads(run_node(folder, SCRIPT, json.dumps(SIZES)))
     cycle = bytes(range(251))
-    assert theirs == [cid_of_file((cycle * (size // 251 + 1))[:size]) for size in SIZES]
+    assert theirs == [compute_file_cid((cycle * (size // 251 + 1))[:size]) for size in SIZES]

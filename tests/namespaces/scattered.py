@@ -4,9 +4,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coterie.app.founding import found, join
+from coterie.app.init_and_join import init_coterie, join
 from namespaces.lab import Lab, Machine, Nat
-from support.real_daemon import Daemon, until
+from support.real_daemon import DaemonProcess, until
 
 LISTEN: Final = "/ip4/0.0.0.0/tcp/7411"
 CONNECTED_S_MAX: Final = 60.0
@@ -30,13 +30,13 @@ class Scattered:
     def __init__(self, lab: Lab, folder: Path) -> None:
         self._lab = lab
         self._folder = folder
-        self.daemons: dict[str, Daemon] = {}
+        self.daemons: dict[str, DaemonProcess] = {}
         self.machines: dict[str, Machine] = {}
         self._hosting = lab.switch("hosting", "203.0.113.0/24")
         self._internet = lab.switch("internet", "198.51.100.0/24")
         self._core = lab.router("core", outside=self._hosting, inside=self._internet, nat="none")
 
-    def in_public(self, name: str, **settings: object) -> Daemon:
+    def in_public(self, name: str, **settings: object) -> DaemonProcess:
         """A member that anybody can dial."""
         return self._member(name, self.public_machine(name), settings)
 
@@ -46,42 +46,42 @@ class Scattered:
         machine.run("ip", "route", "add", "default", "via", str(self._core.address))
         return machine
 
-    def at_home(self, name: str, nat: Nat = "cone", line: Line = GOOD_LINE, **settings: object) -> Daemon:
+    def at_home(self, name: str, nat: Nat = "cone", line: Line = GOOD_LINE, **settings: object) -> DaemonProcess:
         """A member behind a gateway of its own, which lets nobody in."""
         home = self._lab.switch(f"{name}s", f"192.168.{len(self.daemons)}.0/24")
         self._lab.router(f"{name}-box", outside=self._internet, inside=home, nat=nat)
         machine = self._lab.machine(name, home, delay_ms=line.delay_ms, loss=line.loss)
         return self._member(name, machine, settings)
 
-    def _member(self, name: str, machine: Machine, settings: dict[str, object]) -> Daemon:
+    def _member(self, name: str, machine: Machine, settings: dict[str, object]) -> DaemonProcess:
         place = self._folder / name
         if self.daemons:
             for other in self.daemons.values():
-                other.ready()  # several that begin at once take longer than one after the other
+                other.wait_until_ready()  # several that begin at once take longer than one after the other
             founder = next(iter(self.daemons.values()))
             invitation = founder.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})
             join(place, invitation["token"], name, (), 2)
         else:
-            found(place, "scattered")
-        daemon = Daemon(place, LISTEN, machine.prefix, settings={**SETTINGS, **settings})
+            init_coterie(place, "scattered")
+        daemon = DaemonProcess(place, LISTEN, machine.prefix, settings={**SETTINGS, **settings})
         self.daemons[name], self.machines[name] = daemon, machine
         return daemon.start()
 
     def end(self) -> None:
         """Ends all daemons."""
         for daemon in self.daemons.values():
-            daemon.end()
+            daemon.kill()
 
 
-def all_connected(*daemons: Daemon) -> None:
+def all_connected(*daemons: DaemonProcess) -> None:
     """Each is connected to all others."""
     for daemon in daemons:
-        daemon.ready()
+        daemon.wait_until_ready()
     for daemon in daemons:
         until(daemon.client.status, lambda it: it["connected"] >= len(daemons) - 1, CONNECTED_S_MAX)
 
 
-def peer_of(daemon: Daemon) -> str:
+def peer_of(daemon: DaemonProcess) -> str:
     """Its id."""
     peer: str = daemon.client.status()["peer"]
     return peer

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found, join
+from coterie.app.init_and_join import init_coterie, join
 from interop.kubo import kubo_node
 from namespaces.lab import Lab, Machine, Switch, require_lab
-from support.real_daemon import Daemon, daemons, until
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 LISTEN = "/ip4/0.0.0.0/tcp/7411"
@@ -24,16 +24,16 @@ def lab() -> Generator[Lab]:
         yield made
 
 
-def pair(folder: Path, machines: tuple[Machine, Machine], **settings: object) -> tuple[Daemon, Daemon]:
+def pair(folder: Path, machines: tuple[Machine, Machine], **settings: object) -> tuple[DaemonProcess, DaemonProcess]:
     """Two members on two machines, of which neither knows an address of the other."""
-    found(folder / "one", "pair")
+    init_coterie(folder / "one", "pair")
     one, two = (
-        Daemon(folder / name, LISTEN, machine.prefix, settings={"port_mapping": False, **settings})
+        DaemonProcess(folder / name, LISTEN, machine.prefix, settings={"port_mapping": False, **settings})
         for name, machine in zip(("one", "two"), machines, strict=True)
     )
     one.listen = "/ip4/127.0.0.1/tcp/0"  # what the invitation says is of no use elsewhere
-    with daemons(one):
-        one.start().ready()
+    with kill_on_exit(one):
+        one.start().wait_until_ready()
         token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
         one.stop()
     join(folder / "two", token, "two", (), 2)
@@ -64,7 +64,7 @@ def public_nodes(lab: Lab, internet: Switch, folder: Path, count: int) -> Genera
         yield addresses
 
 
-def meet(one: Daemon, two: Daemon, within_s: float) -> None:
+def meet(one: DaemonProcess, two: DaemonProcess, within_s: float) -> None:
     """Waits until both know each other as members, and are connected."""
     began = time.monotonic()
     for daemon in (one, two):
@@ -75,28 +75,28 @@ def meet(one: Daemon, two: Daemon, within_s: float) -> None:
 def test_members_on_one_network_find_each_other_with_nothing_configured(lab: Lab, tmp_path: Path) -> None:
     home = lab.switch("home", "192.168.7.0/24")
     one, two = pair(tmp_path, (lab.machine("one", home), lab.machine("two", home)), public_network=False)
-    with daemons(one, two):
-        one.start().ready()
-        two.start().ready()
+    with kill_on_exit(one, two):
+        one.start().wait_until_ready()
+        two.start().wait_until_ready()
         meet(one, two, 30)
 
 
 def test_newcomers_get_acquainted_while_who_invited_them_is_away(lab: Lab, tmp_path: Path) -> None:
     """Neither has ever heard of the other."""
     home = lab.switch("home", "192.168.7.0/24")
-    found(tmp_path / "founder", "three")
-    with daemons(founder := Daemon(tmp_path / "founder")):
-        founder.start().ready()
+    init_coterie(tmp_path / "founder", "three")
+    with kill_on_exit(founder := DaemonProcess(tmp_path / "founder")):
+        founder.start().wait_until_ready()
         invitation = {"roles": ["work", "submit"], "uses": 2, "valid_s": 600.0}
         token = founder.client.invite(invitation)["long_token"]  # with a short one, a member has to let them in first
     newcomers = [
-        Daemon(tmp_path / name, LISTEN, lab.machine(name, home).prefix, settings={"public_network": False})
+        DaemonProcess(tmp_path / name, LISTEN, lab.machine(name, home).prefix, settings={"public_network": False})
         for name in ("two", "three")
     ]
-    with daemons(*newcomers):
+    with kill_on_exit(*newcomers):
         for newcomer in newcomers:
             join(newcomer.data_dir, token, newcomer.data_dir.name, (), 2)
-            newcomer.start().ready()
+            newcomer.start().wait_until_ready()
         for newcomer in newcomers:
             until(newcomer.client.status, lambda status: (status["members"], status["connected"]) == (3, 1), 30)
 
@@ -107,16 +107,16 @@ def test_members_anywhere_find_each_other_through_public_kubo_nodes(lab: Lab, tm
     with public_nodes(lab, internet, tmp_path, 3) as addresses:
         settings = {"local_discovery": False, "public_network": True, "ipfs_nodes": addresses[1:2]}
         one, two = pair(tmp_path, (lab.machine("one", internet), lab.machine("two", internet)), **settings)
-        with daemons(one, two):
-            one.start().ready()
-            two.start().ready()
+        with kill_on_exit(one, two):
+            one.start().wait_until_ready()
+            two.start().wait_until_ready()
             meet(one, two, 60)
 
 
 def test_kubo_sees_a_member_as_any_node_of_the_local_network(lab: Lab, tmp_path: Path) -> None:
     home = lab.switch("home", "192.168.7.0/24")
     kubo, machine = lab.machine("kubo", home), lab.machine("one", home)
-    found(tmp_path / "one", "alone")
+    init_coterie(tmp_path / "one", "alone")
     config = {"Discovery": {"MDNS": {"Enabled": True}}}
     with (
         kubo_node(
@@ -126,9 +126,11 @@ def test_kubo_sees_a_member_as_any_node_of_the_local_network(lab: Lab, tmp_path:
             config=config,
             wrapped_in=kubo.prefix,
         ) as node,
-        daemons(one := Daemon(tmp_path / "one", LISTEN, machine.prefix, settings={"public_network": False})),
+        kill_on_exit(
+            one := DaemonProcess(tmp_path / "one", LISTEN, machine.prefix, settings={"public_network": False})
+        ),
     ):
-        peer = one.start().ready()["peer"]
+        peer = one.start().wait_until_ready()["peer"]
         until(node.peers, lambda peers: peer in peers, 30)
 
 
@@ -142,7 +144,7 @@ def test_members_behind_two_gateways_find_each_other_with_public_nodes_alone(lab
     with public_nodes(lab, internet, tmp_path, 2) as addresses:
         settings = {"local_discovery": False, "public_network": True, "ipfs_nodes": addresses}
         one, two = pair(tmp_path, (lab.machine("one", homes[0]), lab.machine("two", homes[1])), **settings)
-        with daemons(one, two):
-            one.start().ready()
-            two.start().ready()
+        with kill_on_exit(one, two):
+            one.start().wait_until_ready()
+            two.start().wait_until_ready()
             meet(one, two, 120)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found, join
+from coterie.app.init_and_join import init_coterie, join
 from namespaces.lab import Lab, Machine, require_lab
-from support.real_daemon import Daemon, daemons, until
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 LISTEN = "/ip4/0.0.0.0/tcp/7411"
@@ -23,22 +23,22 @@ def lab() -> Generator[Lab]:
         yield made
 
 
-def connected(daemon: Daemon, count: int, within_s: float) -> float:
+def connected(daemon: DaemonProcess, count: int, within_s: float) -> float:
     """Returns the seconds until so many others are connected."""
     began = time.monotonic()
     until(daemon.client.status, lambda status: status["connected"] == count, within_s)
     return time.monotonic() - began
 
 
-def start(folder: Path, office: Machine, laptop: Machine) -> tuple[Daemon, Daemon]:
+def start(folder: Path, office: Machine, laptop: Machine) -> tuple[DaemonProcess, DaemonProcess]:
     """Two members, connected."""
-    found(folder / "office", "pair")
-    one = Daemon(folder / "office", LISTEN, office.prefix, settings=QUIET)
-    two = Daemon(folder / "laptop", LISTEN, laptop.prefix, settings=QUIET)
-    one.start().ready()
+    init_coterie(folder / "office", "pair")
+    one = DaemonProcess(folder / "office", LISTEN, office.prefix, settings=QUIET)
+    two = DaemonProcess(folder / "laptop", LISTEN, laptop.prefix, settings=QUIET)
+    one.start().wait_until_ready()
     token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
     join(folder / "laptop", token, "laptop", (), 2)
-    two.start().ready()
+    two.start().wait_until_ready()
     for daemon in (one, two):
         connected(daemon, 1, 20)
     return one, two
@@ -47,7 +47,7 @@ def start(folder: Path, office: Machine, laptop: Machine) -> tuple[Daemon, Daemo
 def test_a_cut_cable_is_noticed_and_so_is_its_end(lab: Lab, tmp_path: Path) -> None:
     home = lab.switch("home", "192.168.7.0/24")
     office, laptop = lab.machine("office", home), lab.machine("laptop", home)
-    with daemons(*(pair := start(tmp_path, office, laptop))):
+    with kill_on_exit(*(pair := start(tmp_path, office, laptop))):
         laptop.unplug()
         noticed_s = max(connected(daemon, 0, 20) for daemon in pair)
         time.sleep(20)
@@ -63,7 +63,7 @@ def test_a_laptop_that_moves_is_back_at_once(lab: Lab, tmp_path: Path) -> None:
     office = lab.machine("office", internet)
     lab.router("box", outside=internet, inside=home)
     laptop = lab.machine("laptop", home)
-    with daemons(*(pair := start(tmp_path, office, laptop))):
+    with kill_on_exit(*(pair := start(tmp_path, office, laptop))):
         old = f"{laptop.address}/24"
         laptop.run("ip", "address", "delete", old, "dev", "eth0")
         noticed_s = connected(pair[1], 0, 5)

@@ -7,7 +7,7 @@ import pytest
 
 from namespaces.lab import Lab, require_lab
 from namespaces.scattered import Scattered, all_connected, peer_of
-from support.real_daemon import Daemon, until
+from support.real_daemon import DaemonProcess, until
 
 pytestmark = pytest.mark.daemons
 
@@ -32,23 +32,23 @@ def scattered(tmp_path: Path) -> Generator[Scattered]:
             members.end()
 
 
-def runs_afar(daemon: Daemon, folder: Path, seconds: int = 0) -> None:
+def runs_afar(daemon: DaemonProcess, folder: Path, seconds: int = 0) -> None:
     """A job of this daemon's runs at the one with the label `far`, once, and its output comes back."""
     flow = folder / "flow.yml"
     flow.write_text(FLOW.replace("SECONDS", str(seconds)))
     run = daemon.submit(flow)
-    ended = daemon.finished(run, 60.0)
+    ended = daemon.wait_until_finished(run, 60.0)
     assert (ended["status"], ended["jobs"][0]["attempt"]) == ("success", 1)
-    assert "greetings from afar" in daemon.coterie("workflow", "logs", run).stdout
+    assert "greetings from afar" in daemon.run_command("workflow", "logs", run).stdout
 
 
-def relayed(daemon: Daemon) -> list[str]:
+def relayed(daemon: DaemonProcess) -> list[str]:
     """The peers that it reaches through a relay alone."""
     peers: list[str] = daemon.client.network()["report"]["relay"]["peers"]
     return peers
 
 
-def learns(daemon: Daemon, reachable: str, nat: str) -> None:
+def learns(daemon: DaemonProcess, reachable: str, nat: str) -> None:
     """Waits until a daemon knows whether others can dial it, and what its gateway does."""
     until(
         lambda: daemon.client.network()["report"]["nat"],
@@ -63,7 +63,7 @@ def test_two_at_home_find_a_hole_in_both_gateways(scattered: Scattered, tmp_path
     all_connected(relay, near, far)
     runs_afar(near, tmp_path)
     until(lambda: relayed(near) + relayed(far), lambda peers: not peers, 20.0)
-    relay.end()
+    relay.kill()
     runs_afar(near, tmp_path)
 
 
@@ -76,7 +76,7 @@ def test_where_there_is_no_hole_members_relay_and_stand_in_for_each_other(scatte
     learns(relays[0], "yes", "open")
     learns(near, "no", "cone")
     learns(far, "no", "symmetric")
-    relays[0].end()
+    relays[0].kill()
     runs_afar(near, tmp_path)
 
 

@@ -43,7 +43,7 @@ def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, Scattered]]:
 def test_a_public_relay_will_do(kubo_and_members: tuple[Kubo, Scattered], tmp_path: Path) -> None:
     node, members = kubo_and_members
     near = members.at_home("near", public_network=True, ipfs_nodes=[node.address])
-    near.ready()
+    near.wait_until_ready()
     until(near.client.status, lambda it: any("p2p-circuit" in address for address in it["addresses"]), 30.0)
     far = members.at_home("far", "symmetric", labels=["far"], public_network=True, ipfs_nodes=[node.address])
     all_connected(near, far)

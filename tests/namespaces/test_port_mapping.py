@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found, join
+from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Document
 from namespaces.lab import Lab, Machine, require_lab
 from namespaces.mapping_router import INTERNET, mapping_router, require_miniupnpd
-from support.real_daemon import Daemon, daemons, until
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 MAP = """
 import sys, trio
@@ -133,7 +133,7 @@ def test_a_port_stays_open_while_it_is_renewed_and_no_longer(place: Place, tmp_p
         until(router.ports, lambda ports: not ports, 20.0)
 
 
-def mapping_of(daemon: Daemon) -> Document:
+def mapping_of(daemon: DaemonProcess) -> Document:
     """The daemon's report of its router."""
     told: Document = daemon.client.network()["report"]["mapping"]
     return told
@@ -141,15 +141,15 @@ def mapping_of(daemon: Daemon) -> Document:
 
 @pytest.mark.daemons
 def test_a_daemon_is_found_behind_its_router(place: Place, tmp_path: Path) -> None:
-    inside = Daemon(tmp_path / "inside", "/ip4/0.0.0.0/tcp/7411", place.laptop.prefix)
-    outside = Daemon(tmp_path / "outside", "/ip4/0.0.0.0/tcp/7411", place.stranger.prefix)
-    found(inside.data_dir, "lab")
-    with mapping_router(place.router, tmp_path) as router, daemons(inside, outside):
-        inside.start().ready()
+    inside = DaemonProcess(tmp_path / "inside", "/ip4/0.0.0.0/tcp/7411", place.laptop.prefix)
+    outside = DaemonProcess(tmp_path / "outside", "/ip4/0.0.0.0/tcp/7411", place.stranger.prefix)
+    init_coterie(inside.data_dir, "lab")
+    with mapping_router(place.router, tmp_path) as router, kill_on_exit(inside, outside):
+        inside.start().wait_until_ready()
         mapping = until(lambda: mapping_of(inside), lambda mapping: mapping["external"] is not None, 20.0)
         assert (mapping["external"], mapping["protocol"]) == (f"{place.router.address}:7411", "PCP")
         join(outside.data_dir, inside.client.invite(INVITATION)["token"], "outside", (), 1)
-        outside.start().ready()
+        outside.start().wait_until_ready()
         until(outside.client.status, lambda status: status["connected"] == 1, 20.0)
         router.stop()
         router.start()  # with no port forwarded; it may be again a moment later
@@ -165,13 +165,13 @@ def test_what_network_status_advises_helps(tmp_path: Path) -> None:
     with Lab() as lab:
         internet, home = lab.switch("internet", INTERNET), lab.switch("home", "192.168.1.0/24")
         router = lab.router("box", outside=internet, inside=home, nat="symmetric")
-        inside = Daemon(tmp_path / "inside", "/ip4/0.0.0.0/tcp/7411", lab.machine("laptop", home).prefix)
-        outside = Daemon(tmp_path / "outside", "/ip4/0.0.0.0/tcp/7411", lab.machine("stranger", internet).prefix)
-        found(outside.data_dir, "lab")
-        with daemons(inside, outside):
-            outside.start().ready()
+        inside = DaemonProcess(tmp_path / "inside", "/ip4/0.0.0.0/tcp/7411", lab.machine("laptop", home).prefix)
+        outside = DaemonProcess(tmp_path / "outside", "/ip4/0.0.0.0/tcp/7411", lab.machine("stranger", internet).prefix)
+        init_coterie(outside.data_dir, "lab")
+        with kill_on_exit(inside, outside):
+            outside.start().wait_until_ready()
             join(inside.data_dir, outside.client.invite(INVITATION)["token"], "inside", (), 1)
             router.namespace.run("nft", "-f", "-", stdin=FORWARDED_BY_HAND)
-            inside.start().ready()
+            inside.start().wait_until_ready()
             network = until(inside.client.network, lambda told: told["verdict"]["reach"] == "anywhere", 30.0)
             assert network["report"]["addresses"][0]["address"] == f"/ip4/{router.address}/tcp/7411"

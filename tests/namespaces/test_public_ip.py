@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import trustme
 
-from coterie.app.founding import found
+from coterie.app.init_and_join import init_coterie
 from namespaces.lab import Lab, require_lab
 from namespaces.mapping_router import INTERNET
-from support.real_daemon import Daemon, daemons, until
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 SERVICE = """
 import ssl, sys
@@ -42,8 +42,10 @@ def test_the_address_outside_is_learned(tmp_path: Path, monkeypatch: pytest.Monk
         router = lab.router("box", outside=internet, inside=home)
         services = [lab.machine(name, internet) for name in ("one", "two")]
         settings = {"ip_services": [f"https://{each.address}" for each in services], "ipfs_nodes": []}
-        laptop = Daemon(tmp_path / "a", "/ip4/0.0.0.0/tcp/0", lab.machine("laptop", home).prefix, settings=settings)
-        found(laptop.data_dir, "lab")
+        laptop = DaemonProcess(
+            tmp_path / "a", "/ip4/0.0.0.0/tcp/0", lab.machine("laptop", home).prefix, settings=settings
+        )
+        init_coterie(laptop.data_dir, "lab")
         running: list[subprocess.Popen[bytes]] = []
         try:
             for each in services:
@@ -53,8 +55,8 @@ def test_the_address_outside_is_learned(tmp_path: Path, monkeypatch: pytest.Monk
                 running.append(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL))
                 assert running[-1].stdout is not None
                 assert running[-1].stdout.readline() == b"listening\n"
-            with daemons(laptop):
-                laptop.start().ready()
+            with kill_on_exit(laptop):
+                laptop.start().wait_until_ready()
                 network = until(laptop.client.network, lambda told: told["report"]["public_ip"]["ipv4"], 20.0)
                 assert network["report"]["public_ip"]["ipv4"] == str(router.address)
         finally:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.install.place import ACCOUNT, MACHINE
+from coterie.admin.install.paths import ACCOUNT, SYSTEM_SERVICE_PATHS
 
 ROOT = Path(__file__).resolve().parents[2]
 RECIPE = ROOT / ".ci" / "package"
@@ -57,7 +57,7 @@ def test_the_command_finds_its_python_wherever_it_lies_and_however_it_is_called(
 
 def test_a_purge_removes_what_the_service_installed() -> None:
     script = (RECIPE / "debian" / "postrm").read_text()
-    for place in (MACHINE.data_dir, MACHINE.settings, MACHINE.containers.parent):
+    for place in (SYSTEM_SERVICE_PATHS.data_dir, SYSTEM_SERVICE_PATHS.settings, SYSTEM_SERVICE_PATHS.containers.parent):
         assert re.search(rf"rm -rf .*{place}( |$)", script, re.MULTILINE), place
     assert f"userdel {ACCOUNT}" in script
 

@@ -15,7 +15,7 @@ COMPONENTS = {"State", "Authority", "Clock", "Scheduler", "Candidates", "Claimer
 IMPORT_EXEMPTIONS = {
     "app/snapshot_file.py",  # pickles references to the clock and the state by type
     "cluster/store_verification.py",  # builds a second clock and state from the store
-    "p2p/own_tasks.py",  # derives a state from its own ledger, without a replica
+    "p2p/local_tasks.py",  # derives a state from its own ledger, without a replica
 }
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.install.place import ACCOUNT, MACHINE
+from coterie.admin.install.paths import ACCOUNT, SYSTEM_SERVICE_PATHS
 from coterie.admin.install.unit_files import find_units_dir
-from coterie.app.founding import FOUNDING_FILE
+from coterie.app.init_and_join import MEMBERSHIP_FILE
 
 UNITS = Path(__file__).resolve().parents[2] / "systemd"
 EXPOSURE_MAX = 3.7  # "OK"; 0.7 of it are the namespaces that jobs need for walls of their own
@@ -82,7 +82,7 @@ def test_installer_uses_the_top_level_units() -> None:
 
 def test_sysusers_file_defines_the_service_account() -> None:
     [entry] = filter(None, (shlex.split(line, comments=True) for line in _read_lines("coterie.sysusers.conf")))
-    assert (entry[0], entry[1], entry[4]) == ("u", ACCOUNT, str(MACHINE.data_dir))
+    assert (entry[0], entry[1], entry[4]) == ("u", ACCOUNT, str(SYSTEM_SERVICE_PATHS.data_dir))
 
 
 @analyze
@@ -135,4 +135,4 @@ def test_the_daemon_sees_who_connects_and_jobs_can_have_a_proc_of_their_own() ->
 def test_the_service_runs_as_the_user_that_is_made_once_that_belongs_to_a_coterie() -> None:
     settings = dict(_settings("coterie.service"))
     assert settings["User"] == ACCOUNT
-    assert settings["ConditionPathExists"] == f"%S/{settings['StateDirectory']}/{FOUNDING_FILE}"
+    assert settings["ConditionPathExists"] == f"%S/{settings['StateDirectory']}/{MEMBERSHIP_FILE}"

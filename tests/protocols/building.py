@@ -3,19 +3,18 @@
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-from coterie_protocols.clock.entering import found_coterie, issue_certificate, join_op
 from coterie_protocols.clock.event import DOMAIN, Event, decode_event_untrusted, write_event
+from coterie_protocols.clock.genesis_and_join import build_join_op, create_genesis, issue_certificate
 from coterie_protocols.clock.ops import (
     Cancel,
-    Care,
     Certificate,
     Claim,
+    ConcurrencyGroup,
     Done,
+    ExecutionGuarantee,
     Expand,
     Genesis,
-    Group,
     Join,
-    Occasion,
     Op,
     Placement,
     Register,
@@ -27,13 +26,14 @@ from coterie_protocols.clock.ops import (
     Status,
     Submit,
     TaskSpec,
-    kept_name,
+    TriggerKey,
+    get_entry_prefix,
 )
-from coterie_protocols.encoding import Cid, Value, cid_of_blob, encode, link
+from coterie_protocols.encoding import Cid, Value, blob_cid_from_digest, encode, encode_link
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.run_records import run_id
+from coterie_protocols.scheduling.run_records import compute_run_id
 
-PLAN = cid_of_blob(bytes(32))
+PLAN = blob_cid_from_digest(bytes(32))
 NEVER_MS = 2**50
 TAIL = b"\x69signature\x58\x40"
 
@@ -54,7 +54,7 @@ def spec(
     fail_fast: bool = False,
     max_parallel: int = 0,
     deferred: bool = False,
-    group: Group | None = None,
+    group: ConcurrencyGroup | None = None,
 ) -> TaskSpec:
     """A task; its job is called as it is unless told otherwise."""
     return TaskSpec(
@@ -75,11 +75,11 @@ def submit(
     *tasks: TaskSpec,
     priority: float = 3.0,
     retries: int = 0,
-    care: Care = "normal",
+    care: ExecutionGuarantee = "normal",
     placement: Placement = "job",
     workflow: str = "ci.yml",
-    group: Group | None = None,
-    occasion: Occasion | None = None,
+    group: ConcurrencyGroup | None = None,
+    occasion: TriggerKey | None = None,
 ) -> Submit:
     """A submission, of one task `t` unless told otherwise."""
     return Submit(
@@ -90,17 +90,17 @@ def submit(
         inputs={},
         priority=priority,
         placement=placement,
-        care=care,
+        guarantee=care,
         retries=retries,
         tasks=tasks or (spec("t"),),
         group=group,
-        occasion=occasion,
+        trigger_key=occasion,
     )
 
 
 def run_of(event: Event, index: int = 0) -> RunId:
     """The run that an event submitted."""
-    return run_id(event.cid, index)
+    return compute_run_id(event.cid, index)
 
 
 def claim(run: RunId, task: str = "t", attempt: int = 1, supersedes: Event | None = None) -> Claim:
@@ -145,7 +145,7 @@ class Pen:
     def __init__(self, founder: int = 1, *, rules: bool = True, recovery: int | None = None) -> None:
         """A new coterie; without `rules` one that the first release founded."""
         paper = None if recovery is None else key(recovery).peer_id
-        founded = found_coterie(key(founder), "home", bytes(16), 0, paper)
+        founded = create_genesis(key(founder), "home", bytes(16), 0, paper)
         self.genesis = founded if rules else _founded_before(key(founder))
         self.events = [self.genesis]
         self.last: dict[PeerId, Event] = {key(founder).peer_id: self.genesis}
@@ -222,10 +222,10 @@ class Pen:
         labels: tuple[str, ...] = (),
     ) -> Event:
         """A newcomer's first event, over the founder's entry unless told otherwise."""
-        op: Join = join_op(
+        op: Join = build_join_op(
             key(invite),
             certificate,
-            newcomer=key(newcomer).peer_id,
+            joining_peer=key(newcomer).peer_id,
             name=f"peer {newcomer}",
             labels=labels,
             slots=slots,
@@ -285,7 +285,7 @@ class Pen:
 
     def kept(self, members: Sequence[int]) -> frozenset[bytes]:
         """The names of the entries of some members."""
-        return frozenset(kept_name(self.entries[member].cid) for member in members)
+        return frozenset(get_entry_prefix(self.entries[member].cid) for member in members)
 
 
 def body_of(event: Event) -> dict[str, Value]:
@@ -326,4 +326,4 @@ def write_unknown(pen: Pen, author: int, ops: Sequence[Value]) -> Event:
 
 def links(events: Sequence[Event]) -> list[Value]:
     """The events as links."""
-    return [link(event.cid) for event in events]
+    return [encode_link(event.cid) for event in events]

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from coterie_protocols.clock.ops import Checkpoint, Occasion
+from coterie_protocols.clock.ops import Checkpoint, TriggerKey
 from protocols.building import Pen, cancel, claim, done, register, run_of, submit
 from protocols.histories import Observer
 
@@ -18,7 +18,7 @@ def story() -> Pen:
     ended = pen.write(2, submit())
     pen.write(3, done(run_of(ended), pen.write(3, claim(run_of(ended)))))
     pen.write(2, register("nightly"))
-    long = pen.write(2, submit(occasion=Occasion("nightly", "first")))
+    long = pen.write(2, submit(occasion=TriggerKey("nightly", "first")))
     begun = pen.write(3, claim(run_of(long)))
     pen.write(2, submit())
     pen.write(2, cancel(run_of(pen.events[-1])))
@@ -37,12 +37,12 @@ def vectors() -> dict[str, Any]:
     old = pen.events[:OLD]
     cut = {event.header.author: event.header.seq for event in old}
     kept = frozenset([run_of(pen.events[7])])
-    lasting = observer.clock.sum_of_lasting(cut)
+    lasting = observer.clock.compute_permanent_fingerprint(cut)
     op = Checkpoint(cut, max(event.header.lamport for event in old), 2_000, lasting, (), kept)
     written = pen.write(1, op)
     observer.receive(written)
     before = _look(observer)
-    observer.state.forget(op)
+    observer.state.prune(op)
     return {
         "about": "SPEC.md section 9.1; `before` and `after` the last event, the checkpoint, is heeded",
         "coterie": pen.coterie,
@@ -54,5 +54,5 @@ def vectors() -> dict[str, Any]:
 
 def _look(observer: Observer) -> dict[str, Any]:
     state = observer.state
-    runs = {run.id: run.status(state.authority) for run in state.runs}
+    runs = {run.id: run.get_status(state.authority) for run in state.runs}
     return {"set": observer.clock.fingerprint.hex(), "digest": state.digest(), "runs": runs}

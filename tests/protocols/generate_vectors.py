@@ -13,44 +13,44 @@ if __name__ == "__main__":  # as a script, this directory's parent is where its 
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import coterie_protocols
-from coterie_protocols.clock.entering import LongToken, issue_certificate, token_to_text
-from coterie_protocols.clock.event import Event, shortened
-from coterie_protocols.clock.excerpt import Excerpt
-from coterie_protocols.clock.op_writing import certificate_to_value
-from coterie_protocols.clock.ops import Cancel, Group, Occasion, RunId, TaskSpec, Unregister
+from coterie_protocols.clock.event import Event, shorten_frontier
+from coterie_protocols.clock.genesis_and_join import LongToken, issue_certificate, token_to_text
+from coterie_protocols.clock.op_encoding import certificate_to_value
+from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, RunId, TaskSpec, TriggerKey, Unregister
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.effects import Send
-from coterie_protocols.encoding import Value, cid_of_blob, encode
-from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, FileNaming, cid_of_file
-from coterie_protocols.membership.group_key import alias_of, hash_of_former
+from coterie_protocols.encoding import Value, blob_cid_from_digest, encode
+from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, UnixfsHasher, compute_file_cid
+from coterie_protocols.membership.group_key import derive_alias, hash_former_members
 from coterie_protocols.membership.invitation import (
     SECRET_BYTES,
     Invitation,
     IssuerEntry,
     MemberContact,
+    derive_invite_key,
     invitation_to_text,
-    invite_key,
 )
 from coterie_protocols.membership.rendezvous import (
     EPOCH_MS,
-    epochs_at,
-    local_name,
-    nearest_to,
-    pair_alias,
-    proof_of_knowledge,
-    rendezvous_key,
+    compute_alias_proof,
+    derive_local_name,
+    derive_pairwise_alias,
+    derive_rendezvous_key,
+    find_nearest_members,
+    get_active_epochs,
 )
-from coterie_protocols.presence.presence import Presence, Suspicions
+from coterie_protocols.presence.presence import Presence, SuspicionTracker
 from coterie_protocols.replica.prober import Prober
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
-    AllWanted,
     Announcement,
-    ClockPart,
-    DrainWanted,
+    ClockChunk,
+    ClockChunkRequest,
+    DrainCommand,
     Events,
-    Forgotten,
+    EventsPruned,
     GroupKey,
-    JoinRefused,
+    JoinRejected,
     PeerRecords,
     Probe,
     SyncDone,
@@ -58,7 +58,7 @@ from coterie_protocols.sync.messages import (
 )
 from coterie_protocols.sync.peer_exchange import PeerExchange, sign_peer_record
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, encode_request
-from coterie_protocols.workflow.sealing import RANDOM_BYTES, seal
+from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, seal
 from protocols.assignment_vectors import vectors as assignment_vectors
 from protocols.building import (
     Pen,
@@ -111,7 +111,7 @@ def story() -> Pen:
     pen.write(3, release(run, rivals[2], task="build"))
     again = pen.write(1, claim(run, "build", 2, rivals[2]))
     pen.write(2, done(run, rivals[1], "failure", task="build"))
-    pen.write(1, replace(done(run, again, task="build", attempt=2), steps=cid_of_file(bytes(LEAF_BYTES + 1))))
+    pen.write(1, replace(done(run, again, task="build", attempt=2), steps=compute_file_cid(bytes(LEAF_BYTES + 1))))
     write_unknown(pen, 1, [{"op": "later", "what": [1, 2.5, None, "é"]}])
     entry = pen.entries[4]
     pen.write(4, prev=entry, parents=[entry], time_ms=5)  # a fork
@@ -126,7 +126,7 @@ def story() -> Pen:
 
 def _deferred(pen: Pen) -> None:
     """Two runs for one occasion; the job of the one that counts is expanded."""
-    op = submit(spec("test", deferred=True), spec("after", "test"), occasion=Occasion("nightly", "0 5 * * */1"))
+    op = submit(spec("test", deferred=True), spec("after", "test"), occasion=TriggerKey("nightly", "0 5 * * */1"))
     first, _ = pen.write(1, op), pen.write(2, op)
     run = run_of(first)
     at = pen.write(1, claim(run, "test"))
@@ -137,7 +137,7 @@ def _deferred(pen: Pen) -> None:
 
 def _borders(pen: Pen) -> None:
     """Writes events that another implementation may well take otherwise."""
-    pen.write(4, submit(occasion=Occasion("nightly", "0 5 * * */1")))  # void, so it is replaced by none
+    pen.write(4, submit(occasion=TriggerKey("nightly", "0 5 * * */1")))  # void, so it is replaced by none
     first = submit(spec("a"), spec("b", "a"), spec("c", deferred=True), spec("d", "c"))
     run = run_of(pen.write(1, first))
     held = pen.write(1, claim(run, "a"))
@@ -151,10 +151,10 @@ def _borders(pen: Pen) -> None:
 
 def _groups(pen: Pen) -> None:
     """Runs and a task of one concurrency group: one goes on, one waits, one had to give way."""
-    group = Group("deploy", pending_max=2)
+    group = ConcurrencyGroup("deploy", pending_max=2)
     pen.write(1, submit(spec("test"), spec("deploy", "test", group=group)))
     waiting = pen.write(2, submit(group=group))
-    run = run_of(pen.write(2, submit(group=Group("deploy", cancel_in_progress=True))))
+    run = run_of(pen.write(2, submit(group=ConcurrencyGroup("deploy", cancel_in_progress=True))))
     pen.write(2, Cancel(run_of(waiting), "newer", waiting=True), Cancel(run, "not this task", "t"))
 
 
@@ -250,12 +250,14 @@ def messages() -> Json:
     request = LogRequest(run_of(pen.events[9]), "test (1)", 2, 100, True)
     record = sign_peer_record(key(1), 1_700_000_000_000, announcement.addresses)
     probe = Probe(key(2).peer_id, key(1).peer_id, 1_700_000_000_000)
-    speaking = Prober(key(2), pen.coterie, Presence(25.0, Suspicions(1.0, 6.0)), Random(1))
-    (vouch,) = speaking.probed(key(3).peer_id, probe)
+    speaking = Prober(key(2), pen.coterie, Presence(25.0, SuspicionTracker(1.0, 6.0)), Random(1))
+    (vouch,) = speaking.on_probe(key(3).peer_id, probe)
     assert isinstance(vouch, Send)
     cut = {author: tip.seq for author, tip in clock.frontier.items()}
     heads = tuple(head.cid for head in clock.heads)
-    excerpt = Excerpt(cut, clock.heads[0].lamport, 1_700_000_000_000, clock.sum_of_lasting(cut), heads)
+    excerpt = PartialSnapshot(
+        cut, clock.heads[0].lamport, 1_700_000_000_000, clock.compute_permanent_fingerprint(cut), heads
+    )
     return {
         "about": "SPEC.md section 10; a frame is sent with four bytes of length before it. The vouch is for `coterie`, "
         "and `want` and `done` tell of the frontier",
@@ -265,22 +267,22 @@ def messages() -> Json:
         "frontier": {author: [tip.seq, tip.cid] for author, tip in clock.frontier.items()},
         "frames": {
             "announce": encode_message(announcement).hex(),
-            "want": encode_message(SyncRequest(shortened(clock.frontier), clock.fingerprint)).hex(),
+            "want": encode_message(SyncRequest(shorten_frontier(clock.frontier), clock.fingerprint)).hex(),
             "events": encode_message(Events((pen.genesis.data, pen.events[1].data))).hex(),
-            "done": encode_message(SyncDone(shortened(clock.frontier), clock.fingerprint, True)).hex(),
+            "done": encode_message(SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, True)).hex(),
             "peers": encode_message(PeerRecords((record.envelope,), bytes(32))).hex(),
             "probe": encode_message(probe).hex(),
             "vouch": vouch.data.hex(),
-            "drain": encode_message(DrainWanted(on=True, keep=False)).hex(),
-            "forgotten": encode_message(Forgotten((pen.events[0].data,))).hex(),
+            "drain": encode_message(DrainCommand(on=True, persistent=False)).hex(),
+            "forgotten": encode_message(EventsPruned((pen.events[0].data,))).hex(),
             "excerpt": encode_message(excerpt).hex(),
-            "all": encode_message(AllWanted(0)).hex(),
-            "part": encode_message(ClockPart((pen.genesis.data,), 1)).hex(),
-            "refused": encode_message(JoinRefused("the invitation is used up: it has let in laptop")).hex(),
-            "key": encode_message(GroupKey(bytes(range(16)), 1, 1_750_000_000_000, hash_of_former([]))).hex(),
+            "all": encode_message(ClockChunkRequest(0)).hex(),
+            "part": encode_message(ClockChunk((pen.genesis.data,), 1)).hex(),
+            "refused": encode_message(JoinRejected("the invitation is used up: it has let in laptop")).hex(),
+            "key": encode_message(GroupKey(bytes(range(16)), 1, 1_750_000_000_000, hash_former_members([]))).hex(),
         },
         "requests": {
-            "blob": encode_request(BlobRequest(cid_of_blob(bytes(32)))).hex(),
+            "blob": encode_request(BlobRequest(blob_cid_from_digest(bytes(32)))).hex(),
             "log": encode_request(request).hex(),
         },
         "bad frames": {
@@ -331,7 +333,7 @@ def short_tokens() -> list[Json]:
     """Makes two tokens: by the founder with all that one can hold, and by an admin whom it invited, with the least."""
     pen, secret = Pen(rules=False), bytes(range(SECRET_BYTES))
     pen.join(2, "admin")
-    invite, made = invite_key(secret), list[Json]()
+    invite, made = derive_invite_key(secret), list[Json]()
     members = (
         MemberContact(key(1).peer_id, "/ip4/192.0.2.1/tcp/7411"),
         MemberContact(key(3).peer_id, "/ip6/2001:db8::3/tcp/7411"),
@@ -382,15 +384,15 @@ def digests() -> Json:
         "runs": {
             run.id: {
                 task: {
-                    "phase": view.standing.phase,
-                    "attempt": view.standing.attempt,
-                    "claim": view.standing.claim.cid if view.standing.claim else None,
-                    "result": view.standing.done.header.cid if view.standing.done else None,
+                    "phase": view.state.phase,
+                    "attempt": view.state.attempt,
+                    "claim": view.state.claim.cid if view.state.claim else None,
+                    "result": view.state.done.header.cid if view.state.done else None,
                     "status": view.status,
                     "ready": view.ready,
                 }
                 for task in run.specs
-                for view in [run.view(task, state.authority)]
+                for view in [run.get_view(task, state.authority)]
             }
             for run in state.runs
         },
@@ -420,23 +422,24 @@ def rendezvous() -> Json:
         "about": "SPEC.md section 12",
         "coterie": coterie,
         "epochs at": {
-            str(midnight + hours * 3_600_000): epochs_at(midnight + hours * 3_600_000) for hours in (-3, -1, 1, 3)
+            str(midnight + hours * 3_600_000): get_active_epochs(midnight + hours * 3_600_000)
+            for hours in (-3, -1, 1, 3)
         },
-        "keys": {str(epoch): rendezvous_key(coterie, epoch) for epoch in (19_999, 20_000)},
-        "local names": {peer: local_name(coterie, 20_000, peer) for peer in (speaker, listener)},
+        "keys": {str(epoch): derive_rendezvous_key(coterie, epoch) for epoch in (19_999, 20_000)},
+        "local names": {peer: derive_local_name(coterie, 20_000, peer) for peer in (speaker, listener)},
         "proof": {
             "speaker": speaker,
             "listener": listener,
-            "bytes": proof_of_knowledge(coterie, speaker, listener).hex(),
+            "bytes": compute_alias_proof(coterie, speaker, listener).hex(),
         },
         "group key": {
             "secret": bytes(range(16)).hex(),
-            "alias": alias_of(coterie, bytes(range(16))),
+            "alias": derive_alias(coterie, bytes(range(16))),
             "former": [speaker, listener],
-            "without": hash_of_former([speaker, listener]).hex(),
+            "without": hash_former_members([speaker, listener]).hex(),
         },
-        "pair": {"seeds": [key(1).seed.hex(), key(2).seed.hex()], "alias": pair_alias(key(1), listener)},
-        "nearest first": nearest_to(speaker, [key(number).peer_id for number in range(2, 7)], 5),
+        "pair": {"seeds": [key(1).seed.hex(), key(2).seed.hex()], "alias": derive_pairwise_alias(key(1), listener)},
+        "nearest first": find_nearest_members(speaker, [key(number).peer_id for number in range(2, 7)], 5),
     }
 
 
@@ -448,8 +451,8 @@ def peer_records() -> Json:
     ]
     exchange, (one, two, own, other) = PeerExchange(key(3)), (key(number).peer_id for number in range(1, 5))
     exchange.restore(record.envelope for record in records)
-    exchange.move(("/ip4/192.0.2.3/tcp/7411",), 1_750_000_000_002)
-    greeting = exchange.greeting(other, {one, two, own, other})
+    exchange.set_addresses(("/ip4/192.0.2.3/tcp/7411",), 1_750_000_000_002)
+    greeting = exchange.build_greeting(other, {one, two, own, other})
     return {
         "about": "SPEC.md section 12; seeds are of Ed25519; the frame is what the third says to a fourth on connecting",
         "records": [
@@ -475,11 +478,11 @@ def blobs() -> Json:
     sizes = (0, 1, LEAF_BYTES, LEAF_BYTES + 1, LEAF_BYTES * LINKS_MAX, LEAF_BYTES * LINKS_MAX + 1)
     cycle = bytes(range(BYTE_CYCLE))
     nodes = list[str]()
-    naming = FileNaming(lambda _, node: nodes.append(node.hex()))
+    naming = UnixfsHasher(lambda _, node: nodes.append(node.hex()))
     naming.update(bytes(LEAF_BYTES + 1))
     return {
         "about": f"SPEC.md section 1; byte number n (from 0) of a file is n modulo {BYTE_CYCLE}",
-        "files": [{"size": size, "cid": cid_of_file((cycle * (size // BYTE_CYCLE + 1))[:size])} for size in sizes],
+        "files": [{"size": size, "cid": compute_file_cid((cycle * (size // BYTE_CYCLE + 1))[:size])} for size in sizes],
         "node": {"over": f"{LEAF_BYTES + 1} bytes, all 0", "cid": naming.cid(), "block": nodes[0]},
     }
 

@@ -6,10 +6,20 @@ from random import Random
 
 from hypothesis import strategies as st
 
-from coterie_protocols.clock.clock import Clock, Headers
+from coterie_protocols.clock.clock import Clock, EventReader
 from coterie_protocols.clock.event import Event, Header
-from coterie_protocols.clock.ops import Cancel, Claim, Group, Occasion, Rules, Status, Submit, TaskSpec, Unregister
-from coterie_protocols.encoding import Cid, event_digest
+from coterie_protocols.clock.ops import (
+    Cancel,
+    Claim,
+    ConcurrencyGroup,
+    Rules,
+    Status,
+    Submit,
+    TaskSpec,
+    TriggerKey,
+    Unregister,
+)
+from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.state import State, Touched
 from protocols.building import (
@@ -51,8 +61,8 @@ KINDS = (
 STATUSES: tuple[Status, ...] = ("failure", "success", "failure", "success", "cancelled", "failure", "skipped")
 RUNS_MAX = 4
 NAMES = ("nightly", "w1", "w2")
-GROUP = Group("deploy", pending_max=2)
-TICK = Occasion("nightly", "0 5 * * */1")
+GROUP = ConcurrencyGroup("deploy", pending_max=2)
+TICK = TriggerKey("nightly", "0 5 * * */1")
 PLANS: tuple[Submit, ...] = (
     submit(retries=1),
     submit(spec("a"), spec("b", "a"), spec("c", "b")),
@@ -67,9 +77,11 @@ PLANS: tuple[Submit, ...] = (
     submit(spec("t"), occasion=TICK),
     replace(submit(spec("t"), occasion=TICK), event="schedule"),
     submit(spec("t"), spec("u", "t"), group=GROUP),
-    submit(spec("t", group=GROUP), spec("u", "t", group=Group("deploy", cancel_in_progress=True)), retries=1),
+    submit(
+        spec("t", group=GROUP), spec("u", "t", group=ConcurrencyGroup("deploy", cancel_in_progress=True)), retries=1
+    ),
 )
-_BREAKING = Group("deploy", cancel_in_progress=True)
+_BREAKING = ConcurrencyGroup("deploy", cancel_in_progress=True)
 RIVALS: tuple[Submit, ...] = (
     submit(group=GROUP),
     submit(group=_BREAKING),
@@ -78,7 +90,7 @@ RIVALS: tuple[Submit, ...] = (
     replace(submit(spec("t"), occasion=TICK), event="schedule"),
 )
 """Runs of which each may ask for the end of another."""
-NEXT_TICK = replace(submit(occasion=Occasion("nightly", "schedule/0 5 * * */2")), event="schedule")
+NEXT_TICK = replace(submit(occasion=TriggerKey("nightly", "schedule/0 5 * * */2")), event="schedule")
 CELLS: tuple[tuple[TaskSpec, ...], ...] = (
     (spec("d 1", group=GROUP), spec("d 2", fail_fast=True)),
     (spec("d 1"), spec("d 3"), spec("d 4")),
@@ -141,7 +153,7 @@ class History:
                 self.pen.write(author, register(NAMES[what % 3]), Unregister(NAMES[what % 3]), parents=parents)
             case "rules":
                 entries = [event.cid for event in self.pen.events if event.header.prev is None]
-                self.pen.write(author, Rules(void=tuple(entries[what % 3 :])), parents=parents)
+                self.pen.write(author, Rules(invalidated_entries=tuple(entries[what % 3 :])), parents=parents)
             case "unknown":
                 write_unknown(self.pen, author, [{"op": "later", "what": [what]}])
             case "fork":
@@ -203,7 +215,7 @@ class History:
         self.claims.append((author, self.pen.write(author, op, parents=parents), op))
 
 
-class Observer(Headers):
+class Observer(EventReader):
     """A clock and a state that take events as they come; keeps few headers in memory when told so."""
 
     def __init__(self, coterie: Cid, recent_max: int = 8192, loaded_max: int = 256) -> None:
@@ -225,7 +237,7 @@ class Observer(Headers):
     def digests(self, author: PeerId, after: int, until: int) -> Iterator[bytes]:
         """The hashes of an author's events with numbers in between."""
         own = (event.header for event in self.stored.values() if event.header.author == author)
-        return (event_digest(header.cid) for header in own if after < header.seq <= until)
+        return (get_event_digest(header.cid) for header in own if after < header.seq <= until)
 
     def receive(self, event: Event) -> int:
         """Inserts an event; returns how many became known by it."""
@@ -261,8 +273,10 @@ class Observer(Headers):
             "pending": self.clock.pending_count,
             "members": dict(self.state.members),
             "registrations": dict(self.state.registrations),
-            "holder": str(self.state.groups.holder(GROUP.name, authority)),
-            "overruled": {(str(each.by), each.cancel) for each in self.state.groups.overruled(GROUP.name, authority)},
+            "holder": str(self.state.groups.get_holder(GROUP.name, authority)),
+            "overruled": {
+                (str(each.by), each.cancel) for each in self.state.groups.find_preemptions(GROUP.name, authority)
+            },
             "runs": {run.id: self._look_at(run.id) for run in self.state.runs},
             "digest": self.state.digest(),
             "authority": sorted(authority.members),
@@ -272,13 +286,15 @@ class Observer(Headers):
         run = next(run for run in self.state.runs if run.id == id)
         authority = self.state.authority
         return {
-            "status": run.status(authority),
-            "void": run.void,
-            "waits": {task: self.state.groups.wait(run, spec, authority) for task, spec in run.specs.items()},
-            "artifacts": run.artifacts(authority),
-            "cancelled": run.cancelled(authority),
-            "views": {task: run.view(task, authority) for task in run.specs},
-            "needs": {task: run.need_results(spec, authority) for task, spec in run.specs.items()},
-            "consumed": {task: run.consumed(spec, authority) for task, spec in run.specs.items()},
-            "ancestors": {task: run.ancestor_results(spec, authority) for task, spec in run.specs.items()},
+            "status": run.get_status(authority),
+            "void": run.invalidation,
+            "waits": {
+                task: self.state.groups.get_wait_reason(run, spec, authority) for task, spec in run.specs.items()
+            },
+            "artifacts": run.get_artifacts(authority),
+            "cancelled": run.get_cancel_op(authority),
+            "views": {task: run.get_view(task, authority) for task in run.specs},
+            "needs": {task: run.get_need_results(spec, authority) for task, spec in run.specs.items()},
+            "consumed": {task: run.get_consumed(spec, authority) for task, spec in run.specs.items()},
+            "ancestors": {task: run.get_ancestor_results(spec, authority) for task, spec in run.specs.items()},
         }

@@ -8,11 +8,11 @@ from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import Op
 from coterie_protocols.membership.authority import Member
-from coterie_protocols.membership.standing import Said
+from coterie_protocols.membership.role_history import AdminAction
 from coterie_protocols.scheduling.state import State
 from protocols.histories import Observer
 
-NEVER_CHANGE: Final = (Event, Header, Member, Said, *get_args(Op))
+NEVER_CHANGE: Final = (Event, Header, Member, AdminAction, *get_args(Op))
 """Copies share objects of these types, which refer to no others but each other."""
 CLOCK, STATE = -1, -2
 
@@ -24,7 +24,7 @@ class KeptObserver:
         self._coterie, self._stored = observer.clock.coterie, dict(observer.stored)
         file = BytesIO()
         writer = _Writer(file)
-        writer.dump((observer.clock.derived(), vars(observer.state)))
+        writer.dump((observer.clock.export_state(), vars(observer.state)))
         self._data, self._shared = file.getvalue(), writer.shared
 
     def go_on(self) -> Observer:

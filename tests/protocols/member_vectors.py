@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Rules
-from coterie_protocols.membership.authority import authority_ops, resolve_authority, rules_after
+from coterie_protocols.membership.authority import build_rules_op, extract_authority_ops, resolve_authority
 from protocols.building import Pen, key
 
 INVITE = 900
@@ -19,7 +19,7 @@ def members() -> dict[str, object]:
 
 
 def _vector(about: str, pen: Pen) -> dict[str, object]:
-    authority = resolve_authority(op for event in pen.events for op in authority_ops(event))
+    authority = resolve_authority(op for event in pen.events for op in extract_authority_ops(event))
     return {
         "about": about,
         "coterie": pen.coterie,
@@ -68,7 +68,7 @@ def _who_writes_rules() -> Iterator[tuple[str, Pen]]:
 def _old_coteries() -> Iterator[tuple[str, Pen]]:
     pen = Pen(rules=False)
     guests = reuse(pen)
-    pen.write(1, rules_after([op for event in pen.events for op in authority_ops(event)]))
+    pen.write(1, build_rules_op([op for event in pen.events for op in extract_authority_ops(event)]))
     yield "who was left out when the rules came stays out", pen
 
     pen.join_with(6, pen.certificate(INVITE, ("admin",)), INVITE)
@@ -76,12 +76,12 @@ def _old_coteries() -> Iterator[tuple[str, Pen]]:
 
     pen = Pen(rules=False)
     guests = reuse(pen)
-    pen.write(1, Rules(void=tuple(event.cid for event in guests)))
+    pen.write(1, Rules(invalidated_entries=tuple(event.cid for event in guests)))
     yield "rules cannot take the place of the first", pen
 
     pen = Pen()
     guests = reuse(pen)
-    pen.write(1, Rules(void=tuple(event.cid for event in guests)))
+    pen.write(1, Rules(invalidated_entries=tuple(event.cid for event in guests)))
     yield "a coterie that was founded with rules leaves nobody out", pen
 
 

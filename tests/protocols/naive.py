@@ -15,10 +15,10 @@ from coterie_protocols.clock.ops import (
     TASKS_MAX,
     Cancel,
     Claim,
+    ConcurrencyGroup,
     Done,
     Expand,
     Genesis,
-    Group,
     Join,
     Register,
     Release,
@@ -93,7 +93,7 @@ class Naive:
         rules = [e for e in self.events.values() if e.header.author in admins and _rules_in(e)]
         if not rules:
             return self._roles_of_first_comers()
-        void = {cid for e in rules for op in _rules_in(e) for cid in op.void if entries[0] not in rules}
+        void = {cid for e in rules for op in _rules_in(e) for cid in op.invalidated_entries if entries[0] not in rules}
         roles: dict[PeerId, Roles] = {}
         for at, (event, paper) in enumerate(papers):
             author = event.header.author
@@ -222,10 +222,10 @@ class Naive:
         """The runs whose occasion another run has."""
         by_occasion: dict[object, list[tuple[bool, int, str]]] = {}
         for name, (event, op) in self.runs().items():
-            if op.occasion is not None:
+            if op.trigger_key is not None:
                 run = self.run(name)
                 through = all(run.status(task) is not None for task in run.tasks)
-                by_occasion.setdefault(op.occasion, []).append((not through, event.header.lamport, name))
+                by_occasion.setdefault(op.trigger_key, []).append((not through, event.header.lamport, name))
         return {name for rivals in by_occasion.values() for _, _, name in sorted(rivals)[1:]}
 
     def fate(self, name: str, task: str) -> tuple[str | None, bool]:
@@ -244,7 +244,7 @@ def is_tick(op: Submit) -> bool:
     return op.event == "schedule"
 
 
-def _named(event: Event) -> Iterator[tuple[str, str, Group, tuple[int, str] | None]]:
+def _named(event: Event) -> Iterator[tuple[str, str, ConcurrencyGroup, tuple[int, str] | None]]:
     """The groups that an event names: for which run, which task of it, and since when, if that is fixed."""
     for index, op in enumerate(event.ops):
         if isinstance(op, Submit):
@@ -383,16 +383,18 @@ class NaiveRun:
 
     def _is_owner(self, event: Event) -> bool:
         owners = {self.event.header.author}
-        if self.op.occasion:
-            words = self.world.registering().get(self.op.occasion.workflow, [])
+        if self.op.trigger_key:
+            words = self.world.registering().get(self.op.trigger_key.workflow, [])
             earlier = [word for word, stands in words if stands and word.header.lamport < self.event.header.lamport]
             owners |= {word.header.author for word in earlier[-1:]}
         return event.header.author in owners or self.world.may(event, "admin")
 
     def _is_demanded(self, event: Event, cancel: Cancel) -> bool:
         """Did the author know of another one in a group, or start the next run of a schedule beside it?"""
-        begun = {op.occasion.workflow for op in event.ops if isinstance(op, Submit) and is_tick(op) and op.occasion}
-        if is_tick(self.op) and self.op.occasion and self.op.occasion.workflow in begun:
+        begun = {
+            op.trigger_key.workflow for op in event.ops if isinstance(op, Submit) and is_tick(op) and op.trigger_key
+        }
+        if is_tick(self.op) and self.op.trigger_key and self.op.trigger_key.workflow in begun:
             return True
         past = [self.world.events[cid] for cid in self.world.past[event.cid]]
         named = [each for other in {e.cid: e for e in [*past, self.event]}.values() for each in _named(other)]

@@ -4,14 +4,14 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.encoding import Value, cid_of_blob, link
-from coterie_protocols.formats.unixfs import LEAF_BYTES, cid_of_file
+from coterie_protocols.encoding import Value, blob_cid_from_digest, encode_link
+from coterie_protocols.formats.unixfs import LEAF_BYTES, compute_file_cid
 from protocols.building import Pen, claim, done, key, raw_body, seal, submit
 
 AUTHOR = 2
-BLOB = cid_of_blob(bytes(32))
+BLOB = blob_cid_from_digest(bytes(32))
 Named = Iterator[tuple[str, bytes]]
 
 
@@ -33,13 +33,13 @@ def odd_but_good(pen: Pen) -> Named:
     yield "a key that the page does not name", with_op(pen, submission, later=1)
     yield "all left out that may be", with_op(pen, without(submission, "source", "inputs", "group", "occasion"))
     yield "nothing but the fields without a default", with_op(pen, without(result, "outputs", "log", "jobs", "steps"))
-    yield "a blob of more than one leaf", with_op(pen, submission, plan=cid_of_file(bytes(LEAF_BYTES + 1)))
+    yield "a blob of more than one leaf", with_op(pen, submission, plan=compute_file_cid(bytes(LEAF_BYTES + 1)))
     yield "a priority with no fraction, as a float", with_op(pen, submission, priority=3.0)
     yield "a priority that is an integer", with_op(pen, submission, priority=3)
     yield "256 characters outside of the basic plane", with_op(pen, submission, workflow="😀" * 256)
     yield "names that are special elsewhere", with_op(pen, later, __proto__=1, constructor={}, **{"": None})
-    yield "numbers of 64 bits", with_op(pen, later, most=2**64 - 1, least=-(2**64), small=5e-324)
-    yield "a link to any event", with_op(pen, later, at=link(pen.coterie))
+    yield "numbers of 64 bits", with_op(pen, later, quota=2**64 - 1, min_count=-(2**64), small=5e-324)
+    yield "a link to any event", with_op(pen, later, at=encode_link(pen.coterie))
     yield "a run again", with_op(pen, submission, rerun={"run": "r", "attempt": 2, "failed": True})
     yield "a run again of a spoilt kind, which counts as none", with_op(pen, submission, rerun={"run": 7})
     yield "rules of a later version", with_op(pen, {"op": "rules", "version": 3})
@@ -63,7 +63,7 @@ def bad_ops(pen: Pen) -> Named:
     yield "null for a default", with_op(pen, submission, group=None)
     yield "a character too many", with_op(pen, submission, workflow="x" * 257)
     yield "a byte string", with_op(pen, later, what=b"\x00")
-    yield "a link to a blob", with_op(pen, later, what=link(BLOB))
+    yield "a link to a blob", with_op(pen, later, what=encode_link(BLOB))
     yield "a link to nothing, with a hash of no length", with_op(pen, later, what=b"\x01\x55\x00\x00")
     yield "a certificate with a ninth key", with_op(pen, join, certificate={**join["certificate"], "x": 1})
     yield "a task that needs a later one", with_op(pen, submission, tasks=[{"job": "a", "needs": ["b"]}, {"job": "b"}])
@@ -81,14 +81,14 @@ def not_accepted(pen: Pen) -> Named:
 
     def entry(over: list[Event], time_ms: int) -> bytes:
         greatest = max(event.header.lamport for event in over)
-        parents: list[Value] = [link(event.cid) for event in over]
+        parents: list[Value] = [encode_link(event.cid) for event in over]
         return seal(signer, {**first, "parents": parents, "lamport": greatest + 1, "time": time_ms})
 
     yield "a Lamport time too late", seal(signer, {**body, "lamport": lamport + 1})
     yield "a Lamport time too early", seal(signer, {**body, "lamport": lamport - 1})
     yield "a seq too many", seal(signer, {**body, "seq": seq + 1})
-    yield "prev by another author", seal(signer, {**body, "prev": link(pen.last[key(1).peer_id].cid)})
-    yield "of another coterie", seal(signer, {**body, "coterie": link(last.cid)})
+    yield "prev by another author", seal(signer, {**body, "prev": encode_link(pen.last[key(1).peer_id].cid)})
+    yield "of another coterie", seal(signer, {**body, "coterie": encode_link(last.cid)})
     yield "a first event without a join", seal(signer, {**first, "ops": []})
     yield "a second genesis", Pen(AUTHOR, rules=False).genesis.data
     yield "a join not over its issuer's entry", entry([pen.entries[3]], 7)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Final
 
-from coterie_protocols.identity import PeerId, SigningKey, peer_id_of
+from coterie_protocols.identity import PeerId, SigningKey, peer_id_from_public_key
 
 Point = tuple[int, int]
 P: Final = 2**255 - 19
@@ -60,7 +60,7 @@ def peers_of_small_order() -> list[PeerId]:
     """The peer ids of all spellings of the eight points: y may be beyond P, and zero may have either sign."""
     ys = {_times(n, _SMALL)[1] for n in range(8)}
     spelled = sorted(y + beyond for y in ys for beyond in (0, P) if y + beyond < 2**255)
-    return [peer_id_of((y | sign << 255).to_bytes(32, "little")) for y in spelled for sign in (0, 1)]
+    return [peer_id_from_public_key((y | sign << 255).to_bytes(32, "little")) for y in spelled for sign in (0, 1)]
 
 
 def signatures(message: bytes) -> Iterator[tuple[str, bool, PeerId, bytes]]:
@@ -82,7 +82,7 @@ def signatures(message: bytes) -> Iterator[tuple[str, bool, PeerId, bytes]]:
     usual = SigningKey(bytes(31) + b"\x01")
     signature = usual.sign(message)
     too_large = signature[:32] + (int.from_bytes(signature[32:], "little") + ORDER).to_bytes(32, "little")
-    peer, odd = peer_id_of(_encode(plain)), peer_id_of(_encode(mixed))
+    peer, odd = peer_id_from_public_key(_encode(plain)), peer_id_from_public_key(_encode(mixed))
     yield "nothing", True, usual.peer_id, signature
     yield (
         "the key has a part of small order, which does not matter for this message",

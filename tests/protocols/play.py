@@ -1,7 +1,7 @@
 """A founder who only submits and three workers, one of them on the stage."""
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Care, Status, TaskSpec
+from coterie_protocols.clock.ops import ExecutionGuarantee, Status, TaskSpec
 from coterie_protocols.effects import Effect, StartTask
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import TaskEnded, TaskResult
@@ -20,7 +20,7 @@ class Play:
         *tasks: TaskSpec,
         rank: int = 0,
         settings: SchedulerSettings = SCHEDULING,
-        care: Care = "normal",
+        care: ExecutionGuarantee = "normal",
         retries: int = 0,
         present: tuple[int, ...] = (0, 1, 2),
         first: str = "t",

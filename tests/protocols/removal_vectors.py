@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import get_args
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import NameHeir, RecoveryKey, Remove, Role, SetRoles
+from coterie_protocols.clock.ops import RecoveryKey, Remove, Role, SetRoles, SetSuccessor
 from protocols.building import Pen, claim, done, key, run_of, submit
 from protocols.histories import Observer
 
@@ -30,7 +30,7 @@ def _vector(about: str, pen: Pen) -> dict[str, object]:
         "events": [event.data.hex() for event in pen.events],
         "members": {peer: sorted(member.roles) for peer, member in state.members.items()},
         "roles": [
-            [role for role in sorted(get_args(Role)) if state.authority.allows(event.header, role)]
+            [role for role in sorted(get_args(Role)) if state.authority.had_role(event.header, role)]
             for event in pen.events
         ],
         "digest": state.digest(),
@@ -49,7 +49,7 @@ def coterie(recovery: int | None = None) -> Pen:
 
 def leave(pen: Pen, member: int, keep: Sequence[int] = (), over: Sequence[Event] | None = None) -> Event:
     """A member goes by itself."""
-    return pen.write(member, Remove(key(member).peer_id, 0, None, keep=pen.kept(keep)), parents=over)
+    return pen.write(member, Remove(key(member).peer_id, 0, None, retained_entries=pen.kept(keep)), parents=over)
 
 
 def histories() -> Iterator[tuple[str, Pen]]:
@@ -106,7 +106,7 @@ def histories() -> Iterator[tuple[str, Pen]]:
     yield "a member that becomes an admin invites by a second key, which is none by itself", promoted()
 
     pen = coterie()
-    pen.write(FOUNDER, NameHeir(key(BEN).peer_id))
+    pen.write(FOUNDER, SetSuccessor(key(BEN).peer_id))
     leave(pen, FOUNDER, [ANNA, BEN, CARL])
     pen.remove(ANNA, BEN)
     pen.remove(BEN, ANNA)

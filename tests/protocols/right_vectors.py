@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Cancel, Group, Occasion, Rules, Unregister
+from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, Rules, TriggerKey, Unregister
 from protocols.building import Pen, cancel, register, run_of, spec, submit
 from protocols.histories import Observer
 
 FOUNDER, ANNA, BEN = 1, 2, 3
-BREAKING = Group("deploy", cancel_in_progress=True)
+BREAKING = ConcurrencyGroup("deploy", cancel_in_progress=True)
 
 
 def rights() -> dict[str, object]:
@@ -28,7 +28,9 @@ def _vector(about: str, pen: Pen) -> dict[str, object]:
         "about": about,
         "coterie": pen.coterie,
         "events": [event.data.hex() for event in pen.events],
-        "runs": {run.id: {task: run.view(task, state.authority).status for task in run.specs} for run in state.runs},
+        "runs": {
+            run.id: {task: run.get_view(task, state.authority).status for task in run.specs} for run in state.runs
+        },
         "registered": {name: each.header.cid for name, each in state.registrations.items()},
         "digest": state.digest(),
     }
@@ -63,7 +65,7 @@ def histories() -> Iterator[tuple[str, Pen]]:
 
     pen = coterie()
     pen.write(ANNA, register("nightly", ("0 5 * * *", "UTC")))
-    ticks = [replace(submit(occasion=Occasion("nightly", f"schedule/{at}")), event="schedule") for at in range(3)]
+    ticks = [replace(submit(occasion=TriggerKey("nightly", f"schedule/{at}")), event="schedule") for at in range(3)]
     runs = [run_of(pen.write(author, tick)) for author, tick in zip((BEN, ANNA), ticks, strict=False)]
     pen.write(ANNA, cancel(runs[0]))
     pen.write(BEN, ticks[2], cancel(runs[1]))
@@ -91,7 +93,7 @@ def _grouped(pen: Pen) -> None:
     """A run gives way to a newer one, though a third member says so; a newer one does not give way to it."""
     old, new = (pen.write(ANNA, submit(group=BREAKING)) for _ in range(2))
     pen.write(BEN, cancel(run_of(old)), cancel(run_of(new)))
-    tasks = submit(spec("build"), spec("deploy", "build", group=Group("pages")))
+    tasks = submit(spec("build"), spec("deploy", "build", group=ConcurrencyGroup("pages")))
     one, other = (pen.write(ANNA, tasks) for _ in range(2))
     _cancel_task(pen, one, waiting=False)
     _cancel_task(pen, other, waiting=True)

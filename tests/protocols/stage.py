@@ -7,10 +7,10 @@ from typing import TypeVar
 
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import Op, RunId, Submit
-from coterie_protocols.effects import Answer, Broadcast, DropAside, Effect, Save, Send, SetAside, TakeOver
-from coterie_protocols.encoding import Cid, event_digest
+from coterie_protocols.effects import Broadcast, DiscardStagedEvents, Effect, ReplaceLog, Reply, Save, Send, StageEvent
+from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import EVERYTHING, Policy
+from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
@@ -45,7 +45,7 @@ ADDRESSES = tuple(f"/ip4/127.0.0.1/tcp/{port}" for port in range(1, 41))  # more
 def digests_of(events: Iterable[Event], author: PeerId, after: int, until: int) -> Iterable[bytes]:
     """The hashes of an author's events with numbers in between."""
     headers = (event.header for event in events)
-    return (event_digest(each.cid) for each in headers if each.author == author and after < each.seq <= until)
+    return (get_event_digest(each.cid) for each in headers if each.author == author and after < each.seq <= until)
 
 
 class Shelf:
@@ -92,11 +92,11 @@ class Stage:
         self.saved: dict[Cid, Event] = {}
         self.now, self._wall_ms = 0.0, wall_ms
         self.settings = ReplicaSettings(
-            f"peer {me}", scheduling, recover_timeout_s=recover_timeout_s, keeps_all=keeps_all
+            f"peer {me}", scheduling, recover_timeout_s=recover_timeout_s, keeps_pruned_runs=keeps_all
         )
         self.aside = Shelf()
         self.replica = Replica(key(me), pen.coterie, self, self.settings, Random(0), self.aside)
-        self.replica.clock.begin_at(forgotten_by)
+        self.replica.clock.start_from(forgotten_by)
         events = pen.events if known is None else known
         self.replica.load((event.data for event in events), killed_during)
         self.saved = {event.cid: event for event in events}
@@ -125,7 +125,7 @@ class Stage:
     def handle(self, stimulus: Stimulus) -> list[Effect]:
         """Lets something happen; checks what must hold of every answer."""
         effects = self._take(self.replica.handle(stimulus, self.instant()))
-        if any(isinstance(effect, TakeOver) for effect in effects):
+        if any(isinstance(effect, ReplaceLog) for effect in effects):
             effects += self._take(self.replica.handle(DeadlineReached(), self.instant()))
         assert self.replica.deadline(self.instant()) > self.now, "a deadline that has passed keeps the peer spinning"
         return effects
@@ -137,11 +137,11 @@ class Stage:
                 if effect.event.header.author == self.peer:
                     self.pen.events.append(effect.event)
                     self.pen.last[self.peer] = effect.event
-            elif isinstance(effect, SetAside):
+            elif isinstance(effect, StageEvent):
                 self.aside.events[effect.event.cid] = effect.event
-            elif isinstance(effect, DropAside):
+            elif isinstance(effect, DiscardStagedEvents):
                 self.aside.events.clear()
-            elif isinstance(effect, TakeOver):
+            elif isinstance(effect, ReplaceLog):
                 self.saved, self.aside.events = self.aside.events, {}
         for message in [*broadcasts(effects), *(message for _, message in sends(effects))]:
             if isinstance(message, Announcement):
@@ -194,7 +194,7 @@ class Stage:
         claims: Sequence[Event] = (),
         heads: Sequence[Event] = (),
         events: Sequence[Event] = (),
-        policy: Policy = EVERYTHING,
+        policy: Policy = ALLOW_ALL,
         reached: Sequence[MemberUsage] = (),
         workers: tuple[tuple[str, ...], ...] = (),
         busy_workers: tuple[tuple[str, ...], ...] = (),
@@ -215,7 +215,7 @@ class Stage:
             fingerprint=bytes(32),
             events=tuple(event.data for event in events),
             policy=policy,
-            reached=tuple(reached),
+            reached_quotas=tuple(reached),
             workers=workers,
             busy_workers=busy_workers,
             version=version,
@@ -229,7 +229,7 @@ class Stage:
     def learn(self, *events: Event, by: int = 1) -> list[Effect]:
         """A peer sends events, and says that this was all."""
         effects = self.hear(*events, by=by)
-        return effects + self.tell(by, SyncDone((), self.replica.clock.fingerprint, reply_wanted=False))
+        return effects + self.tell(by, SyncDone((), self.replica.clock.fingerprint, reply_requested=False))
 
     def tell(self, peer: int, message: Message) -> list[Effect]:
         """A peer sends a frame."""
@@ -242,7 +242,7 @@ class Stage:
     def handle_submission(self, op: Submit) -> tuple[RunId, list[Effect]]:
         """The peer's own user submits a run."""
         effects = self.handle(RunSubmitted(1, op))
-        (answer,) = of(effects, Answer)
+        (answer,) = of(effects, Reply)
         assert answer.run is not None, answer.error
         return answer.run, effects
 

@@ -3,12 +3,12 @@
 import json
 from typing import Final
 
-from coterie_protocols.clock.ops import Group, Placement, TaskSpec
-from coterie_protocols.workflow.document import submission_to_bytes
-from coterie_protocols.workflow.known_contexts import known_github
+from coterie_protocols.clock.ops import ConcurrencyGroup, Placement, TaskSpec
+from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.task_specs import task_specs
+from coterie_protocols.workflow.static_contexts import build_static_github_context
+from coterie_protocols.workflow.task_specs import build_task_specs
 
 FILE: Final = ".github/workflows/ci.yml"
 WORKFLOW: Final = """\
@@ -48,13 +48,13 @@ def submission_vector() -> dict[str, object]:
     """Makes a submission with every field, as JSON."""
     git = {"sha": "0" * 40, "ref": "refs/heads/main", "ref_name": "main", "ref_type": "branch"}
     payload: dict[str, Json] = {"ref": "refs/heads/main"}
-    plan = plan_workflow(FILE, WORKFLOW, event="push", github=known_github("push", payload, git))
+    plan = plan_workflow(FILE, WORKFLOW, event="push", github=build_static_github_context("push", payload, git))
     submission = Submission(plan, "push", payload, {}, git, {FILE: WORKFLOW}, {"": {"REGION": "eu"}})
     placements: tuple[Placement, ...] = ("job", "run")
     return {
         "about": "SPEC.md section 11, the plan",
-        "document": json.loads(submission_to_bytes(submission)),
-        "tasks": {placement: list(map(_task, task_specs(plan, placement))) for placement in placements},
+        "document": json.loads(encode_submission(submission)),
+        "tasks": {placement: list(map(_task, build_task_specs(plan, placement))) for placement in placements},
     }
 
 
@@ -73,7 +73,7 @@ def _task(task: TaskSpec) -> dict[str, object]:
     }
 
 
-def _group(group: Group | None) -> dict[str, object] | None:
+def _group(group: ConcurrencyGroup | None) -> dict[str, object] | None:
     if group is None:
         return None
     return {"name": group.name, "cancel": group.cancel_in_progress, "pending": group.pending_max}

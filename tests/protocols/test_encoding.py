@@ -16,14 +16,14 @@ from coterie_protocols.encoding import (
     DEPTH_MAX,
     Cid,
     Value,
+    blob_cid_from_digest,
     blob_cid_from_text_untrusted,
-    cid_of_blob,
-    cid_of_event,
+    compute_event_cid,
     decode_value_untrusted,
     encode,
+    encode_link,
     event_cid_from_link_untrusted,
     event_cid_from_text_untrusted,
-    link,
 )
 from coterie_protocols.errors import BadMessage
 from protocols.mangling import cut, event_links, flipped, scalars, values
@@ -148,10 +148,10 @@ def independent_cid(codec: int, digest: bytes) -> str:
 @given(st.binary(max_size=100))
 def test_cids(data: bytes) -> None:
     digest = hashlib.sha256(data).digest()
-    event, blob = cid_of_event(data), cid_of_blob(digest)
+    event, blob = compute_event_cid(data), blob_cid_from_digest(digest)
     assert (event, blob) == (independent_cid(0x71, digest), independent_cid(0x55, digest))
     assert CID.decode(event).digest == b"\x12\x20" + digest
-    assert event_cid_from_link_untrusted(link(event)) == event_cid_from_text_untrusted(event) == event
+    assert event_cid_from_link_untrusted(encode_link(event)) == event_cid_from_text_untrusted(event) == event
     assert blob_cid_from_text_untrusted(blob) == blob
     for refused in (blob, event.upper(), event[:-1], event + "a", "z" + event[1:], None, 7, event.encode()):
         with pytest.raises(BadMessage):
@@ -163,17 +163,17 @@ def test_cids(data: bytes) -> None:
 
 @given(event_links)
 def test_links(raw: bytes) -> None:
-    assert link(event_cid_from_link_untrusted(raw)) == raw
+    assert encode_link(event_cid_from_link_untrusted(raw)) == raw
     for refused in (raw[:-1], raw + b"\x00", b"\x01\x55" + raw[2:], b"", raw.hex(), None, Cid("bafy")):
         with pytest.raises(BadMessage):
             event_cid_from_link_untrusted(refused)
 
 
 def test_the_last_characters_of_a_cid_hold_no_spare_bits() -> None:
-    text = cid_of_event(b"")
+    text = compute_event_cid(b"")
     others = [text[:-1] + letter for letter in "abcdefghijklmnopqrstuvwxyz234567" if letter != text[-1]]
     for other in others:
         try:
-            assert link(event_cid_from_text_untrusted(other)) != link(text)
+            assert encode_link(event_cid_from_text_untrusted(other)) != encode_link(text)
         except BadMessage:
             continue

@@ -39,10 +39,10 @@ def test_what_is_read() -> None:
     assert type(f().number("int", 0, 9)) is float
     assert f().number("float", 5.5, 5.5) == 5.5
     assert f().flag("flag") is True
-    assert f().texts("list", 2, 1) == ("a", "b")
-    assert f().texts("absent", 0) == ()
-    assert f().text_map("map", 1, 1) == {"k": "v"}
-    assert f().text_map("absent", 0, 0) == {}
+    assert f().strings("list", 2, 1) == ("a", "b")
+    assert f().strings("absent", 0) == ()
+    assert f().string_map("map", 1, 1) == {"k": "v"}
+    assert f().string_map("absent", 0, 0) == {}
 
 
 BAD: dict[str, Callable[[], object]] = {
@@ -64,15 +64,15 @@ BAD: dict[str, Callable[[], object]] = {
     "number is text": lambda: f().number("text", 0, 9),
     "flag is a number": lambda: f().flag("int"),
     "flag is absent": lambda: f().flag("absent"),
-    "too many": lambda: f().texts("list", 1),
-    "item too long": lambda: f().texts("list", 2, 0),
-    "item is no text": lambda: f().texts("mixed", 2),
-    "list is a map": lambda: f().texts("map", 9),
-    "list is null": lambda: f().texts("null", 9),
-    "map is a list": lambda: f().text_map("list", 9, 9),
-    "map too large": lambda: f().text_map("map", 0, 9),
-    "value too long": lambda: f().text_map("map", 1, 0),
-    "value is no text": lambda: f().text_map("mixed map", 1, 9),
+    "too many": lambda: f().strings("list", 1),
+    "item too long": lambda: f().strings("list", 2, 0),
+    "item is no text": lambda: f().strings("mixed", 2),
+    "list is a map": lambda: f().strings("map", 9),
+    "list is null": lambda: f().strings("null", 9),
+    "map is a list": lambda: f().string_map("list", 9, 9),
+    "map too large": lambda: f().string_map("map", 0, 9),
+    "value too long": lambda: f().string_map("map", 1, 0),
+    "value is no text": lambda: f().string_map("mixed map", 1, 9),
     "not a map at all": lambda: Fields(["a"], "thing"),
 }
 

@@ -6,7 +6,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.identity import PeerId, SigningKey, decode_peer_id_untrusted, peer_id_of, verify_untrusted
+from coterie_protocols.identity import (
+    PeerId,
+    SigningKey,
+    decode_peer_id_untrusted,
+    peer_id_from_public_key,
+    verify_untrusted,
+)
 from protocols.building import key
 
 P = 2**255 - 19
@@ -60,7 +66,7 @@ def test_all_points_of_small_order_are_refused() -> None:
     spellings = small_order_encodings()
     assert len(spellings) >= 12
     for spelling in spellings:
-        peer = peer_id_of(spelling)
+        peer = peer_id_from_public_key(spelling)
         with pytest.raises(BadMessage, match="small order"):
             decode_peer_id_untrusted(peer)
         with pytest.raises(BadMessage):

@@ -11,15 +11,15 @@ from coterie_protocols.encoding import decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import (
-    EVERYTHING,
+    ALLOW_ALL,
     POLICY_BYTES_MAX,
     Policy,
     TaskFacts,
-    allows_found,
-    fits,
+    allows_discovered_workflows,
+    find_policy_violation,
+    matches_pattern,
+    parse_policy_untrusted,
     policy_to_value,
-    policy_untrusted,
-    refusal,
 )
 
 ALICE, BOB = PeerId("12D3KooWAlice"), PeerId("12D3KooWBob")
@@ -58,7 +58,7 @@ UNKNOWN = TaskFacts((ALICE,), "push", frozenset())
     ],
 )
 def test_a_key_that_is_set_allows_what_it_names_alone(policy: Policy, reason: str) -> None:
-    told = refusal(policy, FACTS)
+    told = find_policy_violation(policy, FACTS)
     assert told.startswith(reason) if reason else told == ""
 
 
@@ -75,7 +75,7 @@ def test_a_key_that_is_set_allows_what_it_names_alone(policy: Policy, reason: st
     ],
 )
 def test_pinned_is_what_names_a_full_commit_or_digest(action: str, pinned: bool) -> None:
-    assert (refusal(Policy(pinned=True), replace(FACTS, actions=(action,))) == "") is pinned
+    assert (find_policy_violation(Policy(pinned=True), replace(FACTS, actions=(action,))) == "") is pinned
 
 
 @pytest.mark.parametrize(
@@ -88,17 +88,17 @@ def test_pinned_is_what_names_a_full_commit_or_digest(action: str, pinned: bool)
     ],
 )
 def test_what_is_not_known_does_not_pass_a_key_that_is_set(policy: Policy, what: str) -> None:
-    assert "not known" in refusal(policy, UNKNOWN)
-    assert what in refusal(policy, UNKNOWN)
-    assert refusal(policy, replace(UNKNOWN, repository="x", ref="x", actions=())) == ""
+    assert "not known" in find_policy_violation(policy, UNKNOWN)
+    assert what in find_policy_violation(policy, UNKNOWN)
+    assert find_policy_violation(policy, replace(UNKNOWN, repository="x", ref="x", actions=())) == ""
 
 
 def test_a_task_without_steps_has_neither_labels_nor_a_network() -> None:
     strict = Policy(labels=("gpu",), network="none")
-    assert "gpu" in refusal(strict, UNKNOWN)
-    assert "offline" in refusal(Policy(network="none"), UNKNOWN)
-    assert refusal(strict, replace(UNKNOWN, steps=False)) == ""
-    assert refusal(replace(strict, events=("schedule",)), replace(UNKNOWN, steps=False)) != ""
+    assert "gpu" in find_policy_violation(strict, UNKNOWN)
+    assert "offline" in find_policy_violation(Policy(network="none"), UNKNOWN)
+    assert find_policy_violation(strict, replace(UNKNOWN, steps=False)) == ""
+    assert find_policy_violation(replace(strict, events=("schedule",)), replace(UNKNOWN, steps=False)) != ""
 
 
 names = st.none() | st.lists(st.text("ab/*", max_size=4), min_size=1, max_size=3).map(tuple)
@@ -121,9 +121,9 @@ facts = st.builds(
 
 @given(policies, facts)
 def test_a_task_runs_exactly_where_every_key_alone_allows_it(policy: Policy, task: TaskFacts) -> None:
-    alone = [replace(EVERYTHING, **{key.name: getattr(policy, key.name)}) for key in fields(Policy)]
-    assert (refusal(policy, task) == "") == all(refusal(each, task) == "" for each in alone)
-    assert refusal(EVERYTHING, task) == ""
+    alone = [replace(ALLOW_ALL, **{key.name: getattr(policy, key.name)}) for key in fields(Policy)]
+    assert (find_policy_violation(policy, task) == "") == all(find_policy_violation(each, task) == "" for each in alone)
+    assert find_policy_violation(ALLOW_ALL, task) == ""
 
 
 @pytest.mark.parametrize(
@@ -143,23 +143,23 @@ def test_a_task_runs_exactly_where_every_key_alone_allows_it(policy: Policy, tas
 def test_what_is_found_runs_only_where_its_repository_and_ref_are_allowed(
     pattern: str, ref: str, allowed: bool
 ) -> None:
-    assert allows_found(("github.com/x/y@*", pattern), "github.com/acme/app", ref, "main") is allowed
-    assert not allows_found((), "github.com/acme/app", ref, "main")
+    assert allows_discovered_workflows(("github.com/x/y@*", pattern), "github.com/acme/app", ref, "main") is allowed
+    assert not allows_discovered_workflows((), "github.com/acme/app", ref, "main")
 
 
 @given(st.text("ab*", max_size=8), st.text("ab", max_size=12))
 def test_a_star_stands_for_any_text(pattern: str, text: str) -> None:
-    assert fits(pattern, text) == (re.fullmatch(pattern.replace("*", ".*"), text) is not None)
+    assert matches_pattern(pattern, text) == (re.fullmatch(pattern.replace("*", ".*"), text) is not None)
 
 
 @given(policies)
 def test_others_read_the_policy_that_was_told(policy: Policy) -> None:
-    assert policy_untrusted(decode_value_untrusted(encode(policy_to_value(policy)), POLICY_BYTES_MAX)) == policy
+    assert parse_policy_untrusted(decode_value_untrusted(encode(policy_to_value(policy)), POLICY_BYTES_MAX)) == policy
 
 
 def test_keys_of_later_versions_are_passed_over_and_spoilt_ones_refused() -> None:
-    assert policy_to_value(EVERYTHING) == {}
-    assert policy_untrusted({"moon": "full", "refs": ["a"]}) == Policy(refs=("a",))
+    assert policy_to_value(ALLOW_ALL) == {}
+    assert parse_policy_untrusted({"moon": "full", "refs": ["a"]}) == Policy(refs=("a",))
     for spoilt in ({"refs": "a"}, {"refs": ["a"] * 65}, {"pinned": 1}, {"network": "some"}, []):
         with pytest.raises(BadMessage):
-            policy_untrusted(spoilt)
+            parse_policy_untrusted(spoilt)

@@ -13,16 +13,20 @@ from nacl.public import SealedBox
 from nacl.secret import SecretBox
 from nacl.signing import SigningKey as NaclKey
 
-from coterie_protocols.clock.clock import Clock, NoHeaders
-from coterie_protocols.clock.entering import token_from_text_untrusted
+from coterie_protocols.clock.clock import Clock, EmptyEventReader
 from coterie_protocols.clock.event import decode_event_untrusted
-from coterie_protocols.clock.op_writing import certificate_to_value
+from coterie_protocols.clock.genesis_and_join import token_from_text_untrusted
+from coterie_protocols.clock.op_encoding import certificate_to_value
 from coterie_protocols.clock.ops import Checkpoint
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import SigningKey, decode_peer_id_untrusted, verify_untrusted
-from coterie_protocols.membership.invitation import invitation_from_text_untrusted, invitation_to_text, invite_key
-from coterie_protocols.membership.rendezvous import pair_alias
+from coterie_protocols.membership.invitation import (
+    derive_invite_key,
+    invitation_from_text_untrusted,
+    invitation_to_text,
+)
+from coterie_protocols.membership.rendezvous import derive_pairwise_alias
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted, encode_message
 from coterie_protocols.sync.peer_exchange import decode_peer_record_untrusted
 from coterie_protocols.sync.requests import decode_request_untrusted, encode_request
@@ -120,7 +124,7 @@ def test_invites() -> None:
     token = token_from_text_untrusted(INVITES["token"])
     assert certificate_to_value(token.certificate) == INVITES["certificate"]
     genesis = decode_event_untrusted(bytes.fromhex(INVITES["genesis"]))
-    clock = Clock(genesis.cid, NoHeaders())
+    clock = Clock(genesis.cid, EmptyEventReader())
     clock.insert(genesis)
     good = decode_event_untrusted(bytes.fromhex(INVITES["good"]))
     assert clock.insert(good) == [good]
@@ -134,7 +138,7 @@ def test_short_tokens() -> None:
         said = invitation_from_text_untrusted(vector["token"])
         assert invitation_to_text(said) == vector["token"]
         assert certificate_to_value(said.certificate) == vector["certificate"]
-        assert invite_key(said.secret).seed.hex() == vector["seed"]
+        assert derive_invite_key(said.secret).seed.hex() == vector["seed"]
         assert {"cid": said.entry.cid, "lamport": said.entry.lamport} == vector["entry"]
         assert [f"{contact.address}/p2p/{contact.peer}" for contact in said.contacts] == vector["addresses"]
         assert said.name == vector["name"]
@@ -166,10 +170,10 @@ def test_checkpoints() -> None:
     observer.receive_all(events)
     for said, heeds in ((vector["before"], False), (vector["after"], True)):
         if heeds:
-            observer.state.forget(next(op for op in events[-1].ops if isinstance(op, Checkpoint)))
+            observer.state.prune(next(op for op in events[-1].ops if isinstance(op, Checkpoint)))
         state = observer.state
         assert (observer.clock.fingerprint.hex(), state.digest()) == (said["set"], said["digest"])
-        assert {run.id: run.status(state.authority) for run in state.runs} == said["runs"]
+        assert {run.id: run.get_status(state.authority) for run in state.runs} == said["runs"]
     assert len(vector["after"]["runs"]) < len(vector["before"]["runs"])
 
 
@@ -222,4 +226,8 @@ def test_rendezvous() -> None:
     place = int.from_bytes(digest(proof["speaker"]), "big")
     assert ranked == sorted(ranked, key=lambda peer: (int.from_bytes(digest(peer), "big") - place) % 2**256)
     one, other = (SigningKey(bytes.fromhex(seed)) for seed in RENDEZVOUS["pair"]["seeds"])
-    assert pair_alias(one, other.peer_id) == pair_alias(other, one.peer_id) == RENDEZVOUS["pair"]["alias"]
+    assert (
+        derive_pairwise_alias(one, other.peer_id)
+        == derive_pairwise_alias(other, one.peer_id)
+        == RENDEZVOUS["pair"]["alias"]
+    )

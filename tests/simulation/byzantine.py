@@ -7,13 +7,13 @@ from typing import Final
 import trio
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.event import Event, Header, Tip, decode_event_untrusted, shortened, write_event
+from coterie_protocols.clock.event import Event, Header, Tip, decode_event_untrusted, shorten_frontier, write_event
 from coterie_protocols.clock.ops import Cancel, Claim, Done, Op, Release, RunId, Submit
 from coterie_protocols.effects import Aliases
-from coterie_protocols.encoding import Cid, cid_of_event
+from coterie_protocols.encoding import Cid, compute_event_cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.run_records import run_id
+from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.stimuli import FrameReceived, GossipReceived, Stimulus
 from coterie_protocols.sync.message_encoding import (
     decode_announcement_untrusted,
@@ -80,7 +80,7 @@ class Rogue:
         self._network = MemoryNetwork(
             medium, name, key.peer_id, self._deliver, server_of(MemoryFiles()), lambda peer: True, aliases=by_id
         )
-        self._network.remember(founder, (ADDRESS_OF_FOUNDER,))
+        self._network.keep_connected(founder, (ADDRESS_OF_FOUNDER,))
         self._misdeeds: tuple[Callable[[], None], ...] = tuple(getattr(self, f"_{name}") for name in misdeeds)
 
     def header(self, cid: Cid) -> Header | None:
@@ -108,7 +108,7 @@ class Rogue:
     def _dial_somebody(self) -> None:
         peer = self._chance.choice(sorted(self._medium.up))
         other = self._medium.up[peer]
-        self._network.remember(peer, other.addresses())
+        self._network.keep_connected(peer, other.addresses())
 
     # -- what it learns -------------------------------------------------------------------------------------------
 
@@ -133,7 +133,7 @@ class Rogue:
             self._headers[each.cid] = each.header
             for index, op in enumerate(each.ops):
                 if isinstance(op, Submit):
-                    self._runs.append((run_id(each.cid, index), op))
+                    self._runs.append((compute_run_id(each.cid, index), op))
                 elif isinstance(op, Claim):
                     self._claims.append((each.cid, op))
 
@@ -210,10 +210,10 @@ class Rogue:
         self._tell(encode_events([event.data[:-1] + bytes((event.data[-1] ^ 1,))]))
 
     def _other_coterie(self) -> None:
-        self._spread(self._event((), coterie=cid_of_event(b"another")))
+        self._spread(self._event((), coterie=compute_event_cid(b"another")))
 
     def _unknown_parents(self) -> None:
-        self._spread(self._event((), parents=(cid_of_event(self._chance.randbytes(8)),)))
+        self._spread(self._event((), parents=(compute_event_cid(self._chance.randbytes(8)),)))
 
     def _forged_lamport(self) -> None:
         self._spread(self._event((), lamport_more=self._chance.choice((-1, 1, 2**40))))
@@ -236,11 +236,11 @@ class Rogue:
             self._insert(event)
 
     def _huge_frontier(self) -> None:
-        have = {self._key.peer_id: Tip(2**40, cid_of_event(b"nothing"))}
-        self._tell(encode_message(SyncRequest(shortened(have), self._chance.randbytes(32))))
+        have = {self._key.peer_id: Tip(2**40, compute_event_cid(b"nothing"))}
+        self._tell(encode_message(SyncRequest(shorten_frontier(have), self._chance.randbytes(32))))
 
     def _false_heads(self) -> None:
-        heads = tuple(cid_of_event(self._chance.randbytes(8)) for _ in range(8))
+        heads = tuple(compute_event_cid(self._chance.randbytes(8)) for _ in range(8))
         self._announce(heads, tuple(cid for cid, _ in self._claims[-8:]), ())
 
     def _endless_done(self) -> None:
@@ -257,7 +257,7 @@ class Rogue:
         run, submit = self._chance.choice(self._runs)
         task = self._chance.choice(submit.tasks).id
         attempt = self._chance.choice((1, 1, 2, 900))
-        claim = self._chance.choice(self._claims)[0] if self._claims else cid_of_event(b"no claim")
+        claim = self._chance.choice(self._claims)[0] if self._claims else compute_event_cid(b"no claim")
         return self._chance.choice(
             (
                 Claim(run, task, attempt, claim if attempt > 1 else None, {}),

@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import Done
-from coterie_protocols.effects import Effect, Save, TakeOver
+from coterie_protocols.effects import Effect, ReplaceLog, Save
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
@@ -70,7 +70,7 @@ class Checkers:
         if stimulus is None or machine.name in self._anew:
             self._look_for_heads(machine)
             self._anew.discard(machine.name)
-        if any(isinstance(effect, TakeOver) for effect in effects):
+        if any(isinstance(effect, ReplaceLog) for effect in effects):
             self._anew.add(machine.name)
             self.forget(machine.name)
         self._not_spinning(machine.name, stimulus, now.monotonic)
@@ -128,14 +128,14 @@ class Checkers:
     def _heads_are_childless(self, machine: str, replica: Replica) -> None:
         heads = {head.cid for head in replica.clock.heads}
         others = ((cid, self.events[cid].header) for cid in self._heads[machine] - heads)
-        forgotten = {cid for cid, header in others if replica.clock.cut.reaches(header.author, header.seq)}
+        forgotten = {cid for cid, header in others if replica.clock.horizon.covers_seq(header.author, header.seq)}
         require(heads == self._heads[machine] - forgotten, machine, "its heads are not the events without children")
 
     def _same_set_same_state(self, machine: str, replica: Replica) -> None:
         fingerprint = replica.clock.fingerprint
         if fingerprint[-1] % DIGEST_SHARE == 0:
             digest = replica.state.digest()
-            known = self._digests.setdefault((fingerprint, frozenset(replica.clock.cut.seqs.items())), digest)
+            known = self._digests.setdefault((fingerprint, frozenset(replica.clock.horizon.seqs.items())), digest)
             require(digest == known, machine, "the same set of events has come to another state")
 
     def _results_stand(self, machine: str, replica: Replica, events: Sequence[Event]) -> None:
@@ -144,7 +144,7 @@ class Checkers:
             run = replica.state.run(op.run)
             if run is None or op.task not in run.specs:
                 continue
-            standing = run.standing(op.task, replica.state.authority)
+            standing = run.get_task_state(op.task, replica.state.authority)
             key = (machine, op.run, op.task)
             if standing.done is None or standing.claim is None:
                 require(key not in self._accepted, machine, f"the accepted result of {op.task} is gone")

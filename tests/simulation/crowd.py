@@ -13,9 +13,9 @@ from random import Random
 from typing import Final
 from unittest.mock import patch
 
-from coterie.network.connections.targets import chosen
+from coterie.network.connections.targets import select_ring_peers
 from coterie.network.settings import NetworkSettings
-from coterie_protocols.clock.event import Event, shortened
+from coterie_protocols.clock.event import Event, shorten_frontier
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.effects import Aliases, Broadcast, Effect, Save, Send, SendEvents, UseAliases
 from coterie_protocols.identity import PeerId, SigningKey
@@ -30,7 +30,7 @@ from coterie_protocols.stimuli import (
     GossipReceived,
     Instant,
     PeerConnected,
-    RemovalAsked,
+    RemovalRequested,
     RunSubmitted,
     Stimulus,
 )
@@ -72,7 +72,7 @@ class Crowd:
         history = _joined([founding.genesis, *entries], founding.founder)
         everybody = [key.peer_id for key in keys]
         self.aliases = dict.fromkeys(everybody, Aliases((founding.genesis.cid,), (founding.genesis.cid,)))
-        dialled = NetworkSettings(coterie=founding.genesis.cid).members_dialled_max
+        dialled = NetworkSettings(coterie=founding.genesis.cid).members_dialed_max
         self.now = 0.0
         self.heard = Counter[PeerId]()
         self.peers: dict[PeerId, Replica] = {}
@@ -90,7 +90,7 @@ class Crowd:
             )
             peer.load(store.replay())
             peer.peer_exchange.restore(record for other, record in records.items() if other != key.peer_id)
-            for other in chosen(key.peer_id, everybody, dialled):
+            for other in select_ring_peers(key.peer_id, everybody, dialled):
                 self.neighbours[key.peer_id].add(other)
                 self.neighbours[other].add(key.peer_id)
         for peer in everybody:
@@ -103,7 +103,7 @@ class Crowd:
     def remove(self, member: PeerId) -> None:
         """The founder removes a member."""
         founder = next(iter(self.peers))
-        self._at(self.now, founder, RemovalAsked(2, member))
+        self._at(self.now, founder, RemovalRequested(2, member))
 
     def pass_time(self, until: float) -> None:
         """Lets everything happen that is due."""
@@ -149,7 +149,7 @@ class Crowd:
                 case Broadcast():
                     for other in self._due.keys() - {peer}:
                         steps = 1 if other in self.neighbours[peer] else 2
-                        for _ in set(self.aliases[peer].spoken).intersection(self.aliases[other].heard):
+                        for _ in set(self.aliases[peer].published).intersection(self.aliases[other].subscribed):
                             self._at(self.now + steps * STEP_S, other, GossipReceived(peer, effect.data))
                 case SendEvents():
                     self._answer(peer, effect)
@@ -158,12 +158,12 @@ class Crowd:
 
     def _answer(self, peer: PeerId, wanted: SendEvents) -> None:
         clock, store = self.peers[peer].clock, self._stores[peer]
-        position, events = store.missing(wanted.have, 0, EVENTS_FRAME_BYTES)
+        position, events = store.read_missing(wanted.have, 0, EVENTS_FRAME_BYTES)
         while events:
             self._at(self.now + STEP_S, wanted.peer, FrameReceived(peer, encode_events(events)))
-            position, events = store.missing(wanted.have, position, EVENTS_FRAME_BYTES)
-        have = shortened(clock.frontier) if wanted.reply_wanted else ()
-        done = encode_message(SyncDone(have, clock.fingerprint, wanted.reply_wanted))
+            position, events = store.read_missing(wanted.have, position, EVENTS_FRAME_BYTES)
+        have = shorten_frontier(clock.frontier) if wanted.reply_requested else ()
+        done = encode_message(SyncDone(have, clock.fingerprint, wanted.reply_requested))
         self._at(self.now + STEP_S, wanted.peer, FrameReceived(peer, done))
 
     def _at(self, at: float, peer: PeerId, stimulus: Stimulus) -> None:

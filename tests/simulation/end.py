@@ -4,7 +4,7 @@ from random import Random
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
-from coterie_protocols.encoding import Cid, cid_of_event
+from coterie_protocols.encoding import Cid, compute_event_cid
 from coterie_protocols.scheduling.state import State
 from simulation.checkers import require
 from simulation.machine import Machine
@@ -32,7 +32,7 @@ def check_the_end(swarm: Swarm, liars: bool = False, calm_from_s: float = float(
 
 
 def _nothing_lost(swarm: Swarm, machine: Machine) -> None:
-    stored = {cid_of_event(data) for data in machine.store.replay()}
+    stored = {compute_event_cid(data) for data in machine.store.replay()}
     require(len(stored) == machine.replica.clock.count, machine.name, "its store and its clock disagree")
     lost = [event for cid, event in swarm.checkers.events.items() if cid not in stored]
     require(not lost, machine.name, f"{len(lost)} events that were saved somewhere are not here")
@@ -44,7 +44,7 @@ def _all_ended(swarm: Swarm, machine: Machine) -> None:
         require(state.run(id) is not None, machine.name, f"the acknowledged run {id} is unknown")
     for run in state.runs:
         for task in run.specs:
-            view = run.view(task, state.authority)
+            view = run.get_view(task, state.authority)
             require(view.status is not None, machine.name, f"{task} of {run.id} never ended")
             require(INTERNAL_ERROR not in view.reason, machine.name, f"{task} of {run.id}: {view.reason}")
 
@@ -55,14 +55,14 @@ def _nothing_left(machine: Machine, liars: bool) -> None:
     require(not peer.steps, machine.name, "steps of tasks that ended are kept")
     if not liars:
         require(replica.clock.pending_count == 0, machine.name, "events wait for others")
-        require(not replica.clock.missing(), machine.name, "events are missed")
+        require(not replica.clock.get_missing_parents(), machine.name, "events are missed")
 
 
 def _one_run_per_occasion(swarm: Swarm) -> None:
     state = next(iter(swarm.machines.values())).replica.state
-    submissions = [(run, run.submission.op.occasion) for run in state.runs if run.submission is not None]
+    submissions = [(run, run.submission.op.trigger_key) for run in state.runs if run.submission is not None]
     occasions = {occasion for _, occasion in submissions if occasion is not None}
-    counting = [occasion for run, occasion in submissions if occasion is not None and not run.void]
+    counting = [occasion for run, occasion in submissions if occasion is not None and not run.invalidation]
     require(len(counting) == len(occasions), "swarm", "an occasion has not exactly one run")
 
 

@@ -18,8 +18,8 @@ class PretendLauncher:
             inputs={},
             priority=3.0,
             placement="job",
-            care="normal",
+            guarantee="normal",
             retries=0,
             tasks=(TaskSpec("tick", "tick", (), ()),),
-            occasion=start.occasion,
+            trigger_key=start.trigger_key,
         )

@@ -8,11 +8,11 @@ from typing import Protocol
 
 import trio
 
-from coterie.network.connections.peer_book import PeerBook
-from coterie.peer.copies import Copies
+from coterie.network.connections.address_book import AddressBook
+from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer, PeerSettings
 from coterie.store.errors import StoreFailed
-from coterie_protocols.clock.clock import Headers
+from coterie_protocols.clock.clock import EventReader
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import Register, RunId, Submit, Unregister
 from coterie_protocols.effects import Effect
@@ -58,8 +58,8 @@ class WatchedStore(MemoryStore):
         super().append(events)
         self._saved(events)
 
-    def set_aside(self, events: Sequence[Event]) -> None:
-        super().set_aside(events)
+    def stage(self, events: Sequence[Event]) -> None:
+        super().stage(events)
         self._saved(events)
 
 
@@ -70,11 +70,11 @@ class WatchedReplica(Replica):
         self,
         key: SigningKey,
         coterie: Cid,
-        stored: Headers,
+        stored: EventReader,
         settings: ReplicaSettings,
         chance: Random,
         watch: Callable[["WatchedReplica", Stimulus | None, Sequence[Effect], Instant], None],
-        aside: Headers | None = None,
+        aside: EventReader | None = None,
     ) -> None:
         super().__init__(key, coterie, stored, settings, chance, aside)
         self._watch = watch
@@ -122,7 +122,7 @@ class Machine:
         self.repair_s = 0.0
         self.peer: Peer | None = None
         self.store = self._new_store()
-        self.book = PeerBook()
+        self.book = AddressBook()
         self.files = MemoryFiles()
         self.skew_s = 0.0
         self.lives = 0
@@ -137,7 +137,7 @@ class Machine:
         self._may_start = trio.Event()
         self.store.append(settings.founding)
         for peer, addresses in settings.contacts.items():
-            self.book.learn(peer, addresses, "given")
+            self.book.add_addresses(peer, addresses, "given")
 
     def _new_store(self) -> MemoryStore:
         return WatchedStore(lambda events: self._watch.saved(self, events))
@@ -175,10 +175,10 @@ class Machine:
             server_of(self.files),
             lambda other: other in members.members,
             self.book,
-            peer.replica.group_keys.aliases(),
+            peer.replica.group_keys.get_aliases(),
         )
         self.network = network
-        copies = Copies(self.files, network, lambda: tuple(members.members), peer.believes_in, EndlessQuotas())
+        copies = BlobFetcher(self.files, network, lambda: tuple(members.members), peer.is_alive, EndlessQuotas())
         network.rise()
         failed = False
         try:
@@ -202,11 +202,11 @@ class Machine:
         def watch(replica: WatchedReplica, stimulus: Stimulus | None, effects: Sequence[Effect], now: Instant) -> None:
             self._watch.watch(self, replica, stimulus, effects, now)
 
-        kept = replace(settings.replica, keeps_all=settings.keep_s is None)
-        replica = WatchedReplica(settings.key, settings.coterie, self.store, kept, chance, watch, self.store.aside)
-        replica.clock.begin_at(self.store.forgotten(), self.store.excerpt())
+        kept = replace(settings.replica, keeps_pruned_runs=settings.keep_s is None)
+        replica = WatchedReplica(settings.key, settings.coterie, self.store, kept, chance, watch, self.store.staged)
+        replica.clock.start_from(self.store.get_checkpoints(), self.store.get_partial_snapshot())
         replica.load(self.store.replay(), self.killed_during)
-        replica.peer_exchange.restore(each.record for each in self.book.peers() if each.record)
+        replica.peer_exchange.restore(each.record for each in self.book.list_peers() if each.record)
         runner = PretendRunner(self.name, settings.work, settings.seed, self._journal, self._medium)
         launcher = PretendLauncher()
         keep_days = None if settings.keep_s is None else settings.keep_s / 86_400

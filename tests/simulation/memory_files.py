@@ -7,19 +7,19 @@ from pathlib import Path
 from typing import assert_never
 
 from coterie.peer.disk_quotas import DiskQuotas
-from coterie.ports.blobs import Blobs, Removal
+from coterie.ports.blobs import BlobRemoval, Blobs
 from coterie.ports.network import Serve
 from coterie.ports.tasks import LogWriter
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound
-from coterie_protocols.formats.unixfs import cid_of_file
+from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
 
 
 class MemoryFiles:
-    """The blobs and logs of a machine; `put_file` takes the paths that `finished` gives out."""
+    """The blobs and logs of a machine; `put_file` takes the paths that `find_finished` gives out."""
 
     def __init__(self) -> None:
         self._blobs: dict[Cid, bytes] = {}
@@ -32,39 +32,39 @@ class MemoryFiles:
         """Is the blob here?"""
         return cid in self._blobs
 
-    def use(self, cid: Cid) -> bool:
+    def touch(self, cid: Cid) -> bool:
         """Is the blob here?"""
         return self.has(cid)
 
-    def path(self, cid: Cid) -> Path:
+    def get_path(self, cid: Cid) -> Path:
         """A name for the blob."""
         if cid not in self._blobs:
             raise KeyError(cid)
         return Path(cid)
 
-    async def file(self, cid: Cid) -> Path:
+    async def materialize(self, cid: Cid) -> Path:
         """The file of a blob."""
-        return self.path(cid)
+        return self.get_path(cid)
 
-    def opened(self, cid: Cid) -> BufferedReader:
+    def open_blob(self, cid: Cid) -> BufferedReader:
         """Its bytes."""
         return BufferedReader(BytesIO(self._blobs[cid]))
 
-    def content(self, cid: Cid) -> bytes:
+    def read_bytes(self, cid: Cid) -> bytes:
         """Them all."""
         return self._blobs[cid]
 
-    def size(self, cid: Cid) -> int:
+    def get_size(self, cid: Cid) -> int:
         """Their number."""
         return len(self._blobs[cid])
 
-    def removal_of(self, cid: Cid) -> Removal | None:
+    def get_removal(self, cid: Cid) -> BlobRemoval | None:
         """None: no blob is removed here."""
         return None
 
     def put(self, data: bytes) -> Cid:
         """Keeps bytes and names them."""
-        cid = cid_of_file(data)
+        cid = compute_file_cid(data)
         self._blobs[cid] = data
         return cid
 
@@ -79,7 +79,7 @@ class MemoryFiles:
     async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
         """Keeps what arrives if it hashes to `cid`."""
         data = b"".join([chunk async for chunk in chunks])
-        if cid_of_file(data) != cid:
+        if compute_file_cid(data) != cid:
             raise BadMessage("not the blob that was asked for")
         self._blobs[cid] = data
 
@@ -105,7 +105,7 @@ class MemoryFiles:
         finally:
             self._closed.add(path)
 
-    def finished(self, run: RunId, task: str, attempt: int) -> Path | None:
+    def find_finished(self, run: RunId, task: str, attempt: int) -> Path | None:
         """The name of a closed log."""
         path = _path(run, task, attempt)
         return path if path in self._closed else None

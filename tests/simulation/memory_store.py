@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from coterie.store.errors import StoreFailed
-from coterie_protocols.clock.event import DIGEST_BYTES, Event, Header, ShortFrontier, Tip, short_author
-from coterie_protocols.clock.excerpt import Excerpt
-from coterie_protocols.encoding import Cid, event_digest
+from coterie_protocols.clock.event import DIGEST_BYTES, Event, Header, ShortFrontier, Tip, hash_author
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
+from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.identity import PeerId
 
 
@@ -43,9 +43,9 @@ class MemoryStore:
         self._notes: dict[str, str] = {}
         self._failures: list[StoreFailed] = []
         self._closed = False
-        self._excerpt: Excerpt | None = None
+        self._excerpt: PartialSnapshot | None = None
         self._held_aside: MemoryStore | None = None
-        self.aside = _Aside(self)
+        self.staged = _Aside(self)
 
     def append(self, events: Sequence[Event]) -> None:
         """Takes all of the events or, when it fails, none."""
@@ -58,7 +58,7 @@ class MemoryStore:
         for event in fresh.values():
             self._events.append(event)
             self._positions[event.cid] = len(self._events)
-            self._named[event_digest(event.cid)[:DIGEST_BYTES]] = event.header
+            self._named[get_event_digest(event.cid)[:DIGEST_BYTES]] = event.header
             self._advance(event.header)
         assert len(self._events) == sum(lengths)
 
@@ -79,7 +79,7 @@ class MemoryStore:
         self._require_open()
         return iter([event.data for event in self._events if event is not None])
 
-    def missing(self, have: ShortFrontier, after: int, bytes_max: int) -> tuple[int, list[bytes]]:
+    def read_missing(self, have: ShortFrontier, after: int, bytes_max: int) -> tuple[int, list[bytes]]:
         """Reads as the port says; covered is what can be reached by `prev` from the tips of `have`."""
         self._require_open()
         covers = self._coverage(have)
@@ -105,12 +105,12 @@ class MemoryStore:
         """The number of stored events."""
         return len(self._positions)
 
-    def last(self) -> tuple[int, bytes]:
+    def get_last(self) -> tuple[int, bytes]:
         """The position of the last event, and its hash."""
         last = self._events[-1] if self._events else None
-        return len(self._events), b"" if last is None else event_digest(last.cid)
+        return len(self._events), b"" if last is None else get_event_digest(last.cid)
 
-    def known_at(self, position: int) -> tuple[dict[PeerId, int], int]:
+    def get_frontier_at(self, position: int) -> tuple[dict[PeerId, int], int]:
         """By author the greatest number of an event up to a position, and the greatest Lamport time there."""
         headers = [event.header for event in self._events[:position] if event is not None]
         seqs: dict[PeerId, int] = {}
@@ -118,7 +118,7 @@ class MemoryStore:
             seqs[header.author] = max(header.seq, seqs.get(header.author, 0))
         return seqs, max((header.lamport for header in headers), default=0)
 
-    def since(self, position: int) -> dict[PeerId, int]:
+    def get_first_seqs_after(self, position: int) -> dict[PeerId, int]:
         """By author the least number of an event that was stored after a position."""
         seqs: dict[PeerId, int] = {}
         for header in (event.header for event in self._events[position:] if event is not None):
@@ -128,18 +128,18 @@ class MemoryStore:
     def digests(self, author: PeerId, after: int, until: int) -> Iterator[bytes]:
         """The hashes of an author's events with numbers in between."""
         own = (event for event in self._events if event is not None and event.header.author == author)
-        return (event_digest(event.cid) for event in own if after < event.header.seq <= until)
+        return (get_event_digest(event.cid) for event in own if after < event.header.seq <= until)
 
-    def set_aside(self, events: Sequence[Event]) -> None:
+    def stage(self, events: Sequence[Event]) -> None:
         """Keeps events beside the others."""
         self._held_aside = self._held_aside or MemoryStore()
         self._held_aside.append(events)
 
-    def drop_aside(self) -> None:
+    def discard_staged(self) -> None:
         """Drops them."""
         self._held_aside = None
 
-    def swap_aside(self, checkpoints: Sequence[Cid], excerpt: Excerpt | None = None) -> None:
+    def promote_staged(self, checkpoints: Sequence[Cid], excerpt: PartialSnapshot | None = None) -> None:
         """Puts them in the place of the others."""
         new = self._held_aside or MemoryStore()
         before = len(self._events)  # positions go on, so that whoever reads on at one misses nothing
@@ -150,16 +150,16 @@ class MemoryStore:
         self._excerpt = excerpt
         self._held_aside = None
 
-    def excerpt(self) -> Excerpt | None:
+    def get_partial_snapshot(self) -> PartialSnapshot | None:
         """The place of an excerpt."""
         return self._excerpt
 
-    def forgotten(self) -> tuple[Event, ...]:
+    def get_checkpoints(self) -> tuple[Event, ...]:
         """The checkpoints by which events were dropped."""
         checkpoints = [self.event(Cid(cid)) for cid in self._notes.get("checkpoints", "").split()]
         return tuple(event for event in checkpoints if event is not None)
 
-    def forget(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
+    def prune(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
         """Drops events, a few at a time."""
         ends = {tip.cid for tips in self._tips.values() for tip in tips}
         for index, event in enumerate(self._events):
@@ -170,16 +170,16 @@ class MemoryStore:
                 del self._positions[event.cid]
                 yield [event]
 
-    def give_back(self) -> bool:
+    def reclaim_space(self) -> bool:
         """Memory takes care of itself."""
         return False
 
-    def note(self, key: str, value: str) -> None:
+    def set_metadata(self, key: str, value: str) -> None:
         """Keeps a fact."""
         self._require_open()
         self._notes[key] = value
 
-    def noted(self, key: str) -> str | None:
+    def get_metadata(self, key: str) -> str | None:
         """The fact that was kept."""
         self._require_open()
         return self._notes.get(key)
@@ -228,7 +228,7 @@ class MemoryStore:
     def _coverage(self, have: ShortFrontier) -> dict[PeerId, list[Callable[[Header], bool]]]:
         authors: dict[bytes, list[PeerId]] = {}
         for author in self._tips:
-            authors.setdefault(short_author(author), []).append(author)
+            authors.setdefault(hash_author(author), []).append(author)
         named = Counter(tip.author for tip in have)
         covers: dict[PeerId, list[Callable[[Header], bool]]] = {}
         for tip in have:

@@ -14,7 +14,7 @@ from typing import Final, cast
 
 import trio
 
-from coterie.network.connections.peer_book import PeerBook
+from coterie.network.connections.address_book import AddressBook
 from coterie.ports.network import Deliver, Serve, Unreachable
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import BadMessage
@@ -139,7 +139,7 @@ class Medium:
             relay = queue.pop(0)
             for wire in relay.wires():
                 receiver = wire.other(relay)
-                if receiver.peer_id in arrivals or alias not in receiver.aliases.heard:
+                if receiver.peer_id in arrivals or alias not in receiver.aliases.subscribed:
                     continue
                 if not self._passes(relay, receiver, author.peer_id, now):
                     continue
@@ -173,7 +173,7 @@ class MemoryNetwork:
         deliver: Deliver,
         serve: Serve,
         is_member: Callable[[PeerId], bool],
-        book: PeerBook | None = None,
+        book: AddressBook | None = None,
         aliases: Aliases = ANY_COTERIE,
     ) -> None:
         """`book` is what the machine remembers over restarts."""
@@ -186,8 +186,8 @@ class MemoryNetwork:
         self._medium = medium
         self._deliver = deliver
         self._wires: dict[PeerId, Wire] = {}
-        self._book = PeerBook() if book is None else book  # an empty one is false
-        self._dials = {known.peer: _Dial(float("-inf")) for known in self._book.peers()}
+        self._book = AddressBook() if book is None else book  # an empty one is false
+        self._dials = {known.peer: _Dial(float("-inf")) for known in self._book.list_peers()}
         self._refused_until: dict[PeerId, float] = {}
         self._arrivals: list[tuple[float, int, Stimulus, Wire | None]] = []
         self._arrival_count = 0
@@ -212,7 +212,7 @@ class MemoryNetwork:
         second, count = (second, count) if int(self._medium.now()) == second else (int(self._medium.now()), 0)
         self._announced = second, count + 1
         if self.up and count < ANNOUNCEMENTS_PER_S_MAX:
-            for alias in self.aliases.spoken:
+            for alias in self.aliases.published:
                 self._medium.gossip(self, data, alias)
 
     def use_aliases(self, aliases: Aliases) -> None:
@@ -233,7 +233,7 @@ class MemoryNetwork:
         receiver.arrive_in_order(due, FrameReceived(self.peer_id, data), wire)
         return True
 
-    async def send_on_each(self, peer: PeerId, data: bytes) -> None:
+    async def send_on_all_connections(self, peer: PeerId, data: bytes) -> None:
         """Sends a frame: there is one connection to each."""
 
     async def send(self, peer: PeerId, data: bytes) -> bool:
@@ -289,10 +289,10 @@ class MemoryNetwork:
         if not wire.alive or self._medium.weather.severed(sender.name, receiver.name, self._medium.now()):
             raise Unreachable("the connection broke off")
 
-    def remember(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
+    def keep_connected(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
         """Stays connected to `peer` from now on."""
         if peer != self.peer_id:
-            self._book.learn(peer, addresses, "told", record=record)
+            self._book.add_addresses(peer, addresses, "told", record=record)
             self._dials[peer] = _Dial(float("-inf"))
             self._redial.set()
 
@@ -423,7 +423,7 @@ class MemoryNetwork:
         now = trio.current_time()
         if dial.due > now:
             return
-        if self._medium.dial(self, peer, self._book.addresses(peer)):
+        if self._medium.dial(self, peer, self._book.get_addresses(peer)):
             dial.backoff_s = REDIAL_BASE_S
             return
         dial.due = now + dial.backoff_s * self._medium.chance.uniform(0.5, 1.5)

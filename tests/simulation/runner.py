@@ -93,7 +93,7 @@ class PretendRunner:
         attempt = Attempt(self._machine, task.run, task.task, task.attempt, task.claim, self._now())
         self._journal.start(attempt)
         report("step 1")
-        log.line(f"attempt {task.attempt} on {self._machine}")
+        log.handle_line(f"attempt {task.attempt} on {self._machine}")
         try:
             return await self._work_on(task, chance, attempt)
         except trio.Cancelled:
@@ -115,7 +115,7 @@ class PretendRunner:
             raise TryLater("the machine has no room for it", "it is tried elsewhere")
         attempt.finished = True
         if task.task.endswith(DEFERRED):
-            return TaskResult("success", cells=cells_of(task.task, chance.randint(1, CELLS_MAX)))
+            return TaskResult("success", combinations=cells_of(task.task, chance.randint(1, CELLS_MAX)))
         failed = chance.random() < work.fail_share
         outputs = {"token": f"{task.attempt}/{task.claim}"}
         return TaskResult("failure" if failed else "success", {} if failed else outputs)

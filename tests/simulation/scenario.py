@@ -115,7 +115,7 @@ async def _clear_up(swarm: Swarm, liars: frozenset[PeerId]) -> None:
             state = founder.replica.state
             for run in state.runs:
                 submitter = run.submission.header.author if run.submission else None
-                if submitter in liars and run.status(state.authority) in ("queued", "running"):
+                if submitter in liars and run.get_status(state.authority) in ("queued", "running"):
                     founder.cancel(run.id)
 
 

@@ -11,8 +11,8 @@ import trio
 import trio._core._run as trio_run  # the one way to seed trio's scheduler; its own tests do the same
 import trio.testing
 
-from coterie_protocols.clock.entering import enter_coterie, found_coterie, issue_certificate, join_op
 from coterie_protocols.clock.event import Event
+from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis, issue_certificate
 from coterie_protocols.clock.ops import Role, RunId, Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
@@ -102,14 +102,16 @@ class Founding:
             uses=1,
         )
         labels = tuple(sorted(member.labels))
-        join = join_op(invite, certificate, newcomer=key.peer_id, name=member.name, labels=labels, slots=member.slots)
-        return enter_coterie(key, coterie, self.genesis.header, join, WALL_MS_AT_START)
+        join = build_join_op(
+            invite, certificate, joining_peer=key.peer_id, name=member.name, labels=labels, slots=member.slots
+        )
+        return create_entry(key, coterie, self.genesis.header, join, WALL_MS_AT_START)
 
 
 def found(seed: int) -> Founding:
     """A coterie of one."""
     key = SigningKey(Random(f"{seed}/key/founder").randbytes(32))
-    return Founding(key, found_coterie(key, "swarm", Random(seed).randbytes(16), WALL_MS_AT_START), seed)
+    return Founding(key, create_genesis(key, "swarm", Random(seed).randbytes(16), WALL_MS_AT_START), seed)
 
 
 class Swarm:
@@ -307,12 +309,12 @@ def unrest_of(machine: Machine) -> str | None:
     """Names something that one machine has still to do, or to forget."""
     replica = machine.replica
     scheduler, authority = replica.scheduler, replica.state.authority
-    open_runs = [run for run in replica.state.runs if run.status(authority) in ("queued", "running")]
+    open_runs = [run for run in replica.state.runs if run.get_status(authority) in ("queued", "running")]
     for run in open_runs:
         for task in run.specs:
-            view = run.view(task, authority)
+            view = run.get_view(task, authority)
             if view.status is None:
-                standing = view.standing
+                standing = view.state
                 claim = standing.claim.author[-6:] if standing.claim else "nobody"
                 return f"{task} of {run.id} is {standing.phase} by {claim}, attempt {standing.attempt}: {view.reason}"
     left = {

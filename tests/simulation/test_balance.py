@@ -10,7 +10,7 @@ from simulation.end import check_the_end
 from simulation.runner import Attempt, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 MACHINES: Final = 10
 SLOTS: Final = 2
@@ -50,14 +50,14 @@ def doubles(attempts: Sequence[Attempt]) -> int:
     return sum(count - 1 for count in starts.values())
 
 
-@pytest.mark.parametrize("tasks", [100, *nightly([500])])
+@pytest.mark.parametrize("tasks", [100, *mark_nightly([500])])
 def test_many_tasks_at_once_are_spread_evenly(tasks: int) -> None:
     attempts = play_many(seed=1, runs=2, tasks=tasks)
     assert stretch(attempts) < 1.35  # from 1.07 to 1.31 for the first seeds: chance puts machines near to tasks
     assert doubles(attempts) <= 0.01 * len(attempts)
 
 
-@pytest.mark.parametrize("runs", [25, *nightly([100])])
+@pytest.mark.parametrize("runs", [25, *mark_nightly([100])])
 def test_with_room_to_spare_nothing_is_started_twice(runs: int) -> None:
     attempts = play_many(seed=2, runs=runs, tasks=2, every_s=2.0)
     assert len(attempts) == 2 * runs

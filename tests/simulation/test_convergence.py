@@ -11,7 +11,7 @@ from simulation.faults import Lose, LoseTail
 from simulation.machine import WALL_MS_AT_START
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 
 def members(count: int) -> list[Member]:
@@ -44,7 +44,7 @@ def test_without_any_gossip_they_converge_all_the_same() -> None:
     Swarm(SwarmSettings(seed=2), members(6), [Lose(1.0)]).run(scene)
 
 
-@pytest.mark.parametrize("many", [1_000, *nightly([10_000])])
+@pytest.mark.parametrize("many", [1_000, *mark_nightly([10_000])])
 def test_who_was_away_for_many_events_catches_up_by_one_question(many: int) -> None:
     """However many members it meets at once, and with hardly a byte more than the events themselves."""
     swarm = Swarm(SwarmSettings(seed=3), [*members(6), Member("late", joins_at_s=5)])

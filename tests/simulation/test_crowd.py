@@ -4,7 +4,7 @@ import pytest
 
 from protocols.building import spec, submit
 from simulation.crowd import Crowd, shared_messages
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 HEARD_PER_S_MAX = 8.0
 HEARD_IN_ONE_S_MAX = 40
@@ -15,7 +15,7 @@ WATCHED_S = 20.0 / 64
 """The time that is watched of each peer: twice that between its signs of life."""
 
 
-@pytest.mark.parametrize("peers", [80, *nightly([1_000])])
+@pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
 def test_a_peer_hears_no_more_in_a_larger_crowd(peers: int) -> None:
     with shared_messages():
         crowd = Crowd(peers)
@@ -32,16 +32,16 @@ def test_a_peer_hears_no_more_in_a_larger_crowd(peers: int) -> None:
         assert all(other.state.runs for other in others)
 
 
-@pytest.mark.parametrize("peers", [80, *nightly([1_000])])
+@pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
 def test_after_a_removal_a_crowd_has_another_name_at_once(peers: int) -> None:
     with shared_messages():
         crowd = Crowd(peers)
         crowd.pass_time(SETTLED_S)
         *others, gone = crowd.peers
-        by_id, events, heard = crowd.aliases[gone].spoken, crowd.peers[others[0]].clock.count, crowd.heard.copy()
+        by_id, events, heard = crowd.aliases[gone].published, crowd.peers[others[0]].clock.count, crowd.heard.copy()
         crowd.remove(gone)
         crowd.pass_time(crowd.now + RENAMED_S)
-        (spoken,) = {crowd.aliases[peer].spoken for peer in others}
+        (spoken,) = {crowd.aliases[peer].published for peer in others}
         assert set(spoken).isdisjoint(by_id)
         assert crowd.peers[others[0]].clock.count == events + 1, "the key takes no room in the clock"
         print("messages for each peer", sum((crowd.heard - heard).values()) / peers)

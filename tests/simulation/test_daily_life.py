@@ -89,7 +89,7 @@ def test_a_machine_that_restarts_with_its_clock_set_back_is_still_heard() -> Non
         swarm.submit("founder", independent_submit(swarm.blob("founder"), 2))
         await swarm.until(42)
         founder = swarm.machines["founder"].replica.presence
-        assert {founder.liveness(machine.peer_id) for machine in swarm.machines.values()} <= {"alive", "unknown"}
+        assert {founder.get_liveness(machine.peer_id) for machine in swarm.machines.values()} <= {"alive", "unknown"}
         await swarm.peace()
         check_the_end(swarm)
 

@@ -7,15 +7,15 @@ from typing import Final
 
 import pytest
 
-from coterie_protocols.clock import cut_parts
+from coterie_protocols.clock import horizon_parts
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.replica import forgetting
+from coterie_protocols.replica import pruning
 from simulation.checkers import require
 from simulation.faults import Crash, Cut, Fault, Lose
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 KEEP_S: Final = 200.0
 END_S: Final = 1_500.0
@@ -76,11 +76,11 @@ def test_who_comes_back_late_loses_no_run() -> None:
                 task = replace(alone.tasks[0], labels=("gpu",) if number % 20 else ())
                 swarm.machines["sleeper"].submit(replace(alone, tasks=(task,)), late.append)
         await swarm.until(back_s - 1)
-        assert swarm.machines["founder"].replica.clock.cut
+        assert swarm.machines["founder"].replica.clock.horizon
         await swarm.until(back_s + 100)
         for machine in swarm.machines.values():
             state = machine.replica.state
-            statuses = [run and run.status(state.authority) for run in map(state.run, late)]
+            statuses = [run and run.get_status(state.authority) for run in map(state.run, late)]
             require(statuses == ["success"] * len(late), machine.name, f"late runs: {statuses}")
 
     late: list[RunId] = []
@@ -100,7 +100,7 @@ def test_a_machine_restored_from_a_backup_of_what_is_forgotten_takes_the_clock_o
             swarm.submit("founder", independent_submit(swarm.blob("founder"), 2))
             if number == 5:
                 backup = list(machine.store.replay())
-        assert swarm.machines["founder"].replica.clock.cut
+        assert swarm.machines["founder"].replica.clock.horizon
         machine.kill()
         machine.restore(backup)
         swarm.checkers.forget("restored")
@@ -108,7 +108,7 @@ def test_a_machine_restored_from_a_backup_of_what_is_forgotten_takes_the_clock_o
         await swarm.until(330)
         swarm.submit("restored", independent_submit(swarm.blob("restored"), 1))
         await swarm.until(360)
-        assert machine.replica.clock.cut
+        assert machine.replica.clock.horizon
         told = {name: machine.replica.state.digest() for name, machine in swarm.machines.items()}
         assert len(set(told.values())) == 1
         assert not any(machine.replica.clock.forks for machine in swarm.machines.values())
@@ -147,7 +147,9 @@ def test_what_a_machine_did_alone_after_it_was_restored_is_not_lost(count: int) 
         await swarm.until(back_s + keep_s / 2)
         for each in swarm.machines.values():
             state = each.replica.state
-            runs = [(run.submission.op.workflow, run.status(state.authority)) for run in state.runs if run.submission]
+            runs = [
+                (run.submission.op.workflow, run.get_status(state.authority)) for run in state.runs if run.submission
+            ]
             told = sorted(run for run in runs if run[0] in names)
             require(told == sorted((name, "success") for name in names), each.name, str(told))
         digests = {each.replica.state.digest() for each in swarm.machines.values()}
@@ -160,12 +162,12 @@ def test_what_a_machine_did_alone_after_it_was_restored_is_not_lost(count: int) 
 
 @pytest.fixture(autouse=True)
 def _often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forgetting, "WORTH_IT", 20)
-    monkeypatch.setattr(forgetting, "AWAY_MS_MAX", 1)  # nobody is waited for
-    monkeypatch.setattr(cut_parts, "PART_AUTHORS_MAX", 2)  # as in a coterie of many hundreds
+    monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 20)
+    monkeypatch.setattr(pruning, "OFFLINE_MS_MAX", 1)  # nobody is waited for
+    monkeypatch.setattr(horizon_parts, "PART_AUTHORS_MAX", 2)  # as in a coterie of many hundreds
 
 
-@pytest.mark.parametrize("seed", [0, *nightly(range(1, 6))])
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 6))])
 def test_all_agree_whoever_slept_through_it(seed: int) -> None:
     swarm = play(seed, [Lose(0.2, 0, END_S), Crash("sleeper", 300, 700), Crash("m1", 900, 20)])
     held = {name: machine.replica.clock.count for name, machine in swarm.machines.items() if machine.peer}

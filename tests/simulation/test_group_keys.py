@@ -35,7 +35,7 @@ def watch_who_listens(swarm: Swarm) -> list[tuple[PeerId, PeerId]]:
 
 def spoken(swarm: Swarm) -> set[tuple[str, ...]]:
     """The names under which machines speak that are up."""
-    return {machine.replica.group_keys.aliases().spoken for machine in swarm.machines.values() if machine.peer}
+    return {machine.replica.group_keys.get_aliases().published for machine in swarm.machines.values() if machine.peer}
 
 
 def play(swarm: Swarm, removals: list[tuple[float, str, str]], until_s: float) -> None:

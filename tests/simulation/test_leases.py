@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 import trio
 
-from coterie_protocols.clock.ops import Care, Submit
+from coterie_protocols.clock.ops import ExecutionGuarantee, Submit
 from simulation.checkers import CheckFailed
 from simulation.end import check_the_end
 from simulation.faults import Crash, Cut, Fault
@@ -22,12 +22,12 @@ FAULT_AT_S: Final = 30.0
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4")
 
 
-def one_task(swarm: Swarm, care: Care = "normal") -> Submit:
-    return replace(independent_submit(swarm.blob("founder"), 1), care=care)
+def one_task(swarm: Swarm, care: ExecutionGuarantee = "normal") -> Submit:
+    return replace(independent_submit(swarm.blob("founder"), 1), guarantee=care)
 
 
 def attempts_after(
-    fault: Fault | None, *, seed: int = 1, lease_s: float = 3.0, stop: bool = False, care: Care = "normal"
+    fault: Fault | None, *, seed: int = 1, lease_s: float = 3.0, stop: bool = False, care: ExecutionGuarantee = "normal"
 ) -> list[Attempt]:
     """Plays one long task, a fault in the middle of it, and the rest; the task's attempts in the order of starts."""
     members = [Member(name, slots=1) for name in NAMES]
@@ -46,7 +46,7 @@ def attempts_after(
 
 
 @cache
-def holder(seed: int = 1, care: Care = "normal") -> str:
+def holder(seed: int = 1, care: ExecutionGuarantee = "normal") -> str:
     """Finds the machine that takes the task of a seed, if nothing goes wrong: what is submitted decides that."""
     return attempts_after(None, seed=seed, care=care)[0].machine
 
@@ -172,7 +172,7 @@ def test_a_task_that_takes_two_daemons_with_it_is_not_tried_a_third_time() -> No
         await swarm.peace()
         check_the_end(swarm)
         state = swarm.machines["founder"].replica.state
-        assert [run.status(state.authority) for run in state.runs] == ["failure"]
+        assert [run.get_status(state.authority) for run in state.runs] == ["failure"]
 
     swarm.run(scene)
     assert len({attempt.machine for attempt in swarm.journal.attempts}) == 2

@@ -51,9 +51,9 @@ def check_the_runs(swarm: Swarm) -> None:
     for id in swarm.acknowledged:
         run = state.run(id)
         assert run is not None
-        assert run.status(state.authority) == "success"
+        assert run.get_status(state.authority) == "success"
         for task in run.specs:
-            done = run.view(task, state.authority).done
+            done = run.get_view(task, state.authority).done
             assert done is not None
             assert done.header.author in honest
 

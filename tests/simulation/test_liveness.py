@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from coterie_protocols.identity import PeerId
-from coterie_protocols.presence.presence import WITNESSES, Liveness
-from coterie_protocols.replica.replica import SUSPICION_SHARES
+from coterie_protocols.presence.presence import PROBE_FANOUT, Liveness
+from coterie_protocols.replica.replica import SUSPICION_LEASE_FRACTIONS
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
-from coterie_protocols.sync.messages import Probe, Vouch
+from coterie_protocols.sync.messages import Probe, ProbeAck
 from simulation.faults import Crash, Cut, Fault, Slow
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_leases import attempts_after, holder
@@ -36,7 +36,7 @@ def seen_of(
     def count(sender: PeerId, receiver: PeerId, data: bytes) -> None:
         check(sender, receiver, data)
         message = decode_frame_untrusted(data)
-        sent[sender] += isinstance(message, Probe | Vouch) and message.about != message.by
+        sent[sender] += isinstance(message, Probe | ProbeAck) and message.about != message.by
 
     swarm.medium.on_frame = count
 
@@ -44,7 +44,7 @@ def seen_of(
         await swarm.until(FAULT_AT_S)
         while (now := swarm.medium.now()) < until_s:
             for machine in others:
-                liveness = machine.replica.presence.liveness(swarm.machines[subject].peer_id)
+                liveness = machine.replica.presence.get_liveness(swarm.machines[subject].peer_id)
                 seen[machine.name].append((now, liveness))
             await trio.sleep(LOOK_S)
 
@@ -68,7 +68,7 @@ def test_who_is_cut_off_from_half_of_the_swarm_is_not_gone(seed: int) -> None:
 def test_the_dead_are_found_by_all_within_the_bound(seed: int) -> None:
     seen, _ = seen_of("m1", [Crash("m1", FAULT_AT_S, down_s=500.0)], 8, FAULT_AT_S + 20.0, seed)
     found_s = [min(at for at, liveness in thoughts if liveness == "gone") - FAULT_AT_S for thoughts in seen.values()]
-    shortest, longest = (share * LEASE_S for share in SUSPICION_SHARES)
+    shortest, longest = (share * LEASE_S for share in SUSPICION_LEASE_FRACTIONS)
     assert max(found_s) <= longest + LOOK_S + DELAY_S
     assert sorted(found_s)[len(found_s) // 2] <= shortest + LOOK_S + DELAY_S  # most agree at once
 
@@ -76,7 +76,7 @@ def test_the_dead_are_found_by_all_within_the_bound(seed: int) -> None:
 def test_a_death_costs_each_peer_as_much_in_a_large_swarm_as_in_a_small_one() -> None:
     for members in (6, 18):
         _, sent = seen_of("m1", [Crash("m1", FAULT_AT_S, down_s=500.0)], members, FAULT_AT_S + 20.0)
-        assert sum(sent.values()) <= 2 * WITNESSES * (members - 1)
+        assert sum(sent.values()) <= 2 * PROBE_FANOUT * (members - 1)
 
 
 def test_a_peer_that_is_late_by_a_few_seconds_keeps_its_task() -> None:

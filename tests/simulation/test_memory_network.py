@@ -6,14 +6,14 @@ from random import Random
 import pytest
 import trio
 
-from contracts.network_contract import NetworkContract, Pair, Station
+from contracts.network_contract import NetworkContract, NetworkNode, NodePair
 from coterie_protocols.identity import SigningKey
 from simulation.faults import Weather
 from simulation.network import Medium, MemoryNetwork
 
 
 @pytest.fixture
-async def pair() -> AsyncIterator[Pair]:
+async def pair() -> AsyncIterator[NodePair]:
     medium = Medium(Weather((), Random(1)), Random(2))
     medium.begin()
     left, right = _station(medium, "left"), _station(medium, "right")
@@ -22,15 +22,15 @@ async def pair() -> AsyncIterator[Pair]:
             assert isinstance(station.network, MemoryNetwork)
             station.network.rise()
             nursery.start_soon(station.network.run)
-        left.network.remember(right.peer, right.network.addresses())
-        await left.until(lambda: bool(left.stimuli))
-        await right.until(lambda: bool(right.stimuli))
-        yield Pair(left, right)
+        left.network.keep_connected(right.peer, right.network.addresses())
+        await left.wait_until(lambda: bool(left.stimuli))
+        await right.wait_until(lambda: bool(right.stimuli))
+        yield NodePair(left, right)
         nursery.cancel_scope.cancel()
 
 
-def _station(medium: Medium, name: str) -> Station:
-    station = Station()
+def _station(medium: Medium, name: str) -> NetworkNode:
+    station = NetworkNode()
     key = SigningKey(Random(name).randbytes(32))
     station.network = MemoryNetwork(medium, name, key.peer_id, station.deliver, station.serve, station.is_member)
     return station

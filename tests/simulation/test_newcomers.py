@@ -8,7 +8,7 @@ import pytest
 
 from coterie.peer import event_streams
 from coterie_protocols.clock.ops import Register
-from coterie_protocols.replica import excerpts
+from coterie_protocols.replica import partial_snapshots
 from simulation.checkers import require
 from simulation.end import check_the_end
 from simulation.faults import Crash, Fault, Lose
@@ -16,7 +16,7 @@ from simulation.machine import WALL_MS_AT_START, Machine
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import LABELS, independent_submit, random_submit
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 CRON: Final = "*/2 * * * *"
 TICK_S: Final = 480 - WALL_MS_AT_START % 120_000 / 1000
@@ -36,9 +36,9 @@ MEMBERS: Final = (
 @pytest.fixture(autouse=True)
 def _small_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clocks of simulated coteries are long enough for an excerpt, and come slowly."""
-    monkeypatch.setattr(excerpts, "EVENTS_MIN", 100)
-    monkeypatch.setattr(excerpts, "SHARE_MAX", 0)
-    monkeypatch.setattr(excerpts, "ENDED_RUNS", 3)
+    monkeypatch.setattr(partial_snapshots, "EVENTS_MIN", 100)
+    monkeypatch.setattr(partial_snapshots, "SIZE_RATIO_MIN", 0)
+    monkeypatch.setattr(partial_snapshots, "ENDED_RUNS", 3)
     monkeypatch.setattr(event_streams, "PART_FRAMES", 1)
     monkeypatch.setattr(event_streams, "EVENTS_FRAME_BYTES", 1_000)
 
@@ -52,7 +52,7 @@ def play(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
         at_s = JOINS_S
         while at_s < END_S:
             await swarm.until(at_s)
-            if machine.peer is not None and machine.replica.state.is_excerpt:
+            if machine.peer is not None and machine.replica.state.is_partial:
                 worked.update([machine.name] if swarm.journal.live.get(machine.name) else [])
             at_s += 0.05
 
@@ -76,9 +76,9 @@ def play(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
             await swarm.until(swarm.medium.now() + chance.uniform(1, 8))
         await swarm.peace()
         for name, machine in swarm.machines.items():
-            require(not machine.replica.state.is_excerpt, name, "it never got the whole clock")
+            require(not machine.replica.state.is_partial, name, "it never got the whole clock")
         check_the_end(swarm, calm_from_s=float("inf") if faults else 0)
-        runs = [run.origin.occasion for run in swarm.machines["late"].replica.state.runs if run.origin]
+        runs = [run.origin.trigger_key for run in swarm.machines["late"].replica.state.runs if run.origin]
         times = [occasion for occasion in runs if occasion is not None and occasion.workflow == "tick"]
         require(len(set(times)) >= 4, "swarm", f"runs for {len(set(times))} times alone")
         require(
@@ -89,12 +89,12 @@ def play(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
     return worked
 
 
-@pytest.mark.parametrize("seed", [0, *nightly(range(1, 8))])
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 8))])
 def test_newcomers_work_before_they_have_the_whole_clock(seed: int) -> None:
     assert play(seed) == {"late", "later"}
 
 
-@pytest.mark.parametrize("seed", [0, 1, *nightly(range(2, 12))])
+@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 12))])
 def test_whoever_is_killed_meanwhile_all_agree_in_the_end(seed: int) -> None:
     chance = Random(f"{seed}/deaths")
     dying = chance.sample([member.name for member in MEMBERS], 3)

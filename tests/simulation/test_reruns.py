@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.ops import Rerun, TaskSpec
-from coterie_protocols.scheduling.reruns import kept_results, next_attempt, repeated_tasks
+from coterie_protocols.scheduling.reruns import build_rerun_specs, get_next_attempt, get_reused_results
 from simulation.end import check_the_end
 from simulation.faults import Crash, Duplicate, Lose
 from simulation.runner import Work
@@ -24,10 +24,10 @@ def repeat_failed(swarm: Swarm, name: str) -> None:
     """The user of a machine runs all failed runs again."""
     state = swarm.machines[name].replica.state
     for run in state.runs:
-        if run.status(state.authority) == "failure":
+        if run.get_status(state.authority) == "failure":
             assert run.submission is not None
-            op, rerun = run.submission.op, Rerun(run.id, next_attempt(run, state), failed=True)
-            tasks = repeated_tasks(op.tasks, run, rerun, state.authority)
+            op, rerun = run.submission.op, Rerun(run.id, get_next_attempt(run, state), failed=True)
+            tasks = build_rerun_specs(op.tasks, run, rerun, state.authority)
             swarm.submit(name, replace(op, plan=swarm.blob(name), tasks=tasks, rerun=rerun))
 
 
@@ -48,7 +48,7 @@ def test_what_a_rerun_keeps_never_runs(seed: int, may_work: bool) -> None:
         await swarm.peace()
         check_the_end(swarm)
         state = swarm.machines["founder"].replica.state
-        kept = [(run.id, task) for run in state.runs for task in kept_results(run, state)]
+        kept = [(run.id, task) for run in state.runs for task in get_reused_results(run, state)]
         assert kept, "nothing was run again"
         assert [each for each in kept if swarm.journal.of(*each)] == []
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from coterie_protocols.clock.ops import Missed, Occasion, Register, Unregister
+from coterie_protocols.clock.ops import MissedRunPolicy, Register, TriggerKey, Unregister
 from coterie_protocols.scheduling.run import Run
 from simulation.checkers import require
 from simulation.end import check_the_end
@@ -14,7 +14,7 @@ from simulation.faults import Crash, Cut, Fault, Lose, Restart, Skew
 from simulation.machine import WALL_MS_AT_START
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 CRON: Final = "*/2 * * * *"
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4")
@@ -25,7 +25,7 @@ FIRST_S: Final = (120_000 - WALL_MS_AT_START % 120_000) / 1000
 TIMES_S: Final = [FIRST_S + 120 * number for number in range(7)]
 
 
-def play(seed: int, faults: Sequence[Fault], missed: Missed = "all") -> dict[float, list[Run]]:
+def play(seed: int, faults: Sequence[Fault], missed: MissedRunPolicy = "all") -> dict[float, list[Run]]:
     """The runs for each time that has come, once there is peace; the first is the one that counts."""
     work = Work(median_s=2.0, sigma=0.5)
     swarm = Swarm(SwarmSettings(seed=seed, work=work), [Member(name) for name in NAMES], faults)
@@ -41,10 +41,12 @@ def play(seed: int, faults: Sequence[Fault], missed: Missed = "all") -> dict[flo
         check_the_end(swarm)
         state = swarm.machines["m1"].replica.state
         for at_s in TIMES_S:
-            occasion = Occasion("tick", f"schedule/{CRON}/{WALL_MS_AT_START + int(1000 * at_s)}")
-            runs = [run for run in state.runs if run.submission and run.submission.op.occasion == occasion]
-            require(sum(not run.void for run in runs) == bool(runs), "swarm", f"{len(runs)} runs count for {at_s}")
-            found[at_s] = sorted(runs, key=lambda run: bool(run.void))
+            occasion = TriggerKey("tick", f"schedule/{CRON}/{WALL_MS_AT_START + int(1000 * at_s)}")
+            runs = [run for run in state.runs if run.submission and run.submission.op.trigger_key == occasion]
+            require(
+                sum(not run.invalidation for run in runs) == bool(runs), "swarm", f"{len(runs)} runs count for {at_s}"
+            )
+            found[at_s] = sorted(runs, key=lambda run: bool(run.invalidation))
         require(len(state.runs) == sum(map(len, found.values())), "swarm", "runs for times that never came")
 
     swarm.run(scene)
@@ -66,7 +68,7 @@ def random_faults(chance: Random) -> list[Fault]:
     return faults
 
 
-@pytest.mark.parametrize("seed", [0, 1, *nightly(range(2, 6))])
+@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 6))])
 def test_each_time_has_one_run_that_counts_whatever_happens(seed: int) -> None:
     for at_s, runs in play(seed, random_faults(Random(f"{seed}/schedules"))).items():
         assert runs, f"nobody started the run of {at_s}"
@@ -78,7 +80,7 @@ def test_without_partitions_nobody_ever_starts_a_second_run() -> None:
 
 
 @pytest.mark.parametrize(("missed", "expected"), [("all", 7), ("latest", 5), ("skip", 4)])
-def test_what_all_missed_is_made_up_for_by_the_rule(missed: Missed, expected: int) -> None:
+def test_what_all_missed_is_made_up_for_by_the_rule(missed: MissedRunPolicy, expected: int) -> None:
     down_s = TIMES_S[4] - TIMES_S[2] + 90  # the third, fourth and fifth time pass while nobody is there
     faults = [Crash(name, TIMES_S[2] - 20 + number, 20 + down_s - number) for number, name in enumerate(NAMES)]
     runs = play(2, faults, missed)

@@ -8,11 +8,11 @@ from typing import Final
 import pytest
 import trio
 
-from coterie.cluster.singleton_tasks import SharedDuties
+from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.peer.peer import Peer
 from coterie.peer.worker_tasks import INPUT
 from coterie_protocols.clock.ops import Submit
-from coterie_protocols.scheduling.workers import TASK_EVENT, worker_task
+from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task
 from coterie_protocols.stimuli import TaskResult
 from simulation.end import check_the_end
 from simulation.faults import Crash, Cut, Delay, Fault, Restart
@@ -29,7 +29,7 @@ HEARTBEAT_S: Final = 5.0
 def task(swarm: Swarm, name: str, *tags: str) -> Submit:
     """A task for workers, submitted on a machine."""
     op = independent_submit(swarm.blob(name), 1)
-    return replace(op, event=TASK_EVENT, inputs={INPUT: "1"}, tasks=(worker_task(tags),))
+    return replace(op, event=TASK_EVENT, inputs={INPUT: "1"}, tasks=(build_worker_task(tags),))
 
 
 def moody_worker(chance: Random, tags: frozenset[str]) -> Callable[[Peer], Awaitable[None]]:
@@ -37,17 +37,17 @@ def moody_worker(chance: Random, tags: frozenset[str]) -> Callable[[Peer], Await
 
     async def work(peer: Peer) -> None:
         while True:
-            taken = await peer.workers.next(tags, chance.uniform(0, 30), HEARTBEAT_S)
+            taken = await peer.workers.acquire(tags, chance.uniform(0, 30), HEARTBEAT_S)
             if taken is None:
                 continue
             await trio.sleep(chance.uniform(0.1, HEARTBEAT_S - 1))
             match chance.randrange(6):
                 case 0:
-                    taken.give_back("not now")
+                    taken.release("not now")
                 case 1:
-                    await taken.over.wait()
+                    await taken.finished.wait()
                 case _:
-                    taken.end(TaskResult("success", {"output": "2"}))
+                    taken.complete(TaskResult("success", {"output": "2"}))
 
     return work
 
@@ -82,10 +82,10 @@ def test_a_worker_gets_a_task_of_another_machine_at_once_and_alone() -> None:
     def worker(machine: Machine) -> Callable[[Peer], Awaitable[None]]:
         async def work(peer: Peer) -> None:
             await swarm.until(10)
-            got = await peer.workers.next(frozenset(), 10.0)
+            got = await peer.workers.acquire(frozenset(), 10.0)
             if got is not None:
                 taken.append((machine.name, swarm.medium.now()))
-                got.end(TaskResult("success"))
+                got.complete(TaskResult("success"))
 
         return work
 
@@ -111,11 +111,11 @@ def test_workers_that_empty_one_queue_hardly_ever_begin_the_same_task() -> None:
     def worker(chance: Random) -> Callable[[Peer], Awaitable[None]]:
         async def work(peer: Peer) -> None:
             await swarm.until(30)
-            while (taken := await peer.workers.next(frozenset(), 30.0)) is not None:
+            while (taken := await peer.workers.acquire(frozenset(), 30.0)) is not None:
                 begun.append(taken.start.run)
                 with trio.move_on_after(chance.uniform(0.05, 0.3)):
-                    await taken.over.wait()
-                taken.end(TaskResult("success"))
+                    await taken.finished.wait()
+                taken.complete(TaskResult("success"))
 
         return work
 
@@ -147,7 +147,7 @@ class Watch:
 
     def _loop(self, machine: Machine) -> Callable[[Peer], Awaitable[None]]:
         async def hold(peer: Peer) -> None:
-            duties = SharedDuties(peer, machine.files)
+            duties = ClusterSingletonTasks(peer, machine.files)
             while True:
                 async with duties.hold("Poll"):
                     self._note(self.holders.append, machine.name)

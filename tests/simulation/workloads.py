@@ -4,7 +4,14 @@ from dataclasses import replace
 from random import Random
 from typing import Final, cast
 
-from coterie_protocols.clock.ops import CARES, Care, Group, Occasion, Submit, TaskSpec
+from coterie_protocols.clock.ops import (
+    EXECUTION_GUARANTEES,
+    ConcurrencyGroup,
+    ExecutionGuarantee,
+    Submit,
+    TaskSpec,
+    TriggerKey,
+)
 from coterie_protocols.encoding import Cid
 
 LABELS: Final = ("linux", "arm", "gpu")
@@ -14,7 +21,7 @@ CELLS_MAX: Final = 6
 DEFERRED: Final = " (...)"
 """The end of the id of a task that gives its place to cells."""
 GROUPS: Final = ("deploy", "test")
-TICKS: Final = tuple(Occasion("nightly", f"0 5 * * */{tick}") for tick in range(3))
+TICKS: Final = tuple(TriggerKey("nightly", f"0 5 * * */{tick}") for tick in range(3))
 
 
 def random_submit(chance: Random, plan: Cid, source: Cid | None) -> Submit:
@@ -28,7 +35,7 @@ def random_submit(chance: Random, plan: Cid, source: Cid | None) -> Submit:
 
 
 def _submit(chance: Random, plan: Cid, source: Cid | None, tasks: tuple[TaskSpec, ...], placement: str) -> Submit:
-    care = chance.choice(("normal",) * 6 + tuple(sorted(CARES)))
+    care = chance.choice(("normal",) * 6 + tuple(sorted(EXECUTION_GUARANTEES)))
     return Submit(
         workflow=".github/workflows/random.yml",
         event="push",
@@ -37,21 +44,21 @@ def _submit(chance: Random, plan: Cid, source: Cid | None, tasks: tuple[TaskSpec
         inputs={"level": str(chance.randint(1, 9))},
         priority=chance.choice(PRIORITIES),
         placement="run" if placement == "run" else "job",
-        care=cast(Care, care),
+        guarantee=cast(ExecutionGuarantee, care),
         retries=chance.choice((0, 0, 1, 2)),
         tasks=tasks,
         group=_random_group(chance, 0.3),
-        occasion=chance.choice(TICKS) if chance.random() < 0.25 else None,
+        trigger_key=chance.choice(TICKS) if chance.random() < 0.25 else None,
     )
 
 
-def _random_group(chance: Random, share: float) -> Group | None:
+def _random_group(chance: Random, share: float) -> ConcurrencyGroup | None:
     if chance.random() >= share:
         return None
-    return Group(chance.choice(GROUPS), chance.random() < 0.3, chance.choice((1, 1, 1, 100)))
+    return ConcurrencyGroup(chance.choice(GROUPS), chance.random() < 0.3, chance.choice((1, 1, 1, 100)))
 
 
-def grouped_submit(plan: Cid, group: Group, *tasks: TaskSpec) -> Submit:
+def grouped_submit(plan: Cid, group: ConcurrencyGroup, *tasks: TaskSpec) -> Submit:
     """A run of a concurrency group."""
     return replace(independent_submit(plan, 1), tasks=tasks or (TaskSpec("t", "t", (), ()),), group=group)
 

@@ -21,7 +21,7 @@ if __name__ == "__main__":
 
 from bench.figures import leave
 from bench.testnets import client_of, config_of, testnet
-from coterie.admin.testnet.processes import process_of, start_daemon
+from coterie.admin.testnet.processes import find_process, start_daemon
 from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie.client.calls.client import Client
 from coterie.settings.settings import Settings
@@ -105,7 +105,7 @@ class Soak:
         """Kills a machine, or sends it to sleep."""
         away = {name for _, name, _ in self._away}
         name = self.chance.choice([name for name in self.troubled if name not in away])
-        process = process_of(self._peer(name))
+        process = find_process(self._peer(name))
         assert process is not None, f"{name} has ended by itself"
         asleep = self.chance.random() < 0.5
         self.kills, self.sleeps = self.kills + (not asleep), self.sleeps + asleep
@@ -118,7 +118,7 @@ class Soak:
             peer = self._peer(name)
             if not asleep:
                 self.state = self.state.with_peer(start_daemon(peer, config_of(self.state)))
-            elif process := process_of(peer):
+            elif process := find_process(peer):
                 process.send_signal(signal.SIGCONT)
 
     def _peer(self, name: str) -> PeerState:

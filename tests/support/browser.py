@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Literal
 
-from support.node_packages import node_packages
+from support.node_packages import install_node_packages
 from support.tools import require_tool
 
 PACKAGES = ("playwright-core@1.66.1", "axe-core@4.14.1")
@@ -34,7 +34,7 @@ class Browser:
         width: int = 1280,
         height: int = 800,
         scheme: Literal["light", "dark"] = "light",
-        complaints: tuple[str, ...] = (),
+        allowed_errors: tuple[str, ...] = (),
     ) -> Any:
         """Open `url`, navigate to `path`, run `script` (the body of an async function) and return its result.
 
@@ -48,13 +48,13 @@ class Browser:
         self._driver.stdin.flush()
         response = json.loads(self._driver.stdout.readline() or '{"error": "the browser exited", "errors": []}')
         assert "error" not in response, "\n".join([response["error"], *response["errors"]])
-        unexpected = [error for error in response["errors"] if not any(allowed in error for allowed in complaints)]
+        unexpected = [error for error in response["errors"] if not any(allowed in error for allowed in allowed_errors)]
         assert not unexpected, "\n".join(unexpected)
         return response["result"]
 
 
 @cache
-def browser() -> Browser:
+def get_browser() -> Browser:
     """Return the shared browser, starting it on first use."""
     chromium = require_tool("chromium", "chromium-browser", "google-chrome")
-    return Browser(chromium, node_packages(*PACKAGES))
+    return Browser(chromium, install_node_packages(*PACKAGES))

@@ -14,7 +14,7 @@ from coterie.cli.main import main
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class CliResult:
     """The output of a command, and its exit code."""
 
     code: int
@@ -32,20 +32,20 @@ class Result:
         return self.out.splitlines()
 
 
-Cli = Callable[..., Result]
+Cli = Callable[..., CliResult]
 
 
-def run_command(capsys: pytest.CaptureFixture[str], *arguments: str) -> Result:
+def run_command(capsys: pytest.CaptureFixture[str], *arguments: str) -> CliResult:
     """Run `coterie` with these arguments."""
     capsys.readouterr()
     with pytest.raises(SystemExit) as exit_:
         main(arguments)
     captured = capsys.readouterr()
-    return Result(int(exit_.value.code or 0), captured.out, captured.err)
+    return CliResult(int(exit_.value.code or 0), captured.out, captured.err)
 
 
 @contextmanager
-def cli_for(
+def open_cli(
     server: AbstractContextManager[Path], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
     """Yield a function that runs commands against the control socket that `server` yields."""

@@ -14,10 +14,10 @@ from coterie.runner.containers.engine import Engine, find_engine
 from support.tools import report_missing_tool, require_tool
 
 IMAGE = "localhost/coterie-test:1"
-TRIAL_S_MAX = 30.0
+PROBE_S_MAX = 30.0
 
 
-def engine_here() -> Engine:
+def require_container_engine() -> Engine:
     """Return the container engine, after importing IMAGE if necessary."""
     require_tool("podman", "docker")
     if not any(map(_is_responding, ("podman", "docker"))):
@@ -25,7 +25,7 @@ def engine_here() -> Engine:
     engine = find_engine("auto")
     if subprocess.run([engine.program, "image", "inspect", IMAGE], capture_output=True).returncode:
         _import_image(engine)
-    probe = subprocess.run([engine.program, "run", "--rm", IMAGE, "true"], capture_output=True, timeout=TRIAL_S_MAX)
+    probe = subprocess.run([engine.program, "run", "--rm", IMAGE, "true"], capture_output=True, timeout=PROBE_S_MAX)
     if probe.returncode:
         _report_unusable_engine(f"{engine} cannot run a container: {probe.stderr.decode().strip()}")
     return engine
@@ -35,7 +35,7 @@ def _is_responding(program: str) -> bool:
     """Query the engine directly, so that a bug in `find_engine` fails tests instead of skipping them."""
     if shutil.which(program) is None:
         return False
-    return subprocess.run([program, "info"], capture_output=True, timeout=TRIAL_S_MAX).returncode == 0
+    return subprocess.run([program, "info"], capture_output=True, timeout=PROBE_S_MAX).returncode == 0
 
 
 def _report_unusable_engine(reason: str) -> NoReturn:

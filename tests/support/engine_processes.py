@@ -26,7 +26,7 @@ SETTINGS = EngineSettings(grace_s=0.3, env={"PATH": PATH})
 backends = pytest.mark.parametrize("backend", ["trio", "asyncio"])
 
 
-def run(backend: str, main: Callable[[], Awaitable[None]], seconds: float = 30.0) -> None:
+def run_on_backend(backend: str, main: Callable[[], Awaitable[None]], seconds: float = 30.0) -> None:
     """Run a test on an anyio backend with a timeout."""
 
     async def run_with_timeout() -> None:
@@ -46,18 +46,18 @@ async def open_spawner(settings: EngineSettings = SETTINGS) -> AsyncGenerator[Sp
         tasks.cancel_scope.cancel()
 
 
-def sh(script: str, directory: Path, **env: str) -> SpawnedCommand:
+def make_shell_command(script: str, directory: Path, **env: str) -> SpawnedCommand:
     return SpawnedCommand(("/bin/sh", "-c", script), {"PATH": PATH, **env}, directory)
 
 
-class Output:
+class CapturedOutput:
     """Collects the stdout and stderr of a command."""
 
     def __init__(self) -> None:
         self.data = {1: b"", 2: b""}
         self._waiting: dict[bytes, anyio.Event] = {}
 
-    def take(self, stream: int, data: bytes) -> None:
+    def append(self, stream: int, data: bytes) -> None:
         self.data[stream] += data
         for expected, event in self._waiting.items():
             if expected in self.data[1]:
@@ -67,7 +67,7 @@ class Output:
     def lines(self) -> list[str]:
         return self.data[1].decode().splitlines()
 
-    async def holds(self, expected: str) -> None:
+    async def wait_for(self, expected: str) -> None:
         """Wait until stdout contains `expected`."""
         if expected.encode() not in self.data[1]:
             event = self._waiting.setdefault(expected.encode(), anyio.Event())
@@ -75,7 +75,7 @@ class Output:
                 await event.wait()
 
 
-def alive(pid: int) -> bool:
+def is_alive(pid: int) -> bool:
     """Return whether the process exists and is not a zombie."""
     try:
         return psutil.Process(pid).status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
@@ -83,15 +83,15 @@ def alive(pid: int) -> bool:
         return False
 
 
-def gone(pid: int) -> None:
+def wait_for_exit(pid: int) -> None:
     """Poll until the process has exited. It is not a child of this process, so `wait` cannot be used."""
     deadline = time.monotonic() + WAIT_S_MAX
-    while alive(pid):
+    while is_alive(pid):
         assert time.monotonic() < deadline, f"process {pid} is still running"
         time.sleep(0.01)
 
 
-def number_in(path: Path) -> int:
+def wait_for_number(path: Path) -> int:
     """Wait until a process has written a number to the file, and return the number."""
     deadline = time.monotonic() + WAIT_S_MAX
     while not path.exists() or not path.read_text().endswith("\n"):
@@ -101,7 +101,7 @@ def number_in(path: Path) -> int:
 
 
 @dataclass
-class FixedRun:
+class FakeRunReader:
     """A `RunReader` with fixed step results."""
 
     results: dict[str, Json] = field(default_factory=dict[str, Json])
@@ -125,7 +125,7 @@ class FixedRun:
         return {"steps": [*self.results]}
 
 
-def context(results: Mapping[str, Json] | None = None, **overrides: Any) -> ExecutionContext:
+def make_execution_context(results: Mapping[str, Json] | None = None, **overrides: Any) -> ExecutionContext:
     """Return the context for the first attempt of step `one`."""
     default = ExecutionContext(
         workflow_id="flow",
@@ -137,7 +137,7 @@ def context(results: Mapping[str, Json] | None = None, **overrides: Any) -> Exec
         idempotency_key="run-1/one",
         inputs={"name": "Ada"},
         variables={"level": 3},
-        run=FixedRun(dict(results or {})),
+        run=FakeRunReader(dict(results or {})),
     )
     return replace(default, **overrides)
 
@@ -161,13 +161,13 @@ class LocalServices:
         return await value if isawaitable(value) else value
 
 
-class Bench:
+class ExecutorHarness:
     """Calls a step executor and records its log lines and progress reports."""
 
     def __init__(self, executor: StepExecutor[Any]) -> None:
         self.executor = executor
         self.lines: list[str] = []
-        self.beats: list[str] = []
+        self.heartbeats: list[str] = []
 
     async def execute(
         self,
@@ -177,7 +177,7 @@ class Bench:
         **overrides: Any,
     ) -> Any:
         """Execute a step with this configuration and return its result."""
-        execution_context = context(results, **overrides)
+        execution_context = make_execution_context(results, **overrides)
         CONTEXT.set(execution_context)
         call = StepCall(
             step=step or StepSpec("one", "any"),
@@ -187,19 +187,19 @@ class Bench:
             attempt=execution_context.attempt,
             idempotency_key=execution_context.idempotency_key,
             log=self.lines.append,
-            progress=self.beats.append,
+            progress=self.heartbeats.append,
         )
         return await self.executor.execute(call)
 
 
 @asynccontextmanager
-async def open_bench(
+async def open_executor_harness(
     executor: type[StepExecutor[Any]],
     settings: EngineSettings = SETTINGS,
     functions: Mapping[str, Callable[..., Any]] | None = None,
-) -> AsyncGenerator[Bench]:
+) -> AsyncGenerator[ExecutorHarness]:
     """Yield a harness for the executor. Its shared resources are closed on exit."""
     async with anyio.create_task_group() as tasks:
         services = LocalServices(Resources(tasks, settings), functions or {})
-        yield Bench(executor(cast("Services", services)))
+        yield ExecutorHarness(executor(cast("Services", services)))
         tasks.cancel_scope.cancel()

@@ -17,13 +17,13 @@ ENVIRON = {
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class WorkTree:
     """A git repository with a work tree."""
 
-    folder: Path
+    directory: Path
 
     @classmethod
-    def new(cls, directory: Path) -> "Work":
+    def create(cls, directory: Path) -> "WorkTree":
         """Create an empty repository on branch `main`."""
         directory.mkdir(parents=True)
         tree = cls(directory)
@@ -34,7 +34,7 @@ class Work:
         """Run git in the work tree and return its stdout."""
         process = subprocess.run(
             ["git", *arguments],
-            cwd=self.folder,
+            cwd=self.directory,
             env={**os.environ, **ENVIRON},
             capture_output=True,
             text=True,
@@ -46,7 +46,7 @@ class Work:
     def write(self, files: Mapping[str, str]) -> None:
         """Write files without committing them."""
         for name, text in files.items():
-            path = self.folder / name
+            path = self.directory / name
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text)
 

@@ -9,7 +9,7 @@ from typing import Final
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class JobCase:
     """A job and its expected results. `steps` is unindented YAML, and `job` has additional keys for the job.
 
     `results` has one letter per step (Success, Failure, sKipped, Cancelled), or two if outcome and conclusion differ.
@@ -19,8 +19,8 @@ class Case:
 
     steps: str
     results: str
-    said: tuple[str, ...] = ()
-    told: tuple[str, ...] = ()
+    printed: tuple[str, ...] = ()
+    annotations: tuple[str, ...] = ()
     job: str = ""
     outputs: str = "{}"
 
@@ -67,7 +67,7 @@ SET_OUTPUT: Final = "warning The `set-output` command is deprecated and will be 
 
 CASES: Final = {
     # StepsRunner: continue-on-error does not apply to errors that occur before a step starts.
-    "bad-condition": Case(
+    "bad-condition": JobCase(
         """
 - {id: a, run: "echo '> ran'", if: "fromJSON('{')", continue-on-error: true}
 - {run: "echo '> ${{ steps.a.outcome }} ${{ steps.a.conclusion }}'", if: always()}
@@ -76,43 +76,43 @@ CASES: Final = {
         ("failure failure",),
         (BAD_JSON,),
     ),
-    "bad-env": Case(
-        f'- {{run: "echo \'> ran\'", env: {{A: "{JSON}"}}, continue-on-error: true}}', "F", told=(BAD_JSON,)
+    "bad-env": JobCase(
+        f'- {{run: "echo \'> ran\'", env: {{A: "{JSON}"}}, continue-on-error: true}}', "F", annotations=(BAD_JSON,)
     ),
-    "bad-script": Case(f'- {{run: "echo {JSON}", continue-on-error: true}}', "FS", told=(BAD_JSON,)),
-    "bad-continue": Case(
+    "bad-script": JobCase(f'- {{run: "echo {JSON}", continue-on-error: true}}', "FS", annotations=(BAD_JSON,)),
+    "bad-continue": JobCase(
         f'- {{run: exit 1, continue-on-error: "{JSON}"}}',
         "F",
-        told=(
+        annotations=(
             "error Process completed with exit code 1.",
             "error The step failed and an error occurred when attempting to determine whether to continue on error.",
             BAD_JSON,
         ),
     ),
-    "no-time-limit": Case("- {run: echo '> ran', timeout-minutes: 0}", "S", ("ran",)),
-    "bad-time-limit": Case(
+    "no-time-limit": JobCase("- {run: echo '> ran', timeout-minutes: 0}", "S", ("ran",)),
+    "bad-time-limit": JobCase(
         f'- {{run: "echo \'> ran\'", timeout-minutes: "{JSON}"}}',
         "S",
         ("ran",),
         ("error An error occurred when attempting to determine the step timeout.", BAD_JSON),
     ),
-    "hashed-time-limit": Case(
+    "hashed-time-limit": JobCase(
         "- {run: \"echo '> ran'\", timeout-minutes: \"${{ hashFiles('none') == '' && 5 || 1 }}\"}", "S", ("ran",)
     ),
-    "text-as-time-limit": Case(
+    "text-as-time-limit": JobCase(
         "- {run: \"echo '> ran'\", timeout-minutes: \"${{ format('{0}', 5) }}\"}",
         "S",
         ("ran",),
         ("error An error occurred when attempting to determine the step timeout.", "error timeout-minutes must be…"),
     ),
-    "out-of-time": Case(
+    "out-of-time": JobCase(
         "- run: sleep 100\n- run: echo '> no'\n- {run: \"echo '> ${{ job.status }}'\", if: cancelled()}",
         "C K S",
         ("cancelled",),
         ("error The operation was canceled.",),
         job="timeout-minutes: 0.01",
     ),
-    "conditions": Case(
+    "conditions": JobCase(
         """
 - {id: a, run: "echo no=false >>$GITHUB_OUTPUT", env: {OWN: x}, if: env.OWN == 'x'}
 - {run: "echo '> text is true'", if: steps.a.outputs.no}
@@ -130,7 +130,7 @@ CASES: Final = {
         ("text is true", "a format is true", "quoted is true", "nothing is equal", "after"),
         ("error Process completed with exit code 1.",),
     ),
-    "environments": Case(
+    "environments": JobCase(
         """
 - run: |
     echo "> $A $B ${{ env.A }}"
@@ -144,23 +144,23 @@ CASES: Final = {
         job='env: {A: job, B: "of ${{ github.job }}"}',
     ),
     # ActionRunner
-    "unexpected-input": Case(
+    "unexpected-input": JobCase(
         "- {uses: ./ends, with: {speed: 1, old: 2}}",
         "S",
-        told=(
+        annotations=(
             "warning Input 'old' has been deprecated with message: use code",
             "warning Unexpected input(s) 'speed', valid inputs are ['code', 'old']",
         ),
     ),
-    "unexpected-input-of-checkout": Case(
+    "unexpected-input-of-checkout": JobCase(
         "- uses: actions/checkout@v5\n  with: {fetch_depth: 0}\n- uses: ./ends",
         "S S",
-        told=(
+        annotations=(
             "warning Unexpected input(s) 'fetch_depth', valid inputs are ['repository', 'ref', 'token', 'ssh-key',…",
         ),
     ),
-    "exit-code-of-javascript": Case("- {uses: ./ends, with: {code: 1}}", "F"),
-    "pre-of-a-local-action": Case(
+    "exit-code-of-javascript": JobCase("- {uses: ./ends, with: {code: 1}}", "F"),
+    "pre-of-a-local-action": JobCase(
         "- uses: ./late\n- run: echo '> between'; exit 1",
         "S F S",
         ("late", "between", "late"),
@@ -171,13 +171,13 @@ CASES: Final = {
         ),
     ),
     # ScriptHandler
-    "own-folder-is-empty": Case(
+    "own-folder-is-empty": JobCase(
         "- {run: 'echo \"> ${PWD##*/}\"', working-directory: \"${{ '' }}\"}\n- run: 'echo \"> $PWD\"'",
         "S S",
         ("workspace", "/usr"),
         job="defaults: {run: {working-directory: /usr}}",
     ),
-    "exit-codes": Case(
+    "exit-codes": JobCase(
         """
 - {run: exit 3, continue-on-error: true}
 - {run: kill -SEGV $$, continue-on-error: true}
@@ -190,22 +190,22 @@ CASES: Final = {
         ("on",),
         tuple(f"error Process completed with exit code {code}." for code in (3, 139, 1, 1)),
     ),
-    "variables": Case(
+    "variables": JobCase(
         "- {run: 'echo \"> $TMPDIR $TEMP $TMP $GITHUB_JOB $GITHUB_ACTIONS $CI\"', "
         "env: {TMPDIR: /a, TEMP: /b, TMP: /c, GITHUB_JOB: x, GITHUB_ACTIONS: x, CI: x}}",
         "S",
         ("/a /b /c variables true x",),
     ),
-    "no-terminal-and-no-input": Case(
+    "no-terminal-and-no-input": JobCase(
         "- run: |\n    read -t 5 line || echo '> nothing to read'\n    test -t 0 || test -t 1 || echo '> no terminal'",
         "S",
         ("nothing to read", "no terminal"),
     ),
-    "nothing-stays-of-a-shell": Case(
+    "nothing-stays-of-a-shell": JobCase(
         "- run: cd /usr; X=1\n- run: 'echo \"> ${PWD##*/} [$X]\"'", "S S", ("workspace []",)
     ),
     # ActionCommandManager
-    "old-commands": Case(
+    "old-commands": JobCase(
         """
 - {id: a, run: "echo ::set-output name=x::1; echo ::save-state name=x::1"}
 - run: echo "> ${{ steps.a.outputs.x }}"
@@ -214,8 +214,8 @@ CASES: Final = {
         ("1",),
         (SET_OUTPUT, SET_OUTPUT.replace("set-output", "save-state")),
     ),
-    "nothing-to-say": Case("- run: |\n    echo ::error::\n    echo '::warning:: '\n    echo ::debug::x", "S"),
-    "commands": Case(
+    "nothing-to-say": JobCase("- run: |\n    echo ::error::\n    echo '::warning:: '\n    echo ::debug::x", "S"),
+    "commands": JobCase(
         """
 - run: |
     echo ::notice::of stderr >&2
@@ -234,22 +234,24 @@ CASES: Final = {
             *("notice in any case", "notice two\nlines, 100%"),
         ),
     ),
-    "failed-command": Case(
+    "failed-command": JobCase(
         "- {run: 'echo ::set-output::x', continue-on-error: true}",
         "FS",
-        told=(
+        annotations=(
             SET_OUTPUT,
             "error Unable to process command '::set-output::x' successfully.",
             "error Required field 'name' is missing in ##[set-output] command.",
         ),
     ),
-    "stopped-in-one-step": Case(
-        "- run: echo ::stop-commands::abc; echo ::notice::no\n- run: echo ::notice::hi", "S S", told=("notice hi",)
+    "stopped-in-one-step": JobCase(
+        "- run: echo ::stop-commands::abc; echo ::notice::no\n- run: echo ::notice::hi",
+        "S S",
+        annotations=("notice hi",),
     ),
-    "disabled-command": Case(
+    "disabled-command": JobCase(
         "- run: echo '::set-env name=A::b'",
         "F",
-        told=(
+        annotations=(
             "error Unable to process command '::set-env name=A::b' successfully.",
             "error The `set-env` command is disabled. Please upgrade to using Environment Files or opt into unsecure "
             "command execution by setting the `ACTIONS_ALLOW_UNSECURE_COMMANDS` environment variable to `true`. For "
@@ -258,13 +260,13 @@ CASES: Final = {
         ),
     ),
     # FileCommandManager
-    "bad-file": Case(
+    "bad-file": JobCase(
         "- {run: 'echo x >>$GITHUB_OUTPUT; echo A=b >>$GITHUB_ENV', continue-on-error: true}\n- run: echo \"> $A\"",
         "FS S",
         ("b",),
         ("error Unable to process file command 'output' successfully.", "error Invalid format 'x'"),
     ),
-    "what-stands-before-a-bad-line": Case(
+    "what-stands-before-a-bad-line": JobCase(
         """
 - id: a
   run: |
@@ -283,44 +285,44 @@ CASES: Final = {
             "error Invalid format 'bad'",
         ),
     ),
-    "files-of-a-failed-step": Case(
+    "files-of-a-failed-step": JobCase(
         "- {id: a, run: 'echo x=1 >>$GITHUB_OUTPUT; exit 2', continue-on-error: true}\n"
         "- run: echo '> ${{ steps.A.outputs.X }}'",
         "FS S",
         ("1",),
         ("error Process completed with exit code 2.",),
     ),
-    "summary-too-large": Case(
+    "summary-too-large": JobCase(
         "- run: head -c 2M /dev/zero >$GITHUB_STEP_SUMMARY",
         "S",
-        told=(
+        annotations=(
             "error $GITHUB_STEP_SUMMARY upload aborted, supports content up to a size of 1024k, got 2048k. For more "
             "information see: https://docs.github.com/actions/using-workflows/"
             "workflow-commands-for-github-actions#adding-a-markdown-summary",
         ),
     ),
     # JobExtension
-    "empty-outputs": Case(
+    "empty-outputs": JobCase(
         "- run: 'true'",
         "S",
         job='outputs: {none: "${{ steps.x.outputs.y }}", some: "${{ job.status }}", object: "${{ github.event }}"}',
         outputs='{"some": "success", "object": "Object"}',
     ),
     # CompositeActionHandler
-    "bad-condition-inside": Case("- uses: ./broken", "F", ("one",), (BAD_JSON,)),
-    "inside": Case(
+    "bad-condition-inside": JobCase("- uses: ./broken", "F", ("one",), (BAD_JSON,)),
+    "inside": JobCase(
         "- {id: it, uses: ./said}\n- run: echo '> ${{ fromJSON(steps.it.outputs.all).none.outcome }}'",
         "S S",
         ("it []", "skipped"),
         ("warning inner",),
     ),
-    "inputs-are-text": Case(
+    "inputs-are-text": JobCase(
         "- uses: ./inputs\n- {uses: ./inputs, with: {flag: true, list: '[3, 4]'}}",
         "S S",
         ("flag", "2 true inputs-are-text", "flag", "true", "4 true inputs-are-text"),
     ),
     # BackgroundStepCoordinator: a step that failed before it was cancelled fails the job after the last step.
-    "failed-before-it-was-stopped": Case(
+    "failed-before-it-was-stopped": JobCase(
         """
 - {id: a, run: "touch a; exit 1", background: true}
 - {id: b, run: sleep 100, background: true}

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-Work = Callable[[int], Callable[[], object]]
+WorkloadFactory = Callable[[int], Callable[[], object]]
 """Takes a number of items, and returns the function to measure."""
-TIMES = 10
+SCALE_FACTOR = 10
 
 
-def lines_run(call: Callable[[], object]) -> int:
+def count_executed_lines(call: Callable[[], object]) -> int:
     """Count the executed lines of Python. Each iteration of a comprehension counts as a line."""
     count = 0
 
@@ -29,17 +29,20 @@ def lines_run(call: Callable[[], object]) -> int:
     return count
 
 
-def runs_linearly(work: Work, base_size: int = 200) -> bool:
+def has_linear_line_count(work: WorkloadFactory, base_size: int = 200) -> bool:
     """Return whether ten times as many items execute about ten times as many lines."""
-    return lines_run(work(base_size * TIMES)) <= 1.5 * TIMES * lines_run(work(base_size)) + 100
+    return (
+        count_executed_lines(work(base_size * SCALE_FACTOR))
+        <= 1.5 * SCALE_FACTOR * count_executed_lines(work(base_size)) + 100
+    )
 
 
-def copies_linearly(work: Work, base_size: int) -> bool:
+def has_linear_cpu_time(work: WorkloadFactory, base_size: int) -> bool:
     """Return whether CPU time, which includes C calls, grows linearly. Quadratic growth would be a factor of 100."""
-    return _processor_s(work, base_size * TIMES) <= 4 * TIMES * _processor_s(work, base_size)
+    return _measure_cpu_s(work, base_size * SCALE_FACTOR) <= 4 * SCALE_FACTOR * _measure_cpu_s(work, base_size)
 
 
-def _processor_s(work: Work, count: int) -> float:
+def _measure_cpu_s(work: WorkloadFactory, count: int) -> float:
     def measure_once() -> float:
         call = work(count)
         started = time.thread_time()

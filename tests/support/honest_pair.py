@@ -16,12 +16,12 @@ if __name__ == "__main__":
 
 import trio
 
-from contracts.libp2p_station import SETTINGS, Libp2pStation, connect, libp2p_station
+from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from contracts.network_contract import fetch_all
 from coterie.app.log import configure_log
 from coterie.network.settings import NetworkSettings
 
-ANSWER: Final = bytes(256 * 1024)
+RESPONSE: Final = bytes(256 * 1024)
 """About the size of a few hundred events."""
 
 
@@ -29,35 +29,35 @@ ANSWER: Final = bytes(256 * 1024)
 class HonestPair:
     """Two members that treat all other peers as non-members."""
 
-    left: Libp2pStation
-    right: Libp2pStation
+    left: Libp2pNode
+    right: Libp2pNode
 
     async def exchange(self) -> None:
         """Send a frame and fetch a response in each direction."""
         for sender, receiver in ((self.left, self.right), (self.right, self.left)):
             assert await sender.network.send(receiver.peer, b"what do you have?")
-            await receiver.until(lambda receiver=receiver: bool(receiver.frames()))
+            await receiver.wait_until(lambda receiver=receiver: bool(receiver.frames()))
             receiver.stimuli.clear()
-            assert await fetch_all(sender.network, receiver.peer, b"all") == ANSWER
+            assert await fetch_all(sender.network, receiver.peer, b"all") == RESPONSE
 
 
 @asynccontextmanager
-async def honest_pair(settings: NetworkSettings = SETTINGS) -> AsyncGenerator[HonestPair]:
+async def open_honest_pair(settings: NetworkSettings = SETTINGS) -> AsyncGenerator[HonestPair]:
     """Start and connect both members."""
-    async with libp2p_station(1, settings) as left, libp2p_station(2, settings) as right:
+    async with open_libp2p_node(1, settings) as left, open_libp2p_node(2, settings) as right:
         left.members = right.members = frozenset((left.peer, right.peer))
-        left.answers = right.answers = _answer
+        left.responder = right.responder = _respond
         await connect(left, right)
         yield HonestPair(left, right)
 
 
-async def _answer(_: bytes) -> AsyncGenerator[bytes]:
-    yield ANSWER
+async def _respond(_: bytes) -> AsyncGenerator[bytes]:
+    yield RESPONSE
 
 
-async def stand_by(idle: bool) -> None:
+async def run_forever(idle: bool) -> None:
     """Run the pair until the process is killed."""
-    async with honest_pair() as pair:
+    async with open_honest_pair() as pair:
         print(pair.left.network.addresses()[0], pair.left.peer, flush=True)
         if idle:
             await trio.sleep_forever()
@@ -68,4 +68,4 @@ async def stand_by(idle: bool) -> None:
 
 if __name__ == "__main__":
     configure_log("warning", "auto")  # unconfigured, structlog prints to stdout
-    trio.run(stand_by, sys.argv[1:] == ["idle"])
+    trio.run(run_forever, sys.argv[1:] == ["idle"])

@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Literal
 
-from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, KeptNote, NoteKind, StepRow
+from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, NoteKind, StepRow
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.model import RUN_ENDED, RunState, StepState
 
@@ -15,17 +15,17 @@ STEPS_MAX = 30
 NOW_MS = 1_790_000_000_000
 
 
-def open_fast(path: Path) -> SqliteJournal:
+def open_journal_without_fsync(path: Path) -> SqliteJournal:
     return SqliteJournal(path, durability="none", result_inline_bytes_max=INLINE_BYTES_MAX)
 
 
-def accepted(number: int, workflow: str = "build", **overrides: Any) -> ExecutionRecord:
+def make_execution_record(number: int, workflow: str = "build", **overrides: Any) -> ExecutionRecord:
     """Return an execution record whose ID is `ex-` followed by `number` in 8 digits."""
     record = ExecutionRecord(f"ex-{number:08d}", workflow, workflow.title(), b"{}", "hash", NOW_MS + number)
     return replace(record, **overrides)
 
 
-def completed(position: int, result: bytes | None = b"null", **overrides: Any) -> StepRow:
+def make_completed_row(position: int, result: bytes | None = b"null", **overrides: Any) -> StepRow:
     """Return the row of a step that waited for 10 ms and ran for 20 ms."""
     row = StepRow(position, "completed", 1, 0, NOW_MS, NOW_MS + 10, NOW_MS + 30, result=result)
     return replace(row, **overrides)
@@ -45,7 +45,7 @@ class Commit:
 
     execution: str
     rows: tuple[StepRow, ...] = ()
-    notes: tuple[KeptNote, ...] = ()
+    notes: tuple[JournalNote, ...] = ()
     change: ExecutionChange | None = None
 
 
@@ -53,12 +53,12 @@ Call = Create | Commit
 
 
 @dataclass(slots=True)
-class Kept:
+class ModelExecution:
     """The record, rows and notes of an execution."""
 
     record: ExecutionRecord
     rows: dict[int, StepRow] = field(default_factory=dict[int, StepRow])
-    notes: list[KeptNote] = field(default_factory=list[KeptNote])
+    notes: list[JournalNote] = field(default_factory=list[JournalNote])
 
     def put(self, row: StepRow) -> None:
         """Overwrite a row. If a completed attempt is written again without a result, retain the old result."""
@@ -72,40 +72,40 @@ class Kept:
         )
 
 
-class Model:
+class JournalModel:
     """The expected contents of a journal."""
 
     def __init__(self) -> None:
-        self.executions: dict[str, Kept] = {}
+        self.executions: dict[str, ModelExecution] = {}
 
     def apply(self, call: Call) -> None:
         """Apply a call to the model."""
         match call:
             case Create(record, rows):
-                self.executions[record.id] = Kept(record, {row.position: row for row in rows})
+                self.executions[record.id] = ModelExecution(record, {row.position: row for row in rows})
             case Commit(execution, rows, notes, change):
                 stored = self.executions[execution]
                 for row in rows:
                     stored.put(row)
                 stored.notes += notes
                 if change is not None:
-                    stored.record = _changed(stored.record, change)
+                    stored.record = _apply_change(stored.record, change)
 
     def drop(self, id_: str) -> None:
         """Remove a pruned execution."""
         del self.executions[id_]
 
-    def assert_kept_in(self, journal: SqliteJournal) -> None:
+    def assert_matches(self, journal: SqliteJournal) -> None:
         """Assert that the journal has exactly the contents of the model."""
         listed = [record.id for record in journal.executions(10_000)]
         assert listed == list(reversed(self.executions))
         unfinished = [stored.record for stored in self.executions.values() if stored.record.state not in RUN_ENDED]
         assert journal.unfinished() == unfinished
         for stored in self.executions.values():
-            assert_whole(journal, stored)
+            assert_execution_matches(journal, stored)
 
 
-def perform(journal: SqliteJournal, call: Call) -> None:
+def apply_to_journal(journal: SqliteJournal, call: Call) -> None:
     match call:
         case Create(record, rows):
             journal.create(record, rows)
@@ -113,7 +113,7 @@ def perform(journal: SqliteJournal, call: Call) -> None:
             journal.commit(execution, rows, notes, change)
 
 
-def assert_whole(journal: SqliteJournal, stored: Kept) -> None:
+def assert_execution_matches(journal: SqliteJournal, stored: ModelExecution) -> None:
     """Assert that the journal returns the execution exactly as it was written."""
     id_ = stored.record.id
     assert journal.execution(id_) == stored.record
@@ -130,22 +130,22 @@ def assert_whole(journal: SqliteJournal, stored: Kept) -> None:
     assert [sequence for sequence, _ in notes] == list(range(1, len(notes) + 1))
 
 
-def workload(seed: int, calls: int) -> list[Call]:
+def generate_workload(seed: int, calls: int) -> list[Call]:
     """Return a deterministic random sequence of calls like those that an engine makes."""
-    random, model, generated = Random(seed), Model(), list[Call]()
+    random, model, generated = Random(seed), JournalModel(), list[Call]()
     for index in range(calls):
         unfinished = [stored for stored in model.executions.values() if stored.record.state not in RUN_ENDED]
         call = (
-            _commit(random, random.choice(unfinished), index)
+            _generate_commit(random, random.choice(unfinished), index)
             if unfinished and random.random() < 0.9
-            else _create(random, index)
+            else _generate_create(random, index)
         )
         model.apply(call)
         generated.append(call)
     return generated
 
 
-def _create(random: Random, index: int) -> Create:
+def _generate_create(random: Random, index: int) -> Create:
     name = random.choice(["build", "test", "déploiement"])
     document = f'{{"id":"{name}"}}'.encode()
     record = ExecutionRecord(
@@ -164,24 +164,26 @@ def _create(random: Random, index: int) -> Create:
         code=random.choice([{}, {"fetch": "0123"}]),
     )
     reused_steps = random.choice([0, 0, 3])
-    return Create(record, tuple(_row(random, position, "completed", index) for position in range(reused_steps)))
+    return Create(
+        record, tuple(_generate_row(random, position, "completed", index) for position in range(reused_steps))
+    )
 
 
-def _commit(random: Random, stored: Kept, index: int) -> Commit:
+def _generate_commit(random: Random, stored: ModelExecution, index: int) -> Commit:
     positions = random.sample(range(STEPS_MAX), random.choice([0, 1, 1, 2, 2, 5]))
     states: Sequence[StepState] = ("pending", "ready", "running", "completed", "completed", "failed", "skipped")
-    rows = tuple(_row(random, position, random.choice(states), index) for position in positions)
+    rows = tuple(_generate_row(random, position, random.choice(states), index) for position in positions)
     compensated_rows = tuple(
         replace(row, result=None, compensation="done")
         for row in stored.rows.values()
         if row.state == "completed" and row.position not in positions and random.random() < 0.1
     )
-    notes = tuple(_note(random, index) for _ in range(random.choice([0, 0, 0, 1, 3])))
-    change = random.choice([None, None, _change(random, index)])
+    notes = tuple(_generate_note(random, index) for _ in range(random.choice([0, 0, 0, 1, 3])))
+    change = random.choice([None, None, _generate_change(random, index)])
     return Commit(stored.record.id, rows + compensated_rows, notes, change)
 
 
-def _row(random: Random, position: int, state: StepState, index: int) -> StepRow:
+def _generate_row(random: Random, position: int, state: StepState, index: int) -> StepRow:
     at_ms = NOW_MS + index
     small: list[bytes | None] = [None, b"null", b'{"a":1}', b"[" + b"1," * random.randrange(60) + b"1]"]
     large: list[bytes | None] = [str(random.randrange(10**6)).encode() * random.choice([40, 2_000])]
@@ -202,13 +204,13 @@ def _row(random: Random, position: int, state: StepState, index: int) -> StepRow
     )
 
 
-def _note(random: Random, index: int) -> KeptNote:
+def _generate_note(random: Random, index: int) -> JournalNote:
     kind: NoteKind = random.choice(["failed", "lost", "signalled", "paused"])
     body = {"attempt": 1, "name": random.choice(["go", "stop"]), "data": [index, None]}
-    return KeptNote(NOW_MS + index, kind, random.choice([None, 0, 3]), random.choice([{}, body]))
+    return JournalNote(NOW_MS + index, kind, random.choice([None, 0, 3]), random.choice([{}, body]))
 
 
-def _change(random: Random, index: int) -> ExecutionChange:
+def _generate_change(random: Random, index: int) -> ExecutionChange:
     states: Sequence[RunState | Literal["same"]] = ("same", "running", "running", "paused", "completed", "failed")
     state = random.choice(states)
     is_final = state in RUN_ENDED
@@ -222,7 +224,7 @@ def _change(random: Random, index: int) -> ExecutionChange:
     )
 
 
-def _changed(record: ExecutionRecord, change: ExecutionChange) -> ExecutionRecord:
+def _apply_change(record: ExecutionRecord, change: ExecutionChange) -> ExecutionRecord:
     return replace(
         record,
         state=record.state if change.state is None else change.state,

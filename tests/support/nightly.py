@@ -5,6 +5,6 @@ from collections.abc import Iterable
 import pytest
 
 
-def nightly(values: Iterable[object]):
+def mark_nightly(values: Iterable[object]):
     """Return the values as pytest parameters with the `nightly` marker."""
     return [pytest.param(value, marks=pytest.mark.nightly) for value in values]

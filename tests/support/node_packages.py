@@ -14,31 +14,31 @@ from support.tools import report_missing_tool, require_tool
 INSTALL_S_MAX = 300.0
 
 
-def _cache_dir() -> Path:
+def _get_cache_dir() -> Path:
     base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
     return Path(base) / "coterie-tests"
 
 
 @cache
-def node_packages(*packages: str) -> Path:
+def install_node_packages(*packages: str) -> Path:
     """Return a directory whose `node_modules` contains these packages, given as `name@version`."""
     require_tool("node")
     require_tool("npm")
     command = ("npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error")
-    return _installed(command, packages, {"package.json": '{"private": true, "type": "module"}'})
+    return _install_cached(command, packages, {"package.json": '{"private": true, "type": "module"}'})
 
 
 @cache
-def python_program(package: str, name: str) -> Path:
+def install_python_program(package: str, name: str) -> Path:
     """Install a Python package, given as `name==version`, and return the path of its program `name`."""
     command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", ".")
-    return _installed(command, (package,), {}) / "bin" / name
+    return _install_cached(command, (package,), {}) / "bin" / name
 
 
-def _installed(command: tuple[str, ...], packages: tuple[str, ...], files: dict[str, str]) -> Path:
+def _install_cached(command: tuple[str, ...], packages: tuple[str, ...], files: dict[str, str]) -> Path:
     """Write `files` and run the install command in a cache directory, unless it exists. Return the directory."""
     name = hashlib.sha256(" ".join(packages).encode()).hexdigest()[:16]
-    directory = _cache_dir() / name
+    directory = _get_cache_dir() / name
     if directory.is_dir():
         return directory
     staging_dir = directory.with_name(f"{name}.{os.getpid()}")
@@ -59,7 +59,7 @@ def _installed(command: tuple[str, ...], packages: tuple[str, ...], files: dict[
 
 
 @cache
-def locked_packages(directory: Path) -> Path:
+def install_locked_packages(directory: Path) -> Path:
     """Install the packages of the `package-lock.json` in `directory` if necessary, and return `directory`."""
     require_tool("node")
     require_tool("npm")

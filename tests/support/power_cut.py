@@ -32,7 +32,7 @@ from support.tools import require_tool
 
 SECTOR_BYTES = 512  # sector writes are atomic
 COMPILE_TIMEOUT_S = 60
-_HEAD = struct.Struct("<cQqQQ")
+_HEADER = struct.Struct("<cQqQQ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class Record:
     data: bytes
 
 
-def recorder(directory: Path) -> Path:
+def compile_recorder(directory: Path) -> Path:
     """Compile the recording library into `directory` and return its path."""
     compiler = require_tool("gcc", "cc")
     library = directory / "power_cut.so"
@@ -57,7 +57,7 @@ def recorder(directory: Path) -> Path:
     return library
 
 
-def environment(library: Path, directory: Path, log: Path) -> dict[str, str]:
+def make_recorder_env(library: Path, directory: Path, log: Path) -> dict[str, str]:
     """Return the environment variables that make a program log its changes under `directory` to `log`.
 
     The directory must exist, and the log must be outside it.
@@ -71,11 +71,11 @@ def mark(text: str) -> None:
     ctypes.CDLL(None).power_cut_mark(ctypes.c_char_p(data), ctypes.c_uint64(len(data)))
 
 
-def read(log: Path) -> Iterator[Record]:
+def read_records(log: Path) -> Iterator[Record]:
     """Yield the records in order, skipping a truncated last record from a killed program."""
     with log.open("rb") as file:
-        while len(header := file.read(_HEAD.size)) == _HEAD.size:
-            kind, inode, offset, path_bytes, data_bytes = _HEAD.unpack(header)
+        while len(header := file.read(_HEADER.size)) == _HEADER.size:
+            kind, inode, offset, path_bytes, data_bytes = _HEADER.unpack(header)
             path, data = file.read(path_bytes), file.read(data_bytes)
             if len(data) == data_bytes:
                 yield Record(kind.decode(), inode, offset, path.decode(), data)
@@ -88,59 +88,59 @@ class _File:
 
     def sync(self) -> None:
         for offset, data in self.pending:
-            _change(self.synced, offset, data)
+            _apply_write(self.synced, offset, data)
         self.pending.clear()
 
-    def on_disk(self, random: Random | None) -> bytes:
+    def compute_content(self, random: Random | None) -> bytes:
         content = bytearray(self.synced)
         for offset, data in self.pending if random is not None else ():
             assert random is not None
             match random.randrange(3):
                 case 0:
-                    _change(content, offset, data)
+                    _apply_write(content, offset, data)
                 case 1 if data is not None:
-                    _change(content, offset, data[: random.randrange(len(data)) // SECTOR_BYTES * SECTOR_BYTES])
+                    _apply_write(content, offset, data[: random.randrange(len(data)) // SECTOR_BYTES * SECTOR_BYTES])
                 case _:
                     pass
         return bytes(content)
 
 
 @dataclass(slots=True, eq=False)
-class _Naming:
+class _EntryChange:
     """An atomic change to the entries of one or two directories. A node adds an entry, and None removes one."""
 
-    changes: list[tuple["_Folder", str, "_Node | None"]]
+    changes: list[tuple["_Directory", str, "_Node | None"]]
     synced: bool = False
 
     def sync(self) -> None:
         if not self.synced:
             self.synced = True
             for directory, name, node in self.changes:
-                _name(directory.synced, name, node)
+                _set_entry(directory.synced, name, node)
 
 
 @dataclass(slots=True, eq=False)
-class _Folder:
+class _Directory:
     synced: "dict[str, _Node]" = field(default_factory=dict[str, "_Node"])
-    seen: "dict[str, _Node]" = field(default_factory=dict[str, "_Node"])  # the entries that running programs see
-    pending: list[_Naming] = field(default_factory=list[_Naming])
+    visible: "dict[str, _Node]" = field(default_factory=dict[str, "_Node"])  # the entries that running programs see
+    pending: list[_EntryChange] = field(default_factory=list[_EntryChange])
 
     def sync(self) -> None:
         for change in self.pending:
             change.sync()  # a rename also syncs the other directory's entry
         self.pending.clear()
-        self.synced = dict(self.seen)
+        self.synced = dict(self.visible)
 
 
-_Node = _File | _Folder
+_Node = _File | _Directory
 
 
-class Disk:
+class SimulatedDisk:
     """The simulated disk under `directory`. Its initial content is a copy of `base`, or empty."""
 
     def __init__(self, directory: Path, base: Path | None = None) -> None:
-        self._folder = directory.resolve()
-        self._top = _Folder() if base is None else _loaded(base)
+        self._directory = directory.resolve()
+        self._root = _Directory() if base is None else _load_directory(base)
         self._files: dict[int, _File] = {}
         self.marks: list[str] = []
 
@@ -149,25 +149,25 @@ class Disk:
         match record.kind:
             case "o":
                 new_file = self._files[record.inode] = _File()
-                self._rename({record.path: new_file})
+                self._change_entries({record.path: new_file})
             case "d":
-                self._rename({record.path: _Folder()})
+                self._change_entries({record.path: _Directory()})
             case "u":
-                self._rename({record.path: None})
+                self._change_entries({record.path: None})
             case "r":
-                self._rename({record.path: None, record.data.decode(): self._node(record.path)})
+                self._change_entries({record.path: None, record.data.decode(): self._find_node(record.path)})
             case "w":
-                self._file(record).pending.append((record.offset, record.data))
+                self._get_file(record).pending.append((record.offset, record.data))
             case "t":
-                self._file(record).pending.append((record.offset, None))
+                self._get_file(record).pending.append((record.offset, None))
             case "s":
-                (self._node(record.path) or self._file(record)).sync()
+                (self._find_node(record.path) or self._get_file(record)).sync()
             case "m":
                 self.marks.append(record.data.decode())
             case _:
                 raise ValueError(f"unknown record kind {record.kind}")
 
-    def image(self, target: Path, random: Random | None = None) -> None:
+    def write_image(self, target: Path, random: Random | None = None) -> None:
         """Replace the directory `target` with the disk's content after a power failure at this point.
 
         The image contains all synced data. With `random`, it also contains a subset of the unsynced data: a prefix of
@@ -175,44 +175,44 @@ class Disk:
         disk itself is not modified.
         """
         shutil.rmtree(target, ignore_errors=True)
-        persisted_early = set[_Naming]() if random is None else _lucky(self._top, random)
-        _write(self._top, target, persisted_early, random)
+        persisted_early = set[_EntryChange]() if random is None else _choose_persisted_changes(self._root, random)
+        _write_directory(self._root, target, persisted_early, random)
 
-    def _file(self, record: Record) -> _File:
+    def _get_file(self, record: Record) -> _File:
         file = self._files.get(record.inode)
         if file is None:
-            node = self._node(record.path)
+            node = self._find_node(record.path)
             assert isinstance(node, _File), f"{record.path} was written but never created"
             file = self._files[record.inode] = node
         return file
 
-    def _node(self, path: str) -> "_Node | None":
+    def _find_node(self, path: str) -> "_Node | None":
         """Return the file or directory that programs currently see at `path`."""
-        node: _Node | None = self._top
-        for part in Path(path).relative_to(self._folder).parts:
-            node = node.seen.get(part) if isinstance(node, _Folder) else None
+        node: _Node | None = self._root
+        for part in Path(path).relative_to(self._directory).parts:
+            node = node.visible.get(part) if isinstance(node, _Directory) else None
         return node
 
-    def _rename(self, names: Mapping[str, "_Node | None"]) -> None:
-        changes: list[tuple[_Folder, str, _Node | None]] = []
+    def _change_entries(self, names: Mapping[str, "_Node | None"]) -> None:
+        changes: list[tuple[_Directory, str, _Node | None]] = []
         for path, node in names.items():
-            directory = self._node(str(Path(path).parent))
-            assert isinstance(directory, _Folder), path
+            directory = self._find_node(str(Path(path).parent))
+            assert isinstance(directory, _Directory), path
             changes.append((directory, Path(path).name, node))
-        change = _Naming(changes)
+        change = _EntryChange(changes)
         for directory, name, node in changes:
-            _name(directory.seen, name, node)
+            _set_entry(directory.visible, name, node)
             directory.pending.append(change)
 
 
-def _name(names: "dict[str, _Node]", name: str, node: "_Node | None") -> None:
+def _set_entry(names: "dict[str, _Node]", name: str, node: "_Node | None") -> None:
     if node is None:
         names.pop(name, None)
     else:
         names[name] = node
 
 
-def _change(content: bytearray, offset: int, data: bytes | None) -> None:
+def _apply_write(content: bytearray, offset: int, data: bytes | None) -> None:
     """Write `data` at the offset. If `data` is None, truncate or extend the content to the offset."""
     if data is None:
         del content[offset:]
@@ -222,33 +222,35 @@ def _change(content: bytearray, offset: int, data: bytes | None) -> None:
         content[offset : offset + len(data)] = data
 
 
-def _loaded(path: Path) -> _Folder:
+def _load_directory(path: Path) -> _Directory:
     nodes: dict[str, _Node] = {
-        entry.name: _loaded(entry) if entry.is_dir() else _File(bytearray(entry.read_bytes()))
+        entry.name: _load_directory(entry) if entry.is_dir() else _File(bytearray(entry.read_bytes()))
         for entry in path.iterdir()
     }
-    return _Folder(nodes, dict(nodes))
+    return _Directory(nodes, dict(nodes))
 
 
-def _lucky(directory: _Folder, random: Random) -> "set[_Naming]":
+def _choose_persisted_changes(directory: _Directory, random: Random) -> "set[_EntryChange]":
     """Choose unsynced entry changes that reached the disk anyway. A rename applies to both of its directories."""
     chosen = set(directory.pending[: random.randint(0, len(directory.pending))])
-    for node in directory.seen.values():
-        if isinstance(node, _Folder):
-            chosen |= _lucky(node, random)
+    for node in directory.visible.values():
+        if isinstance(node, _Directory):
+            chosen |= _choose_persisted_changes(node, random)
     return chosen
 
 
-def _write(directory: _Folder, target: Path, persisted_early: "set[_Naming]", random: Random | None) -> None:
+def _write_directory(
+    directory: _Directory, target: Path, persisted_early: "set[_EntryChange]", random: Random | None
+) -> None:
     target.mkdir(parents=True)
     names = dict(directory.synced)
     for change in directory.pending:
         if change.synced or change in persisted_early:
             for changed_directory, name, node in change.changes:
                 if changed_directory is directory:
-                    _name(names, name, node)
+                    _set_entry(names, name, node)
     for name, node in names.items():
         if isinstance(node, _File):
-            (target / name).write_bytes(node.on_disk(random))
+            (target / name).write_bytes(node.compute_content(random))
         else:
-            _write(node, target / name, persisted_early, random)
+            _write_directory(node, target / name, persisted_early, random)

@@ -21,10 +21,10 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-FILES = 3
+STDIO_COUNT = 3
 
 
-class Command:
+class ForkedCommand:
     """A running command, with the subset of the `subprocess.Popen` interface that tests use."""
 
     def __init__(self, arguments: Sequence[str], env: Mapping[str, str], stdout: int, stderr: int) -> None:
@@ -66,12 +66,12 @@ class Command:
 
 def _connect() -> socket.socket:
     client = socket.socket(socket.AF_UNIX)
-    client.connect(_server()[0])
+    client.connect(_start_server()[0])
     return client
 
 
 @cache
-def _server() -> tuple[str, "subprocess.Popen[bytes]"]:
+def _start_server() -> tuple[str, "subprocess.Popen[bytes]"]:
     """Start this process's fork server and return its socket path and process. The server exits with this process."""
     path = str(Path(tempfile.mkdtemp(prefix="coterie-tests-")) / "s")
     server = subprocess.Popen([sys.executable, __file__, path], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -114,14 +114,14 @@ def serve(path: str) -> None:
                 os._exit(0)
             if wakeup_reader in ready:
                 wakeup_reader.recv(4096)
-                report(children)
-            if listener in ready and start(listener.accept()[0], children):
+                report_exited_children(children)
+            if listener in ready and fork_command(listener.accept()[0], children):
                 return
 
 
-def start(connection: socket.socket, children: dict[int, socket.socket]) -> bool:
+def fork_command(connection: socket.socket, children: dict[int, socket.socket]) -> bool:
     """Fork a child for the request. Return True in the child and False in the server."""
-    length, files, _, _ = socket.recv_fds(connection, 4, FILES)
+    length, files, _, _ = socket.recv_fds(connection, 4, STDIO_COUNT)
     request = json.loads(_receive(connection, int.from_bytes(length, "big")))
     if child := os.fork():
         for file in files:
@@ -129,17 +129,17 @@ def start(connection: socket.socket, children: dict[int, socket.socket]) -> bool
         children[child] = connection
         connection.sendall(child.to_bytes(4, "big"))
         return False
-    become(request, files)
+    prepare_child(request, files)
     return True
 
 
-def become(request: Mapping[str, object], files: Sequence[int]) -> None:
+def prepare_child(request: Mapping[str, object], files: Sequence[int]) -> None:
     """Replace the server's signal handlers, file descriptors and environment with those of the command."""
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for target, file in enumerate(files):
         os.dup2(file, target)
-    os.closerange(FILES, os.sysconf("SC_OPEN_MAX") if os.sysconf("SC_OPEN_MAX") < 65536 else 65536)
+    os.closerange(STDIO_COUNT, os.sysconf("SC_OPEN_MAX") if os.sysconf("SC_OPEN_MAX") < 65536 else 65536)
     os.environ.clear()
     os.environ.update(request["env"])
     time.tzset()
@@ -148,7 +148,7 @@ def become(request: Mapping[str, object], files: Sequence[int]) -> None:
     sys.argv = ["coterie", *request["arguments"]]
 
 
-def report(children: dict[int, socket.socket]) -> None:
+def report_exited_children(children: dict[int, socket.socket]) -> None:
     """Reap the exited children and send their exit codes to the clients."""
     while children:
         child, status = os.waitpid(-1, os.WNOHANG)
@@ -161,9 +161,9 @@ def report(children: dict[int, socket.socket]) -> None:
 if __name__ == "__main__":
     if os.fork():
         os._exit(0)  # detach, because tests check their process for leaked children
-    from coterie.app.name_servers import do_without_name_servers
+    from coterie.app.name_servers import patch_dns_resolver
 
-    do_without_name_servers()
+    patch_dns_resolver()
     import coterie.app.app  # noqa: F401
 
     assert len(os.listdir("/proc/self/task")) == 1, "cannot fork safely: the process has started threads"

@@ -15,16 +15,16 @@ from typing import IO, Any
 
 import pytest
 
-from coterie.app.founding import found, join
+from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Client, Document
-from coterie.client.calls.connection import Refused
+from coterie.client.calls.connection import RequestRejected
 from coterie_protocols.errors import UserError
-from support.preloaded import Command
+from support.preloaded import ForkedCommand
 
 START_S_MAX = 90.0
 STOP_S_MAX = 30.0
 COMMAND_S_MAX = 90.0
-LOOK_S = 0.05
+POLL_INTERVAL_S = 0.05
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 SETTINGS = {
     # Short enough to observe a failover, but long enough to renew leases on a machine that is busy with other tests.
@@ -38,14 +38,14 @@ SETTINGS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class ProcessResult:
     """The exit code and output of a finished process."""
 
     code: int
     stdout: str
     stderr: str
 
-    def refused(self, code: int, *mentions: str) -> None:
+    def assert_error(self, code: int, *mentions: str) -> None:
         """Assert that the process exited with `code`, one error message and a hint, and without a traceback."""
         errors = [line for line in self.stderr.splitlines() if line.startswith("error:")]
         assert (self.code, len(errors)) == (code, 1), self.stderr
@@ -55,36 +55,38 @@ class Ended:
             assert mention in self.stderr
 
 
-def environment(home: Path) -> dict[str, str]:
+def make_isolated_env(home: Path) -> dict[str, str]:
     """Return an environment for test processes that is isolated from the user's own daemon."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "XDG_"))}
     return {**inherited, "HOME": str(home)}
 
 
-def coterie(*arguments: str | Path, socket: Path | None = None, home: Path = Path("/nonexistent")) -> Ended:
+def run_coterie(*arguments: str | Path, socket: Path | None = None, home: Path = Path("/nonexistent")) -> ProcessResult:
     """Run a `coterie` command in a separate process."""
     socket_options = ["--socket", str(socket)] if socket else []
     with TemporaryFile() as stdout, TemporaryFile() as stderr:
-        command = Command([*socket_options, *map(str, arguments)], environment(home), stdout.fileno(), stderr.fileno())
+        command = ForkedCommand(
+            [*socket_options, *map(str, arguments)], make_isolated_env(home), stdout.fileno(), stderr.fileno()
+        )
         code = command.wait(COMMAND_S_MAX)
-        return Ended(code, _text(stdout), _text(stderr))
+        return ProcessResult(code, _read_text(stdout), _read_text(stderr))
 
 
-def _text(file: IO[bytes]) -> str:
+def _read_text(file: IO[bytes]) -> str:
     file.seek(0)
     return file.read().decode()
 
 
 @dataclass(slots=True)
-class Daemon:
+class DaemonProcess:
     """A `coterie up` process for a data directory. `wrapper` is an optional command prefix."""
 
     data_dir: Path
     listen: str = LOOPBACK
-    wrapped_in: Sequence[str] = ()
+    wrapper: Sequence[str] = ()
     options: Sequence[str] = ()
     settings: Mapping[str, object] = field(default_factory=dict[str, object])
-    process: "subprocess.Popen[bytes] | Command | None" = None
+    process: "subprocess.Popen[bytes] | ForkedCommand | None" = None
     _stderr: Path = field(default=Path())
 
     @property
@@ -102,65 +104,65 @@ class Daemon:
         assert self.process is not None
         return self.process.pid
 
-    def start(self) -> "Daemon":
+    def start(self) -> "DaemonProcess":
         """Start the daemon without waiting for it to be ready."""
         config = self.data_dir.parent / f"{self.data_dir.name}.yaml"
         config.write_text(json.dumps({**SETTINGS, "listen": [self.listen], **self.settings}))
         command = ["up", "--data-dir", str(self.data_dir), "--socket", str(self.socket), "--config", str(config)]
         command += ["--name", self.data_dir.name, *self.options]
-        env = environment(self.data_dir.parent)
+        env = make_isolated_env(self.data_dir.parent)
         self._stderr = self.data_dir.parent / f"{self.data_dir.name}.log"
         with self._stderr.open("wb") as log:
-            if self.wrapped_in:
-                wrapped = [*self.wrapped_in, sys.executable, "-m", "coterie.cli", *command]
+            if self.wrapper:
+                wrapped = [*self.wrapper, sys.executable, "-m", "coterie.cli", *command]
                 self.process = subprocess.Popen(wrapped, stdout=log, stderr=log, env=env)
             else:
-                self.process = Command(command, env, log.fileno(), log.fileno())
+                self.process = ForkedCommand(command, env, log.fileno(), log.fileno())
         return self
 
-    def ready(self) -> Document:
+    def wait_until_ready(self) -> Document:
         """Wait until the daemon responds, and return its status."""
-        return until(self._status, lambda status: status is not None, START_S_MAX) or {}
+        return until(self._try_get_status, lambda status: status is not None, START_S_MAX) or {}
 
-    def _status(self) -> Document | None:
+    def _try_get_status(self) -> Document | None:
         assert self.process is not None
         if self.process.poll() is not None:
-            pytest.fail(f"the daemon exited: {self.ended().stderr}")
+            pytest.fail(f"the daemon exited: {self.wait_for_exit().stderr}")
         try:
             return self.client.status()
         except UserError:
             return None
 
-    def stop(self, signal_number: signal.Signals = signal.SIGTERM) -> Ended:
+    def stop(self, signal_number: signal.Signals = signal.SIGTERM) -> ProcessResult:
         """Send a signal and wait for the daemon to exit."""
         assert self.process is not None
         self.process.send_signal(signal_number)
-        return self.ended(STOP_S_MAX)
+        return self.wait_for_exit(STOP_S_MAX)
 
-    def ended(self, timeout_s: float = START_S_MAX) -> Ended:
+    def wait_for_exit(self, timeout_s: float = START_S_MAX) -> ProcessResult:
         """Wait for the daemon to exit, and return its exit code and output."""
         assert self.process is not None
         code = self.process.wait(timeout_s)
-        return Ended(code, "", self._stderr.read_text(errors="replace"))
+        return ProcessResult(code, "", self._stderr.read_text(errors="replace"))
 
-    def coterie(self, *arguments: str | Path) -> Ended:
-        """Run a `coterie` command against this daemon."""
-        return coterie(*arguments, socket=self.socket)
+    def run_command(self, *arguments: str | Path) -> ProcessResult:
+        """Run a `run_command` command against this daemon."""
+        return run_coterie(*arguments, socket=self.socket)
 
     def submit(self, file: Path) -> str:
         """Submit a workflow file and return the run ID."""
-        result = self.coterie("workflow", "submit", file, "--json", "--no-source")
+        result = self.run_command("workflow", "submit", file, "--json", "--no-source")
         assert result.code == 0, result.stderr
         run: str = json.loads(result.stdout)["run"]
         return run
 
-    def run_until(self, run: str, predicate: Callable[[Document], bool], timeout_s: float = 30.0) -> Document:
+    def wait_for_run(self, run: str, predicate: Callable[[Document], bool], timeout_s: float = 30.0) -> Document:
         """Wait until this daemon knows the run and the run satisfies `predicate`. Return the run."""
 
         def fetch_run() -> Document | None:
             try:
                 return self.client.run(run)
-            except Refused as error:
+            except RequestRejected as error:
                 if error.code != "not-found":
                     raise
                 return None
@@ -168,16 +170,16 @@ class Daemon:
         result: Document = until(fetch_run, lambda document: document is not None and predicate(document), timeout_s)
         return result
 
-    def finished(self, run: str, timeout_s: float = 30.0) -> Document:
+    def wait_until_finished(self, run: str, timeout_s: float = 30.0) -> Document:
         """Wait until the run has finished, and return it."""
-        return self.run_until(run, lambda document: document["status"] not in ("queued", "running"), timeout_s)
+        return self.wait_for_run(run, lambda document: document["status"] not in ("queued", "running"), timeout_s)
 
-    def sound(self) -> None:
+    def assert_store_valid(self) -> None:
         """Assert that `coterie store verify` reports no problems."""
-        result = self.coterie("store", "verify")
+        result = self.run_command("store", "verify")
         assert result.code == 0, result.stdout + result.stderr
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Kill the process if it is still running, and wait for it."""
         if self.process is not None and self.process.poll() is None:
             self.process.kill()
@@ -185,53 +187,53 @@ class Daemon:
             self.process.wait()
 
 
-class Three:
+class ThreeDaemonCluster:
     """A founder and two other members, all of which run jobs."""
 
     def __init__(self, directory: Path, **settings: object) -> None:
-        found(directory / "one", "three")
+        init_coterie(directory / "one", "three")
         self._settings = settings
-        self.daemons = [Daemon(directory / "one", settings=settings)]
+        self.daemons = [DaemonProcess(directory / "one", settings=settings)]
         try:
             self._start(directory)
         except BaseException:
-            self.end()
+            self.kill()
             raise
 
     def _start(self, directory: Path) -> None:
-        self.first.start().ready()
+        self.founder.start().wait_until_ready()
         for name in ("two", "three"):
-            token = self.first.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
+            token = self.founder.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
             join(directory / name, token, name, (), 2)
-            self.daemons.append(Daemon(directory / name, settings=self._settings).start())
+            self.daemons.append(DaemonProcess(directory / name, settings=self._settings).start())
         for daemon in self.daemons:
-            daemon.ready()
+            daemon.wait_until_ready()
         for daemon in self.daemons:
             until(daemon.client.status, lambda document: document["connected"] == 2, START_S_MAX)
 
     @property
-    def first(self) -> Daemon:
+    def founder(self) -> DaemonProcess:
         return self.daemons[0]
 
-    def holder(self, run: Document, job: str) -> Daemon:
+    def find_job_daemon(self, run: Document, job: str) -> DaemonProcess:
         """Return the daemon that is running or ran a job."""
         peer = next(entry["peer"] for entry in run["jobs"] if entry["id"] == job)
         return next(daemon for daemon in self.daemons if daemon.client.status()["peer"] == peer)
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Kill all daemons."""
         for daemon in self.daemons:
-            daemon.end()
+            daemon.kill()
 
 
 @contextmanager
-def daemons(*processes: Daemon) -> Generator[None]:
+def kill_on_exit(*processes: DaemonProcess) -> Generator[None]:
     """Kill the daemons when the context exits."""
     try:
         yield
     finally:
         for process in processes:
-            process.end()
+            process.kill()
 
 
 def until(fetch: Callable[[], Any], predicate: Callable[[Any], bool], timeout_s: float) -> Any:
@@ -243,5 +245,5 @@ def until(fetch: Callable[[], Any], predicate: Callable[[Any], bool], timeout_s:
     while not predicate(value := fetch()):
         if time.monotonic() > deadline:
             pytest.fail(f"timed out after {timeout_s:g} s; last value: {value}")
-        time.sleep(LOOK_S)
+        time.sleep(POLL_INTERVAL_S)
     return value

@@ -50,13 +50,13 @@ def _contents(folder: Path) -> dict[str, bytes]:
 def records(tmp_path: Path) -> list[power_cut.Record]:
     folder, log = tmp_path / "live", tmp_path / "log"
     folder.mkdir()
-    library = power_cut.recorder(tmp_path)
+    library = power_cut.compile_recorder(tmp_path)
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, str(folder)],
         env={
             **os.environ,
             "PYTHONPATH": os.pathsep.join([str(Path(power_cut.__file__).parent.parent), *sys.path]),
-            **power_cut.environment(library, folder, log),
+            **power_cut.make_recorder_env(library, folder, log),
         },
         capture_output=True,
         text=True,
@@ -65,30 +65,30 @@ def records(tmp_path: Path) -> list[power_cut.Record]:
     )
     assert (done.returncode, done.stderr) == (-9, "")
     assert _contents(folder) == {"kept": b"1" * 1000 + b"2" * 500}
-    return list(power_cut.read(log))
+    return list(power_cut.read_records(log))
 
 
 def test_what_was_not_synced_is_gone(tmp_path: Path, records: list[power_cut.Record]) -> None:
-    disk, image = power_cut.Disk(tmp_path / "live"), tmp_path / "image"
+    disk, image = power_cut.SimulatedDisk(tmp_path / "live"), tmp_path / "image"
     kept, final = {"kept": b"1" * 2000}, {"new/final": b"draft"}
     expected = [kept, kept, kept, {**kept, **final}, {**kept, **final}]
     found: list[dict[str, bytes]] = []
     for record in records:
         disk.apply(record)
         if record.kind == "m":
-            disk.image(image)
+            disk.write_image(image)
             found.append(_contents(image))
     assert found == expected
     assert disk.marks[-1] == "nothing of that is"
 
 
 def test_what_was_not_synced_may_be_there_in_part(tmp_path: Path, records: list[power_cut.Record]) -> None:
-    disk, image = power_cut.Disk(tmp_path / "live"), tmp_path / "image"
+    disk, image = power_cut.SimulatedDisk(tmp_path / "live"), tmp_path / "image"
     for record in records:
         disk.apply(record)
     random, contents, names = Random(1), set[bytes](), set[bool]()
     for _ in range(100):
-        disk.image(image, random)
+        disk.write_image(image, random)
         found = _contents(image)
         contents.add(found["kept"])
         names.add("new/final" in found)
@@ -101,13 +101,13 @@ def test_what_was_not_synced_may_be_there_in_part(tmp_path: Path, records: list[
         torn + b"1" * 488,
     }
     assert names == {True, False}
-    disk.image(image)
-    again = power_cut.Disk(tmp_path / "live", base=image)
-    again.image(tmp_path / "copy")
+    disk.write_image(image)
+    again = power_cut.SimulatedDisk(tmp_path / "live", base=image)
+    again.write_image(tmp_path / "copy")
     assert _contents(tmp_path / "copy") == {"kept": b"1" * 2000, "new/final": b"draft"}
 
 
 def test_a_record_that_was_torn_by_the_kill_is_left_out(tmp_path: Path, records: list[power_cut.Record]) -> None:
     log = tmp_path / "log"
     os.truncate(log, log.stat().st_size - 3)
-    assert list(power_cut.read(log)) == records[:-1]
+    assert list(power_cut.read_records(log)) == records[:-1]

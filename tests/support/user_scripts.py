@@ -7,8 +7,8 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from coterie.app.founding import found
-from support.real_daemon import Daemon, daemons, environment
+from coterie.app.init_and_join import init_coterie
+from support.real_daemon import DaemonProcess, kill_on_exit, make_isolated_env
 
 SCRIPTS_S_MAX = 300.0
 
@@ -36,7 +36,7 @@ def run_scripts(scripts: Mapping[str, str], directory: Path, socket: Path) -> di
         path = directory / f"script{number}.py"
         path.write_text(text)
         paths[name] = str(path)
-    env = {**environment(directory), "COTERIE_SOCKET": str(socket), "P2P_DATA_DIR": "state"}
+    env = {**make_isolated_env(directory), "COTERIE_SOCKET": str(socket), "P2P_DATA_DIR": "state"}
     process = subprocess.run(
         [sys.executable, "-c", RUNNER],
         input=json.dumps(paths),
@@ -52,16 +52,16 @@ def run_scripts(scripts: Mapping[str, str], directory: Path, socket: Path) -> di
 
 
 @contextmanager
-def quiet_daemon(directory: Path) -> Generator[Daemon]:
+def run_offline_daemon(directory: Path) -> Generator[DaemonProcess]:
     """Run a daemon that contacts no other machine."""
-    found(directory / "one", "home")
+    init_coterie(directory / "one", "home")
     settings = {"public_network": False, "local_discovery": False, "port_mapping": False}
-    daemon = Daemon(directory / "one", settings=settings)
-    with daemons(daemon):
-        daemon.start().ready()
+    daemon = DaemonProcess(directory / "one", settings=settings)
+    with kill_on_exit(daemon):
+        daemon.start().wait_until_ready()
         yield daemon
 
 
-def run_beside_daemon(scripts: Mapping[str, str], directory: Path) -> dict[str, str]:
-    with quiet_daemon(directory) as daemon:
+def run_scripts_with_daemon(scripts: Mapping[str, str], directory: Path) -> dict[str, str]:
+    with run_offline_daemon(directory) as daemon:
         return run_scripts(scripts, directory / "scripts", daemon.socket)

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from mcp import Client, StdioServerParameters
 
-from coterie.app.founding import found
-from support.real_daemon import Daemon, daemons, environment
+from coterie.app.init_and_join import init_coterie
+from support.real_daemon import DaemonProcess, kill_on_exit, make_isolated_env
 
 pytestmark = pytest.mark.daemons
 
@@ -26,21 +26,21 @@ jobs:
 
 
 @pytest.fixture
-def daemon(tmp_path: Path) -> Iterator[Daemon]:
-    found(tmp_path / "one", "agents")
+def daemon(tmp_path: Path) -> Iterator[DaemonProcess]:
+    init_coterie(tmp_path / "one", "agents")
     alone = {"public_network": False, "local_discovery": False, "port_mapping": False}
-    one = Daemon(tmp_path / "one", settings=alone)
-    with daemons(one):
-        one.start().ready()
+    one = DaemonProcess(tmp_path / "one", settings=alone)
+    with kill_on_exit(one):
+        one.start().wait_until_ready()
         yield one
 
 
 @pytest.mark.parametrize("protocol", ["legacy", "2026-07-28"])
 async def test_three_calls_run_a_workflow_wait_for_it_and_show_why_it_failed(
-    daemon: Daemon, tmp_path: Path, protocol: str
+    daemon: DaemonProcess, tmp_path: Path, protocol: str
 ):
     (tmp_path / "flow.yml").write_text(FLOW)
-    env = {**environment(tmp_path), "COTERIE_SOCKET": str(daemon.socket)}
+    env = {**make_isolated_env(tmp_path), "COTERIE_SOCKET": str(daemon.socket)}
     command = StdioServerParameters(command=sys.executable, args=["-m", "coterie.cli", "mcp"], env=env, cwd=tmp_path)
     async with Client(command, mode=protocol) as client:
         begun = await client.call_tool("run_workflow", {"workflow": "flow.yml"})

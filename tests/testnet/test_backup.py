@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from support.real_daemon import START_S_MAX, Daemon, Three, coterie, until
+from support.real_daemon import START_S_MAX, DaemonProcess, ThreeDaemonCluster, run_coterie, until
 
 QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo done}]}}\n"
 
 
-def digests(daemons: list[Daemon]) -> set[str]:
+def digests(daemons: list[DaemonProcess]) -> set[str]:
     return {daemon.client.clock()["digest"] for daemon in daemons}
 
 
@@ -17,29 +17,31 @@ def digests(daemons: list[Daemon]) -> set[str]:
 def test_nothing_is_lost_when_a_member_restores_a_backup_older_than_what_others_hold(tmp_path: Path) -> None:
     file, archive = tmp_path / "quick.yml", tmp_path / "two.tar.gz"
     file.write_text(QUICK)
-    three = Three(tmp_path)
+    three = ThreeDaemonCluster(tmp_path)
     try:
         one, two, _ = three.daemons
         runs = [two.submit(file)]
-        two.finished(runs[0])
-        assert coterie("backup", archive, "--data-dir", two.data_dir, home=tmp_path).code == 0
+        two.wait_until_finished(runs[0])
+        assert run_coterie("backup", archive, "--data-dir", two.data_dir, home=tmp_path).code == 0
         for daemon in (two, one, two):
             runs.append(daemon.submit(file))
-            daemon.finished(runs[-1])
-        coterie("restore", archive, "--data-dir", two.data_dir, "--replace", home=tmp_path).refused(2, "another daemon")
+            daemon.wait_until_finished(runs[-1])
+        run_coterie("restore", archive, "--data-dir", two.data_dir, "--replace", home=tmp_path).assert_error(
+            2, "another daemon"
+        )
         two.stop()
         runs.append(one.submit(file))
-        one.finished(runs[-1])
+        one.wait_until_finished(runs[-1])
 
-        restored = coterie("restore", archive, "--data-dir", two.data_dir, "--replace", home=tmp_path)
+        restored = run_coterie("restore", archive, "--data-dir", two.data_dir, "--replace", home=tmp_path)
         assert restored.code == 0, restored.stderr
-        two.start().ready()
+        two.start().wait_until_ready()
         runs.append(two.submit(file))
-        two.finished(runs[-1])
+        two.wait_until_finished(runs[-1])
         until(lambda: digests(three.daemons), lambda it: len(it) == 1, START_S_MAX)
         for daemon in three.daemons:
             known = {run["run"]: run["status"] for run in daemon.client.runs(100)["runs"]}
             assert known == dict.fromkeys(runs, "success")
-            daemon.sound()
+            daemon.assert_store_valid()
     finally:
-        three.end()
+        three.kill()

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found
-from support.real_daemon import Daemon, coterie, daemons
+from coterie.app.init_and_join import init_coterie
+from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie
 
 QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo done}]}}\n"
 EXIT_INVALID = 65
@@ -44,7 +44,7 @@ def test_a_file_that_cannot_be_planned_is_told_with_its_place(tmp_path: Path, na
     content, code, mentions = FILES[name]
     path = tmp_path / f"{name}.yml"
     path.write_bytes(content)
-    ended = coterie("workflow", "plan", path)
+    ended = run_coterie("workflow", "plan", path)
     assert ended.code == code, ended.stderr
     assert "Traceback" not in ended.stderr
     for mention in mentions:
@@ -53,22 +53,22 @@ def test_a_file_that_cannot_be_planned_is_told_with_its_place(tmp_path: Path, na
 
 
 def test_a_file_that_cannot_be_read_is_told(tmp_path: Path) -> None:
-    coterie("workflow", "plan", tmp_path).refused(2, str(tmp_path), "has no workflow files")
-    coterie("workflow", "plan", tmp_path / "none.yml").refused(2, "none.yml", "No such file")
+    run_coterie("workflow", "plan", tmp_path).assert_error(2, str(tmp_path), "has no workflow files")
+    run_coterie("workflow", "plan", tmp_path / "none.yml").assert_error(2, "none.yml", "No such file")
     (tmp_path / "large.yml").write_bytes(b"#" * 3_000_000)
-    coterie("workflow", "plan", tmp_path / "large.yml").refused(2, "large.yml")
+    run_coterie("workflow", "plan", tmp_path / "large.yml").assert_error(2, "large.yml")
 
 
 @pytest.mark.daemons
 def test_a_file_that_cannot_be_planned_reaches_no_daemon(tmp_path: Path) -> None:
-    found(tmp_path / "a", "home")
-    one = Daemon(tmp_path / "a")
-    with daemons(one):
-        events = one.start().ready()["events"]
+    init_coterie(tmp_path / "a", "home")
+    one = DaemonProcess(tmp_path / "a")
+    with kill_on_exit(one):
+        events = one.start().wait_until_ready()["events"]
         for name, content in {**{name: FILES[name][0] for name in ("empty", "binary", "cyclic")}, "many": MANY}.items():
             path = tmp_path / f"{name}.yml"
             path.write_bytes(content)
-            ended = one.coterie("workflow", "submit", path)
+            ended = one.run_command("workflow", "submit", path)
             assert ended.code == EXIT_INVALID
             assert f"{name}.yml:" in ended.stderr
         assert one.client.status()["events"] == events

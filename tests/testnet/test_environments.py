@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found, join
+from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Document
-from support.git_repository import Work
-from support.real_daemon import Daemon, daemons, until
+from support.git_repository import WorkTree
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 
@@ -26,7 +26,7 @@ jobs:
 """
 
 
-def run_of(daemon: Daemon, commit: str) -> str:
+def run_of(daemon: DaemonProcess, commit: str) -> str:
     """The run of a push."""
 
     def found_() -> list[str]:
@@ -46,49 +46,49 @@ def asks(run: Document) -> bool:
 
 
 def test_production_is_for_main_and_waits_for_an_approval(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     work.commit({".github/workflows/ci.yml": CI}, "first")
     (tmp_path / "key").write_text("hunter2")
-    found(tmp_path / "shop", "shop")
-    shop, anna = (Daemon(tmp_path / name, settings=ALONE) for name in ("shop", "anna"))
-    with daemons(shop, anna):
-        shop.start().ready()
+    init_coterie(tmp_path / "shop", "shop")
+    shop, anna = (DaemonProcess(tmp_path / name, settings=ALONE) for name in ("shop", "anna"))
+    with kill_on_exit(shop, anna):
+        shop.start().wait_until_ready()
         token = shop.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"]
         join(tmp_path / "anna", token, "anna", (), 2)
-        anna.start().ready()
+        anna.start().wait_until_ready()
         until(shop.client.status, lambda it: it["connected"] == 1, RUN_S_MAX)
         for command in (
             ("secret", "set", "KEY", "--environment", "production", "--file", tmp_path / "key"),
             ("environment", "set", "production", "--branch", "main", "--approver", "anna"),
-            ("repository", "watch", work.folder),
+            ("repository", "watch", work.directory),
         ):
-            done = shop.coterie(*command)
+            done = shop.run_command(*command)
             assert done.code == 0, done.stderr
 
         work.git("checkout", "--quiet", "-b", "side")
-        side = shop.finished(run_of(shop, work.commit({"a": "1"}, "on the side")), RUN_S_MAX)
+        side = shop.wait_until_finished(run_of(shop, work.commit({"a": "1"}, "on the side")), RUN_S_MAX)
         status, reason = ended(side)["deploy"]
         assert (status, "open to the branch main" in reason) == ("failure", True), reason
-        assert shop.coterie("workflow", "logs", side["run"], "tell").stdout.rstrip().endswith("failure")
-        assert "the key has" not in shop.coterie("workflow", "logs", side["run"], "deploy").stdout
+        assert shop.run_command("workflow", "logs", side["run"], "tell").stdout.rstrip().endswith("failure")
+        assert "the key has" not in shop.run_command("workflow", "logs", side["run"], "deploy").stdout
 
         work.git("checkout", "--quiet", "main")
         run = run_of(shop, work.commit({"a": "2"}, "on main"))
-        shop.run_until(run, asks, RUN_S_MAX)
-        shop.coterie("workflow", "approve", run).refused(4, "only anna")
-        anna.run_until(run, asks, RUN_S_MAX)
-        assert f"coterie approve {run[:12]}" in anna.coterie("status").stdout
-        assert anna.coterie("workflow", "approve", run, "--comment", "fine").code == 0
-        approved = shop.finished(run, RUN_S_MAX)
+        shop.wait_for_run(run, asks, RUN_S_MAX)
+        shop.run_command("workflow", "approve", run).assert_error(4, "only anna")
+        anna.wait_for_run(run, asks, RUN_S_MAX)
+        assert f"coterie approve {run[:12]}" in anna.run_command("status").stdout
+        assert anna.run_command("workflow", "approve", run, "--comment", "fine").code == 0
+        approved = shop.wait_until_finished(run, RUN_S_MAX)
         assert (approved["status"], approved["jobs"][1]["approval"]) == ("success", "anna approved: fine")
-        assert "the key has 7 characters" in shop.coterie("workflow", "logs", run, "deploy").stdout
+        assert "the key has 7 characters" in shop.run_command("workflow", "logs", run, "deploy").stdout
 
         run = run_of(shop, work.commit({"a": "3"}, "on main again"))
-        anna.run_until(run, asks, RUN_S_MAX)
-        assert anna.coterie("workflow", "approve", run, "--reject", "--comment", "not today").code == 0
-        rejected = shop.finished(run, RUN_S_MAX)
+        anna.wait_for_run(run, asks, RUN_S_MAX)
+        assert anna.run_command("workflow", "approve", run, "--reject", "--comment", "not today").code == 0
+        rejected = shop.wait_until_finished(run, RUN_S_MAX)
         assert ended(rejected)["deploy"] == ("failure", "rejected: not today")
         assert ended(rejected)["tell"][0] == "success"
-        told = shop.coterie("workflow", "logs", run, "deploy")
+        told = shop.run_command("workflow", "logs", run, "deploy")
         assert (told.code, "never ran: rejected: not today" in told.stderr) == (5, True), told.stderr
-        shop.sound()
+        shop.assert_store_valid()

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found
-from support.executions_house import document, shell
-from support.real_daemon import Daemon, daemons, until
+from coterie.app.init_and_join import init_coterie
+from support.executions_harness import make_shell_step, make_workflow_document
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 STEPS = 12
 RUN_S_MAX = 90.0
@@ -16,23 +16,23 @@ RUN_S_MAX = 90.0
 
 @pytest.mark.daemons
 def test_a_killed_daemon_goes_on_and_repeats_what_was_running(tmp_path: Path) -> None:
-    daemon = Daemon(tmp_path / "alpha")
+    daemon = DaemonProcess(tmp_path / "alpha")
     daemon.data_dir.mkdir()
-    found(daemon.data_dir, "home")
+    init_coterie(daemon.data_dir, "home")
     marks = tmp_path / "marks"
     marks.touch()
     chain = [
-        shell(f"s{number}", f"echo {number} >> {marks}; sleep 0.1", *([f"s{number - 1}"] if number else []))
+        make_shell_step(f"s{number}", f"echo {number} >> {marks}; sleep 0.1", *([f"s{number - 1}"] if number else []))
         for number in range(STEPS)
     ]
-    with daemons(daemon):
-        daemon.start().ready()
-        begun = daemon.client.execute({"document": document(*chain), "key": "once"})
+    with kill_on_exit(daemon):
+        daemon.start().wait_until_ready()
+        begun = daemon.client.execute({"document": make_workflow_document(*chain), "key": "once"})
         until(lambda: len(marks.read_text().split()), lambda count: count > 3, RUN_S_MAX)
         os.kill(daemon.pid, signal.SIGKILL)
-        daemon.ended()
-        daemon.start().ready()
-        assert daemon.client.execute({"document": document(*chain), "key": "once"})["id"] == begun["id"]
+        daemon.wait_for_exit()
+        daemon.start().wait_until_ready()
+        assert daemon.client.execute({"document": make_workflow_document(*chain), "key": "once"})["id"] == begun["id"]
         last = [told for event, told in daemon.client.execution_events(begun["id"], RUN_S_MAX) if event == "execution"]
         assert (last[-1]["status"], last[-1]["counts"]) == ("completed", {"completed": STEPS})
         ran = marks.read_text().split()
@@ -45,19 +45,19 @@ def test_a_killed_daemon_goes_on_and_repeats_what_was_running(tmp_path: Path) ->
 
 @pytest.mark.daemons
 def test_a_stopped_daemon_leaves_an_execution_for_the_next(tmp_path: Path) -> None:
-    daemon = Daemon(tmp_path / "alpha")
+    daemon = DaemonProcess(tmp_path / "alpha")
     daemon.data_dir.mkdir()
-    found(daemon.data_dir, "home")
+    init_coterie(daemon.data_dir, "home")
     pid_file = tmp_path / "pid"
     script = f'echo $$ > {pid_file}; test "$COTERIE_ATTEMPT" -gt 1 || sleep 60'
-    with daemons(daemon):
-        daemon.start().ready()
-        begun = daemon.client.execute({"document": document(shell("a", script))})
+    with kill_on_exit(daemon):
+        daemon.start().wait_until_ready()
+        begun = daemon.client.execute({"document": make_workflow_document(make_shell_step("a", script))})
         until(pid_file.exists, bool, RUN_S_MAX)
         pid = int(until(pid_file.read_text, bool, RUN_S_MAX))
         assert daemon.stop().code == 0
         assert not Path(f"/proc/{pid}").exists()
-        daemon.start().ready()
+        daemon.start().wait_until_ready()
         last = [told for event, told in daemon.client.execution_events(begun["id"], RUN_S_MAX) if event == "execution"]
         assert last[-1]["status"] == "completed"
         assert daemon.stop().code == 0

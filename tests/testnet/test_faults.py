@@ -17,10 +17,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from coterie.app.founding import STORE_FILE, found, join
+from coterie.app.init_and_join import STORE_FILE, init_coterie, join
 from coterie.client.calls.client import Document
 from coterie_protocols.errors import UserError
-from support.real_daemon import Daemon, coterie, daemons, until
+from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie, until
 
 pytestmark = pytest.mark.daemons
 
@@ -33,7 +33,7 @@ QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo don
 @pytest.fixture
 def home(tmp_path: Path) -> Path:
     """A directory that belongs to a coterie of one."""
-    found(tmp_path / "a", "home")
+    init_coterie(tmp_path / "a", "home")
     return tmp_path / "a"
 
 
@@ -77,28 +77,28 @@ def tmpfs(path: Path, options: str) -> Generator[None]:
 
 def test_one_place_one_daemon(home: Path, tmp_path: Path) -> None:
     """Directory, control socket and port each belong to one daemon; who comes second is told, and harms nobody."""
-    found(tmp_path / "b", "other")
-    first, same = Daemon(home), Daemon(home)
-    with daemons(first):
-        status = first.start().ready()
+    init_coterie(tmp_path / "b", "other")
+    first, same = DaemonProcess(home), DaemonProcess(home)
+    with kill_on_exit(first):
+        status = first.start().wait_until_ready()
         port = int(status["addresses"][0].split("/")[4])
-        with daemons(same):
-            same.start().ended().refused(2, "another daemon uses", f"pid {first.pid}")
-        second = Daemon(tmp_path / "b", listen=f"/ip4/127.0.0.1/tcp/{port}")
-        with daemons(second):
-            second.start().ended().refused(2, f"/tcp/{port}", "Address already in use")
-        thief = Daemon(tmp_path / "b", options=("--socket", str(first.socket)))
-        with daemons(thief):
-            thief.start().ended().refused(2, "another daemon listens on", str(first.socket))
+        with kill_on_exit(same):
+            same.start().wait_for_exit().assert_error(2, "another daemon uses", f"pid {first.pid}")
+        second = DaemonProcess(tmp_path / "b", listen=f"/ip4/127.0.0.1/tcp/{port}")
+        with kill_on_exit(second):
+            second.start().wait_for_exit().assert_error(2, f"/tcp/{port}", "Address already in use")
+        thief = DaemonProcess(tmp_path / "b", options=("--socket", str(first.socket)))
+        with kill_on_exit(thief):
+            thief.start().wait_for_exit().assert_error(2, "another daemon listens on", str(first.socket))
         _shout_at(first, port)
         assert first.client.status()["peer"] == status["peer"]
-        first.sound()
+        first.assert_store_valid()
 
         # Killed, it leaves a socket that nobody answers; the next start takes its place, and the same port.
         first.stop(signal.SIGKILL)
         assert first.socket.exists()
-        first.coterie("status").refused(69)
-        assert first.start().ready()["addresses"] == status["addresses"]
+        first.run_command("status").assert_error(69)
+        assert first.start().wait_until_ready()["addresses"] == status["addresses"]
         assert first.stop().code == 0
         assert not first.socket.exists()
 
@@ -106,11 +106,11 @@ def test_one_place_one_daemon(home: Path, tmp_path: Path) -> None:
         with socket.socket() as taken:
             taken.bind(("127.0.0.1", port))
             taken.listen()
-            assert first.start().ready()["addresses"] != status["addresses"]
+            assert first.start().wait_until_ready()["addresses"] != status["addresses"]
         assert first.stop(signal.SIGINT).code == 0
 
 
-def _shout_at(daemon: Daemon, port: int) -> None:
+def _shout_at(daemon: DaemonProcess, port: int) -> None:
     """Garbage at both doors: bytes at random, halves of what is right, and more than anybody may send."""
     chance = random.Random(1)
     garbage = [chance.randbytes(size) for size in (1, 100, 5_000, 200_000)]
@@ -136,14 +136,14 @@ def _shout_at(daemon: Daemon, port: int) -> None:
 
 def test_a_read_only_directory_is_told(tmp_path: Path) -> None:
     with tmpfs(tmp_path / "disk", "size=8m"):
-        found(tmp_path / "disk" / "a", "home")
+        init_coterie(tmp_path / "disk" / "a", "home")
         subprocess.run(["mount", "-o", "remount,ro", str(tmp_path / "disk")], check=True)
         home = tmp_path / "disk" / "a"
         config = tmp_path / "config.yaml"
         config.write_text("{}")
         up = ("up", "--data-dir", home, "--socket", tmp_path / "s", "--config", config)
         for command in (up, ("init", "--data-dir", tmp_path / "disk" / "b")):
-            coterie(*command).refused(EXIT_DISK, "read-only")
+            run_coterie(*command).assert_error(EXIT_DISK, "read-only")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory to another user")
@@ -157,38 +157,38 @@ def test_a_directory_of_another_user_is_told() -> None:
     unprivileged = ("setpriv", f"--reuid={owner.st_uid}", f"--regid={owner.st_gid}", "--clear-groups")
     with tempfile.TemporaryDirectory() as directory:  # pytest's directories are accessible only to root
         data_dir = Path(directory) / "a"
-        found(data_dir, "home")
+        init_coterie(data_dir, "home")
         os.chown(directory, owner.st_uid, owner.st_gid)
         for path in (data_dir, *data_dir.rglob("*")):
             os.chown(path, OTHER_USER, OTHER_USER)
-        daemon = Daemon(data_dir, wrapped_in=(*unprivileged, "--bounding-set=-all", "--inh-caps=-all"))
-        with daemons(daemon):
-            daemon.start().ended().refused(2, "not readable")
+        daemon = DaemonProcess(data_dir, wrapper=(*unprivileged, "--bounding-set=-all", "--inh-caps=-all"))
+        with kill_on_exit(daemon):
+            daemon.start().wait_for_exit().assert_error(2, "not readable")
 
 
 def test_a_full_disk_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
     with tmpfs(tmp_path / "disk", "size=6m"):
-        found(tmp_path / "disk" / "a", "home")
-        one = Daemon(tmp_path / "disk" / "a", options=("--slots", "0"))
-        with daemons(one):
-            one.start().ready()
+        init_coterie(tmp_path / "disk" / "a", "home")
+        one = DaemonProcess(tmp_path / "disk" / "a", options=("--slots", "0"))
+        with kill_on_exit(one):
+            one.start().wait_until_ready()
             ballast = tmp_path / "disk" / "ballast"
             ballast.write_bytes(bytes(4 * 1024 * 1024))
             submitted = _submit_until_it_is_full(one)
             cancelled = _cancel_until_it_ends(one, submitted)
-            one.ended().refused(EXIT_DISK, "no room is left", STORE_FILE)
+            one.wait_for_exit().assert_error(EXIT_DISK, "no room is left", STORE_FILE)
             ballast.unlink()
-            one.start().ready()
+            one.start().wait_until_ready()
             for run in submitted:
                 assert one.client.run(run)["status"] in (
                     ("cancelled",) if run in cancelled else ("queued", "cancelled")
                 )
-            one.sound()
+            one.assert_store_valid()
             one.client.submit(_request(QUICK))
             assert one.stop().code == 0
 
 
-def _submit_until_it_is_full(one: Daemon) -> list[str]:
+def _submit_until_it_is_full(one: DaemonProcess) -> list[str]:
     """The runs that were acknowledged before the daemon refused one, since its plan could not be kept."""
     submitted: list[str] = []
     for number in range(2_000):
@@ -201,7 +201,7 @@ def _submit_until_it_is_full(one: Daemon) -> list[str]:
     pytest.fail("the disk never was full")
 
 
-def _cancel_until_it_ends(one: Daemon, runs: list[str]) -> set[str]:
+def _cancel_until_it_ends(one: DaemonProcess, runs: list[str]) -> set[str]:
     """Fills what is left, and asks for small events. Returns the runs whose cancellation was acknowledged."""
     with contextlib.suppress(OSError), (one.data_dir / "rest").open("wb", buffering=0) as rest:
         while rest.write(bytes(4096)):
@@ -222,9 +222,9 @@ def _request(text: str) -> Document:
 
 
 def test_a_damaged_store_is_told_at_the_start(home: Path) -> None:
-    one = Daemon(home)
-    with daemons(one):
-        one.start().ready()
+    one = DaemonProcess(home)
+    with kill_on_exit(one):
+        one.start().wait_until_ready()
         for _ in range(3):
             one.client.submit(_request(QUICK))
         one.stop()
@@ -234,12 +234,12 @@ def test_a_damaged_store_is_told_at_the_start(home: Path) -> None:
             changed = data[:-1] + bytes([data[-1] ^ 1])  # of the signature: it decodes all the same
             database.execute("UPDATE event SET data = ? WHERE position = 2", (changed,))
         database.close()
-        one.start().ended().refused(EXIT_DISK, STORE_FILE, "other bytes than were written")
+        one.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE, "other bytes than were written")
         (home / STORE_FILE).write_bytes(sound[:5_000])
-        one.start().ended().refused(EXIT_DISK, STORE_FILE)
+        one.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE)
         (home / STORE_FILE).write_bytes(sound)
-        one.start().ready()
-        one.sound()
+        one.start().wait_until_ready()
+        one.assert_store_valid()
         one.stop()
 
 
@@ -255,29 +255,29 @@ jobs:
   c: {runs-on: ubuntu-latest, needs: a, steps: [{run: sleep 0.3}]}
   d: {runs-on: ubuntu-latest, needs: [b, c], steps: [{run: echo end}]}
 """
-    chance, one, acknowledged = random.Random(KILL_TIME_SEED), Daemon(home), list[str]()
+    chance, one, acknowledged = random.Random(KILL_TIME_SEED), DaemonProcess(home), list[str]()
     sleeper, marker = sleeping(tmp_path, "sleep.yml")
-    with daemons(one):
+    with kill_on_exit(one):
         for _ in range(2):
-            one.start().ready()
+            one.start().wait_until_ready()
             acknowledged.append(one.client.submit(_request(text))["run"])
             time.sleep(chance.uniform(0, 0.8))
             one.stop(signal.SIGKILL)
-        one.start().ready()
+        one.start().wait_until_ready()
         sleeping_run = one.submit(sleeper)
         until(lambda: processes_with(marker), bool, 20)
         one.stop(signal.SIGKILL)
         # No step outlives its daemon, even killed.
         until(lambda: processes_with(marker), lambda left: not left, 10)
-        one.start().ready()
+        one.start().wait_until_ready()
         for run in acknowledged:
-            assert one.finished(run)["status"] == "success"
-        again = one.run_until(sleeping_run, lambda it: it["jobs"][0]["status"] == "running")
+            assert one.wait_until_finished(run)["status"] == "success"
+        again = one.wait_for_run(sleeping_run, lambda it: it["jobs"][0]["status"] == "running")
         assert again["jobs"][0]["attempt"] == 2
-        assert one.coterie("workflow", "cancel", sleeping_run).code == 0
-        assert one.finished(sleeping_run)["status"] == "cancelled"
+        assert one.run_command("workflow", "cancel", sleeping_run).code == 0
+        assert one.wait_until_finished(sleeping_run)["status"] == "cancelled"
         until(lambda: processes_with(marker), lambda left: not left, 10)
-        one.sound()
+        one.assert_store_valid()
         assert one.stop().code == 0
 
 
@@ -289,17 +289,17 @@ class Coterie:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        found(folder / "founder", "several")
-        self.founder = Daemon(folder / "founder", options=("--slots", "0"))
+        init_coterie(folder / "founder", "several")
+        self.founder = DaemonProcess(folder / "founder", options=("--slots", "0"))
         self.all = [self.founder]
-        self.founder.start().ready()
+        self.founder.start().wait_until_ready()
 
-    def newcomer(self, name: str, roles: list[str], *options: str) -> Daemon:
+    def newcomer(self, name: str, roles: list[str], *options: str) -> DaemonProcess:
         token = self.founder.client.invite({"roles": roles, "uses": 1, "valid_s": 600.0})["token"]
         join(self.folder / name, token, name, (), 2)
-        daemon = Daemon(self.folder / name, options=options)
+        daemon = DaemonProcess(self.folder / name, options=options)
         self.all.append(daemon)
-        daemon.start().ready()
+        daemon.start().wait_until_ready()
         until(daemon.client.status, lambda it: it["connected"] == 1 + len(self.all) - 2, 20)
         return daemon
 
@@ -312,7 +312,7 @@ def several(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Coterie]:
         yield coterie
     finally:
         for daemon in coterie.all:
-            daemon.end()
+            daemon.kill()
 
 
 def test_an_observer_may_look_and_not_submit_and_a_worker_with_the_label_is_waited_for(
@@ -320,16 +320,18 @@ def test_an_observer_may_look_and_not_submit_and_a_worker_with_the_label_is_wait
 ) -> None:
     founder = several.founder
     observer = several.newcomer("observer", ["observe"])
-    observer.coterie("workflow", "submit", flow(tmp_path, "ci.yml", QUICK)).refused(EXIT_NOT_ALLOWED, "may not submit")
+    observer.run_command("workflow", "submit", flow(tmp_path, "ci.yml", QUICK)).assert_error(
+        EXIT_NOT_ALLOWED, "may not submit"
+    )
     wanted = flow(tmp_path, "gpu.yml", QUICK.replace("ubuntu-latest", "[self-hosted, gpu]"))
     run = founder.submit(wanted)
-    job = founder.run_until(run, lambda it: it["jobs"][0]["reason"])["jobs"][0]
+    job = founder.wait_for_run(run, lambda it: it["jobs"][0]["reason"])["jobs"][0]
     assert (job["status"], job["reason"]) == ("queued", "no member offers the labels self-hosted, gpu")
     seen = until(lambda: _known(observer, run), bool, 20)
     assert seen["status"] == "queued"
-    observer.coterie("workflow", "cancel", run).refused(EXIT_NOT_ALLOWED)
+    observer.run_command("workflow", "cancel", run).assert_error(EXIT_NOT_ALLOWED)
     worker = several.newcomer("gpu", ["work"], "--label", "gpu")
-    ended = founder.finished(run)
+    ended = founder.wait_until_finished(run)
     assert (ended["status"], ended["jobs"][0]["peer"]) == ("success", worker.client.status()["peer"])
     until(lambda: _known(observer, run), lambda it: it and it["status"] == "success", 20)
     for daemon in (observer, worker):
@@ -337,7 +339,7 @@ def test_an_observer_may_look_and_not_submit_and_a_worker_with_the_label_is_wait
         several.all.remove(daemon)
 
 
-def _known(daemon: Daemon, run: str) -> Document | None:
+def _known(daemon: DaemonProcess, run: str) -> Document | None:
     try:
         return daemon.client.run(run)
     except UserError:
@@ -351,22 +353,22 @@ def test_what_a_stopped_daemon_ran_is_finished_by_another(several: Coterie, tmp_
     workers = [several.newcomer(name, ["work"]) for name in ("one", "two")]
     sleeper, marker = sleeping(tmp_path, "sleep.yml")
     run = founder.submit(sleeper)
-    job = founder.run_until(run, lambda it: it["jobs"][0]["status"] == "running")["jobs"][0]
+    job = founder.wait_for_run(run, lambda it: it["jobs"][0]["status"] == "running")["jobs"][0]
     until(lambda: processes_with(marker), bool, 20)
     holder = next(worker for worker in workers if worker.client.status()["peer"] == job["peer"])
     assert holder.stop().code == 0
-    other = founder.run_until(run, lambda it: it["jobs"][0]["attempt"] == 2)["jobs"][0]
+    other = founder.wait_for_run(run, lambda it: it["jobs"][0]["attempt"] == 2)["jobs"][0]
     assert other["peer"] != job["peer"]
     until(lambda: processes_with(marker), bool, 20)
-    assert founder.coterie("workflow", "cancel", run).code == 0
-    assert founder.finished(run)["status"] == "cancelled"
+    assert founder.run_command("workflow", "cancel", run).code == 0
+    assert founder.wait_until_finished(run)["status"] == "cancelled"
     until(lambda: processes_with(marker), lambda left: not left, 10)
 
-    log = founder.coterie("workflow", "logs", run, "sleep")
+    log = founder.run_command("workflow", "logs", run, "sleep")
     assert log.code == 0, log.stderr
-    founder.sound()
+    founder.assert_store_valid()
     for worker in workers:
-        worker.end()
+        worker.kill()
         several.all.remove(worker)
     run = founder.submit(flow(tmp_path, "ci.yml", QUICK))
-    founder.coterie("workflow", "logs", run, "quick").refused(5, "nobody has run it")
+    founder.run_command("workflow", "logs", run, "quick").assert_error(5, "nobody has run it")

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import join
-from support.old_daemon import ALONE, DAYS, OLD_EVENTS, forgetful_daemon
-from support.real_daemon import Daemon, daemons, until
+from coterie.app.init_and_join import join
+from support.daemon_with_history import OFFLINE_SETTINGS, OLD_EVENTS, RETENTION_DAYS, make_pruning_daemon
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 FORGET_S_MAX = 180.0
@@ -14,47 +14,47 @@ AGREE_S_MAX = 60.0
 
 
 def test_a_coterie_forgets_and_newcomers_take_over_what_is_left(tmp_path: Path) -> None:
-    one = forgetful_daemon(tmp_path / "one")
-    two = Daemon(tmp_path / "two", settings={**ALONE, "slots": 0, "keep": "all"})
+    one = make_pruning_daemon(tmp_path / "one")
+    two = DaemonProcess(tmp_path / "two", settings={**OFFLINE_SETTINGS, "slots": 0, "keep": "all"})
     before = (tmp_path / "one/coterie.db").stat().st_size
-    with daemons(one, two):
-        one.start().ready()
+    with kill_on_exit(one, two):
+        one.start().wait_until_ready()
         until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, FORGET_S_MAX)
-        assert "the clock has runs since 20" in one.coterie("disk").stdout
-        one.sound()
+        assert "the clock has runs since 20" in one.run_command("disk").stdout
+        one.assert_store_valid()
         one.stop()
         assert (tmp_path / "one/coterie.db").stat().st_size < before / 2
 
         one.settings = {**one.settings, "keep": {"days": 30}}
-        one.start().ready()
+        one.start().wait_until_ready()
         token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
         join(tmp_path / "two", token, "two", (), 0)
         for _ in range(2):
-            two.start().ready()
+            two.start().wait_until_ready()
             until(lambda: one.client.clock()["digest"] == two.client.clock()["digest"], bool, AGREE_S_MAX)
-            two.sound()
+            two.assert_store_valid()
             two.stop()
         assert one.client.clock()["pending"] == 0
 
 
 def test_a_member_that_is_away_is_named_until_it_is_removed(tmp_path: Path) -> None:
-    one = forgetful_daemon(tmp_path / "one", keep={"days": 30})
-    two = Daemon(tmp_path / "two", settings={**ALONE, "slots": 0})
-    with daemons(one, two):
-        one.start().ready()
+    one = make_pruning_daemon(tmp_path / "one", keep={"days": 30})
+    two = DaemonProcess(tmp_path / "two", settings={**OFFLINE_SETTINGS, "slots": 0})
+    with kill_on_exit(one, two):
+        one.start().wait_until_ready()
         token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
         join(tmp_path / "two", token, "two", (), 0)
-        two.start().ready()
+        two.start().wait_until_ready()
         until(lambda: one.client.clock()["digest"] == two.client.clock()["digest"], bool, AGREE_S_MAX)
         two.stop()
         one.stop()
 
-        one.settings = {**one.settings, "keep": {"days": DAYS}}
-        one.start().ready()
+        one.settings = {**one.settings, "keep": {"days": RETENTION_DAYS}}
+        one.start().wait_until_ready()
         until(one.client.status, lambda it: it["old_runs"], FORGET_S_MAX)
         for command in ("status", "clock", "disk"):
-            assert "two has been away" in one.coterie(command).stdout
-        removed = one.coterie("peer", "remove", "two", "--yes")
+            assert "two has been away" in one.run_command(command).stdout
+        removed = one.run_command("peer", "remove", "two", "--yes")
         assert removed.code == 0, removed.stderr
         until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, FORGET_S_MAX)
         assert not one.client.status()["old_runs"]

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from coterie.client.calls.client import Document
-from support.github_double.double import GitHubDouble
-from support.github_double.server import served
-from support.real_daemon import Daemon, Three, until
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.server import serve_forge
+from support.real_daemon import DaemonProcess, ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
 
@@ -23,31 +23,31 @@ UNTAGGED = SCRAPE.replace("# P2P", "# ")
 
 
 @pytest.fixture
-def github(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Generator[GitHubDouble]:
+def github(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Generator[FakeForge]:
     """A double of GitHub with a private repository that is allowed, and one that is not."""
-    double = GitHubDouble()
-    double.world.git_root = tmp_path / "git"
-    double.world.git_root.mkdir()
+    double = FakeForge()
+    double.state.git_root = tmp_path / "git"
+    double.state.git_root.mkdir()
     for name in ("acme/app", "acme/other"):
         files = {".github/workflows/scrape.yml": SCRAPE, ".github/workflows/ci.yml": UNTAGGED, "what": "first\n"}
-        double.world.push(name, files, private=True)
-    with served(double):
-        for name, value in double.environment().items():
+        double.state.push(name, files, private=True)
+    with serve_forge(double):
+        for name, value in double.get_environment().items():
             monkeypatch.setenv(name, value)
         yield double
 
 
-def push(github: GitHubDouble, name: str, text: str) -> None:
+def push(github: FakeForge, name: str, text: str) -> None:
     with github.changed:
-        github.world.push(name, {"what": text})
+        github.state.push(name, {"what": text})
 
 
-def runs(daemon: Daemon) -> list[Document]:
+def runs(daemon: DaemonProcess) -> list[Document]:
     """The runs of workflows, the newest first."""
     return [run for run in daemon.client.runs(100)["runs"] if run["event"] == "push"]
 
 
-def ended(daemon: Daemon, count: int) -> list[Document]:
+def ended(daemon: DaemonProcess, count: int) -> list[Document]:
     """The runs, once there are so many and all are over."""
     seen: list[Document] = until(
         lambda: runs(daemon), lambda all_: len(all_) >= count and all(run["ended_at"] for run in all_), TAKEOVER_S_MAX
@@ -55,14 +55,14 @@ def ended(daemon: Daemon, count: int) -> list[Document]:
     return seen
 
 
-def reported(github: GitHubDouble, name: str) -> list[str]:
+def reported(github: FakeForge, name: str) -> list[str]:
     """The state that each commit of a repository shows."""
     with github.changed:
-        statuses = github.world.repos[name].statuses
+        statuses = github.state.repos[name].statuses
         return list({status["sha"]: status["state"] for status in statuses}.values())
 
 
-def test_a_killed_poller_costs_no_push_and_none_runs_twice(github: GitHubDouble, tmp_path: Path) -> None:
+def test_a_killed_poller_costs_no_push_and_none_runs_twice(github: FakeForge, tmp_path: Path) -> None:
     settings = {
         "public_network": False,
         "local_discovery": False,
@@ -70,36 +70,36 @@ def test_a_killed_poller_costs_no_push_and_none_runs_twice(github: GitHubDouble,
         "github": {"owners": [f"{github.url}/acme"], "interval_s": 0.3, "report": True},
         "policy": {"allow": [f"{github.url.removeprefix('http://')}/acme/app"]},
     }
-    three = Three(tmp_path, **settings)
+    three = ThreeDaemonCluster(tmp_path, **settings)
     try:
 
-        def poller() -> Daemon | None:
+        def poller() -> DaemonProcess | None:
             """Finds the daemon that has seen the repository, and goes on looking."""
             found = ((daemon, daemon.client.github()) for daemon in three.daemons)
             return next(
                 (daemon for daemon, told in found if told["owners"][0]["is_here"] and told["repositories"]), None
             )
 
-        first: Daemon = until(poller, lambda found: found is not None, TAKEOVER_S_MAX)
+        first: DaemonProcess = until(poller, lambda found: found is not None, TAKEOVER_S_MAX)
         until(first.client.github, lambda told: told["repositories"][0]["looked_at"], TAKEOVER_S_MAX)
         push(github, "acme/other", "second\n")
         push(github, "acme/app", "second\n")
         (run,) = ended(first, 1)
-        assert "second" in first.coterie("workflow", "logs", run["run"], "show").stdout
+        assert "second" in first.run_command("workflow", "logs", run["run"], "show").stdout
 
         for daemon in three.daemons:  # the survivors must know the result before the poller is killed
-            daemon.finished(run["run"], TAKEOVER_S_MAX)
+            daemon.wait_until_finished(run["run"], TAKEOVER_S_MAX)
         first.stop(signal.SIGKILL)
         three.daemons.remove(first)
         push(github, "acme/app", "third\n")  # nobody looks now
-        last, before = ended(three.first, 2)
-        assert "third" in three.first.coterie("workflow", "logs", last["run"], "show").stdout
+        last, before = ended(three.founder, 2)
+        assert "third" in three.founder.run_command("workflow", "logs", last["run"], "show").stdout
         assert (before["run"], last["status"]) == (run["run"], "success")
-        [owner] = three.first.client.github()["owners"]
+        [owner] = three.founder.client.github()["owners"]
         assert owner["member"] in {daemon.client.status()["peer"] for daemon in three.daemons}
         push(github, "acme/app", "fourth\n")
-        assert len(ended(three.first, 3)) == 3
+        assert len(ended(three.founder, 3)) == 3
         until(lambda: reported(github, "acme/app"), lambda told: told == ["success"] * 3, TAKEOVER_S_MAX)
         assert reported(github, "acme/other") == []
     finally:
-        three.end()
+        three.kill()

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found_with_recovery_key, join
+from coterie.app.init_and_join import init_coterie_with_recovery_key, join
 from coterie.client.calls.client import Document
-from support.real_daemon import Daemon, coterie, daemons, until
+from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie, until
 
 QUIET = {"public_network": False, "local_discovery": False, "port_mapping": False}
 ONE_MACHINE = {"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0}
@@ -15,17 +15,17 @@ LOOK = "on: push\njobs: {look: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}
 
 
 @pytest.fixture
-def office(tmp_path: Path) -> Daemon:
+def office(tmp_path: Path) -> DaemonProcess:
     """A founder that runs nothing itself."""
-    _, key = found_with_recovery_key(tmp_path / "office", "office")
+    _, key = init_coterie_with_recovery_key(tmp_path / "office", "office")
     (tmp_path / "paper").write_text(key)
-    return Daemon(tmp_path / "office", settings={**QUIET, "slots": 0})
+    return DaemonProcess(tmp_path / "office", settings={**QUIET, "slots": 0})
 
 
-def invited(office: Daemon, name: str) -> Daemon:
+def invited(office: DaemonProcess, name: str) -> DaemonProcess:
     """Another machine, which has not started yet."""
     join(office.data_dir.parent / name, office.client.invite(ONE_MACHINE)["token"], name, (), 1)
-    return Daemon(office.data_dir.parent / name, settings={**QUIET, "slots": 1})
+    return DaemonProcess(office.data_dir.parent / name, settings={**QUIET, "slots": 1})
 
 
 def others(members: Document) -> set[str]:
@@ -33,48 +33,52 @@ def others(members: Document) -> set[str]:
     return {member["name"] for member in members["members"] if member["state"] == "alive"}
 
 
-def test_a_machine_and_its_copy_notice_each_other_and_go_on_once_one_has_a_key_of_its_own(office: Daemon) -> None:
-    with daemons(office):
-        office.start().ready()
+def test_a_machine_and_its_copy_notice_each_other_and_go_on_once_one_has_a_key_of_its_own(
+    office: DaemonProcess,
+) -> None:
+    with kill_on_exit(office):
+        office.start().wait_until_ready()
         desk = invited(office, "desk")
-        with daemons(desk):
-            desk.start().ready()
+        with kill_on_exit(desk):
+            desk.start().wait_until_ready()
             desk.stop()
-            copy = Daemon(desk.data_dir.with_name("copy"), settings=desk.settings)
+            copy = DaemonProcess(desk.data_dir.with_name("copy"), settings=desk.settings)
             shutil.copytree(desk.data_dir, copy.data_dir, ignore=shutil.ignore_patterns("s"))
-            with daemons(copy):
-                assert desk.start().ready()["peer"] == copy.start().ready()["peer"]
+            with kill_on_exit(copy):
+                assert desk.start().wait_until_ready()["peer"] == copy.start().wait_until_ready()["peer"]
                 for one, other in ((desk, "copy"), (copy, "desk")):
                     until(one.client.status, lambda it, other=other: it["twin"].startswith(other), 30)
-                    assert "another machine has the key of this one" in one.coterie("peer", "list").stderr
+                    assert "another machine has the key of this one" in one.run_command("peer", "list").stderr
                 file = office.data_dir.parent / "ci.yml"
                 file.write_text(LOOK)
                 run = office.submit(file)
                 copy.stop()
-                renewed = coterie("peer", "renew", "--data-dir", copy.data_dir)
-                renewed.refused(2, "did not join as an admin", "coterie peer renew TOKEN")
+                renewed = run_coterie("peer", "renew", "--data-dir", copy.data_dir)
+                renewed.assert_error(2, "did not join as an admin", "coterie peer renew TOKEN")
                 token = office.client.invite(ONE_MACHINE)["token"]
-                assert coterie("peer", "renew", token, "--data-dir", copy.data_dir).code == 0
-                assert copy.start().ready()["peer"] != desk.client.status()["peer"]
+                assert run_coterie("peer", "renew", token, "--data-dir", copy.data_dir).code == 0
+                assert copy.start().wait_until_ready()["peer"] != desk.client.status()["peer"]
                 until(desk.client.status, lambda it: not it["twin"], 30)
-                (job,) = office.finished(run)["jobs"]
+                (job,) = office.wait_until_finished(run)["jobs"]
                 assert (job["status"], job["attempt"]) == ("success", 1)
                 until(office.client.members, lambda it: others(it) == {"desk", "copy"}, 30)
 
 
-def test_a_coterie_whose_founder_is_gone_gets_another_admin_by_the_recovery_key(office: Daemon, tmp_path: Path) -> None:
-    with daemons(office):
-        founder = office.start().ready()["peer"]
+def test_a_coterie_whose_founder_is_gone_gets_another_admin_by_the_recovery_key(
+    office: DaemonProcess, tmp_path: Path
+) -> None:
+    with kill_on_exit(office):
+        founder = office.start().wait_until_ready()["peer"]
         desk = invited(office, "desk")
-        with daemons(desk):
-            address = desk.start().ready()["addresses"][0]
+        with kill_on_exit(desk):
+            address = desk.start().wait_until_ready()["addresses"][0]
             office.stop()
             shutil.rmtree(office.data_dir)
-            assert coterie("join", (tmp_path / "paper").read_text(), "--data-dir", tmp_path / "new").code == 0
-            new = Daemon(tmp_path / "new", settings={**QUIET, "bootstrap": [address]})
-            with daemons(new):
-                new.start().ready()
-                removed = new.coterie("peer", "remove", founder, "--yes")
+            assert run_coterie("join", (tmp_path / "paper").read_text(), "--data-dir", tmp_path / "new").code == 0
+            new = DaemonProcess(tmp_path / "new", settings={**QUIET, "bootstrap": [address]})
+            with kill_on_exit(new):
+                new.start().wait_until_ready()
+                removed = new.run_command("peer", "remove", founder, "--yes")
                 assert removed.code == 0, removed.stderr
                 until(desk.client.members, lambda it: len(it["members"]) == 2, 30)
-                assert new.coterie("invite").code == 0
+                assert new.run_command("invite").code == 0

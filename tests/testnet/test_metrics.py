@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from coterie.monitoring.metrics_server import TOKEN_FILE
-from support.real_daemon import Daemon, found
+from support.real_daemon import DaemonProcess, init_coterie
 
 FOLDER = Path(__file__).resolve().parents[2] / "config/prometheus"
 PARTS = ("_bucket", "_count", "_sum")
@@ -40,17 +40,17 @@ def exposition(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"
     folder = tmp_path_factory.mktemp("metrics")
-    found(folder / "one", "watched")
-    daemon = Daemon(folder / "one", settings={"metrics": {"address": address}})
+    init_coterie(folder / "one", "watched")
+    daemon = DaemonProcess(folder / "one", settings={"metrics": {"address": address}})
     try:
-        daemon.start().ready()
+        daemon.start().wait_until_ready()
         token = (folder / "one" / TOKEN_FILE).read_text().strip()
         told = httpx.get(f"http://{address}/metrics", headers={"authorization": f"Bearer {token}"}, trust_env=False)
         assert told.status_code == 200
         assert httpx.get(f"http://{address}/metrics", trust_env=False).status_code == 401
         yield told.text
     finally:
-        daemon.end()
+        daemon.kill()
 
 
 def test_all_metrics_that_alerts_and_dashboard_ask_for_exist(exposition: str) -> None:

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import join
+from coterie.app.init_and_join import join
 from coterie.system.wall_clock import unix_ms
-from support.old_daemon import ALONE, old_daemon
-from support.real_daemon import Daemon, daemons, until
+from support.daemon_with_history import OFFLINE_SETTINGS, make_daemon_with_history
+from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 EVENTS = 20_000
@@ -20,19 +20,19 @@ CI = {"on": "workflow_dispatch", "jobs": {"job": {"runs-on": "new", "steps": [{"
 
 
 def test_a_newcomer_works_before_it_has_the_whole_clock_and_gets_it_though_it_is_killed(tmp_path: Path) -> None:
-    old = old_daemon(tmp_path / "old", EVENTS, unix_ms() - DAY_MS)
-    new = Daemon(tmp_path / "new", settings={**ALONE, "slots": 1, "labels": ["new"]})
+    old = make_daemon_with_history(tmp_path / "old", EVENTS, unix_ms() - DAY_MS)
+    new = DaemonProcess(tmp_path / "new", settings={**OFFLINE_SETTINGS, "slots": 1, "labels": ["new"]})
     (tmp_path / "ci.yml").write_text(json.dumps(CI))
-    with daemons(old, new):
-        old.start().ready()
+    with kill_on_exit(old, new):
+        old.start().wait_until_ready()
         token = old.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"]
         join(tmp_path / "new", token, "new", ("new",), 1)
-        new.start().ready()
+        new.start().wait_until_ready()
         until(new.client.status, lambda it: it["is_excerpt"], WHOLE_S_MAX)
-        assert "older ones are still on their way" in new.coterie("status").stdout
+        assert "older ones are still on their way" in new.run_command("status").stdout
         new.stop(signal.SIGKILL)
-        new.start().ready()
-        assert old.finished(old.submit(tmp_path / "ci.yml"))["status"] == "success"
+        new.start().wait_until_ready()
+        assert old.wait_until_finished(old.submit(tmp_path / "ci.yml"))["status"] == "success"
         until(lambda: old.client.clock()["digest"] == new.client.clock()["digest"], bool, WHOLE_S_MAX)
         assert not new.client.status()["is_excerpt"]
-        new.sound()
+        new.assert_store_valid()

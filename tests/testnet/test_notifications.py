@@ -11,7 +11,7 @@ import pytest
 
 from coterie.client.calls.client import Document
 from coterie.forge.sync.webhook import is_signed
-from support.real_daemon import Daemon, Three, until
+from support.real_daemon import DaemonProcess, ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
 
@@ -56,25 +56,25 @@ def hook() -> Iterator[Hook]:
         serving.join()
 
 
-def run_ci(daemon: Daemon, folder: Path, code: int) -> str:
+def run_ci(daemon: DaemonProcess, folder: Path, code: int) -> str:
     """A run of the same workflow, which ends with this exit code."""
     (folder / "ci.yml").write_text(FLOW.format(code=code))
     run = daemon.submit(folder / "ci.yml")
-    assert daemon.finished(run)["status"] == ("failure" if code else "success")
+    assert daemon.wait_until_finished(run)["status"] == ("failure" if code else "success")
     return run
 
 
 def test_a_target_hears_of_each_change_once_though_its_teller_is_killed(hook: Hook, tmp_path: Path) -> None:
     settings = {"public_network": False, "local_discovery": False, "port_mapping": False}
-    three = Three(tmp_path, **settings, notify=[{"url": hook.url, "secret": SECRET}])
+    three = ThreeDaemonCluster(tmp_path, **settings, notify=[{"url": hook.url, "secret": SECRET}])
     try:
 
-        def teller() -> Daemon | None:
+        def teller() -> DaemonProcess | None:
             views = ((daemon, daemon.client.notifications()["targets"][0]) for daemon in three.daemons)
             return next((daemon for daemon, target in views if target["is_here"]), None)
 
-        first: Daemon = until(teller, lambda found: found is not None, TOLD_S_MAX)
-        failed = run_ci(three.first, tmp_path, 1)
+        first: DaemonProcess = until(teller, lambda found: found is not None, TOLD_S_MAX)
+        failed = run_ci(three.founder, tmp_path, 1)
         for daemon in three.daemons:  # what the others have not heard of is told again
             until(daemon.client.notifications, lambda told: told["targets"][0]["told_at"], TOLD_S_MAX)
         (told,) = hook.got
@@ -87,8 +87,8 @@ def test_a_target_hears_of_each_change_once_though_its_teller_is_killed(hook: Ho
 
         first.stop(signal.SIGKILL)
         three.daemons.remove(first)
-        fixed = run_ci(three.first, tmp_path, 0)
+        fixed = run_ci(three.founder, tmp_path, 0)
         until(lambda: hook.got[1:], bool, TOLD_S_MAX)
         assert [(each["run"], each["result"]) for each in hook.got[1]["changes"]] == [(fixed, "fixed")]
     finally:
-        three.end()
+        three.kill()

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found
-from support.real_daemon import Daemon, daemons
+from coterie.app.init_and_join import init_coterie
+from support.real_daemon import DaemonProcess, kill_on_exit
 
 pytestmark = pytest.mark.daemons
 
@@ -25,8 +25,8 @@ def test_a_daemon_needs_no_dns(tmp_path: Path, unshared: str, script: str, argum
     (tmp_path / "ci.yml").write_text(FLOW)
     given = str(tmp_path / "resolv.conf") if unshared == "--mount" else argument
     wrapped_in: Sequence[str] = ("unshare", unshared, "sh", "-c", script, given)
-    found(tmp_path / "a", "home")
-    daemon = Daemon(tmp_path / "a", wrapped_in=wrapped_in)
-    with daemons(daemon):
-        daemon.start().ready()
-        assert daemon.finished(daemon.submit(tmp_path / "ci.yml"))["status"] == "success"
+    init_coterie(tmp_path / "a", "home")
+    daemon = DaemonProcess(tmp_path / "a", wrapper=wrapped_in)
+    with kill_on_exit(daemon):
+        daemon.start().wait_until_ready()
+        assert daemon.wait_until_finished(daemon.submit(tmp_path / "ci.yml"))["status"] == "success"

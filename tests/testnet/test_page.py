@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.dashboard.files import FOLDER
+from coterie.dashboard.files import STATIC_DIR
 from support.browser import Browser
-from support.pages import barriers, daemon_with_page
-from support.real_daemon import Daemon, until
+from support.dashboard_harness import find_accessibility_violations, run_daemon_with_dashboard
+from support.real_daemon import DaemonProcess, until
 
 pytestmark = pytest.mark.daemons
 
@@ -48,11 +48,11 @@ PAGES = ("/", "/runs", "/machines", "/schedules", "/executions", "/health")
 
 
 @pytest.fixture(scope="module")
-def daemon(chromium: Browser, tmp_path_factory: pytest.TempPathFactory) -> Generator[Daemon]:
+def daemon(chromium: Browser, tmp_path_factory: pytest.TempPathFactory) -> Generator[DaemonProcess]:
     """A daemon for all tests; each of them leaves alone what the others look at."""
     folder = tmp_path_factory.mktemp("page")
-    with daemon_with_page(folder) as daemon:
-        assert daemon.coterie("environment", "set", "production", "--approver", "alpha").code == 0
+    with run_daemon_with_dashboard(folder) as daemon:
+        assert daemon.run_command("environment", "set", "production", "--approver", "alpha").code == 0
         for name, text in {"ci": CI, "long": LONG, "train": TRAIN, "deploy": DEPLOY}.items():
             (folder / f"{name}.yml").write_text(text)
             daemon.submit(folder / f"{name}.yml")
@@ -62,22 +62,22 @@ def daemon(chromium: Browser, tmp_path_factory: pytest.TempPathFactory) -> Gener
             ("submit", "words", WORDS),
         ):
             (folder / f"{name}.yml").write_text(text)
-            done = daemon.coterie("workflow", command, folder / f"{name}.yml")
+            done = daemon.run_command("workflow", command, folder / f"{name}.yml")
             assert done.code == 0, done.stderr
         until(lambda: statuses(daemon), lambda seen: (seen["ci"], seen["long"]) == ("failure", "running"), RUN_S_MAX)
         yield daemon
 
 
-def statuses(daemon: Daemon) -> dict[str, str]:
+def statuses(daemon: DaemonProcess) -> dict[str, str]:
     """The status of the newest run of each workflow."""
     return {run["workflow"].split()[0]: run["status"] for run in reversed(daemon.client.runs(100)["runs"])}
 
 
-def address(daemon: Daemon) -> str:
+def address(daemon: DaemonProcess) -> str:
     return str(daemon.client.open_dashboard()["url"])
 
 
-def test_the_first_page_answers_three_questions_on_a_phone(daemon: Daemon, chromium: Browser) -> None:
+def test_the_first_page_answers_three_questions_on_a_phone(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         const told = {};
         await page.getByText("a.py:41").waitFor(); // a busy daemon tells first that it failed, and then where
@@ -99,7 +99,7 @@ def test_the_first_page_answers_three_questions_on_a_phone(daemon: Daemon, chrom
     assert told["markup"] == 0
 
 
-def test_all_modules_fit_together(daemon: Daemon, chromium: Browser) -> None:
+def test_all_modules_fit_together(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         return page.evaluate(async (names) => {
             const base = document.querySelector("script").src;
@@ -107,17 +107,17 @@ def test_all_modules_fit_together(daemon: Daemon, chromium: Browser) -> None:
             return told.filter(({ reason }) => reason).map(({ reason }) => String(reason));
         }, argument);
     """
-    modules = [file.relative_to(FOLDER).as_posix() for file in FOLDER.rglob("*.js")]
+    modules = [file.relative_to(STATIC_DIR).as_posix() for file in STATIC_DIR.rglob("*.js")]
     assert chromium.visit(address(daemon), script, modules) == []
 
 
-def test_every_page_is_for_everybody_at_any_width_in_light_and_dark(daemon: Daemon, chromium: Browser) -> None:
+def test_every_page_is_for_everybody_at_any_width_in_light_and_dark(daemon: DaemonProcess, chromium: Browser) -> None:
     (execution,) = daemon.client.executions(1)
     paths = [*PAGES, f"/executions/{execution['id']}"]
-    assert barriers(chromium, daemon, paths, "main li, main td") == []
+    assert find_accessibility_violations(chromium, daemon, paths, "main li, main td") == []
 
 
-def test_what_is_typed_stays_while_other_things_change(daemon: Daemon, chromium: Browser) -> None:
+def test_what_is_typed_stays_while_other_things_change(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         const comment = page.getByLabel("Comment on live");
         await comment.pressSequentially("after the");
@@ -137,7 +137,7 @@ def test_what_is_typed_stays_while_other_things_change(daemon: Daemon, chromium:
     assert "after the freeze" in run["jobs"][0]["approval"]
 
 
-def test_a_workflow_is_started_with_its_inputs_by_keyboard(daemon: Daemon, chromium: Browser) -> None:
+def test_a_workflow_is_started_with_its_inputs_by_keyboard(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         await page.getByRole("button", { name: "Run now" }).focus();
         await page.keyboard.press("Enter");
@@ -149,12 +149,12 @@ def test_a_workflow_is_started_with_its_inputs_by_keyboard(daemon: Daemon, chrom
         return page.url();
     """
     url: str = chromium.visit(address(daemon), script, path="/schedules")
-    run = daemon.finished(url.rpartition("/")[2], RUN_S_MAX)
+    run = daemon.wait_until_finished(url.rpartition("/")[2], RUN_S_MAX)
     assert run["status"] == "success"
     assert b"level 7 dry true" in b"".join(daemon.client.log(run["run"], "look", None, follow=False))
 
 
-def test_an_execution_gets_the_answer_that_it_asks_for(daemon: Daemon, chromium: Browser) -> None:
+def test_an_execution_gets_the_answer_that_it_asks_for(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         await page.getByRole("link", { name: "Release?" }).click();
         const button = page.getByRole("button", { name: "Answer" });
@@ -168,9 +168,9 @@ def test_an_execution_gets_the_answer_that_it_asks_for(daemon: Daemon, chromium:
     assert chromium.visit(address(daemon), script) is True
 
 
-def test_the_output_of_a_step_grows_while_it_is_open(daemon: Daemon, chromium: Browser, tmp_path: Path) -> None:
+def test_the_output_of_a_step_grows_while_it_is_open(daemon: DaemonProcess, chromium: Browser, tmp_path: Path) -> None:
     (tmp_path / "talks.yml").write_text(TALKS.replace("GO", str(tmp_path / "go")))
-    execution = daemon.coterie("workflow", "submit", tmp_path / "talks.yml").stdout.strip()
+    execution = daemon.run_command("workflow", "submit", tmp_path / "talks.yml").stdout.strip()
     script = """
         const { writeFileSync } = await import("node:fs");
         await page.getByText("Output").click();
@@ -184,7 +184,7 @@ def test_the_output_of_a_step_grows_while_it_is_open(daemon: Daemon, chromium: B
     assert told == ["first words", "last words"]
 
 
-def test_runs_are_found_and_cancelled(daemon: Daemon, chromium: Browser) -> None:
+def test_runs_are_found_and_cancelled(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         await page.getByLabel("Status").selectOption("running");
         await page.getByLabel("Workflow").selectOption("long");

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from support.real_daemon import Three, until
+from support.real_daemon import ThreeDaemonCluster, until
 
 pytestmark = [pytest.mark.daemons, pytest.mark.nightly]
 
@@ -40,21 +40,21 @@ jobs:
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[Three]:
+def three(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
     """Three daemons that are gone afterwards."""
-    three = Three(tmp_path)
+    three = ThreeDaemonCluster(tmp_path)
     try:
         yield three
     finally:
-        three.end()
+        three.kill()
 
 
-def test_nothing_that_succeeded_runs_again_though_a_daemon_dies(three: Three, tmp_path: Path) -> None:
+def test_nothing_that_succeeded_runs_again_though_a_daemon_dies(three: ThreeDaemonCluster, tmp_path: Path) -> None:
     file, ran = tmp_path / "flow.yml", tmp_path / "ran"
     file.write_text(FLOW.replace("HERE", str(tmp_path)))
     first, second, third = three.daemons
     run = first.submit(file)
-    assert first.finished(run, RUN_S_MAX)["status"] == "failure"
+    assert first.wait_until_finished(run, RUN_S_MAX)["status"] == "failure"
     assert set(ran.read_text().splitlines()) == {"make", "x 1", "y 1"}
     (blob,) = (str(artifact["blob"]) for artifact in first.client.artifacts(run)["artifacts"])
     places = [daemon.data_dir / "blobs" / blob[-2:] / blob for daemon in three.daemons]
@@ -62,22 +62,22 @@ def test_nothing_that_succeeded_runs_again_though_a_daemon_dies(three: Three, tm
 
     ran.unlink()
     (tmp_path / "mended").touch()
-    assert second.finished(run, RUN_S_MAX)["status"] == "failure"
-    ended = second.coterie("workflow", "rerun", run, "--failed")
+    assert second.wait_until_finished(run, RUN_S_MAX)["status"] == "failure"
+    ended = second.run_command("workflow", "rerun", run, "--failed")
     assert ended.code == 0, ended.stderr
     again = ended.stdout.strip()
     until(ran.exists, bool, RUN_S_MAX)
     for daemon in three.daemons:  # the survivors must know the claim before its holder is killed
-        claimed = daemon.run_until(
+        claimed = daemon.wait_for_run(
             again, lambda it: any(job["id"] == "test (y)" and job["peer"] for job in it["jobs"]), RUN_S_MAX
         )
-    victim = three.holder(claimed, "test (y)")
+    victim = three.find_job_daemon(claimed, "test (y)")
     victim.stop(signal.SIGKILL)
     (tmp_path / "go").touch()
     left = next(daemon for daemon in (third, second) if daemon is not victim)
-    view = left.finished(again, RUN_S_MAX)
+    view = left.wait_until_finished(again, RUN_S_MAX)
     assert (view["status"], view["rerun_of"], view["run_attempt"]) == ("success", run, 2)
     assert [job["kept_from"] for job in view["jobs"]] == [run, run, None, None]
     lines = ran.read_text().splitlines()  # an attempt may run twice; what was kept does not run at all
     assert ({line.split()[0] for line in lines}, lines[0], lines[-1]) == ({"y", "ship"}, "y 2", "ship precious")
-    assert "echo make" in left.coterie("workflow", "logs", again, "make").stdout
+    assert "echo make" in left.run_command("workflow", "logs", again, "make").stdout

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from support.browser import Browser
-from support.pages import barriers, daemon_with_page
-from support.real_daemon import Daemon, until
+from support.dashboard_harness import find_accessibility_violations, run_daemon_with_dashboard
+from support.real_daemon import DaemonProcess, until
 
 pytestmark = pytest.mark.daemons
 
@@ -52,21 +52,23 @@ jobs:
 
 
 @pytest.fixture(scope="module")
-def daemon(chromium: Browser, tmp_path_factory: pytest.TempPathFactory) -> Generator[Daemon]:
-    with daemon_with_page(tmp_path_factory.mktemp("page")) as daemon:
+def daemon(chromium: Browser, tmp_path_factory: pytest.TempPathFactory) -> Generator[DaemonProcess]:
+    with run_daemon_with_dashboard(tmp_path_factory.mktemp("page")) as daemon:
         yield daemon
 
 
 @pytest.fixture(scope="module")
-def failed(daemon: Daemon) -> str:
+def failed(daemon: DaemonProcess) -> str:
     """A run of which one job has failed."""
     (daemon.data_dir.parent / "ci.yml").write_text(CI)
     run = daemon.submit(daemon.data_dir.parent / "ci.yml")
-    assert daemon.finished(run, RUN_S_MAX)["status"] == "failure"
+    assert daemon.wait_until_finished(run, RUN_S_MAX)["status"] == "failure"
     return run
 
 
-def visit(daemon: Daemon, chromium: Browser, path: str, script: str, argument: object = None, **look: Any) -> Any:
+def visit(
+    daemon: DaemonProcess, chromium: Browser, path: str, script: str, argument: object = None, **look: Any
+) -> Any:
     return chromium.visit(str(daemon.client.open_dashboard()["url"]), script, argument, path=path, **look)
 
 
@@ -74,7 +76,7 @@ JOB = "test%20(3.13%2C%20linux)"
 
 
 def test_what_failed_stands_on_top_with_its_place_and_last_lines(
-    daemon: Daemon, chromium: Browser, failed: str
+    daemon: DaemonProcess, chromium: Browser, failed: str
 ) -> None:
     script = """
         const top = page.locator(".failures");
@@ -102,7 +104,7 @@ def test_what_failed_stands_on_top_with_its_place_and_last_lines(
     assert "exit code 1" in told["last"]
 
 
-def test_a_summary_is_markdown_that_can_do_nothing(daemon: Daemon, chromium: Browser, failed: str) -> None:
+def test_a_summary_is_markdown_that_can_do_nothing(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
     script = """
         const summary = page.locator("details.summary").first();
         await summary.getByRole("cell", { name: "97" }).waitFor();
@@ -114,7 +116,7 @@ def test_a_summary_is_markdown_that_can_do_nothing(daemon: Daemon, chromium: Bro
     assert title == "failure: ci · Coterie"
 
 
-def test_a_log_folds_is_searched_and_links_to_its_lines(daemon: Daemon, chromium: Browser, failed: str) -> None:
+def test_a_log_folds_is_searched_and_links_to_its_lines(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
     script = """
         await page.locator(".log-line").first().waitFor();
         const before = await page.getByText("package 417").count();
@@ -136,7 +138,7 @@ def test_a_log_folds_is_searched_and_links_to_its_lines(daemon: Daemon, chromium
     assert told["drawn"] < 20
 
 
-def test_the_log_of_a_running_job_is_followed_until_one_scrolls_up(daemon: Daemon, chromium: Browser) -> None:
+def test_the_log_of_a_running_job_is_followed_until_one_scrolls_up(daemon: DaemonProcess, chromium: Browser) -> None:
     (daemon.data_dir.parent / "live.yml").write_text(LIVE)
     run = daemon.submit(daemon.data_dir.parent / "live.yml")
     until(lambda: daemon.client.run(run)["jobs"][0]["status"], lambda status: status == "running", RUN_S_MAX)
@@ -163,17 +165,22 @@ def test_the_log_of_a_running_job_is_followed_until_one_scrolls_up(daemon: Daemo
     daemon.client.cancel(run, "seen")
 
 
-def test_the_failed_jobs_are_run_again(daemon: Daemon, chromium: Browser, failed: str) -> None:
+def test_the_failed_jobs_are_run_again(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
     script = """
         await page.getByRole("button", { name: "Rerun failed" }).click();
         await page.getByText("repeats").waitFor();
         return page.url();
     """
-    run = daemon.finished(visit(daemon, chromium, f"/runs/{failed}", script).rpartition("/")[2], RUN_S_MAX)
+    run = daemon.wait_until_finished(visit(daemon, chromium, f"/runs/{failed}", script).rpartition("/")[2], RUN_S_MAX)
     kept = {job["id"] for job in run["jobs"] if job["kept_from"]}
     assert (run["rerun_of"], kept) == (failed, {"lint", "test (3.12, linux)"})
 
 
-def test_the_page_of_a_run_is_for_everybody(daemon: Daemon, chromium: Browser, failed: str) -> None:
+def test_the_page_of_a_run_is_for_everybody(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
     run = f"/runs/{failed}"
-    assert barriers(chromium, daemon, [run, f"{run}?view=timeline", f"{run}/jobs/{JOB}"], ".log-line >> nth=-1") == []
+    assert (
+        find_accessibility_violations(
+            chromium, daemon, [run, f"{run}?view=timeline", f"{run}/jobs/{JOB}"], ".log-line >> nth=-1"
+        )
+        == []
+    )

@@ -10,10 +10,10 @@ import pytest
 
 from coterie.client.client import Client
 from coterie.client.run import Run, RunFailed
+from coterie.engine.distributed.document import read_outputs, read_results
 from coterie.engine.files.reader import read_workflow_text
-from coterie.engine.spread.document import outputs_of, results_of
 from coterie_protocols.errors import UserError
-from support.real_daemon import Three, until
+from support.real_daemon import ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
 
@@ -84,12 +84,12 @@ def report(square, slow):
 SPEC = read_workflow_text(ETL, "etl.yml")
 
 
-class Shop(Three):
+class Shop(ThreeDaemonCluster):
     """Three peers that run the workflow."""
 
     def submit(self, tree: Path, placement: Literal["run", "job"], inputs: dict[str, Any]) -> Run:
         """The file in `tree`, with the functions beside it."""
-        return Client(self.first.socket).submit(tree / "etl.yml", inputs, placement=placement, source=tree)
+        return Client(self.founder.socket).submit(tree / "etl.yml", inputs, placement=placement, source=tree)
 
 
 @pytest.fixture(scope="module")
@@ -100,7 +100,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
         yield three
     finally:
         for daemon in three.daemons:
-            daemon.end()
+            daemon.kill()
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_one_peer_carries_out_all_of_it(three: Shop, tree: Path, tmp_path: Path)
     assert submitted.outputs == TOTAL
     assert list(submitted.peers) == ["workflow"]
     assert any("[slow] completed in" in line for line in submitted.logs("workflow"))
-    log = three.first.coterie("workflow", "logs", run, "workflow").stdout
+    log = three.founder.run_command("workflow", "logs", run, "workflow").stdout
     assert "[slow] completed in" in log
     assert keys_in(tmp_path)[0][:2] == [f"{run}/slow", "1"]
 
@@ -142,7 +142,7 @@ def test_a_failure_is_told_with_its_cause(three: Shop, tree: Path, tmp_path: Pat
 def test_what_the_coterie_cannot_do_is_refused_with_all_reasons(three: Shop, tmp_path: Path) -> None:
     file = tmp_path / "asks.yml"
     file.write_text("coterie: 1\nsteps:\n  a: {type: input, fields: [{name: x}]}\n  b: {type: wait, signal: go}\n")
-    client = Client(three.first.socket)
+    client = Client(three.founder.socket)
     with pytest.raises(UserError, match=r"(?s)'a'.*'b'"):
         client.submit(file, placement="job")
 
@@ -152,27 +152,27 @@ def test_peers_share_the_steps_and_survive_the_loss_of_one(three: Shop, tree: Pa
     (first,) = until(lambda: keys_in(tmp_path), bool, RUN_S_MAX)
     holder = next(daemon for daemon in three.daemons if daemon.data_dir.name == first[2])
     left = next(daemon for daemon in three.daemons if daemon is not holder)
-    held = left.run_until(run, lambda it: any(job["id"] == "slow" and job["peer"] for job in it["jobs"]), RUN_S_MAX)
+    held = left.wait_for_run(run, lambda it: any(job["id"] == "slow" and job["peer"] for job in it["jobs"]), RUN_S_MAX)
     job = next(job for job in held["jobs"] if job["id"] == "slow")
     assert job["peer"] == holder.client.status()["peer"]
     os.kill(holder.pid, signal.SIGKILL)
     second = until(lambda: keys_in(tmp_path), lambda keys: len(keys) == 2, RUN_S_MAX)[1]
     (tmp_path / "go").touch()
-    ended = left.finished(run, RUN_S_MAX)
+    ended = left.wait_until_finished(run, RUN_S_MAX)
 
     assert ended["status"] == "success", ended
     # The same key, the next attempt, another peer.
     assert (first[:2], second[:2]) == ([f"{run}/slow", "1"], [f"{run}/slow", "2"])
     assert first[2] != second[2]
     jobs = {job["id"]: job for job in ended["jobs"]}
-    results = results_of(ended)
+    results = read_results(ended)
     assert {id_: job["status"] for id_, job in jobs.items() if job["status"] != "success"} == {"nothing": "skipped"}
     assert (results["fetch"], results["square"]) == ([0, 1, 2, 3], [0, 1, 4, 9])
-    assert outputs_of(ended, SPEC, "job") == TOTAL
+    assert read_outputs(ended, SPEC, "job") == TOTAL
     assert results["count"].startswith("it is [0,1,2,3] on ")
     assert jobs["size"]["outputs"]["arm"] == "many"
     assert jobs["slow"]["attempt"] == 2
     assert len({job["peer"], *(each["peer"] for each in jobs.values() if each["peer"])}) >= 2
-    log = left.coterie("workflow", "logs", run, "fetch")
+    log = left.run_command("workflow", "logs", run, "fetch")
     assert "fetch: connection: the shop is closed (attempt 1; the next in 0.0 s)" in log.stdout, log.stdout
-    left.sound()
+    left.assert_store_valid()

@@ -10,8 +10,8 @@ import psutil
 import pytest
 import yaml
 
-from coterie.admin.testnet.processes import process_of, stop_daemons
-from coterie.admin.testnet.running import SETTINGS
+from coterie.admin.testnet.lifecycle import SETTINGS
+from coterie.admin.testnet.processes import find_process, stop_daemons
 from coterie.admin.testnet.state import STATE_FILE, create_state, load_state
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
 from coterie_protocols.errors import NotFound, UserError
@@ -74,13 +74,13 @@ def test_a_pid_that_was_given_to_another_process_is_left_alone(tmp_path: Path) -
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as process:
         started = psutil.Process(process.pid).create_time()
         reused = replace(peer, pid=process.pid, started=started - 100)
-        assert process_of(reused) is None
+        assert find_process(reused) is None
         assert stop_daemons([reused]) == ()
         assert process.poll() is None
         own = replace(peer, pid=process.pid, started=started)
-        assert process_of(own) is not None
+        assert find_process(own) is not None
         assert stop_daemons([own]) == ()
-        assert process_of(own) is None
+        assert find_process(own) is None
 
 
 def test_who_does_not_heed_term_is_killed_with_its_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

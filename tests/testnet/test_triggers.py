@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found
+from coterie.app.init_and_join import init_coterie
 from coterie.client.calls.client import Document
-from support.git_repository import Work
-from support.real_daemon import Daemon, Three, daemons, until
+from support.git_repository import WorkTree
+from support.real_daemon import DaemonProcess, ThreeDaemonCluster, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 
@@ -22,16 +22,16 @@ jobs: {show: {runs-on: ubuntu-latest, steps: [{uses: actions/checkout@v5}, {run:
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[Three]:
+def three(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
     """Three daemons that are gone afterwards."""
-    three = Three(tmp_path)
+    three = ThreeDaemonCluster(tmp_path)
     try:
         yield three
     finally:
-        three.end()
+        three.kill()
 
 
-def ended(daemon: Daemon, count: int) -> list[Document]:
+def ended(daemon: DaemonProcess, count: int) -> list[Document]:
     """The runs that count, the newest first, once there are so many and all are over."""
 
     def counting() -> list[Document]:
@@ -45,23 +45,25 @@ def ended(daemon: Daemon, count: int) -> list[Document]:
 
 
 @pytest.mark.nightly
-def test_a_push_that_all_see_runs_once_and_what_is_registered_outlives_who_did_it(three: Three, tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+def test_a_push_that_all_see_runs_once_and_what_is_registered_outlives_who_did_it(
+    three: ThreeDaemonCluster, tmp_path: Path
+) -> None:
+    work = WorkTree.create(tmp_path / "app")
     work.commit({".github/workflows/ci.yml": CI, "what": "first\n"})
     for daemon in three.daemons:
-        daemon.client.watch_repository({"directory": str(work.folder)})
+        daemon.client.watch_repository({"directory": str(work.directory)})
     work.commit({"what": "second\n"})
-    (run,) = ended(three.first, 1)
+    (run,) = ended(three.founder, 1)
     assert (run["status"], run["event"]) == ("success", "push")
-    assert "second" in three.first.coterie("workflow", "logs", run["run"], "show").stdout
+    assert "second" in three.founder.run_command("workflow", "logs", run["run"], "show").stdout
 
-    three.first.stop(signal.SIGKILL)
+    three.founder.stop(signal.SIGKILL)
     left = three.daemons[1]
     (outcome,) = left.client.trigger({"event": "workflow_dispatch"})["outcomes"]
-    assert left.finished(outcome["run"], RUN_S_MAX)["status"] == "success", outcome
+    assert left.wait_until_finished(outcome["run"], RUN_S_MAX)["status"] == "success", outcome
     work.commit({"what": "third\n"})
     assert [run["event"] for run in ended(left, 3)] == ["push", "workflow_dispatch", "push"]
-    left.sound()
+    left.assert_store_valid()
 
 
 PEEKS = """
@@ -75,26 +77,26 @@ jobs:
 
 
 def test_a_push_cannot_read_the_secrets_of_another_repository(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     work.git("remote", "add", "origin", "git@git.example.org:Acme/App.git")
     work.commit({".github/workflows/ci.yml": PEEKS}, "first")
-    found(tmp_path / "one", "one")
-    daemon = Daemon(tmp_path / "one", settings=ALONE)
-    with daemons(daemon):
-        daemon.start().ready()
+    init_coterie(tmp_path / "one", "one")
+    daemon = DaemonProcess(tmp_path / "one", settings=ALONE)
+    with kill_on_exit(daemon):
+        daemon.start().wait_until_ready()
         for name, repository in (("OURS", "https://git.example.org/acme/app"), ("OTHERS", "git.example.org/acme/web")):
             (tmp_path / name).write_text("hunter2")
-            done = daemon.coterie("secret", "set", name, "--repository", repository, "--file", tmp_path / name)
+            done = daemon.run_command("secret", "set", name, "--repository", repository, "--file", tmp_path / name)
             assert done.code == 0, done.stderr
-        told = daemon.coterie("repository", "watch", work.folder)
+        told = daemon.run_command("repository", "watch", work.directory)
         assert ("OURS" in told.stderr, "OTHERS" in told.stderr) == (True, False), told.stderr
         work.commit({"a": "2"}, "second")
         (pushed,) = ended(daemon, 1)
-        by_hand = daemon.submit(work.folder / ".github/workflows/ci.yml")
+        by_hand = daemon.submit(work.directory / ".github/workflows/ci.yml")
         (outcome,) = daemon.client.trigger({"event": "workflow_dispatch"})["outcomes"]
         for run in (pushed["run"], by_hand, outcome["run"]):
-            assert daemon.finished(run, RUN_S_MAX)["status"] == "success"
-            log = daemon.coterie("workflow", "logs", run, "peek").stdout
+            assert daemon.wait_until_finished(run, RUN_S_MAX)["status"] == "success"
+            log = daemon.run_command("workflow", "logs", run, "peek").stdout
             assert "ours has 7, the others have 0" in log
             assert '"OURS"' in log
             assert '"OTHERS"' not in log.partition("names:")[2]

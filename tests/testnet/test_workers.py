@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.founding import found, join
-from coterie.client.calls.connection import Refused
+from coterie.app.init_and_join import init_coterie, join
+from coterie.client.calls.connection import RequestRejected
 from coterie.client.client import Client
 from coterie.client.worker_task import TaskFailed, WorkerTask
-from support.real_daemon import START_S_MAX, Daemon, daemons, environment, until
+from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, make_isolated_env, until
 
 pytestmark = pytest.mark.daemons
 
@@ -26,15 +26,15 @@ SUM_OF_A = "559aead08264d5795d3909718cdd05abd49572e84fe55590eef31a88a08fdffd"
 
 
 @pytest.fixture
-def pair(tmp_path: Path) -> Iterator[tuple[Daemon, Daemon]]:
+def pair(tmp_path: Path) -> Iterator[tuple[DaemonProcess, DaemonProcess]]:
     """Two members that know each other."""
-    found(tmp_path / "one", "pair")
-    one, two = Daemon(tmp_path / "one"), Daemon(tmp_path / "two")
-    with daemons(one, two):
-        one.start().ready()
+    init_coterie(tmp_path / "one", "pair")
+    one, two = DaemonProcess(tmp_path / "one"), DaemonProcess(tmp_path / "two")
+    with kill_on_exit(one, two):
+        one.start().wait_until_ready()
         token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
         join(tmp_path / "two", token, "two", (), 2)
-        two.start().ready()
+        two.start().wait_until_ready()
         for each in (one, two):
             until(each.client.status, lambda it: it["connected"] == 1, START_S_MAX)
         yield one, two
@@ -43,7 +43,7 @@ def pair(tmp_path: Path) -> Iterator[tuple[Daemon, Daemon]]:
 class Programs:
     """Programs of users, which end with the test."""
 
-    def __init__(self, daemon: Daemon, stack: ExitStack) -> None:
+    def __init__(self, daemon: DaemonProcess, stack: ExitStack) -> None:
         self._daemon = daemon
         self._stack = stack
 
@@ -52,7 +52,7 @@ class Programs:
         home = self._daemon.data_dir.parent
         path = {"COTERIE_SOCKET": str(self._daemon.socket), "PATH": f"{BIN}:{os.environ['PATH']}"}
         program = subprocess.Popen(
-            list(map(str, command)), env={**environment(home), **path, **more}, text=True, stdout=subprocess.PIPE
+            list(map(str, command)), env={**make_isolated_env(home), **path, **more}, text=True, stdout=subprocess.PIPE
         )
         self._stack.enter_context(program)  # waits for its end, and closes the pipe
         self._stack.callback(program.kill)
@@ -60,12 +60,12 @@ class Programs:
 
 
 @pytest.fixture
-def programs(pair: tuple[Daemon, Daemon]) -> Iterator[Programs]:
+def programs(pair: tuple[DaemonProcess, DaemonProcess]) -> Iterator[Programs]:
     with ExitStack() as stack:
         yield Programs(pair[1], stack)
 
 
-def worker_waits(daemon: Daemon, count: int = 1) -> None:
+def worker_waits(daemon: DaemonProcess, count: int = 1) -> None:
     """Returns once so many workers wait or work there."""
     until(daemon.client.status, lambda it: it["workers"] == count, WAIT_S)
 
@@ -85,7 +85,7 @@ def worker_waits(daemon: Daemon, count: int = 1) -> None:
     ids=["gpu", "checksums", "browsers"],
 )
 def test_the_workers_of_the_manual_do_what_they_say(
-    pair: tuple[Daemon, Daemon], programs: Programs, tmp_path: Path,
+    pair: tuple[DaemonProcess, DaemonProcess], programs: Programs, tmp_path: Path,
     command: tuple[str, str], tag: str, given: object, made: object,
 ) -> None:  # fmt: skip
     (tmp_path / "file").write_text("A")
@@ -101,7 +101,9 @@ def test_the_workers_of_the_manual_do_what_they_say(
     assert client.submit_task("two", first, tags=[tag]).wait(WAIT_S).output == made
 
 
-def test_a_task_goes_on_when_its_worker_is_killed(pair: tuple[Daemon, Daemon], programs: Programs) -> None:
+def test_a_task_goes_on_when_its_worker_is_killed(
+    pair: tuple[DaemonProcess, DaemonProcess], programs: Programs
+) -> None:
     one, two = pair
     script = "read -r id input < <(coterie task next --wait | cat); echo $id; sleep 1000; true"
     worker = programs.start("bash", "-c", script)
@@ -120,7 +122,7 @@ def test_a_task_goes_on_when_its_worker_is_killed(pair: tuple[Daemon, Daemon], p
     assert task.wait(WAIT_S).output == "done"
 
 
-def test_a_task_goes_on_when_the_daemon_of_its_worker_is_killed(pair: tuple[Daemon, Daemon]) -> None:
+def test_a_task_goes_on_when_the_daemon_of_its_worker_is_killed(pair: tuple[DaemonProcess, DaemonProcess]) -> None:
     one, two = pair
     task = Client(one.socket).submit_task("precious", tags=["x"])
     lost = Client(two.socket).next_task(["x"], wait=WAIT_S)
@@ -129,31 +131,31 @@ def test_a_task_goes_on_when_the_daemon_of_its_worker_is_killed(pair: tuple[Daem
     two.stop(signal.SIGKILL)
     again = Client(one.socket).next_task(["x"], wait=WAIT_S)
     assert again is not None
-    two.start().ready()
+    two.start().wait_until_ready()
     with lost:  # its daemon has begun anew, and knows that the task has moved on
         until(lambda: _heartbeat(lost), lambda told: "another worker has the task, on one" in told, WAIT_S)
         lost.complete("late")
     again.complete("in time")
     assert task.wait(WAIT_S).output == "in time"
-    one.sound()
+    one.assert_store_valid()
 
 
 def _heartbeat(task: WorkerTask) -> str:
     try:
         task.heartbeat()
-    except Refused as refused:
+    except RequestRejected as refused:
         return refused.message
     return ""
 
 
 def test_what_a_command_was_to_get_goes_to_others_when_it_is_interrupted(
-    pair: tuple[Daemon, Daemon], programs: Programs
+    pair: tuple[DaemonProcess, DaemonProcess], programs: Programs
 ) -> None:
     waiting = programs.start("coterie", "task", "next", "--wait")
     worker_waits(pair[1])
     waiting.send_signal(signal.SIGINT)
     assert waiting.wait(WAIT_S) == 130
     worker_waits(pair[1], 0)
-    submitted = pair[0].coterie("task", "submit", "--name", "later", "--input", "1")
-    taken = pair[1].coterie("task", "next", "--json", "--wait", "30", "--lease", "30")
+    submitted = pair[0].run_command("task", "submit", "--name", "later", "--input", "1")
+    taken = pair[1].run_command("task", "next", "--json", "--wait", "30", "--lease", "30")
     assert json.loads(taken.stdout)["task"]["task"] == submitted.stdout.strip()

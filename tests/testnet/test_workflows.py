@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from support.real_daemon import Daemon, Three, until
+from support.real_daemon import DaemonProcess, ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
 
@@ -42,13 +42,13 @@ jobs: {deploy: {runs-on: ubuntu-latest, steps: [{run: "while ! test -e GO; do sl
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[Three]:
+def three(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
     """Three daemons that are gone afterwards."""
-    three = Three(tmp_path)
+    three = ThreeDaemonCluster(tmp_path)
     try:
         yield three
     finally:
-        three.end()
+        three.kill()
 
 
 def flow(folder: Path, name: str, text: str, cancel: str = "false") -> Path:
@@ -58,53 +58,53 @@ def flow(folder: Path, name: str, text: str, cancel: str = "false") -> Path:
     return path
 
 
-def status(daemon: Daemon, run: str) -> str:
+def status(daemon: DaemonProcess, run: str) -> str:
     return str(daemon.client.run(run)["status"])
 
 
-def copied(run: str, three: Three, maker: Daemon) -> bool:
+def copied(run: str, three: ThreeDaemonCluster, maker: DaemonProcess) -> bool:
     """Does another peer have what the run's jobs have kept? Until then, nobody can stand in for its maker."""
     others = [daemon.data_dir for daemon in three.daemons if daemon is not maker]
-    blobs = [str(artifact["blob"]) for artifact in three.first.client.artifacts(run)["artifacts"]]
+    blobs = [str(artifact["blob"]) for artifact in three.founder.client.artifacts(run)["artifacts"]]
     return bool(blobs) and all(any((other / "blobs" / blob[-2:] / blob).exists() for other in others) for blob in blobs)
 
 
-def test_a_matrix_from_needs_finds_the_artifact_of_a_peer_that_died(three: Three, tmp_path: Path) -> None:
-    run = three.first.submit(flow(tmp_path, "matrix", MATRIX))
-    paused = three.first.run_until(
+def test_a_matrix_from_needs_finds_the_artifact_of_a_peer_that_died(three: ThreeDaemonCluster, tmp_path: Path) -> None:
+    run = three.founder.submit(flow(tmp_path, "matrix", MATRIX))
+    paused = three.founder.wait_for_run(
         run, lambda it: any((job["id"], job["status"]) == ("pause", "running") for job in it["jobs"]), RUN_S_MAX
     )
     assert [job["id"] for job in paused["jobs"]] == ["make", "pause", "use (...)"]
-    maker = three.holder(paused, "make")
+    maker = three.find_job_daemon(paused, "make")
     left = next(daemon for daemon in three.daemons if daemon is not maker)
     until(lambda: copied(run, three, maker), bool, RUN_S_MAX)
     maker.stop(signal.SIGKILL)
     (tmp_path / "go").touch()
-    ended = left.finished(run, RUN_S_MAX)
+    ended = left.wait_until_finished(run, RUN_S_MAX)
     assert ended["status"] == "success", ended
     assert [job["id"] for job in ended["jobs"]] == ["make", "pause", "use (x)", "use (y)"]
-    assert "y has precious" in left.coterie("workflow", "logs", run, "use (y)").stdout
-    left.sound()
+    assert "y has precious" in left.run_command("workflow", "logs", run, "use (y)").stdout
+    left.assert_store_valid()
 
 
 @pytest.mark.nightly
 def test_a_concurrency_group_is_one_for_all_peers_and_outlives_the_one_that_has_it(
-    three: Three, tmp_path: Path
+    three: ThreeDaemonCluster, tmp_path: Path
 ) -> None:
     file = flow(tmp_path, "deploy", GROUPED)
-    runs = [three.first.submit(file)]
-    going = three.first.run_until(runs[0], lambda it: it["jobs"][0]["status"] == "running")
+    runs = [three.founder.submit(file)]
+    going = three.founder.wait_for_run(runs[0], lambda it: it["jobs"][0]["status"] == "running")
     runs += [daemon.submit(file) for daemon in three.daemons[1:]]
-    three.first.run_until(runs[1], lambda it: it["status"] == "cancelled")
-    waiting = three.first.run_until(runs[2], lambda it: it["jobs"][0]["status"] == "waiting")
+    three.founder.wait_for_run(runs[1], lambda it: it["status"] == "cancelled")
+    waiting = three.founder.wait_for_run(runs[2], lambda it: it["jobs"][0]["status"] == "waiting")
     assert f"waits for run {runs[0]}" in waiting["jobs"][0]["reason"]
 
-    holder = three.holder(going, "deploy")
+    holder = three.find_job_daemon(going, "deploy")
     left = next(daemon for daemon in three.daemons if daemon is not holder)
     holder.stop(signal.SIGKILL)
     newest = left.submit(flow(tmp_path, "break", GROUPED, "true"))
-    left.run_until(newest, lambda it: it["jobs"][0]["status"] == "running", RUN_S_MAX)
+    left.wait_for_run(newest, lambda it: it["jobs"][0]["status"] == "running", RUN_S_MAX)
     assert [status(left, run) for run in runs] == ["cancelled"] * 3
     (tmp_path / "go").touch()
-    assert left.finished(newest, RUN_S_MAX)["status"] == "success"
-    left.sound()
+    assert left.wait_until_finished(newest, RUN_S_MAX)["status"] == "success"
+    left.assert_store_valid()

@@ -8,11 +8,11 @@ from typing import Final
 
 import click
 
-from coterie.cli.render.output import say
-from coterie.p2p.commands import chosen_socket
+from coterie.cli.render.output import print_message
+from coterie.p2p.commands import resolve_socket
 from coterie_protocols.errors import UserError
 
-LIBRARY: Final = ("mcp", "mcp_types")
+MCP_MODULES: Final = ("mcp", "mcp_types")
 EPILOG: Final = """\b
 Example:  claude mcp add coterie -- coterie mcp
           coterie mcp --read-only
@@ -55,14 +55,14 @@ def mcp(
     try:
         from coterie.agents.server import build_server, serve
     except ModuleNotFoundError as error:
-        if (error.name or "").partition(".")[0] not in LIBRARY:
+        if (error.name or "").partition(".")[0] not in MCP_MODULES:
             raise
         raise UserError(
             f"the Model Context Protocol library is not installed: {error}",
             "install it in this command's environment: pip install 'coterie[mcp]'",
         ) from None
 
-    if socket_path := chosen_socket(socket):
+    if socket_path := resolve_socket(socket):
         os.environ["COTERIE_SOCKET"] = str(socket_path.absolute())  # also used by the `coterie.p2p` tools
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # no state to save, and the stdin thread cannot be interrupted
     server = build_server(read_only=read_only, with_p2p="p2p" in extra_tools)
@@ -72,5 +72,7 @@ def mcp(
         serve_http(server, port, token_file)
         return
     if sys.stdin.isatty():
-        say("waiting for an agent on standard input; press Ctrl-C to exit. For setup, see: coterie mcp --help")
+        print_message(
+            "waiting for an agent on standard input; press Ctrl-C to exit. For setup, see: coterie mcp --help"
+        )
     serve(server)

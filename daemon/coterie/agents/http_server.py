@@ -16,15 +16,15 @@ from hypercorn.config import Config
 from hypercorn.trio import serve
 from mcp.server.mcpserver import MCPServer
 
-from coterie.cli.render.output import say
-from coterie.system.given_file import read_given
+from coterie.cli.render.output import print_message
+from coterie.system.input_files import read_input_file
 from coterie_protocols.errors import UserError
 
 HOST: Final = "127.0.0.1"
 TOKEN_BYTES: Final = 32
 TOKEN_CHARS_MIN: Final = 20
 TOKEN_CHARS_MAX: Final = 1000
-_REFUSED: Final = b"send the header `Authorization: Bearer TOKEN` with the token from `coterie mcp --http`\n"
+_UNAUTHORIZED_BODY: Final = b"send the header `Authorization: Bearer TOKEN` with the token from `coterie mcp --http`\n"
 
 Scope = Mapping[str, Any]
 Receive = Callable[[], Awaitable[Any]]
@@ -43,39 +43,41 @@ def serve_http(server: MCPServer[Any], port: int, token_file: Path | None) -> No
             raise UserError(
                 f"cannot listen on port {port}: {error.strerror}", "choose another, or 0 for any port"
             ) from None
-        say(f"listening on http://{HOST}:{listener.getsockname()[1]}/mcp")
-        say(f"required header: Authorization: Bearer {f'(contents of {token_file})' if token_file else token}")
+        print_message(f"listening on http://{HOST}:{listener.getsockname()[1]}/mcp")
+        print_message(
+            f"required header: Authorization: Bearer {f'(contents of {token_file})' if token_file else token}"
+        )
         config = Config()
         config.bind = [f"fd://{listener.detach()}"]
         config.errorlog = None
-        trio.run(serve, guarded(server.streamable_http_app(host=HOST), token), config)
+        trio.run(serve, require_token(server.streamable_http_app(host=HOST), token), config)
 
 
-def guarded(app: App, token: str) -> App:
+def require_token(app: App, token: str) -> App:
     """Wrap an ASGI app so that it rejects requests without the token."""
     expected = f"Bearer {token}".encode()
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] == "lifespan" or compare_digest(_authorization(scope), expected):
+        if scope["type"] == "lifespan" or compare_digest(_get_authorization(scope), expected):
             await app(scope, receive, send)
         elif scope["type"] == "http":
             headers = [(b"content-type", b"text/plain"), (b"www-authenticate", b"Bearer")]
             await send({"type": "http.response.start", "status": 401, "headers": headers})
-            await send({"type": "http.response.body", "body": _REFUSED})
+            await send({"type": "http.response.body", "body": _UNAUTHORIZED_BODY})
         else:
             await send({"type": "websocket.close"})
 
     return answer
 
 
-def _authorization(scope: Scope) -> bytes:
+def _get_authorization(scope: Scope) -> bytes:
     return next((bytes(value) for name, value in scope["headers"] if name.lower() == b"authorization"), b"")
 
 
 def _read_token(file: Path) -> str:
     """Read a token from a file. Raise UserError if it is weak or malformed."""
     hint = "generate one with: openssl rand -hex 32"
-    token = read_given(file, TOKEN_CHARS_MAX, hint).decode(errors="replace").strip()
+    token = read_input_file(file, TOKEN_CHARS_MAX, hint).decode(errors="replace").strip()
     if len(token) < TOKEN_CHARS_MIN or not token.isascii() or not token.isprintable() or " " in token:
         raise UserError(
             f"{file}: the token must have at least {TOKEN_CHARS_MIN} printable ASCII characters and no spaces", hint

@@ -7,31 +7,31 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from coterie.cli.render.terminal_text import one_line
+from coterie.cli.render.terminal_text import flatten_line
 
-BAR: Final = "| "
+QUOTE_PREFIX: Final = "| "
 LINE_CHARS_MAX: Final = 500
 NAME_CHARS_MAX: Final = 120
 QUOTE_CHARS_MAX: Final = 16_000
 """About 5,000 tokens. An agent that needs more requests the next part."""
 
 
-def named(name: object) -> str:
+def quote_name(name: object) -> str:
     """Quote an untrusted name, such as that of a job, step or file."""
-    return json.dumps(_shortened(one_line(str(name)), NAME_CHARS_MAX), ensure_ascii=False)
+    return json.dumps(_truncate(flatten_line(str(name)), NAME_CHARS_MAX), ensure_ascii=False)
 
 
-def quoted(lines: Iterable[str]) -> list[str]:
+def quote_lines(lines: Iterable[str]) -> list[str]:
     """Prefix each untrusted line with a vertical bar."""
-    return [BAR + _shortened(one_line(line.expandtabs(4)), LINE_CHARS_MAX) for line in lines]
+    return [QUOTE_PREFIX + _truncate(flatten_line(line.expandtabs(4)), LINE_CHARS_MAX) for line in lines]
 
 
-def quoted_text(text: str) -> list[str]:
+def quote_text(text: str) -> list[str]:
     """Quote multi-line text."""
-    return quoted(text.strip("\n").split("\n"))
+    return quote_lines(text.strip("\n").split("\n"))
 
 
-def last_that_fit(lines: Sequence[str], chars_max: int = QUOTE_CHARS_MAX) -> Sequence[str]:
+def take_last_lines(lines: Sequence[str], chars_max: int = QUOTE_CHARS_MAX) -> Sequence[str]:
     """Return as many trailing lines as fit in `chars_max` characters."""
     remaining = chars_max
     for index in range(len(lines) - 1, -1, -1):
@@ -41,7 +41,7 @@ def last_that_fit(lines: Sequence[str], chars_max: int = QUOTE_CHARS_MAX) -> Seq
     return lines
 
 
-def call(tool: str, **arguments: object) -> str:
+def format_call(tool: str, **arguments: object) -> str:
     """Format a tool call, such as `get_logs(run="47qrdlgfe6pu", job="test")`."""
     formatted = (
         f"{name}={json.dumps(value, ensure_ascii=not str(value).isprintable())}" for name, value in arguments.items()
@@ -49,7 +49,7 @@ def call(tool: str, **arguments: object) -> str:
     return f"{tool}({', '.join(formatted)})"
 
 
-def _shortened(text: str, chars_max: int) -> str:
+def _truncate(text: str, chars_max: int) -> str:
     if len(text) <= chars_max:
         return text
     return f"{text[:chars_max]} … {len(text) - chars_max:,} more characters"

@@ -4,10 +4,19 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from coterie.agents.quoting import call, named, quoted, quoted_text
-from coterie.cli.render.failed_steps import FailedStep, failures_of
-from coterie.cli.render.formatting import age, ago, count, duration, peer_names, ran_for, seconds_between, short_run
-from coterie.cli.workflow.status import rerun_command
+from coterie.agents.quoting import format_call, quote_lines, quote_name, quote_text
+from coterie.cli.render.failed_steps import FailedStep, fetch_failed_steps
+from coterie.cli.render.formatting import (
+    format_age,
+    format_ago,
+    format_count,
+    format_duration,
+    format_run_time,
+    map_peer_names,
+    seconds_between,
+    shorten_run_id,
+)
+from coterie.cli.workflow.status import format_rerun_command
 from coterie.client.calls.client import Client
 from coterie.cluster.diagnosis.failures import find_errors
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
@@ -18,70 +27,83 @@ FAILURES_SHOWN: Final = 3
 ANNOTATIONS_SHOWN: Final = 10
 MEMBERS_SHOWN: Final = 30
 APPROVALS_SHOWN: Final = 10
-_HERE: Final = ("self", "alive")
-ENDED: Final = frozenset({"success", "failure", "cancelled"})
-_ORDER: Final = ("failure", "cancelled", "running", "queued", "waiting", "success", "skipped")
+_ONLINE_STATES: Final = ("self", "alive")
+FINISHED_STATUSES: Final = frozenset({"success", "failure", "cancelled"})
+_STATUS_ORDER: Final = ("failure", "cancelled", "running", "queued", "waiting", "success", "skipped")
 
 
-def run_report(client: Client, run: RunDocument) -> str:
+def format_run_report(client: Client, run: RunDocument) -> str:
     """Describe a run and its jobs, with the last log lines and error annotations of failed jobs."""
-    lines = [run_line(run), *_jobs(run, peer_names(client.members()))]
+    lines = [format_run_line(run), *_format_jobs(run, map_peer_names(client.members()))]
     if run["status"] in ("failure", "cancelled"):
         steps = client.run_steps(run["run"])["jobs"]
-        lines += _failures(failures_of(client, run, steps))
-        lines += _annotations(steps)
-    return "\n".join([*lines, f"next: {next_call(run)}"])
+        lines += _format_failures(fetch_failed_steps(client, run, steps))
+        lines += _format_annotations(steps)
+    return "\n".join([*lines, f"next: {suggest_next_call(run)}"])
 
 
-def run_line(run: RunDocument) -> str:
+def format_run_line(run: RunDocument) -> str:
     """Summarize a run on one line."""
-    elapsed = duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    time = f"{run['submitted_at']} ({age(run['submitted_at'])}), {'took' if run['ended_at'] else 'for'} {elapsed}"
-    return f"run {short_run(run['run'])}: {run['status']}, workflow {named(run['workflow'])}, {run['event']}, {time}"
+    elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
+    time = (
+        f"{run['submitted_at']} ({format_age(run['submitted_at'])}), {'took' if run['ended_at'] else 'for'} {elapsed}"
+    )
+    return (
+        f"run {shorten_run_id(run['run'])}: {run['status']}, workflow {quote_name(run['workflow'])}, "
+        f"{run['event']}, {time}"
+    )
 
 
-def next_call(run: RunDocument) -> str:
+def suggest_next_call(run: RunDocument) -> str:
     """Return the tool call that the agent most likely needs next."""
-    name = short_run(run["run"])
+    name = shorten_run_id(run["run"])
     failed = [job["id"] for job in run["jobs"] if job["status"] == "failure"]
-    if run["status"] not in ENDED and is_waiting_for_approval(run):
+    if run["status"] not in FINISHED_STATUSES and is_waiting_for_approval(run):
         return f"a person must approve the run: coterie workflow approve {name}"
     if any(job["status"] == "running" for job in run["jobs"]):
-        return call("wait_for_run", run=name)
-    if run["status"] not in ENDED:
-        return f"{call('explain_run', run=name)} explains why no job is running; {call('wait_for_run', run=name)}"
+        return format_call("wait_for_run", run=name)
+    if run["status"] not in FINISHED_STATUSES:
+        return (
+            f"{format_call('explain_run', run=name)} explains why no job is running; "
+            f"{format_call('wait_for_run', run=name)}"
+        )
     if failed:
-        rerun_call = rerun_command(run) if "folder" in run else call("rerun", run=name)
-        return f"{call('get_logs', run=name, job=failed[0])} shows more lines; {rerun_call} reruns the failed jobs"
+        rerun_call = format_rerun_command(run) if "folder" in run else format_call("rerun", run=name)
+        return (
+            f"{format_call('get_logs', run=name, job=failed[0])} shows more lines; {rerun_call} reruns the failed jobs"
+        )
     if run["status"] == "success":
-        return f"{call('get_artifact', run=name)} lists artifacts; {call('get_logs', run=name)} shows the output"
-    return call("explain_run", run=name)
+        return (
+            f"{format_call('get_artifact', run=name)} lists artifacts; {format_call('get_logs', run=name)} "
+            f"shows the output"
+        )
+    return format_call("explain_run", run=name)
 
 
-def _jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
+def _format_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
     """Describe the jobs, unsuccessful ones first."""
-    jobs = sorted(run["jobs"], key=lambda job: _ORDER.index(job["status"]))
+    jobs = sorted(run["jobs"], key=lambda job: _STATUS_ORDER.index(job["status"]))
     for job in jobs[:JOBS_SHOWN]:
-        elapsed = f" after {ran_for(job)}" if job["ended_at"] and job["started_at"] else ""
-        where = f" on {named(names.get(job['peer'], job['peer']))}" if job["peer"] else ""
-        yield f"- job {named(job['id'])}: {job['status']}{elapsed}{where}"
+        elapsed = f" after {format_run_time(job)}" if job["ended_at"] and job["started_at"] else ""
+        where = f" on {quote_name(names.get(job['peer'], job['peer']))}" if job["peer"] else ""
+        yield f"- job {quote_name(job['id'])}: {job['status']}{elapsed}{where}"
         if job["reason"] and job["status"] != "success":
-            yield from quoted_text(job["reason"])[:3]
+            yield from quote_text(job["reason"])[:3]
     if len(jobs) > JOBS_SHOWN:
-        yield f"- and {count(len(jobs) - JOBS_SHOWN, 'more job')}; worst status: {jobs[JOBS_SHOWN]['status']}"
+        yield f"- and {format_count(len(jobs) - JOBS_SHOWN, 'more job')}; worst status: {jobs[JOBS_SHOWN]['status']}"
 
 
-def _failures(failed: Mapping[str, FailedStep]) -> Iterator[str]:
+def _format_failures(failed: Mapping[str, FailedStep]) -> Iterator[str]:
     for job, failure in list(failed.items())[:FAILURES_SHOWN]:
-        yield f"last lines of the failed step {named(failure.title)} in job {named(job)}, quoted:"
-        yield from quoted(line.removeprefix("  ") for line in failure.lines)
+        yield f"last lines of the failed step {quote_name(failure.title)} in job {quote_name(job)}, quoted:"
+        yield from quote_lines(line.removeprefix("  ") for line in failure.lines)
     if len(failed) > FAILURES_SHOWN:
-        yield f"other failed jobs: {', '.join(map(named, list(failed)[FAILURES_SHOWN:]))}"
+        yield f"other failed jobs: {', '.join(map(quote_name, list(failed)[FAILURES_SHOWN:]))}"
 
 
-def _annotations(jobs: Sequence[JobStepsDocument]) -> Iterator[str]:
+def _format_annotations(jobs: Sequence[JobStepsDocument]) -> Iterator[str]:
     """List the error annotations that refer to a file or add detail to the step's failure."""
-    from coterie.cluster.view_parsing import parse_steps  # slow to import, and needed only after a failure
+    from coterie.cluster.view_parsers import parse_steps  # slow to import, and needed only after a failure
 
     errors = [
         f"{':'.join(str(part) for part in (error.file, error.line) if part)} {error.message}".strip()
@@ -91,40 +113,40 @@ def _annotations(jobs: Sequence[JobStepsDocument]) -> Iterator[str]:
     ]
     if errors:
         yield "error annotations, quoted:"
-        yield from quoted(text.replace("\n", " ") for text in errors[:ANNOTATIONS_SHOWN])
+        yield from quote_lines(text.replace("\n", " ") for text in errors[:ANNOTATIONS_SHOWN])
     if len(errors) > ANNOTATIONS_SHOWN:
-        yield f"and {count(len(errors) - ANNOTATIONS_SHOWN, 'more error')}"
+        yield f"and {format_count(len(errors) - ANNOTATIONS_SHOWN, 'more error')}"
 
 
-def coterie_report(client: Client) -> str:
+def format_coterie_report(client: Client) -> str:
     """Describe this daemon, the members, and the run counts."""
     status, members = client.status(), client.members()["members"]
     lines = [
-        f"coterie {named(status['coterie_name'] or status['coterie'])}, seen from {named(status['name'])}",
+        f"coterie {quote_name(status['coterie_name'] or status['coterie'])}, seen from {quote_name(status['name'])}",
         f"runs: {', '.join(f'{number} {state}' for state, number in status['runs'].items()) or 'none yet'}",
-        f"{count(len(members), 'machine')}:",
-        *map(_member, members[:MEMBERS_SHOWN]),
+        f"{format_count(len(members), 'machine')}:",
+        *map(_format_member, members[:MEMBERS_SHOWN]),
     ]
     if len(members) > MEMBERS_SHOWN:
         states = Counter(member["state"] for member in members[MEMBERS_SHOWN:])
         lines.append(f"- others: {', '.join(f'{number} {state}' for state, number in states.items())}")
     if status["approvals"]:
-        waiting = ", ".join(map(short_run, status["approvals"][:APPROVALS_SHOWN]))
+        waiting = ", ".join(map(shorten_run_id, status["approvals"][:APPROVALS_SHOWN]))
         lines.append(f"runs waiting for approval by a person: {waiting}")
     isolation = status["isolation"] or {"problem": ""}
     if isolation["problem"]:
-        lines += ["jobs on this machine are not isolated as configured:", *quoted_text(isolation["problem"])]
-        lines += ["suggested fix:", *quoted_text(isolation["remedy"])]
-    return "\n".join([*lines, f"next: {call('list_runs')}"])
+        lines += ["jobs on this machine are not isolated as configured:", *quote_text(isolation["problem"])]
+        lines += ["suggested fix:", *quote_text(isolation["remedy"])]
+    return "\n".join([*lines, f"next: {format_call('list_runs')}"])
 
 
-def _member(member: MemberDocument) -> str:
+def _format_member(member: MemberDocument) -> str:
     """Describe a member's state, free slots and labels."""
-    name = named(member["name"] or member["peer"])
-    if member["state"] not in _HERE:
-        last_seen = "" if member["seen_s"] is None else f", last seen {ago(member['seen_s'])}"
+    name = quote_name(member["name"] or member["peer"])
+    if member["state"] not in _ONLINE_STATES:
+        last_seen = "" if member["seen_s"] is None else f", last seen {format_ago(member['seen_s'])}"
         return f"- {name}: {member['state']}{last_seen}"
     if "work" not in member["roles"]:
         return f"- {name}: online, does not run jobs"
-    labels = " ".join(map(named, member["labels"])) or "no labels"
-    return f"- {name}: {member['free']} of {count(member['slots'], 'slot')} free, {labels}"
+    labels = " ".join(map(quote_name, member["labels"])) or "no labels"
+    return f"- {name}: {member['free']} of {format_count(member['slots'], 'slot')} free, {labels}"

@@ -10,12 +10,12 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from coterie.agents.artifact_reading import list_artifacts, read_artifact
-from coterie.agents.log_reading import log_part
-from coterie.agents.quoting import call, named, quoted_text
-from coterie.agents.reports import ENDED, coterie_report, run_line, run_report
-from coterie.agents.submitting import Value, submit_workflow
-from coterie.cli.render.formatting import short_run
+from coterie.agents.artifacts import list_artifacts, read_artifact
+from coterie.agents.logs import read_log_excerpt
+from coterie.agents.quoting import format_call, quote_name, quote_text
+from coterie.agents.reports import FINISHED_STATUSES, format_coterie_report, format_run_line, format_run_report
+from coterie.agents.submission import InputValue, submit_workflow
+from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.workflow.explain import explain_run as explain_jobs
 from coterie.cli.workflow.targets import find_run_with, find_target, is_execution
 from coterie.client.calls.client import Client, find_client
@@ -27,42 +27,46 @@ from coterie_protocols.scheduling.workers import TASK_EVENT
 WAIT_S: Final = 45
 """The default wait. Many agents time out a call after one minute."""
 WAIT_S_MAX: Final = 600
-RUNS_LOOKED_THROUGH: Final = 1000
-EXPLAINED_MAX: Final = 20
+RUNS_SCANNED_MAX: Final = 1000
+JOBS_LISTED_MAX: Final = 20
 
-Run = Annotated[str, Field(description="Run ID, ID prefix, or `last`")]
-Job = Annotated[str, Field(description="Job ID")]
+RunArgument = Annotated[str, Field(description="RunArgument ID, ID prefix, or `last`")]
+JobArgument = Annotated[str, Field(description="JobArgument ID")]
 
 
 def run_workflow(
     workflow: Annotated[str, Field(description="Workflow file path, or YAML text")],
-    inputs: dict[str, Value] | None = None,
+    inputs: dict[str, InputValue] | None = None,
     event: Annotated[str, Field(description="Default: push, else workflow_dispatch")] = "",
 ) -> str:
     """Start a GitHub Actions workflow on the coterie, using the file's working tree including uncommitted changes.
     Returns immediately.
     """
     run = submit_workflow(find_client(None), workflow, inputs or {}, event)
-    jobs = ", ".join(named(job["id"]) for job in run["jobs"][:EXPLAINED_MAX])
-    return f"{run_line(run)}\njobs: {jobs}\nnext: {call('wait_for_run', run=short_run(run['run']))}"
+    jobs = ", ".join(quote_name(job["id"]) for job in run["jobs"][:JOBS_LISTED_MAX])
+    return f"{format_run_line(run)}\njobs: {jobs}\nnext: {format_call('wait_for_run', run=shorten_run_id(run['run']))}"
 
 
-def wait_for_run(run: Run, seconds: Annotated[int, Field(ge=0, le=WAIT_S_MAX)] = WAIT_S) -> str:
+def wait_for_run(run: RunArgument, seconds: Annotated[int, Field(ge=0, le=WAIT_S_MAX)] = WAIT_S) -> str:
     """Wait up to `seconds` for a run to finish or need approval, then report as get_run does."""
-    client, run_document = _seen(run)
+    client, run_document = _resolve_run(run)
     deadline = monotonic() + seconds
     with suppress(TimeoutError):
-        if run_document["status"] not in ENDED:
+        if run_document["status"] not in FINISHED_STATUSES:
             for event, document in client.events(run_document["run"], seconds):
                 run_document = document if event == "run" else run_document
-                if run_document["status"] in ENDED or is_waiting_for_approval(run_document) or monotonic() > deadline:
+                if (
+                    run_document["status"] in FINISHED_STATUSES
+                    or is_waiting_for_approval(run_document)
+                    or monotonic() > deadline
+                ):
                     break
-    return run_report(client, run_document)
+    return format_run_report(client, run_document)
 
 
-def get_run(run: Run) -> str:
+def get_run(run: RunArgument) -> str:
     """Show a run and its jobs, with the failed steps, their last log lines and error annotations."""
-    return run_report(*_seen(run))
+    return format_run_report(*_resolve_run(run))
 
 
 def list_runs(
@@ -71,7 +75,7 @@ def list_runs(
     limit: Annotated[int, Field(ge=1, le=100)] = 10,
 ) -> str:
     """List runs, newest first."""
-    runs = find_client(None).runs(RUNS_LOOKED_THROUGH)["runs"]
+    runs = find_client(None).runs(RUNS_SCANNED_MAX)["runs"]
     matches = [
         run
         for run in runs
@@ -83,74 +87,78 @@ def list_runs(
         return (
             "no matching runs"
             if status or workflow
-            else f"no runs yet; next: {call('run_workflow', workflow='ci.yml')}"
+            else f"no runs yet; next: {format_call('run_workflow', workflow='ci.yml')}"
         )
     overflow = [f"and {len(matches) - limit} older runs"] if len(matches) > limit else []
     return "\n".join(
-        [*map(run_line, matches[:limit]), *overflow, f"next: {call('get_run', run=short_run(matches[0]['run']))}"]
+        [
+            *map(format_run_line, matches[:limit]),
+            *overflow,
+            f"next: {format_call('get_run', run=shorten_run_id(matches[0]['run']))}",
+        ]
     )
 
 
 def get_logs(
-    run: Run,
+    run: RunArgument,
     job: Annotated[str, Field(description="Default: the first failed job")] = "",
     lines: Annotated[int, Field(ge=1, le=500)] = 100,
     search: Annotated[str, Field(description="Only lines containing this text")] = "",
     before: Annotated[int, Field(ge=0, description="Only lines before this line number")] = 0,
 ) -> str:
     """Show the last lines of a job's log."""
-    return log_part(*_seen(run), job, lines, search, before)
+    return read_log_excerpt(*_resolve_run(run), job, lines, search, before)
 
 
-def explain_run(run: Run, job: Job = "") -> str:
+def explain_run(run: RunArgument, job: JobArgument = "") -> str:
     """Explain why jobs are waiting, were skipped or failed."""
-    client, run_document = _seen(run)
+    client, run_document = _resolve_run(run)
     steps = explain_jobs(run_document, client.members(), job or None)["steps"]
     lines = [
         line
-        for step in steps[:EXPLAINED_MAX]
-        for line in (f"job {named(step['step'])}: {step['state']}, because", *quoted_text(step["why"]))
+        for step in steps[:JOBS_LISTED_MAX]
+        for line in (f"job {quote_name(step['step'])}: {step['state']}, because", *quote_text(step["why"]))
     ]
-    overflow = [f"and {len(steps) - EXPLAINED_MAX} more jobs"] if len(steps) > EXPLAINED_MAX else []
+    overflow = [f"and {len(steps) - JOBS_LISTED_MAX} more jobs"] if len(steps) > JOBS_LISTED_MAX else []
     return "\n".join([*lines, *overflow] or ["every job succeeded on its first attempt"])
 
 
 def rerun(
-    run: Run,
+    run: RunArgument,
     job: Annotated[str, Field(description="Only this job and its dependents")] = "",
     everything: Annotated[bool, Field(description="Also rerun successful jobs")] = False,
 ) -> str:
     """Rerun the failed jobs of a finished run with the same files. If files changed, use run_workflow."""
     client = find_client(None)
-    run_document = _of_coterie(find_target(client, run))
+    run_document = _require_run(find_target(client, run))
     failed = not job and not everything and run_document["placement"] == "job"
     new_run = client.rerun(run_document["run"], {"failed": failed, "job": job or None, "secrets": {}})
-    return f"{run_line(new_run)}\nnext: {call('wait_for_run', run=short_run(new_run['run']))}"
+    return f"{format_run_line(new_run)}\nnext: {format_call('wait_for_run', run=shorten_run_id(new_run['run']))}"
 
 
-def cancel_run(run: Run, reason: str = "") -> str:
+def cancel_run(run: RunArgument, reason: str = "") -> str:
     """Cancel a run."""
     client = find_client(None)
-    run_document = _of_coterie(find_target(client, run))
-    return run_line(client.cancel(run_document["run"], reason))
+    run_document = _require_run(find_target(client, run))
+    return format_run_line(client.cancel(run_document["run"], reason))
 
 
 def get_artifact(
-    run: Run,
+    run: RunArgument,
     name: Annotated[str, Field(description="Default: list the artifacts")] = "",
     file: Annotated[str, Field(description="Text file in the artifact to show")] = "",
 ) -> str:
     """List a run's artifacts, list the files in an artifact, or show one text file."""
-    client, run_document = _seen(run)
+    client, run_document = _resolve_run(run)
     return read_artifact(client, run_document, name, file) if name else list_artifacts(client, run_document)
 
 
 def get_status() -> str:
     """Show the coterie's machines, their labels and free slots, and problems on this machine."""
-    return coterie_report(find_client(None))
+    return format_coterie_report(find_client(None))
 
 
-READING: Final[tuple[Callable[..., str], ...]] = (
+READ_ONLY_TOOLS: Final[tuple[Callable[..., str], ...]] = (
     wait_for_run,
     get_run,
     get_logs,
@@ -159,16 +167,16 @@ READING: Final[tuple[Callable[..., str], ...]] = (
     get_artifact,
     get_status,
 )
-ACTING: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run)
+MUTATING_TOOLS: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run)
 
 
-def _seen(name: str) -> tuple[Client, RunDocument]:
+def _resolve_run(name: str) -> tuple[Client, RunDocument]:
     """Find a coterie run or a local run saved by `coterie run`. Return the client that serves it, and the run."""
     client, run_document = find_run_with(find_client(None), name)
-    return client, _of_coterie(run_document)
+    return client, _require_run(run_document)
 
 
-def _of_coterie(run_document: RunOrExecutionDocument) -> RunDocument:
+def _require_run(run_document: RunOrExecutionDocument) -> RunDocument:
     if is_execution(run_document):
         raise UserError(
             f"{run_document['id']} is a local engine execution, which these tools do not support",

@@ -5,7 +5,7 @@ from typing import Annotated, Any, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from coterie.cluster.requests import PathText, StepId
-from coterie.formats.request_fields import Short
+from coterie.formats.request_fields import ShortString
 from coterie_protocols.clock.ops import LABELS_MAX, REASON_CHARS_MAX, Role
 from coterie_protocols.scheduling.approval import APPROVERS_MAX
 
@@ -27,7 +27,7 @@ class ValueBody(_Body):
     """A secret or variable to store. It applies to runs of `repository`, or to all runs if that is empty."""
 
     value: str
-    environment: Short = ""
+    environment: ShortString = ""
     repository: Annotated[str, Field(max_length=4096)] = ""
 
 
@@ -40,7 +40,7 @@ class EnvironmentBody(_Body):
     repository: Annotated[str, Field(max_length=4096)] = ""
     branches: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
     tags: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
-    approvers: Annotated[tuple[Short, ...], Field(max_length=APPROVERS_MAX)] = ()
+    approvers: Annotated[tuple[ShortString, ...], Field(max_length=APPROVERS_MAX)] = ()
 
 
 class ApprovalBody(_Body):
@@ -146,4 +146,4 @@ class ValidateBody(_Body):
     document: dict[str, Any] | None = None
 
 
-Picture = Literal["json", "text", "svg"]
+TimelineFormat = Literal["json", "text", "svg"]

@@ -16,7 +16,7 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 
 from coterie.api.guard import Application
-from coterie.api.socket_file import CREDENTIALS_BYTES, pid_and_uid_of
+from coterie.api.socket_file import CREDENTIALS_BYTES, parse_credentials
 
 SEND_TIMEOUT_S: Final = 20.0
 IDLE_TIMEOUT_S: Final = 10.0
@@ -25,7 +25,7 @@ HEADERS_BYTES_MAX: Final = 16 * 1024
 log = structlog.get_logger(__name__)
 
 
-class Conversation(TCPServer):
+class HttpSession(TCPServer):
     """A connection handler that exits as soon as its client disconnects.
 
     hypercorn's handler would occupy a connection slot until `IDLE_TIMEOUT_S` has passed.
@@ -36,7 +36,7 @@ class Conversation(TCPServer):
         await self.idle_task.stop()
 
 
-class Connection:
+class HttpConnection:
     """The subset of a trio stream that hypercorn uses, with a timeout on sends."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
@@ -59,8 +59,8 @@ class Connection:
     async def aclose(self) -> None:
         await self._stream.aclose()
 
-    def client(self) -> tuple[int, int]:
-        return pid_and_uid_of(self._stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS_BYTES))
+    def get_credentials(self) -> tuple[int, int]:
+        return parse_credentials(self._stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS_BYTES))
 
     def abort(self) -> None:
         self._stream.socket.close()
@@ -69,14 +69,14 @@ class Connection:
 class HttpServer:
     """Serves an ASGI application on at most `connections_max` connections. `name` identifies the server in logs."""
 
-    called: ClassVar[str]
+    name: ClassVar[str]
     connections_max: ClassVar[int]
 
     def __init__(self, app: Application) -> None:
         self._app = ASGIWrapper(cast("Any", app))
-        self._config = _configuration()
+        self._config = _build_config()
         self._context = WorkerContext(None)
-        self._connections: set[Connection] = set()
+        self._connections: set[HttpConnection] = set()
 
     async def run(self, listeners: list[trio.SocketListener]) -> None:
         """Serve until cancelled."""
@@ -88,29 +88,29 @@ class HttpServer:
                     connection.abort()  # This also interrupts the shielded sends.
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        connection = Connection(stream)
+        connection = HttpConnection(stream)
         if len(self._connections) >= self.connections_max:
-            log.warning("too many connections", server=self.called, limit=self.connections_max)
+            log.warning("too many connections", server=self.name, limit=self.connections_max)
             connection.abort()
             return
         self._connections.add(connection)
         try:
-            await self.converse(connection)
+            await self.handle_connection(connection)
         except trio.BrokenResourceError as error:  # The client disconnected or stopped reading.
-            log.debug("client disconnected before the response", server=self.called, reason=str(error))
+            log.debug("client disconnected before the response", server=self.name, reason=str(error))
         except Exception:
-            log.exception("connection failed", server=self.called)
+            log.exception("connection failed", server=self.name)
         finally:
             self._connections.discard(connection)
             connection.abort()
 
-    async def converse(self, connection: Connection) -> None:
+    async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve the requests of one client until it disconnects."""
         state = ConnectionState({})
-        await Conversation(self._app, self._config, self._context, state, cast("Any", connection)).run()
+        await HttpSession(self._app, self._config, self._context, state, cast("Any", connection)).run()
 
 
-def _configuration() -> Config:
+def _build_config() -> Config:
     config = Config()
     config.errorlog = logging.getLogger("coterie.control.http")
     config.keep_alive_timeout = IDLE_TIMEOUT_S

@@ -8,62 +8,62 @@ import trio
 from pydantic_core import to_json
 
 from coterie.cluster.interface import Daemon
-from coterie.engine.service.service import Executions
+from coterie.engine.service.service import ExecutionService
 
-TOGETHER_S: Final = 0.25
+COALESCE_S: Final = 0.25
 """The first change of a burst is sent immediately. Further changes within this interval are sent as one event."""
-BEGINNING: Final = b"retry: 2000\n\n"
+PREAMBLE: Final = b"retry: 2000\n\n"
 
 
 @asynccontextmanager
-async def feed(daemon: Daemon, executions: Executions | None) -> AsyncGenerator[AsyncIterator[bytes]]:
+async def open_feed(daemon: Daemon, executions: ExecutionService | None) -> AsyncGenerator[AsyncIterator[bytes]]:
     """Stream `changes` events.
 
     Each event lists the IDs of changed `runs` and `executions`. Its `coterie` flag is set if anything else changed,
     such as members or schedules.
     """
-    with daemon.changes() as changes:
+    with daemon.watch_changes() as changes:
         async with trio.open_nursery() as nursery:
-            pending = _News()
-            nursery.start_soon(pending.of_runs, changes)
+            pending = _PendingChanges()
+            nursery.start_soon(pending.collect_runs, changes)
             if executions is not None:
-                nursery.start_soon(pending.of_executions, executions)
-            yield _told(pending)
+                nursery.start_soon(pending.collect_executions, executions)
+            yield _stream_changes(pending)
             nursery.cancel_scope.cancel()
 
 
-class _News:
+class _PendingChanges:
     """Collects the changes that have not been sent yet."""
 
     def __init__(self) -> None:
-        self.come = trio.Event()
+        self.available = trio.Event()
         self._runs: dict[str, None] = {}
         self._executions: dict[str, None] = {}
-        self._coterie = False
+        self._coterie_changed = False
 
-    async def of_runs(self, changes: AsyncIterator[str | None]) -> None:
+    async def collect_runs(self, changes: AsyncIterator[str | None]) -> None:
         async for run in changes:
             if run is None:
-                self._coterie = True
+                self._coterie_changed = True
             else:
                 self._runs[run] = None
-            self.come.set()
+            self.available.set()
 
-    async def of_executions(self, executions: Executions) -> None:
+    async def collect_executions(self, executions: ExecutionService) -> None:
         with executions.watchers.all.watch() as changes:
             async for execution in changes:
                 self._executions[execution] = None
-                self.come.set()
+                self.available.set()
 
     def take(self) -> bytes:
-        payload = {"runs": list(self._runs), "coterie": self._coterie, "executions": list(self._executions)}
-        self.come, self._runs, self._executions, self._coterie = trio.Event(), {}, {}, False
+        payload = {"runs": list(self._runs), "coterie": self._coterie_changed, "executions": list(self._executions)}
+        self.available, self._runs, self._executions, self._coterie_changed = trio.Event(), {}, {}, False
         return b"event: changes\ndata: %b\n\n" % to_json(payload)
 
 
-async def _told(pending: _News) -> AsyncIterator[bytes]:
-    yield BEGINNING
+async def _stream_changes(pending: _PendingChanges) -> AsyncIterator[bytes]:
+    yield PREAMBLE
     while True:
-        await pending.come.wait()
+        await pending.available.wait()
         yield pending.take()
-        await trio.sleep(TOGETHER_S)
+        await trio.sleep(COALESCE_S)

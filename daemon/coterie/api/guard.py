@@ -8,9 +8,9 @@ from urllib.parse import quote
 import structlog
 import trio
 
-from coterie.api.answers import Problem
-from coterie.api.problems import MEDIA_TYPE, RequestRefused, body_of, problem_of, problem_of_bug
-from coterie.system.blame import told_to_user
+from coterie.api.problems import MEDIA_TYPE, RequestRejected, build_internal_problem, build_problem, encode_problem
+from coterie.api.responses import Problem
+from coterie.system.exception_groups import find_reportable_error
 
 Message = MutableMapping[str, Any]
 Scope = MutableMapping[str, Any]
@@ -26,7 +26,7 @@ WARNING_HEADER = b"coterie-warning"
 log = structlog.get_logger(__name__)
 
 
-class Guard:
+class RequestGuard:
     """Enforces request limits and handles errors.
 
     A POST to a path in `streamed` is passed through, and its route enforces its own limits. `large` maps paths to body
@@ -41,26 +41,28 @@ class Guard:
         warning: Callable[[], str] = lambda: "",
     ) -> None:
         self._inner = app
-        self._streamed = streamed
-        self._large = large
-        self._warning = warning
+        self._streamed_paths = streamed
+        self._body_limits = large
+        self._get_warning = warning
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return  # WebSockets and lifespan events are unsupported; hypercorn closes unhandled scopes.
-        response = _Response(send, self._warning())
+        response = _ResponseSender(send, self._get_warning())
         try:
-            streamed = scope["method"] == "POST" and scope["path"] in self._streamed
-            limited_receive = receive if streamed else await _whole_body(receive, self._bytes_max(scope))
+            streamed = scope["method"] == "POST" and scope["path"] in self._streamed_paths
+            limited_receive = receive if streamed else await _buffer_body(receive, self._get_body_limit(scope))
             await self._inner(scope, limited_receive, response.send)
         except Exception as error:  # noqa: BLE001 - request boundary: log bugs, and return user errors
-            await self._fail(scope, receive, response, error)
+            await self._handle_error(scope, receive, response, error)
 
-    def _bytes_max(self, scope: Scope) -> int:
-        return self._large.get(scope["path"], BODY_BYTES_MAX)
+    def _get_body_limit(self, scope: Scope) -> int:
+        return self._body_limits.get(scope["path"], BODY_BYTES_MAX)
 
-    async def _fail(self, scope: Scope, receive: Receive, response: "_Response", error: Exception) -> None:
-        problem = _problem_in(error, scope["method"], scope["path"])
+    async def _handle_error(
+        self, scope: Scope, receive: Receive, response: "_ResponseSender", error: Exception
+    ) -> None:
+        problem = _convert_error(error, scope["method"], scope["path"])
         if response.started:
             # It is too late to send a problem document. hypercorn aborts the connection if the response is incomplete.
             log.info("response stream aborted", path=scope["path"], reason=str(error))
@@ -68,16 +70,16 @@ class Guard:
         await send_problem(receive, response.send, problem)
 
 
-def _problem_in(error: Exception, method: str, path: str) -> Problem:
+def _convert_error(error: Exception, method: str, path: str) -> Problem:
     """Return the problem document for a request that raised `error`. Log the error if it is a bug."""
-    user_error = told_to_user(error)
+    user_error = find_reportable_error(error)
     if user_error is None:
         log.error("request failed", method=method, path=path, exc_info=error)
-        return problem_of_bug()
-    return problem_of(user_error)
+        return build_internal_problem()
+    return build_problem(user_error)
 
 
-class _Response:
+class _ResponseSender:
     def __init__(self, send: Send, warning: str) -> None:
         self._send = send
         self._warning = warning
@@ -90,7 +92,7 @@ class _Response:
         await self._send(message)
 
 
-async def _whole_body(receive: Receive, bytes_max: int) -> Receive:
+async def _buffer_body(receive: Receive, bytes_max: int) -> Receive:
     """Read the whole body, and return a `receive` that yields it as one message and then delegates to the original."""
     body = bytearray()
     has_more = True
@@ -102,9 +104,11 @@ async def _whole_body(receive: Receive, bytes_max: int) -> Receive:
             body += message.get("body", b"")
             has_more = message.get("more_body", False)
             if len(body) > bytes_max:
-                raise RequestRefused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"the request body exceeds {bytes_max} bytes")
+                raise RequestRejected(
+                    HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"the request body exceeds {bytes_max} bytes"
+                )
     if timeout_scope.cancelled_caught:
-        raise RequestRefused(
+        raise RequestRejected(
             HTTPStatus.REQUEST_TIMEOUT, f"the request body was not received within {BODY_TIMEOUT_S:g} s"
         )
     buffered: list[Message] = [{"type": "http.request", "body": bytes(body), "more_body": False}]
@@ -117,7 +121,7 @@ async def _whole_body(receive: Receive, bytes_max: int) -> Receive:
 
 async def send_problem(receive: Receive, send: Send, problem: Problem) -> None:
     """Send a problem document, discarding any unread part of the request body."""
-    body = body_of(problem)
+    body = encode_problem(problem)
     headers = [(b"content-type", MEDIA_TYPE.encode()), (b"content-length", str(len(body)).encode())]
     async with trio.open_nursery() as nursery:
         # hypercorn blocks when the queue of an unread body is full, so keep draining it.

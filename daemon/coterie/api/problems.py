@@ -7,14 +7,14 @@ from typing import Any, cast
 
 from pydantic_core import to_json
 
-from coterie.api.answers import Problem
+from coterie.api.responses import Problem
 from coterie_protocols.errors import UserError
 
 MEDIA_TYPE = "application/problem+json"
 EXIT_INTERNAL = 70
 EXIT_USAGE = 2
 VALIDATION_PROBLEMS_MAX = 10
-HTTP_OF_EXIT = {
+HTTP_STATUS_BY_EXIT_CODE = {
     2: HTTPStatus.BAD_REQUEST,
     4: HTTPStatus.FORBIDDEN,
     5: HTTPStatus.NOT_FOUND,
@@ -23,7 +23,7 @@ HTTP_OF_EXIT = {
 }
 
 
-class RequestRefused(UserError):
+class RequestRejected(UserError):
     """The request is too large, too slow or malformed. `status` is the HTTP status of the response."""
 
     code = "bad-request"
@@ -33,16 +33,16 @@ class RequestRefused(UserError):
         self.status = status
 
 
-def problem_of(error: UserError) -> Problem:
+def build_problem(error: UserError) -> Problem:
     """Return the problem document for a user error."""
-    explicit_status = error.status if isinstance(error, RequestRefused) else None
-    status = explicit_status or HTTP_OF_EXIT.get(error.exit_code, HTTPStatus.INTERNAL_SERVER_ERROR)
-    return _problem(status, error.code, error.message, error.hint, error.exit_code)
+    explicit_status = error.status if isinstance(error, RequestRejected) else None
+    status = explicit_status or HTTP_STATUS_BY_EXIT_CODE.get(error.exit_code, HTTPStatus.INTERNAL_SERVER_ERROR)
+    return _make_problem(status, error.code, error.message, error.hint, error.exit_code)
 
 
-def problem_of_bug() -> Problem:
+def build_internal_problem() -> Problem:
     """Return the problem document for a bug. The details are written only to the daemon's log."""
-    return _problem(
+    return _make_problem(
         HTTPStatus.INTERNAL_SERVER_ERROR,
         "internal",
         "internal error in the daemon",
@@ -51,12 +51,12 @@ def problem_of_bug() -> Problem:
     )
 
 
-def problem_of_status(status: int, detail: str) -> Problem:
+def build_http_problem(status: int, detail: str) -> Problem:
     """Return the problem document for a plain HTTP error, such as an unknown path."""
-    return _problem(HTTPStatus(status), "bad-request", detail, "see /v1/openapi.json", EXIT_USAGE)
+    return _make_problem(HTTPStatus(status), "bad-request", detail, "see /v1/openapi.json", EXIT_USAGE)
 
 
-def sentence_of(problems: Sequence[Mapping[str, Any]]) -> str:
+def format_validation_errors(problems: Sequence[Mapping[str, Any]]) -> str:
     """Format pydantic's validation errors as one line, each with its location in the request."""
     messages: list[str] = []
     for problem in problems[:VALIDATION_PROBLEMS_MAX]:
@@ -65,12 +65,12 @@ def sentence_of(problems: Sequence[Mapping[str, Any]]) -> str:
     return "; ".join(messages)
 
 
-def body_of(problem: Problem, **extensions: str) -> bytes:
+def encode_problem(problem: Problem, **extensions: str) -> bytes:
     """Serialize a problem document, adding the given extension members."""
     return to_json({**asdict(problem), **extensions})
 
 
-def _problem(status: HTTPStatus, code: str, detail: str, hint: str, exit_code: int) -> Problem:
+def _make_problem(status: HTTPStatus, code: str, detail: str, hint: str, exit_code: int) -> Problem:
     return Problem(
         type=f"urn:coterie:problem:{code}",
         title=status.phrase,

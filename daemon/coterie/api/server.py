@@ -14,30 +14,30 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from coterie.api.answers import Stopping, json_answer
-from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, Connection, HttpServer
-from coterie.api.guard import Application, Guard
+from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, HttpConnection, HttpServer
+from coterie.api.guard import Application, RequestGuard
 from coterie.api.peer_credentials import PEER_PID, PEER_UID
-from coterie.api.problems import MEDIA_TYPE, body_of, problem_of
+from coterie.api.problems import MEDIA_TYPE, build_problem, encode_problem
+from coterie.api.responses import Stopping, build_json_response
 from coterie.api.routes.application import create_app
-from coterie.api.services import Services
+from coterie.api.services import ApiServices
 from coterie.api.uploads import Uploads
 from coterie.cluster.interface import Daemon
-from coterie.sandbox.processes.tracking import origin_of
+from coterie.sandbox.processes.tracking import find_process_origin
 from coterie_protocols.errors import NotAllowed, UserError
 
 _METHODS: Final = ("GET", "POST", "PUT", "DELETE")
 
-_STRANGER: Final = NotAllowed(
+_OTHER_USER_ERROR: Final = NotAllowed(
     "only the daemon's user and root may use this daemon",
     "run the command as one of these users, or grant access to a group with the daemon's `socket_group` setting",
 )
-_UNKNOWN: Final = NotAllowed(
+_UNKNOWN_ORIGIN_ERROR: Final = NotAllowed(
     "the daemon cannot verify that this request is not from a job: /proc hides your processes from it",
     "run the command as root, or mount /proc with gid=GROUP in addition to hidepid= so that the daemon's user "
     "can see your processes",
 )
-_JOB: Final = NotAllowed(
+_JOB_ORIGIN_ERROR: Final = NotAllowed(
     "job steps are not allowed to use the control socket",
     "run the command outside a job: the socket grants this machine's permissions, and jobs may come from other members",
 )
@@ -48,7 +48,7 @@ log = structlog.get_logger(__name__)
 async def serve(
     listener: socket.socket,
     daemon: Daemon,
-    services: Services,
+    services: ApiServices,
     *,
     incoming_dir: Path,
     source_bytes_max: int,
@@ -65,9 +65,9 @@ async def serve(
     uploads.clear()
     app = create_app(daemon, services, uploads, version)
     async with trio.open_nursery() as nursery:
-        if services.page is not None:
-            nursery.start_soon(services.page.run, app)
-        await ControlServer(app, has_group).run(_listeners(listener))
+        if services.dashboard is not None:
+            nursery.start_soon(services.dashboard.run, app)
+        await ControlServer(app, has_group).run(_wrap_listener(listener))
 
 
 async def serve_without_daemon(
@@ -78,68 +78,70 @@ async def serve_without_daemon(
     data_dir: Path,
 ) -> None:
     """Serve until cancelled, responding with `get_error()` to every request except `/v1/stop`."""
-    await ControlServer(_waiting_app(get_error, stop, data_dir), has_group).run(_listeners(listener))
+    await ControlServer(_create_placeholder_app(get_error, stop, data_dir), has_group).run(_wrap_listener(listener))
 
 
-def _listeners(listener: socket.socket) -> list[trio.SocketListener]:
+def _wrap_listener(listener: socket.socket) -> list[trio.SocketListener]:
     return [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
 
 
-def _waiting_app(get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path) -> Application:
+def _create_placeholder_app(
+    get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path
+) -> Application:
     """Create the application that runs while this machine is not a member. It supports only `/v1/stop`."""
 
     async def stop_soon() -> None:
         stop()
 
     async def begin_stop(_: Request) -> Response:
-        response = json_answer(Stopping(os.getpid()), 202)
+        response = build_json_response(Stopping(os.getpid()), 202)
         response.background = BackgroundTask(stop_soon)
         return response
 
     async def reject(_: Request) -> Response:
-        problem = problem_of(get_error())
-        return Response(body_of(problem, data_dir=str(data_dir)), problem.status, media_type=MEDIA_TYPE)
+        problem = build_problem(get_error())
+        return Response(encode_problem(problem, data_dir=str(data_dir)), problem.status, media_type=MEDIA_TYPE)
 
     routes = [Route("/v1/stop", begin_stop, methods=["POST"]), Route("/{path:path}", reject, methods=_METHODS)]
-    return Guard(Starlette(routes=routes), streamed=frozenset(), large={})
+    return RequestGuard(Starlette(routes=routes), streamed=frozenset(), large={})
 
 
 class ControlServer(HttpServer):
     """Checks the credentials of each client before serving any request."""
 
-    called = "the control socket"
+    name = "the control socket"
     connections_max = 128
 
     def __init__(self, app: Application, has_group: bool) -> None:
         super().__init__(app)
         self._has_group = has_group
 
-    async def converse(self, connection: Connection) -> None:
+    async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve an authorized client, or send an unauthorized client the reason for its rejection."""
-        pid, uid = connection.client()
+        pid, uid = connection.get_credentials()
         PEER_UID.set(uid)
         PEER_PID.set(pid)
-        rejection = self._refusal(pid, uid)
+        rejection = self._check_access(pid, uid)
         if rejection is not None:
             log.warning("rejected a control socket client", pid=pid, uid=uid, reason=rejection.message)
             with trio.move_on_after(IDLE_TIMEOUT_S):
                 await connection.receive_some(HEADERS_BYTES_MAX)  # Otherwise the client sees a failed connection.
             await connection.send_all(_encode_rejection(rejection))
             return
-        await super().converse(connection)
+        await super().handle_connection(connection)
 
-    def _refusal(self, pid: int, uid: int) -> NotAllowed | None:
+    def _check_access(self, pid: int, uid: int) -> NotAllowed | None:
         if not self._has_group and uid not in (os.geteuid(), 0):
-            return _STRANGER
-        origin = origin_of(pid)
+            return _OTHER_USER_ERROR
+        origin = find_process_origin(pid)
         if origin == "job":
-            return _JOB
-        return _UNKNOWN if origin == "unknown" and uid != 0 else None
+            return _JOB_ORIGIN_ERROR
+        return _UNKNOWN_ORIGIN_ERROR if origin == "unknown" and uid != 0 else None
 
 
 def _encode_rejection(error: NotAllowed) -> bytes:
     """Return a complete HTTP response, so that the request of a rejected client never has to be parsed."""
-    problem = problem_of(error)
-    body = body_of(problem)
+    problem = build_problem(error)
+    body = encode_problem(problem)
     head = f"HTTP/1.1 {problem.status} \r\ncontent-type: {MEDIA_TYPE}\r\ncontent-length: {len(body)}\r\n\r\n"
     return head.encode() + body

@@ -2,32 +2,32 @@
 
 from dataclasses import dataclass
 
-from coterie.api.routes.dashboard import Page
-from coterie.api.routes.network import Reporting, Searching
-from coterie.cluster.audit_log import ServedJobs
-from coterie.cluster.members.membership import Membership
-from coterie.cluster.overview.overview import Overviews
+from coterie.api.routes.dashboard import DashboardService
+from coterie.api.routes.network import NetworkReporter, PeerDiscovery
+from coterie.cluster.audit_log import JobAuditLog
+from coterie.cluster.members.membership import MembershipService
+from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.shared_blobs import SharedBlobs
-from coterie.cluster.tasks.tasks import Tasks
-from coterie.cluster.triggers.views import Triggers
-from coterie.engine.service.service import Executions
-from coterie.monitoring.notifications.views import Notifying
-from coterie.retention.disk import Disk
+from coterie.cluster.tasks.tasks import TaskService
+from coterie.cluster.triggers.views import TriggerServices
+from coterie.engine.service.service import ExecutionService
+from coterie.monitoring.notifications.views import NotificationsApi
+from coterie.retention.disk import DiskService
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Services:
+class ApiServices:
     """The optional services of a daemon. A service that is None has no routes."""
 
-    executions: Executions | None = None
-    triggers: Triggers | None = None
-    searching: Searching | None = None
+    executions: ExecutionService | None = None
+    triggers: TriggerServices | None = None
+    discovery: PeerDiscovery | None = None
     blobs: SharedBlobs | None = None
-    reporting: Reporting | None = None
-    served: ServedJobs | None = None
-    tasks: Tasks | None = None
-    page: Page | None = None
-    overview: Overviews | None = None
-    notifying: Notifying | None = None
-    membership: Membership | None = None
-    disk: Disk | None = None
+    network_reporter: NetworkReporter | None = None
+    audit_log: JobAuditLog | None = None
+    tasks: TaskService | None = None
+    dashboard: DashboardService | None = None
+    overview: OverviewQueries | None = None
+    notifications: NotificationsApi | None = None
+    membership: MembershipService | None = None
+    disk: DiskService | None = None

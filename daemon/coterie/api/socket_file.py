@@ -19,7 +19,7 @@ CREDENTIALS_BYTES = _CREDENTIALS.size
 
 
 @contextmanager
-def control_socket(path: Path, group: str = "") -> Generator[socket.socket]:
+def open_control_socket(path: Path, group: str = "") -> Generator[socket.socket]:
     """Listen on the control socket, and remove its file on exit. Raise UserError if it cannot be created.
 
     Members of `group` may also use the socket.
@@ -43,16 +43,16 @@ def _bind(path: Path, group: str) -> socket.socket:
             f"the socket path {path} is {length} bytes long, but the system limit is {SOCKET_PATH_BYTES_MAX}",
             "choose a shorter path with --socket or COTERIE_SOCKET",
         )
-    group_id = _id_of(group) if group else None
+    group_id = _look_up_group_id(group) if group else None
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700 if group_id is None else 0o755)
-        _remove_dead(path)
+        _remove_stale_socket(path)
         os.fchmod(listener.fileno(), 0o600)  # Linux creates the file with this mode, so it is never more open.
         listener.bind(os.fspath(path))
         os.chmod(path, 0o600)
         if group_id is not None:
-            _open_to(path, group, group_id)
+            _grant_group_access(path, group, group_id)
         listener.listen(BACKLOG)
         listener.setblocking(False)
     except OSError as error:
@@ -67,7 +67,7 @@ def _bind(path: Path, group: str) -> socket.socket:
     return listener
 
 
-def _id_of(group: str) -> int:
+def _look_up_group_id(group: str) -> int:
     try:
         return grp.getgrnam(group).gr_gid
     except KeyError:
@@ -76,7 +76,7 @@ def _id_of(group: str) -> int:
         ) from None
 
 
-def _open_to(path: Path, group: str, group_id: int) -> None:
+def _grant_group_access(path: Path, group: str, group_id: int) -> None:
     try:
         os.chown(path, -1, group_id)
     except PermissionError:
@@ -88,20 +88,20 @@ def _open_to(path: Path, group: str, group_id: int) -> None:
     os.chmod(path, 0o660)
 
 
-def pid_and_uid_of(raw: bytes) -> tuple[int, int]:
+def parse_credentials(raw: bytes) -> tuple[int, int]:
     """Return the process ID and user ID from the `struct ucred` that SO_PEERCRED returns (unix(7))."""
     pid, uid, _ = _CREDENTIALS.unpack(raw)
     return pid, uid
 
 
-def _remove_dead(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     try:
         mode = path.lstat().st_mode
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
         raise UserError(f"{path} exists and is not a socket", "move the file, or choose another path with --socket")
-    if _is_alive(path):
+    if _has_listener(path):
         raise UserError(
             f"another daemon is listening on {path}",
             "stop it with `coterie down`, or start this daemon with a different --socket and --data-dir",
@@ -109,7 +109,7 @@ def _remove_dead(path: Path) -> None:
     path.unlink(missing_ok=True)
 
 
-def _is_alive(path: Path) -> bool:
+def _has_listener(path: Path) -> bool:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(PROBE_TIMEOUT_S)
         try:

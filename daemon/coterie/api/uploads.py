@@ -13,7 +13,7 @@ from typing import IO
 
 import trio
 
-from coterie.api.problems import RequestRefused
+from coterie.api.problems import RequestRejected
 from coterie_protocols.errors import NotFound, TryLater
 
 PENDING_MAX = 16
@@ -52,7 +52,7 @@ class Uploads:
         return name, size
 
     @contextmanager
-    def taken(self, name: str | None) -> Generator[Path | None]:
+    def consume(self, name: str | None) -> Generator[Path | None]:
         """Yield the file of an upload and delete it afterward, or yield None if `name` is None. May raise NotFound."""
         if name is None:
             yield None
@@ -70,11 +70,11 @@ class Uploads:
 
     async def _write(self, path: Path, chunks: AsyncIterator[bytes]) -> int:
         size = 0
-        with _private_file(path) as file:
-            while (chunk := await _next(chunks)) is not None:
+        with _create_private_file(path) as file:
+            while (chunk := await _read_chunk(chunks)) is not None:
                 size += len(chunk)
                 if size > self._bytes_max:
-                    raise RequestRefused(
+                    raise RequestRejected(
                         HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
                         f"the source tree exceeds {self._bytes_max} bytes",
                         "exclude large files with .gitignore, or increase blob_bytes_max",
@@ -86,19 +86,19 @@ class Uploads:
         return size
 
 
-def _private_file(path: Path) -> IO[bytes]:
+def _create_private_file(path: Path) -> IO[bytes]:
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb", buffering=0)
 
 
-async def in_time(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
+async def read_with_timeout(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
     """Yield the chunks of an upload. Raise RequestRejected if the upload stalls."""
-    while (chunk := await _next(chunks)) is not None:
+    while (chunk := await _read_chunk(chunks)) is not None:
         yield chunk
 
 
-async def _next(chunks: AsyncIterator[bytes]) -> bytes | None:
+async def _read_chunk(chunks: AsyncIterator[bytes]) -> bytes | None:
     try:
         with trio.fail_after(CHUNK_TIMEOUT_S):
             return await anext(chunks, None)
     except trio.TooSlowError:
-        raise RequestRefused(HTTPStatus.REQUEST_TIMEOUT, "the upload timed out waiting for data") from None
+        raise RequestRejected(HTTPStatus.REQUEST_TIMEOUT, "the upload timed out waiting for data") from None

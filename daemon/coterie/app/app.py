@@ -12,32 +12,32 @@ import structlog
 import trio
 
 from coterie.api.server import serve as serve_control
-from coterie.api.socket_file import control_socket
+from coterie.api.socket_file import open_control_socket
+from coterie.app.components import DaemonComponents, build_components
 from coterie.app.data_directory import instance_lock
-from coterie.app.ended_membership import note_removal, removal_of
-from coterie.app.event_loop import BootClock, LoopWatch, stop_on_signal
-from coterie.app.founding import IDENTITY_FILE, STORE_FILE, Founding, read_founding, require_founding
-from coterie.app.letting_in import be_let_in, serve_removed
+from coterie.app.event_loop import BlockedLoopWatchdog, BootClock, stop_on_signal
+from coterie.app.init_and_join import IDENTITY_FILE, STORE_FILE, MembershipRecord, read_membership, require_membership
 from coterie.app.log import configure_log
-from coterie.app.parts import Parts, assemble
-from coterie.app.peer_settings import as_joined, network_settings, remember_port
-from coterie.app.runner_settings import isolation_view, runner_settings
-from coterie.app.service_notify import ServiceNotify
-from coterie.app.services import assemble_services
-from coterie.cluster.audit_log import ServedJobs
+from coterie.app.peer_settings import apply_join_defaults, build_network_settings, save_port
+from coterie.app.pending_join import await_admission, serve_removed
+from coterie.app.removal_marker import read_removal_notice, write_removal_notice
+from coterie.app.runner_settings import build_isolation_view, build_runner_settings
+from coterie.app.service_notify import SystemdNotifier
+from coterie.app.services import build_services
+from coterie.cluster.audit_log import JobAuditLog
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.identity_file import load_or_create_identity
+from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
 from coterie.peer.peer import Peer
-from coterie.peer.serving import logs_in, server_of
-from coterie.runner.inside.runner_program import labels_in
+from coterie.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.runner.runner import LocalRunner
 from coterie.sandbox.processes.client import STEP_NICENESS
 from coterie.settings.settings import Settings
+from coterie.store.blobs.blob_store import BlobStore
 from coterie.store.blobs.block_files import BlockFiles, BlockIndex
-from coterie.store.blobs.kept_blobs import KeptBlobs
 from coterie.store.sqlite import SqliteStore
-from coterie.system.blame import user_error_in
-from coterie.system.disk import note_version
+from coterie.system.disk import record_version
+from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.workflow.parser import CONTAINERS_LABEL
@@ -48,54 +48,66 @@ log = structlog.get_logger(__name__)
 def run_daemon(settings: Settings) -> int:
     """Run a peer until SIGTERM or SIGINT and return the exit code. Raise UserError on a fatal error."""
     configure_log(settings.log_level, settings.log_format)
-    require_founding(settings.data_dir)
+    require_membership(settings.data_dir)
     with instance_lock(settings.data_dir):
         key = load_or_create_identity(settings.data_dir / IDENTITY_FILE)
-        membership = read_founding(settings.data_dir, key)
+        membership = read_membership(settings.data_dir, key)
         try:
-            with LoopWatch() as watch:
-                trio.run(_run, as_joined(settings, membership), key, membership, clock=BootClock(), instruments=[watch])
+            with BlockedLoopWatchdog() as watch:
+                trio.run(
+                    _run,
+                    apply_join_defaults(settings, membership),
+                    key,
+                    membership,
+                    clock=BootClock(),
+                    instruments=[watch],
+                )
         except BaseExceptionGroup as group:
-            raise user_error_in(group) or group from None
+            raise find_user_error(group) or group from None
     return 0
 
 
-async def _run(settings: Settings, key: SigningKey, membership: Founding) -> None:
-    notify = ServiceNotify.from_environment()
-    if removal_notice := removal_of(settings.data_dir):
+async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord) -> None:
+    notify = SystemdNotifier.from_environment()
+    if removal_notice := read_removal_notice(settings.data_dir):
         await serve_removed(settings, removal_notice, notify)
         return
-    if not membership.is_let_in:
-        admitted = await be_let_in(key, membership, settings, network_settings(settings, membership, None), notify)
+    if not membership.is_admitted:
+        admitted = await await_admission(
+            key, membership, settings, build_network_settings(settings, membership, None), notify
+        )
         if admitted is None:
             return
         membership = admitted
     store = SqliteStore(settings.data_dir / STORE_FILE)
-    blobs = KeptBlobs(settings.data_dir / "blobs", settings.blob_bytes_max)
-    audit_log = ServedJobs.below(settings.data_dir, unix_ms)
+    blobs = BlobStore(settings.data_dir / "blobs", settings.blob_bytes_max)
+    audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
     job_settings = replace(
-        runner_settings(settings), niceness=STEP_NICENESS, policy=settings.policy.policy(), on_job=audit_log.begin
+        build_runner_settings(settings),
+        niceness=STEP_NICENESS,
+        policy=settings.policy.to_policy(),
+        on_job=audit_log.record,
     )
     runner = LocalRunner(settings.data_dir / "work", blobs, job_settings, unix_ms, key)
     try:
         if killed := await runner.clean():
             log.warning("killed processes left by a previous daemon", processes=killed)
         async with runner.ready() as isolation:
-            engine = await runner.engine()
+            engine = await runner.find_engine()
             log.info("job isolation", by=str(isolation), containers=str(engine or "none"))
-            isolation_status = isolation_view(isolation, settings.slots)
+            isolation_status = build_isolation_view(isolation, settings.slots)
             if isolation_status.problem:
                 log.warning(isolation_status.problem, remedy=isolation_status.remedy)
-            if not isolation.takes_jobs:
+            if not isolation.accepts_jobs:
                 settings = settings.model_copy(update={"slots": 0})
-            runner_labels = labels_in(settings.github.runner_dir)
+            runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
-            components = assemble(settings, key, membership, store, blobs, runner, labels, isolation_status)
-            await _open(settings, key, membership, components, notify)
+            components = build_components(settings, key, membership, store, blobs, runner, labels, isolation_status)
+            await _open_resources(settings, key, membership, components, notify)
             components.snapshot.write(components.peer.replica)
             removal_notice = components.peer.removal
         if removal_notice:
-            note_removal(settings.data_dir, removal_notice)
+            write_removal_notice(settings.data_dir, removal_notice)
             await serve_removed(settings, removal_notice, notify)
     finally:
         notify.close()
@@ -104,8 +116,12 @@ async def _run(settings: Settings, key: SigningKey, membership: Founding) -> Non
     log.info("stopped")
 
 
-async def _open(
-    settings: Settings, key: SigningKey, membership: Founding, components: Parts, notify: ServiceNotify
+async def _open_resources(
+    settings: Settings,
+    key: SigningKey,
+    membership: MembershipRecord,
+    components: DaemonComponents,
+    notify: SystemdNotifier,
 ) -> None:
     replica = components.peer.replica
     index = BlockIndex(settings.data_dir / "blocks.db")
@@ -113,38 +129,41 @@ async def _open(
         closing(components.executions),
         closing(index),
         closing(components.quotas),
-        control_socket(settings.socket, settings.socket_group) as listener,
+        open_control_socket(settings.socket, settings.socket_group) as listener,
         closing(components.tracing) if components.tracing else nullcontext(),
     ):
         async with (
-            components.executions.opened(),
+            components.executions.open(),
             open_network(
                 key,
-                replace(network_settings(settings, membership, components.store), aliases=replica.coterie.aliases()),
+                replace(
+                    build_network_settings(settings, membership, components.store),
+                    aliases=replica.coterie.get_aliases(),
+                ),
                 components.peer.deliver,
-                server_of(components.blobs, components.logs, logs_in(replica.runs)),
+                create_fetch_handler(components.blobs, components.logs, create_log_finder(replica.runs)),
                 lambda peer: peer in replica.members,
                 random.Random(secrets.randbits(64)),
                 lambda: replica.members,
                 components.store,
                 BlockFiles(components.blobs, index),
-                replica.coterie.awaited_members,
+                replica.coterie.get_awaited_members,
             ) as network,
         ):
-            remember_port(settings, network, components.store)
-            await _live(settings, key, components, network, listener, notify)
+            save_port(settings, network, components.store)
+            await _serve(settings, key, components, network, listener, notify)
 
 
-async def _live(
+async def _serve(
     settings: Settings,
     key: SigningKey,
-    components: Parts,
+    components: DaemonComponents,
     network: Libp2pNetwork,
     listener: socket.socket,
-    notify: ServiceNotify,
+    notify: SystemdNotifier,
 ) -> None:
     peer, stopping = components.peer, trio.Event()
-    assembled = assemble_services(settings, key, components, network, stopping)
+    assembled = build_services(settings, key, components, network, stopping)
     control = partial(
         serve_control,
         incoming_dir=settings.data_dir / "incoming",
@@ -155,11 +174,11 @@ async def _live(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_on_signal, stopping)
         nursery.start_soon(_stop_when_removed, peer, stopping)
-        for work in assembled.work:
+        for work in assembled.background_tasks:
             nursery.start_soon(work)
         nursery.start_soon(control, listener, assembled.daemon, assembled.services)
         nursery.start_soon(notify.watchdog, lambda: peer.inbox_depth() < settings.inbox_max)
-        note_version(settings.data_dir)
+        record_version(settings.data_dir)
         name = peer.replica.coterie.name
         notify.ready(f"{settings.name} in {name}")
         log.info("ready", peer=key.peer_id, coterie=name, socket=str(settings.socket))

@@ -12,28 +12,28 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from coterie.system.disk import disk_errors, make_private_dir, require_known_format, write_file_durably
-from coterie_protocols.clock.entering import TOKEN_EVENTS_MAX
+from coterie.system.disk import make_private_dir, require_known_format, translate_disk_errors, write_file_durably
 from coterie_protocols.clock.event import Event, decode_event_untrusted
+from coterie_protocols.clock.genesis_and_join import TOKEN_EVENTS_MAX
 from coterie_protocols.clock.ops import Genesis, Join, Role
 from coterie_protocols.encoding import Cid, Value, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.identity import PeerId, SigningKey, decode_peer_id_untrusted
-from coterie_protocols.membership.authority import authority_ops, resolve_authority
-from coterie_protocols.membership.invitation import ENDLESS_MS
+from coterie_protocols.membership.authority import extract_authority_ops, resolve_authority
+from coterie_protocols.membership.invitation import NEVER_EXPIRES_MS
 from coterie_protocols.sync.messages import GROUP_KEY_BYTES
 
-FOUNDING_FILE: Final = "founding.cbor"
+MEMBERSHIP_FILE: Final = "founding.cbor"
 IDENTITY_FILE: Final = "identity.key"
 STORE_FILE: Final = "coterie.db"
-FOUNDING_BYTES_MAX: Final = 256 * 1024
+MEMBERSHIP_BYTES_MAX: Final = 256 * 1024
 _FORMAT: Final = "coterie.founding/1"
 """The format of a file without a `format` key. A version that changes the format must add that key."""
 
 
 @dataclass(frozen=True, slots=True)
-class Founding:
+class MembershipRecord:
     """The coterie that a data directory belongs to, and this peer's place in it."""
 
     peer: PeerId
@@ -49,7 +49,7 @@ class Founding:
     """The group key secret from the invitation. It is stored only until this peer is admitted."""
 
     @property
-    def is_let_in(self) -> bool:
+    def is_admitted(self) -> bool:
         """Whether the record has the genesis event. If not, a member must still send the join event's ancestors."""
         return self.events[0].header.coterie is None
 
@@ -57,41 +57,43 @@ class Founding:
     def used_recovery_key(self) -> bool:
         """Whether this peer joined with an invitation that never expires."""
         entry_op = self.events[-1].ops[0]
-        return isinstance(entry_op, Join) and entry_op.certificate.expires_ms == ENDLESS_MS
+        return isinstance(entry_op, Join) and entry_op.certificate.expires_ms == NEVER_EXPIRES_MS
 
 
-def read_founding(data_dir: Path, key: SigningKey) -> Founding:
+def read_membership(data_dir: Path, key: SigningKey) -> MembershipRecord:
     """Read the membership record. Raise UserError if it is missing, unreadable or corrupt."""
-    path = data_dir / FOUNDING_FILE
+    path = data_dir / MEMBERSHIP_FILE
     try:
         data = path.read_bytes()
     except FileNotFoundError:
-        raise nothing_here(data_dir) from None
+        raise build_no_coterie_error(data_dir) from None
     except OSError as error:
         raise UserError(
             f"cannot read {path}: {error.strerror}", "make the daemon's user the owner of data_dir"
         ) from None
     try:
-        fields = Fields(decode_value_untrusted(data, FOUNDING_BYTES_MAX), "founding")
+        fields = Fields(decode_value_untrusted(data, MEMBERSHIP_BYTES_MAX), "founding")
         require_known_format(path, fields.raw("format"), _FORMAT)
-        return _read(fields, key)
+        return _parse_membership(fields, key)
     except BadMessage as error:
         hint = "restore it from a backup, or join as a new peer with another --data-dir"  # a key has one history
         raise UserError(f"{path} is corrupt: {error}", hint) from None
 
 
-def nothing_here(data_dir: Path) -> UserError:
+def build_no_coterie_error(data_dir: Path) -> UserError:
     """Return the error for a data directory in which no coterie was created or joined."""
     return UserError(f"{data_dir} does not belong to a coterie", "run `coterie init` or `coterie join TOKEN` first")
 
 
-def _read(fields: Fields, key: SigningKey) -> Founding:
-    events = fields.items("events", TOKEN_EVENTS_MAX + 1, _event)
-    contacts = fields.mapping("contacts", 16, _texts)
+def _parse_membership(fields: Fields, key: SigningKey) -> MembershipRecord:
+    events = fields.items("events", TOKEN_EVENTS_MAX + 1, _parse_event)
+    contacts = fields.mapping("contacts", 16, _parse_addresses)
     peers = {decode_peer_id_untrusted(peer): addresses for peer, addresses in contacts.items()}
     slots = None if fields.raw("slots") is None else fields.integer("slots", 0, 10_000)
     coterie_name = fields.text("coterie_name", 64) if fields.has("coterie_name") else ""
-    membership = founding_of(events, key, fields.text("name"), fields.texts("labels", 64), slots, peers, coterie_name)
+    membership = build_membership(
+        events, key, fields.text("name"), fields.strings("labels", 64), slots, peers, coterie_name
+    )
     return (
         replace(membership, group_secret=fields.hex("group_key", GROUP_KEY_BYTES))
         if fields.has("group_key")
@@ -99,17 +101,17 @@ def _read(fields: Fields, key: SigningKey) -> Founding:
     )
 
 
-def _event(value: object) -> Event:
+def _parse_event(value: object) -> Event:
     if not isinstance(value, bytes):
         raise BadMessage("not an event")
     return decode_event_untrusted(value)
 
 
-def _texts(value: object) -> tuple[str, ...]:
-    return Fields({"texts": value}, "contacts").texts("texts", 16)
+def _parse_addresses(value: object) -> tuple[str, ...]:
+    return Fields({"texts": value}, "contacts").strings("texts", 16)
 
 
-def founding_of(
+def build_membership(
     events: tuple[Event, ...],
     key: SigningKey,
     name: str,
@@ -117,7 +119,7 @@ def founding_of(
     slots: int | None,
     contacts: dict[PeerId, tuple[str, ...]],
     coterie_name: str = "",
-) -> Founding:
+) -> MembershipRecord:
     """Build the membership record for `key` from its events. Raise BadMessage if they do not admit that key.
 
     `coterie_name` comes from the invitation. The name in the genesis event takes precedence.
@@ -125,7 +127,7 @@ def founding_of(
     first_op = events[0].ops[0] if events and events[0].ops else None
     coterie = events[0].header.coterie if events else None
     if isinstance(first_op, Genesis):
-        members = resolve_authority(op for event in events for op in authority_ops(event)).members
+        members = resolve_authority(op for event in events for op in extract_authority_ops(event)).members
         roles = members[key.peer_id].roles if key.peer_id in members else None
         coterie, coterie_name = events[0].cid, first_op.name
     else:
@@ -133,10 +135,12 @@ def founding_of(
         roles = frozenset(first_op.certificate.roles) if isinstance(first_op, Join) and is_own_event else None
     if coterie is None or roles is None:
         raise BadMessage(f"it does not match the key in {IDENTITY_FILE}")
-    return Founding(key.peer_id, coterie, coterie_name, tuple(sorted(roles)), name, labels, slots, events, contacts)
+    return MembershipRecord(
+        key.peer_id, coterie, coterie_name, tuple(sorted(roles)), name, labels, slots, events, contacts
+    )
 
 
-def write_founding(data_dir: Path, membership: Founding) -> None:
+def write_membership(data_dir: Path, membership: MembershipRecord) -> None:
     """Write the membership record durably, replacing any existing one."""
     value: dict[str, Value] = {
         "events": [event.data for event in membership.events],
@@ -144,10 +148,10 @@ def write_founding(data_dir: Path, membership: Founding) -> None:
         "labels": list(membership.labels),
         "slots": membership.slots,
         "contacts": {peer: list(addresses) for peer, addresses in membership.contacts.items()},
-        **({} if membership.is_let_in else {"coterie_name": membership.coterie_name}),
+        **({} if membership.is_admitted else {"coterie_name": membership.coterie_name}),
         **({"group_key": membership.group_secret.hex()} if membership.group_secret else {}),
     }
-    write_file_durably(data_dir / FOUNDING_FILE, encode(value), mode=0o600)
+    write_file_durably(data_dir / MEMBERSHIP_FILE, encode(value), mode=0o600)
 
 
 @contextmanager
@@ -155,11 +159,11 @@ def instance_lock(data_dir: Path) -> Generator[None]:
     """Lock the data directory until the context exits or the process dies. Raise UserError if it is already locked."""
     make_private_dir(data_dir)
     path = data_dir / "lock"
-    with disk_errors(path):
+    with translate_disk_errors(path):
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        _take(file, data_dir)
-        with disk_errors(path):
+        _acquire_lock(file, data_dir)
+        with translate_disk_errors(path):
             os.ftruncate(file, 0)
             os.pwrite(file, f"{os.getpid()}\n".encode(), 0)
         yield
@@ -167,7 +171,7 @@ def instance_lock(data_dir: Path) -> Generator[None]:
         os.close(file)
 
 
-def _take(file: int, data_dir: Path) -> None:
+def _acquire_lock(file: int, data_dir: Path) -> None:
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

@@ -36,13 +36,13 @@ class BootClock(trio.abc.Clock):
         return deadline - self.current_time()
 
 
-HELD_S_MAX: Final = 1.0
+BLOCKED_S_MAX: Final = 1.0
 FRAMES_MAX: Final = 12
 
 log = structlog.get_logger(__name__)
 
 
-class LoopWatch(trio.abc.Instrument):
+class BlockedLoopWatchdog(trio.abc.Instrument):
     """A trio instrument that logs tasks that block the event loop, as seen from a background thread.
 
     Enter it as a context manager around `trio.run`, in the same thread. It costs about a microsecond per task step.
@@ -50,9 +50,9 @@ class LoopWatch(trio.abc.Instrument):
 
     def __init__(self) -> None:
         self._step: tuple[trio.lowlevel.Task, float] | None = None
-        self._loop = threading.get_ident()
-        self._ending = threading.Event()
-        self._thread = threading.Thread(target=self._look, name="loop-watch", daemon=True)
+        self._loop_thread_id = threading.get_ident()
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._watch, name="loop-watch", daemon=True)
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         """Record the task and the time at which its step starts."""
@@ -69,24 +69,27 @@ class LoopWatch(trio.abc.Instrument):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self._ending.set()
+        self._stopping.set()
         self._thread.join()
 
-    def _look(self) -> None:
+    def _watch(self) -> None:
         reported_step = None
-        while not self._ending.wait(HELD_S_MAX / 2):
+        while not self._stopping.wait(BLOCKED_S_MAX / 2):
             step = self._step
-            if step is None or step is reported_step or time.monotonic() - step[1] < HELD_S_MAX:
+            if step is None or step is reported_step or time.monotonic() - step[1] < BLOCKED_S_MAX:
                 continue
-            frame = sys._current_frames().get(self._loop)
+            frame = sys._current_frames().get(self._loop_thread_id)
             if step is self._step:  # still the same step, so the stack belongs to it
                 reported_step = step
                 log.warning(
-                    "a task is blocking the event loop", task=step[0].name, for_s=HELD_S_MAX, stack=_stack(frame)
+                    "a task is blocking the event loop",
+                    task=step[0].name,
+                    for_s=BLOCKED_S_MAX,
+                    stack=_format_stack(frame),
                 )
 
 
-def _stack(frame: FrameType | None) -> str:
+def _format_stack(frame: FrameType | None) -> str:
     """Format the innermost stack frames, most recent call first."""
     calls: list[str] = []
     while frame is not None and len(calls) < FRAMES_MAX:
@@ -96,7 +99,7 @@ def _stack(frame: FrameType | None) -> str:
     return " < ".join(calls)
 
 
-def ending_signals() -> tuple[signal.Signals, ...]:
+def get_shutdown_signals() -> tuple[signal.Signals, ...]:
     """Return the signals that trigger a graceful shutdown. SIGHUP is included unless it is ignored, as by `nohup`."""
     ignores_hangup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
     return (signal.SIGTERM, signal.SIGINT) if ignores_hangup else (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -104,11 +107,11 @@ def ending_signals() -> tuple[signal.Signals, ...]:
 
 async def stop_on_signal(stopping: trio.Event) -> None:
     """Set `stopping` when a shutdown signal arrives."""
-    with trio.open_signal_receiver(*ending_signals()) as signals:
-        await stop_at_first(signals, stopping)
+    with trio.open_signal_receiver(*get_shutdown_signals()) as signals:
+        await stop_on_first_signal(signals, stopping)
 
 
-async def stop_at_first(signals: AsyncIterator[int], stopping: trio.Event) -> None:
+async def stop_on_first_signal(signals: AsyncIterator[int], stopping: trio.Event) -> None:
     """Set `stopping` when a signal arrives on an existing receiver."""
     async for _ in signals:
         stopping.set()

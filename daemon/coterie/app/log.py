@@ -16,16 +16,16 @@ import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from coterie.formats.humanize import truncate
-from coterie_protocols.clock.entering import TOKEN_PREFIX
+from coterie_protocols.clock.genesis_and_join import TOKEN_PREFIX
 from coterie_protocols.membership.invitation import INVITATION_PREFIX
 
 Level = Literal["debug", "info", "warning", "error"]
 Format = Literal["auto", "json", "console"]
 
-HIDDEN: Final = "[hidden]"
+REDACTED: Final = "[hidden]"
 VALUE_CHARS_MAX: Final = 4096
 SECRET_KEYS: Final = frozenset({"authorization", "passphrase", "password", "private_key", "secret", "seed", "token"})
-NOISY: Final = ("libp2p", "hypercorn.access", "multiaddr", "async_service", "zeroconf", "aioquic", "quic")
+NOISY_LOGGERS: Final = ("libp2p", "hypercorn.access", "multiaddr", "async_service", "zeroconf", "aioquic", "quic")
 _TOKEN = re.compile(rf"{re.escape(TOKEN_PREFIX)}[A-Za-z0-9_-]+|{INVITATION_PREFIX}[A-Za-z0-9]+")
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 _PRIORITIES: Final = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6))
@@ -37,7 +37,7 @@ def configure_log(
     """Send this process's log records at `level` and above to `stream` (default: stderr). Safe to call again."""
     out = sys.stderr if stream is None else stream
     journal = _is_journal(out, environ)
-    shared = _shared(journal)
+    shared = _build_shared_processors(journal)
     structlog.configure(
         processors=[
             structlog.stdlib.filter_by_level,
@@ -49,7 +49,9 @@ def configure_log(
         cache_logger_on_first_use=False,
     )
     handler = logging.StreamHandler(out)
-    formatter = structlog.stdlib.ProcessorFormatter(foreign_pre_chain=shared, processors=_final(format_, out))
+    formatter = structlog.stdlib.ProcessorFormatter(
+        foreign_pre_chain=shared, processors=_build_render_processors(format_, out)
+    )
     handler.setFormatter(_JournalFormatter(formatter) if journal else formatter)
     if level != "debug":
         handler.addFilter(_is_named)
@@ -59,7 +61,7 @@ def configure_log(
     _quiet_libraries(level)
 
 
-def _shared(journal: bool) -> list[Processor]:
+def _build_shared_processors(journal: bool) -> list[Processor]:
     """Return the processors that apply to all records. The journal adds its own timestamps."""
     processors: list[Processor] = [
         structlog.contextvars.merge_contextvars,
@@ -73,7 +75,7 @@ def _shared(journal: bool) -> list[Processor]:
     return processors
 
 
-def _final(format_: Format, out: TextIO) -> list[Processor]:
+def _build_render_processors(format_: Format, out: TextIO) -> list[Processor]:
     """Return the processors that render a record as a line."""
     renderer: Processor
     if format_ == "json":
@@ -120,24 +122,24 @@ def hide_secrets(_logger: WrappedLogger, _method: str, event: EventDict) -> Even
     """Redact values with secret key names and invitation tokens in any string, and escape control characters."""
     for key, value in event.items():
         if (key in SECRET_KEYS or key.rsplit("_", 1)[-1] in SECRET_KEYS) and value is not None:
-            event[key] = HIDDEN
+            event[key] = REDACTED
         elif isinstance(value, str):
-            event[key] = _harmless(value, VALUE_CHARS_MAX if key != "exception" else 16 * VALUE_CHARS_MAX)
+            event[key] = _sanitize(value, VALUE_CHARS_MAX if key != "exception" else 16 * VALUE_CHARS_MAX)
     return event
 
 
-def _harmless(text: str, chars_max: int) -> str:
-    truncated = truncate(_TOKEN.sub(HIDDEN, text), chars_max)
+def _sanitize(text: str, chars_max: int) -> str:
+    truncated = truncate(_TOKEN.sub(REDACTED, text), chars_max)
     return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", truncated)
 
 
 def _quiet_libraries(level: Level) -> None:
     """Silence noisy libraries except at debug level. py-libp2p logs routine events, like failed dials, as errors."""
     for name, logger in list(logging.root.manager.loggerDict.items()):
-        if name.split(".")[0] in NOISY and isinstance(logger, logging.Logger):
+        if name.split(".")[0] in NOISY_LOGGERS and isinstance(logger, logging.Logger):
             logger.setLevel(logging.NOTSET)
             logger.handlers.clear()
             logger.propagate = True
-    for name in NOISY:
+    for name in NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.DEBUG if level == "debug" else logging.CRITICAL)
     logging.getLogger("httpx").setLevel(logging.INFO if level == "debug" else logging.WARNING)  # logs every request

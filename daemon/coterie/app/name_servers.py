@@ -13,7 +13,7 @@ import dns.exception
 import dns.resolver
 
 
-def do_without_name_servers() -> None:
+def patch_dns_resolver() -> None:
     """Allow creating resolvers when /etc/resolv.conf is unreadable, invalid or lists no server."""
     resolver = cast("Any", dns.resolver.BaseResolver)
     read_file = resolver.read_resolv_conf

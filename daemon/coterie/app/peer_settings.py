@@ -5,32 +5,32 @@ from typing import Final
 
 import structlog
 
-from coterie.app.founding import Founding
+from coterie.app.init_and_join import MembershipRecord
 from coterie.engine.service.service import ExecutionsSettings
 from coterie.network.adapter import Libp2pNetwork
-from coterie.network.addresses import listenable, require_free
+from coterie.network.addresses import parse_listen_addresses, require_free
 from coterie.network.settings import NetworkSettings
-from coterie.retention.inventory import FOUND_RUNS_NOTE, GO, STAY
-from coterie.runner.jobs.job_runner import passed_environment
+from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
+from coterie.runner.jobs.job_runner import filter_environment
 from coterie.settings.settings import SLOTS_MAX, Settings
 from coterie.settings.settings_file import read_network_key
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError
-from coterie_protocols.membership.group_key import alias_of
+from coterie_protocols.membership.group_key import derive_alias
 from coterie_protocols.policy import Policy
 from coterie_protocols.presence.announcer import LABELS_BYTES_MAX
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
 
-PORT_NOTE: Final = "tcp-port"
-EPHEMERAL: Final = "/tcp/0"
+PORT_METADATA_KEY: Final = "tcp-port"
+EPHEMERAL_PORT_SUFFIX: Final = "/tcp/0"
 DAY_S: Final = 86_400.0
 
 log = structlog.get_logger(__name__)
 
 
-def as_joined(settings: Settings, membership: Founding) -> Settings:
+def apply_join_defaults(settings: Settings, membership: MembershipRecord) -> Settings:
     """Return the settings with the name and slots that were passed to `join`, unless they are set explicitly."""
     explicit_fields = settings.model_fields_set
     update: dict[str, object] = {}
@@ -41,9 +41,9 @@ def as_joined(settings: Settings, membership: Founding) -> Settings:
     return settings.model_copy(update=update)
 
 
-def replica_settings(settings: Settings, extra_labels: tuple[str, ...], policy: Policy) -> ReplicaSettings:
+def build_replica_settings(settings: Settings, extra_labels: tuple[str, ...], policy: Policy) -> ReplicaSettings:
     """Build the replica's settings. Raise UserError if the labels do not fit in an announcement."""
-    labels = (*settings.offered_labels(), *extra_labels)
+    labels = (*settings.list_offered_labels(), *extra_labels)
     if len("".join(labels).encode()) > LABELS_BYTES_MAX:
         raise UserError(f"the labels exceed {LABELS_BYTES_MAX} bytes in total", "use fewer or shorter labels")
     return ReplicaSettings(
@@ -65,19 +65,21 @@ def replica_settings(settings: Settings, extra_labels: tuple[str, ...], policy: 
     )
 
 
-def network_settings(settings: Settings, membership: Founding, store: SqliteStore | None) -> NetworkSettings:
+def build_network_settings(
+    settings: Settings, membership: MembershipRecord, store: SqliteStore | None
+) -> NetworkSettings:
     """Build the network settings. An ephemeral port is reused across restarts, because other peers have stored it."""
     listen = settings.listen
-    port = store.noted(PORT_NOTE) if store else None
+    port = store.get_metadata(PORT_METADATA_KEY) if store else None
     if port is not None and _is_ephemeral(settings):
-        previous_address = f"{listen[0].removesuffix(EPHEMERAL)}/tcp/{port}"
+        previous_address = f"{listen[0].removesuffix(EPHEMERAL_PORT_SUFFIX)}/tcp/{port}"
         try:
-            require_free(listenable((previous_address,))[0])
+            require_free(parse_listen_addresses((previous_address,))[0])
             listen = (previous_address,)
         except UserError as error:
             log.warning("previous port is unavailable; using a new one", reason=error.message)
-    key_file = settings.network_key_file()
-    alias = alias_of(membership.coterie, membership.group_secret) if membership.group_secret else membership.coterie
+    key_file = settings.find_network_key_file()
+    alias = derive_alias(membership.coterie, membership.group_secret) if membership.group_secret else membership.coterie
     return NetworkSettings(
         coterie=membership.coterie,
         aliases=Aliases((alias,), (alias,)),
@@ -89,7 +91,7 @@ def network_settings(settings: Settings, membership: Founding, store: SqliteStor
         relay_for=settings.relay_for,
         bootstrap=settings.bootstrap,
         mdns="on" if settings.local_discovery else "off",
-        public=settings.speaks_with_strangers(),
+        public=settings.uses_public_network(),
         ipfs_nodes=settings.ipfs_nodes,
         ip_services=settings.ip_services,
         dns_server=settings.dns_server,
@@ -98,17 +100,17 @@ def network_settings(settings: Settings, membership: Founding, store: SqliteStor
     )
 
 
-def remember_port(settings: Settings, network: Libp2pNetwork, store: SqliteStore) -> None:
+def save_port(settings: Settings, network: Libp2pNetwork, store: SqliteStore) -> None:
     """Save the ephemeral port for the next start."""
     if _is_ephemeral(settings):
-        store.note(PORT_NOTE, str(network.ports()[0]))
+        store.set_metadata(PORT_METADATA_KEY, str(network.ports()[0]))
 
 
 def _is_ephemeral(settings: Settings) -> bool:
-    return len(settings.listen) == 1 and settings.listen[0].endswith(EPHEMERAL)
+    return len(settings.listen) == 1 and settings.listen[0].endswith(EPHEMERAL_PORT_SUFFIX)
 
 
-def engine_settings(settings: Settings) -> ExecutionsSettings:
+def build_engine_settings(settings: Settings) -> ExecutionsSettings:
     """Build the settings of the daemon's workflow engine."""
     return ExecutionsSettings(
         data_dir=settings.data_dir,
@@ -120,20 +122,20 @@ def engine_settings(settings: Settings) -> ExecutionsSettings:
         keep_bytes=settings.engine_keep_bytes,
         grace_s=settings.grace_s,
         log_bytes_max=settings.log_bytes_max,
-        env=passed_environment(os.environ),
+        env=filter_environment(os.environ),
     )
 
 
-def remembered_days(settings: Settings, store: SqliteStore, initial_event_count: int) -> float | None:
+def resolve_retention_days(settings: Settings, store: SqliteStore, initial_event_count: int) -> float | None:
     """Return the number of days for which this machine retains finished runs, or None to retain them forever.
 
     Runs that predate an upgrade are retained until `keep` is set explicitly. A new store holds `initial_event_count`
     events, so any more on the first call were written by an earlier version.
     """
-    retention = store.noted(FOUND_RUNS_NOTE)
+    retention = store.get_metadata(LEGACY_RUNS_KEY)
     if "keep" in settings.model_fields_set:
-        retention = GO
+        retention = PRUNE
     elif retention is None:
-        retention = STAY if store.count() > initial_event_count else GO
-    store.note(FOUND_RUNS_NOTE, retention)
-    return None if retention == STAY else settings.keep.days
+        retention = RETAIN if store.count() > initial_event_count else PRUNE
+    store.set_metadata(LEGACY_RUNS_KEY, retention)
+    return None if retention == RETAIN else settings.keep.days

@@ -11,15 +11,15 @@ from coterie.cluster.views import IsolationView
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import NoEngine, find_engine
 from coterie.runner.containers.engines import INSTALL_HINT
-from coterie.runner.inside.runner_program import kinds_in
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, Limits, confinement_for
-from coterie.sandbox.isolation.isolation_trial import find_isolation
+from coterie.runner.job_helpers.runner_program import detect_forge_kinds
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
 from coterie.sandbox.isolation.job_processes import Grace
+from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.isolation.toolchains import found_toolchains, user_homes
-from coterie.sandbox.processes.tracking import tracking_prefix
-from coterie.settings.job_defaults import job_disk
+from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
+from coterie.sandbox.processes.tracking import make_tracking_prefix
+from coterie.settings.job_defaults import compute_default_job_disk
 from coterie.settings.settings import Settings
 from coterie_protocols.errors import UserError
 
@@ -27,11 +27,11 @@ INTERRUPT_SHARE: Final = 0.75
 """The fraction of `grace_s` to wait after SIGINT; the rest follows SIGTERM. GitHub's runner waits 7.5 s and 2.5 s."""
 
 
-def runner_settings(settings: Settings) -> RunnerSettings:
+def build_runner_settings(settings: Settings) -> RunnerSettings:
     interrupt_s = INTERRUPT_SHARE * settings.grace_s
     return RunnerSettings(
         name=settings.name,
-        env=passed_environment(os.environ),
+        env=filter_environment(os.environ),
         grace=Grace(interrupt_s=interrupt_s, terminate_s=settings.grace_s - interrupt_s),
         jobs_max=max(1, settings.slots),
         actions=ActionSources(
@@ -47,45 +47,45 @@ def runner_settings(settings: Settings) -> RunnerSettings:
             shown=(*settings.isolation_shows, *filter(None, (settings.github.runner_dir,))),
             network=settings.job_network,
         ),
-        job_limits=Limits(
+        job_limits=ResourceLimits(
             cpus=settings.job_cpus,
             memory=settings.job_memory,
             processes=settings.job_processes,
-            disk=settings.job_disk or job_disk(settings.data_dir),
+            disk=settings.job_disk or compute_default_job_disk(settings.data_dir),
             files=settings.job_files,
         ),
         containers=settings.container_engine,
     )
 
 
-def isolation_here(settings: Settings) -> Isolation:
+def probe_isolation(settings: Settings) -> Isolation:
     """Probe the configured isolation as this user's daemon would. Raise IsolationFailed if it is unavailable."""
 
     async def find(directory: Path) -> Isolation:
-        job_settings = runner_settings(settings)
-        confinement = confinement_for(job_settings.isolation, directory, job_settings.env.get("PATH", ""))
-        supervisors = Supervisors(tracking_prefix(directory))
-        async with supervisors.held():
+        job_settings = build_runner_settings(settings)
+        confinement = build_confinement(job_settings.isolation, directory, job_settings.env.get("PATH", ""))
+        supervisors = Supervisors(make_tracking_prefix(directory))
+        async with supervisors.hold():
             return await find_isolation(job_settings.isolation, confinement, supervisors, directory)
 
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         return trio.run(find, Path(directory))
 
 
-def isolation_view(isolation: Isolation, slots: int) -> IsolationView:
+def build_isolation_view(isolation: Isolation, slots: int) -> IsolationView:
     """Describe the isolation for the control API. No problem is reported for a machine without slots."""
-    level = isolation.level if isolation.takes_jobs else "none"
-    meaning = isolation.meaning if isolation.takes_jobs else "this machine runs no jobs"
+    level = isolation.level if isolation.accepts_jobs else "none"
+    meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"
     problem = isolation.problem if slots else ""
-    return IsolationView(level, meaning, dict(isolation.refused.items()), problem, isolation.remedy)
+    return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.suggest_remedy)
 
 
-def toolchains_here() -> list[str]:
+def list_local_toolchains() -> list[str]:
     """List the toolchains in this user's home directory, with their paths."""
-    return [f"{toolchain.name} ({path})" for toolchain, path in found_toolchains(user_homes())]
+    return [f"{toolchain.name} ({path})" for toolchain, path in find_toolchains(get_user_homes())]
 
 
-def containers_here(settings: Settings) -> str:
+def detect_container_engine(settings: Settings) -> str:
     """Return the container engine that this user's daemon would use. Raise UserError if there is none."""
     try:
         return str(find_engine(settings.container_engine))
@@ -93,6 +93,6 @@ def containers_here(settings: Settings) -> str:
         raise UserError(f"none: {error}", INSTALL_HINT) from None
 
 
-def runner_programs_here(settings: Settings) -> tuple[str, ...]:
+def list_runner_kinds(settings: Settings) -> tuple[str, ...]:
     """Return the forges for which a runner program is installed: github, gitea, forgejo."""
-    return kinds_in(settings.github.runner_dir)
+    return detect_forge_kinds(settings.github.runner_dir)

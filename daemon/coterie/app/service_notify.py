@@ -15,7 +15,7 @@ PINGS_PER_PERIOD: Final = 2
 """systemd recommends pinging at half the watchdog interval."""
 
 
-class ServiceNotify:
+class SystemdNotifier:
     """Sends notifications to the service manager. Without one, every method is a no-op.
 
     Sending never blocks or raises, so a failed service manager cannot take the daemon down.
@@ -30,7 +30,7 @@ class ServiceNotify:
             self._address = f"\0{address[1:]}" if address.startswith("@") else address
 
     @classmethod
-    def from_environment(cls, environ: MutableMapping[str, str] = os.environ) -> "ServiceNotify":
+    def from_environment(cls, environ: MutableMapping[str, str] = os.environ) -> "SystemdNotifier":
         """Create a notifier from systemd's variables, and remove them so that steps do not inherit them."""
         address = environ.pop("NOTIFY_SOCKET", None)
         microseconds = environ.pop("WATCHDOG_USEC", "")
@@ -40,15 +40,15 @@ class ServiceNotify:
 
     def ready(self, status: str) -> None:
         """Report that the control socket and the network are listening."""
-        self._send(f"READY=1\nSTATUS={_line(status)}")
+        self._send(f"READY=1\nSTATUS={_format_status(status)}")
 
     def status(self, status: str) -> None:
         """Set the status line shown by `systemctl status`."""
-        self._send(f"STATUS={_line(status)}")
+        self._send(f"STATUS={_format_status(status)}")
 
     def stopping(self, status: str) -> None:
         """Report that a graceful shutdown has started."""
-        self._send(f"STOPPING=1\nSTATUS={_line(status)}")
+        self._send(f"STOPPING=1\nSTATUS={_format_status(status)}")
 
     async def watchdog(self, is_healthy: Callable[[], bool]) -> None:
         """Ping the watchdog whenever `is_healthy()` is true, until cancelled. Return immediately if it is disabled.
@@ -78,5 +78,5 @@ class ServiceNotify:
             log.warning("cannot notify systemd", message=message.split("\n")[0], reason=str(error))
 
 
-def _line(text: str) -> str:
+def _format_status(text: str) -> str:
     return " ".join(text.split())[:STATUS_CHARS_MAX]

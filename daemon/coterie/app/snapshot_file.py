@@ -22,7 +22,7 @@ from coterie.system.disk import DiskFailed, write_file_durably
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.replica.persistence import Derived
+from coterie_protocols.replica.persistence import DerivedState
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.state import State
 
@@ -31,7 +31,7 @@ EVENTS_AFTER_MAX: Final = 20_000
 """If startup replays more events than this (about a second of work), a new snapshot is written immediately."""
 _DOMAIN: Final = b"coterie/snapshot/1\n"
 _HASH_BYTES: Final = 32
-_PLACE_BYTES: Final = 8
+_POSITION_BYTES: Final = 8
 
 log = structlog.get_logger(__name__)
 
@@ -54,23 +54,25 @@ class SnapshotFile:
         position, derived = self._read(replica)
         self._store.check(position)
         if derived is None:
-            replica.persistence.restore_horizon(self._store.forgotten(), self._store.excerpt())
-        replica.load(self._store.replay_checked(position), interrupted_tasks, derived)
-        if self._store.last()[0] - position > EVENTS_AFTER_MAX:
+            replica.persistence.restore_horizon(self._store.get_checkpoints(), self._store.get_partial_snapshot())
+        replica.load(self._store.replay_verified(position), interrupted_tasks, derived)
+        if self._store.get_last()[0] - position > EVENTS_AFTER_MAX:
             self.write(replica)
 
     def write(self, replica: Replica) -> None:
         """Replace the snapshot. A failure is only logged, because it merely slows down the next start."""
         if replica.log.event_count != self._store.count():
             return
-        position, digest = self._store.last()
-        body = self._stamp(replica) + position.to_bytes(_PLACE_BYTES, "big") + digest + _pickled(replica)
+        position, digest = self._store.get_last()
+        body = (
+            self._compute_stamp(replica) + position.to_bytes(_POSITION_BYTES, "big") + digest + _pickle_state(replica)
+        )
         try:
-            write_file_durably(self._path, self._mac(body) + body)
+            write_file_durably(self._path, self._compute_mac(body) + body)
         except DiskFailed as error:
             log.warning("cannot write the snapshot; the next start will be slower", reason=error.message)
 
-    def _read(self, replica: Replica) -> tuple[int, Derived | None]:
+    def _read(self, replica: Replica) -> tuple[int, DerivedState | None]:
         """Return the position of the snapshot's last event and its state, or (0, None) without a valid snapshot."""
         try:
             data = self._path.read_bytes()
@@ -79,23 +81,23 @@ class SnapshotFile:
         mac, body = data[:_HASH_BYTES], data[_HASH_BYTES:]
         stamp, payload = body[:_HASH_BYTES], body[_HASH_BYTES:]
         position, digest = (
-            int.from_bytes(payload[:_PLACE_BYTES], "big"),
-            payload[_PLACE_BYTES : _PLACE_BYTES + _HASH_BYTES],
+            int.from_bytes(payload[:_POSITION_BYTES], "big"),
+            payload[_POSITION_BYTES : _POSITION_BYTES + _HASH_BYTES],
         )
         if (
-            not hmac.compare_digest(mac, self._mac(body))
-            or stamp != self._stamp(replica)
-            or not self._store.has_at(position, digest)
+            not hmac.compare_digest(mac, self._compute_mac(body))
+            or stamp != self._compute_stamp(replica)
+            or not self._store.has_event_at(position, digest)
         ):
             return 0, None
-        return position, _Reader(payload[_PLACE_BYTES + _HASH_BYTES :], replica).load()
+        return position, _SnapshotUnpickler(payload[_POSITION_BYTES + _HASH_BYTES :], replica).load()
 
-    def _stamp(self, replica: Replica) -> bytes:
+    def _compute_stamp(self, replica: Replica) -> bytes:
         """Hash the code, the pruning checkpoints, and whether this replica retains runs that others pruned."""
-        checkpoints = [event.cid for event in self._store.forgotten()]
-        return hashlib.sha256(self._code + repr((checkpoints, replica.settings.keeps_all)).encode()).digest()
+        checkpoints = [event.cid for event in self._store.get_checkpoints()]
+        return hashlib.sha256(self._code + repr((checkpoints, replica.settings.keeps_pruned_runs)).encode()).digest()
 
-    def _mac(self, body: bytes) -> bytes:
+    def _compute_mac(self, body: bytes) -> bytes:
         return hmac.digest(self._secret, body, "sha256")
 
 
@@ -107,12 +109,12 @@ def _code() -> bytes:
     return hashlib.sha256("\n".join((sys.version, *file_stamps)).encode()).digest()
 
 
-def _pickled(replica: Replica) -> bytes:
+def _pickle_state(replica: Replica) -> bytes:
     file = io.BytesIO()
     pickler = pickle.Pickler(file, pickle.HIGHEST_PROTOCOL)
     owners = {Clock: lambda _: (_the_clock, ()), State: lambda _: (_the_state, ())}
     pickler.dispatch_table = {**copyreg.dispatch_table, **owners}
-    pickler.dump(replica.persistence.derived())
+    pickler.dump(replica.persistence.export_derived_state())
     return file.getvalue()
 
 
@@ -126,7 +128,7 @@ def _the_state() -> State:
     raise TypeError("the state placeholder can only be resolved while unpickling")
 
 
-class _Reader(pickle.Unpickler):
+class _SnapshotUnpickler(pickle.Unpickler):
     """An unpickler that resolves the placeholders to the clock and state of a new replica."""
 
     def __init__(self, data: bytes, replica: Replica) -> None:

@@ -45,26 +45,26 @@ ADVICE: Final[Mapping[str, str]] = {
 }
 """Hints for commands that do not exist or are ambiguous."""
 
-WITH_ARGUMENT: Final[Mapping[str, str]] = {"start": ADVICE["job"], "stop": "to stop a run: coterie cancel RUN"}
+ADVICE_WITH_ARGUMENT: Final[Mapping[str, str]] = {"start": ADVICE["job"], "stop": "to stop a run: coterie cancel RUN"}
 """Hints for aliases that control the daemon, but in other tools take an argument and mean something else."""
 
 
-class MeantCommand(NamedTuple):
+class ResolvedAlias(NamedTuple):
     """The target command, the alias as typed, and the remaining arguments; or a hint if there is no target."""
 
     command: Sequence[str]
     typed: str
-    rest: Sequence[str]
+    arguments: Sequence[str]
     advice: str = ""
 
 
-def meant_command(arguments: Sequence[str]) -> MeantCommand:
+def resolve_alias(arguments: Sequence[str]) -> ResolvedAlias:
     """Resolve an alias at the start of `arguments`. An unknown word gives an empty command and no hint."""
     first, first_two = arguments[0], " ".join(arguments[:2])
     if first_two in ALIASES and len(arguments) > 1 and not (first == "run" and os.path.exists(arguments[1])):
-        return MeantCommand(ALIASES[first_two].split(" "), first_two, arguments[2:])
-    if first in WITH_ARGUMENT and len(arguments) > 1 and not arguments[1].startswith("-"):
-        return MeantCommand((), first_two, (), WITH_ARGUMENT[first])
+        return ResolvedAlias(ALIASES[first_two].split(" "), first_two, arguments[2:])
+    if first in ADVICE_WITH_ARGUMENT and len(arguments) > 1 and not arguments[1].startswith("-"):
+        return ResolvedAlias((), first_two, (), ADVICE_WITH_ARGUMENT[first])
     if first in ALIASES:
-        return MeantCommand(ALIASES[first].split(" "), first, arguments[1:])
-    return MeantCommand((), first, (), ADVICE.get(first, ""))
+        return ResolvedAlias(ALIASES[first].split(" "), first, arguments[1:])
+    return ResolvedAlias((), first, (), ADVICE.get(first, ""))

@@ -23,17 +23,17 @@ class LazyGroup(click.Group):
         super().__init__(*args, **kwargs)
         self.synonyms = synonyms or {}
         self.sections = sections
-        self.where: Commands = {name: entry for commands in sections.values() for name, entry in commands.items()}
+        self.entries: Commands = {name: entry for commands in sections.values() for name, entry in commands.items()}
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the command names in help order."""
-        return list(self.where)
+        return list(self.entries)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the command, or return None if it is unknown."""
-        if cmd_name not in self.where:
+        if cmd_name not in self.entries:
             return None
-        module, _, attribute = self.where[cmd_name][0].partition(":")
+        module, _, attribute = self.entries[cmd_name][0].partition(":")
         command: click.Command = getattr(importlib.import_module(module), attribute)
         return command
 
@@ -41,37 +41,37 @@ class LazyGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Resolve a command, suggesting the closest match if it is unknown."""
-        if args and args[0] not in self.where and not args[0].startswith("-") and not ctx.resilient_parsing:
-            raise click.UsageError(f"unknown command {args[0]!r}{self._meant(ctx, args[0])}", ctx)
+        if args and args[0] not in self.entries and not args[0].startswith("-") and not ctx.resilient_parsing:
+            raise click.UsageError(f"unknown command {args[0]!r}{self._suggest_command(ctx, args[0])}", ctx)
         return super().resolve_command(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
         """Complete command names, without importing the commands, and options."""
         from click.shell_completion import CompletionItem
 
-        items = [CompletionItem(name, help=line) for name, line in self.lines() if name.startswith(incomplete)]
+        items = [CompletionItem(name, help=line) for name, line in self.list_summaries() if name.startswith(incomplete)]
         return items + click.Command.shell_complete(self, ctx, incomplete)
 
-    def lines(self) -> Iterable[tuple[str, str]]:
+    def list_summaries(self) -> Iterable[tuple[str, str]]:
         """Return the name and summary of each command."""
-        return [(name, line) for name, (_, line) in self.where.items()]
+        return [(name, line) for name, (_, line) in self.entries.items()]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands without importing them."""
-        width = max(map(len, self.where))
+        width = max(map(len, self.entries))
         for heading, commands in self.sections.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), help_) for name, (_, help_) in commands.items()])
 
-    def _meant(self, ctx: click.Context, name: str) -> str:
+    def _suggest_command(self, ctx: click.Context, name: str) -> str:
         import difflib  # Imported lazily: it takes a few milliseconds.
 
         if name in self.synonyms:
             return f"; did you mean {self.synonyms[name]!r}?"
-        matches = difflib.get_close_matches(name, [name for name, _ in self.lines()], n=1)
+        matches = difflib.get_close_matches(name, [name for name, _ in self.list_summaries()], n=1)
         if matches:
             return f"; did you mean {matches[0]!r}?"
-        for group in self.where:
+        for group in self.entries:
             subgroup = self.get_command(ctx, group)
             if isinstance(subgroup, click.Group) and name in subgroup.list_commands(ctx):
                 return f"; did you mean '{group} {name}'?"
@@ -83,8 +83,10 @@ class CommandGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
-            formatter.write_dl([(name, _sentence(command.help or "")) for name, command in self.commands.items()])
+            formatter.write_dl(
+                [(name, _extract_first_sentence(command.help or "")) for name, command in self.commands.items()]
+            )
 
 
-def _sentence(text: str) -> str:
+def _extract_first_sentence(text: str) -> str:
     return " ".join(text.split("\n\n", 1)[0].split()).partition(". ")[0].rstrip(".") + "."

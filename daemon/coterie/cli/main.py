@@ -10,14 +10,14 @@ from typing import NoReturn, cast
 import click
 
 from coterie.cli.render.output import print_error
-from coterie.cli.render.terminal_text import take_all_text
+from coterie.cli.render.terminal_text import install_encoding_fallback
 from coterie.cli.root_group import RootGroup
 from coterie_protocols.errors import UserError
 
 EXIT_INTERRUPTED = 130
 EXIT_BROKEN_PIPE = 141
-EXIT_OUR_BUG = 70  # EX_SOFTWARE of sysexits.h
-GARBAGE_COLLECTED_AT = 100_000
+EXIT_INTERNAL_ERROR = 70  # EX_SOFTWARE of sysexits.h
+GC_THRESHOLD = 100_000
 """Container allocations between collections. Python's default of 700 suits machines with less memory."""
 
 COMMANDS = {
@@ -110,7 +110,7 @@ COMMANDS = {
     },
 }
 
-SHORT = {
+SHORTCUTS = {
     "run, logs, list, ps, watch, cancel": "The same as `workflow run` and so on; ps means list.",
     "start, stop": "Aliases for up and down.",
 }
@@ -132,7 +132,7 @@ Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed, 5 not found,
     "coterie",
     cls=RootGroup,
     sections=COMMANDS,
-    shortcuts=SHORT,
+    shortcuts=SHORTCUTS,
     epilog=EPILOG,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
@@ -165,9 +165,9 @@ def completion(context: click.Context, shell: str) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run one command and exit with its code."""
-    gc.set_threshold(GARBAGE_COLLECTED_AT)  # most commands exit before a collection is worthwhile
+    gc.set_threshold(GC_THRESHOLD)  # most commands exit before a collection is worthwhile
     for stream in (sys.stdout, sys.stderr):
-        take_all_text(stream)
+        install_encoding_fallback(stream)
     arguments = sys.argv[1:] if arguments is None else arguments
     code = run_command(lambda: coterie.main(list(arguments), "coterie", standalone_mode=False), "--json" in arguments)
     code = _flush() or code
@@ -196,16 +196,16 @@ def run_command(command: Callable[[], object], as_json: bool) -> int:
     except Exception as error:  # noqa: BLE001 - last resort: print a traceback and use a distinct exit code
         if isinstance(error, ExceptionGroup) and _are_broken_pipes(cast("ExceptionGroup[Exception]", error)):
             return _silence_stdout()
-        from coterie.system.blame import told_to_user
+        from coterie.system.exception_groups import find_reportable_error
 
-        if user_error := told_to_user(error):
+        if user_error := find_reportable_error(error):
             print_error(user_error, as_json)
             return user_error.exit_code
         import traceback
 
         traceback.print_exc()
         print("error: this is a bug in Coterie; please report the lines above", file=sys.stderr)
-        return EXIT_OUR_BUG
+        return EXIT_INTERNAL_ERROR
     return result if isinstance(result, int) else 0
 
 

@@ -14,9 +14,9 @@ from coterie_protocols.errors import UserError
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
 
-COMPLETED_MAX = 50
+COMPLETIONS_MAX = 50
 WORKFLOWS = Path(".github/workflows")
-DEEP_MAX = 32
+PARENT_DEPTH_MAX = 32
 """How many parent directories are searched for the repository root."""
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -35,11 +35,11 @@ data_dir_option = click.option(
 )
 
 
-def workflows_folder() -> Path | None:
+def find_workflows_dir() -> Path | None:
     """Return the .github/workflows directory of the working directory or its repository, if any."""
     if WORKFLOWS.is_dir():
         return WORKFLOWS
-    parents = (Path(*[".."] * depth) for depth in range(DEEP_MAX))
+    parents = (Path(*[".."] * depth) for depth in range(PARENT_DEPTH_MAX))
     root = next((root for root in parents if (root / ".git").exists()), Path())
     return root / WORKFLOWS if (root / WORKFLOWS).is_dir() else None
 
@@ -52,14 +52,14 @@ class WorkflowPath(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
         path = Path(os.fsdecode(super().convert(value, param, ctx)))
-        if path != Path(path.name) or path.exists() or (directory := workflows_folder()) is None:
+        if path != Path(path.name) or path.exists() or (directory := find_workflows_dir()) is None:
             return path
         return directory / path.name if (directory / path.name).is_file() else path
 
 
-def workflow_or_folder(file: Path | None) -> Path:
+def resolve_workflow_path(file: Path | None) -> Path:
     """Return FILE, which may be a directory, or else .github/workflows. Raise UserError if there is neither."""
-    if path := file or workflows_folder():
+    if path := file or find_workflows_dir():
         return path
     raise UserError(
         "no FILE was specified and no .github/workflows directory was found",
@@ -80,7 +80,7 @@ def daemon_options(command: Command) -> Command:
     return socket(json_option(command))
 
 
-def client_of(socket: Path | None) -> "Client":
+def get_client(socket: Path | None) -> "Client":
     """Return the client for the command's `--socket`, else the global `--socket`, else the default socket."""
     from coterie.client.calls.client import find_client  # A slow import that commands without a daemon avoid.
 
@@ -94,20 +94,20 @@ def client_of(socket: Path | None) -> "Client":
 @cache
 def _warn(text: str) -> None:
     """Print a warning from the daemon, at most once."""
-    from coterie.cli.render.output import say
-    from coterie.cli.render.terminal_text import one_line
+    from coterie.cli.render.output import print_message
+    from coterie.cli.render.terminal_text import flatten_line
 
-    say(f"warning: {one_line(text)}")
+    print_message(f"warning: {flatten_line(text)}")
 
 
-def refuse_options(names: Collection[str], purpose: str) -> None:
+def reject_options(names: Collection[str], purpose: str) -> None:
     """Raise UserError for the first option of the command whose parameter name is in `names`."""
     for parameter in click.get_current_context().command.params:
         if parameter.name in names:
             raise UserError(f"{max(parameter.opts, key=len)} applies only to {purpose}", "omit the option")
 
 
-def refuse_empty(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+def reject_empty(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
     """Raise UserError for an empty value. It usually comes from an unset shell variable, and would match everything."""
     if value is not None and not value.strip():
         name = parameter.opts[0] if isinstance(parameter, click.Option) else parameter.human_readable_name
@@ -115,7 +115,7 @@ def refuse_empty(context: click.Context, parameter: click.Parameter, value: str 
     return value
 
 
-text_argument = partial(click.argument, callback=refuse_empty)
+text_argument = partial(click.argument, callback=reject_empty)
 """A click argument that must not be empty."""
 
 
@@ -124,20 +124,20 @@ def run_argument(command: Command) -> Command:
     return text_argument("run", shell_complete=_complete_run)(command)
 
 
-def optional_run(command: Command) -> Command:
+def optional_run_argument(command: Command) -> Command:
     """Add an optional RUN argument, as in `run_argument`."""
     return text_argument("run", required=False, shell_complete=_complete_run)(command)
 
 
 def _complete_run(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
     from coterie.client.calls.client import find_client
-    from coterie.local.store.directories import local_runs
+    from coterie.local.store.directories import iter_local_runs
 
     client = find_client(context.find_root().params.get("socket"))
-    names = ["last", "@last", "@last-failed", *(run.id for run in local_runs())]
+    names = ["last", "@last", "@last-failed", *(run.id for run in iter_local_runs())]
     with suppress(UserError):  # completion cannot show errors
-        names += [run["run"] for run in client.runs(COMPLETED_MAX)["runs"]]
-        names += [execution["id"] for execution in client.executions(COMPLETED_MAX)]
+        names += [run["run"] for run in client.runs(COMPLETIONS_MAX)["runs"]]
+        names += [execution["id"] for execution in client.executions(COMPLETIONS_MAX)]
     return [name for name in names if name.startswith(incomplete)]
 
 
@@ -146,9 +146,9 @@ def is_engine_workflow(path: Path) -> bool:
 
     Raise UserError if the file cannot be read.
     """
-    from coterie.system.given_file import is_engine_file, workflow_text
+    from coterie.system.input_files import is_engine_file, read_workflow_text
 
-    return is_engine_file(workflow_text(path))
+    return is_engine_file(read_workflow_text(path))
 
 
 class AdvisedCommand(click.Command):
@@ -171,7 +171,7 @@ class AdvisedCommand(click.Command):
         return extra
 
 
-def given_repository(text: str | None) -> str:
+def parse_repository_option(text: str | None) -> str:
     """Parse --repository, or return "" if it is unset. Paths are made absolute for the daemon."""
     if text is None:
         return ""

@@ -14,24 +14,24 @@ class RootGroup(LazyGroup):
 
     def __init__(self, *args: Any, shortcuts: Mapping[str, str], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.short = shortcuts
+        self.shortcuts = shortcuts
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Resolve a command or an alias. An alias's usage and examples show the name that was typed."""
-        if not args or args[0] in self.where or args[0].startswith("-"):
+        if not args or args[0] in self.entries or args[0].startswith("-"):
             return super().resolve_command(ctx, args)
         if args[0] in ("help", "version"):
             return self.resolve_command(ctx, [*args[1:], f"--{args[0]}"])
-        from coterie.cli.command_aliases import meant_command  # Needed only for unknown commands.
+        from coterie.cli.command_aliases import resolve_alias  # Needed only for unknown commands.
 
-        alias = meant_command(args)
+        alias = resolve_alias(args)
         if alias.advice and not ctx.resilient_parsing:
             raise UserError(f"unknown command {alias.typed!r}", alias.advice)
         if not alias.command:
             return super().resolve_command(ctx, args)
-        return alias.typed, self._renamed(ctx, alias.command, alias.typed), list(alias.rest)
+        return alias.typed, self._copy_as_alias(ctx, alias.command, alias.typed), list(alias.arguments)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. If `workflow` was omitted on the command line, omit it from error hints too."""
@@ -42,7 +42,7 @@ class RootGroup(LazyGroup):
                 error.hint = error.hint.replace("coterie workflow ", "coterie ")
             raise
 
-    def _renamed(self, ctx: click.Context, path: Iterable[str], typed: str) -> click.Command:
+    def _copy_as_alias(self, ctx: click.Context, path: Iterable[str], typed: str) -> click.Command:
         command: click.Command | None = self
         for name in path:
             assert isinstance(command, click.Group)
@@ -54,20 +54,20 @@ class RootGroup(LazyGroup):
         renamed.epilog = (command.epilog or "").replace(f"coterie {' '.join(path)}", f"coterie {typed}")
         return renamed
 
-    def lines(self) -> Iterable[tuple[str, str]]:
+    def list_summaries(self) -> Iterable[tuple[str, str]]:
         """Return the summaries of the commands and the shortcuts."""
         from coterie.cli.command_aliases import ALIASES
         from coterie.cli.workflow.group import COMMANDS
 
-        summaries = dict(super().lines())
+        summaries = dict(super().list_summaries())
         summaries |= {
             f"workflow {name}": line for commands in COMMANDS.values() for name, (_, line) in commands.items()
         }
-        words = [word for words in self.short for word in words.split(", ")]
-        return [*super().lines(), *((word, summaries[ALIASES[word]]) for word in words)]
+        words = [word for words in self.shortcuts for word in words.split(", ")]
+        return [*super().list_summaries(), *((word, summaries[ALIASES[word]]) for word in words)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the shortcuts after the commands."""
         super().format_commands(ctx, formatter)
         with formatter.section("Shortcuts"):
-            formatter.write_dl(list(self.short.items()), col_max=max(map(len, self.short)))
+            formatter.write_dl(list(self.shortcuts.items()), col_max=max(map(len, self.shortcuts)))

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack, assert_never, overload
 
 from coterie.client.calls.client import find_client
 from coterie.client.calls.connection import Document
+from coterie.client.distributed import submit_distributed
 from coterie.client.execution import Execution
-from coterie.client.registering import register_scheduled
+from coterie.client.registration import register_scheduled
 from coterie.client.request import prepare, upload_tree
 from coterie.client.run import Run
-from coterie.client.schedule import ScheduleOptions, schedule_of
-from coterie.client.spread import submit_spread
+from coterie.client.schedule import ScheduleOptions, parse_schedule
 from coterie.client.worker_task import WorkerTask, next_task
 from coterie_protocols.errors import UserError
 
@@ -99,7 +99,7 @@ class Client:
                         "`key` is only supported with local placement", "omit key, or use placement='local'"
                     )
                 prepared = prepare(what, None if isinstance(source, bool) else Path(source))
-                return submit_spread(self.calls, prepared, inputs or {}, placement, priority, source is not False)
+                return submit_distributed(self.calls, prepared, inputs or {}, placement, priority, source is not False)
             case _:
                 assert_never(placement)
 
@@ -129,7 +129,7 @@ class Client:
         Return a coterie.registration/1 document. Raise InvalidWorkflow if the workflow is invalid, and UserError if an
         option is invalid or the workflow cannot run on other peers.
         """
-        parsed_schedule = schedule_of(schedule)
+        parsed_schedule = parse_schedule(schedule)
         prepared = prepare(what, None if isinstance(source, bool) else Path(source))
         return dict(
             register_scheduled(

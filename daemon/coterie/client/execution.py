@@ -4,8 +4,8 @@ from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from coterie.client.calls.client import Client, Document
-from coterie.client.calls.client_executions import ENDED
-from coterie.client.calls.connection import Refused, lines_of
+from coterie.client.calls.client_executions import FINISHED_STATUSES
+from coterie.client.calls.connection import RequestRejected, iter_lines
 from coterie.formats.documents import ExecutionDocument
 from coterie_protocols.errors import UserError
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 ERRORS_MAX = 100
 TRACEBACKS_MAX = 5
-NOT_FOUND = 5
+NOT_FOUND_EXIT_CODE = 5
 
 
 class Execution:
@@ -52,7 +52,7 @@ class Execution:
     @property
     def done(self) -> bool:
         """Whether the execution has completed, failed or been cancelled."""
-        return self.status in ENDED
+        return self.status in FINISHED_STATUSES
 
     @property
     def counts(self) -> Mapping[str, int]:
@@ -78,7 +78,7 @@ class Execution:
 
     def refresh(self) -> "Execution":
         """Reload the execution from the daemon and return self."""
-        return self._now(self._calls.execution(self.id))
+        return self._update(self._calls.execution(self.id))
 
     def wait(self, timeout: float | None = None) -> "WorkflowResult":
         """Wait for the execution to finish and return its result. This does not poll.
@@ -92,7 +92,7 @@ class Execution:
                     pass
             except TimeoutError:
                 raise TimeoutError(f"{self.id} is {self.status} after {timeout:g} s") from None
-        return _result(self._calls, self.document).raise_for_status()
+        return _build_result(self._calls, self.document).raise_for_status()
 
     def steps(self) -> Iterator[Document]:
         """Yield every step, with its id, position, name, type, state, attempt, times, reason and needs."""
@@ -118,7 +118,7 @@ class Execution:
 
         With `follow`, continue until that attempt ends.
         """
-        return lines_of(self._calls.step_log(self.id, step, attempt, follow))
+        return iter_lines(self._calls.step_log(self.id, step, attempt, follow))
 
     def events(self) -> Generator[tuple[str, Document]]:
         """Yield ("execution", document) and ("step", step) for each change until the execution finishes."""
@@ -175,7 +175,7 @@ class Execution:
         return self._command("answer", {"step": step, "value": dict(value)})
 
     def _command(self, verb: str, body: Document | None = None) -> "Execution":
-        return self._now(self._calls.command(self.id, verb, body))
+        return self._update(self._calls.command(self.id, verb, body))
 
     def _events(self, within_s: float | None) -> Generator[tuple[str, Document]]:
         for event, document in self._calls.execution_events(self.id, within_s):
@@ -183,12 +183,12 @@ class Execution:
                 self.document = document
             yield event, document
 
-    def _now(self, document: ExecutionDocument) -> "Execution":
+    def _update(self, document: ExecutionDocument) -> "Execution":
         self.document = document
         return self
 
 
-class _Results(Mapping[str, Any]):
+class _LazyResults(Mapping[str, Any]):
     """The results of completed steps by ID. Each result is fetched on access."""
 
     def __init__(self, calls: Client, execution: str) -> None:
@@ -198,8 +198,8 @@ class _Results(Mapping[str, Any]):
     def __getitem__(self, step: str) -> Any:
         try:
             return self._calls.result(self._execution, step)
-        except Refused as error:
-            if error.exit_code == NOT_FOUND:
+        except RequestRejected as error:
+            if error.exit_code == NOT_FOUND_EXIT_CODE:
                 raise KeyError(step) from None
             raise
 
@@ -217,12 +217,12 @@ class _Results(Mapping[str, Any]):
         return f"<results of {self._execution}: {', '.join(self)}>"
 
 
-def _result(calls: Client, document: ExecutionDocument) -> "WorkflowResult":
+def _build_result(calls: Client, document: ExecutionDocument) -> "WorkflowResult":
     from datetime import datetime
 
     from coterie.engine.outcome import WorkflowResult
 
-    errors = _errors(calls, document)
+    errors = _fetch_errors(calls, document)
     started, finished = (
         datetime.fromisoformat(timestamp) if timestamp else None
         for timestamp in (document["started_at"], document["ended_at"])
@@ -232,16 +232,16 @@ def _result(calls: Client, document: ExecutionDocument) -> "WorkflowResult":
         execution_id=document["id"],
         status=document["status"],
         counts=document["counts"],
-        results=_Results(calls, document["id"]),
+        results=_LazyResults(calls, document["id"]),
         outputs=document["outputs"] or {},
         errors=errors,
         execution_time=(finished - started).total_seconds() if started and finished else 0.0,
         reason=document["reason"] or "",
-        tracebacks=_tracebacks(calls, document["id"], list(errors)[:TRACEBACKS_MAX]),
+        tracebacks=_fetch_tracebacks(calls, document["id"], list(errors)[:TRACEBACKS_MAX]),
     )
 
 
-def _tracebacks(calls: Client, execution: str, failed: list[str]) -> dict[str, str]:
+def _fetch_tracebacks(calls: Client, execution: str, failed: list[str]) -> dict[str, str]:
     tracebacks: dict[str, str] = {}
     for step in failed:
         for explanation in calls.explain(execution, step)["steps"]:
@@ -253,7 +253,7 @@ def _tracebacks(calls: Client, execution: str, failed: list[str]) -> dict[str, s
     return tracebacks
 
 
-def _errors(calls: Client, document: ExecutionDocument) -> dict[str, str]:
+def _fetch_errors(calls: Client, document: ExecutionDocument) -> dict[str, str]:
     errors: dict[str, str] = {}
     if document["counts"].get("failed"):
         for step in calls.all_steps(document["id"]):

@@ -12,7 +12,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.client.calls.client import Client
-from coterie.system.locations import home_dir
+from coterie.system.locations import get_home_dir
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 Functions = Mapping[str, Callable[..., Any]]
 
-FILELESS: Final = frozenset({"input", "http", "ai", "conditional", "output", "wait"})
+SOURCELESS_STEP_TYPES: Final = frozenset({"input", "http", "ai", "conditional", "output", "wait"})
 """Step types that never read the source tree. Third-party types might."""
 
-INSTALLED: Final = frozenset({"site-packages", "dist-packages"})
+PACKAGE_DIR_NAMES: Final = frozenset({"site-packages", "dist-packages"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,14 +46,14 @@ def prepare(workflow: object, root: Path | None = None) -> PreparedWorkflow:
     Raise InvalidWorkflow, or UserError if another process could not import one of its functions.
     """
     from coterie.engine.definition import Workflow
-    from coterie.engine.functions.location import check_no_import
+    from coterie.engine.functions.location import check_not_importing
     from coterie.engine.model import WorkflowSpec
 
-    check_no_import()
+    check_not_importing()
     if isinstance(workflow, Workflow):
-        return _prepared(workflow.spec(), workflow.functions, root)
+        return _prepare_spec(workflow.spec(), workflow.functions, root)
     if isinstance(workflow, WorkflowSpec):
-        return _prepared(workflow, {}, root)
+        return _prepare_spec(workflow, {}, root)
     if isinstance(workflow, str | Path):
         return prepare_file(Path(workflow), root)
     if hasattr(workflow, "build"):
@@ -68,23 +68,23 @@ def prepare(workflow: object, root: Path | None = None) -> PreparedWorkflow:
 def prepare_file(path: Path, root: Path | None = None) -> PreparedWorkflow:
     """Prepare a `coterie: 1` file. Raise InvalidWorkflow with the file, line and column of every error."""
     from coterie.engine.files.reader import read_workflow_file
-    from coterie.source.git.git_command import source_root
-    from coterie.system.given_file import is_engine_file
+    from coterie.source.git.git_command import find_source_root
+    from coterie.system.input_files import is_engine_file
 
-    root_dir = root or source_root(path)
+    root_dir = root or find_source_root(path)
     spec = read_workflow_file(path, root_dir)
     if not is_engine_file(path.read_text(errors="replace")):
         raise UserError(f"{path} is not an engine workflow file", "its first line must be `coterie: 1`")
-    prepared = _sent(spec, {}, root_dir)
-    return prepared if root else replace(prepared, tree=_tree_of_file(path, root_dir, prepared.document))
+    prepared = _serialize_spec(spec, {}, root_dir)
+    return prepared if root else replace(prepared, tree=_find_file_root(path, root_dir, prepared.document))
 
 
 def needs_source(document: "Mapping[str, Json]") -> bool:
     """Return whether any step may read the source tree, as function, shell and third-party steps do."""
-    return any(_looks(step) for step in all_steps(document["steps"]))
+    return any(_uses_source(step) for step in iter_all_steps(document["steps"]))
 
 
-def _looks(step: "Mapping[str, Json]") -> bool:
+def _uses_source(step: "Mapping[str, Json]") -> bool:
     config = step.get("config", {})
     match step["type"]:
         case "process":
@@ -94,29 +94,29 @@ def _looks(step: "Mapping[str, Json]") -> bool:
         case "map" | "workflow":
             return False  # nested steps are checked separately
         case type_:
-            return type_ not in FILELESS
+            return type_ not in SOURCELESS_STEP_TYPES
 
 
-def _prepared(spec: "WorkflowSpec", functions: Functions, root: Path | None) -> PreparedWorkflow:
-    from coterie.engine.functions.location import import_path_of, plain
+def _prepare_spec(spec: "WorkflowSpec", functions: Functions, root: Path | None) -> PreparedWorkflow:
+    from coterie.engine.functions.location import get_import_path, unwrap_task
 
-    root_dir = root or root_of([plain(function) for function in functions.values()])
-    names = {name: import_path_of(function, root_dir) for name, function in functions.items()}
-    return _sent(spec, names, root_dir)
+    root_dir = root or find_import_root([unwrap_task(function) for function in functions.values()])
+    names = {name: get_import_path(function, root_dir) for name, function in functions.items()}
+    return _serialize_spec(spec, names, root_dir)
 
 
-def _sent(spec: "WorkflowSpec", names: Mapping[str, str], root: Path) -> PreparedWorkflow:
+def _serialize_spec(spec: "WorkflowSpec", names: Mapping[str, str], root: Path) -> PreparedWorkflow:
     from coterie.engine.planning.spec_document import spec_to_bytes
 
     document: dict[str, Json] = json.loads(spec_to_bytes(spec))
-    for step in all_steps(document["steps"]):
+    for step in iter_all_steps(document["steps"]):
         name = step.get("config", {}).get("function")
         if step["type"] == "process" and isinstance(name, str):
-            step["config"]["function"] = _import_path(name, names)
+            step["config"]["function"] = _resolve_import_path(name, names)
     return PreparedWorkflow(spec, document, root)
 
 
-def _import_path(name: str, names: Mapping[str, str]) -> str:
+def _resolve_import_path(name: str, names: Mapping[str, str]) -> str:
     if name in names:
         return names[name]
     if ":" in name:
@@ -127,49 +127,51 @@ def _import_path(name: str, names: Mapping[str, str]) -> str:
     )
 
 
-def all_steps(steps: "Iterable[Json]") -> "Iterator[dict[str, Json]]":
+def iter_all_steps(steps: "Iterable[Json]") -> "Iterator[dict[str, Json]]":
     """Yield all steps recursively, including compensations, map bodies and the steps of nested workflows."""
     for step in steps:
         yield step
         config = step.get("config", {})
         if "compensate" in step:
-            yield from all_steps([step["compensate"]])
+            yield from iter_all_steps([step["compensate"]])
         if step["type"] == "map" and isinstance(config.get("step"), dict):
-            yield from all_steps([config["step"]])
+            yield from iter_all_steps([config["step"]])
         if step["type"] == "workflow" and isinstance(config.get("document"), dict):
-            yield from all_steps(config["document"]["steps"])
+            yield from iter_all_steps(config["document"]["steps"])
 
 
 # --- source tree detection ---
 
 
-def _tree_of_file(path: Path, root_dir: Path, document: "Mapping[str, Json]") -> Path:
+def _find_file_root(path: Path, root_dir: Path, document: "Mapping[str, Json]") -> Path:
     """Return the working tree's root, or the file's directory if its modules are found only there."""
     directory = path.resolve().parent
-    modules = {_module_of(step) for step in all_steps(document["steps"])} - {""}
-    is_at_root = all(_lies_in(root_dir, module) or _lies_in(root_dir / "src", module) for module in modules)
-    return root_dir if is_at_root or not all(_lies_in(directory, module) for module in modules) else directory
+    modules = {_get_top_module(step) for step in iter_all_steps(document["steps"])} - {""}
+    is_at_root = all(
+        _contains_module(root_dir, module) or _contains_module(root_dir / "src", module) for module in modules
+    )
+    return root_dir if is_at_root or not all(_contains_module(directory, module) for module in modules) else directory
 
 
-def _module_of(step: "Mapping[str, Json]") -> str:
+def _get_top_module(step: "Mapping[str, Json]") -> str:
     config = step.get("config", {})
     name = config.get({"process": "function", "data_validation": "model"}.get(step["type"], ""))
     return name.partition(":")[0].partition(".")[0] if isinstance(name, str) else ""
 
 
-def _lies_in(directory: Path, module: str) -> bool:
+def _contains_module(directory: Path, module: str) -> bool:
     return (directory / f"{module}.py").is_file() or (directory / module).is_dir()
 
 
-def root_of(functions: Iterable[Callable[..., Any]]) -> Path:
+def find_import_root(functions: Iterable[Callable[..., Any]]) -> Path:
     """Return the root of the tree from which all the functions can be imported.
 
     This is the Git working tree if their modules are in its root or its src/ directory, and otherwise the directory
     that Python imports them from. Without functions, it is the tree that contains the script or the working directory.
     """
-    from coterie.source.git.git_command import source_root
+    from coterie.source.git.git_command import find_source_root
 
-    directories = {directory for function in functions if (directory := _import_folder(function)) is not None}
+    directories = {directory for function in functions if (directory := _find_import_dir(function)) is not None}
     if len(directories) > 1:
         listing = " and ".join(sorted(map(str, directories)))
         raise UserError(
@@ -178,27 +180,27 @@ def root_of(functions: Iterable[Callable[..., Any]]) -> Path:
         )
     if directories:
         directory = directories.pop()
-        root_dir = source_root(directory / "module.py")
+        root_dir = find_source_root(directory / "module.py")
         return root_dir if directory in (root_dir, root_dir / "src") else directory
     script = getattr(sys.modules["__main__"], "__file__", None)
-    return source_root(Path(script) if script else Path.cwd() / "script.py")
+    return find_source_root(Path(script) if script else Path.cwd() / "script.py")
 
 
-def _import_folder(function: Callable[..., Any]) -> Path | None:
+def _find_import_dir(function: Callable[..., Any]) -> Path | None:
     """Return the directory from which the function's module was imported, or None for an installed module."""
     module = sys.modules.get(function.__module__)
     file = getattr(module, "__file__", None)
     if module is None or file is None:
         return None  # built in or defined interactively; reported when the import path is resolved
     path = Path(file).resolve()
-    if INSTALLED & set(path.parts) or path.is_relative_to(Path(os.__file__).resolve().parent):
+    if PACKAGE_DIR_NAMES & set(path.parts) or path.is_relative_to(Path(os.__file__).resolve().parent):
         return None
-    parts = _module_name(module).split(".")
+    parts = _get_module_name(module).split(".")
     depth = len(parts) + (path.name == "__init__.py")
     return path.parents[depth - 1]
 
 
-def _module_name(module: ModuleType) -> str:
+def _get_module_name(module: ModuleType) -> str:
     """Return the module's import name. The main script counts as a top-level module."""
     if module.__name__ != "__main__":
         return module.__name__
@@ -218,12 +220,12 @@ def upload_tree(client: Client, root: Path, on_warning: Callable[[str], None] = 
     """
     from coterie.source.tree import pack_for_run, pack_source
 
-    if root in (Path("/"), home_dir()):
+    if root in (Path("/"), get_home_dir()):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
     client.health()  # fail before archiving a large tree if the daemon is not running
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
-        excluded = pack_for_run(root, tar, workflow, True) if workflow else pack_source(root, tar).left_out
+        excluded = pack_for_run(root, tar, workflow, True) if workflow else pack_source(root, tar).skipped
         for name in excluded:
             on_warning(f"excluded from the source tree: {name}")
         return client.upload(tar)

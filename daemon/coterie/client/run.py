@@ -4,13 +4,13 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import lines_of
+from coterie.client.calls.connection import iter_lines
 from coterie.formats.documents import RunDocument
 
 if TYPE_CHECKING:
     from coterie.engine.model import WorkflowSpec
 
-ENDED: Final = frozenset({"success", "failure", "cancelled"})
+FINISHED_STATUSES: Final = frozenset({"success", "failure", "cancelled"})
 
 
 class RunFailed(Exception):
@@ -60,23 +60,23 @@ class Run:
     @property
     def done(self) -> bool:
         """Whether the run has succeeded, failed or been cancelled."""
-        return self.status in ENDED
+        return self.status in FINISHED_STATUSES
 
     @property
     def outputs(self) -> Mapping[str, Any]:
         """The workflow's outputs so far. For a GitHub Actions file, each job's outputs by job ID."""
         if self._spec is None:
             return {job["id"]: job["outputs"] for job in self.document["jobs"] if job["outputs"]}
-        from coterie.engine.spread.document import outputs_of
+        from coterie.engine.distributed.document import read_outputs
 
-        return outputs_of(self.document, self._spec, self._placement)
+        return read_outputs(self.document, self._spec, self._placement)
 
     @property
     def results(self) -> Mapping[str, Any]:
         """The results of completed steps, by step ID."""
-        from coterie.engine.spread.document import results_of
+        from coterie.engine.distributed.document import read_results
 
-        return results_of(self.document)
+        return read_results(self.document)
 
     @property
     def errors(self) -> Mapping[str, str]:
@@ -131,4 +131,4 @@ class Run:
 
     def logs(self, step: str, *, attempt: int | None = None, follow: bool = False) -> Iterator[str]:
         """Yield a step's log lines from the peer that ran it. With `follow`, continue until the step ends."""
-        return lines_of(self._calls.log(self.id, step, attempt, follow))
+        return iter_lines(self._calls.log(self.id, step, attempt, follow))

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, Final, Required, TypedDict, get_args
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie_protocols.clock.ops import Missed, Overlap
+    from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
-FIELDS: Final = ("minute", "hour", "day of month", "month", "day of week")
-EXAMPLE: Final = "'0 3 * * *' runs daily at 03:00"
+CRON_FIELDS: Final = ("minute", "hour", "day of month", "month", "day of week")
+CRON_EXAMPLE: Final = "'0 3 * * *' runs daily at 03:00"
 
 
 class ScheduleOptions(TypedDict, total=False):
@@ -23,8 +23,8 @@ class ScheduleOptions(TypedDict, total=False):
     runs_on: str | Sequence[str]
     python: str | os.PathLike[str] | None
     env: Mapping[str, str] | None
-    missed: "Missed"
-    overlap: "Overlap"
+    missed: "MissedRunPolicy"
+    overlap: "OverlapPolicy"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,76 +36,79 @@ class Schedule:
     labels: tuple[str, ...]
     python: str | None
     env: Mapping[str, str]
-    missed: "Missed"
-    overlap: "Overlap"
+    missed: "MissedRunPolicy"
+    overlap: "OverlapPolicy"
 
 
-def schedule_of(options: ScheduleOptions) -> Schedule:
+def parse_schedule(options: ScheduleOptions) -> Schedule:
     """Parse the options. Raise UserError with the name of the invalid argument and a suggested fix."""
-    from coterie_protocols.clock.ops import Missed, Overlap
+    from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
     unknown = sorted(options.keys() - ScheduleOptions.__annotations__.keys())
     if unknown:
-        raise _wrong(
+        raise _build_error(
             f"unknown argument {unknown[0]}=", f"valid arguments: {', '.join(ScheduleOptions.__annotations__)}"
         )
-    labels = _texts("runs_on", options.get("runs_on", ()), "a machine label, such as 'gpu'")
+    labels = _parse_strings("runs_on", options.get("runs_on", ()), "a machine label, such as 'gpu'")
     python = options.get("python")
     return Schedule(
-        crons=_crons(options.get("cron", ())),
-        timezone=_timezone(options.get("timezone") or ""),
+        crons=_parse_crons(options.get("cron", ())),
+        timezone=_parse_timezone(options.get("timezone") or ""),
         labels=labels,
-        python=None if python is None else _python(python, bool(labels)),
-        env=_env(options.get("env") or {}),
-        missed=_one_of("missed", options.get("missed", "latest"), get_args(Missed)),
-        overlap=_one_of("overlap", options.get("overlap", "allow"), get_args(Overlap)),
+        python=None if python is None else _parse_interpreter(python, bool(labels)),
+        env=_parse_env(options.get("env") or {}),
+        missed=_parse_choice("missed", options.get("missed", "latest"), get_args(MissedRunPolicy)),
+        overlap=_parse_choice("overlap", options.get("overlap", "allow"), get_args(OverlapPolicy)),
     )
 
 
-def _wrong(message: str, hint: str) -> UserError:
+def _build_error(message: str, hint: str) -> UserError:
     return UserError(f"register: {message}", hint)
 
 
-def _texts(argument: str, value: object, expected: str) -> tuple[str, ...]:
+def _parse_strings(argument: str, value: object, expected: str) -> tuple[str, ...]:
     items = (value,) if isinstance(value, str) or not isinstance(value, Iterable) else tuple(value)
     for item in items:
         if not isinstance(item, str) or not item:
-            raise _wrong(f"{argument} cannot be {item!r}", f"pass {expected}; use a list for several")
+            raise _build_error(f"{argument} cannot be {item!r}", f"pass {expected}; use a list for several")
     return items
 
 
-def _crons(value: object) -> tuple[str, ...]:
-    from coterie_protocols.scheduling.cron import schedule_problem
+def _parse_crons(value: object) -> tuple[str, ...]:
+    from coterie_protocols.scheduling.cron import check_schedule
 
-    expressions = _texts("cron", value, f"a cron expression: {EXAMPLE}")
+    expressions = _parse_strings("cron", value, f"a cron expression: {CRON_EXAMPLE}")
     if not expressions:
-        raise _wrong("cron= is required", f"add cron='0 3 * * *': {EXAMPLE}")
+        raise _build_error("cron= is required", f"add cron='0 3 * * *': {CRON_EXAMPLE}")
     schedules = [cron.split() for cron in expressions]
     for cron, fields in zip(expressions, schedules, strict=True):
-        if len(fields) != len(FIELDS):
-            raise _wrong(f"invalid cron={cron!r}", f"expected five fields ({', '.join(FIELDS)}): {EXAMPLE}")
-        for index, (name, field) in enumerate(zip(FIELDS, fields, strict=True)):
-            if schedule_problem(" ".join([*["*"] * index, field, *["*"] * (len(FIELDS) - index - 1)])):
-                raise _wrong(
-                    f"cron={cron!r}: invalid {name} {field!r}", f"the fields are {', '.join(FIELDS)}: {EXAMPLE}"
+        if len(fields) != len(CRON_FIELDS):
+            raise _build_error(
+                f"invalid cron={cron!r}", f"expected five fields ({', '.join(CRON_FIELDS)}): {CRON_EXAMPLE}"
+            )
+        for index, (name, field) in enumerate(zip(CRON_FIELDS, fields, strict=True)):
+            if check_schedule(" ".join([*["*"] * index, field, *["*"] * (len(CRON_FIELDS) - index - 1)])):
+                raise _build_error(
+                    f"cron={cron!r}: invalid {name} {field!r}",
+                    f"the fields are {', '.join(CRON_FIELDS)}: {CRON_EXAMPLE}",
                 )
     return tuple(" ".join(fields) for fields in schedules)
 
 
-def _timezone(value: object) -> str:
-    from coterie_protocols.scheduling.cron import schedule_problem
+def _parse_timezone(value: object) -> str:
+    from coterie_protocols.scheduling.cron import check_schedule
 
     name = str(value)
-    if not name or (isinstance(value, str) and not schedule_problem("* * * * *", name)):
+    if not name or (isinstance(value, str) and not check_schedule("* * * * *", name)):
         return name
-    suggestion = _zone_like(name)
+    suggestion = _suggest_timezone(name)
     hint = (
         f"use timezone={suggestion!r}" if suggestion else "use an IANA time zone name, such as timezone='Europe/Berlin'"
     )
-    raise _wrong(f"timezone={value!r} is not a valid time zone", hint)
+    raise _build_error(f"timezone={value!r} is not a valid time zone", hint)
 
 
-def _zone_like(name: str) -> str | None:
+def _suggest_timezone(name: str) -> str | None:
     """Suggest a zone, such as `Europe/Berlin` for "Berlin" or "europe/berln". Abbreviations do not match."""
     from zoneinfo import available_timezones
 
@@ -118,30 +121,32 @@ def _zone_like(name: str) -> str | None:
     return zones[matches[0]] if matches else None
 
 
-def _python(value: Any, is_remote: bool) -> str:
+def _parse_interpreter(value: Any, is_remote: bool) -> str:
     try:
         path = os.fspath(value)
     except TypeError:
         path = ""
     if not isinstance(path, str) or not path:
-        raise _wrong(f"python={value!r} is not a path", "pass the path of an interpreter: '/opt/etl/bin/python'")
+        raise _build_error(f"python={value!r} is not a path", "pass the path of an interpreter: '/opt/etl/bin/python'")
     if os.path.isabs(path) and not is_remote and not os.path.exists(path):
-        raise _wrong(f"python={path!r} does not exist on this machine", "omit it to use the current interpreter")
+        raise _build_error(f"python={path!r} does not exist on this machine", "omit it to use the current interpreter")
     return path
 
 
-def _env(env: object) -> dict[str, str]:
+def _parse_env(env: object) -> dict[str, str]:
     if not isinstance(env, Mapping):
-        raise _wrong(f"env={env!r} is not a mapping", "use env={'NAME': 'value'}")
+        raise _build_error(f"env={env!r} is not a mapping", "use env={'NAME': 'value'}")
     for name, value in env.items():
         if not isinstance(name, str) or not name or "=" in name:
-            raise _wrong(f"env={{{name!r}: ...}} has an invalid variable name", "use env={'NAME': 'value'}")
+            raise _build_error(f"env={{{name!r}: ...}} has an invalid variable name", "use env={'NAME': 'value'}")
         if not isinstance(value, str | int | float):
-            raise _wrong(f"env={{{name!r}: {value!r}}} is not a string", f"use env={{{name!r}: {str(value or '')!r}}}")
+            raise _build_error(
+                f"env={{{name!r}: {value!r}}} is not a string", f"use env={{{name!r}: {str(value or '')!r}}}"
+            )
     return dict(env)
 
 
-def _one_of(argument: str, value: Any, choices: tuple[str, ...]) -> Any:
+def _parse_choice(argument: str, value: Any, choices: tuple[str, ...]) -> Any:
     if value not in choices:
-        raise _wrong(f"{argument}={value!r} is invalid", f"use one of {', '.join(map(repr, choices))}")
+        raise _build_error(f"{argument}={value!r} is invalid", f"use one of {', '.join(map(repr, choices))}")
     return value

@@ -6,17 +6,17 @@ from traceback import print_exception
 from typing import Any
 
 from coterie.client.calls.client import Client
-from coterie.client.calls.client_tasks import LOOK_S
-from coterie.client.calls.connection import DaemonNotRunning, Refused, StreamEnded
-from coterie.client.run import ENDED
+from coterie.client.calls.client_tasks import LONG_POLL_S
+from coterie.client.calls.connection import DaemonNotRunning, RequestRejected, StreamEnded
+from coterie.client.run import FINISHED_STATUSES
 from coterie.formats.documents import TaskDocument
 
 REASON_CHARS_MAX = 512
-NOT_YOURS = "not-your-task"
-RETURN_S = 120.0
+TASK_LOST_CODE = "not-your-task"
+RECONNECT_TIMEOUT_S = 120.0
 """How long a worker waits for the daemon to restart."""
-LOOK_AGAIN_S = 0.5
-ENDLESS_S = 86_400.0
+RECONNECT_INTERVAL_S = 0.5
+REQUEST_WAIT_S_MAX = 86_400.0
 """The longest wait of a single request. An unlimited wait repeats the request."""
 
 
@@ -76,7 +76,7 @@ class WorkerTask:
     @property
     def done(self) -> bool:
         """Whether the task has succeeded, failed or been cancelled."""
-        return self.status in ENDED
+        return self.status in FINISHED_STATUSES
 
     def refresh(self) -> "WorkerTask":
         """Reload the task from the daemon and return self."""
@@ -90,7 +90,7 @@ class WorkerTask:
         """
         deadline = None if timeout is None else monotonic() + timeout
         while not self.done:
-            remaining_s = LOOK_S if deadline is None else deadline - monotonic()
+            remaining_s = LONG_POLL_S if deadline is None else deadline - monotonic()
             if remaining_s <= 0:
                 raise TimeoutError(f"{self.id} is {self.status} after {timeout:g} s")
             self.document = self._calls.task(self.id, remaining_s)
@@ -115,7 +115,7 @@ class WorkerTask:
             elif isinstance(error, Exception):
                 print_exception(error)
                 self.fail(f"{type(error).__name__}: {error}"[:REASON_CHARS_MAX])
-        except Refused as rejection:
+        except RequestRejected as rejection:
             if not _is_lost(rejection):
                 raise
         return isinstance(error, Exception)  # on SystemExit or KeyboardInterrupt, another worker gets the task
@@ -126,7 +126,7 @@ class WorkerTask:
         """Renew the lease. Raise RequestRejected if this worker no longer holds the task; the worker should then
         stop.
         """
-        self._calls.keep_task(self.id)
+        self._calls.heartbeat_task(self.id)
 
     def complete(self, output: Any = None) -> "WorkerTask":
         """Complete the task with a JSON-serializable `output` and return self.
@@ -146,7 +146,7 @@ class WorkerTask:
 
 
 def _is_lost(error: object) -> bool:
-    return isinstance(error, Refused) and error.code == NOT_YOURS
+    return isinstance(error, RequestRejected) and error.code == TASK_LOST_CODE
 
 
 def next_task(
@@ -160,16 +160,18 @@ def next_task(
     deadline = None if wait is None else monotonic() + wait
     lost_at = float("-inf")
     while True:
-        remaining_s = ENDLESS_S if deadline is None else max(0.0, deadline - monotonic())
+        remaining_s = REQUEST_WAIT_S_MAX if deadline is None else max(0.0, deadline - monotonic())
         try:
-            document = calls.next_task(request, min(remaining_s, ENDLESS_S))
+            document = calls.next_task(request, min(remaining_s, REQUEST_WAIT_S_MAX))
         except (StreamEnded, DaemonNotRunning) as error:
             lost_at = monotonic() if isinstance(error, StreamEnded) else lost_at
-            if monotonic() - lost_at > RETURN_S or not remaining_s:
+            if monotonic() - lost_at > RECONNECT_TIMEOUT_S or not remaining_s:
                 raise
-            sleep(LOOK_AGAIN_S)  # the daemon may be restarting, and polling is the only way to detect its return
+            sleep(
+                RECONNECT_INTERVAL_S
+            )  # the daemon may be restarting, and polling is the only way to detect its return
             continue
         if document is not None:
             return WorkerTask(calls, document)
-        if remaining_s < ENDLESS_S:
+        if remaining_s < REQUEST_WAIT_S_MAX:
             return None

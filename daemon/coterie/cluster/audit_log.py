@@ -8,12 +8,12 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
-from coterie.system.disk import disk_errors, write_file_durably
-from coterie.system.wall_clock import rfc3339
-from coterie_protocols.workflow.known_contexts import ORIGIN
+from coterie.system.disk import translate_disk_errors, write_file_durably
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 
 if TYPE_CHECKING:
-    from coterie.runner.jobs.job_runner import JobWork
+    from coterie.runner.jobs.job_runner import JobRequest
 
 FILE: Final = "served-jobs.jsonl"
 BYTES_MAX: Final = 4 * 1024 * 1024
@@ -40,56 +40,56 @@ class ServedJob:
     secrets: tuple[str, ...]
 
 
-class ServedJobs:
+class JobAuditLog:
     """A JSON Lines file with one job per line. The first line holds the time since which the log is complete."""
 
     def __init__(self, file: Path, wall_ms: Callable[[], int]) -> None:
         """Create the file if it does not exist. May raise DiskFailed."""
         self._file = file
         self._wall_ms = wall_ms
-        with disk_errors(file):
+        with translate_disk_errors(file):
             if not file.exists():
-                self._write(rfc3339(wall_ms()), b"")
+                self._write(format_rfc3339(wall_ms()), b"")
             elif not file.read_bytes().endswith(b"\n"):
                 self._append(b"\n")  # Terminate a line that was truncated by a power failure.
 
     @classmethod
-    def below(cls, data_dir: Path, wall_ms: Callable[[], int]) -> Self:
+    def in_directory(cls, data_dir: Path, wall_ms: Callable[[], int]) -> Self:
         """Open the audit log in a daemon's data directory."""
         return cls(data_dir / FILE, wall_ms)
 
-    def begin(self, work: "JobWork") -> None:
+    def record(self, work: "JobRequest") -> None:
         """Record a job before its first step. If this raises DiskFailed, the job must not run."""
-        context, git = work.setting, work.setting.submission.git
+        context, git = work.config, work.config.submission.git
         job = ServedJob(
-            at=rfc3339(self._wall_ms()),
+            at=format_rfc3339(self._wall_ms()),
             run=context.task.run,
             job=context.task.task,
             attempt=context.task.attempt,
             owners=context.task.owners,
             workflow=context.submission.plan.name,
             event=context.submission.event,
-            repository=git.get(ORIGIN) or git.get("repository", ""),
+            repository=git.get(ORIGIN_KEY) or git.get("repository", ""),
             ref=git.get("ref", ""),
             secrets=tuple(sorted(name for name, value in context.secrets.items() if value)),
         )
-        with disk_errors(self._file):
+        with translate_disk_errors(self._file):
             self._append(json.dumps(asdict(job)).encode() + b"\n")
             if self._file.stat().st_size > BYTES_MAX:
-                self._forget_half()
+                self._drop_older_half()
 
-    def newest(self, since: str, count_max: int) -> tuple[ServedJob, ...]:
+    def list_recent(self, since: str, count_max: int) -> tuple[ServedJob, ...]:
         """Return up to `count_max` jobs that started at or after `since`, newest first."""
-        with disk_errors(self._file):
-            jobs = [job for job in self._jobs() if job.at >= since]
+        with translate_disk_errors(self._file):
+            jobs = [job for job in self._read_jobs() if job.at >= since]
         return tuple(islice(reversed(jobs), count_max))
 
-    def kept_since(self) -> str:
+    def read_start_time(self) -> str:
         """Return the time since which the log is complete."""
-        with disk_errors(self._file), self._file.open("rb") as file:
+        with translate_disk_errors(self._file), self._file.open("rb") as file:
             return str(json.loads(file.readline())["kept_since"])
 
-    def _jobs(self) -> Iterator[ServedJob]:
+    def _read_jobs(self) -> Iterator[ServedJob]:
         for line in self._file.read_bytes().splitlines()[1:]:
             with suppress(ValueError, TypeError, KeyError):  # Skip truncated lines.
                 record = json.loads(line)
@@ -99,7 +99,7 @@ class ServedJobs:
         with self._file.open("ab") as file:
             file.write(data)
 
-    def _forget_half(self) -> None:
+    def _drop_older_half(self) -> None:
         data = self._file.read_bytes()
         newer_half = data[data.index(b"\n", len(data) // 2) + 1 :]
         self._write(json.loads(newer_half[: newer_half.index(b"\n")])["at"], newer_half)

@@ -11,20 +11,20 @@ from typing import Final, Literal, cast, get_args
 import trio
 
 from coterie.cluster.interface import Values
-from coterie.cluster.members.invitations import Terms, contacts_of, make_invitation
-from coterie.cluster.members.left_behind import hindrance, outdated
+from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
+from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.runs.approving import KeptEnvironments, approvals_wanted, tasks_to_decide
+from coterie.cluster.runs.approvals import EnvironmentService, find_runs_awaiting_approval, find_tasks_to_approve
 from coterie.cluster.runs.logs import RunLogs
-from coterie.cluster.runs.missing_blobs import GoneFiles
-from coterie.cluster.runs.rerunning import Repeater, kept_blobs
-from coterie.cluster.runs.steps import steps_of_run, without_summaries
-from coterie.cluster.runs.submitting import Submitter, require_takers
-from coterie.cluster.secrets.value_store import KeptValues
+from coterie.cluster.runs.missing_blobs import MissingBlobErrors
+from coterie.cluster.runs.reruns import RerunPlanner, list_reused_blobs
+from coterie.cluster.runs.steps import fetch_run_steps, strip_summaries
+from coterie.cluster.runs.submission import Submitter, require_capacity
+from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.store_verification import verify
-from coterie.cluster.tasks.tasks import task_status
+from coterie.cluster.tasks.tasks import get_task_status
 from coterie.cluster.tasks.views import TaskStatus
-from coterie.cluster.view_building import clock_view, member_view, run_view, with_peer_book
+from coterie.cluster.view_builders import add_address_book_data, build_clock_view, build_member_view, build_run_view
 from coterie.cluster.views import (
     ArtifactView,
     ClockView,
@@ -39,31 +39,31 @@ from coterie.cluster.views import (
     StatusView,
     VerifyView,
 )
-from coterie.formats.artifact_file import artifact_number
+from coterie.formats.artifact_file import compute_artifact_id
 from coterie.network.report import NetworkCounters
-from coterie.peer.copies import Copies
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.fetch_server import read_blob
 from coterie.peer.peer import Peer
-from coterie.peer.serving import read_blob
 from coterie.ports.blobs import Blobs
 from coterie.ports.events import Store
 from coterie.ports.network import KnownPeer, Network
 from coterie.ports.tasks import Logs
-from coterie.retention.needed import KEPT_RUNS
+from coterie.retention.gc_roots import PINNED_RUNS
 from coterie.retention.views import KeptRunView
-from coterie.system.wall_clock import rfc3339, unix_ms
+from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import LABELS_MAX, ROLES, Artifact, Role, RunId
-from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, names_like
+from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, suggest_names
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.workers import is_for_workers, is_task
+from coterie_protocols.scheduling.workers import is_for_workers, is_user_task
 
 CANDIDATES_SHOWN_MAX: Final = 5
 INVITE_VALID_S_MAX: Final = 366 * 24 * 3600.0
 
 
 @dataclass(slots=True)
-class Service:
+class DaemonService:
     """Implements `interface.Daemon` with the components that `coterie.app` assembles. The protocol documents the
     methods.
     """
@@ -75,21 +75,21 @@ class Service:
     store: Store
     network: Network
     blobs: Blobs
-    logs_here: Logs
-    copies: Copies
-    values: KeptValues
+    local_logs: Logs
+    blob_fetcher: BlobFetcher
+    values: ValueStores
     submitter: Submitter
     stopping: trio.Event
     started_at: float
-    count_network: Callable[[], NetworkCounters] | None = None
+    get_network_counters: Callable[[], NetworkCounters] | None = None
     find_peer: Callable[[PeerId], KnownPeer | None] = lambda _: None
     """Looks up a peer in the address book."""
     isolation: IsolationView | None = None
-    found_bytes: Callable[[], int] = lambda: 0
+    get_legacy_bytes: Callable[[], int] = lambda: 0
     """Returns the size of the data left by an earlier release, which is retained until the owner opts in to
     retention.
     """
-    page_address: Callable[[], str] = lambda: ""
+    get_dashboard_address: Callable[[], str] = lambda: ""
 
     @property
     def _replica(self) -> Replica:
@@ -97,10 +97,10 @@ class Service:
 
     # -- queries --------------------------------------------------------------------------------------------------
 
-    def status(self) -> StatusView:
+    def get_status(self) -> StatusView:
         """Return a summary of the daemon's state."""
         replica = self._replica
-        statuses = [replica.runs.status(run) for run in replica.runs.workflow_runs]
+        statuses = [replica.runs.get_status(run) for run in replica.runs.workflow_runs]
         return StatusView(
             peer=replica.me,
             name=self.name,
@@ -110,7 +110,7 @@ class Service:
             pid=os.getpid(),
             uptime_s=round(trio.current_time() - self.started_at, 3),
             roles=tuple(sorted(replica.members[replica.me].roles)) if replica.me in replica.members else (),
-            labels=tuple(sorted(replica.capacity.labels_of(replica.me))),
+            labels=tuple(sorted(replica.capacity.get_labels(replica.me))),
             slots=replica.local.slots,
             free=replica.local.free_slots,
             draining=replica.local.is_drain_requested,
@@ -125,110 +125,110 @@ class Service:
             running=tuple(f"{run}/{task}" for run, task in replica.local.jobs),
             data_dir=str(self.data_dir),
             isolation=self.isolation,
-            approvals=tuple(approvals_wanted(replica)),
+            approvals=tuple(find_runs_awaiting_approval(replica)),
             kept_for=tuple(
-                KeptView(peer, replica.members.name_of(peer), size)
-                for peer, size in self.copies.quotas.shown().items()
+                KeptView(peer, replica.members.get_name(peer), size)
+                for peer, size in self.blob_fetcher.quotas.get_all_usage().items()
                 if peer in replica.members
             ),
-            kept_bytes_max=self.copies.quotas.bytes_max,
-            found_bytes=self.found_bytes(),
-            tasks={status: count for status, count in self._tasks().items() if count},
+            kept_bytes_max=self.blob_fetcher.quotas.bytes_max,
+            found_bytes=self.get_legacy_bytes(),
+            tasks={status: count for status, count in self._count_tasks().items() if count},
             workers=self.peer.workers.count(),
-            duties=self.peer.workers.duties(),
-            dashboard=self.page_address(),
-            outdated=tuple(outdated(replica).values()),
-            old_runs=hindrance(replica) or "",
+            duties=self.peer.workers.list_singletons(),
+            dashboard=self.get_dashboard_address(),
+            outdated=tuple(describe_outdated_members(replica).values()),
+            old_runs=describe_pruning_blocker(replica) or "",
         )
 
-    def _tasks(self) -> Mapping[str, int]:
+    def _count_tasks(self) -> Mapping[str, int]:
         """Return the number of worker tasks by status."""
         runs = self._replica.runs
-        statuses = [task_status(run, runs) for run in runs.all if is_task(run)]
+        statuses = [get_task_status(run, runs) for run in runs.all if is_user_task(run)]
         return {status: statuses.count(status) for status in get_args(TaskStatus)}
 
-    def members(self) -> tuple[MemberView, ...]:
+    def list_members(self) -> tuple[MemberView, ...]:
         """Return the members, starting with this peer."""
         replica, connected, now = self._replica, self.network.connected(), trio.current_time()
         peers = sorted(replica.members, key=lambda peer: (peer != replica.me, peer))
-        free = replica.capacity.free_slots()
-        views = [member_view(replica, peer, now, connected, self.name, free.get(peer, 0)) for peer in peers]
+        free = replica.capacity.count_free_slots()
+        views = [build_member_view(replica, peer, now, connected, self.name, free.get(peer, 0)) for peer in peers]
         return tuple(
-            with_peer_book(view, known_peer) if (known_peer := self.find_peer(PeerId(view.peer))) else view
+            add_address_book_data(view, known_peer) if (known_peer := self.find_peer(PeerId(view.peer))) else view
             for view in views
         )
 
-    def shared_invitations(self) -> tuple[SharedInvitationView, ...]:
+    def list_overused_invitations(self) -> tuple[SharedInvitationView, ...]:
         """Return the invitations that admitted more machines than they allow."""
-        groups = self._replica.coterie.overused_invitations()
+        groups = self._replica.coterie.find_overused_invitations()
         return tuple(
             SharedInvitationView(group[0].uses, tuple(sorted(member.peer for member in group))) for group in groups
         )
 
-    def former_members(self) -> tuple[FormerMemberView, ...]:
+    def list_former_members(self) -> tuple[FormerMemberView, ...]:
         """Return the machines that left or were removed, most recent first."""
         former = sorted(self._replica.members.former.values(), key=lambda removal: removal.time_ms, reverse=True)
         return tuple(
             FormerMemberView(
                 removal.member.peer,
-                self._replica.members.name_of(removal.member.peer),
+                self._replica.members.get_name(removal.member.peer),
                 removal.by,
-                rfc3339(removal.time_ms),
+                format_rfc3339(removal.time_ms),
                 removal.reason,
             )
             for removal in former
         )
 
-    def clock(self) -> ClockView:
+    def get_clock(self) -> ClockView:
         """Return the heads, frontier and digest of this peer's clock."""
-        return replace(clock_view(self._replica), held_up_by=hindrance(self._replica))
+        return replace(build_clock_view(self._replica), held_up_by=describe_pruning_blocker(self._replica))
 
-    def runs(self, limit: int) -> tuple[RunView, ...]:
+    def list_runs(self, limit: int) -> tuple[RunView, ...]:
         """Return up to `limit` runs, newest first."""
         runs = self._replica.runs.workflow_runs
-        runs = sorted(runs, key=_submitted_ms, reverse=True)[:limit]
-        return tuple(self._view(run) for run in runs)
+        runs = sorted(runs, key=_get_submitted_ms, reverse=True)[:limit]
+        return tuple(self._build_view(run) for run in runs)
 
     def run(self, prefix: str) -> RunView:
         """Return a run. May raise NotFound."""
-        return self._view(self._find(prefix))
+        return self._build_view(self._find_run(prefix))
 
-    async def steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
+    async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
         """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
-        jobs = await steps_of_run(self._find(prefix), self._replica.runs, self.blobs, self.copies)
-        return jobs if summaries else without_summaries(jobs)
+        jobs = await fetch_run_steps(self._find_run(prefix), self._replica.runs, self.blobs, self.blob_fetcher)
+        return jobs if summaries else strip_summaries(jobs)
 
-    def artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
+    def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
         """Return the artifacts that a run has produced so far. May raise NotFound."""
         return tuple(
-            ArtifactView(artifact.name, artifact_number(artifact), artifact.size_bytes, artifact.blob)
-            for artifact in self._artifacts(self._find(prefix))
+            ArtifactView(artifact.name, compute_artifact_id(artifact), artifact.size_bytes, artifact.blob)
+            for artifact in self._find_artifacts(self._find_run(prefix))
         )
 
     @asynccontextmanager
-    async def artifact(self, prefix: str, name: str) -> AsyncGenerator[AsyncIterator[bytes]]:
+    async def open_artifact(self, prefix: str, name: str) -> AsyncGenerator[AsyncIterator[bytes]]:
         """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
-        run = self._find(prefix)
-        artifacts = {artifact.name: artifact for artifact in self._artifacts(run)}
+        run = self._find_run(prefix)
+        artifacts = {artifact.name: artifact for artifact in self._find_artifacts(run)}
         if name not in artifacts:
-            raise NotFound(f"the run has no artifact {name!r}", names_like(name, artifacts))
-        workers = {claim.author for task in run.specs for claim in run.claims(task)}
+            raise NotFound(f"the run has no artifact {name!r}", suggest_names(name, artifacts))
+        workers = {claim.author for task in run.specs for claim in run.get_claims(task)}
         try:
-            await self.copies.need((artifacts[name].blob,), sorted(workers))
+            await self.blob_fetcher.require((artifacts[name].blob,), sorted(workers))
         except TryLater:
-            missing_blobs = GoneFiles(self._replica, self.blobs, self.network)
-            raise missing_blobs.error(f"the artifact {name}", artifacts[name].blob, sorted(workers)) from None
+            missing_blobs = MissingBlobErrors(self._replica, self.blobs, self.network)
+            raise missing_blobs.build_error(f"the artifact {name}", artifacts[name].blob, sorted(workers)) from None
         async with aclosing(read_blob(self.blobs, artifacts[name].blob, 0)) as chunks:
             yield chunks
 
-    def _artifacts(self, run: Run) -> tuple[Artifact, ...]:
-        artifacts = self._replica.runs.artifacts(run)
+    def _find_artifacts(self, run: Run) -> tuple[Artifact, ...]:
+        artifacts = self._replica.runs.get_artifacts(run)
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
-    def _view(self, run: Run) -> RunView:
-        return run_view(self._replica, run, self.peer.steps, trio.current_time())
+    def _build_view(self, run: Run) -> RunView:
+        return build_run_view(self._replica, run, self.peer.steps, trio.current_time())
 
-    def _find(self, prefix: str) -> Run:
+    def _find_run(self, prefix: str) -> Run:
         if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:
             return exact
         runs = self._replica.runs.find(prefix)
@@ -236,7 +236,9 @@ class Service:
             return runs[0]
         if not runs:
             horizon_ms = self._replica.log.horizon_ms
-            detail = f"; runs that finished before {rfc3339(horizon_ms)[:10]} have been pruned" if horizon_ms else ""
+            detail = (
+                f"; runs that finished before {format_rfc3339(horizon_ms)[:10]} have been pruned" if horizon_ms else ""
+            )
             detail = "; older runs are still being synchronized" if self._replica.log.is_partial else detail
             raise NotFound(f"run {prefix!r} not found{detail}", "see: coterie workflow list")
         candidates = ", ".join(run.id for run in runs[:CANDIDATES_SHOWN_MAX])
@@ -248,8 +250,8 @@ class Service:
         """Plan, store and announce a run, and return once it is durable. May raise InvalidWorkflow or NotAllowed."""
         self._require_submitter()
         tree = None if source is None else await trio.to_thread.run_sync(self.blobs.put_file, source)
-        submit = await self.submitter.submission(request, tree)
-        require_takers(submit, self._replica)
+        submit = await self.submitter.build_op(request, tree)
+        require_capacity(submit, self._replica)
         return self.run(await self.peer.submit(submit))
 
     def _require_submitter(self) -> None:
@@ -258,49 +260,49 @@ class Service:
                 "this peer does not have the `submit` role", "ask an admin for an invitation with the `submit` role"
             )
 
-    def kept(self, kind: Literal["secrets", "variables"]) -> Values:
+    def get_value_store(self, kind: Literal["secrets", "variables"]) -> Values:
         """Return this machine's store of secrets or variables."""
         return self.values.secrets if kind == "secrets" else self.values.variables
 
     async def rerun(self, prefix: str, request: RerunRequest) -> RunView:
         """Resubmit a finished run, and return the new run once it is durable. May raise UserError."""
         self._require_submitter()
-        if is_for_workers(self._find(prefix)):
+        if is_for_workers(self._find_run(prefix)):
             raise UserError("a worker task cannot be rerun", "submit a new task: coterie task submit --help")
-        planner = Repeater(self.key, self._replica, self.blobs, self.copies, self.values)
-        submit = await planner.submission(self._find(prefix), request)
-        require_takers(submit, self._replica)
-        new_run = self._find(await self.peer.submit(submit))
-        self.copies.want(
-            kept_blobs(new_run, self._replica.runs), ()
+        planner = RerunPlanner(self.key, self._replica, self.blobs, self.blob_fetcher, self.values)
+        submit = await planner.build_op(self._find_run(prefix), request)
+        require_capacity(submit, self._replica)
+        new_run = self._find_run(await self.peer.submit(submit))
+        self.blob_fetcher.prefetch(
+            list_reused_blobs(new_run, self._replica.runs), ()
         )  # Keep local copies, as for every run submitted here.
-        return self._view(new_run)
+        return self._build_view(new_run)
 
     async def cancel(self, prefix: str, reason: str) -> RunView:
         """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""
-        run = self._find(prefix)
+        run = self._find_run(prefix)
         if not self._replica.runs.has_ended(run):
             await self.peer.cancel(run.id, reason)
-        return self._view(run)
+        return self._build_view(run)
 
-    async def keep(self, prefix: str, keep: bool) -> KeptRunView:
+    async def set_pinned(self, prefix: str, keep: bool) -> KeptRunView:
         """Pin or unpin a run on all members. May raise NotFound or NotAllowed."""
-        run = self._find(prefix)
+        run = self._find_run(prefix)
         self._require_submitter()
-        await self.peer.note(KEPT_RUNS, {run.id: "kept" if keep else ""})
+        await self.peer.write_notes(PINNED_RUNS, {run.id: "kept" if keep else ""})
         return KeptRunView(run.id, keep)
 
     async def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunView:
         """Approve or reject the jobs that are waiting for this peer's approval. May raise UserError."""
-        run = self._find(prefix)
-        for task in tasks_to_decide(self._replica, run, job):
+        run = self._find_run(prefix)
+        for task in find_tasks_to_approve(self._replica, run, job):
             await self.peer.decide(run.id, task, reject, comment)
-        return self._view(run)
+        return self._build_view(run)
 
     @property
-    def environments(self) -> KeptEnvironments:
+    def environments(self) -> EnvironmentService:
         """The environment protection rules that are stored on this machine."""
-        return KeptEnvironments(self.values.environments, self._replica)
+        return EnvironmentService(self.values.environments, self._replica)
 
     def invite(
         self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, invitee: str = ""
@@ -310,7 +312,7 @@ class Service:
         """
         if not self._replica.local.may("admin"):
             raise NotAllowed("only an admin can create invitations", "ask an admin to run: coterie invite")
-        if (key := self._replica.coterie.inviting_key()) is None:
+        if (key := self._replica.coterie.get_issuer_key()) is None:
             raise NotAllowed(
                 "this machine cannot create invitations: the admin that promoted it could not delegate that permission",
                 "run `coterie invite` on that admin's machine or on another admin's",
@@ -323,30 +325,30 @@ class Service:
                 "see: coterie invite --help",
             )
         connected_members = sorted(self.network.connected() & self._replica.members.keys())
-        contacts = contacts_of(
+        contacts = select_contacts(
             self.key.peer_id, self.network.addresses(), filter(None, map(self.find_peer, connected_members))
         )
-        terms = Terms(cast(tuple[Role, ...], roles), labels, uses, unix_ms() + int(valid_s * 1000))
+        terms = InvitationTerms(cast(tuple[Role, ...], roles), labels, uses, unix_ms() + int(valid_s * 1000))
         return make_invitation(key, self._replica, terms, contacts, invitee)
 
     async def verify(self) -> VerifyView:
         """Verify every stored event and compare the state digests."""
         return await verify(self._replica, self.store)
 
-    def metrics(self) -> bytes:
+    def render_metrics(self) -> bytes:
         """Return the daemon's metrics in the Prometheus text format."""
         replica, metrics = self._replica, self.peer.metrics
-        metrics.clock(replica.log.event_count, replica.log.pending_count, len(replica.log.heads))
-        metrics.peers(len(replica.members), len(self.network.connected() & replica.members.keys()))
-        statuses = [replica.runs.status(run) for run in replica.runs.workflow_runs]
-        metrics.runs({status: statuses.count(status) for status in get_args(RunStatus)})
-        metrics.workers(self.peer.workers.count(), self._tasks())
-        metrics.inbox(self.peer.inbox_depth())
-        if self.count_network is not None:
-            metrics.network(self.count_network())
-        return metrics.exposition()
+        metrics.set_clock_stats(replica.log.event_count, replica.log.pending_count, len(replica.log.heads))
+        metrics.set_peer_counts(len(replica.members), len(self.network.connected() & replica.members.keys()))
+        statuses = [replica.runs.get_status(run) for run in replica.runs.workflow_runs]
+        metrics.set_run_counts({status: statuses.count(status) for status in get_args(RunStatus)})
+        metrics.set_worker_counts(self.peer.workers.count(), self._count_tasks())
+        metrics.set_inbox_depth(self.peer.inbox_depth())
+        if self.get_network_counters is not None:
+            metrics.set_network_counters(self.get_network_counters())
+        return metrics.render()
 
-    def changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
+    def watch_changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
         """Watch for changes. The iterator yields the ID of a changed run, or None for any other change."""
         return self.peer.changes.watch()
 
@@ -354,20 +356,20 @@ class Service:
         """Start a graceful shutdown."""
         self.stopping.set()
 
-    def logs(
+    def open_log(
         self, prefix: str, job: str, attempt: int | None, offset: int, follow: bool
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Stream a job's log from any peer that has it. `attempt` defaults to the effective one. May raise NotFound."""
-        return self._logs.read(self._find(prefix), job, attempt, offset, follow)
+        return self._logs.read(self._find_run(prefix), job, attempt, offset, follow)
 
     def has_log(self, prefix: str, job: str) -> bool:
         """Return whether a job's log is stored on this machine. May raise NotFound."""
-        return self._logs.is_here(self._find(prefix), job)
+        return self._logs.is_local(self._find_run(prefix), job)
 
     @property
     def _logs(self) -> RunLogs:
-        return RunLogs(self._replica, self.logs_here, self.blobs, self.copies, self.network)
+        return RunLogs(self._replica, self.local_logs, self.blobs, self.blob_fetcher, self.network)
 
 
-def _submitted_ms(run: Run) -> int:
+def _get_submitted_ms(run: Run) -> int:
     return run.origin.submitted_ms if run.origin else 0

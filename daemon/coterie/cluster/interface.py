@@ -64,27 +64,27 @@ class Daemon(Protocol):
         """The isolation level of jobs on this machine."""
         ...
 
-    def status(self) -> StatusView:
+    def get_status(self) -> StatusView:
         """Return a summary of the daemon's state."""
         ...
 
-    def members(self) -> tuple[MemberView, ...]:
+    def list_members(self) -> tuple[MemberView, ...]:
         """Return the members, starting with this peer."""
         ...
 
-    def shared_invitations(self) -> tuple[SharedInvitationView, ...]:
+    def list_overused_invitations(self) -> tuple[SharedInvitationView, ...]:
         """Return the invitations that admitted more machines than they allow."""
         ...
 
-    def former_members(self) -> tuple[FormerMemberView, ...]:
+    def list_former_members(self) -> tuple[FormerMemberView, ...]:
         """Return the machines that left or were removed, most recent first."""
         ...
 
-    def clock(self) -> ClockView:
+    def get_clock(self) -> ClockView:
         """Return the heads, frontier and digest of this peer's clock."""
         ...
 
-    def runs(self, limit: int) -> tuple[RunView, ...]:
+    def list_runs(self, limit: int) -> tuple[RunView, ...]:
         """Return up to `limit` runs, newest first."""
         ...
 
@@ -92,15 +92,15 @@ class Daemon(Protocol):
         """Return a run. May raise NotFound."""
         ...
 
-    async def steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
+    async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
         """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
         ...
 
-    def artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
+    def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
         """Return the artifacts that a run has produced so far. May raise NotFound."""
         ...
 
-    def artifact(self, prefix: str, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+    def open_artifact(self, prefix: str, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
         ...
 
@@ -116,7 +116,7 @@ class Daemon(Protocol):
         """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""
         ...
 
-    async def keep(self, prefix: str, keep: bool) -> KeptRunView:
+    async def set_pinned(self, prefix: str, keep: bool) -> KeptRunView:
         """Pin or unpin a run. All members retain the data of pinned runs. May raise NotFound or NotAllowed."""
         ...
 
@@ -132,7 +132,7 @@ class Daemon(Protocol):
         """Verify every stored event and compare the state digests."""
         ...
 
-    def kept(self, kind: Literal["secrets", "variables"]) -> Values:
+    def get_value_store(self, kind: Literal["secrets", "variables"]) -> Values:
         """Return this machine's store of secrets or variables."""
         ...
 
@@ -141,18 +141,18 @@ class Daemon(Protocol):
         """The environment protection rules that are stored on this machine."""
         ...
 
-    def metrics(self) -> bytes:
+    def render_metrics(self) -> bytes:
         """Return the daemon's metrics in the Prometheus text format."""
         ...
 
-    def changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
+    def watch_changes(self) -> AbstractContextManager[AsyncIterator[str | None]]:
         """Watch for changes. The iterator yields the ID of a changed run, or None for any other change.
 
         Repeated changes are coalesced for a slow reader, but the latest change is never lost.
         """
         ...
 
-    def logs(
+    def open_log(
         self, prefix: str, job: str, attempt: int | None, offset: int, follow: bool
     ) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Stream a job's log from any peer that has it. May raise NotFound.

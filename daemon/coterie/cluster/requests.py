@@ -10,9 +10,9 @@ from typing import Annotated, ClassVar, Final
 
 from pydantic import ConfigDict, Field, JsonValue
 
-from coterie.formats.request_fields import OPTIONAL, Priority, Short
-from coterie_protocols.clock.ops import INPUTS_MAX, Care, Missed, Overlap, Placement
-from coterie_protocols.workflow.calls import CALLED_MAX
+from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
+from coterie_protocols.clock.ops import INPUTS_MAX, ExecutionGuarantee, MissedRunPolicy, OverlapPolicy, Placement
+from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
 
 GIT_FACTS_MAX: Final = 16
@@ -26,8 +26,8 @@ StepId = Annotated[str, Field(min_length=1, max_length=512)]
 WorkflowText = Annotated[str, Field(max_length=TEXT_CHARS_MAX)]
 
 Payload = Annotated[Mapping[str, JsonValue], OPTIONAL]
-Inputs = Annotated[Mapping[Short, str], Field(max_length=INPUTS_MAX), OPTIONAL]
-GivenValues = Annotated[Mapping[Short, str], Field(max_length=VALUES_MAX), OPTIONAL]
+Inputs = Annotated[Mapping[ShortString, str], Field(max_length=INPUTS_MAX), OPTIONAL]
+ValueOverrides = Annotated[Mapping[ShortString, str], Field(max_length=VALUES_MAX), OPTIONAL]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,17 +48,17 @@ class SubmitRequest:
     inputs: Inputs = field(default_factory=dict[str, str])
     priority: Priority = 3.0
     placement: Placement = "job"
-    care: Care = "normal"
+    care: ExecutionGuarantee = "normal"
     retries: Annotated[int, Field(ge=0, le=100)] = 0
-    source: Short | None = None
+    source: ShortString | None = None
     git: Annotated[
-        Mapping[Short, Annotated[str, Field(max_length=4096)]], Field(max_length=GIT_FACTS_MAX), OPTIONAL
+        Mapping[ShortString, Annotated[str, Field(max_length=4096)]], Field(max_length=GIT_FACTS_MAX), OPTIONAL
     ] = field(default_factory=dict[str, str])
     """Git metadata supplied by the client: sha, ref, ref_name, repository, actor."""
-    secrets: GivenValues = field(default_factory=dict[str, str], repr=False)
+    secrets: ValueOverrides = field(default_factory=dict[str, str], repr=False)
     """Secrets for this run only. Like `variables`, they override the stored values."""
-    variables: GivenValues = field(default_factory=dict[str, str])
-    files: Annotated[Mapping[Short, WorkflowText], Field(max_length=CALLED_MAX), OPTIONAL] = field(
+    variables: ValueOverrides = field(default_factory=dict[str, str])
+    files: Annotated[Mapping[ShortString, WorkflowText], Field(max_length=CALLED_WORKFLOWS_MAX), OPTIONAL] = field(
         default_factory=dict[str, str]
     )
     """The reusable workflows that are called, keyed by reference, such as `./.github/workflows/a.yml`."""
@@ -78,7 +78,7 @@ class RerunRequest:
 
     failed: bool = False
     job: StepId | None = None
-    secrets: GivenValues = field(default_factory=dict[str, str], repr=False)
+    secrets: ValueOverrides = field(default_factory=dict[str, str], repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,8 +91,8 @@ class RegisterRequest:
     submit: SubmitRequest
     name: Annotated[str, Field(max_length=200)] = ""
     """The name of the registration. Defaults to the name of the workflow."""
-    missed: Missed = "latest"
-    overlap: Overlap = "allow"
+    missed: MissedRunPolicy = "latest"
+    overlap: OverlapPolicy = "allow"
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,4 +109,4 @@ class TriggerRequest:
     payload: Payload = field(default_factory=dict[str, JsonValue])
     inputs: Inputs = field(default_factory=dict[str, str])
     changed: Annotated[tuple[str, ...], Field(max_length=PATHS_MAX)] | None = None
-    workflow: Short = ""
+    workflow: ShortString = ""

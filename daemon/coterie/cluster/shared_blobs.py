@@ -7,14 +7,14 @@ from typing import Final, Protocol
 import libipld
 import trio
 
-from coterie.peer.copies import bytes_of_blob
-from coterie.peer.serving import read_blob
+from coterie.peer.blob_fetcher import stream_remote_blob
+from coterie.peer.fetch_server import read_blob
 from coterie.ports.blobs import Blobs
-from coterie.ports.network import Download, Exchange, Network, Unreachable
+from coterie.ports.network import Download, FileDownloader, Network, Unreachable
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.formats.protobuf import DAG_PB_PREFIX, RAW_PREFIX
-from coterie_protocols.formats.unixfs import naming_like
+from coterie_protocols.formats.unixfs import create_hasher_for
 from coterie_protocols.identity import PeerId
 
 SEARCH_S_MAX: Final = 60.0
@@ -31,15 +31,15 @@ class WritableBlobs(Blobs, Protocol):
         """Store a stream and return its CID. Raise BadMessage if it is too large."""
         ...
 
-    def give(self, cids: Iterable[Cid]) -> None:
+    def pin(self, cids: Iterable[Cid]) -> None:
         """Mark blobs as added by the owner of this machine, which exempts them from retention."""
         ...
 
-    def given(self) -> frozenset[Cid]:
+    def get_pinned(self) -> frozenset[Cid]:
         """Return the blobs that the owner of this machine added."""
         ...
 
-    def take_back(self, cid: Cid) -> None:
+    def unpin_and_remove(self, cid: Cid) -> None:
         """Delete a blob that the owner added."""
         ...
 
@@ -55,7 +55,7 @@ class SharedBlobs:
         blobs: WritableBlobs,
         network: Network,
         members: Callable[[], Sequence[PeerId]],
-        exchange: Exchange,
+        exchange: FileDownloader,
         trusted_nodes: Callable[[], Sequence[PeerId]],
     ) -> None:
         """`trusted_nodes` returns the IPFS nodes that may see our requests. Other non-members are never queried."""
@@ -63,7 +63,7 @@ class SharedBlobs:
         self._network = network
         self._members = members
         self._exchange = exchange
-        self._own_nodes = trusted_nodes
+        self._trusted_nodes = trusted_nodes
 
     async def add(self, chunks: AsyncIterator[bytes]) -> tuple[Cid, int]:
         """Store a file durably, and return its CID and size. May raise UserError."""
@@ -71,38 +71,40 @@ class SharedBlobs:
             cid = await self._blobs.add(chunks)
         except BadMessage as error:
             raise UserError(str(error), "increase blob_bytes_max on every peer that should store the file") from None
-        self._blobs.give([cid])
-        return cid, self._blobs.size(cid)
+        self._blobs.pin([cid])
+        return cid, self._blobs.get_size(cid)
 
     async def remove(self, text: str) -> tuple[Cid, int]:
         """Delete a file that `add` stored, and return its CID and size. May raise NotFound or UserError."""
-        cid = cid_of_user(text)
-        if cid not in self._blobs.given():
+        cid = parse_user_cid(text)
+        if cid not in self._blobs.get_pinned():
             raise NotFound(
                 f"{cid} was not added to this machine with `coterie blob put`",
                 "the files of runs expire automatically; see: coterie disk",
             )
-        size = self._blobs.size(cid)
-        await trio.to_thread.run_sync(self._blobs.take_back, cid)
+        size = self._blobs.get_size(cid)
+        await trio.to_thread.run_sync(self._blobs.unpin_and_remove, cid)
         return cid, size
 
     @asynccontextmanager
     async def get(self, text: str, source: str | None) -> AsyncGenerator[Download]:
         """Open the file with the CID `text`. May raise UserError; reading it may raise Unreachable or BadMessage.
 
-        `source` is an IPFS node in the format of `coterie.ports.network.Exchange`. If it is given, no other peer is
+        `source` is an IPFS node in the format of `coterie.ports.network.FileDownloader`. If it is given, no other peer is
         queried.
         """
-        cid = cid_of_user(text)
+        cid = parse_user_cid(text)
         async with AsyncExitStack() as exit_stack:
             if self._blobs.has(cid):
-                yield Download(self._blobs.size(cid), read_blob(self._blobs, cid, 0))
+                yield Download(self._blobs.get_size(cid), read_blob(self._blobs, cid, 0))
             elif source is not None:
-                yield await self._of_node(cid, source, exit_stack)
+                yield await self._download_from_node(cid, source, exit_stack)
             else:
-                yield await self._of_member(cid, exit_stack) or await self._of_own_node(cid, exit_stack)
+                yield await self._download_from_member(cid, exit_stack) or await self._download_from_trusted_node(
+                    cid, exit_stack
+                )
 
-    async def _of_member(self, cid: Cid, exit_stack: AsyncExitStack) -> Download | None:
+    async def _download_from_member(self, cid: Cid, exit_stack: AsyncExitStack) -> Download | None:
         """Download from the first member that has the blob.
 
         Members that lack it respond immediately. Connected members are tried first, because in a large coterie the
@@ -117,23 +119,25 @@ class SharedBlobs:
                 break
             async with AsyncExitStack() as request_stack:
                 try:
-                    chunks = await request_stack.enter_async_context(aclosing(bytes_of_blob(self._network, peer, cid)))
+                    chunks = await request_stack.enter_async_context(
+                        aclosing(stream_remote_blob(self._network, peer, cid))
+                    )
                     first = await anext(chunks, b"")
                 except Unreachable:
                     continue
                 exit_stack.push_async_exit(request_stack.pop_all())
-                return Download(None, _checked(cid, first, chunks))
+                return Download(None, _verify_stream(cid, first, chunks))
         return None
 
-    async def _of_own_node(self, cid: Cid, exit_stack: AsyncExitStack) -> Download:
-        for node in self._own_nodes():
+    async def _download_from_trusted_node(self, cid: Cid, exit_stack: AsyncExitStack) -> Download:
+        for node in self._trusted_nodes():
             try:
-                return await self._of_node(cid, node, exit_stack)
+                return await self._download_from_node(cid, node, exit_stack)
             except TryLater:
                 continue
         raise NotFound(f"no reachable peer has the blob {cid}", "use --from to specify an IPFS node that has it")
 
-    async def _of_node(self, cid: Cid, source: str, exit_stack: AsyncExitStack) -> Download:
+    async def _download_from_node(self, cid: Cid, source: str, exit_stack: AsyncExitStack) -> Download:
         try:
             return await exit_stack.enter_async_context(self._exchange.download(cid, source))
         except Unreachable as error:
@@ -146,9 +150,9 @@ class SharedBlobs:
             raise UserError(f"{cid} is not a readable file: {error}") from None
 
 
-async def _checked(cid: Cid, first: bytes, remaining_chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _verify_stream(cid: Cid, first: bytes, remaining_chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Yield all chunks, then raise BadMessage if their hash does not match `cid`."""
-    hasher = naming_like(cid)
+    hasher = create_hasher_for(cid)
     hasher.update(first)
     yield first
     async for chunk in remaining_chunks:
@@ -158,7 +162,7 @@ async def _checked(cid: Cid, first: bytes, remaining_chunks: AsyncIterator[bytes
         raise BadMessage(f"a member sent data that does not match {cid}")
 
 
-def cid_of_user(text: str) -> Cid:
+def parse_user_cid(text: str) -> Cid:
     """Parse a file CID in any common notation into the blob store's canonical form. May raise UserError."""
     for scheme in _SCHEMES:
         text = text.removeprefix(scheme)

@@ -20,43 +20,43 @@ import structlog
 import trio
 
 from coterie.peer.peer import Peer
-from coterie.peer.worker_tasks import DUTY_NAME, INPUT, NO_PLAN, TakenTask
+from coterie.peer.worker_tasks import INPUT, NO_PLAN, SINGLETON_RUN_PREFIX, AssignedTask
 from coterie.ports.blobs import Blobs
-from coterie_protocols.clock.ops import Occasion, Submit
+from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.assignment import rank
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.workers import DUTY, TASK_EVENT, worker_task
+from coterie_protocols.scheduling.workers import SINGLETON_TAG_PREFIX, TASK_EVENT, build_worker_task
 from coterie_protocols.stimuli import TaskResult
 
-TURN_S: Final = 0.5
+STAGGER_S: Final = 0.5
 """The delay per higher-ranked member before a member submits the task, which avoids duplicate submissions."""
-AGAIN_S: Final = 10.0
+RETRY_S: Final = 10.0
 """The minimum interval between two acquisitions on one machine, because the clock records each of them.
 
 It is also the delay before retrying a request that the peer was too busy to handle.
 """
-REFUSALS_MAX: Final = 3
-GIVE_WAY_S: Final = 600.0
+REJECTIONS_MAX: Final = 3
+STEP_DOWN_S: Final = 600.0
 """How long a holder leaves the task to other members after REJECTIONS_MAX consecutive rejections by the service."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
-class Duty:
+class SingletonLease:
     """This machine's lease on a singleton task. `lost` is the reason it was lost, or empty while it is held."""
 
     name: str
     lost: str = ""
 
 
-class Duties(Protocol):
+class SingletonTasks(Protocol):
     """The singleton tasks of a coterie, identified by name."""
 
-    def hold(self, name: str) -> AbstractAsyncContextManager[Duty]:
+    def hold(self, name: str) -> AbstractAsyncContextManager[SingletonLease]:
         """Wait until this machine acquires the singleton task `name`, and hold it until the block exits.
 
         If another member's claim wins in the meantime, the block is cancelled and execution continues after it with
@@ -70,18 +70,18 @@ class Duties(Protocol):
         ...
 
 
-def holder_of(name: str, runs: RunQueries) -> PeerId | None:
+def find_holder(name: str, runs: RunQueries) -> PeerId | None:
     """Return the member that holds a singleton task according to the local state, or None if no member does."""
-    for run in runs.for_workflow(DUTY + name):
-        for task in run.specs if runs.status(run) == "running" else ():
-            claim = runs.task_state(run, task).claim
+    for run in runs.find_by_workflow(SINGLETON_TAG_PREFIX + name):
+        for task in run.specs if runs.get_status(run) == "running" else ():
+            claim = runs.get_task_state(run, task).claim
             if claim is not None:
                 return claim.author
     return None
 
 
 @dataclass(slots=True)
-class SharedDuties:
+class ClusterSingletonTasks:
     """Implements each singleton task as a worker task that stays unfinished while a member holds it.
 
     The clock has one open task per name. When the holder finishes it, the waiting members submit the next one. They use
@@ -90,68 +90,68 @@ class SharedDuties:
 
     peer: Peer
     blobs: Blobs
-    _begun: dict[str, float] = field(default_factory=dict[str, float])
+    _acquired_at: dict[str, float] = field(default_factory=dict[str, float])
 
     @asynccontextmanager
-    async def hold(self, name: str) -> AsyncGenerator[Duty]:
+    async def hold(self, name: str) -> AsyncGenerator[SingletonLease]:
         """Acquire and hold the singleton task `name`. See `SingletonTasks.hold`."""
-        await trio.sleep_until(self._begun.get(name, float("-inf")) + AGAIN_S)
-        task = await self._take(name.lower())
-        self._begun[name] = trio.current_time()
-        lease = Duty(name)
+        await trio.sleep_until(self._acquired_at.get(name, float("-inf")) + RETRY_S)
+        task = await self._acquire(name.lower())
+        self._acquired_at[name] = trio.current_time()
+        lease = SingletonLease(name)
         log.info("acquired singleton task", duty=name)
         try:
             with task.scope:
                 yield lease
         finally:
-            task.end(TaskResult("success"))
-            lease.lost = task.lost
-            log.info("no longer holding singleton task", duty=name, reason=task.lost or "released")
+            task.complete(TaskResult("success"))
+            lease.lost = task.lost_reason
+            log.info("no longer holding singleton task", duty=name, reason=task.lost_reason or "released")
 
-    async def _take(self, name: str) -> TakenTask:
-        task: TakenTask | None = None
+    async def _acquire(self, name: str) -> AssignedTask:
+        task: AssignedTask | None = None
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._keep_one_open, name)
                 while task is None:
-                    task = await self._next(name)
+                    task = await self._wait_for_task(name)
                 nursery.cancel_scope.cancel()
         except BaseException:
             if task is not None:
-                task.give_back("the daemon no longer wants the task")
+                task.release("the daemon no longer wants the task")
             raise
         return task
 
-    async def _next(self, name: str) -> TakenTask | None:
+    async def _wait_for_task(self, name: str) -> AssignedTask | None:
         """Wait for the task. Return None after a delay if the peer is busy or lacks the `work` role."""
         try:
-            return await self.peer.workers.next(frozenset({DUTY + name}), float("inf"))
+            return await self.peer.workers.acquire(frozenset({SINGLETON_TAG_PREFIX + name}), float("inf"))
         except UserError as error:
             log.debug("cannot wait for singleton task", duty=name, reason=error.message)
-            await trio.sleep(AGAIN_S)
+            await trio.sleep(RETRY_S)
             return None
 
     async def _keep_one_open(self, name: str) -> None:
         """Submit a new task whenever none is open, staggered with the other members."""
         with self.peer.changes.watch() as changes:
             while True:
-                last_number = self._ended(name)
+                last_number = self._get_last_finished(name)
                 if last_number is None:
                     await anext(changes)
                     continue
-                await trio.sleep(TURN_S * self._turn(f"{name}/{last_number}"))
-                if self._ended(name) == last_number and not await self._submit(name, last_number + 1):
-                    await trio.sleep(AGAIN_S)
+                await trio.sleep(STAGGER_S * self._get_rank(f"{name}/{last_number}"))
+                if self._get_last_finished(name) == last_number and not await self._submit(name, last_number + 1):
+                    await trio.sleep(RETRY_S)
 
-    def _runs(self, name: str) -> tuple[Run, ...]:
-        return self.peer.replica.runs.for_workflow(DUTY + name)
+    def _list_runs(self, name: str) -> tuple[Run, ...]:
+        return self.peer.replica.runs.find_by_workflow(SINGLETON_TAG_PREFIX + name)
 
-    def _ended(self, name: str) -> int | None:
+    def _get_last_finished(self, name: str) -> int | None:
         """Return the sequence number of the last task, 0 if there has been none, or None if a task is unfinished."""
-        runs = self._runs(name)
+        runs = self._list_runs(name)
         if not all(map(self.peer.replica.runs.has_ended, runs)):
             return None
-        trigger_keys = (run.origin.occasion for run in runs if run.origin is not None)
+        trigger_keys = (run.origin.trigger_key for run in runs if run.origin is not None)
         return max(
             (
                 int(trigger_key.key)
@@ -161,7 +161,7 @@ class SharedDuties:
             default=0,
         )
 
-    def _turn(self, key: str) -> int:
+    def _get_rank(self, key: str) -> int:
         """Return this peer's rank among the online members for `key`."""
         replica = self.peer.replica
         online = replica.members.online
@@ -169,17 +169,17 @@ class SharedDuties:
 
     async def _submit(self, name: str, number: int) -> bool:
         op = Submit(
-            workflow=DUTY_NAME + name,
+            workflow=SINGLETON_RUN_PREFIX + name,
             event=TASK_EVENT,
             plan=self.blobs.put(NO_PLAN),
             source=None,
             inputs={INPUT: "null"},
             priority=1.0,
             placement="job",
-            care="normal",
+            guarantee="normal",
             retries=0,
-            tasks=(worker_task((DUTY + name,)),),
-            occasion=Occasion(DUTY + name, str(number)),
+            tasks=(build_worker_task((SINGLETON_TAG_PREFIX + name,)),),
+            trigger_key=TriggerKey(SINGLETON_TAG_PREFIX + name, str(number)),
         )
         try:
             await self.peer.submit(op)

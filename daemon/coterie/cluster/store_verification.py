@@ -6,8 +6,8 @@ import trio
 
 from coterie.cluster.views import VerifyView
 from coterie.ports.events import Store
-from coterie_protocols.clock.clock import Clock, NoHeaders
-from coterie_protocols.clock.event import Event, decode_event_untrusted, shortened
+from coterie_protocols.clock.clock import Clock, EmptyEventReader
+from coterie_protocols.clock.event import Event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.replica.replica import Replica
@@ -15,11 +15,11 @@ from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES
 
 PROBLEMS_MAX: Final = 100
-EVENTS_AT_ONCE: Final = 200
+EVENTS_PER_CHECKPOINT: Final = 200
 """The number of events to verify (in about 15 ms) before yielding to other tasks."""
 
 
-class _Stored(NoHeaders):
+class _EventsOnlyStore(EmptyEventReader):
     """Exposes the store only for loading the records of finished runs. The set of known events must be rebuilt."""
 
     def __init__(self, store: Store) -> None:
@@ -30,16 +30,16 @@ class _Stored(NoHeaders):
         return self._store.event(cid)
 
 
-class Rebuilt:
+class RebuiltState:
     """State that is rebuilt from raw events only, with every signature verified.
 
     `problems` describes the first PROBLEMS_MAX invalid events.
     """
 
     def __init__(self, coterie: Cid, store: Store) -> None:
-        self.clock = Clock(coterie, _Stored(store))
-        self.clock.begin_at(store.forgotten(), store.excerpt())
-        self.clock.takes_all = True
+        self.clock = Clock(coterie, _EventsOnlyStore(store))
+        self.clock.start_from(store.get_checkpoints(), store.get_partial_snapshot())
+        self.clock.accepts_below_horizon = True
         self.state = State(self.clock)
         self._problems: dict[bytes, str] = {}
 
@@ -48,10 +48,10 @@ class Rebuilt:
         """One message per invalid event."""
         return tuple(self._problems.values())
 
-    def take(self, data: bytes) -> None:
+    def apply(self, data: bytes) -> None:
         """Apply an event if it is valid, or record the problem. Applying an event twice has no effect."""
         try:
-            for event in self.clock.insert(decode_event_untrusted(data), answered=True):
+            for event in self.clock.insert(decode_event_untrusted(data), in_response=True):
                 self.state.apply(event)
                 self.state.unload_ended(saved=True)
         except BadMessage as error:
@@ -61,13 +61,15 @@ class Rebuilt:
 
 async def verify(replica: Replica, store: Store) -> VerifyView:
     """Verify every stored event and compare the state digests, yielding regularly to other tasks."""
-    replayed = Rebuilt(replica.coterie.id, store)
+    replayed = RebuiltState(replica.coterie.id, store)
     problems = list(store.quick_check())
     for number, data in enumerate(store.replay()):
-        replayed.take(data)
-        if number % EVENTS_AT_ONCE == 0:
+        replayed.apply(data)
+        if number % EVENTS_PER_CHECKPOINT == 0:
             await trio.lowlevel.checkpoint()
-    _take_newest(replayed, store)  # No checkpoints from here on, so that both states are compared at the same point.
+    _apply_recent_events(
+        replayed, store
+    )  # No checkpoints from here on, so that both states are compared at the same point.
     problems += replayed.problems
     if replayed.clock.count != replica.log.event_count:
         problems.append(
@@ -79,11 +81,11 @@ async def verify(replica: Replica, store: Store) -> VerifyView:
     return VerifyView(replayed.clock.count, live, rebuilt, tuple(problems[:PROBLEMS_MAX]))
 
 
-def _take_newest(replayed: Rebuilt, store: Store) -> None:
-    position, frontier = 0, shortened(replayed.clock.frontier)
+def _apply_recent_events(replayed: RebuiltState, store: Store) -> None:
+    position, frontier = 0, shorten_frontier(replayed.clock.frontier)
     while True:
-        position, events = store.missing(frontier, position, EVENTS_FRAME_BYTES)
+        position, events = store.read_missing(frontier, position, EVENTS_FRAME_BYTES)
         if not events:
             return
         for data in events:
-            replayed.take(data)
+            replayed.apply(data)

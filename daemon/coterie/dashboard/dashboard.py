@@ -9,25 +9,25 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.api.connections import Connection, HttpServer
+from coterie.api.connections import HttpConnection, HttpServer
 from coterie.api.guard import Application
 from coterie.api.routes.dashboard import DashboardView
-from coterie.dashboard.files import PageFiles
-from coterie.dashboard.guard import LET_IN, PageGuard
-from coterie.dashboard.pages import pages_app
-from coterie.dashboard.sessions import TOKEN_S, Sessions
+from coterie.dashboard.files import StaticFiles
+from coterie.dashboard.guard import ON_AUTHENTICATED, DashboardGuard
+from coterie.dashboard.pages import build_pages_app
+from coterie.dashboard.sessions import TOKEN_S, SessionStore
 from coterie_protocols.errors import UserError
 
-STRANGERS_MAX: Final = 64
+UNAUTHENTICATED_MAX: Final = 64
 TOKEN_BYTES: Final = 32
-ENTER_S: Final = 20.0
+SIGN_IN_TIMEOUT_S: Final = 20.0
 """Long enough for a browser that is not running yet to start."""
 
 log = structlog.get_logger(__name__)
 
 
 class Dashboard:
-    """Implementation of `control.dashboard_routes.Page` that listens on `address` (HOST:PORT).
+    """Implementation of `control.build_dashboard_router.Page` that listens on `address` (HOST:PORT).
 
     Unless `enabled` is set, the port stays closed until `open` is called. `hosts` lists additional accepted host names.
     """
@@ -36,45 +36,45 @@ class Dashboard:
         self._hosts = hosts
         self._host, _, port = address.rpartition(":")
         self._port = int(port)
-        self._sessions = Sessions(lambda: secrets.token_urlsafe(TOKEN_BYTES), trio.current_time)
+        self._sessions = SessionStore(lambda: secrets.token_urlsafe(TOKEN_BYTES), trio.current_time)
         self._version = version("coterie")
-        self._files: PageFiles | None = None
-        self._wanted = trio.Event()
+        self._files: StaticFiles | None = None
+        self._requested = trio.Event()
         self._listening = trio.Event()
-        self._problem: OSError | None = None
+        self._listen_error: OSError | None = None
         self.address = ""
         """The dashboard's URL; empty until the server is listening."""
         if enabled:
-            self._wanted.set()
+            self._requested.set()
 
     async def open(self) -> DashboardView:
         """Start the server if necessary and return a single-use sign-in URL.
 
         Raise UserError if the dashboard cannot be served.
         """
-        self._take_files()
-        self._wanted.set()
+        self._load_files()
+        self._requested.set()
         await self._listening.wait()
-        if self._problem is not None:
+        if self._listen_error is not None:
             raise UserError(
-                f"cannot serve the dashboard on {self._host}: {self._problem.strerror or self._problem}",
+                f"cannot serve the dashboard on {self._host}: {self._listen_error.strerror or self._listen_error}",
                 "set `address` in the `dashboard` setting and restart the daemon",
             )
-        return DashboardView(self.address, f"{self.address}#{self._sessions.token()}", TOKEN_S)
+        return DashboardView(self.address, f"{self.address}#{self._sessions.issue_token()}", TOKEN_S)
 
-    async def entered(self, url: str) -> bool:
+    async def wait_for_sign_in(self, url: str) -> bool:
         """Wait for a browser to sign in with a URL from `open`. Return False on timeout."""
-        with trio.move_on_after(ENTER_S) as timeout_scope:
+        with trio.move_on_after(SIGN_IN_TIMEOUT_S) as timeout_scope:
             await self._sessions.wait_until_used(url.partition("#")[2])
         return not timeout_scope.cancelled_caught
 
     async def run(self, api: Application) -> None:
         """Wait until the dashboard is requested, then serve it until cancelled. `api` requires a session."""
-        await self._wanted.wait()
+        await self._requested.wait()
         try:
             listeners = await self._listen()
         except OSError as error:
-            self._problem = error
+            self._listen_error = error
             log.warning("cannot serve the dashboard", reason=error.strerror or str(error))
             self._listening.set()
             return
@@ -82,8 +82,8 @@ class Dashboard:
         self.address = f"http://{host}:{listeners[0].socket.getsockname()[1]}/"
         self._listening.set()
         log.info("serving the dashboard", address=self.address)
-        pages = pages_app(lambda: self._files or self._take_files(), self._sessions)
-        await _Port(PageGuard(pages, api, self._sessions, self._hosts)).run(listeners)
+        pages = build_pages_app(lambda: self._files or self._load_files(), self._sessions)
+        await _DashboardServer(DashboardGuard(pages, api, self._sessions, self._hosts)).run(listeners)
 
     async def _listen(self) -> list[trio.SocketListener]:
         """Listen on the configured port, or on any free port if that one is in use."""
@@ -95,13 +95,13 @@ class Dashboard:
                 raise
             return (await trio.open_tcp_listeners(0, host=host))[:1]
 
-    def _take_files(self) -> PageFiles:
+    def _load_files(self) -> StaticFiles:
         """Reload the static files, unless the installed version differs from that of the running daemon.
 
         Raise UserError if the versions differ and no files were loaded before the upgrade.
         """
         if version("coterie") == self._version:
-            self._files = PageFiles()
+            self._files = StaticFiles()
         elif self._files is None:
             raise UserError(
                 "cannot serve the dashboard: Coterie was upgraded after this daemon started",
@@ -110,28 +110,28 @@ class Dashboard:
         return self._files
 
 
-class _Port(HttpServer):
+class _DashboardServer(HttpServer):
     """HTTP server for the dashboard's port, which any local process can reach.
 
     Unauthenticated connections cannot crowd out authenticated ones: above a limit, the oldest are dropped.
     """
 
-    called = "the dashboard"
+    name = "the dashboard"
     connections_max = 256  # Browsers open up to six connections, shared by all tabs.
 
     def __init__(self, app: Application) -> None:
         super().__init__(app)
-        self._strangers: dict[Connection, None] = {}
+        self._unauthenticated: dict[HttpConnection, None] = {}
 
-    async def converse(self, connection: Connection) -> None:
+    async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve a connection, counting it as unauthenticated until it presents a session."""
-        self._strangers[connection] = None
-        if len(self._strangers) > STRANGERS_MAX:
-            oldest = next(iter(self._strangers))
-            del self._strangers[oldest]
+        self._unauthenticated[connection] = None
+        if len(self._unauthenticated) > UNAUTHENTICATED_MAX:
+            oldest = next(iter(self._unauthenticated))
+            del self._unauthenticated[oldest]
             oldest.abort()
-        LET_IN.set(lambda: self._strangers.pop(connection, None))
+        ON_AUTHENTICATED.set(lambda: self._unauthenticated.pop(connection, None))
         try:
-            await super().converse(connection)
+            await super().handle_connection(connection)
         finally:
-            self._strangers.pop(connection, None)
+            self._unauthenticated.pop(connection, None)

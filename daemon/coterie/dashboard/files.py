@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
-FOLDER: Final = Path(__file__).parent / "files"
+STATIC_DIR: Final = Path(__file__).parent / "files"
 INDEX: Final = "index.html"
 ASSETS_PATH: Final = "/assets/"
 DIGEST_CHARS: Final = 16
-PLACE_OF_DIGEST: Final = b"/assets/HASH/"
+DIGEST_PLACEHOLDER: Final = b"/assets/HASH/"
 """Asset URL prefix in `index.html`. HASH is replaced by a content digest so that browsers can cache assets."""
-TYPES: Final = {
+MEDIA_TYPES: Final = {
     ".css": "text/css; charset=utf-8",
     ".html": "text/html; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -20,46 +20,48 @@ TYPES: Final = {
 }
 
 
-class PageFile(NamedTuple):
+class StaticFile(NamedTuple):
     """A static file, ready to send."""
 
     media_type: str
     data: bytes
-    packed: bytes
+    compressed: bytes
     """The gzip-compressed content."""
 
 
-class PageFiles:
+class StaticFiles:
     """All static files, indexed by URL path."""
 
-    def __init__(self, directory: Path = FOLDER) -> None:
+    def __init__(self, directory: Path = STATIC_DIR) -> None:
         paths = {
-            path.relative_to(directory).as_posix(): path for path in sorted(directory.rglob("*")) if _is_shown(path)
+            path.relative_to(directory).as_posix(): path for path in sorted(directory.rglob("*")) if _is_servable(path)
         }
         contents = {name: path.read_bytes() for name, path in paths.items()}
-        digest = _digest(contents)
-        index = contents.pop(INDEX, b"").replace(PLACE_OF_DIGEST, f"{ASSETS_PATH}{digest}/".encode())
-        self.index = _page_file(INDEX, index)
-        self._assets = {f"{ASSETS_PATH}{digest}/{name}": _page_file(name, data) for name, data in contents.items()}
+        digest = _compute_digest(contents)
+        index = contents.pop(INDEX, b"").replace(DIGEST_PLACEHOLDER, f"{ASSETS_PATH}{digest}/".encode())
+        self.index = _build_static_file(INDEX, index)
+        self._assets = {
+            f"{ASSETS_PATH}{digest}/{name}": _build_static_file(name, data) for name, data in contents.items()
+        }
 
-    def asset(self, path: str) -> PageFile | None:
+    def get_asset(self, path: str) -> StaticFile | None:
         return self._assets.get(path)
 
-    def bytes_sent(self) -> int:
+    def get_transfer_size(self) -> int:
         """Return the total compressed size in bytes."""
-        return sum(len(file.packed) for file in (self.index, *self._assets.values()))
+        return sum(len(file.compressed) for file in (self.index, *self._assets.values()))
 
 
-def _is_shown(path: Path) -> bool:
-    return path.suffix in TYPES and path.is_file()
+def _is_servable(path: Path) -> bool:
+    return path.suffix in MEDIA_TYPES and path.is_file()
 
 
-def _digest(contents: Mapping[str, bytes]) -> str:
+def _compute_digest(contents: Mapping[str, bytes]) -> str:
     hasher = hashlib.sha256()
     for name, data in contents.items():
         hasher.update(f"{name}\0{len(data)}\0".encode() + data)
     return hasher.hexdigest()[:DIGEST_CHARS]
 
 
-def _page_file(name: str, data: bytes) -> PageFile:
-    return PageFile(TYPES[PurePosixPath(name).suffix], data, gzip.compress(data, mtime=0))
+def _build_static_file(name: str, data: bytes) -> StaticFile:
+    return StaticFile(MEDIA_TYPES[PurePosixPath(name).suffix], data, gzip.compress(data, mtime=0))

@@ -15,18 +15,18 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.requests import cookie_parser
 
 from coterie.api.guard import Application, Message, Receive, Scope, Send, send_problem
-from coterie.api.problems import RequestRefused, problem_of
-from coterie.dashboard.sessions import Sessions
+from coterie.api.problems import RequestRejected, build_problem
+from coterie.dashboard.sessions import SessionStore
 
-API: Final = "/v1/"
-VALUE_HEADER: Final = "x-coterie-page"
-VALUE_PARAMETER: Final = "page"
+API_PREFIX: Final = "/v1/"
+SESSION_HEADER: Final = "x-coterie-page"
+SESSION_PARAMETER: Final = "page"
 """Query parameter for the session value in streams and downloads, where browsers cannot send custom headers."""
-LET_IN: ContextVar[Callable[[], object]] = ContextVar("coterie_page_let_in")
+ON_AUTHENTICATED: ContextVar[Callable[[], object]] = ContextVar("coterie_page_let_in")
 """Callback invoked when the current connection presents a valid session."""
 _HOST: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\]|[a-z0-9.-]+)(?::(\d{1,5}))?", re.ASCII)
 _LOOPBACK: Final = frozenset({"127.0.0.1", "localhost", "[::1]"})
-_OF_PAGES: Final = {
+_PAGE_HEADERS: Final = {
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
         "base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
@@ -36,33 +36,33 @@ _OF_PAGES: Final = {
     "referrer-policy": "no-referrer",
     "x-content-type-options": "nosniff",
 }
-_OF_DATA: Final = {
-    **_OF_PAGES,
+_API_HEADERS: Final = {
+    **_PAGE_HEADERS,
     "cache-control": "no-store",
     "content-security-policy": "default-src 'none'; frame-ancestors 'none'; sandbox",
 }
 """API responses can contain job output, so browsers must never render them as part of this origin."""
 _RUN: Final = "/v1/workflows/[^/]+"
 _EXECUTION: Final = "/v1/executions/[^/]+"
-_READ: Final = re.compile(
+_ALLOWED_GET_PATHS: Final = re.compile(
     "/v1/(?:now|feed|runs|runs/[^/]+|status|members|network|clock|checks|health|tasks|executions|policy/log"
     "|notifications|registrations|registrations/inputs|repositories|github)"
     f"|{_RUN}(?:/steps|/artifacts|/artifacts/[^/]+|/explain|/execution-plan|/(?:logs|lines|search)/.+)?"
     f"|{_EXECUTION}(?:/steps|/steps/[^/]+/result|/explain|/metrics|/timeline|/events|/logs/[^/]+)?"
 )
-_DONE: Final = re.compile(
+_ALLOWED_POST_PATHS: Final = re.compile(
     f"/v1/triggers|/v1/registrations/remove|{_RUN}/(?:rerun|cancel|approval)|{_EXECUTION}/(?:cancel|pause|resume|retry|rerun|skip|signal|answer)"
 )
 """The API routes available to the dashboard. All others require the control socket."""
 
 
-class PageGuard:
+class DashboardGuard:
     """ASGI application that authorizes requests and routes them to `pages` (static files, sign-in) or `api`.
 
     `hosts` lists the host names accepted in addition to loopback, for use behind a reverse proxy.
     """
 
-    def __init__(self, pages: Application, api: Application, sessions: Sessions, hosts: Iterable[str] = ()) -> None:
+    def __init__(self, pages: Application, api: Application, sessions: SessionStore, hosts: Iterable[str] = ()) -> None:
         self._hosts = _LOOPBACK | {host.lower() for host in hosts}
         self._pages = pages
         self._api = api
@@ -72,39 +72,39 @@ class PageGuard:
         """Handle a request. The body of a rejected request is not read."""
         if scope["type"] != "http":
             return  # No websocket or lifespan support; hypercorn closes what is left unhandled.
-        is_data = scope["path"].startswith(API)
-        send = _with_headers(send, _OF_DATA if is_data else _OF_PAGES)
+        is_data = scope["path"].startswith(API_PREFIX)
+        send = _with_headers(send, _API_HEADERS if is_data else _PAGE_HEADERS)
         try:
             self._check(scope, is_data)
-        except RequestRefused as rejection:
-            await send_problem(receive, send, problem_of(rejection))
+        except RequestRejected as rejection:
+            await send_problem(receive, send, build_problem(rejection))
             return
         await (self._api if is_data else self._pages)(scope, receive, send)
 
     def _check(self, scope: Scope, is_data: bool) -> None:
         headers = Headers(scope=scope)
-        require_own_page(scope["method"], headers, self._hosts)
+        require_same_origin(scope["method"], headers, self._hosts)
         if is_data:
             require_session(scope, headers, self._sessions)
-            if not is_for_page(scope["method"], scope["path"]):
-                raise RequestRefused(
+            if not is_route_allowed(scope["method"], scope["path"]):
+                raise RequestRejected(
                     HTTPStatus.NOT_FOUND, "this route is not available through the dashboard", "use the control socket"
                 )
 
 
-def is_for_page(method: str, path: str) -> bool:
+def is_route_allowed(method: str, path: str) -> bool:
     """Return whether the dashboard may use this API route."""
     if method in ("GET", "HEAD"):
-        return _READ.fullmatch(path) is not None
-    return method == "POST" and _DONE.fullmatch(path) is not None
+        return _ALLOWED_GET_PATHS.fullmatch(path) is not None
+    return method == "POST" and _ALLOWED_POST_PATHS.fullmatch(path) is not None
 
 
-def require_own_page(method: str, headers: Mapping[str, str], hosts: Container[str]) -> None:
+def require_same_origin(method: str, headers: Mapping[str, str], hosts: Container[str]) -> None:
     """Raise RequestRefused for a cross-site request or an unknown Host header."""
     host = headers.get("host", "").lower()
     host_match = _HOST.fullmatch(host)
     if host_match is None or host_match[1] not in hosts:  # Prevents DNS rebinding.
-        raise RequestRefused(
+        raise RequestRejected(
             HTTPStatus.MISDIRECTED_REQUEST,
             "the dashboard is not served under this host name",
             "use 127.0.0.1 or localhost, or add the name to `hosts` in the `dashboard` setting",
@@ -114,25 +114,25 @@ def require_own_page(method: str, headers: Mapping[str, str], hosts: Container[s
     if (origin is not None and origin.lower().partition("://")[2] != host) or (
         site not in ("same-origin", "none") and not is_navigation
     ):
-        raise RequestRefused(HTTPStatus.FORBIDDEN, "cross-site requests are not allowed")
+        raise RequestRejected(HTTPStatus.FORBIDDEN, "cross-site requests are not allowed")
 
 
-def require_session(scope: Scope, headers: Mapping[str, str], sessions: Sessions) -> None:
+def require_session(scope: Scope, headers: Mapping[str, str], sessions: SessionStore) -> None:
     """Raise RequestRefused unless the request has a valid session."""
-    cookie = cookie_parser(headers.get("cookie", "")).get(cookie_name(headers), "")
+    cookie = cookie_parser(headers.get("cookie", "")).get(get_cookie_name(headers), "")
     query = parse_qs(scope["query_string"].decode("latin-1"))
-    value = headers.get(VALUE_HEADER) or next(iter(query.get(VALUE_PARAMETER, ())), "")
-    if not sessions.knows(cookie, value):
-        raise RequestRefused(
-            HTTPStatus.UNAUTHORIZED, "this browser is not signed in, or the daemon was restarted", OPEN_IT
+    value = headers.get(SESSION_HEADER) or next(iter(query.get(SESSION_PARAMETER, ())), "")
+    if not sessions.is_valid(cookie, value):
+        raise RequestRejected(
+            HTTPStatus.UNAUTHORIZED, "this browser is not signed in, or the daemon was restarted", SIGN_IN_HINT
         )
-    LET_IN.get(lambda: None)()
+    ON_AUTHENTICATED.get(lambda: None)()
 
 
-OPEN_IT: Final = "run `coterie dashboard` and open the URL that it prints"
+SIGN_IN_HINT: Final = "run `coterie dashboard` and open the URL that it prints"
 
 
-def cookie_name(headers: Mapping[str, str]) -> str:
+def get_cookie_name(headers: Mapping[str, str]) -> str:
     """Return the session cookie's name. It includes the port because browsers share cookies across ports."""
     host_match = _HOST.fullmatch(headers.get("host", "").lower())
     return f"coterie-page-{host_match[2] or 80 if host_match else ''}"

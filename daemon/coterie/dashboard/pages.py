@@ -9,14 +9,14 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route, Router
 
-from coterie.api.guard import Application, Guard
-from coterie.api.problems import RequestRefused
-from coterie.dashboard.files import ASSETS_PATH, PageFile, PageFiles
-from coterie.dashboard.guard import OPEN_IT, cookie_name, require_session
-from coterie.dashboard.sessions import Sessions
+from coterie.api.guard import Application, RequestGuard
+from coterie.api.problems import RequestRejected
+from coterie.dashboard.files import ASSETS_PATH, StaticFile, StaticFiles
+from coterie.dashboard.guard import SIGN_IN_HINT, get_cookie_name, require_session
+from coterie.dashboard.sessions import SessionStore
 
 SESSION_PATH: Final = "/session"
-FOR_EVER: Final = "public, max-age=31536000, immutable"
+CACHE_IMMUTABLE: Final = "public, max-age=31536000, immutable"
 
 
 class TokenBody(BaseModel):
@@ -27,15 +27,17 @@ class TokenBody(BaseModel):
     token: Annotated[str, Field(max_length=128)]
 
 
-def pages_app(files: Callable[[], PageFiles], sessions: Sessions) -> Application:
+def build_pages_app(files: Callable[[], StaticFiles], sessions: SessionStore) -> Application:
     """Build the ASGI application. Paths that do not name a file return `index.html`, for client-side routing."""
 
     async def create_session(request: Request) -> Response:
-        session = sessions.begin(await _token_in(request))
+        session = sessions.redeem_token(await _read_token(request))
         if session is None:
-            raise RequestRefused(HTTPStatus.UNAUTHORIZED, "this sign-in URL has expired or was already used", OPEN_IT)
+            raise RequestRejected(
+                HTTPStatus.UNAUTHORIZED, "this sign-in URL has expired or was already used", SIGN_IN_HINT
+            )
         response = JSONResponse({"header": session.value}, headers={"cache-control": "no-store"})
-        response.set_cookie(cookie_name(request.headers), session.cookie, httponly=True, samesite="strict")
+        response.set_cookie(get_cookie_name(request.headers), session.cookie, httponly=True, samesite="strict")
         return response
 
     async def check_session(request: Request) -> Response:
@@ -43,12 +45,12 @@ def pages_app(files: Callable[[], PageFiles], sessions: Sessions) -> Application
         return JSONResponse({}, headers={"cache-control": "no-store"})
 
     async def serve_asset(request: Request) -> Response:
-        file = files().asset(request.url.path)
-        return _missing() if file is None else _answer(request, file, FOR_EVER)
+        file = files().get_asset(request.url.path)
+        return _build_not_found_response() if file is None else _build_file_response(request, file, CACHE_IMMUTABLE)
 
     async def serve_index(request: Request) -> Response:
         is_file = "." in request.url.path.removeprefix("/") and request.url.path.count("/") == 1
-        return _missing() if is_file else _answer(request, files().index, "no-cache")
+        return _build_not_found_response() if is_file else _build_file_response(request, files().index, "no-cache")
 
     router = Router(
         routes=[
@@ -58,25 +60,25 @@ def pages_app(files: Callable[[], PageFiles], sessions: Sessions) -> Application
             Route("/{path:path}", serve_index),
         ]
     )
-    return Guard(cast("Any", router), streamed=frozenset(), large={})
+    return RequestGuard(cast("Any", router), streamed=frozenset(), large={})
 
 
-async def _token_in(request: Request) -> str:
+async def _read_token(request: Request) -> str:
     """Return the token in the request body. Only JSON is accepted, because cross-site forms cannot send it."""
     if request.headers.get("content-type", "").partition(";")[0] != "application/json":
-        raise RequestRefused(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "the token must be sent as JSON")
+        raise RequestRejected(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "the token must be sent as JSON")
     try:
         return TokenBody.model_validate_json(await request.body()).token
     except ValidationError:
-        raise RequestRefused(HTTPStatus.UNPROCESSABLE_ENTITY, "the request does not contain a token") from None
+        raise RequestRejected(HTTPStatus.UNPROCESSABLE_ENTITY, "the request does not contain a token") from None
 
 
-def _answer(request: Request, file: PageFile, cache_control: str) -> Response:
+def _build_file_response(request: Request, file: StaticFile, cache_control: str) -> Response:
     headers = {"cache-control": cache_control, "vary": "accept-encoding"}
     if "gzip" not in request.headers.get("accept-encoding", ""):
         return Response(file.data, headers=headers, media_type=file.media_type)
-    return Response(file.packed, headers={**headers, "content-encoding": "gzip"}, media_type=file.media_type)
+    return Response(file.compressed, headers={**headers, "content-encoding": "gzip"}, media_type=file.media_type)
 
 
-def _missing() -> Response:
+def _build_not_found_response() -> Response:
     return Response(b"file not found\n", HTTPStatus.NOT_FOUND, media_type="text/plain")

@@ -31,28 +31,28 @@ class _Token(NamedTuple):
     used: trio.Event
 
 
-class Sessions:
+class SessionStore:
     """In-memory tokens and sessions of a daemon. `now` returns monotonic time in seconds."""
 
     def __init__(self, generate_secret: Callable[[], str], now: Callable[[], float]) -> None:
-        self._draw = generate_secret
+        self._generate_secret = generate_secret
         self._now = now
         self._tokens = BoundedCache[str, _Token](TOKENS_MAX, lru=False)
         self._values = BoundedCache[str, str](SESSIONS_MAX, lru=False)
 
-    def token(self) -> str:
-        token = self._draw()
+    def issue_token(self) -> str:
+        token = self._generate_secret()
         self._tokens.put(token, _Token(self._now() + TOKEN_S, trio.Event()))
         return token
 
-    def begin(self, token: str) -> Session | None:
+    def redeem_token(self, token: str) -> Session | None:
         """Consume the token and return a new session, or None if the token is unknown or expired."""
         entry = self._tokens.get(token)
         self._tokens.discard(token)
         if entry is None or entry.expires_at <= self._now():
             return None
         entry.used.set()
-        session = Session(self._draw(), self._draw())
+        session = Session(self._generate_secret(), self._generate_secret())
         self._values.put(session.cookie, session.value)
         return session
 
@@ -61,7 +61,7 @@ class Sessions:
         if (entry := self._tokens.get(token)) is not None:
             await entry.used.wait()
 
-    def knows(self, cookie: str, value: str) -> bool:
+    def is_valid(self, cookie: str, value: str) -> bool:
         """Return whether `cookie` and `value` belong to the same session."""
         expected = self._values.get(cookie)
         return expected is not None and hmac.compare_digest(expected.encode(), value.encode())

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, MappingView
 from typing import Any, Final
 
-from coterie.engine.functions.iterators import listed
+from coterie.engine.functions.iterators import collect_items
 from coterie.engine.model import Json
 
 CONTAINERS: Final = (dict, list, tuple, set, frozenset)
@@ -11,7 +11,7 @@ _LAZY: Final = (Iterator, MappingView)
 _OPEN: Final = "${{"
 
 
-def mapped(value: Any, transform: Callable[[Any], Any]) -> Any:
+def map_leaves(value: Any, transform: Callable[[Any], Any]) -> Any:
     """Return a copy of `value` with `transform` applied to every leaf.
 
     Copying protects against later mutation by the workflow function. Lazy iterators such as generators and `zip` become
@@ -20,11 +20,11 @@ def mapped(value: Any, transform: Callable[[Any], Any]) -> Any:
     """
     kind: type[Any] = type(value)
     if kind is dict:
-        return {mapped(key, transform): mapped(item, transform) for key, item in value.items()}
+        return {map_leaves(key, transform): map_leaves(item, transform) for key, item in value.items()}
     if kind in CONTAINERS:
-        return kind([mapped(item, transform) for item in value])
+        return kind([map_leaves(item, transform) for item in value])
     if _is_lazy(kind):
-        return mapped(listed(value), transform)
+        return map_leaves(collect_items(value), transform)
     return transform(value)
 
 
@@ -42,12 +42,12 @@ class Template(str):
     """A string that is an intentional template and must not be escaped."""
 
 
-def escaped(document: Json) -> Json:
+def escape_templates(document: Json) -> Json:
     """Escape the strings in `document` so that they render literally. Keys are never rendered and stay unchanged."""
     if isinstance(document, Template):
         return str(document)
     if isinstance(document, str):
         return document.replace(_OPEN, f"{_OPEN} '{_OPEN}' }}}}")
     if isinstance(document, dict):
-        return {key: escaped(item) for key, item in document.items()}
-    return [escaped(item) for item in document] if isinstance(document, list) else document
+        return {key: escape_templates(item) for key, item in document.items()}
+    return [escape_templates(item) for item in document] if isinstance(document, list) else document

@@ -37,7 +37,7 @@ class RunReader(Protocol):
         ...
 
 
-def _alone(_: str) -> None: ...
+def _ignore_progress(_: str) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class ExecutionContext:
     index: int | None = None
     source_dir: Path | None = None
     work_dir: Path | None = None
-    progress: Callable[[str], None] = field(default=_alone, compare=False, repr=False)
+    progress: Callable[[str], None] = field(default=_ignore_progress, compare=False, repr=False)
 
     def heartbeat(self, text: str = "") -> None:
         """Send a heartbeat, optionally with a progress message. Resets `heartbeat_timeout`. Thread-safe."""

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, Unpack, overlo
 from coterie.engine.definition import Task, Workflow
 from coterie.engine.functions.values import as_json
 from coterie.engine.handle import Handle
-from coterie.engine.recording import RECORDING, id_of
+from coterie.engine.recording import RECORDING, sanitize_id
 from coterie.engine.task_function import TaskFunction, check_options
 from coterie.engine.workflow_function import WorkflowFunction
 from coterie_protocols.errors import UserError
@@ -51,7 +51,7 @@ def task(fn: Callable[P, R] | None = None, /, *, name: str = "", **options: "Unp
     def decorate(function: Any) -> Any:
         if isinstance(function, staticmethod | classmethod):
             return type(function)(decorate(function.__func__))
-        return TaskFunction(function, _id("task", function, name) or "task", options)
+        return TaskFunction(function, _derive_id("task", function, name) or "task", options)
 
     return decorate if fn is None else decorate(fn)
 
@@ -74,7 +74,7 @@ def workflow(fn: Callable[P, R] | None = None, /, *, id: str = "", name: str = "
         raise UserError(f"unknown workflow option {unknown[0]!r}", f"options: {', '.join(sorted(_WORKFLOW_OPTIONS))}")
 
     def decorate(function: Callable[P, R]) -> WorkflowFunction[P, R]:
-        id_ = id or _id("workflow", function, "")
+        id_ = id or _derive_id("workflow", function, "")
         if not id_:
             raise UserError(
                 f"cannot derive a workflow ID from the name {function.__name__!r}", 'write @workflow(id="etl")'
@@ -109,16 +109,16 @@ def step(type: str, id: str = "", *, after: Any = (), config: Mapping[str, Any] 
             "step() was called outside a workflow function", "call it in a function decorated with @workflow"
         )
     needs: dict[str, None] = {}
-    builder.with_results(after, needs)
-    json_config = as_json(builder.with_templates(dict(config or {}), needs))
-    id_ = builder.name(id or type.replace("_", "-"))
+    builder.replace_with_results(after, needs)
+    json_config = as_json(builder.replace_with_templates(dict(config or {}), needs))
+    id_ = builder.allocate_id(id or type.replace("_", "-"))
     builder.workflow.add_task(Task(id_, type=type, dependencies=tuple(needs), config=json_config, **options))
     return Handle(builder, id_)
 
 
-def _id(decorator: str, function: Any, name: str) -> str:
+def _derive_id(decorator: str, function: Any, name: str) -> str:
     """Derive an ID from the name of the decorated function. Raise UserError if it is not callable."""
     if not callable(function):
         raise UserError(f"@{decorator} takes a function, not {function!r}", f"write @{decorator}(name=...)")
     inner = getattr(function, "func", function)  # unwrap a functools.partial
-    return id_of(name or getattr(inner, "__name__", type(inner).__name__).replace("_", "-"))
+    return sanitize_id(name or getattr(inner, "__name__", type(inner).__name__).replace("_", "-"))

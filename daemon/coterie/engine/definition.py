@@ -6,9 +6,9 @@ from typing import Any, TypedDict
 
 from coterie.engine.error_classes import ConfigurationFailure
 from coterie.engine.functions.binding import PART_OF_ITEM
-from coterie.engine.functions.location import module_of
-from coterie.engine.functions.objects import ObjectsHere, pickled
-from coterie.engine.functions.values import Leaf, kept, portable
+from coterie.engine.functions.location import get_module_name
+from coterie.engine.functions.objects import LocalObjects, pickle_value
+from coterie.engine.functions.values import Leaf, encode_value, make_portable
 from coterie.engine.model import PRIORITY_NORMAL, InputSpec, Json, Merge, StepSpec, WorkflowSpec
 from coterie.engine.retry import NO_RETRY, RetryConfig
 from coterie_protocols.errors import UserError
@@ -81,7 +81,7 @@ class Task(TaskOptions):
     name: str = field(default="", kw_only=True)
     condition: str = field(default="", kw_only=True)
 
-    def to_spec(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf = pickled) -> StepSpec:
+    def to_spec(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf = pickle_value) -> StepSpec:
         """Convert the task to a StepSpec.
 
         `name_of` registers a function and returns its name. `leaf` encodes argument values that are not JSON.
@@ -91,7 +91,7 @@ class Task(TaskOptions):
             type=self.type,
             needs=tuple(self.dependencies),
             name=self.name,
-            config={**self.config, **self._call(name_of, leaf)},
+            config={**self.config, **self._build_call_config(name_of, leaf)},
             merge=self.merge,
             if_=self.condition,
             retry=self.retry_config(),
@@ -103,21 +103,21 @@ class Task(TaskOptions):
             resources=dict(self.resources),
             key=self.key,
             tolerated=self.continue_on_error,
-            compensate=self._compensation(name_of),
+            compensate=self._build_compensation(name_of),
         )
 
-    def _call(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf) -> dict[str, Json]:
+    def _build_call_config(self, name_of: Callable[[Callable[..., Any]], str], leaf: Leaf) -> dict[str, Json]:
         if self.function is None:
             return {}
         name = self.function if isinstance(self.function, str) else name_of(self.function)
         call: dict[str, Json] = {"function": name}
         if self.args is not None:
-            call["args"] = [as_argument(value, leaf) for value in self.args]
+            call["args"] = [encode_argument(value, leaf) for value in self.args]
         if self.kwargs is not None:
-            call["kwargs"] = {key: as_argument(value, leaf) for key, value in self.kwargs.items()}
+            call["kwargs"] = {key: encode_argument(value, leaf) for key, value in self.kwargs.items()}
         return call
 
-    def _compensation(self, name_of: Callable[[Callable[..., Any]], str]) -> StepSpec | None:
+    def _build_compensation(self, name_of: Callable[[Callable[..., Any]], str]) -> StepSpec | None:
         if self.compensate is None:
             return None
         name = self.compensate if isinstance(self.compensate, str) else name_of(self.compensate)
@@ -140,7 +140,7 @@ class Result:
     step: str
 
 
-def as_argument(value: Any, leaf: Leaf = pickled) -> Json:
+def encode_argument(value: Any, leaf: Leaf = pickle_value) -> Json:
     """Encode an argument recursively as JSON. `coterie.engine.functions.binding` does the reverse.
 
     `leaf` encodes values that are neither containers nor JSON. Raise ConfigurationFailure if one cannot be encoded.
@@ -157,7 +157,7 @@ def as_argument(value: Any, leaf: Leaf = pickled) -> Json:
             case _:
                 return leaf(leaf_value)
 
-    return kept(value, encode_leaf, reserved="$")
+    return encode_value(value, encode_leaf, reserved="$")
 
 
 class Workflow:
@@ -188,7 +188,7 @@ class Workflow:
         self.functions: dict[str, Callable[..., Any]] = {}
         self._tasks: list[Task] = []
         self._specs: list[StepSpec] = []
-        self.objects = ObjectsHere()
+        self.objects = LocalObjects()
         self._head = WorkflowSpec(
             id=id,
             name=name,
@@ -209,7 +209,7 @@ class Workflow:
     def add_task(self, task: Task) -> Task:
         """Add a task and return it. Its dependencies may be added later, because they are validated during planning."""
         self._tasks.append(task)
-        self._specs.append(task.to_spec(self._name_of, self.objects.hold))
+        self._specs.append(task.to_spec(self._register_function, self.objects.hold))
         return task
 
     def add_step(self, step: StepSpec) -> StepSpec:
@@ -221,9 +221,9 @@ class Workflow:
         """Return a task as a JSON step for embedding in another step, such as a map, and register its function."""
         from coterie.engine.planning.spec_document import spec_to_json
 
-        document = spec_to_json(WorkflowSpec("map", steps=(task.to_spec(self._name_of, self.objects.hold),)))["steps"][
-            0
-        ]
+        document = spec_to_json(WorkflowSpec("map", steps=(task.to_spec(self._register_function, self.objects.hold),)))[
+            "steps"
+        ][0]
         return {key: value for key, value in document.items() if key != "id"}
 
     def add_needs(self, more: Mapping[str, Sequence[str]]) -> None:
@@ -239,12 +239,12 @@ class Workflow:
         With `stays_here`, the spec is valid only in this process and argument objects are passed by reference.
         Otherwise they are pickled; raise UserError if that fails.
         """
-        steps = self._specs if stays_here or not self.objects else map(_portable, self._specs)
+        steps = self._specs if stays_here or not self.objects else map(_make_step_portable, self._specs)
         return replace(self._head, steps=tuple(steps))
 
-    def _name_of(self, function: Callable[..., Any]) -> str:
+    def _register_function(self, function: Callable[..., Any]) -> str:
         """Register a function under its import path, numbered if the path is taken (as with lambdas and closures)."""
-        path = f"{module_of(function)}:{getattr(function, '__qualname__', type(function).__qualname__)}"
+        path = f"{get_module_name(function)}:{getattr(function, '__qualname__', type(function).__qualname__)}"
         name, count = path, 1
         while self.functions.setdefault(name, function) != function:
             count += 1
@@ -254,9 +254,9 @@ class Workflow:
         return name
 
 
-def _portable(step: StepSpec) -> StepSpec:
+def _make_step_portable(step: StepSpec) -> StepSpec:
     try:
-        return replace(step, config=portable(dict(step.config)))
+        return replace(step, config=make_portable(dict(step.config)))
     except ConfigurationFailure as error:
         raise UserError(
             f"invalid argument for step '{step.id}': {error}", "create the object inside the task that uses it"

@@ -12,28 +12,28 @@ from uuid import UUID
 
 import anyio
 
-from coterie.engine import commands, explaining
+from coterie.engine import commands, explanations
 from coterie.engine.admission.admission import StepAdmission
 from coterie.engine.definition import Workflow
+from coterie.engine.executor.host import ExecutionHost
+from coterie.engine.executor.loop_watchdog import watch_loop
+from coterie.engine.executor.plan_cache import build_validated_plan
+from coterie.engine.executor.state import EngineCore, ExecutionObserver, NullOutputSink, OutputSink
+from coterie.engine.executor.submissions import ExecutionRequest, Submissions
 from coterie.engine.failures import Classifier
-from coterie.engine.functions.location import check_no_import
+from coterie.engine.functions.location import check_not_importing
 from coterie.engine.journal.port import ExecutionRecord, Journal
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.log import log
 from coterie.engine.model import RUN_ENDED, InputSpec, Json, WorkflowSpec
-from coterie.engine.outcome import EARLIER, StepResults, WorkflowResult, WorkflowStatus, status_of
-from coterie.engine.performing.host import ExecutionHost
-from coterie.engine.performing.loop_watch import watched_loop
-from coterie.engine.performing.plans import checked_plan
-from coterie.engine.performing.state import Core, NoOutput, Observer, OutputSink
-from coterie.engine.performing.submissions import ExecutionRequest, Submissions
+from coterie.engine.outcome import STORED_RESULT_NOTICE, StepResults, WorkflowResult, WorkflowStatus, build_status
 from coterie.engine.planning.plan import ExecutionPlan
 from coterie.engine.settings import EngineSettings
-from coterie.engine.turns import ThreadTurns
+from coterie.engine.thread_lock import EngineThreadLock
 from coterie_protocols.errors import UserError
 
 Durability = Literal["strict", "relaxed", "none"]
-Key = str | int | UUID | date
+ExecutionKey = str | int | UUID | date
 """The idempotency key of an execution, stored as a string. Examples: `key=order.id`, `key=date.today()`."""
 
 
@@ -65,7 +65,7 @@ class WorkflowEngine:
         settings: EngineSettings | None = None,
         journal: Journal | None = None,
         output: OutputSink | None = None,
-        observers: Sequence[Observer] = (),
+        observers: Sequence[ExecutionObserver] = (),
     ) -> None:
         self.settings = settings or EngineSettings(
             max_concurrent_tasks=max_concurrent_tasks,
@@ -74,23 +74,23 @@ class WorkflowEngine:
             resources=dict(resources or {}),
             env=dict(os.environ if env is None else env),
         )
-        self.core = Core(
+        self.core = EngineCore(
             settings=self.settings,
-            journal=journal or _journal(store, durability, self.settings),
+            journal=journal or _open_journal(store, durability, self.settings),
             durable=journal is not None or store is not None,
             admission=StepAdmission(
                 self.settings.max_concurrent_tasks, self.settings.resources, ageing_s=self.settings.ageing_s
             ),
             classifier=Classifier(),
             observers=list(observers),
-            output=output or NoOutput(),
+            output=output or NullOutputSink(),
         )
         self.submissions = Submissions(self.core)
         self._builders: dict[str, Workflow] = {}
-        self._open = AsyncExitStack()
+        self._exit_stack = AsyncExitStack()
         self._closed = False
         self._host: ExecutionHost | None = None
-        self._turns = ThreadTurns()
+        self._thread_lock = EngineThreadLock()
 
     @property
     def classifier(self) -> Classifier:
@@ -135,7 +135,7 @@ class WorkflowEngine:
                 f"expected a Workflow, got {workflow!r}", "for a @workflow function, use add_workflow(etl.build(...))"
             )
         self._builders[workflow.id] = workflow
-        self.core.brought[workflow.id] = workflow.functions
+        self.core.workflow_functions[workflow.id] = workflow.functions
         return workflow
 
     def add_spec(self, spec: WorkflowSpec) -> None:
@@ -144,7 +144,7 @@ class WorkflowEngine:
 
     def plan(self, workflow_id: str) -> ExecutionPlan:
         """Return the plan of a workflow without running it. Raise NotFound, or InvalidWorkflow listing all problems."""
-        return checked_plan(self.spec(workflow_id))
+        return build_validated_plan(self.spec(workflow_id))
 
     def spec(self, workflow_id: str) -> WorkflowSpec:
         """Return the spec of a registered workflow. Raise NotFound, or UserError if the ID is not a string."""
@@ -157,9 +157,9 @@ class WorkflowEngine:
         if builder is not None:
             for name, function in builder.functions.items():
                 self.core.functions.setdefault(name, function)
-            stays_here = self.core.keeping == "objects"
+            stays_here = self.core.storage_mode == "objects"
             self.submissions.workflows[workflow_id] = builder.spec(stays_here=stays_here)
-        return self.submissions.workflow(workflow_id)
+        return self.submissions.get_workflow(workflow_id)
 
     # --- execution ---
 
@@ -168,7 +168,7 @@ class WorkflowEngine:
         workflow_id: str,
         inputs: Mapping[str, Json] | None = None,
         *,
-        key: Key | None = None,
+        key: ExecutionKey | None = None,
         submitter: str = "",
         priority: float | None = None,
         retry: bool = False,
@@ -181,8 +181,8 @@ class WorkflowEngine:
 
         Raise InvalidWorkflow, QueueFull, KeyTaken or UserError. Step failures are reported in the result, not raised.
         """
-        async with self._using():
-            planned = self.submissions.plans.make(self.spec(workflow_id))
+        async with self._lock_for_execution():
+            planned = self.submissions.plans.plan_spec(self.spec(workflow_id))
             request = ExecutionRequest(
                 planned.spec,
                 inputs or {},
@@ -193,24 +193,26 @@ class WorkflowEngine:
             )
             record = self.submissions.accept(request)
             if record.state not in ("failed", "cancelled"):
-                self._warn_of_other_plan(record, planned.hash)
+                self._warn_if_plan_differs(record, planned.hash)
                 return await self.perform(record)
             if not retry:
                 log.warning(
                     "%s already ended as %s with key %r and was not run again; pass retry=True to retry it",
                     *(record.workflow, record.state, record.key),
                 )
-                return replace(self.result(record.id), reason=f"{record.reason} ({EARLIER})", earlier=True)
+                return replace(self.result(record.id), reason=f"{record.reason} ({STORED_RESULT_NOTICE})", earlier=True)
             if record.plan_hash != planned.hash:
                 return await self.perform(commands.renew(self.submissions, record, request))
             return await self.retry_workflow(record.id)
 
-    async def execute_built(self, workflow: Workflow, *, key: Key | None = None, retry: bool = False) -> WorkflowResult:
+    async def execute_built(
+        self, workflow: Workflow, *, key: ExecutionKey | None = None, retry: bool = False
+    ) -> WorkflowResult:
         """Register and run a workflow. Safe even if other threads do so concurrently with the same workflow ID."""
-        async with self._using():
+        async with self._lock_for_execution():
             return await self.execute_workflow(self.add_workflow(workflow).id, key=key, retry=retry)
 
-    def _warn_of_other_plan(self, record: ExecutionRecord, plan_hash: str) -> None:
+    def _warn_if_plan_differs(self, record: ExecutionRecord, plan_hash: str) -> None:
         # Without a store, plans refer to in-process objects by numbers that differ each time, so hashes never match.
         if self.core.durable and record.plan_hash != plan_hash:
             log.warning(
@@ -231,7 +233,7 @@ class WorkflowEngine:
 
     async def resume(self) -> list[WorkflowResult]:
         """Resume all unfinished executions in the store concurrently and return their results."""
-        async with self._using():
+        async with self._lock_for_execution():
             for workflow_id in self._builders:
                 self.spec(workflow_id)
             records = [record for record in self.core.journal.unfinished() if record.id not in self.submissions.live]
@@ -241,16 +243,16 @@ class WorkflowEngine:
             return [self.result(record.id) for record in records]
 
     @asynccontextmanager
-    async def _using(self) -> AsyncGenerator[None]:
+    async def _lock_for_execution(self) -> AsyncGenerator[None]:
         """Hold the engine's thread lock. Other threads wait, or get an error if the engine is open with `async
         with`.
         """
-        check_no_import()
+        check_not_importing()
         if self._closed:
             raise UserError("this engine is closed", "create a new WorkflowEngine")
         if self._host is not None:
-            self._turns.check()
-        async with self._turns.turn():
+            self._thread_lock.check()
+        async with self._thread_lock.hold():
             yield
 
     @asynccontextmanager
@@ -259,15 +261,15 @@ class WorkflowEngine:
         if self._host is not None:
             yield self._host
             return
-        with watched_loop() as watch:
+        with watch_loop() as watch:
             async with anyio.create_task_group() as tasks:
                 yield ExecutionHost(self.core, tasks, self.submissions, watch)
                 tasks.cancel_scope.cancel()
 
     async def __aenter__(self) -> Self:
         """Open the resources that executions share. A closed engine cannot be reopened."""
-        await self._open.enter_async_context(self._using())
-        self._host = await self._open.enter_async_context(self.hosting())
+        await self._exit_stack.enter_async_context(self._lock_for_execution())
+        self._host = await self._exit_stack.enter_async_context(self.hosting())
         return self
 
     async def __aexit__(
@@ -275,7 +277,7 @@ class WorkflowEngine:
     ) -> bool | None:
         """Stop the workers and close the store."""
         try:
-            return await self._open.__aexit__(kind, error, trace)
+            return await self._exit_stack.__aexit__(kind, error, trace)
         finally:
             self._host = None
             self.close()
@@ -292,9 +294,9 @@ class WorkflowEngine:
         record = self.execution(id_)
         live = self.submissions.live.get(record.id)
         if live is None:
-            return status_of(record, record.counts, ())
+            return build_status(record, record.counts, ())
         running = tuple(step.spec.id for step in live.running.values())
-        return status_of(record, cast("Mapping[str, int]", live.machine.counts()), running)
+        return build_status(record, cast("Mapping[str, int]", live.machine.counts()), running)
 
     def execution(self, id_: str) -> ExecutionRecord:
         """Return the execution with this ID or ID prefix, or else the latest of the workflow with this ID.
@@ -306,7 +308,7 @@ class WorkflowEngine:
     def result(self, id_: str) -> WorkflowResult:
         """Return the result of an execution, which is partial if it is still running."""
         record = self.core.journal.execution(id_)
-        planned = self.submissions.plans.of(record)
+        planned = self.submissions.plans.get_for_execution(record)
         live = self.submissions.live.get(record.id)
         end_ms = record.ended_ms or (self.core.now_ms() if live is None else live.clock.now_ms())
         return WorkflowResult(
@@ -314,38 +316,38 @@ class WorkflowEngine:
             execution_id=record.id,
             status=record.state,
             counts=record.counts,
-            results=StepResults(self.core.journal, record.id, planned.graph, self.submissions.results(record)),
+            results=StepResults(self.core.journal, record.id, planned.graph, self.submissions.get_results(record)),
             outputs=record.outputs,
-            errors=explaining.last_errors(self.submissions, record),
+            errors=explanations.get_last_errors(self.submissions, record),
             execution_time=(end_ms - (record.started_ms or end_ms)) / 1000,
             reason=record.reason,
-            tracebacks=explaining.tracebacks(self.submissions, record),
+            tracebacks=explanations.get_tracebacks(self.submissions, record),
         )
 
     async def cancel_workflow(self, id_: str, reason: str = "") -> WorkflowStatus:
         """Cancel an execution, stopping its running steps, and wait for it to finish."""
-        self._turns.check()
+        self._thread_lock.check()
         return self.get_workflow_status(await commands.cancel(self.submissions, id_, reason))
 
     async def pause_workflow(self, id_: str) -> WorkflowStatus:
         """Stop starting new steps until `resume_workflow` is called. Running steps continue."""
-        self._turns.check()
+        self._thread_lock.check()
         return self.get_workflow_status(await commands.pause(self.submissions, id_))
 
     async def resume_workflow(self, id_: str) -> WorkflowStatus:
         """Resume a paused execution."""
-        self._turns.check()
+        self._thread_lock.check()
         return self.get_workflow_status(await commands.unpause(self.submissions, id_))
 
     async def skip_step(self, id_: str, step: str, reason: str = "") -> WorkflowStatus:
         """Mark a step as done without a result, stopping it if it is running."""
-        self._turns.check()
+        self._thread_lock.check()
         return self.get_workflow_status(await commands.skip(self.submissions, id_, step, reason))
 
     async def retry_workflow(self, id_: str, step: str | None = None) -> WorkflowResult:
         """Retry `step`, or all failed and cancelled steps, within the same execution and run it to completion."""
-        async with self._using():
-            record, prepare = await commands.revival(self.submissions, id_, step)
+        async with self._lock_for_execution():
+            record, prepare = await commands.prepare_retry(self.submissions, id_, step)
             if prepare is not None:
                 async with self.hosting() as host:
                     await self.submissions.run(record, host, prepare)
@@ -357,25 +359,27 @@ class WorkflowEngine:
         By default every step runs again. With `failed`, completed steps are reused. With `step`, completed steps are
         reused except for that step and its transitive dependents.
         """
-        async with self._using():
+        async with self._lock_for_execution():
             return await self.perform(commands.rerun(self.submissions, id_, failed=failed, step=step))
 
     async def signal(self, id_: str, name: str, data: Json = None) -> None:
         """Send a signal to an execution. It is stored until a `wait` step receives it."""
-        self._turns.check()
+        self._thread_lock.check()
         await commands.signal(self.submissions, id_, name, data)
 
     async def answer(self, id_: str, step: str, value: Json) -> None:
         """Answer an `input` step. Raise NotWaitingForInput or InvalidAnswer."""
-        self._turns.check()
+        self._thread_lock.check()
         await commands.answer(self.submissions, id_, step, value)
 
-    def explain(self, id_: str, step: str | None = None) -> list[explaining.StepExplanation]:
+    def explain(self, id_: str, step: str | None = None) -> list[explanations.StepExplanation]:
         """Explain the state of `step`, or of every step that is unfinished, skipped, failed or was retried."""
-        return explaining.explain(self.submissions, id_, step)
+        return explanations.explain(self.submissions, id_, step)
 
 
-def _journal(store: str | os.PathLike[str] | None, durability: Durability, settings: EngineSettings) -> SqliteJournal:
+def _open_journal(
+    store: str | os.PathLike[str] | None, durability: Durability, settings: EngineSettings
+) -> SqliteJournal:
     path = None if store is None else Path(store)
     return SqliteJournal(
         path,

@@ -23,7 +23,7 @@ ErrorClass = Literal[
 ERROR_CLASSES: Final[tuple[ErrorClass, ...]] = get_args(ErrorClass)
 
 _CANCELLATIONS: Final = frozenset({"CancelledError", "Cancelled"})  # asyncio and trio
-_BETWEEN: Final = ("coterie.engine", "anyio.", "trio.", "outcome.")
+_FRAMEWORK_PACKAGES: Final = ("coterie.engine", "anyio.", "trio.", "outcome.")
 """The packages whose frames appear between the engine and user functions in a traceback."""
 
 MESSAGE_CHARACTERS_MAX: Final = 2_000
@@ -94,11 +94,11 @@ class ExitFailed(StepFailed):
     """
 
     def __init__(self, message: str, exit_code: int, detail: str | None = None) -> None:
-        super().__init__(message, class_of_exit(exit_code), None, detail)
+        super().__init__(message, classify_exit_code(exit_code), None, detail)
         self.exit_code = exit_code
 
 
-def as_exception(error: BaseException) -> Exception:
+def convert_to_exception(error: BaseException) -> Exception:
     """Convert any BaseException raised by a step to an ordinary Exception.
 
     SystemExit and CancelledError normally stop a program or task, but a step that raises them itself has simply failed.
@@ -108,7 +108,7 @@ def as_exception(error: BaseException) -> Exception:
         case Exception():
             return error
         case BaseExceptionGroup():
-            members = [as_exception(member) for member in error.exceptions]
+            members = [convert_to_exception(member) for member in error.exceptions]
             return ExceptionGroup(error.message, members).with_traceback(error.__traceback__)
         case SystemExit():
             code = error.code if isinstance(error.code, int) else 0 if error.code is None else 1
@@ -117,17 +117,17 @@ def as_exception(error: BaseException) -> Exception:
         case _ if type(error).__name__ in _CANCELLATIONS:
             converted = StepFailed("an operation awaited by the step was cancelled, but the step itself was not")
         case _:
-            converted = StepFailed(f"{type(error).__qualname__}: {text_of(error)}")
+            converted = StepFailed(f"{type(error).__qualname__}: {get_error_message(error)}")
     converted.__cause__ = error
     return converted
 
 
-def class_of_exit(exit_code: int) -> ErrorClass:
+def classify_exit_code(exit_code: int) -> ErrorClass:
     """Return the error class of a nonzero exit code, following sysexits.h, timeout(1) and the shell."""
     return _EXIT_CODES.get(exit_code, "failure")
 
 
-def class_of_status(status: int) -> ErrorClass:
+def classify_http_status(status: int) -> ErrorClass:
     """Return the error class of an HTTP status of 300 or above. Of the 4xx codes, 408, 425 and 429 are temporary."""
     if status >= 500:
         return "server" if status != 501 else "configuration"
@@ -162,7 +162,7 @@ def parse_retry_after(text: str, now_s: float | None) -> float | None:
     return min(max(at_s - now_s, 0.0), RETRY_AFTER_S_MAX)
 
 
-def shortened(text: str, characters_max: int) -> str:
+def truncate_middle(text: str, characters_max: int) -> str:
     """Truncate `text` to a head and a tail three times as long, and escape anything that is not valid UTF-8."""
     if len(text) > characters_max:
         mark = f"\n... {len(text) - characters_max} characters omitted ...\n"
@@ -172,7 +172,7 @@ def shortened(text: str, characters_max: int) -> str:
     return text.encode("utf-8", "backslashreplace").decode()
 
 
-def text_of(error: BaseException) -> str:
+def get_error_message(error: BaseException) -> str:
     """Return `str(error)`, or a fallback if its `__str__` raises."""
     try:
         return str(error)
@@ -180,16 +180,16 @@ def text_of(error: BaseException) -> str:
         return f"{type(error).__qualname__} (__str__ raised {type(str_error).__qualname__})"
 
 
-def traceback_of(error: BaseException) -> str:
+def format_traceback(error: BaseException) -> str:
     """Format the traceback. For errors raised by the engine itself, format that of the cause, if any."""
-    frames = _frames_of_the_user(error.__traceback__)
+    frames = _skip_framework_frames(error.__traceback__)
     if frames is None and isinstance(error, StepFailed | UserError):
-        return "" if error.__cause__ is None else traceback_of(error.__cause__)
+        return "" if error.__cause__ is None else format_traceback(error.__cause__)
     return "".join(traceback.format_exception(type(error), error, frames or error.__traceback__)).rstrip()
 
 
-def _frames_of_the_user(frames: TracebackType | None) -> TracebackType | None:
+def _skip_framework_frames(frames: TracebackType | None) -> TracebackType | None:
     """Return the traceback without its leading engine and event loop frames."""
-    while frames is not None and frames.tb_frame.f_globals.get("__name__", "").startswith(_BETWEEN):
+    while frames is not None and frames.tb_frame.f_globals.get("__name__", "").startswith(_FRAMEWORK_PACKAGES):
         frames = frames.tb_next
     return frames

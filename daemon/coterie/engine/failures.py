@@ -17,13 +17,13 @@ from coterie.engine.error_classes import (
     StepFailed,
     TemporaryFailure,
     ValidationFailure,
-    as_exception,
-    class_of_exit,
-    class_of_status,
+    classify_exit_code,
+    classify_http_status,
+    convert_to_exception,
+    format_traceback,
+    get_error_message,
     parse_retry_after,
-    shortened,
-    text_of,
-    traceback_of,
+    truncate_middle,
 )
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 
@@ -42,13 +42,13 @@ __all__ = [
     "StepFailed",
     "TemporaryFailure",
     "ValidationFailure",
-    "as_exception",
-    "class_of_exit",
-    "class_of_status",
+    "classify_exit_code",
+    "classify_http_status",
+    "convert_to_exception",
     "parse_retry_after",
 ]
 
-OWN_TYPES: Final = frozenset(
+ENGINE_ERROR_TYPES: Final = frozenset(
     kind.__name__ for kind in (StepFailed, TemporaryFailure, ValidationFailure, ConfigurationFailure, ExitFailed)
 )
 CAUSES_MAX: Final = 8
@@ -129,11 +129,11 @@ class Failure:
     retry_after_s: float | None = None
 
     @property
-    def sentence(self) -> str:
+    def summary(self) -> str:
         """The message, prefixed with the exception type where needed. A bare KeyError message, for example, is
         unclear.
         """
-        plain = self.type_name in OWN_TYPES or not self.type_name
+        plain = self.type_name in ENGINE_ERROR_TYPES or not self.type_name
         return self.message if plain else f"{self.type_name}: {self.message}".removesuffix(": ")
 
     def to_json(self) -> dict[str, Any]:
@@ -174,36 +174,36 @@ class Classifier:
         """
         if error_class not in ERROR_CLASSES:
             raise UserError(f"unknown error class {error_class!r}", "valid classes: " + ", ".join(ERROR_CLASSES))
-        self._rules.append((_as_test(rule), error_class))
+        self._rules.append((_build_predicate(rule), error_class))
 
     def classify(self, error: BaseException, now_s: float | None = None) -> Failure:
         """Return the Failure for an exception. `now_s` is the Unix time, needed to interpret Retry-After dates."""
         rule_errors: list[str] = []
-        error_class, source = self._find(error, rule_errors, CAUSES_MAX)
-        retry_after_s = _retry_after_s(source, now_s)
-        detail = error.detail if isinstance(error, StepFailed) and error.detail is not None else traceback_of(error)
+        error_class, source = self._find_class(error, rule_errors, CAUSES_MAX)
+        retry_after_s = _get_retry_after_s(source, now_s)
+        detail = error.detail if isinstance(error, StepFailed) and error.detail is not None else format_traceback(error)
         return Failure(
             error_class=error_class,
-            message=shortened(text_of(error) or type(error).__name__, MESSAGE_CHARACTERS_MAX),
+            message=truncate_middle(get_error_message(error) or type(error).__name__, MESSAGE_CHARACTERS_MAX),
             type_name=type(error).__qualname__,
-            detail=shortened("\n".join([detail, *rule_errors]), DETAIL_CHARACTERS_MAX),
+            detail=truncate_middle("\n".join([detail, *rule_errors]), DETAIL_CHARACTERS_MAX),
             retry_after_s=retry_after_s,
         )
 
-    def _find(self, error: BaseException, rule_errors: list[str], depth: int) -> tuple[ErrorClass, BaseException]:
+    def _find_class(self, error: BaseException, rule_errors: list[str], depth: int) -> tuple[ErrorClass, BaseException]:
         """Return the error class and the exception that determined it: `error`, its cause, or a group member."""
-        if by_rule := self._by_rule(error, rule_errors):
+        if by_rule := self._match_rules(error, rule_errors):
             return by_rule, error
-        if depth and (members := _members(error)):
-            matches = [self._find(member, rule_errors, depth - 1) for member in members]
+        if depth and (members := _get_group_members(error)):
+            matches = [self._find_class(member, rule_errors, depth - 1) for member in members]
             return min(matches, key=lambda match: _WORST_FIRST.index(match[0]))
-        if built_in := _built_in(error):
+        if built_in := _classify_built_in(error):
             return built_in, error
         if error.__cause__ is not None and depth:
-            return self._find(error.__cause__, rule_errors, depth - 1)
+            return self._find_class(error.__cause__, rule_errors, depth - 1)
         return "failure", error
 
-    def _by_rule(self, error: BaseException, rule_errors: list[str]) -> ErrorClass | None:
+    def _match_rules(self, error: BaseException, rule_errors: list[str]) -> ErrorClass | None:
         for test, error_class in self._rules:
             try:
                 if test(error):
@@ -213,41 +213,41 @@ class Classifier:
         return None
 
 
-def _members(error: BaseException) -> tuple[BaseException, ...]:
+def _get_group_members(error: BaseException) -> tuple[BaseException, ...]:
     if not isinstance(error, BaseExceptionGroup):
         return ()
     return error.exceptions
 
 
-def _as_test(rule: ErrorRule) -> Callable[[BaseException], bool]:
+def _build_predicate(rule: ErrorRule) -> Callable[[BaseException], bool]:
     match rule:
         case int():
-            return lambda error: _exit_code(error) == rule
+            return lambda error: _get_exit_code(error) == rule
         case str() | re.Pattern():
             pattern = re.compile(rule)
-            return lambda error: pattern.search(_searched_text(error)) is not None
+            return lambda error: pattern.search(_get_searchable_text(error)) is not None
         case type() | tuple():
             return lambda error: isinstance(error, rule)
         case _:
             return rule
 
 
-def _built_in(error: BaseException) -> ErrorClass | None:
+def _classify_built_in(error: BaseException) -> ErrorClass | None:
     if isinstance(error, StepFailed):
         return error.error_class
     if isinstance(error, UserError):
-        return _of_user_error(error)
-    if (status := _http_status(error)) is not None:
-        return class_of_status(status)
-    if (exit_code := _exit_code(error)) is not None:
-        return class_of_exit(exit_code)
+        return _classify_user_error(error)
+    if (status := _get_http_status(error)) is not None:
+        return classify_http_status(status)
+    if (exit_code := _get_exit_code(error)) is not None:
+        return classify_exit_code(exit_code)
     for base in type(error).__mro__:
         if error_class := _TYPES.get(f"{base.__module__}.{base.__qualname__}"):
             return error_class
     return _ERRNOS.get(error.errno or 0) if isinstance(error, OSError) else None
 
 
-def _of_user_error(error: UserError) -> ErrorClass:
+def _classify_user_error(error: UserError) -> ErrorClass:
     match error:
         case TryLater():
             return "temporary"
@@ -259,7 +259,7 @@ def _of_user_error(error: UserError) -> ErrorClass:
             return "configuration"
 
 
-def _http_answer(error: BaseException) -> tuple[int, Any] | None:
+def _get_http_response(error: BaseException) -> tuple[int, Any] | None:
     """Return the status and headers of an httpx or requests (`.response`), aiohttp (`.status`) or urllib (`.code`)
     error.
     """
@@ -276,12 +276,12 @@ def _http_answer(error: BaseException) -> tuple[int, Any] | None:
     return None
 
 
-def _http_status(error: BaseException) -> int | None:
-    response = _http_answer(error)
+def _get_http_status(error: BaseException) -> int | None:
+    response = _get_http_response(error)
     return None if response is None else response[0]
 
 
-def _exit_code(error: BaseException) -> int | None:
+def _get_exit_code(error: BaseException) -> int | None:
     """Return the exit code of an ExitFailed or subprocess.CalledProcessError."""
     if isinstance(error, UserError):  # its `exit_code` is meant for the CLI
         return None
@@ -289,15 +289,15 @@ def _exit_code(error: BaseException) -> int | None:
     return code if isinstance(code, int) else None
 
 
-def _retry_after_s(error: BaseException, now_s: float | None) -> float | None:
+def _get_retry_after_s(error: BaseException, now_s: float | None) -> float | None:
     if isinstance(error, StepFailed):
         delay_s = error.retry_after_s
         return None if delay_s is None else min(max(delay_s, 0.0), RETRY_AFTER_S_MAX)
-    response = _http_answer(error)
+    response = _get_http_response(error)
     value = None if response is None else response[1].get("Retry-After")
     return parse_retry_after(value, now_s) if isinstance(value, str) else None
 
 
-def _searched_text(error: BaseException) -> str:
+def _get_searchable_text(error: BaseException) -> str:
     detail = error.detail if isinstance(error, StepFailed) else None
-    return shortened(f"{text_of(error)}\n{detail or ''}", DETAIL_CHARACTERS_MAX)
+    return truncate_middle(f"{get_error_message(error)}\n{detail or ''}", DETAIL_CHARACTERS_MAX)

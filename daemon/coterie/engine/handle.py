@@ -8,18 +8,18 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, Protocol
 
-SHOWN: Final = re.compile(r"<result of ([\w-]+)>")
+HANDLE_REPR_PATTERN: Final = re.compile(r"<result of ([\w-]+)>")
 """Matches the `repr` of a handle and captures its step ID."""
 
 
-class Recorder(Protocol):
+class HandleRecorder(Protocol):
     """The receiver of operations on handles."""
 
-    def needs(self, step: str, others: Sequence[str]) -> None:
+    def add_needs(self, step: str, others: Sequence[str]) -> None:
         """Add dependencies to an already recorded step."""
         ...
 
-    def part(self, step: str, key: object) -> "Handle":
+    def add_item_step(self, step: str, key: object) -> "Handle":
         """Record a step that extracts `key` from the result of `step`."""
         ...
 
@@ -31,9 +31,9 @@ class Handle:
     """
 
     step: str
-    _recorder: Recorder
+    _recorder: HandleRecorder
 
-    def __init__(self, recorder: Recorder, step: str) -> None:
+    def __init__(self, recorder: HandleRecorder, step: str) -> None:
         vars(self).update(step=step, _recorder=recorder)
 
     def after(self, *others: "Handle | Sequence[Handle]") -> "Handle":
@@ -42,36 +42,38 @@ class Handle:
             if isinstance(other, list | tuple):
                 self.after(*other)
             elif isinstance(other, Handle):
-                self._recorder.needs(self.step, [other.step])
+                self._recorder.add_needs(self.step, [other.step])
             else:
                 raise TypeError(f"after() expects task results, not {other!r}")
         return self
 
     def __getitem__(self, key: object) -> "Handle":
         """Return a handle for one element of the result. This records a small extraction step."""
-        return self._recorder.part(self.step, key)
+        return self._recorder.add_item_step(self.step, key)
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"{self._unknown()}: pass it to a task and read {name!r} there", name=name, obj=self)
+        raise AttributeError(
+            f"{self._format_unavailable()}: pass it to a task and read {name!r} there", name=name, obj=self
+        )
 
     def __repr__(self) -> str:
         return f"<result of {self.step}>"
 
     def __reduce_ex__(self, protocol: Any) -> NoReturn:
-        raise TypeError(f"{self._unknown()}: pass it as an argument, or in a list, tuple or dict")
+        raise TypeError(f"{self._format_unavailable()}: pass it as an argument, or in a list, tuple or dict")
 
-    def _unknown(self) -> str:
+    def _format_unavailable(self) -> str:
         return f"the result of {self.step} is not available yet"
 
 
-def _refusal(hint: str) -> Callable[..., NoReturn]:
+def _build_unsupported_method(hint: str) -> Callable[..., NoReturn]:
     def reject(self: Handle, *others: object, **named: object) -> NoReturn:
-        raise TypeError(f"{self._unknown()}: {hint}")
+        raise TypeError(f"{self._format_unavailable()}: {hint}")
 
     return reject
 
 
-_WAYS_OUT: Final = {
+_UNSUPPORTED_METHODS_BY_HINT: Final = {
     "iterate with task.map(...), or access elements by index, as in pair[0]": "iter",
     "branch inside a task, or with a conditional step": "bool eq ne lt le gt ge contains",
     "pass it to a task and format it there": "str format fspath",
@@ -84,7 +86,7 @@ _WAYS_OUT: Final = {
     "open it in the task that uses it": "enter exit",
     "pass it to a task that modifies and returns it": "setattr delattr setitem delitem",
 }
-for _hint, _names in _WAYS_OUT.items():
+for _hint, _names in _UNSUPPORTED_METHODS_BY_HINT.items():
     for _name in _names.split():
-        setattr(Handle, f"__{_name}__", _refusal(_hint))
+        setattr(Handle, f"__{_name}__", _build_unsupported_method(_hint))
 Handle.__hash__ = object.__hash__  # type: ignore[method-assign]  # usable in dicts and sets

@@ -53,7 +53,7 @@ _TYPES: Final[dict[str, tuple[type, ...]]] = {
     "object": (dict,),
     "array": (list,),
 }
-SHAPES_MAX: Final = 64
+SPARSE_CLASSES_MAX: Final = 64
 """The number of cached sparse step classes. There is one per distinct set of fields in a document."""
 
 
@@ -126,7 +126,7 @@ class WorkflowSpec:
     priority: float = PRIORITY_NORMAL
 
 
-def plan_hash(document: Mapping[str, Json]) -> str:
+def compute_plan_hash(document: Mapping[str, Json]) -> str:
     """Return the hex SHA-256 of the document's canonical JSON, which identifies a plan (see spec_document.py)."""
     return hashlib.sha256(canonical_json(document)).hexdigest()
 
@@ -151,7 +151,7 @@ def require_json(value: object, label: str) -> None:
         raise BadInputs(f"{label} is not valid JSON ({error})", "use only strings, numbers, lists and dicts") from None
 
 
-def checked_inputs(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, Json]:
+def validate_inputs(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, Json]:
     """Return the inputs with defaults applied. Raise BadInputs listing all problems.
 
     A workflow that declares no inputs accepts any.
@@ -166,7 +166,7 @@ def checked_inputs(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, 
     for name, declared in declared_by_name.items():
         if name in inputs:
             values[name] = inputs[name]
-            problems += _problems(declared, inputs[name])
+            problems += _check_input_value(declared, inputs[name])
         elif declared.required:
             problems.append(f"{name!r} is required")
         else:
@@ -176,7 +176,7 @@ def checked_inputs(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, 
     return values
 
 
-def _problems(declared: InputSpec, value: Json) -> list[str]:
+def _check_input_value(declared: InputSpec, value: Json) -> list[str]:
     type_matches = isinstance(value, _TYPES[declared.type]) and (
         declared.type == "boolean" or not isinstance(value, bool)
     )
@@ -193,12 +193,12 @@ Column = Sequence[object]
 SetSlot = Callable[[StepSpec, object], None]
 
 
-def steps_of(columns: Mapping[str, Column], count: int) -> tuple[StepSpec, ...]:
+def build_steps_from_columns(columns: Mapping[str, Column], count: int) -> tuple[StepSpec, ...]:
     """Build `count` steps from one column of values per field. `id` and `type` are required.
 
     The values must already be valid, because these steps are not checked again (see `FieldsInUse.prevalidated`).
     """
-    steps = list(map(object.__new__, repeat(_sparse(frozenset(columns)), count)))
+    steps = list(map(object.__new__, repeat(_build_sparse_class(frozenset(columns)), count)))
     for name, values in columns.items():
         deque(map(_SLOTS[name], steps, values), maxlen=0)
     return tuple(steps)
@@ -213,23 +213,23 @@ class FieldsInUse:
     """
 
     fields: frozenset[str]
-    sound: bool
+    prevalidated: bool
 
 
-def fields_in_use(steps: Sequence[StepSpec]) -> FieldsInUse:
+def get_fields_in_use(steps: Sequence[StepSpec]) -> FieldsInUse:
     """Summarize the steps without populating the defaults of sparse ones."""
     kinds = set(map(type, steps))
     in_use = [getattr(kind, "_in_use", FIELDS) for kind in kinds]
     return FieldsInUse(frozenset[str]().union(*in_use), all(hasattr(kind, "_in_use") for kind in kinds))
 
 
-def default_of(name: str) -> object:
+def get_field_default(name: str) -> object:
     """Return the default of a StepSpec field. Default mappings are shared and must not be modified."""
     return _DEFAULTS[name]
 
 
-@lru_cache(maxsize=SHAPES_MAX)
-def _sparse(in_use: frozenset[str]) -> type[StepSpec]:
+@lru_cache(maxsize=SPARSE_CLASSES_MAX)
+def _build_sparse_class(in_use: frozenset[str]) -> type[StepSpec]:
     unset_slots = tuple((_SLOTS[name], value) for name, value in _DEFAULTS.items() if name not in in_use)
 
     def fill(step: StepSpec) -> None:

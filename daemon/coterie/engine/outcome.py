@@ -4,18 +4,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from coterie.engine.executor.results import ResultStore
 from coterie.engine.journal.port import ExecutionRecord, Journal
 from coterie.engine.machine.step_graph import StepGraph
 from coterie.engine.model import RUN_ENDED, Json, RunState
-from coterie.engine.performing.results import Results
 
-EARLIER: Final = "stored result for this key: nothing was run; pass retry=True to retry"
+STORED_RESULT_NOTICE: Final = "stored result for this key: nothing was run; pass retry=True to retry"
 
 
 class StepResults(Mapping[str, Any]):
     """The results of completed steps by ID, read lazily from the journal. Usable after the engine is closed."""
 
-    def __init__(self, journal: Journal, execution: str, graph: StepGraph, results: Results) -> None:
+    def __init__(self, journal: Journal, execution: str, graph: StepGraph, results: ResultStore) -> None:
         self._journal = journal
         self._execution = execution
         self._graph = graph
@@ -26,7 +26,7 @@ class StepResults(Mapping[str, Any]):
         row = self._journal.row(self._execution, position)
         if row is None or row.state != "completed":
             raise KeyError(step)
-        return self._results.seen(position)
+        return self._results.get_for_display(position)
 
     def __iter__(self) -> Iterator[str]:
         for row in self._journal.rows(self._execution, limit=len(self._graph.ids)):
@@ -106,14 +106,14 @@ class WorkflowFailed(Exception):
 
     def __init__(self, result: WorkflowResult) -> None:
         error_summary = "; ".join(f"{step}: {message}" for step, message in list(result.errors.items())[:5])
-        notice = f" ({EARLIER})" if error_summary and result.earlier else ""
+        notice = f" ({STORED_RESULT_NOTICE})" if error_summary and result.earlier else ""
         super().__init__(f"{result.workflow_id} {result.status}: {error_summary or result.reason}{notice}")
         self.result = result
         for step, traceback_text in result.tracebacks.items():  # Python prints notes below the message
             self.add_note(f"\nin {step}:\n{traceback_text}")
 
 
-def status_of(record: ExecutionRecord, counts: Mapping[str, int], running: tuple[str, ...]) -> WorkflowStatus:
+def build_status(record: ExecutionRecord, counts: Mapping[str, int], running: tuple[str, ...]) -> WorkflowStatus:
     """Build the status of an execution from its stored record."""
     return WorkflowStatus(
         workflow_id=record.workflow,

@@ -15,13 +15,22 @@ from typing import Any, Final, cast
 
 import anyio
 
+from coterie.engine.distributed.job import (
+    NULL,
+    JobAssignment,
+    StepPrinter,
+    StepReport,
+    build_initial_rows,
+    format_workflow_command,
+    read_assignment,
+    serialize_outputs,
+)
 from coterie.engine.engine import WorkflowEngine
-from coterie.engine.functions.values import json_text
+from coterie.engine.executor.plan_cache import PlannedWorkflow
+from coterie.engine.functions.values import to_plain_json_bytes
 from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.journal.sqlite_journal import SqliteJournal
-from coterie.engine.performing.plans import Planned
 from coterie.engine.settings import EngineSettings
-from coterie.engine.spread.work import NULL, StepPrinter, StepReport, Work, command, read_work, rows_of, whole_result
 from coterie_protocols.errors import UserError
 
 FAILED: Final = 1
@@ -33,32 +42,32 @@ def main() -> int:
     # The engine writes UTF-8 regardless of the peer's locale, and the runner reads output line by line.
     cast("Any", sys.stdout).reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)
     try:
-        work = read_work(os.environ, Path.cwd())
-        engine, record = _accepted(work)
+        work = read_assignment(os.environ, Path.cwd())
+        engine, record = _prepare_engine(work)
     except UserError as error:
-        _say(command("error", f"{error.message}; {error.hint}" if error.hint else error.message))
+        _print_line(format_workflow_command("error", f"{error.message}; {error.hint}" if error.hint else error.message))
         return error.exit_code
-    report = anyio.run(_carry_out, engine, record, work)
+    report = anyio.run(_execute, engine, record, work)
     report.write(work.output)
     if report.state == "cancelled":
         return TERMINATED
     return 0 if report.ok else FAILED
 
 
-def _say(line: str) -> None:
+def _print_line(line: str) -> None:
     sys.stdout.write(f"{line}\n")
 
 
-async def _carry_out(engine: WorkflowEngine, record: ExecutionRecord, work: Work) -> StepReport:
+async def _execute(engine: WorkflowEngine, record: ExecutionRecord, work: JobAssignment) -> StepReport:
     report = StepReport("cancelled")
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_stop_on_signal, tasks.cancel_scope)
         async with engine:
             await engine.perform(record)
-            report = _ended_step(engine, work) if work.step else _ended_whole(engine, work)
+            report = _build_step_report(engine, work) if work.step else _build_workflow_report(engine, work)
         tasks.cancel_scope.cancel()
     if report.error:
-        _say(command("error", report.error))
+        _print_line(format_workflow_command("error", report.error))
     return report
 
 
@@ -69,20 +78,20 @@ async def _stop_on_signal(scope: anyio.CancelScope) -> None:
             scope.cancel()
 
 
-def _accepted(work: Work) -> tuple[WorkflowEngine, ExecutionRecord]:
+def _prepare_engine(work: JobAssignment) -> tuple[WorkflowEngine, ExecutionRecord]:
     """Return an engine preloaded with the finished steps, and the execution to run. Raise UserError."""
     journal = SqliteJournal(None, durability="none")
-    log = StepPrinter(_say, work.step)
-    engine = WorkflowEngine(settings=_settings(work), journal=journal, output=log, observers=[log])
-    engine.submissions.folders = work
-    part = work.part()
-    rows = rows_of(part, work.step, work.needs, work.attempt) if work.step else []
-    record = _record(work, engine.submissions.plans.make(part))
+    log = StepPrinter(_print_line, work.step)
+    engine = WorkflowEngine(settings=_build_settings(work), journal=journal, output=log, observers=[log])
+    engine.submissions.directories = work
+    part = work.build_spec()
+    rows = build_initial_rows(part, work.step, work.needs, work.attempt) if work.step else []
+    record = _build_record(work, engine.submissions.plans.plan_spec(part))
     journal.create(record, rows)
     return engine, record
 
 
-def _settings(work: Work) -> EngineSettings:
+def _build_settings(work: JobAssignment) -> EngineSettings:
     cpu_count = len(os.sched_getaffinity(0))
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     return EngineSettings(
@@ -93,7 +102,7 @@ def _settings(work: Work) -> EngineSettings:
     )
 
 
-def _record(work: Work, planned: Planned) -> ExecutionRecord:
+def _build_record(work: JobAssignment, planned: PlannedWorkflow) -> ExecutionRecord:
     """Build the execution record. It uses the run's ID, so idempotency keys are the same on every peer."""
     return ExecutionRecord(
         id=work.run,
@@ -108,34 +117,36 @@ def _record(work: Work, planned: Planned) -> ExecutionRecord:
     )
 
 
-def _ended_step(engine: WorkflowEngine, work: Work) -> StepReport:
-    position = [step.id for step in work.part().steps].index(work.step)
+def _build_step_report(engine: WorkflowEngine, work: JobAssignment) -> StepReport:
+    position = [step.id for step in work.build_spec().steps].index(work.step)
     row = engine.core.journal.row(work.run, position)
     assert row is not None, "the execution has ended"
     match row.state:
         case "completed":
             data = engine.core.journal.result(work.run, position)
-            result = NULL if data is None else json_text(data).decode()
+            result = NULL if data is None else to_plain_json_bytes(data).decode()
             value = "" if data is None or data.decode() == result else data.decode()
-            return StepReport("completed", row.arm or "", result, value=value).fitting(f"step '{work.step}'")
+            return StepReport("completed", row.arm or "", result, value=value).enforce_size_limit(f"step '{work.step}'")
         case "skipped":
-            _say(engine.explain(work.run, work.step)[0].why)
+            _print_line(engine.explain(work.run, work.step)[0].why)
             return StepReport("skipped")
         case _:
-            return StepReport("failed", error=_reason(engine, work, position) or row.reason)
+            return StepReport("failed", error=_describe_last_failure(engine, work, position) or row.reason)
 
 
-def _reason(engine: WorkflowEngine, work: Work, position: int) -> str:
+def _describe_last_failure(engine: WorkflowEngine, work: JobAssignment, position: int) -> str:
     """Describe the last failed attempt, or return "" if the step did not complete for another reason."""
     notes = [note for _, note in engine.core.journal.notes(work.run, position) if note.kind == "failed"]
     return f"{notes[-1].body['class']}: {notes[-1].body['message']}" if notes else ""
 
 
-def _ended_whole(engine: WorkflowEngine, work: Work) -> StepReport:
+def _build_workflow_report(engine: WorkflowEngine, work: JobAssignment) -> StepReport:
     result = engine.result(work.run)
     if not result.ok:
         return StepReport("failed", error=result.reason)
-    return StepReport("completed", result=whole_result(result.outputs)).fitting(f"workflow {work.spec.id}")
+    return StepReport("completed", result=serialize_outputs(result.outputs)).enforce_size_limit(
+        f"workflow {work.spec.id}"
+    )
 
 
 if __name__ == "__main__":

@@ -83,7 +83,7 @@ class RetryConfig:
         """
         if failure.error_class == "lost":
             delay_s = 0.0
-        elif self._refusal(failure, failures_so_far):
+        elif self._find_no_retry_reason(failure, failures_so_far):
             return None
         else:
             delay_s = self.delay_s(failures_so_far, random, failure.retry_after_s)
@@ -91,9 +91,12 @@ class RetryConfig:
 
     def why_no_retry(self, failure: Failure, failures_so_far: int) -> str:
         """Explain why `decide` returned None for this failure."""
-        return self._refusal(failure, failures_so_far) or "the next attempt would start after the total timeout"
+        return (
+            self._find_no_retry_reason(failure, failures_so_far)
+            or "the next attempt would start after the total timeout"
+        )
 
-    def _refusal(self, failure: Failure, failures_so_far: int) -> str:
+    def _find_no_retry_reason(self, failure: Failure, failures_so_far: int) -> str:
         if failure.error_class == "cancelled":
             return "it was cancelled"
         if failures_so_far >= self.max_attempts:

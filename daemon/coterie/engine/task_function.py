@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, T
 
 from coterie.engine.definition import Item, TaskOptions
 from coterie.engine.functions.binding import check_call
-from coterie.engine.functions.mapping import names_of, together
+from coterie.engine.functions.mapping import get_parameter_names, together
 from coterie.engine.handle import Handle
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.recording import RECORDING, WorkflowBuilder
@@ -59,11 +59,11 @@ class TaskFunction(Generic[P, R]):
         if builder is None:
             function: Callable[..., R] = self.fn
             return function(*self._owner, *args, **kwargs)
-        step = builder.name(self.task_name)
+        step = builder.allocate_id(self.task_name)
         check_call(self.task_name, self.fn, (*self._owner, *args), kwargs)
         needs: dict[str, None] = {}
-        arguments = [*self._owner, *builder.with_results(list(args), needs)]
-        keyword_arguments = builder.with_results(kwargs, needs)
+        arguments = [*self._owner, *builder.replace_with_results(list(args), needs)]
+        keyword_arguments = builder.replace_with_results(kwargs, needs)
         task = builder.task_class(
             step, self.fn, dependencies=tuple(needs), args=arguments, kwargs=keyword_arguments, **self._options
         )
@@ -94,17 +94,19 @@ class TaskFunction(Generic[P, R]):
         """
         lists = (items, *more)
         check_call(self.task_name, self.fn, (*self._owner, *[None] * len(lists)), kwargs)
-        names = names_of(self.fn, len(lists), len(self._owner))
+        names = get_parameter_names(self.fn, len(lists), len(self._owner))
         builder = RECORDING.get()
         if builder is None:
             function: Callable[..., R] = self.fn
             return [function(*self._owner, *entry, **kwargs) for entry in together(names, *lists)]
         if more:
-            items = self._together(builder, names, lists)
-        step = builder.name(self.task_name)
+            items = self._zip_lists(builder, names, lists)
+        step = builder.allocate_id(self.task_name)
         needs: dict[str, None] = {}
-        arguments = builder.with_templates(items if isinstance(items, Handle) else list(items), needs, is_argument=True)
-        keyword_arguments = builder.with_results(kwargs, needs)
+        arguments = builder.replace_with_templates(
+            items if isinstance(items, Handle) else list(items), needs, is_argument=True
+        )
+        keyword_arguments = builder.replace_with_results(kwargs, needs)
         parts = [Item(part) for part in range(len(lists))] if more else [Item()]
         call = builder.task_class(
             "child", self.fn, args=[*self._owner, *parts], kwargs=keyword_arguments, **self._options
@@ -114,7 +116,7 @@ class TaskFunction(Generic[P, R]):
         builder.workflow.add_step(StepSpec(id=step, type="map", needs=tuple(needs), config=config))
         return Handle(builder, step)
 
-    def _together(self, builder: WorkflowBuilder, names: list[str], lists: tuple[Any, ...]) -> Any:
+    def _zip_lists(self, builder: WorkflowBuilder, names: list[str], lists: tuple[Any, ...]) -> Any:
         """Return the argument tuples of the calls. If a list is a future result, record a step that zips them."""
         if not any(isinstance(entry, Handle) for entry in lists):
             return together(names, *lists)

@@ -13,11 +13,17 @@ from typing import Any, Final, NamedTuple, cast
 from coterie.engine.context import ExecutionContext
 from coterie.engine.functions.values import as_json
 from coterie.engine.model import Json, StepState
-from coterie_protocols.workflow.expressions import ExpressionError, condition_source, parse_expression
+from coterie_protocols.workflow.expressions import ExpressionError, parse_expression, to_condition_source
 from coterie_protocols.workflow.expressions import evaluate as evaluate_expression
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Expression, Index, walk
-from coterie_protocols.workflow.expressions.template import OPEN, parts_of
-from coterie_protocols.workflow.expressions.values import CaseSensitive, FilteredArray, bounded, tidy_number, to_text
+from coterie_protocols.workflow.expressions.template import OPEN, split_template
+from coterie_protocols.workflow.expressions.values import (
+    CaseSensitive,
+    FilteredArray,
+    check_result_length,
+    normalize_number,
+    to_text,
+)
 
 CONTEXTS: Final = frozenset({"inputs", "vars", "steps", "needs", "item", "index", "execution"})
 """The contexts that a template may use. The machine's environment is not exposed."""
@@ -53,14 +59,16 @@ class References(NamedTuple):
 NO_REFERENCES: Final = References()
 
 
-def contexts(context: ExecutionContext, results: Mapping[str, Any], *, as_values: bool = False) -> dict[str, Json]:
+def build_contexts(
+    context: ExecutionContext, results: Mapping[str, Any], *, as_values: bool = False
+) -> dict[str, Json]:
     """Build the template contexts for one attempt.
 
     `results` are the results of the step's dependencies, as passed to the executor. `steps.<id>` covers every finished
     step and `needs` the direct dependencies; each entry has `state` and `result`. Missing values are null. Results are
     converted to JSON unless `as_values` is set, which keeps the Python values for passing to other functions.
     """
-    convert = _unchanged if as_values else as_json
+    convert = _identity if as_values else as_json
     run = context.run
     try:
         needed = run.needs(context.step_id)
@@ -69,8 +77,8 @@ def contexts(context: ExecutionContext, results: Mapping[str, Any], *, as_values
     return {
         "inputs": context.inputs,
         "vars": context.variables,
-        "steps": _EndedSteps(context, convert),
-        "needs": CaseSensitive({need: _EndedStep(run.state(need), results.get(need), convert) for need in needed}),
+        "steps": _FinishedSteps(context, convert),
+        "needs": CaseSensitive({need: _FinishedStep(run.state(need), results.get(need), convert) for need in needed}),
         "item": convert(context.item),
         "index": context.index,
         "execution": {
@@ -83,22 +91,22 @@ def contexts(context: ExecutionContext, results: Mapping[str, Any], *, as_values
     }
 
 
-def _unchanged(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 
-class _EndedStep(dict[str, Json]):
+class _FinishedStep(dict[str, Json]):
     """A step's `state` and `result`. The result is converted on access, because not every value converts to JSON."""
 
-    __slots__ = ("_seen",)
+    __slots__ = ("_convert",)
 
     def __init__(self, state: StepState, result: Any, convert: Callable[[Any], Json]) -> None:
         super().__init__(state=state, result=result)
-        self._seen = convert
+        self._convert = convert
 
     def __getitem__(self, name: str) -> Json:
         value = super().__getitem__(name)
-        return self._seen(value) if name == "result" else value
+        return self._convert(value) if name == "result" else value
 
     def values(self) -> Any:
         """Return the values, with the result converted."""
@@ -109,15 +117,15 @@ class _EndedStep(dict[str, Json]):
         return [(name, self[name]) for name in self]
 
 
-class _EndedSteps(CaseSensitive):
+class _FinishedSteps(CaseSensitive):
     """Finished steps by ID, looked up lazily because an execution may have very many."""
 
-    __slots__ = ("_run", "_seen")
+    __slots__ = ("_convert", "_run")
 
     def __init__(self, context: ExecutionContext, convert: Callable[[Any], Json]) -> None:
         super().__init__()
         self._run = context.run
-        self._seen = convert
+        self._convert = convert
 
     def __contains__(self, name: object) -> bool:
         if super().__contains__(name):
@@ -130,7 +138,7 @@ class _EndedSteps(CaseSensitive):
             return False
         if state not in _ENDED:
             return False
-        self[name] = _EndedStep(state, self._run.result(name), self._seen)
+        self[name] = _FinishedStep(state, self._run.result(name), self._convert)
         return True
 
 
@@ -138,11 +146,11 @@ def evaluate(source: str, contexts: Mapping[str, Json]) -> Json:
     """Evaluate a template. A single `${{ }}` yields any type; anything else yields a string. Raise ExpressionError."""
     if OPEN not in source:
         return source
-    parts = parts_of(source)
+    parts = split_template(source)
     if len(parts) == 1 and parts[0].is_expression:
-        return _value(parts[0].text, contexts)
-    strings = [_text(_value(part.text, contexts)) if part.is_expression else part.text for part in parts]
-    bounded(sum(map(len, strings)))
+        return _evaluate_source(parts[0].text, contexts)
+    strings = [_stringify(_evaluate_source(part.text, contexts)) if part.is_expression else part.text for part in parts]
+    check_result_length(sum(map(len, strings)))
     return "".join(strings)
 
 
@@ -160,8 +168,8 @@ def evaluate_deep(value: Json, contexts: Mapping[str, Json]) -> Json:
 
 def evaluate_condition(condition: str, contexts: Mapping[str, Json]) -> Json:
     """Evaluate an `if`, with or without `${{ }}`. An empty condition is true. Raise ExpressionError."""
-    source = condition_source(condition)
-    return _value(source, contexts) if source else True
+    source = to_condition_source(condition)
+    return _evaluate_source(source, contexts) if source else True
 
 
 def is_fixed(value: Json) -> bool:
@@ -191,54 +199,54 @@ def has_template(value: Json) -> bool:
 _ATOMS: Final[frozenset[type]] = frozenset({type(None), bool, int, float})
 
 
-def references(value: Json) -> References:
+def find_template_references(value: Json) -> References:
     """Return the references of all templates in the value. Invalid templates are left to `find_template_problems`."""
     refs = NO_REFERENCES
     if has_template(value):
-        for _, text in _templates(value, ()):
+        for _, text in _iter_templates(value, ()):
             refs |= _read_template(text)[0]
     return refs
 
 
-def condition_references(condition: str) -> References:
+def find_condition_references(condition: str) -> References:
     """Return the references of an `if`."""
     return _read_condition(condition)[0] if condition else NO_REFERENCES
 
 
-def template_problems(value: Json) -> list[TemplateProblem]:
+def find_template_problems(value: Json) -> list[TemplateProblem]:
     """Return every invalid template in the value, with its path."""
-    checked = ((path, _read_template(text)[1]) for path, text in _templates(value, ()))
+    checked = ((path, _read_template(text)[1]) for path, text in _iter_templates(value, ()))
     return [TemplateProblem(path, message) for path, message in checked if message]
 
 
-def condition_problem(condition: str) -> str | None:
+def find_condition_problem(condition: str) -> str | None:
     """Return the error message for an invalid `if`, or None if it is valid."""
     return _read_condition(condition)[1] or None
 
 
-def _templates(value: Json, path: Path) -> Iterator[tuple[Path, str]]:
+def _iter_templates(value: Json, path: Path) -> Iterator[tuple[Path, str]]:
     if isinstance(value, str):
         if OPEN in value:
             yield path, value
     elif isinstance(value, Mapping):
         for key, item in cast(Mapping[str, Json], value).items():
-            yield from _templates(item, (*path, key))
+            yield from _iter_templates(item, (*path, key))
     elif isinstance(value, list | tuple):
         for index, item in enumerate(cast(list[Json], value)):
-            yield from _templates(item, (*path, index))
+            yield from _iter_templates(item, (*path, index))
 
 
-def _value(source: str, contexts: Mapping[str, Json]) -> Any:
+def _evaluate_source(source: str, contexts: Mapping[str, Json]) -> Any:
     expression = parse_expression(source, CONTEXTS, {})
     value = evaluate_expression(expression, contexts)
     if isinstance(value, FilteredArray):
         return list(value)
     # The expression language parses number literals as floats.
     computed = not isinstance(expression.tree, Context | Index)
-    return tidy_number(value) if computed and isinstance(value, float) else value
+    return normalize_number(value) if computed and isinstance(value, float) else value
 
 
-def _text(value: Json) -> str:
+def _stringify(value: Json) -> str:
     if isinstance(value, list | dict):
         return json.dumps(value, ensure_ascii=False)
     return to_text(value)
@@ -248,7 +256,7 @@ def _text(value: Json) -> str:
 def _read_template(text: str) -> tuple[References, str]:
     """Return a template's references and its error message, which is "" if it is valid."""
     try:
-        sources = [part.text for part in parts_of(text) if part.is_expression]
+        sources = [part.text for part in split_template(text) if part.is_expression]
         return _read_expressions(sources)
     except ExpressionError as error:
         return NO_REFERENCES, error.message
@@ -257,7 +265,7 @@ def _read_template(text: str) -> tuple[References, str]:
 @lru_cache(maxsize=SOURCES_MAX)
 def _read_condition(text: str) -> tuple[References, str]:
     try:
-        return _read_expressions([condition_source(text)])
+        return _read_expressions([to_condition_source(text)])
     except ExpressionError as error:
         return NO_REFERENCES, error.message
 
@@ -265,14 +273,14 @@ def _read_condition(text: str) -> tuple[References, str]:
 def _read_expressions(sources: list[str]) -> tuple[References, str]:
     refs = NO_REFERENCES
     for source in sources:
-        expression_refs, has_bare_steps = _steps_named(parse_expression(source, CONTEXTS, {}))
+        expression_refs, has_bare_steps = _collect_references(parse_expression(source, CONTEXTS, {}))
         refs |= expression_refs
         if has_bare_steps:
             return refs, f"'{source}' does not specify a step: write steps.<id>"
     return refs, ""
 
 
-def _steps_named(expression: Expression) -> tuple[References, bool]:
+def _collect_references(expression: Expression) -> tuple[References, bool]:
     """Return the expression's references, and whether it uses `steps` without an ID. Other contexts may appear bare."""
     nodes = list(walk(expression.tree))
     ids: dict[str, set[str]] = {context: set() for context in References._fields}

@@ -8,13 +8,13 @@ from inspect import signature
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack, cast, overload
 
 from coterie.engine.definition import Workflow
-from coterie.engine.recording import RECORDING, WorkflowBuilder, resolved
+from coterie.engine.recording import RECORDING, WorkflowBuilder, resolve_handles
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie import Execution
     from coterie.client.schedule import ScheduleOptions
-    from coterie.engine.engine import Key, WorkflowEngine
+    from coterie.engine.engine import ExecutionKey, WorkflowEngine
     from coterie.engine.outcome import WorkflowResult
     from coterie.engine.planning.plan import ExecutionPlan
 
@@ -38,10 +38,10 @@ class WorkflowFunction(Generic[P, R]):
         self.fn = fn
         self.id = id_
         self._name = name
-        self._words = workflow_options
+        self._workflow_options = workflow_options
         self._owner = owner
         self._store: str | os.PathLike[str] | None = None
-        self._key: Key | None = None
+        self._key: ExecutionKey | None = None
         self._retry = False
 
     def __repr__(self) -> str:
@@ -62,7 +62,7 @@ class WorkflowFunction(Generic[P, R]):
         return bound
 
     def options(
-        self, *, store: "str | os.PathLike[str] | None" = None, key: "Key | None" = None, retry: bool = False
+        self, *, store: "str | os.PathLike[str] | None" = None, key: "ExecutionKey | None" = None, retry: bool = False
     ) -> "WorkflowFunction[P, R]":
         """Return a copy that persists its executions in the file `store`: `etl.options(store="etl.db", key=day)(day)`.
 
@@ -75,7 +75,7 @@ class WorkflowFunction(Generic[P, R]):
 
     def build(self, *args: P.args, **kwargs: P.kwargs) -> Workflow:
         """Build the Workflow for these arguments without running it."""
-        return self._built(args, kwargs)[0]
+        return self._record(args, kwargs)[0]
 
     def plan(self, *args: P.args, **kwargs: P.kwargs) -> "ExecutionPlan":
         """Return the execution plan for these arguments without running it. Raise InvalidWorkflow."""
@@ -94,24 +94,24 @@ class WorkflowFunction(Generic[P, R]):
         running event loop, as in notebooks and web frameworks, use `await etl.execute(...)`.
         """
         if RECORDING.get() is not None:
-            return self._steps(args, kwargs)
+            return self._inline(args, kwargs)
         import anyio
 
-        from coterie.engine.functions.threads import leave_threads_behind
+        from coterie.engine.executor.loop_watchdog import cancel_steps_on_sigint
+        from coterie.engine.functions.threads import install_daemon_executor
         from coterie.engine.outcome import WorkflowFailed
-        from coterie.engine.performing.loop_watch import steps_hear_ctrl_c
 
-        if _in_event_loop():
+        if _is_in_event_loop():
             raise RuntimeError(
                 "an event loop is already running, as in notebooks and web frameworks: use await "
                 f"{self.fn.__name__}.execute(...) instead of {self.fn.__name__}(...)"
             )
-        built, returned = self._built(args, kwargs)
+        built, returned = self._record(args, kwargs)
 
         async def execute() -> R:
-            leave_threads_behind()
-            with steps_hear_ctrl_c():
-                return await self._executed(built, returned)
+            install_daemon_executor()
+            with cancel_steps_on_sigint():
+                return await self._run(built, returned)
 
         try:
             return anyio.run(execute)
@@ -120,13 +120,13 @@ class WorkflowFunction(Generic[P, R]):
 
     async def execute(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the workflow in the current event loop and return its result. Raise WorkflowFailed if it fails."""
-        return await self._executed(*self._built(args, kwargs))
+        return await self._run(*self._record(args, kwargs))
 
     async def execute_on(self, engine: "WorkflowEngine", *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the workflow on `engine`, with its store, limits and observers. Raise WorkflowFailed if it fails."""
-        return await self._executed_on(engine, *self._built(args, kwargs))
+        return await self._run_on(engine, *self._record(args, kwargs))
 
-    async def _executed(self, built: Workflow, returned: Any) -> R:
+    async def _run(self, built: Workflow, returned: Any) -> R:
         from coterie.engine.engine import WorkflowEngine
 
         if self._key is not None and self._store is None:
@@ -136,14 +136,14 @@ class WorkflowFunction(Generic[P, R]):
             )
         engine = WorkflowEngine(store=self._store)
         try:
-            return await self._executed_on(engine, built, returned)
+            return await self._run_on(engine, built, returned)
         finally:
             engine.close()
 
-    async def _executed_on(self, engine: "WorkflowEngine", built: Workflow, returned: Any) -> R:
+    async def _run_on(self, engine: "WorkflowEngine", built: Workflow, returned: Any) -> R:
         result = await engine.execute_built(built, key=self._key, retry=self._retry)
         result.raise_for_status()
-        return cast("R", _resolved(returned, result))
+        return cast("R", _resolve_from_result(returned, result))
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> "Execution":
         """Submit the workflow to the local daemon. `etl.submit(...).result()` waits for its return value, as JSON.
@@ -152,9 +152,9 @@ class WorkflowFunction(Generic[P, R]):
         """
         from coterie import Client, Execution
 
-        built, returned = self._built(args, kwargs)
+        built, returned = self._record(args, kwargs)
         client = Client()
-        return Execution(client.calls, client.submit(built).document, partial(_resolved, returned))
+        return Execution(client.calls, client.submit(built).document, partial(_resolve_from_result, returned))
 
     def register(self, name: str, **schedule: "Unpack[ScheduleOptions]") -> dict[str, Any]:
         """Schedule the workflow on the local daemon: `etl.register("nightly", cron="0 3 * * *")`.
@@ -174,26 +174,26 @@ class WorkflowFunction(Generic[P, R]):
         build: Callable[..., Workflow] = self.build
         return Client().register(name, build(), **schedule)
 
-    def _built(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Workflow, Any]:
-        has_templates = bool(self._words.get("inputs") or self._words.get("variables"))
-        builder = WorkflowBuilder(Workflow(self.id, self._name, **self._words), has_templates=has_templates)
+    def _record(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Workflow, Any]:
+        has_templates = bool(self._workflow_options.get("inputs") or self._workflow_options.get("variables"))
+        builder = WorkflowBuilder(Workflow(self.id, self._name, **self._workflow_options), has_templates=has_templates)
         token = RECORDING.set(builder)
         try:
-            return builder.workflow, builder.finish(self._recorded(args, kwargs))
+            return builder.workflow, builder.finish(self._call_function(args, kwargs))
         finally:
             RECORDING.reset(token)
 
-    def _steps(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
+    def _inline(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
         """Add this workflow's steps to the workflow that is being recorded."""
-        option_names = [*self._words, *(["store"] if self._store else [])]
+        option_names = [*self._workflow_options, *(["store"] if self._store else [])]
         if option_names:
             raise UserError(
                 f"{self.id} has options ({', '.join(option_names)}) that do not apply inside another workflow",
                 "call it from a task, or remove the options",
             )
-        return self._recorded(args, kwargs)
+        return self._call_function(args, kwargs)
 
-    def _recorded(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
+    def _call_function(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
         function: Callable[..., R] = self.fn
         return function(*self._owner, *args, **kwargs)
 
@@ -204,12 +204,12 @@ class WorkflowFunction(Generic[P, R]):
             raise AttributeError(f"a workflow has no attribute {name!r}; available: {attributes}", name=name, obj=self)
 
 
-def _resolved(value: Any, result: "WorkflowResult") -> Any:
+def _resolve_from_result(value: Any, result: "WorkflowResult") -> Any:
     """Return `value` with its handles replaced by the step results in `result`."""
-    return resolved(value, lambda handle: result.results.get(handle.step))
+    return resolve_handles(value, lambda handle: result.results.get(handle.step))
 
 
-def _in_event_loop() -> bool:
+def _is_in_event_loop() -> bool:
     from anyio import NoEventLoopError, current_time
 
     try:

@@ -15,11 +15,11 @@ from typing import Any, Final, TypeVar
 import httpx
 import trio
 
-from coterie.forge.answers import Answer, ApiError, GraphQLAnswer, Limited, refusal
-from coterie.forge.exchange import PATIENCE_S, TRIES_MAX, Exchange, Request
 from coterie.forge.hosts import Host
-from coterie.forge.limits import RequestLimits
+from coterie.forge.rate_limits import RateLimiter
+from coterie.forge.responses import ApiError, ApiResponse, GraphQLResponse, RateLimited, build_api_error
 from coterie.forge.tokens import Token
+from coterie.forge.transport import ATTEMPTS_MAX, RATE_LIMIT_WAIT_S_MAX, ApiRequest, ApiTransport
 from coterie_protocols.errors import UserError
 
 T = TypeVar("T")
@@ -32,22 +32,22 @@ PAGE_ITEMS: Final = {"github": 100, "gitea": 50, "forgejo": 50}
 REQUEST_S_MAX: Final = 30.0
 """The timeout for connecting and for each read. GitHub aborts requests after 10 s."""
 
-_PROXIES: Final = "set HTTPS_PROXY to an HTTP proxy, such as http://proxy.example.org:3128, and unset ALL_PROXY"
+_PROXY_HINT: Final = "set HTTPS_PROXY to an HTTP proxy, such as http://proxy.example.org:3128, and unset ALL_PROXY"
 
 
 @asynccontextmanager
 async def http_client() -> AsyncGenerator[httpx.AsyncClient]:
     """Open an HTTP client for `GitHubApi` that honors `HTTPS_PROXY`. Raise UserError if the proxy is unsupported."""
     try:
-        client = httpx.AsyncClient(timeout=REQUEST_S_MAX, headers={"User-Agent": "coterie"}, verify=_trusted())
+        client = httpx.AsyncClient(timeout=REQUEST_S_MAX, headers={"User-Agent": "coterie"}, verify=_load_ssl_context())
     except (ImportError, ValueError, httpx.InvalidURL):
-        raise UserError("the proxy configured in the environment is invalid or unsupported", _PROXIES) from None
+        raise UserError("the proxy configured in the environment is invalid or unsupported", _PROXY_HINT) from None
     async with client as http:
         yield http
 
 
 @cache
-def _trusted() -> ssl.SSLContext:
+def _load_ssl_context() -> ssl.SSLContext:
     """Load the trusted certificate authorities. The result is cached because loading takes about 0.1 s."""
     context = httpx.create_ssl_context()
     context.load_default_certs()  # the system store may contain a company's private CA
@@ -67,48 +67,50 @@ class GitHubApi:
         token: Token | None,
         http: httpx.AsyncClient,
         *,
-        limits: RequestLimits | None = None,
-        patience_s: float = PATIENCE_S,
+        limits: RateLimiter | None = None,
+        max_wait_s: float = RATE_LIMIT_WAIT_S_MAX,
         clock: Callable[[], float] = trio.current_time,
-        chance: Callable[[], float] = random.random,
+        rng: Callable[[], float] = random.random,
     ) -> None:
         self.host = host
         self.token = token
-        self.limits = limits or RequestLimits()
-        self._exchange = Exchange(host, token, http, self.limits, patience_s, clock, chance)
+        self.limits = limits or RateLimiter()
+        self._transport = ApiTransport(host, token, http, self.limits, max_wait_s, clock, rng)
 
     @property
     def requests(self) -> int:
         """The number of requests sent so far."""
-        return self._exchange.sent
+        return self._transport.sent
 
-    async def get(self, path: str, params: Mapping[str, str | int] | None = None, *, accept: str = JSON) -> Answer:
+    async def get(self, path: str, params: Mapping[str, str | int] | None = None, *, accept: str = JSON) -> ApiResponse:
         """Send a GET request for a path such as `/repos/acme/app`, or for a full URL of this API.
 
         Raise ApiError on failure, including 404.
         """
-        etag_cache = self._exchange.remembered
-        base_url = self._url(path)
-        url = etag_cache.place_of(str(httpx.URL(base_url).copy_merge_params(params)) if params else base_url)
+        etag_cache = self._transport.etag_cache
+        base_url = self._resolve_url(path)
+        url = etag_cache.resolve_url(str(httpx.URL(base_url).copy_merge_params(params)) if params else base_url)
         key = (url, accept, self.token.digest if self.token else "")
-        response = await self._exchange.ask(Request("GET", url, accept, conditions=etag_cache.conditions(key)))
-        if response.status == 304 and (cached := etag_cache.answer(key)):
-            return Answer(
+        response = await self._transport.send(
+            ApiRequest("GET", url, accept, conditions=etag_cache.build_conditional_headers(key))
+        )
+        if response.status == 304 and (cached := etag_cache.get(key)):
+            return ApiResponse(
                 cached.status, cached.url, {**cached.headers, **response.headers}, cached.body, is_unchanged=True
             )
-        etag_cache.keep(key, response)
+        etag_cache.put(key, response)
         return response
 
-    async def pages(self, path: str, params: Mapping[str, str | int] | None = None) -> AsyncGenerator[Answer]:
+    async def iter_pages(self, path: str, params: Mapping[str, str | int] | None = None) -> AsyncGenerator[ApiResponse]:
         """Yield every page of a paginated list by following the `next` links."""
         size = {"per_page" if self.host.kind == "github" else "limit": PAGE_ITEMS[self.host.kind]}
         response = await self.get(path, {**size, **(params or {})})
         yield response
-        while next_url := response.link("next"):
+        while next_url := response.find_link("next"):
             response = await self.get(next_url)
             yield response
 
-    async def listed(
+    async def list_all(
         self,
         path: str,
         read: Callable[[Mapping[str, Any]], T],
@@ -120,33 +122,33 @@ class GitHubApi:
         `key` selects the list if the response is an object. Raise ApiError on failure.
         """
         items: list[T] = []
-        async with aclosing(self.pages(path, params)) as pages:
+        async with aclosing(self.iter_pages(path, params)) as pages:
             async for page in pages:
                 with page.read() as document:
                     items += map(read, (document[key] if key else document) or ())
         return items
 
-    async def send(self, method: str, path: str, body: object = None) -> Answer:
+    async def send(self, method: str, path: str, body: object = None) -> ApiResponse:
         """Send a POST, PUT, PATCH or DELETE request. It is not retried if the server may have processed it."""
-        return await self._exchange.ask(Request(method, self._url(path), JSON, body, reads=False))
+        return await self._transport.send(ApiRequest(method, self._resolve_url(path), JSON, body, is_read_only=False))
 
-    async def graphql(self, query: str, variables: Mapping[str, object] | None = None) -> GraphQLAnswer:
+    async def graphql(self, query: str, variables: Mapping[str, object] | None = None) -> GraphQLResponse:
         """Run a GraphQL query. Raise ApiError if no data is returned; status 502 or 504 means the query is too
         large.
         """
         if not self.host.graphql:
             raise ApiError(f"{self.host.name} does not have a GraphQL API")
-        request = Request("POST", self.host.graphql, JSON, {"query": query, "variables": dict(variables or {})})
-        for _ in range(TRIES_MAX):
-            response = await self._exchange.ask(request)
-            document = response.document()
+        request = ApiRequest("POST", self.host.graphql, JSON, {"query": query, "variables": dict(variables or {})})
+        for _ in range(ATTEMPTS_MAX):
+            response = await self._transport.send(request)
+            document = response.json_object()
             errors = tuple(document.get("errors") or ())
             if not any(error.get("type") == "RATE_LIMITED" for error in errors):
                 if not document.get("data"):
-                    raise refusal("GraphQL", response, self.token.source if self.token else "")
-                return GraphQLAnswer(document["data"], errors, response)
-            wait = self._exchange.refused(request, response)
-        raise Limited(f"{self.host.name} is still rate limiting requests", wait or 0.0, response)
+                    raise build_api_error("GraphQL", response, self.token.source if self.token else "")
+                return GraphQLResponse(document["data"], errors, response)
+            wait = self._transport.record_rejection(request, response)
+        raise RateLimited(f"{self.host.name} is still rate limiting requests", wait or 0.0, response)
 
-    def _url(self, path: str) -> str:
-        return self._exchange.own(path if "://" in path else f"{self.host.api}/{path.lstrip('/')}")
+    def _resolve_url(self, path: str) -> str:
+        return self._transport.require_same_origin(path if "://" in path else f"{self.host.api}/{path.lstrip('/')}")

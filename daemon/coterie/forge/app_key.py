@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING, Final
 
 import httpx
 
-from coterie.forge.answers import ApiError
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host
+from coterie.forge.responses import ApiError
 from coterie.forge.tokens import Token
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:  # cryptography is slow to import, so it is loaded only if an App is configured
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
-WORD_S: Final = 540
+JWT_LIFETIME_S: Final = 540
 """GitHub allows at most ten minutes, measured by its own clock."""
-CLOCK_AHEAD_S: Final = 60
-RENEWED_S: Final = 300
+CLOCK_SKEW_S: Final = 60
+RENEWAL_MARGIN_S: Final = 300
 """How long before its expiry a token is renewed."""
 SOURCE: Final = "the GitHub App"
 _KEY_HINT: Final = "generate a private key in the settings of the GitHub App and download it"
@@ -44,29 +44,29 @@ class AppKey:
     now_ms: Callable[[], int]
     _tokens: dict[str, tuple[float, Token]] = field(default_factory=dict[str, tuple[float, Token]], repr=False)
 
-    async def token_for(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
+    async def get_token(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
         """Return an installation token for the repository's owner. Raise ApiError if the App is not installed for the
         repository.
         """
         owner = f"{host.name}/{repository.partition('/')[0]}"
         expires_at, token = self._tokens.get(owner, (0.0, None))
-        if token is None or expires_at - RENEWED_S < self.now_ms() / 1000:
-            api = GitHubApi(host, Token(self._word(), SOURCE), http)
-            expires_at, token = await _token(api, repository)
+        if token is None or expires_at - RENEWAL_MARGIN_S < self.now_ms() / 1000:
+            api = GitHubApi(host, Token(self._sign_jwt(), SOURCE), http)
+            expires_at, token = await _request_installation_token(api, repository)
             self._tokens[owner] = expires_at, token
         return token
 
-    def _word(self) -> str:
+    def _sign_jwt(self) -> str:
         """Return a JSON Web Token that authenticates the App."""
         from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
         from cryptography.hazmat.primitives.hashes import SHA256
 
         now = self.now_ms() // 1000
-        claims = {"iat": now - CLOCK_AHEAD_S, "exp": now + WORD_S, "iss": self.id}
+        claims = {"iat": now - CLOCK_SKEW_S, "exp": now + JWT_LIFETIME_S, "iss": self.id}
         signing_input = ".".join(
-            _encoded(json.dumps(part).encode()) for part in ({"alg": "RS256", "typ": "JWT"}, claims)
+            _encode_base64url(json.dumps(part).encode()) for part in ({"alg": "RS256", "typ": "JWT"}, claims)
         )
-        return f"{signing_input}.{_encoded(self.key.sign(signing_input.encode(), PKCS1v15(), SHA256()))}"
+        return f"{signing_input}.{_encode_base64url(self.key.sign(signing_input.encode(), PKCS1v15(), SHA256()))}"
 
 
 def read_app_key(id_: str, path: Path, now_ms: Callable[[], int]) -> AppKey:
@@ -105,19 +105,21 @@ def _parse_private_key(data: bytes) -> object:
     return serialization.load_der_private_key(base64.b64decode(block["body"]), password=None)
 
 
-async def _token(api: GitHubApi, repository: str) -> tuple[float, Token]:
+async def _request_installation_token(api: GitHubApi, repository: str) -> tuple[float, Token]:
     try:
         with (await api.get(f"/repos/{repository}/installation")).read() as document:
             installation = int(document["id"])
     except ApiError as error:
         if error.status == 404:
             error = ApiError(
-                f"the GitHub App is not installed for {repository}", "install the App on that repository", error.answer
+                f"the GitHub App is not installed for {repository}",
+                "install the App on that repository",
+                error.response,
             )
         raise error from None
     with (await api.send("POST", f"/app/installations/{installation}/access_tokens", {})).read() as grant:
         return datetime.fromisoformat(grant["expires_at"]).timestamp(), Token(grant["token"], SOURCE)
 
 
-def _encoded(data: bytes) -> str:
+def _encode_base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()

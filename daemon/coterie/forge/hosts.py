@@ -10,20 +10,24 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
-from coterie.forge.answers import Unreachable
+from coterie.forge.responses import ForgeUnreachable
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     import httpx
 
-Kind = Literal["github", "gitea", "forgejo"]
+ForgeKind = Literal["github", "gitea", "forgejo"]
 
 GITHUB: Final = "https://github.com"
-RECOGNISE_S_MAX: Final = 10.0
+DETECT_S_MAX: Final = 10.0
 OK: Final = 200
-_KNOWN: Final[Mapping[str, Kind]] = {"github.com": "github", "codeberg.org": "forgejo", "gitea.com": "gitea"}
+_WELL_KNOWN_HOSTS: Final[Mapping[str, ForgeKind]] = {
+    "github.com": "github",
+    "codeberg.org": "forgejo",
+    "gitea.com": "gitea",
+}
 _VERSION: Final = re.compile(r'"version"\s*:\s*"([^"]+)"')
-_EXAMPLES: Final = "specify a user or an organization: acme, github.com/acme or https://git.example.org/team"
+_OWNER_HINT: Final = "specify a user or an organization: acme, github.com/acme or https://git.example.org/team"
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +36,7 @@ class Host:
 
     name: str
     """The host name, such as `github.com`, followed by any non-default port and path prefix."""
-    kind: Kind
+    kind: ForgeKind
     web: str
     api: str
     graphql: str = ""
@@ -51,30 +55,30 @@ class Owner:
         return f"{self.host.name}/{self.name}"
 
 
-def read_owner(text: str, environment: Mapping[str, str]) -> Owner:
+def parse_owner(text: str, environment: Mapping[str, str]) -> Owner:
     """Parse `acme`, `github.com/acme` or `https://git.example.org/team`. Raise UserError if invalid."""
     web, _, name = text.strip().rstrip("/").rpartition("/")
     name = name.removeprefix("@")
     if not name or not name.replace("-", "").replace("_", "").replace(".", "").isalnum():
-        raise UserError(f"invalid repository owner {text!r}", _EXAMPLES)
+        raise UserError(f"invalid repository owner {text!r}", _OWNER_HINT)
     if web and "://" not in web and not _is_host(web):
         raise UserError(f"{text!r} is a repository, not an owner", f"specify only the owner: {web}")
-    return Owner(read_host(web, environment), name)
+    return Owner(parse_host(web, environment), name)
 
 
-def read_host(text: str, environment: Mapping[str, str]) -> Host:
+def parse_host(text: str, environment: Mapping[str, str]) -> Host:
     """Parse `github.com` or `https://git.example.org`; empty selects the default host. Raise UserError if invalid."""
     server = environment.get("GITHUB_SERVER_URL") or GITHUB
     web = text.rstrip("/") or environment.get("GH_HOST") or server
-    host = _host_at(web if "://" in web else f"https://{web}")
+    host = _build_host(web if "://" in web else f"https://{web}")
     api = environment.get("GITHUB_API_URL", "").rstrip("/")
-    if not api or host.name != _host_at(server).name:
+    if not api or host.name != _build_host(server).name:
         return host
     graphql = environment.get("GITHUB_GRAPHQL_URL") or f"{api.removesuffix('/v3')}/graphql"
     return replace(host, kind="github", api=api, graphql=graphql, is_assumed=False)
 
 
-async def recognised(host: Host, http: "httpx.AsyncClient") -> Host:
+async def detect_forge(host: Host, http: "httpx.AsyncClient") -> Host:
     """Detect Gitea or Forgejo with an unauthenticated request. Any other server is assumed to be GitHub Enterprise.
 
     Raise ForgeUnreachable if the host does not respond.
@@ -84,32 +88,32 @@ async def recognised(host: Host, http: "httpx.AsyncClient") -> Host:
     import httpx  # slow to import, and not needed for parsing names
 
     try:
-        response = await http.get(f"{host.web}/api/v1/version", timeout=RECOGNISE_S_MAX)
+        response = await http.get(f"{host.web}/api/v1/version", timeout=DETECT_S_MAX)
     except httpx.RequestError as error:
-        raise Unreachable(host.web, error) from error
+        raise ForgeUnreachable(host.web, error) from error
     version = _VERSION.search(response.text) if response.status_code == OK else None
     if version is None:
         return replace(host, is_assumed=False)
-    return _of_kind(host, "forgejo" if "+gitea" in version[1] else "gitea")
+    return _apply_kind(host, "forgejo" if "+gitea" in version[1] else "gitea")
 
 
-def _host_at(web: str) -> Host:
+def _build_host(web: str) -> Host:
     try:
         url = urlsplit(web)
         port = url.port
     except ValueError:
-        raise UserError(f"invalid server URL {web!r}", _EXAMPLES) from None
+        raise UserError(f"invalid server URL {web!r}", _OWNER_HINT) from None
     if url.scheme not in ("https", "http") or not url.hostname or url.username or url.query or url.fragment:
-        raise UserError(f"invalid server URL {web!r}", _EXAMPLES)
+        raise UserError(f"invalid server URL {web!r}", _OWNER_HINT)
     authority = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
     authority += f":{port}" if port not in (None, {"https": 443, "http": 80}[url.scheme]) else ""
     name = f"{authority}{url.path.rstrip('/')}"
     host = Host(name, "github", f"{url.scheme}://{name}", "")
-    kind = _KNOWN.get(name) or ("github" if name.endswith(".ghe.com") else None)
-    return _of_kind(host, kind) if kind else replace(_of_kind(host, "github"), is_assumed=True)
+    kind = _WELL_KNOWN_HOSTS.get(name) or ("github" if name.endswith(".ghe.com") else None)
+    return _apply_kind(host, kind) if kind else replace(_apply_kind(host, "github"), is_assumed=True)
 
 
-def _of_kind(host: Host, kind: Kind) -> Host:
+def _apply_kind(host: Host, kind: ForgeKind) -> Host:
     if kind != "github":
         return replace(host, kind=kind, api=f"{host.web}/api/v1", graphql="", is_assumed=False)
     if host.name == "github.com" or host.name.endswith(".ghe.com"):

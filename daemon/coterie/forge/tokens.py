@@ -23,7 +23,7 @@ HOST_PREFIX: Final = "COTERIE_TOKEN_"
 _TOKEN: Final = re.compile(r"[!-~]+")
 _GITHUB: Final = ("GH_TOKEN", "GITHUB_TOKEN")
 _ENTERPRISE: Final = ("GH_ENTERPRISE_TOKEN", "GITHUB_ENTERPRISE_TOKEN")
-_OTHERS: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN",)}
+_OTHER_FORGES: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN",)}
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -41,22 +41,22 @@ class Token:
         """A hash that identifies the token without revealing it."""
         return hashlib.sha256(self.value.encode()).hexdigest()
 
-    def hidden_in(self, text: str) -> str:
+    def redact(self, text: str) -> str:
         """Return `text` with the token masked."""
         return text.replace(self.value, "***")
 
 
-def token_variables(host: Host) -> tuple[str, ...]:
+def list_token_variables(host: Host) -> tuple[str, ...]:
     """Return the environment variables that may hold a host's token, in order of precedence."""
     host_variable = HOST_PREFIX + re.sub(r"[^A-Za-z0-9]", "_", host.name)
     if host.kind != "github":
-        return host_variable, *_OTHERS[host.kind]
+        return host_variable, *_OTHER_FORGES[host.kind]
     return host_variable, *(_GITHUB if host.name == "github.com" or host.name.endswith(".ghe.com") else _ENTERPRISE)
 
 
 async def find_token(host: Host, environment: Mapping[str, str]) -> Token | None:
     """Return a token from the environment or `gh auth token`, or None. Raise UserError if a variable is malformed."""
-    for name in token_variables(host):
+    for name in list_token_variables(host):
         if value := environment.get(name, "").strip():
             if not _TOKEN.fullmatch(value):  # the HTTP library's error would reveal the value
                 raise UserError(
@@ -65,11 +65,11 @@ async def find_token(host: Host, environment: Mapping[str, str]) -> Token | None
             return Token(value, name)
     if host.kind != "github":
         return None
-    value = await trio.to_thread.run_sync(token_of_gh, host.name, abandon_on_cancel=True)
+    value = await trio.to_thread.run_sync(read_gh_token, host.name, abandon_on_cancel=True)
     return Token(value, "gh auth token") if value else None
 
 
-def token_of_gh(hostname: str = "") -> str:
+def read_gh_token(hostname: str = "") -> str:
     """Return the token of the GitHub CLI, or an empty string if it is not logged in. This call blocks."""
     program = shutil.which("gh")
     if program is None:

@@ -16,9 +16,9 @@ from typing import Final
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 
-AS_IS: Final = b"one file, uploaded as it is"
+SINGLE_FILE_COMMENT: Final = b"one file, uploaded as it is"
 """The zip comment that marks an archive as a wrapper around one uncompressed file. The value is stored in archives."""
-FORBIDDEN: Final = '":<>|*?\r\n\0'
+FORBIDDEN_PATH_CHARS: Final = '":<>|*?\r\n\0'
 """Characters that are not allowed in an artifact path, because other operating systems could not extract it."""
 NAME_CHARS_MAX: Final = 255
 _NUMBER_BYTES: Final = 6  # JavaScript integers are exact up to 2^53
@@ -26,19 +26,19 @@ _CHUNK_BYTES: Final = 1024 * 1024
 _LOCAL_HEADER_BYTES: Final = 30
 
 
-def artifact_number(artifact: Artifact) -> int:
+def compute_artifact_id(artifact: Artifact) -> int:
     """Return the `artifact-id` that actions see. It depends only on the name and content, so all peers agree on it."""
     return int.from_bytes(hashlib.sha256(f"{artifact.name}\0{artifact.blob}".encode()).digest()[:_NUMBER_BYTES])
 
 
-def single_file(archive: Path) -> tuple[str, int, int] | None:
+def find_single_file(archive: Path) -> tuple[str, int, int] | None:
     """Return the name, offset and size of the file in a single-file wrapper, or None for an ordinary zip archive.
 
     Raise BadZipFile, or ValueError if the archive is marked as a wrapper but does not contain exactly one file.
     """
     with archive.open("rb") as file:
-        file.seek(max(0, os.path.getsize(archive) - len(AS_IS)))
-        if file.read() != AS_IS:
+        file.seek(max(0, os.path.getsize(archive) - len(SINGLE_FILE_COMMENT)))
+        if file.read() != SINGLE_FILE_COMMENT:
             return None
         with zipfile.ZipFile(file) as zip_file:
             [entry] = zip_file.infolist()
@@ -48,9 +48,9 @@ def single_file(archive: Path) -> tuple[str, int, int] | None:
     return entry.filename, entry.header_offset + _LOCAL_HEADER_BYTES + name_and_extra_bytes, entry.file_size
 
 
-def artifact_digest(archive: Path) -> str:
+def compute_artifact_digest(archive: Path) -> str:
     """Return the SHA-256 of the download: the wrapped file for a single-file wrapper, otherwise the zip archive."""
-    _, start, remaining = single_file(archive) or ("", 0, os.path.getsize(archive))
+    _, start, remaining = find_single_file(archive) or ("", 0, os.path.getsize(archive))
     digest = hashlib.sha256()
     with archive.open("rb") as content:
         content.seek(start)
@@ -65,14 +65,14 @@ def check_artifact_name(name: str) -> None:
 
     Readers must check too, because events from other peers can contain any string.
     """
-    for character in FORBIDDEN + "\\/":
+    for character in FORBIDDEN_PATH_CHARS + "\\/":
         if character in name:
             raise UserError(f"The artifact name is not valid: {name[:NAME_CHARS_MAX]!r}. It contains {character!r}")
     if not name or name in (".", "..") or len(name) > NAME_CHARS_MAX:
         raise UserError(f"The artifact name is not valid: {name[:80]!r}. It must have 1 to {NAME_CHARS_MAX} characters")
 
 
-def artifact_folders(names: Iterable[str], directory: Path) -> dict[str, Path]:
+def plan_artifact_dirs(names: Iterable[str], directory: Path) -> dict[str, Path]:
     """Return a subdirectory of `directory` for each artifact. Raise UserError if one would resolve outside it."""
     directories: dict[str, Path] = {}
     for name in names:
@@ -92,15 +92,15 @@ def unpack_artifact(archive: Path, directory: Path, follow_links: bool = False) 
     try:
         with zipfile.ZipFile(archive) as zip_file:
             files = [entry for entry in zip_file.infolist() if not entry.is_dir()]
-            targets = [_target(entry.filename, directory, follow_links) for entry in files]
+            targets = [_resolve_target(entry.filename, directory, follow_links) for entry in files]
             for entry, target in zip(files, targets, strict=True):
-                _unpack(zip_file, entry, target)
+                _extract_entry(zip_file, entry, target)
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError) as error:
         raise UserError(f"the artifact is not a valid zip file: {error}") from None
     return len(files)
 
 
-def _target(filename: str, directory: Path, follow_links: bool) -> Path:
+def _resolve_target(filename: str, directory: Path, follow_links: bool) -> Path:
     name = filename.lstrip("/")  # GitHub's client starts every name with a slash
     if ".." in name.split("/"):
         raise UserError(f"Malformed extraction path: {name!r} escapes the directory")
@@ -112,7 +112,7 @@ def _target(filename: str, directory: Path, follow_links: bool) -> Path:
     return target
 
 
-def _unpack(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, target: Path) -> None:
+def _extract_entry(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, target: Path) -> None:
     try:
         target.parent.mkdir(parents=True, exist_ok=True)
         out = target.open("wb")

@@ -6,7 +6,7 @@ from typing import Final
 NAMES_MAX: Final = 5
 
 
-def listed(names: Sequence[str], count: int = 0) -> str:
+def format_names(names: Sequence[str], count: int = 0) -> str:
     """Format names as `a`, `a and b` or `a, b and c`, showing at most NAMES_MAX: `a, b, c, d, e and 7 more`.
 
     If `names` is only the start of a longer list, pass the total as `count`.
@@ -22,12 +22,12 @@ def truncate(text: str, max_chars: int) -> str:
     return text if len(text) <= max_chars else f"{text[:max_chars]}…"
 
 
-def count(number: int, noun: str) -> str:
+def format_count(number: int, noun: str) -> str:
     """Format a count with its noun: `1 peer`, `2 peers`, `1,204 events`."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration: `0.4 s`, `12 s`, `3 min 20 s`, `2 h 5 min`, `4 d 3 h`."""
     if seconds < 10:
         return f"{max(seconds, 0):.1f} s"
@@ -43,11 +43,11 @@ def duration(seconds: float) -> str:
     return f"{whole_seconds} s"
 
 
-def shortened(text: str, chars_max: int) -> str:
+def truncate_to_fit(text: str, chars_max: int) -> str:
     """Truncate `text` to at most `chars_max` characters, including the ellipsis."""
     return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"
 
 
-def one_line(text: str, chars_max: int) -> str:
+def truncate_to_line(text: str, chars_max: int) -> str:
     """Collapse all whitespace to single spaces, then truncate to at most `chars_max` characters."""
-    return shortened(" ".join(text.split()), chars_max)
+    return truncate_to_fit(" ".join(text.split()), chars_max)

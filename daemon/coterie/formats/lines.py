@@ -8,20 +8,20 @@ from typing import Final, Protocol
 LINE_CHARS_MAX = 64 * 1024
 
 
-def place_in(size: int, offset: int) -> int:
+def resolve_log_offset(size: int, offset: int) -> int:
     """Return the absolute byte position of a log offset. A negative offset is relative to the end."""
     return offset if offset >= 0 else max(size + offset, 0)
 
 
-class Cutter(Protocol):
+class SplitPolicy(Protocol):
     """A policy for splitting long lines that keeps certain substrings, such as secrets, intact."""
 
     @property
-    def reach(self) -> int:
+    def lookahead(self) -> int:
         """The length of the longest substring that must stay intact."""
         ...
 
-    def cut(self, text: str, at: int) -> int:
+    def find_split(self, text: str, at: int) -> int:
         """Return the index at or near `at` where `text` can be split. The result is never 0."""
         ...
 
@@ -33,80 +33,80 @@ class LineSplitter:
     positions that `split_policy` chooses.
     """
 
-    def __init__(self, chars_max: int = LINE_CHARS_MAX, split_policy: Cutter | None = None) -> None:
+    def __init__(self, chars_max: int = LINE_CHARS_MAX, split_policy: SplitPolicy | None = None) -> None:
         utf8 = codecs.getincrementaldecoder("utf-8")("replace")
         self._decoder = io.IncrementalNewlineDecoder(utf8, translate=True)
         self._chars_max = chars_max
-        self._cutter = split_policy
-        self._rest: list[str] = []
-        self._rest_chars = 0
+        self._split_policy = split_policy
+        self._buffer: list[str] = []
+        self._buffer_chars = 0
 
-    def blocks(self, data: bytes) -> Iterator[str]:
+    def feed_blocks(self, data: bytes) -> Iterator[str]:
         """Yield the lines that `data` completes, joined by newlines into as few strings as possible."""
         text = self._decoder.decode(data)
         end = text.rfind("\n")
-        if end < 0 or self._rest_chars + len(text) > self._chars_max:
-            yield from self._lines(text)
+        if end < 0 or self._buffer_chars + len(text) > self._chars_max:
+            yield from self._split_lines(text)
             return
-        self._keep(text[:end])
-        yield self._taken()
-        self._keep(text[end + 1 :])
+        self._append(text[:end])
+        yield self._take_buffer()
+        self._append(text[end + 1 :])
 
     def feed(self, data: bytes) -> Iterator[str]:
         """Yield the lines that `data` completes."""
-        return self._lines(self._decoder.decode(data))
+        return self._split_lines(self._decoder.decode(data))
 
-    def _lines(self, text: str) -> Iterator[str]:
+    def _split_lines(self, text: str) -> Iterator[str]:
         first, *following = text.split("\n")
-        self._keep(first)
+        self._append(first)
         if following:
             *lines, last = following
-            yield from self._pieces(self._taken())
+            yield from self._split_long_line(self._take_buffer())
             for line in lines:
                 if len(line) <= self._chars_max:
                     yield line
                 else:
-                    yield from self._pieces(line)
-            self._keep(last)
-        lookahead = 0 if self._cutter is None else self._cutter.reach
-        if self._rest_chars >= self._chars_max + lookahead:
-            buffered = self._taken()
+                    yield from self._split_long_line(line)
+            self._append(last)
+        lookahead = 0 if self._split_policy is None else self._split_policy.lookahead
+        if self._buffer_chars >= self._chars_max + lookahead:
+            buffered = self._take_buffer()
             while len(buffered) >= self._chars_max + lookahead:
-                at = self._cut(buffered)
+                at = self._find_split(buffered)
                 yield buffered[:at]
                 buffered = buffered[at:]
-            self._keep(buffered)
+            self._append(buffered)
 
-    def end(self) -> Iterator[str]:
+    def finish(self) -> Iterator[str]:
         """Yield the last line if it has no line terminator."""
-        yield from self._lines(self._decoder.decode(b"", final=True))  # a trailing CR now ends its line
-        last = self._taken()
+        yield from self._split_lines(self._decoder.decode(b"", final=True))  # a trailing CR now ends its line
+        last = self._take_buffer()
         if last:
-            yield from self._pieces(last)
+            yield from self._split_long_line(last)
 
-    def _keep(self, text: str) -> None:
+    def _append(self, text: str) -> None:
         if text:
-            self._rest.append(text)
-            self._rest_chars += len(text)
+            self._buffer.append(text)
+            self._buffer_chars += len(text)
 
-    def _taken(self) -> str:
-        buffered = "".join(self._rest)
-        self._rest, self._rest_chars = [], 0
+    def _take_buffer(self) -> str:
+        buffered = "".join(self._buffer)
+        self._buffer, self._buffer_chars = [], 0
         return buffered
 
-    def _pieces(self, line: str) -> Iterator[str]:
-        while len(line) > self._chars_max and (at := self._cut(line)) < len(line):
+    def _split_long_line(self, line: str) -> Iterator[str]:
+        while len(line) > self._chars_max and (at := self._find_split(line)) < len(line):
             yield line[:at]
             line = line[at:]
         yield line
 
-    def _cut(self, text: str) -> int:
-        return self._chars_max if self._cutter is None else self._cutter.cut(text, self._chars_max)
+    def _find_split(self, text: str) -> int:
+        return self._chars_max if self._split_policy is None else self._split_policy.find_split(text, self._chars_max)
 
 
-COMMANDS: Final = (
+TERMINAL_CONTROLS: Final = (
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]PX^_][^\x07\x1b\n]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\x00-\x08\x0b-\x1f\x7f-\x9f]"
 )
 """Escape sequences, control strings (up to the end of the line) and control characters. Source: ECMA-48."""
-DIRECTIONS: Final = r"[\u202a-\u202e\u2066-\u2069]"
+BIDI_CONTROLS: Final = r"[\u202a-\u202e\u2066-\u2069]"
 """Bidirectional control characters, which reorder the rest of a line. Source: Unicode Standard Annex 9."""

@@ -12,11 +12,11 @@ from typing import Final
 
 import trio
 
-from coterie.system.disk import FULL, write_sparing
-from coterie.system.wall_clock import rfc3339
+from coterie.system.disk import DISK_FULL_ERRNOS, write_with_reserve
+from coterie.system.wall_clock import format_rfc3339
 
 LINE_CHARS_MAX: Final = 64 * 1024
-GATHERED_BYTES_MAX: Final = 64 * 1024
+BUFFER_BYTES_MAX: Final = 64 * 1024
 LOCAL_LOG_BYTES_MAX: Final = 4 * 1024**3
 """The log size limit for `coterie run`. The daemon takes its limit from a setting."""
 
@@ -38,20 +38,20 @@ class LogFile:
 
     def __init__(self, file: int, bytes_max: int, wall_ms: Callable[[], int]) -> None:
         self._file = file
-        self._room_bytes = max(bytes_max - _NOTICE_BYTES, 0)
+        self._remaining_bytes = max(bytes_max - _NOTICE_BYTES, 0)
         self._wall_ms = wall_ms
         self._stamp_ms = -1
         self._stamp = b""
-        self._gathered: list[bytes] = []
-        self._gathered_bytes = 0
-        self._missing_bytes = 0
-        self._missing_lines = 0
+        self._buffer: list[bytes] = []
+        self._buffer_bytes = 0
+        self._dropped_bytes = 0
+        self._dropped_lines = 0
         self._failure: OSError | None = None
         self._token = trio.lowlevel.current_trio_token()
         self.changed = trio.Event()
         self.closed = False
 
-    def line(self, text: str) -> None:
+    def handle_line(self, text: str) -> None:
         """Append a line with the current time. Multi-line or very long text is written as several lines."""
         start = 0
         while len(text) - start > LINE_CHARS_MAX:
@@ -62,41 +62,41 @@ class LogFile:
 
     def _add(self, text: str) -> None:
         """Append lines that are within the length limit, all with the same timestamp."""
-        stamp = self._time()
+        stamp = self._get_timestamp()
         data = b"%b%b\n" % (stamp, text.encode("utf-8", "replace").replace(b"\n", b"\n" + stamp))
-        if len(data) <= self._room_bytes:
-            self._gather(data)
+        if len(data) <= self._remaining_bytes:
+            self._buffer_line(data)
             return
         for line in data.removesuffix(b"\n").split(b"\n"):
-            if len(line) + 1 <= self._room_bytes:
-                self._gather(line + b"\n")
+            if len(line) + 1 <= self._remaining_bytes:
+                self._buffer_line(line + b"\n")
             else:
-                self._room_bytes = 0  # drop all later lines too, so the log has no gaps
-                self._missing_bytes += len(line) + 1
-                self._missing_lines += 1
+                self._remaining_bytes = 0  # drop all later lines too, so the log has no gaps
+                self._dropped_bytes += len(line) + 1
+                self._dropped_lines += 1
 
-    def _gather(self, line: bytes) -> None:
-        self._room_bytes -= len(line)
-        if not self._gathered:
+    def _buffer_line(self, line: bytes) -> None:
+        self._remaining_bytes -= len(line)
+        if not self._buffer:
             self._token.run_sync_soon(self.flush)
-        self._gathered.append(line)
-        self._gathered_bytes += len(line)
-        if self._gathered_bytes >= GATHERED_BYTES_MAX:
+        self._buffer.append(line)
+        self._buffer_bytes += len(line)
+        if self._buffer_bytes >= BUFFER_BYTES_MAX:
             self.flush()
 
     def flush(self) -> None:
         """Write the buffered lines and wake the followers."""
-        if not self._gathered:
+        if not self._buffer:
             return
-        data = b"".join(self._gathered)
-        self._gathered, self._gathered_bytes = [], 0
+        data = b"".join(self._buffer)
+        self._buffer, self._buffer_bytes = [], 0
         try:
-            write_sparing(self._file, data)
+            write_with_reserve(self._file, data)
         except OSError as error:
-            if error.errno in FULL:  # treat it like the size limit: a retry would fail too
-                self._room_bytes = 0
-                self._missing_bytes += len(data)
-                self._missing_lines += data.count(b"\n")
+            if error.errno in DISK_FULL_ERRNOS:  # treat it like the size limit: a retry would fail too
+                self._remaining_bytes = 0
+                self._dropped_bytes += len(data)
+                self._dropped_lines += data.count(b"\n")
             else:  # raised by close(), so that it does not affect the steps
                 self._failure = self._failure or error
         self._wake_followers()
@@ -104,10 +104,10 @@ class LogFile:
     def close(self) -> None:
         """Write a truncation notice if lines were dropped, and close the file. Raise the first write error, if any."""
         self.flush()
-        if self._missing_lines:
-            notice = f"log truncated: {self._missing_lines} more lines ({self._missing_bytes} bytes) were dropped\n"
+        if self._dropped_lines:
+            notice = f"log truncated: {self._dropped_lines} more lines ({self._dropped_bytes} bytes) were dropped\n"
             with suppress(OSError):  # the notice may use the reserved disk space
-                os.write(self._file, self._time() + notice.encode())
+                os.write(self._file, self._get_timestamp() + notice.encode())
         os.close(self._file)
         self.closed = True
         self._wake_followers()
@@ -119,8 +119,8 @@ class LogFile:
             self.changed.set()
             self.changed = trio.Event()
 
-    def _time(self) -> bytes:
+    def _get_timestamp(self) -> bytes:
         now_ms = self._wall_ms()
         if now_ms != self._stamp_ms:
-            self._stamp_ms, self._stamp = now_ms, f"{rfc3339(now_ms)} ".encode()
+            self._stamp_ms, self._stamp = now_ms, f"{format_rfc3339(now_ms)} ".encode()
         return self._stamp

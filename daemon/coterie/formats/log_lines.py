@@ -8,19 +8,19 @@ GROUP: Final = "##[group]"
 END_GROUP: Final = "##[endgroup]"
 
 
-def lines_of_step(log: Iterable[str], started_at: str, ended_at: str, prefix: str = "") -> list[str]:
+def extract_step_lines(log: Iterable[str], started_at: str, ended_at: str, prefix: str = "") -> list[str]:
     """Return a step's output between two RFC 3339 timestamps, without the runner's header group.
 
     `prefix` selects the job's lines in the combined log of a run.
     """
-    lines = list(_between(log, started_at, ended_at, prefix))
+    lines = list(_filter_by_time(log, started_at, ended_at, prefix))
     heading = next((index for index, line in enumerate(lines) if line.startswith(GROUP)), None)
     if heading is None:
         return lines
     return lines[next((i for i, line in enumerate(lines) if i > heading and line.startswith(END_GROUP)), -1) + 1 :]
 
 
-def _between(log: Iterable[str], started_at: str, ended_at: str, prefix: str) -> Iterator[str]:
+def _filter_by_time(log: Iterable[str], started_at: str, ended_at: str, prefix: str) -> Iterator[str]:
     for line in log:
         if started_at <= line[: TIMESTAMP_CHARS - 1] <= ended_at and line.startswith(prefix, TIMESTAMP_CHARS):
             yield line[TIMESTAMP_CHARS + len(prefix) :]

@@ -18,7 +18,7 @@ _DURATION: Final = re.compile(rf"(?:{_PART.pattern}\s*)+")
 _SIZE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-zA-Z]*)")
 
 
-def duration_s(value: object) -> float:
+def parse_duration_s(value: object) -> float:
     """Convert a number, or a string such as `90`, `1h30m` or `250ms`, to seconds. Raise ValueError if invalid."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         seconds = float(value)
@@ -33,7 +33,7 @@ def duration_s(value: object) -> float:
     return seconds
 
 
-def size_bytes(value: object) -> int:
+def parse_size_bytes(value: object) -> int:
     """Convert a number, or a string such as `512MB` (10⁶) or `2GiB` (2³⁰), to bytes. Raise ValueError if invalid."""
     if isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value) and value >= 0:
         return round(value)
@@ -46,7 +46,7 @@ def size_bytes(value: object) -> int:
 
 Duration = Annotated[
     float,
-    BeforeValidator(duration_s),
+    BeforeValidator(parse_duration_s),
     WithJsonSchema(
         {"anyOf": [{"type": "number", "minimum": 0}, {"type": "string", "pattern": "^([0-9.]+(ms|[smhdw])? ?)+$"}]}
     ),
@@ -58,7 +58,7 @@ PositiveDuration = Annotated[Duration, Field(gt=0)]
 
 Size = Annotated[
     int,
-    BeforeValidator(size_bytes),
+    BeforeValidator(parse_size_bytes),
     WithJsonSchema(
         {"anyOf": [{"type": "integer", "minimum": 0}, {"type": "string", "pattern": "^[0-9.]+ ?[kKmMgGtT]?i?[bB]?$"}]}
     ),

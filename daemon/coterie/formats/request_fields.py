@@ -7,7 +7,7 @@ from pydantic import Field
 PRIORITY_MAX: Final = 1000.0
 
 Priority = Annotated[float, Field(ge=0.0, le=PRIORITY_MAX, allow_inf_nan=False)]
-Short = Annotated[str, Field(max_length=256)]
+ShortString = Annotated[str, Field(max_length=256)]
 
 OPTIONAL: Final = Field(json_schema_extra={"default": {}})
 """Marks a mapping as optional in the OpenAPI schema."""

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from coterie.system.given_file import read_given
+from coterie.system.input_files import read_input_file
 from coterie_protocols.errors import UserError
 
 FROM_ENVIRONMENT: Final = "env:"
@@ -17,7 +17,7 @@ _SCHEME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*://\S")
 _PART: Final = re.compile(r"[^/?&=:@,#\s]{5,}")
 
 
-def stands_elsewhere(text: str) -> bool:
+def is_secret_reference(text: str) -> bool:
     """Return whether a setting refers to an environment variable or a file instead of containing the secret."""
     return text.startswith((FROM_ENVIRONMENT, FROM_FILE))
 
@@ -34,7 +34,7 @@ def read_secret(text: str, environment: Mapping[str, str] = os.environ) -> str:
     elif text.startswith(FROM_FILE):
         path = Path(text.removeprefix(FROM_FILE)).expanduser()
         hint = f"write the secret to {path} and make the file readable by the daemon's user"
-        secret = read_given(path, BYTES_MAX, hint).decode(errors="replace")
+        secret = read_input_file(path, BYTES_MAX, hint).decode(errors="replace")
     else:
         return text
     if not secret.strip():
@@ -42,7 +42,7 @@ def read_secret(text: str, environment: Mapping[str, str] = os.environ) -> str:
     return secret.strip()
 
 
-def is_address(text: str) -> bool:
+def is_url(text: str) -> bool:
     """Return whether `text` is a URL with a scheme. An HTTP(S) URL must also have a host."""
     if not _SCHEME.match(text) or not text.isprintable() or " " in text:
         return False
@@ -57,16 +57,16 @@ def is_http(url: str) -> bool:
     return url.lower().startswith(("http://", "https://"))
 
 
-def shortened(text: str) -> str:
+def redact_url(text: str) -> str:
     """Return the part of a URL that is safe to display.
 
     This is the scheme, host and port of an HTTP(S) URL, and only the scheme of any other URL, whose host may be secret
     too. `env:` and `file:` references are returned unchanged.
     """
-    if stands_elsewhere(text) or not text:
+    if is_secret_reference(text) or not text:
         return text
     scheme = text.partition("://")[0]
-    if not is_address(text):
+    if not is_url(text):
         return "…"
     if not is_http(text):
         return f"{scheme}://…"
@@ -75,7 +75,7 @@ def shortened(text: str) -> str:
     return f"{scheme}://{host}{f':{parts.port}' if parts.port else ''}/…"
 
 
-def without_secret(text: str, url: str) -> str:
+def redact_url_parts(text: str, url: str) -> str:
     """Remove the secret parts of `url` from a service's response. Some services echo the requested path."""
     host, _, path = url.partition("://")[2].partition("/")
     secret = f"{host.rpartition('@')[0] if is_http(url) else host}/{path}"

@@ -11,23 +11,23 @@ from typing import cast
 import trio
 
 from coterie.local.request import RunRequest
-from coterie.local.standalone_settings import standalone_settings
-from coterie.runner.actions.action_finder import called_files
+from coterie.local.standalone_settings import load_standalone_settings
+from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance, only_jobs
-from coterie.source.git.changes import changed_paths, push_payload, uncommitted_paths
-from coterie.system.given_file import text_in, workflow_text
-from coterie_protocols.errors import UserError, names_like
-from coterie_protocols.workflow.calls import CALL, resolved
+from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance, select_jobs
+from coterie.source.git.changes import build_push_payload, find_changed_paths, find_uncommitted_paths
+from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
+from coterie_protocols.errors import UserError, suggest_names
+from coterie_protocols.workflow.calls import CALL, resolve_call
 from coterie_protocols.workflow.expressions import to_text
-from coterie_protocols.workflow.expressions.values import fold
-from coterie_protocols.workflow.inputs import DISPATCH, called_inputs, input_texts, typed_inputs
-from coterie_protocols.workflow.known_contexts import complete_payload, git_of, known_github
+from coterie_protocols.workflow.expressions.values import fold_case
+from coterie_protocols.workflow.inputs import DISPATCH, resolve_call_inputs, resolve_inputs, stringify_inputs
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.parser import WorkflowFile, parse_workflow_untrusted
-from coterie_protocols.workflow.plan import plan_jobs, read_workflow, usual_event
-from coterie_protocols.workflow.pull_requests import pull_request_payload
-from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, matches
+from coterie_protocols.workflow.plan import choose_default_event, plan_jobs, read_workflow
+from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
+from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, match_trigger
 
 
 class NotInWorkflow(UserError):
@@ -41,7 +41,7 @@ class NotTriggered(NotInWorkflow):
 
 
 @dataclass(frozen=True, slots=True)
-class Prepared:
+class PreparedRun:
     """A run that is ready to start. `state_dir` holds the data shared by all local runs.
 
     `filter_reason` explains why the workflow's filters would reject the event, and is empty if they accept it.
@@ -49,22 +49,22 @@ class Prepared:
 
     workflow: WorkflowInstance
     sources: ActionSources
-    state: Path
-    untriggered: str = ""
+    state_dir: Path
+    filter_reason: str = ""
 
 
-def prepare(
+def prepare_local_run(
     request: RunRequest,
     git: Mapping[str, str],
     secrets: Mapping[str, str],
     state_dir: Path,
     on_progress: Callable[[str], None],
-) -> Prepared:
+) -> PreparedRun:
     """Plan the workflow. `git` holds the tree's Git metadata, and `on_progress` is called for each download.
 
     Raise InvalidWorkflow with all validation errors, or UserError for other failures.
     """
-    configured = standalone_settings().actions
+    configured = load_standalone_settings().actions
     sources = replace(
         configured,
         overrides={**configured.overrides, **{name: Path(directory) for name, directory in request.actions.items()}},
@@ -72,32 +72,32 @@ def prepare(
         cache=configured.cache or state_dir / "actions",
     )
     with tempfile.TemporaryDirectory(prefix="coterie-") as temp_dir:
-        workflow = trio.run(_workflow, request, git, secrets, sources, Path(temp_dir), on_progress)
-    return Prepared(workflow, sources, state_dir, _untriggered(workflow.submission, request))
+        workflow = trio.run(_build_workflow, request, git, secrets, sources, Path(temp_dir), on_progress)
+    return PreparedRun(workflow, sources, state_dir, _find_filter_reason(workflow.submission, request))
 
 
-def _untriggered(submission: Submission, request: RunRequest) -> str:
+def _find_filter_reason(submission: Submission, request: RunRequest) -> str:
     """Return why the workflow's filters would reject the event, or "" if they accept it or cannot be evaluated."""
     payload, event = submission.payload, submission.event
     if event != "push" and not (event.startswith("pull_request") and "pull_request" in payload):
         return ""
     trigger = next(trigger for trigger in submission.plan.triggers if trigger.event == event)
     types = trigger.types or DEFAULT_TYPES.get(event, ())
-    changed = _changed_paths(submission, request) if trigger.paths or trigger.paths_ignore else None
-    decision = matches(trigger, event, {"action": types[0], **payload} if types else payload, changed)
+    changed = _list_changed_paths(submission, request) if trigger.paths or trigger.paths_ignore else None
+    decision = match_trigger(trigger, event, {"action": types[0], **payload} if types else payload, changed)
     return "" if decision.starts else decision.reason
 
 
-def _changed_paths(submission: Submission, request: RunRequest) -> list[str] | None:
+def _list_changed_paths(submission: Submission, request: RunRequest) -> list[str] | None:
     """Return the paths that the event changes. Without an explicit payload, include uncommitted changes."""
     tree = Path(request.tree)
-    committed = changed_paths(tree, submission.event, submission.payload) if submission.git.get("sha") else None
+    committed = find_changed_paths(tree, submission.event, submission.payload) if submission.git.get("sha") else None
     if committed is None or request.payload:
         return committed
-    return [*committed, *uncommitted_paths(tree)]
+    return [*committed, *find_uncommitted_paths(tree)]
 
 
-async def _workflow(
+async def _build_workflow(
     request: RunRequest,
     git: Mapping[str, str],
     secrets: Mapping[str, str],
@@ -107,31 +107,38 @@ async def _workflow(
 ) -> WorkflowInstance:
     file, tree = Path(request.file), Path(request.tree)
     name = file.relative_to(tree).as_posix() if file.is_relative_to(tree) else file.name
-    text = workflow_text(file)
+    text = read_workflow_text(file)
     if request.event is not None:
         _require_event(request.event, text, name)  # checked first, so that errors in unselected files are ignored
     files = {
         name: text,
-        **await called_files(text, partial(text_in, tree), sources, temp_dir, on_progress, unreachable_call),
+        **await load_called_workflows(
+            text, partial(read_workflow_in_tree, tree), sources, temp_dir, on_progress, build_unreachable_stub
+        ),
     }
     workflow, reading, needs = read_workflow(name, text, files)
-    event = request.event or usual_event([trigger.event for trigger in workflow.triggers], bool(request.inputs))
-    payload = {**_due(event, workflow), **cast(Mapping[str, Json], request.payload)}
+    event = request.event or choose_default_event(
+        [trigger.event for trigger in workflow.triggers], bool(request.inputs)
+    )
+    payload = {**_build_schedule_payload(event, workflow), **cast(Mapping[str, Json], request.payload)}
     if event == "push" and not payload and git.get("sha"):
-        payload = push_payload(tree, files.values())
-    payload = pull_request_payload(event, payload, git, workflow.triggers)
-    facts = git_of(event, payload, {**git, **({"actor": request.actor} if request.actor else {})})
-    contexts: dict[str, Json] = {"github": known_github(event, payload, facts), "vars": dict(request.variables)}
-    inputs = _inputs(request, event, workflow, contexts)
+        payload = build_push_payload(tree, files.values())
+    payload = build_pull_request_payload(event, payload, git, workflow.triggers)
+    facts = merge_git_metadata(event, payload, {**git, **({"actor": request.actor} if request.actor else {})})
+    contexts: dict[str, Json] = {
+        "github": build_static_github_context(event, payload, facts),
+        "vars": dict(request.variables),
+    }
+    inputs = _resolve_inputs(request, event, workflow, contexts)
     if request.as_act and request.inputs:
-        payload = {**payload, "inputs": {**request.inputs, **input_texts(inputs)}}
+        payload = {**payload, "inputs": {**request.inputs, **stringify_inputs(inputs)}}
     payload = complete_payload(event, payload, facts, name, inputs)
-    github = {"workflow": workflow.name or name, **known_github(event, payload, facts)}
+    github = {"workflow": workflow.name or name, **build_static_github_context(event, payload, facts)}
     plan = plan_jobs(name, workflow, reading, needs, {**contexts, "github": github, "inputs": inputs})
     variables = {"": dict(request.variables)}
     submission = Submission(plan, event, payload, inputs, facts, files, variables)
     if request.jobs:
-        submission = only_jobs(submission, _keys(request.jobs, submission))
+        submission = select_jobs(submission, _resolve_job_keys(request.jobs, submission))
     if not request.as_act:
         _check_matrix(request.matrix, submission.plan.jobs)
     return WorkflowInstance(submission, RunValues({"": dict(secrets)}, variables))
@@ -147,13 +154,15 @@ def _require_event(event: str, text: str, name: str) -> None:
         )
 
 
-def _due(event: str, workflow: WorkflowFile) -> dict[str, Json]:
+def _build_schedule_payload(event: str, workflow: WorkflowFile) -> dict[str, Json]:
     """Return `github.event` for a schedule event, using the workflow's first cron expression."""
     crons = [cron for trigger in workflow.triggers for cron, _ in trigger.schedules]
     return {"schedule": crons[0]} if event == "schedule" and crons else {}
 
 
-def _inputs(request: RunRequest, event: str, workflow: WorkflowFile, contexts: Mapping[str, Json]) -> dict[str, Json]:
+def _resolve_inputs(
+    request: RunRequest, event: str, workflow: WorkflowFile, contexts: Mapping[str, Json]
+) -> dict[str, Json]:
     """Return the typed inputs from the payload and the command line."""
     payload_inputs = request.payload.get("inputs")
     supplied: dict[str, Json] = {
@@ -161,27 +170,27 @@ def _inputs(request: RunRequest, event: str, workflow: WorkflowFile, contexts: M
         **request.inputs,
     }
     if request.as_act:
-        declared = {fold(name) for name in (workflow.interface.inputs if event == CALL else workflow.inputs)}
-        supplied = {name: value for name, value in supplied.items() if fold(name) in declared}
+        declared = {fold_case(name) for name in (workflow.interface.inputs if event == CALL else workflow.inputs)}
+        supplied = {name: value for name, value in supplied.items() if fold_case(name) in declared}
     match event:
         case "workflow_dispatch":
             strings = {name: to_text(value) for name, value in supplied.items()}
-            return typed_inputs(workflow.inputs, strings, require=not request.as_act)
+            return resolve_inputs(workflow.inputs, strings, require=not request.as_act)
         case "workflow_call":
-            return called_inputs(workflow.interface.inputs, supplied, contexts, typed=False)
+            return resolve_call_inputs(workflow.interface.inputs, supplied, contexts, typed=False)
         case _ if request.inputs and not request.as_act:
             raise UserError(f"the {event} event does not accept inputs", f"add --event {DISPATCH}")
         case _:
             return {}
 
 
-def _keys(requested: tuple[str, ...], submission: Submission) -> frozenset[str]:
+def _resolve_job_keys(requested: tuple[str, ...], submission: Submission) -> frozenset[str]:
     """Return the job keys that --job selects, as spelled in the file. Raise UserError for an unknown job."""
-    keys = {fold(job.job): job.job for job in submission.plan.jobs}
+    keys = {fold_case(job.job): job.job for job in submission.plan.jobs}
     for name in requested:
-        if fold(name) not in keys:
-            raise UserError(f"{submission.plan.file} has no job {name!r}", names_like(name, tuple(keys.values())))
-    return frozenset(keys[fold(name)] for name in requested)
+        if fold_case(name) not in keys:
+            raise UserError(f"{submission.plan.file} has no job {name!r}", suggest_names(name, tuple(keys.values())))
+    return frozenset(keys[fold_case(name)] for name in requested)
 
 
 def _check_matrix(requested: Mapping[str, tuple[str, ...]], jobs: Sequence[PlannedJob]) -> None:
@@ -189,7 +198,9 @@ def _check_matrix(requested: Mapping[str, tuple[str, ...]], jobs: Sequence[Plann
     if any(job.deferred for job in jobs):
         return
     for key, values in requested.items():
-        available = {to_text(value) for job in jobs for name, value in job.matrix.items() if fold(name) == fold(key)}
+        available = {
+            to_text(value) for job in jobs for name, value in job.matrix.items() if fold_case(name) == fold_case(key)
+        }
         if not available:
             keys = ", ".join({name: None for job in jobs for name in job.matrix}) or "none"
             raise NotInWorkflow(f"no matrix has the key {key!r}", f"the keys are: {keys}")
@@ -199,7 +210,7 @@ def _check_matrix(requested: Mapping[str, tuple[str, ...]], jobs: Sequence[Plann
             )
 
 
-def unreachable_call(name: str, reason: str, callers: Mapping[str, str]) -> str:
+def build_unreachable_stub(name: str, reason: str, callers: Mapping[str, str]) -> str:
     """Return a stub for a reusable workflow that could not be fetched. Its only job fails with `reason`.
 
     The stub accepts all inputs and secrets that `callers` pass to it. `callers` maps workflow names to their text.
@@ -209,7 +220,7 @@ def unreachable_call(name: str, reason: str, callers: Mapping[str, str]) -> str:
     for caller, text in callers.items():
         workflow, _ = parse_workflow_untrusted(text)
         for call in [job.call for job in workflow.jobs if job.call] if workflow else []:
-            if resolved(call.uses, caller) == name:
+            if resolve_call(call.uses, caller) == name:
                 inputs.update(call.with_)
                 secrets.update(call.secrets or ())
     step = {"name": "Fetch the workflow", "env": {"WHY": reason}, "run": 'echo "::error::$WHY"; exit 1'}

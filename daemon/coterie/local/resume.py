@@ -1,33 +1,33 @@
 """Decides which job results a resumed run reuses, and which jobs run again."""
 
-from coterie.local.store.run_file import KeptJob, KeptRun
+from coterie.local.store.run_file import SavedJob, SavedRun
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
-from coterie_protocols.results import with_dependents
+from coterie_protocols.results import expand_with_dependents
 
 
-class KeptOutcomes:
+class ReusableOutcomes:
     """The job outcomes from earlier attempts that the next attempt reuses."""
 
-    def __init__(self, run: KeptRun) -> None:
+    def __init__(self, run: SavedRun) -> None:
         self._jobs = list(run.jobs.values())
         self._succeeded = {
             job.id: JobOutcome("success", "", dict(job.outputs)) for job in self._jobs if job.status == "success"
         }
         self._stale: dict[str, set[str]] = {}
 
-    def of(self, job: MatrixJob) -> JobOutcome | None:
+    def find_outcome(self, job: MatrixJob) -> JobOutcome | None:
         """Return a job's reusable outcome, or None if the job must run again."""
-        return None if any(map(self._is_stale, (job, *job.callers()))) else self._succeeded.get(job.id)
+        return None if any(map(self._is_stale, (job, *job.list_callers()))) else self._succeeded.get(job.id)
 
-    def has_all_of(self, workflow: WorkflowInstance, key: str) -> bool:
+    def is_fully_reusable(self, workflow: WorkflowInstance, key: str) -> bool:
         """Return whether all matrix combinations of a job can be reused."""
-        return key not in self._stale_in(workflow) and self._is_done(workflow, key)
+        return key not in self._find_stale_jobs(workflow) and self._is_done(workflow, key)
 
     def _is_stale(self, job: MatrixJob) -> bool:
-        return job.planned.job in self._stale_in(job.workflow)
+        return job.planned.job in self._find_stale_jobs(job.workflow)
 
-    def _stale_in(self, workflow: WorkflowInstance) -> set[str]:
+    def _find_stale_jobs(self, workflow: WorkflowInstance) -> set[str]:
         """Return the jobs with a dependency that will run again, or that ran more recently than they did."""
         if workflow.prefix not in self._stale:
             directly_stale = [
@@ -36,22 +36,24 @@ class KeptOutcomes:
                 for dependent in dependents
                 if not self._is_done(workflow, key) or self._ran_later(workflow, key, dependent)
             ]
-            self._stale[workflow.prefix] = with_dependents(directly_stale, lambda key: workflow.dependents.get(key, ()))
+            self._stale[workflow.prefix] = expand_with_dependents(
+                directly_stale, lambda key: workflow.dependents.get(key, ())
+            )
         return self._stale[workflow.prefix]
 
     def _is_done(self, workflow: WorkflowInstance, key: str) -> bool:
-        results = self._ended(workflow, key)
+        results = self._list_results(workflow, key)
         return bool(results) and all(job.status in ("success", "skipped") for job in results)
 
     def _ran_later(self, workflow: WorkflowInstance, key: str, dependent: str) -> bool:
         """Return whether a job was rerun in an attempt that ended before its dependent was rerun."""
         dependency_attempts, dependent_attempts = (
-            [job.attempt for job in self._ended(workflow, job_key) if job.status == "success"]
+            [job.attempt for job in self._list_results(workflow, job_key) if job.status == "success"]
             for job_key in (key, dependent)
         )
         return bool(dependency_attempts and dependent_attempts) and max(dependency_attempts) > min(dependent_attempts)
 
-    def _ended(self, workflow: WorkflowInstance, key: str) -> list[KeptJob]:
+    def _list_results(self, workflow: WorkflowInstance, key: str) -> list[SavedJob]:
         """Return the results of a job, its matrix jobs and its called workflow's jobs. Their IDs start with its key."""
         job_id = workflow.prefix + key
         return [job for job in self._jobs if job.id == job_id or job.id.startswith(f"{job_id} ")]

@@ -15,8 +15,8 @@ from prometheus_client.registry import Collector
 
 from coterie.retention.inventory import Inventory
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.approval import gate_of
-from coterie_protocols.scheduling.cron import last_times
+from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.cron import find_last_times
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.run import Run
 
@@ -26,7 +26,7 @@ DUE_MAX: Final = 10
 MS: Final = 1000
 
 
-class CoterieMetrics(Collector):
+class AlertMetrics(Collector):
     """A collector that computes its metrics from the replica on each scrape."""
 
     def __init__(self, replica: Replica, data_dir: Path, wall_ms: Callable[[], int]) -> None:
@@ -39,50 +39,55 @@ class CoterieMetrics(Collector):
         return ()
 
     def collect(self) -> Iterable[Metric]:
-        yield from self._machine()
-        yield from self._queue()
-        yield from self._schedules()
+        yield from self._collect_machine()
+        yield from self._collect_queue()
+        yield from self._collect_schedules()
 
-    def _machine(self) -> Iterable[Metric]:
+    def _collect_machine(self) -> Iterable[Metric]:
         local, disk = self._replica.local, shutil.disk_usage(self._data_dir)
         free = local.free_slots
-        yield _gauge("slots", "Number of jobs that this machine can run concurrently", free + len(local.jobs))
-        yield _gauge("slots_free", "Number of additional jobs that this machine would accept now", free)
+        yield _build_gauge("slots", "Number of jobs that this machine can run concurrently", free + len(local.jobs))
+        yield _build_gauge("slots_free", "Number of additional jobs that this machine would accept now", free)
         draining = int(local.is_drain_requested)
-        yield _gauge("draining", "1 while this machine is draining because of `coterie peer drain`", draining)
-        yield _gauge("disk_size_bytes", "Size of the disk that holds this machine's data directory", disk.total)
-        yield _gauge("disk_free_bytes", "Free space on the disk that holds this machine's data directory", disk.free)
+        yield _build_gauge("draining", "1 while this machine is draining because of `coterie peer drain`", draining)
+        yield _build_gauge("disk_size_bytes", "Size of the disk that holds this machine's data directory", disk.total)
+        yield _build_gauge(
+            "disk_free_bytes", "Free space on the disk that holds this machine's data directory", disk.free
+        )
         log = self._replica.log
-        yield _gauge("clock_bytes", "Size of the events in this machine's clock", log.size_bytes)
-        yield _gauge(
+        yield _build_gauge("clock_bytes", "Size of the events in this machine's clock", log.size_bytes)
+        yield _build_gauge(
             "runs_since_seconds",
             "Unix time of the pruning horizon of this machine's clock; 0 if nothing is pruned",
             log.horizon_ms / MS,
         )
 
-    def _queue(self) -> Iterable[Metric]:
+    def _collect_queue(self) -> Iterable[Metric]:
         runs, members = self._replica.runs, self._replica.members
         ready_times = [
-            ready_ms for run in runs.workflow_runs if not runs.has_ended(run) for ready_ms in self._ready_since(run)
+            ready_ms
+            for run in runs.workflow_runs
+            if not runs.has_ended(run)
+            for ready_ms in self._iter_ready_times(run)
         ]
         oldest_s = max(0, self._wall_ms() - min(ready_times)) / MS if ready_times else 0
-        yield _gauge(
+        yield _build_gauge(
             "jobs_queued", "Number of jobs that are ready to start; the same on every machine", len(ready_times)
         )
-        yield _gauge("jobs_queued_oldest_seconds", "Time that the oldest queued job has been waiting", oldest_s)
-        missing = sum(members.status(peer).is_missing for peer in members if peer != self._replica.me)
-        yield _gauge("members_missing", "Number of members that went offline without announcing it", missing)
+        yield _build_gauge("jobs_queued_oldest_seconds", "Time that the oldest queued job has been waiting", oldest_s)
+        missing = sum(members.get_status(peer).is_missing for peer in members if peer != self._replica.me)
+        yield _build_gauge("members_missing", "Number of members that went offline without announcing it", missing)
 
-    def _ready_since(self, run: Run) -> Iterable[int]:
+    def _iter_ready_times(self, run: Run) -> Iterable[int]:
         """Yield the time at which each queued job of a run became ready to start, in Unix milliseconds."""
         for task in run.specs:
-            view = self._replica.runs.task(run, task)
-            is_open = view.status is None and view.ready and view.standing.phase != "claimed"
-            is_unblocked = not self._replica.runs.concurrency_wait(run, view.spec)
-            if is_open and is_unblocked and gate_of(view.spec) is None:
-                yield self._replica.runs.ready_since_ms(run, task)
+            view = self._replica.runs.get_task(run, task)
+            is_open = view.status is None and view.ready and view.state.phase != "claimed"
+            is_unblocked = not self._replica.runs.get_concurrency_wait(run, view.spec)
+            if is_open and is_unblocked and get_gate(view.spec) is None:
+                yield self._replica.runs.get_ready_since_ms(run, task)
 
-    def _schedules(self) -> Iterable[Metric]:
+    def _collect_schedules(self) -> Iterable[Metric]:
         success = GaugeMetricFamily(
             "coterie_schedule_last_success_timestamp_seconds",
             "Submission time of a scheduled workflow's last successful run, or its registration time if none",
@@ -97,15 +102,15 @@ class CoterieMetrics(Collector):
             registration for registration in self._replica.coterie.registrations.values() if registration.op.schedules
         )
         for registration in islice(scheduled, WORKFLOWS_MAX):
-            at_ms, now_ms = self._last_success_ms(registration), self._wall_ms()
-            times = [last_times(cron, zone, at_ms, now_ms, DUE_MAX) for cron, zone in registration.op.schedules]
+            at_ms, now_ms = self._find_last_success_ms(registration), self._wall_ms()
+            times = [find_last_times(cron, zone, at_ms, now_ms, DUE_MAX) for cron, zone in registration.op.schedules]
             success.add_metric((registration.op.name,), at_ms / MS)
             due.add_metric((registration.op.name,), sum(map(len, times)))
         yield from (success, due)
 
-    def _last_success_ms(self, registration: Registration) -> int:
-        runs = reversed(self._replica.runs.for_workflow(registration.op.name))
-        successful = (run.submission for run in runs if self._replica.runs.status(run) == "success")
+    def _find_last_success_ms(self, registration: Registration) -> int:
+        runs = reversed(self._replica.runs.find_by_workflow(registration.op.name))
+        successful = (run.submission for run in runs if self._replica.runs.get_status(run) == "success")
         return next((submission.header.time_ms for submission in successful if submission), registration.header.time_ms)
 
 
@@ -121,8 +126,8 @@ class DiskMetrics(Collector):
 
     def collect(self) -> Iterable[Metric]:
         help_text = "Disk space used by logs, artifacts, source trees and caches on this machine"
-        yield GaugeMetricFamily("coterie_files_bytes", help_text, value=self._inventory.kept_bytes)
+        yield GaugeMetricFamily("coterie_files_bytes", help_text, value=self._inventory.stored_bytes)
 
 
-def _gauge(name: str, help_text: str, value: float) -> Metric:
+def _build_gauge(name: str, help_text: str, value: float) -> Metric:
     return GaugeMetricFamily(f"coterie_{name}", help_text, value=value)

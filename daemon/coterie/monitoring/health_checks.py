@@ -7,19 +7,19 @@ from typing import Final, Literal
 
 from coterie.cluster.interface import Daemon
 from coterie.cluster.triggers.polling_views import DiscoveryView
-from coterie.cluster.triggers.views import Triggers
+from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, IsolationView, MemberView
-from coterie.formats.humanize import count, duration, listed
-from coterie.monitoring.notifications.views import NotificationsView, Notifying, PingView, TargetView
+from coterie.formats.humanize import format_count, format_duration, format_names
+from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
 from coterie.network.report import NetworkReport
-from coterie.network.verdict import Verdict, judge
-from coterie.peer.peer import TWIN_HINT
-from coterie.sandbox.processes.limits import size_text
+from coterie.network.verdict import Verdict, build_verdict
+from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
+from coterie.sandbox.processes.limits import format_binary_size
 
-CLOCK_WRONG_S: Final = 60.0
+CLOCK_SKEW_WARN_S: Final = 60.0
 """The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""
 
-GITHUB: Final = "run `coterie github status`"
+GITHUB_STATUS_HINT: Final = "run `coterie github status`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,40 +41,43 @@ class ChecksView:
 
 
 @dataclass(frozen=True, slots=True)
-class Checks:
+class HealthChecks:
     """The health checks of a daemon and of its optional components."""
 
     daemon: Daemon
     report: Callable[[], NetworkReport] | None = None
-    triggers: Triggers | None = None
-    notifying: Notifying | None = None
+    triggers: TriggerServices | None = None
+    notifying: NotificationsApi | None = None
 
-    def look(self) -> ChecksView:
-        return ChecksView(tuple(self._all()))
+    def run_checks(self) -> ChecksView:
+        return ChecksView(tuple(self._iter_checks()))
 
-    def _all(self) -> Iterator[CheckView]:
-        status, members = self.daemon.status(), self.daemon.members()
+    def _iter_checks(self) -> Iterator[CheckView]:
+        status, members = self.daemon.get_status(), self.daemon.list_members()
         if status.twin:
             message = f"another machine is using this machine's key: {status.twin}; neither accepts new jobs"
-            yield CheckView("same key", "fail", message, TWIN_HINT)
+            yield CheckView("same key", "fail", message, DUPLICATE_IDENTITY_HINT)
         if status.isolation is not None:
-            yield isolation_check(status.isolation)
-        yield from draining_checks(members)
-        yield members_check(members)
-        yield from time_check(members)
+            yield check_isolation(status.isolation)
+        yield from check_draining(members)
+        yield check_members(members)
+        yield from check_time_sync(members)
         if self.triggers is not None:
-            yield from self._secrets(self.triggers)
-            if self.triggers.discovering is not None:
-                yield from repositories_checks(self.triggers.discovering.status())
+            yield from self._check_secrets(self.triggers)
+            if self.triggers.forge_status is not None:
+                yield from check_repositories(self.triggers.forge_status.status())
         if self.notifying is not None:
-            yield from notifications_checks(self.notifying.status())
+            yield from check_notifications(self.notifying.status())
         if self.report is not None:
             others = status.members - 1
-            yield from reach_checks(judge(self.report(), others), everybody=status.connected == others)
-        yield clock_check(self.daemon.clock())
+            yield from check_reachability(
+                build_verdict(self.report(), others), all_connected=status.connected == others
+            )
+        yield check_clock(self.daemon.get_clock())
         if status.found_bytes:
             message = (
-                f"{size_text(status.found_bytes)} of files from earlier runs are retained until you choose what to do"
+                f"{format_binary_size(status.found_bytes)} of files from earlier runs are retained until "
+                f"you choose what to do"
             )
             yield CheckView(
                 "old files",
@@ -83,12 +86,12 @@ class Checks:
                 "run `coterie disk free` to expire them by age, or set `keep: all` to retain them",
             )
 
-    def _secrets(self, triggers: Triggers) -> Iterator[CheckView]:
+    def _check_secrets(self, triggers: TriggerServices) -> Iterator[CheckView]:
         """Warn about secrets that are not bound to a repository, since anyone who can push to a watched one can read
         them.
         """
-        watched = [item.repository for item in triggers.watching.watched()]
-        secrets = [item for item in self.daemon.kept("secrets").list() if not item.repository]
+        watched = [item.repository for item in triggers.watcher.list_watched()]
+        secrets = [item for item in self.daemon.get_value_store("secrets").list() if not item.repository]
         protected_environments = {item.name for item in self.daemon.environments.list() if not item.repository}
         names = sorted({item.name for item in secrets if item.environment not in protected_environments})
         if watched and names:
@@ -99,7 +102,7 @@ class Checks:
             yield CheckView("secrets", "ok", "no secret is available to all repositories and branches")
 
 
-def isolation_check(isolation: IsolationView) -> CheckView:
+def check_isolation(isolation: IsolationView) -> CheckView:
     """Report the isolation level of jobs. Warn if a stronger level is unavailable, and fail if no job can run."""
     if isolation.problem:
         level: Literal["warn", "fail"] = "fail" if isolation.level == "none" else "warn"
@@ -113,24 +116,24 @@ def isolation_check(isolation: IsolationView) -> CheckView:
     return CheckView("isolation", "ok", f"{isolation.level}: {isolation.meaning}")
 
 
-def draining_checks(members: Sequence[MemberView]) -> Iterator[CheckView]:
+def check_draining(members: Sequence[MemberView]) -> Iterator[CheckView]:
     """Report the members that are draining."""
     draining = [member for member in members if member.draining and member.state in ("self", "alive")]
     if any(member.state == "self" for member in draining):
         yield CheckView("draining", "warn", "this machine is draining", "to resume, run `coterie peer drain --end`")
     if others := [member.name for member in draining if member.state != "self"]:
-        message = f"other members are draining: {listed(others)}"
+        message = f"other members are draining: {format_names(others)}"
         yield CheckView("draining", "warn", message, "run `coterie status` on those machines")
 
 
-def members_check(members: Sequence[MemberView]) -> CheckView:
+def check_members(members: Sequence[MemberView]) -> CheckView:
     """Report whether the other members are online and connected."""
     others = [member for member in members if member.state != "self"]
     connected = sum(member.connected for member in others)
     message = f"{connected} of {len(others)} other members connected"
     if offline := [member.name for member in others if member.state in ("gone", "suspect")]:
         return CheckView(
-            "members", "warn", f"{message}; offline: {listed(offline)}", "start them, or check their network"
+            "members", "warn", f"{message}; offline: {format_names(offline)}", "start them, or check their network"
         )
     if others and not connected:
         fix = "check the firewalls and the addresses in `coterie status`"
@@ -138,29 +141,30 @@ def members_check(members: Sequence[MemberView]) -> CheckView:
     return CheckView("members", "ok", message if others else "no other members; add one with `coterie invite`")
 
 
-def time_check(members: Sequence[MemberView]) -> Iterator[CheckView]:
+def check_time_sync(members: Sequence[MemberView]) -> Iterator[CheckView]:
     """Compare the system time with that of connected members. Invitation expiry and schedules depend on it."""
     offsets = [member.ahead_s for member in members if member.connected and member.ahead_s is not None]
     if not offsets:
         return
     ahead_s = min(median_low(offsets), median_high(offsets), key=abs)  # if members disagree, trust the majority
-    if abs(ahead_s) < CLOCK_WRONG_S:
+    if abs(ahead_s) < CLOCK_SKEW_WARN_S:
         yield CheckView("time", "ok", "in sync")
         return
     message = (
-        f"this machine's clock is {duration(abs(ahead_s))} {'behind' if ahead_s > 0 else 'ahead of'} the other members"
+        f"this machine's clock is {format_duration(abs(ahead_s))} "
+        f"{'behind' if ahead_s > 0 else 'ahead of'} the other members"
     )
     yield CheckView("time", "warn", message, "run `timedatectl set-ntp true`, or check the other members' clocks")
 
 
-def repositories_checks(discovery: DiscoveryView) -> Iterator[CheckView]:
+def check_repositories(discovery: DiscoveryView) -> Iterator[CheckView]:
     """Report the owners, repositories, webhook and runner queues that have errors."""
     sources = [(view.owner, view.problem) for view in discovery.owners]
     sources += [(view.repository, view.problem) for view in discovery.repositories]
     sources += [(view.address, view.problem) for view in (discovery.webhook,) if view is not None]
     for source, problem in sources:
         if problem:
-            yield CheckView("repositories", "warn", f"{source}: {problem}", GITHUB)
+            yield CheckView("repositories", "warn", f"{source}: {problem}", GITHUB_STATUS_HINT)
     if sources and not any(problem for _, problem in sources):
         yield CheckView("repositories", "ok", "all were polled successfully")
     for queue in discovery.runner_queues:
@@ -173,7 +177,7 @@ def repositories_checks(discovery: DiscoveryView) -> Iterator[CheckView]:
             )
 
 
-def notifications_checks(status: NotificationsView) -> Iterator[CheckView]:
+def check_notifications(status: NotificationsView) -> Iterator[CheckView]:
     """Report the notification targets and pings whose delivery failed."""
     targets: tuple[TargetView | PingView, ...] = (*status.targets, *status.pings)
     for target in targets:
@@ -184,18 +188,18 @@ def notifications_checks(status: NotificationsView) -> Iterator[CheckView]:
         yield CheckView("notifications", "ok", f"sent to {names}")
 
 
-def reach_checks(verdict: Verdict, everybody: bool) -> Iterator[CheckView]:
+def check_reachability(verdict: Verdict, all_connected: bool) -> Iterator[CheckView]:
     """Report whether other members can connect. Problems are ignored while all members are connected."""
-    if everybody or verdict.reach in ("anywhere", "likely", "relayed"):
+    if all_connected or verdict.reach in ("anywhere", "likely", "relayed"):
         yield CheckView("network", "ok", verdict.how)
         return
     for trouble in verdict.troubles:
         yield CheckView("network", "warn", trouble.what, trouble.fix)
 
 
-def clock_check(clock: ClockView) -> CheckView:
+def check_clock(clock: ClockView) -> CheckView:
     """Report whether any events are waiting for missing parents."""
     if clock.pending:
-        message = f"{count(clock.pending, 'event')} waiting for missing parent events"
+        message = f"{format_count(clock.pending, 'event')} waiting for missing parent events"
         return CheckView("clock", "warn", message, "make sure that a peer with the missing events is online")
-    return CheckView("clock", "ok", f"{count(clock.events, 'event')}, {count(len(clock.heads), 'head')}")
+    return CheckView("clock", "ok", f"{format_count(clock.events, 'event')}, {format_count(len(clock.heads), 'head')}")

@@ -12,7 +12,7 @@ import structlog
 import trio
 from prometheus_client import CONTENT_TYPE_LATEST
 
-from coterie.runner.service.http import HttpRequest, Response, serve_strangers
+from coterie.runner.service.http import HttpRequest, Response, serve_untrusted
 from coterie.system.disk import write_file_durably
 from coterie_protocols.errors import UserError
 
@@ -22,8 +22,10 @@ TOKEN_CHARS_MIN: Final = 16
 PATH: Final = "/metrics"
 _CLOSE: Final = {"connection": "close"}
 """Each scrape uses a new connection, since scrapes are typically 15 s apart."""
-_NO_TOKEN: Final = Response(401, {"www-authenticate": "Bearer", **_CLOSE}, b"this daemon's metrics token is required\n")
-_NOT_HERE: Final = Response(404, _CLOSE, b"only GET /metrics is supported\n")
+_UNAUTHORIZED: Final = Response(
+    401, {"www-authenticate": "Bearer", **_CLOSE}, b"this daemon's metrics token is required\n"
+)
+_NOT_FOUND: Final = Response(404, _CLOSE, b"only GET /metrics is supported\n")
 
 log = structlog.get_logger(__name__)
 
@@ -37,17 +39,17 @@ def read_token(file: Path | None, data_dir: Path) -> str:
         token = path.read_text("ascii").strip()
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else "the file is not ASCII"
-        raise UserError(f"cannot read the metrics token from {path}: {reason}", _MAKE_ONE) from error
+        raise UserError(f"cannot read the metrics token from {path}: {reason}", _TOKEN_HINT) from error
     if len(token) < TOKEN_CHARS_MIN:
-        raise UserError(f"the token in {path} is shorter than {TOKEN_CHARS_MIN} characters", _MAKE_ONE)
+        raise UserError(f"the token in {path} is shorter than {TOKEN_CHARS_MIN} characters", _TOKEN_HINT)
     return token
 
 
-_MAKE_ONE: Final = "run `openssl rand -hex 32 > FILE`, or unset `metrics.token_file` to let the daemon generate one"
+_TOKEN_HINT: Final = "run `openssl rand -hex 32 > FILE`, or unset `metrics.token_file` to let the daemon generate one"
 
 
 @dataclass(frozen=True, slots=True)
-class MetricsPort:
+class MetricsServer:
     """The metrics server. `address` is HOST:PORT. `certificate` and `key` are PEM files, or both None for plain
     HTTP.
     """
@@ -61,7 +63,7 @@ class MetricsPort:
     def check(self) -> None:
         """Raise UserError if the certificate cannot be loaded."""
         try:
-            self._tls()
+            self._load_tls_context()
         except OSError as error:
             reason = error.strerror or str(error)
             raise UserError(
@@ -70,7 +72,7 @@ class MetricsPort:
             ) from error
 
     async def run(self, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled, and report the port through `task_status`. If binding fails, log it and report 0."""
+        """Serve until cancelled, and report the port through `get_task_status`. If binding fails, log it and report 0."""
         host, _, port = self.address.rpartition(":")
         try:
             listeners = await trio.open_tcp_listeners(int(port), host=host.strip("[]"))
@@ -79,17 +81,17 @@ class MetricsPort:
             task_status.started(0)
             return
         task_status.started(listeners[0].socket.getsockname()[1])
-        await serve_strangers(listeners, self.answer, self._secured)
+        await serve_untrusted(listeners, self.handle_request, self._wrap_tls)
 
-    def _secured(self, stream: trio.SocketStream) -> trio.abc.Stream | None:
+    def _wrap_tls(self, stream: trio.SocketStream) -> trio.abc.Stream | None:
         try:
-            tls = self._tls()  # reloaded for each connection, to pick up renewed certificates
+            tls = self._load_tls_context()  # reloaded for each connection, to pick up renewed certificates
         except OSError as error:
             log.warning("cannot load the metrics certificate", reason=error.strerror or str(error))
             return None
         return stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
 
-    def _tls(self) -> ssl.SSLContext | None:
+    def _load_tls_context(self) -> ssl.SSLContext | None:
         if self.certificate is None:
             return None
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -97,11 +99,11 @@ class MetricsPort:
         context.load_cert_chain(self.certificate, self.key, password="")
         return context
 
-    async def answer(self, request: HttpRequest) -> Response:
+    async def handle_request(self, request: HttpRequest) -> Response:
         """Return the metrics if the request carries the token."""
         authorization = request.headers.get("authorization", "")
         if not hmac.compare_digest(authorization.encode(), f"Bearer {self.token}".encode()):
-            return _NO_TOKEN
+            return _UNAUTHORIZED
         if (request.method, request.path) != ("GET", PATH):
-            return _NOT_HERE
+            return _NOT_FOUND
         return Response(200, {"content-type": CONTENT_TYPE_LATEST, **_CLOSE}, self.exposition())

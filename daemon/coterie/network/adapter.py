@@ -17,18 +17,18 @@ import structlog
 import trio
 from libp2p.tools.anyio_service import background_trio_service
 
-from coterie.network.addresses import Multiaddr, listenable, parts_of, require_free
-from coterie.network.bitswap.serving import NoBlocks
-from coterie.network.bootstrap.search import Try
+from coterie.network.addresses import Multiaddr, parse_listen_addresses, require_free, split_multiaddr
+from coterie.network.bitswap.server import NoBlocks
+from coterie.network.bootstrap.search import BootstrapAttempt
 from coterie.network.composition import Composition, IsMember, NetworkCallbacks
-from coterie.network.connections.peer_book import NoPeerStore
-from coterie.network.node import NetworkPart
+from coterie.network.connections.address_book import NoPeerStore
+from coterie.network.node import NetworkComponent
 from coterie.network.report import ConnectionsReport, NetworkCounters, NetworkReport
 from coterie.network.settings import NetworkSettings
-from coterie.network.transport.private_network import OTHER_NETWORK
+from coterie.network.transport.private_network import KEY_MISMATCH_REASON
 from coterie.ports.blobs import Blocks
-from coterie.ports.network import Deliver, Exchange, KnownPeer, PeerStore, Serve
-from coterie.system.blame import alone
+from coterie.ports.network import Deliver, FileDownloader, KnownPeer, PeerStore, Serve
+from coterie.system.exception_groups import unwrap_single
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -41,102 +41,109 @@ class Libp2pNetwork:
     """The network yielded by `open_network`. See `coterie.ports.network.Network` for the interface."""
 
     def __init__(self, components: Composition) -> None:
-        self.inside = components
+        self.components = components
 
     @property
     def peer_id(self) -> PeerId:
-        return self.inside.own
+        return self.components.peer_id
 
     @property
-    def exchange(self) -> Exchange:
+    def exchange(self) -> FileDownloader:
         """The client that downloads files from IPFS nodes."""
-        return self.inside.parts.exchange
+        return self.components.services.exchange
 
     def addresses(self) -> tuple[str, ...]:
         """Return this peer's addresses, best first, with actual ports, wildcards expanded and no /p2p suffix."""
-        return self.inside.addresses.texts()
+        return self.components.addresses.get_multiaddrs()
 
     def ports(self) -> tuple[int, ...]:
         """Return the bound TCP ports in `listen` order, so that a restarted daemon can reuse them."""
-        return tuple(int(parts_of(str(address))[3]) for address in self.inside.bound)
+        return tuple(int(split_multiaddr(str(address))[3]) for address in self.components.bound)
 
-    async def look_for_peers(self) -> Sequence[Try]:
+    async def look_for_peers(self) -> Sequence[BootstrapAttempt]:
         """Run every discovery method for missing peers and return the attempts."""
-        return await self.inside.parts.bootstrapper.look_now()
+        return await self.components.services.bootstrapper.search_now()
 
-    def tries(self) -> Sequence[Try]:
+    def tries(self) -> Sequence[BootstrapAttempt]:
         """Return the most recent bootstrap attempts, oldest first."""
-        return self.inside.parts.bootstrapper.history()
+        return self.components.services.bootstrapper.get_history()
 
     def connected(self) -> frozenset[PeerId]:
         """Return the peers that have a live connection."""
-        return self.inside.connections.peers()
+        return self.components.connections.peers()
 
     def broadcast(self, data: bytes) -> None:
         """Publish by gossip without blocking. Raise ValueError if `data` exceeds `gossip_bytes_max`."""
-        self.inside.gossip.broadcast(data)
+        self.components.gossip.broadcast(data)
 
     def use_aliases(self, aliases: Aliases) -> None:
         """Use `aliases` for publishing, subscribing and discovery from now on."""
-        self.inside.aliases.use(aliases)
+        self.components.aliases.use(aliases)
 
     def post(self, peer: PeerId, data: bytes) -> bool:
         """Queue a frame without blocking, or return False. Raise ValueError if it exceeds `frame_bytes_max`."""
-        return self.inside.frames.post(peer, data)
+        return self.components.frames.post(peer, data)
 
-    async def send_on_each(self, peer: PeerId, data: bytes) -> None:
+    async def send_on_all_connections(self, peer: PeerId, data: bytes) -> None:
         """Send a frame on every connection to `peer`, if there is more than one."""
-        await self.inside.frames.send_on_each(peer, data)
+        await self.components.frames.send_on_each(peer, data)
 
     async def send(self, peer: PeerId, data: bytes) -> bool:
         """Queue a frame, waiting up to `send_timeout_s` for space in the queue."""
-        return await self.inside.frames.send(peer, data)
+        return await self.components.frames.send(peer, data)
 
     @asynccontextmanager
     async def fetch(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
         """Yield the chunks of the response from `peer`. Unreachable may also be raised during iteration."""
-        async with self.inside.keepers.visiting(peer), self.inside.fetches.fetch(peer, request) as chunks:
+        async with (
+            self.components.reconnector.connect_on_demand(peer),
+            self.components.fetches.fetch(peer, request) as chunks,
+        ):
             yield chunks
 
-    def remember(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
+    def keep_connected(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
         """Keep `peer` connected from now on. The new addresses replace the previous ones."""
-        if peer != self.inside.own:
-            self.inside.book.learn(peer, addresses, "told", record=record)
-            self.inside.book_keeping.stir()
-            self.inside.keepers.keep(peer)
+        if peer != self.components.peer_id:
+            self.components.address_book.add_addresses(peer, addresses, "told", record=record)
+            self.components.address_book_writer.schedule_save()
+            self.components.reconnector.track(peer)
 
     def find_peer(self, peer: PeerId) -> KnownPeer | None:
         """Return the address book entry for `peer`."""
-        return self.inside.book.find(peer)
+        return self.components.address_book.find(peer)
 
     async def dismiss(self, peer: PeerId, notice: Sequence[bytes]) -> None:
         """Send the removal notice to `peer` and close all connections to it within `removal_notice_timeout_s`."""
-        session = self.inside.connections.contact(peer)
+        session = self.components.connections.get_session(peer)
         if session is None:
             return
         for frame in notice:
-            self.inside.frames.post(peer, frame)
-        with trio.move_on_after(self.inside.settings.farewell_s):
-            await session.gone.wait()  # The peer disconnects by itself after reading the notice.
+            self.components.frames.post(peer, frame)
+        with trio.move_on_after(self.components.settings.removal_notice_timeout_s):
+            await session.closed.wait()  # The peer disconnects by itself after reading the notice.
         self.drop(peer, "it is no longer a member")
 
     def drop(self, peer: PeerId, reason: str) -> None:
         """Close all connections to `peer` and reject new ones for `penalty_s`."""
         log.info("dropping peer", peer=peer, reason=reason)
-        self.inside.tally.dropped["peer dropped"] += 1
-        self.inside.connections.drop(peer)
+        self.components.counters.dropped["peer dropped"] += 1
+        self.components.connections.drop(peer)
 
     def counters(self) -> NetworkCounters:
         """Return the totals since startup."""
-        connections = self.inside.connections
-        return self.inside.tally.snapshot(len(connections), len(connections.peers()), len(self.inside.keepers))
+        connections = self.components.connections
+        return self.components.counters.snapshot(
+            len(connections), len(connections.peers()), len(self.components.reconnector)
+        )
 
     def report(self) -> NetworkReport:
         """Report this peer's reachability, its connected peers and the state of each component."""
-        peers = self.inside.connections.peers()
-        members = tuple(sorted(peer for peer in peers if self.inside.is_member(peer)))
-        connections = ConnectionsReport(members, len(peers) - len(members), self.inside.tally.dropped[OTHER_NETWORK])
-        return self.inside.reporters.report(self.inside.addresses.all(), connections)
+        peers = self.components.connections.peers()
+        members = tuple(sorted(peer for peer in peers if self.components.is_member(peer)))
+        connections = ConnectionsReport(
+            members, len(peers) - len(members), self.components.counters.dropped[KEY_MISMATCH_REASON]
+        )
+        return self.components.reporters.report(self.components.addresses.get_entries(), connections)
 
 
 @asynccontextmanager
@@ -161,10 +168,10 @@ async def open_network(
 
     Raise UserError if a listen address is invalid or in use.
     """
-    listen = listenable(settings.listen)
+    listen = parse_listen_addresses(settings.listen)
     for address in listen:
         require_free(address)
-    with _unwrapped():
+    with _unwrap_single_error():
         async with trio.open_nursery() as outer:
             # Do not use `outer`: py-libp2p's context managers lose the body's errors if an enclosing scope is
             # cancelled.
@@ -172,12 +179,12 @@ async def open_network(
             store = NoPeerStore() if peer_store is None else peer_store
             callbacks = NetworkCallbacks(deliver, serve, is_member, members, store, blocks or NoBlocks(), awaited)
             components = Composition(nursery, key, settings, callbacks, rng or random.Random())
-            async with running(components, listen):
+            async with run_network(components, listen):
                 yield Libp2pNetwork(components)
 
 
 @asynccontextmanager
-async def running(components: Composition, listen: Sequence[Multiaddr]) -> AsyncGenerator[None]:
+async def run_network(components: Composition, listen: Sequence[Multiaddr]) -> AsyncGenerator[None]:
     """Listen and serve for the duration of the context. Raise UserError if an address cannot be bound."""
     gossip, start = components.gossip, components.nursery.start_soon
     async with components.host.run(listen):
@@ -190,13 +197,13 @@ async def running(components: Composition, listen: Sequence[Multiaddr]) -> Async
                 await gossip.subscribe()
                 start(gossip.publish_all)
                 start(gossip.receive_all, components.callbacks.deliver)
-                start(_tell_addresses, components)
-                for entry in components.book.peers("member"):
-                    components.keepers.keep(entry.peer, is_mutual=False)
-                parts: tuple[NetworkPart, ...] = (
-                    components.book_keeping,
+                start(_publish_address_changes, components)
+                for entry in components.address_book.list_peers("member"):
+                    components.reconnector.track(entry.peer, is_mutual=False)
+                parts: tuple[NetworkComponent, ...] = (
+                    components.address_book_writer,
                     components.network_changes,
-                    *components.parts.all,
+                    *components.services.all,
                 )
                 for part in parts:
                     start(part.run)
@@ -213,12 +220,12 @@ def _require_bound(components: Composition, listen: Sequence[Multiaddr]) -> Sequ
     return bound
 
 
-async def _tell_addresses(components: Composition) -> None:
+async def _publish_address_changes(components: Composition) -> None:
     """Deliver `AddressesChanged` whenever this peer's addresses change."""
-    published = components.addresses.texts()
+    published = components.addresses.get_multiaddrs()
     while True:
         changed = components.addresses.changed
-        if (current := components.addresses.texts()) != published:
+        if (current := components.addresses.get_multiaddrs()) != published:
             published = current
             await components.callbacks.deliver(AddressesChanged(current))
         await changed.wait()
@@ -232,12 +239,12 @@ async def _flush(components: Composition) -> None:
 
 async def _close(components: Composition) -> None:
     """Close the listeners, then abort all connections. Otherwise py-libp2p would wait for unresponsive peers."""
-    components.book_keeping.write()
+    components.address_book_writer.save()
     components.nursery.cancel_scope.cancel()
     with trio.CancelScope(deadline=trio.current_time() + components.settings.close_timeout_s, shield=True):
         for listener in list(components.swarm.listeners.values()):
             await listener.close()
-        components.connections.cut_all()
+        components.connections.abort_all()
         await components.host.close()
 
 
@@ -249,9 +256,9 @@ async def _hold_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:
 
 
 @contextmanager
-def _unwrapped() -> Generator[None]:
+def _unwrap_single_error() -> Generator[None]:
     """Unwrap an exception group that contains a single error. Several errors are raised as a group."""
     try:
         yield
     except BaseExceptionGroup as group:
-        raise alone(group) from None
+        raise unwrap_single(group) from None

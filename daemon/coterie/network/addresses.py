@@ -14,8 +14,8 @@ from multiaddr.multiaddr import Multiaddr as Multiaddr
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 
-_HOSTS: Final = frozenset({"ip4", "ip6", "dns", "dns4", "dns6"})
-_OVER_TCP: Final = frozenset({(), ("ws",), ("wss",), ("tls", "ws")})
+_HOST_PROTOCOLS: Final = frozenset({"ip4", "ip6", "dns", "dns4", "dns6"})
+_TCP_SUFFIXES: Final = frozenset({(), ("ws",), ("wss",), ("tls", "ws")})
 """The protocols allowed after the TCP port: none, or WebSocket with or without TLS."""
 _WILDCARDS: Final = {"0.0.0.0": socket.AF_INET, "::": socket.AF_INET6}
 ADDRESS_CHARACTERS_MAX: Final = 300
@@ -24,24 +24,24 @@ CIRCUIT: Final = "/p2p-circuit"
 
 ADDRESSES_MAX: Final = 8
 """The maximum number of addresses considered per peer, from any source."""
-_ROUTED: Final = IPv6Network("2000::/3")
+_GLOBAL_UNICAST: Final = IPv6Network("2000::/3")
 
 
-def parts_of(text: str) -> list[str]:
+def split_multiaddr(text: str) -> list[str]:
     """Split `/a/b/c` into [a, b, c]. Return an empty list if there is no leading slash."""
     return text.split("/")[1:] if text.startswith("/") else []
 
 
-def dialable_untrusted(text: str, peer: PeerId) -> Multiaddr | None:
+def parse_dialable_untrusted(text: str, peer: PeerId) -> Multiaddr | None:
     """Parse `text` and strip its `/p2p/<id>` suffix. Return None if `peer` cannot be dialed at that address."""
     if CIRCUIT in text:
-        return _through_relay(text, peer)
-    parts = parts_of(text) if len(text) <= ADDRESS_CHARACTERS_MAX else []
+        return _parse_circuit_address(text, peer)
+    parts = split_multiaddr(text) if len(text) <= ADDRESS_CHARACTERS_MAX else []
     if parts[-2:] == ["p2p", peer]:
         parts = parts[:-2]
-    if len(parts) < 4 or parts[0] not in _HOSTS or parts[1] in _WILDCARDS or parts[3] == "0":
+    if len(parts) < 4 or parts[0] not in _HOST_PROTOCOLS or parts[1] in _WILDCARDS or parts[3] == "0":
         return None
-    if parts[2] != "tcp" or tuple(parts[4:]) not in _OVER_TCP:
+    if parts[2] != "tcp" or tuple(parts[4:]) not in _TCP_SUFFIXES:
         return None
     try:
         return Multiaddr("/" + "/".join(parts))
@@ -49,9 +49,9 @@ def dialable_untrusted(text: str, peer: PeerId) -> Multiaddr | None:
         return None
 
 
-def ip_of(address: str) -> IPv4Address | IPv6Address | None:
+def extract_ip(address: str) -> IPv4Address | IPv6Address | None:
     """Return the IP address at the start of a multiaddr, if any."""
-    parts = parts_of(address)
+    parts = split_multiaddr(address)
     try:
         return ip_address(parts[1]) if len(parts) > 1 and parts[0] in ("ip4", "ip6") else None
     except ValueError:
@@ -59,36 +59,36 @@ def ip_of(address: str) -> IPv4Address | IPv6Address | None:
 
 
 def is_loopback(address: str) -> bool:
-    ip = ip_of(address)
-    return ip.is_loopback if ip else parts_of(address)[1:2] == ["localhost"]
+    ip = extract_ip(address)
+    return ip.is_loopback if ip else split_multiaddr(address)[1:2] == ["localhost"]
 
 
-def own_networks() -> list[IPv4Network | IPv6Network]:
+def get_local_networks() -> list[IPv4Network | IPv6Network]:
     """Return the current non-loopback networks in which this machine has an address."""
     networks = [
         ip_interface(f"{entry.address}/{prefix_bits}").network
         for entries in psutil.net_if_addrs().values()
         for entry in entries
         if entry.family in _WILDCARDS.values() and "%" not in entry.address and entry.netmask
-        for prefix_bits in [_prefix_bits(entry.netmask)]
+        for prefix_bits in [_count_prefix_bits(entry.netmask)]
     ]
     return [network for network in networks if not network.is_loopback]
 
 
-def _prefix_bits(netmask: str) -> int:
+def _count_prefix_bits(netmask: str) -> int:
     return int(ip_address(netmask)).bit_count()
 
 
-def is_near(host: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
+def is_on_local_network(host: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
     """Return whether `host` is a loopback address or belongs to one of `networks`, with no gateway in between."""
     ip = ip_address(host.partition("%")[0])
     return ip.is_loopback or any(ip in network for network in networks)
 
 
-def _through_relay(text: str, peer: PeerId) -> Multiaddr | None:
+def _parse_circuit_address(text: str, peer: PeerId) -> Multiaddr | None:
     relay_address, _, target = text.partition(CIRCUIT)
-    relay = relay_of(text)
-    direct = dialable_untrusted(relay_address, relay)
+    relay = extract_relay_id(text)
+    direct = parse_dialable_untrusted(relay_address, relay)
     if direct is None or relay == peer or target not in ("", f"/p2p/{peer}"):
         return None
     try:
@@ -97,12 +97,12 @@ def _through_relay(text: str, peer: PeerId) -> Multiaddr | None:
         return None
 
 
-def relay_of(text: str) -> PeerId:
+def extract_relay_id(text: str) -> PeerId:
     """Return the ID of the relay in a `/p2p-circuit` address."""
     return PeerId(text.partition(CIRCUIT)[0].rpartition("/p2p/")[2])
 
 
-def texts_untrusted(addresses: Iterable[bytes], count_max: int) -> list[str]:
+def decode_multiaddrs_untrusted(addresses: Iterable[bytes], count_max: int) -> list[str]:
     """Decode the first `count_max` binary multiaddrs to strings, skipping invalid ones."""
     decoded: list[str] = []
     for data in islice(addresses, count_max):
@@ -113,13 +113,13 @@ def texts_untrusted(addresses: Iterable[bytes], count_max: int) -> list[str]:
     return decoded
 
 
-def listenable(addresses: Iterable[str]) -> list[Multiaddr]:
+def parse_listen_addresses(addresses: Iterable[str]) -> list[Multiaddr]:
     """Parse listen addresses. Raise UserError unless each has the form `/ip4|ip6/<address>/tcp/<port>[/ws]`."""
-    return [_listenable(text) for text in addresses]
+    return [_parse_listen_address(text) for text in addresses]
 
 
-def _listenable(text: str) -> Multiaddr:
-    parts = parts_of(text)
+def _parse_listen_address(text: str) -> Multiaddr:
+    parts = split_multiaddr(text)
     try:
         if parts[0] in {"ip4", "ip6"} and parts[2] == "tcp" and parts[4:] in ([], ["ws"]):
             return Multiaddr(text)
@@ -134,17 +134,17 @@ def require_free(address: Multiaddr) -> None:
     py-libp2p only logs a failed bind, and its SO_REUSEPORT lets a second daemon take half of the first daemon's
     connections. A socket without that option fails to bind while any process is listening.
     """
-    _, host, _, port, *_ = parts_of(str(address))
+    _, host, _, port, *_ = split_multiaddr(str(address))
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((host, int(port)))
         except OSError as error:
-            raise UserError(f"cannot listen on {address}: {error.strerror}", _bind_hint(error)) from error
+            raise UserError(f"cannot listen on {address}: {error.strerror}", _get_bind_hint(error)) from error
 
 
-def _bind_hint(error: OSError) -> str:
+def _get_bind_hint(error: OSError) -> str:
     match error.errno:
         case errno.EADDRINUSE:
             return "another program or coterie daemon is using the port; stop it or choose another port in `listen`"
@@ -158,18 +158,18 @@ def _bind_hint(error: OSError) -> str:
 
 def expand_wildcards(addresses: Iterable[Multiaddr]) -> list[Multiaddr]:
     """Replace 0.0.0.0 and :: with this machine's addresses. Use loopback only if there is no other address."""
-    expanded = (concrete for address in addresses for concrete in _expanded(str(address)))
+    expanded = (concrete for address in addresses for concrete in _expand_wildcard(str(address)))
     return [Multiaddr(text) for text in dict.fromkeys(expanded)]
 
 
-def _expanded(text: str) -> Sequence[str]:
-    protocol, host, *suffix = parts_of(text)
+def _expand_wildcard(text: str) -> Sequence[str]:
+    protocol, host, *suffix = split_multiaddr(text)
     if host not in _WILDCARDS:
         return (text,)
-    return ["/".join(("", protocol, local, *suffix)) for local in _local_addresses(_WILDCARDS[host])]
+    return ["/".join(("", protocol, local, *suffix)) for local in _get_local_addresses(_WILDCARDS[host])]
 
 
-def _local_addresses(family: socket.AddressFamily) -> list[str]:
+def _get_local_addresses(family: socket.AddressFamily) -> list[str]:
     addresses = [
         entry.address for entries in psutil.net_if_addrs().values() for entry in entries if entry.family == family
     ]
@@ -178,27 +178,27 @@ def _local_addresses(family: socket.AddressFamily) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class FoundPeer:
+class PeerInfo:
     """A peer and its reported multiaddrs, without the /p2p suffix. The addresses are unverified until dialed."""
 
     peer: PeerId
     addresses: tuple[str, ...]
 
 
-def told_by_strangers(info: FoundPeer, *, local: bool) -> FoundPeer:
+def filter_untrusted_addresses(info: PeerInfo, *, local: bool) -> PeerInfo:
     """Keep up to `ADDRESSES_MAX` addresses that are safe to dial when reported by an untrusted peer.
 
     These are the global addresses or, if `local` is set, only the non-global ones. Otherwise a DHT response could make
     this peer scan its own network. DNS names are excluded because they can resolve to anything.
     """
-    parsed = ((address, ip_of(address)) for address in dict.fromkeys(info.addresses))
+    parsed = ((address, extract_ip(address)) for address in dict.fromkeys(info.addresses))
     allowed = (text for text, ip in parsed if ip is not None and is_global(ip) != local and not ip.is_multicast)
-    dialable = (text for text in allowed if dialable_untrusted(text, info.peer))
-    return FoundPeer(info.peer, tuple(islice(dialable, ADDRESSES_MAX)))
+    dialable = (text for text in allowed if parse_dialable_untrusted(text, info.peer))
+    return PeerInfo(info.peer, tuple(islice(dialable, ADDRESSES_MAX)))
 
 
 def is_global(ip: IPv4Address | IPv6Address) -> bool:
     """Return whether `ip` is routable on the public internet."""
-    if isinstance(ip, IPv6Address) and (ip not in _ROUTED or ip.sixtofour or ip.teredo):
+    if isinstance(ip, IPv6Address) and (ip not in _GLOBAL_UNICAST or ip.sixtofour or ip.teredo):
         return False  # 6to4 and Teredo addresses embed an IPv4 address, which may be private.
     return ip.is_global

@@ -17,40 +17,40 @@ from coterie.network.addresses import Multiaddr, expand_wildcards
 from coterie.network.bitswap.exchange import Bitswap
 from coterie.network.bootstrap.bootstrapper import Bootstrapper, BootstrapSettings
 from coterie.network.bootstrap.methods import (
+    BootstrapMethod,
     CustomPeers,
     DiscoveryMethod,
     IpfsNodes,
     KnownPeers,
-    Method,
     MethodPriority,
-    ThroughRelays,
+    RelayedPeers,
 )
-from coterie.network.connections.dialling import Dialler
-from coterie.network.connections.keepers import Keepers
-from coterie.network.connections.links import Contact, Link
-from coterie.network.connections.neighbours import Neighbours
-from coterie.network.connections.network_changes import NetworkChanges
-from coterie.network.connections.peer_book import BookKeeping, PeerBook
-from coterie.network.connections.table import Connections
-from coterie.network.connections.targets import Targets
-from coterie.network.discovery.acquaintance import Acquaintances
-from coterie.network.discovery.dht import Dht
-from coterie.network.discovery.kad_walks import METHOD as DHT
+from coterie.network.connections.address_book import AddressBook, AddressBookWriter
+from coterie.network.connections.dialer import Dialer
+from coterie.network.connections.links import Link, PeerSession
+from coterie.network.connections.neighbors import Neighbors
+from coterie.network.connections.network_changes import NetworkChangeMonitor
+from coterie.network.connections.reconnect import Reconnector
+from coterie.network.connections.table import ConnectionTable
+from coterie.network.connections.targets import DialTargets
+from coterie.network.discovery.dht import DhtDiscovery
+from coterie.network.discovery.kad_lookups import METHOD as DHT
 from coterie.network.discovery.mdns import METHOD as MDNS
-from coterie.network.discovery.mdns import Mdns
+from coterie.network.discovery.mdns import MdnsDiscovery
+from coterie.network.discovery.membership_handshake import MembershipHandshake
 from coterie.network.host.gating import Trust
 from coterie.network.host.hardening import HostPolicy, make_host
-from coterie.network.host.inbound_streams import Answering
-from coterie.network.messaging.fetches import FETCH_PROTOCOL, Fetches
-from coterie.network.messaging.frames import FRAMES_PROTOCOL, Frames
+from coterie.network.host.inbound_streams import StreamDispatcher
+from coterie.network.messaging.fetches import FETCH_PROTOCOL, FetchProtocol
+from coterie.network.messaging.frames import FRAMES_PROTOCOL, FrameProtocol
 from coterie.network.messaging.gossip import Gossip
-from coterie.network.node import NetworkPart, Node
+from coterie.network.node import NetworkComponent, Node
 from coterie.network.own_addresses import OwnAddresses, OwnAliases
-from coterie.network.reachability.own_reachability import Reachability
-from coterie.network.reachability.port_mapping.forwarding import port_forwarding
-from coterie.network.reachability.public_ip import public_ip
-from coterie.network.relaying.relaying import Relaying
-from coterie.network.report import Reporters, Tally
+from coterie.network.reachability.monitor import ReachabilityMonitor
+from coterie.network.reachability.port_mapping.forwarding import create_port_mapping_service
+from coterie.network.reachability.public_ip import create_public_ip_monitor
+from coterie.network.relaying.service import RelayService
+from coterie.network.report import LiveCounters, Reporters
 from coterie.network.settings import NetworkSettings
 from coterie.network.transport.admission import HostAdmission
 from coterie.ports.blobs import Blocks
@@ -58,7 +58,7 @@ from coterie.ports.network import Deliver, PeerStore, Serve
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.effects import Aliases
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.membership.rendezvous import pair_alias
+from coterie_protocols.membership.rendezvous import derive_pairwise_alias
 
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
@@ -94,143 +94,145 @@ class Composition:
         self.settings = settings
         self.callbacks = callbacks
         self.is_member = callbacks.is_member
-        self.own = key.peer_id
+        self.peer_id = key.peer_id
         self._key = key
         self.secret = hmac.digest(key.seed, b"coterie network", "sha256")
         self.bound: Sequence[Multiaddr] = ()
-        self.tally = Tally()
-        self.neighbours = Neighbours()
+        self.counters = LiveCounters()
+        self.neighbors = Neighbors()
         self.reporters = Reporters()
-        self.addresses = OwnAddresses(self._listened, settings.announce)
+        self.addresses = OwnAddresses(self._get_listen_addresses, settings.announce)
         self.aliases = OwnAliases(settings.aliases or Aliases((settings.coterie,), (settings.coterie,)))
         admission = HostAdmission(settings)
-        self.connections = Connections(settings, nursery, callbacks.deliver, self._trust_of, admission, self.tally)
-        policy = HostPolicy(nursery, self._trust_of, admission, self._fault, self.tally)
-        self.host = make_host(key, settings, self._announced, policy)
+        self.connections = ConnectionTable(
+            settings, nursery, callbacks.deliver, self._get_trust, admission, self.counters
+        )
+        policy = HostPolicy(nursery, self._get_trust, admission, self._record_fault, self.counters)
+        self.host = make_host(key, settings, self._get_announced_addresses, policy)
         self.swarm = cast(Swarm, self.host.get_network())
-        self._answering = Answering(nursery, self.host, self.connections)
-        self._compose_dialling(rng)
+        self._dispatcher = StreamDispatcher(nursery, self.host, self.connections)
+        self._compose_dialing(rng)
         self._compose_messaging()
-        self.parts = make_parts(self._node(rng), callbacks.blocks)
+        self.services = make_components(self._build_node(rng), callbacks.blocks)
 
-    def _compose_dialling(self, rng: Random) -> None:
-        settings, counters, peer_store = self.settings, self.tally, self.callbacks.peer_store
-        self.dialler = Dialler(settings, self.swarm, self.connections, counters)
-        self.book = PeerBook(peer_store.known_peers())
-        self.book_keeping = BookKeeping(self.book, peer_store, self.connections)
-        self.dialler.watchers.append(self.book_keeping.note)
-        self.targets = Targets(self.book, self._listened, counters)
-        self.keepers = Keepers(
+    def _compose_dialing(self, rng: Random) -> None:
+        settings, counters, peer_store = self.settings, self.counters, self.callbacks.peer_store
+        self.dialer = Dialer(settings, self.swarm, self.connections, counters)
+        self.address_book = AddressBook(peer_store.load_peers())
+        self.address_book_writer = AddressBookWriter(self.address_book, peer_store, self.connections)
+        self.dialer.watchers.append(self.address_book_writer.record_attempt)
+        self.targets = DialTargets(self.address_book, self._get_listen_addresses, counters)
+        self.reconnector = Reconnector(
             settings,
             self.nursery,
-            self.dialler,
+            self.dialer,
             self.connections,
-            self.book,
+            self.address_book,
             self.targets,
-            self.own,
+            self.peer_id,
             self.is_member,
             rng,
             counters,
         )
-        self.network_changes = NetworkChanges(self.addresses, self.connections, self.keepers, self.neighbours)
+        self.network_changes = NetworkChangeMonitor(self.addresses, self.connections, self.reconnector, self.neighbors)
 
     def _compose_messaging(self) -> None:
-        settings, callbacks, counters = self.settings, self.callbacks, self.tally
-        self.frames = Frames(settings, self.connections, callbacks.deliver, self.is_member, counters)
-        self.fetches = Fetches(settings, self.connections, callbacks.serve, self.is_member, counters)
+        settings, callbacks, counters = self.settings, self.callbacks, self.counters
+        self.frames = FrameProtocol(settings, self.connections, callbacks.deliver, self.is_member, counters)
+        self.fetches = FetchProtocol(settings, self.connections, callbacks.serve, self.is_member, counters)
         self.gossip = Gossip(settings, self.aliases, self.host, self.is_member, counters)
-        self.connections.on_contact = self._greet
+        self.connections.on_session = self._start_session
         self.swarm.register_notifee(self.connections)
-        self._answering.register(FRAMES_PROTOCOL, self._read_frames, "broken frame")
-        self._answering.register(FETCH_PROTOCOL, self.fetches.answer, "broken request")
+        self._dispatcher.register(FRAMES_PROTOCOL, self._read_frames, "broken frame")
+        self._dispatcher.register(FETCH_PROTOCOL, self.fetches.handle_stream, "broken request")
 
-    def _node(self, rng: Random) -> Node:
+    def _build_node(self, rng: Random) -> Node:
         return Node(
-            own=self.own,
+            peer_id=self.peer_id,
             secret=self.secret,
             settings=self.settings,
             aliases=self.aliases,
             host=self.host,
             swarm=self.swarm,
             connections=self.connections,
-            dialler=self.dialler,
-            neighbours=self.neighbours,
+            dialer=self.dialer,
+            neighbors=self.neighbors,
             addresses=self.addresses,
-            book=self.book,
+            address_book=self.address_book,
             targets=self.targets,
             is_member=self.is_member,
             members=self.callbacks.members,
             awaited=self.callbacks.awaited,
-            pair_alias=partial(pair_alias, self._key),
-            missing=lambda: self.keepers.wanted() - self.connections.peers(),
+            pair_alias=partial(derive_pairwise_alias, self._key),
+            missing=lambda: self.reconnector.get_selected() - self.connections.peers(),
             deliver=self.callbacks.deliver,
-            answer=self._answering.register,
-            tally=self.tally,
+            register_handler=self._dispatcher.register,
+            counters=self.counters,
             reporters=self.reporters,
             rng=rng,
             wall_ms=unix_ms,
         )
 
-    def _trust_of(self, peer: PeerId) -> Trust:
+    def _get_trust(self, peer: PeerId) -> Trust:
         if self.is_member(peer):
             return Trust.MEMBER
-        return Trust.NEIGHBOUR if peer in self.neighbours else Trust.STRANGER
+        return Trust.NEIGHBOR if peer in self.neighbors else Trust.UNTRUSTED
 
-    def _listened(self) -> Sequence[str]:
+    def _get_listen_addresses(self) -> Sequence[str]:
         return [str(address) for address in expand_wildcards(self.bound)]
 
-    def _announced(self, _: Sequence[Multiaddr]) -> list[Multiaddr]:
+    def _get_announced_addresses(self, _: Sequence[Multiaddr]) -> list[Multiaddr]:
         """Return the addresses to advertise through identify."""
-        return [Multiaddr(text) for text in self.addresses.texts()]
+        return [Multiaddr(text) for text in self.addresses.get_multiaddrs()]
 
-    def _greet(self, session: Contact) -> None:
+    def _start_session(self, session: PeerSession) -> None:
         self.nursery.start_soon(self.frames.write_all, session)
-        self.keepers.nudge(session.peer)
+        self.reconnector.on_connected(session.peer)
 
     async def _read_frames(self, link: Link, stream: "INetStream") -> None:
-        if session := self.connections.contact(link.peer):
+        if session := self.connections.get_session(link.peer):
             await self.frames.read_all(link, session, stream)
 
-    def _fault(self, stream: "INetStream", reason: str) -> None:
+    def _record_fault(self, stream: "INetStream", reason: str) -> None:
         """Record a protocol violation reported by `InboundStreams`."""
-        if link := self.connections.link_of(stream):
-            self.connections.fault(link, reason)
+        if link := self.connections.get_link(stream):
+            self.connections.record_fault(link, reason)
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class NetworkServices:
     """All enabled components, plus the two that are accessed by name."""
 
     bootstrapper: Bootstrapper
     exchange: Bitswap
-    all: tuple[NetworkPart, ...]
+    all: tuple[NetworkComponent, ...]
 
 
-def make_parts(node: Node, blocks: Blocks) -> Parts:
+def make_components(node: Node, blocks: Blocks) -> NetworkServices:
     """Create the components enabled by the settings."""
     settings = node.settings
-    handshake = Acquaintances(node)
-    reachability = Reachability(node)
-    components: list[NetworkPart] = [reachability, Relaying(node, reachability)]
-    methods: list[Method] = []
+    handshake = MembershipHandshake(node)
+    reachability = ReachabilityMonitor(node)
+    components: list[NetworkComponent] = [reachability, RelayService(node, reachability)]
+    methods: list[BootstrapMethod] = []
     if settings.bootstrap:
         methods.append(CustomPeers(settings.bootstrap))
-    methods.append(KnownPeers(node.book, node.members, node.connections.peers))
+    methods.append(KnownPeers(node.address_book, node.members, node.connections.peers))
     if settings.mdns != "off":
-        mdns = Mdns(node, handshake)
+        mdns = MdnsDiscovery(node, handshake)
         components.append(mdns)
-        methods.append(DiscoveryMethod(MDNS, MethodPriority.MDNS, mdns.look))
+        methods.append(DiscoveryMethod(MDNS, MethodPriority.MDNS, mdns.find_peers))
     if settings.public and settings.ipfs_nodes:
         methods.append(IpfsNodes(settings.ipfs_nodes, node.rng))
     if settings.public:
-        dht = Dht(node, handshake)
+        dht = DhtDiscovery(node, handshake)
         components.append(dht)
-        methods.append(DiscoveryMethod(DHT, MethodPriority.DHT, dht.look))
-    methods.append(ThroughRelays(node.book, node.missing, node.connections.peers))
+        methods.append(DiscoveryMethod(DHT, MethodPriority.DHT, dht.find_peers))
+    methods.append(RelayedPeers(node.address_book, node.missing, node.connections.peers))
     if settings.map_port:
-        components.append(port_forwarding(node))
+        components.append(create_port_mapping_service(node))
     if settings.public and settings.ip_services:
-        components.append(public_ip(node))
+        components.append(create_public_ip_monitor(node))
     bootstrapper = Bootstrapper(node, handshake, methods, BootstrapSettings(), settings.history_file)
     exchange = Bitswap(node, blocks)
-    return Parts(bootstrapper, exchange, (*components, bootstrapper, exchange))
+    return NetworkServices(bootstrapper, exchange, (*components, bootstrapper, exchange))

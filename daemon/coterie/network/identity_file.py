@@ -21,7 +21,7 @@ SEED_BYTES: Final = 32
 _SEED_HEADER: Final = bytes.fromhex("08011220")  # field 1, varint: Ed25519; field 2, 32 bytes follow
 _PAIR_HEADER: Final = bytes.fromhex("08011240")  # the same with 64 bytes
 _FILE_BYTES_MAX: Final = len(_PAIR_HEADER) + 64
-_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+_GROUP_AND_OTHER_BITS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
 def encode_private_key(key: SigningKey) -> bytes:
@@ -39,7 +39,7 @@ def load_identity(path: Path) -> SigningKey:
         raise UserError(f"{path} does not exist", "run `coterie init` or `coterie join` first") from None
     except OSError as error:
         raise UserError(f"cannot read the identity file {path}: {error.strerror}", _OWNER_HINT) from error
-    if mode & _OTHERS:
+    if mode & _GROUP_AND_OTHER_BITS:
         raise UserError(f"the private key {path} is accessible to other users", f"run `chmod 600 {path}`")
     return _decode(path, content)
 

@@ -8,14 +8,14 @@ from typing import Protocol
 from libp2p.host.basic_host import BasicHost
 from libp2p.network.swarm import Swarm
 
-from coterie.network.connections.dialling import Dialler
-from coterie.network.connections.neighbours import Neighbours
-from coterie.network.connections.peer_book import PeerBook
-from coterie.network.connections.table import Connections
-from coterie.network.connections.targets import Targets
-from coterie.network.host.inbound_streams import Answerer
+from coterie.network.connections.address_book import AddressBook
+from coterie.network.connections.dialer import Dialer
+from coterie.network.connections.neighbors import Neighbors
+from coterie.network.connections.table import ConnectionTable
+from coterie.network.connections.targets import DialTargets
+from coterie.network.host.inbound_streams import ProtocolHandler
 from coterie.network.own_addresses import OwnAddresses, OwnAliases
-from coterie.network.report import Reporters, Tally
+from coterie.network.report import LiveCounters, Reporters
 from coterie.network.settings import NetworkSettings
 from coterie.ports.network import Deliver
 from coterie_protocols.identity import PeerId
@@ -25,7 +25,7 @@ from coterie_protocols.identity import PeerId
 class Node:
     """The libp2p host and the state shared by all network components."""
 
-    own: PeerId
+    peer_id: PeerId
     """This peer's ID."""
     secret: bytes
     """A secret for deriving unguessable identifiers. It is stable across restarts."""
@@ -34,9 +34,9 @@ class Node:
     """The names that represent the coterie wherever non-members can observe them."""
     host: BasicHost
     swarm: Swarm
-    connections: Connections
-    dialler: Dialler
-    neighbours: Neighbours
+    connections: ConnectionTable
+    dialer: Dialer
+    neighbors: Neighbors
     addresses: OwnAddresses
     is_member: Callable[[PeerId], bool]
     members: Callable[[], Collection[PeerId]]
@@ -44,16 +44,16 @@ class Node:
     """Returns the absent members for which this peer publishes under pairwise rendezvous keys."""
     pair_alias: Callable[[PeerId], str]
     """Returns the alias shared only with the given member."""
-    book: PeerBook
+    address_book: AddressBook
     """The known peers. Changes are saved automatically; record discoveries with `add_addresses`."""
-    targets: Targets
+    targets: DialTargets
     """Selects the addresses at which to dial a peer."""
     missing: Callable[[], frozenset[PeerId]]
     """Returns the members that should be connected but are not."""
     deliver: Deliver
-    answer: Callable[[str, Answerer, str], None]
+    register_handler: Callable[[str, ProtocolHandler, str], None]
     """See `StreamDispatcher.register`."""
-    tally: Tally
+    counters: LiveCounters
     reporters: Reporters
     """Collects the components' reports for `coterie network status`."""
     rng: Random
@@ -61,7 +61,7 @@ class Node:
     """Returns Unix time in milliseconds."""
 
 
-class NetworkPart(Protocol):
+class NetworkComponent(Protocol):
     """A background service of the adapter other than frames, gossip and fetches. Each runs in its own task.
 
     Its constructor takes the `Node` and may register stream handlers. The host is not running at that point.

@@ -34,8 +34,8 @@ class OwnAddresses:
 
     def __init__(self, listen_addresses: Callable[[], Sequence[str]], configured: Sequence[str]) -> None:
         """`listen_addresses` returns the currently bound addresses, with wildcards expanded."""
-        self._listened = listen_addresses
-        self._found: dict[Source, tuple[OwnAddress, ...]] = {}
+        self._listen_addresses = listen_addresses
+        self._by_source: dict[Source, tuple[OwnAddress, ...]] = {}
         self.changed = trio.Event()
         """Set, then replaced, at the next change."""
         self.put("configured", configured)
@@ -43,33 +43,33 @@ class OwnAddresses:
     def put(self, source: Source, addresses: Iterable[str], detail: str = "") -> None:
         """Replace all addresses from `source`."""
         entries = tuple(OwnAddress(address, source, detail) for address in dict.fromkeys(addresses))
-        if entries != self._found.get(source, ()):
-            self._found[source] = entries
-            self.look_again()
+        if entries != self._by_source.get(source, ()):
+            self._by_source[source] = entries
+            self.notify_changed()
 
-    def look_again(self) -> None:
+    def notify_changed(self) -> None:
         """Notify waiters that the addresses may have changed."""
         self.changed.set()
         self.changed = trio.Event()
 
-    def all(self) -> tuple[OwnAddress, ...]:
+    def get_entries(self) -> tuple[OwnAddress, ...]:
         """Return up to `ADDRESSES_MAX` addresses. Relayed ones have reserved slots, as they may be the only way in."""
-        relayed = self._found.get("relayed", ())[: ADDRESSES_MAX // 2]
+        relayed = self._by_source.get("relayed", ())[: ADDRESSES_MAX // 2]
         direct: dict[str, OwnAddress] = {}
         for source in ORDER:
-            for entry in self._of(source):
+            for entry in self._get_direct(source):
                 direct.setdefault(entry.address, entry)
         return (*list(direct.values())[: ADDRESSES_MAX - len(relayed)], *relayed)
 
-    def texts(self) -> tuple[str, ...]:
-        return tuple(entry.address for entry in self.all())
+    def get_multiaddrs(self) -> tuple[str, ...]:
+        return tuple(entry.address for entry in self.get_entries())
 
-    def _of(self, source: Source) -> Sequence[OwnAddress]:
-        if source == "relayed" or (source in ("listened", "mapped", "observed") and self._found.get("configured")):
+    def _get_direct(self, source: Source) -> Sequence[OwnAddress]:
+        if source == "relayed" or (source in ("listened", "mapped", "observed") and self._by_source.get("configured")):
             return ()
         if source == "listened":
-            return [OwnAddress(address, source) for address in self._listened()]
-        return self._found.get(source, ())
+            return [OwnAddress(address, source) for address in self._listen_addresses()]
+        return self._by_source.get(source, ())
 
 
 class OwnAliases:
@@ -79,12 +79,12 @@ class OwnAliases:
     """
 
     def __init__(self, initial: Aliases) -> None:
-        self.now = initial
+        self.current = initial
         self.changed = trio.Event()
         """Set, then replaced, when the aliases change."""
 
     def use(self, aliases: Aliases) -> None:
-        if aliases != self.now:
-            self.now = aliases
+        if aliases != self.current:
+            self.current = aliases
             self.changed.set()
             self.changed = trio.Event()

@@ -17,7 +17,7 @@ NatType = Literal["unknown", "open", "cone", "symmetric"]
 Reachable = Literal["unknown", "yes", "no"]
 BootstrapState = Literal["idle", "running", "waiting"]
 
-Told = TypeVar("Told")
+ReportT = TypeVar("ReportT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,16 +133,16 @@ class Reporters:
         return NetworkReport(
             addresses=addresses,
             connections=connections,
-            public_ip=_told(self.public_ip),
-            mapping=_told(self.mapping),
-            nat=_told(self.nat),
-            relay=_told(self.relay),
-            dht=_told(self.dht),
-            bootstrap=_told(self.bootstrap),
+            public_ip=_collect(self.public_ip),
+            mapping=_collect(self.mapping),
+            nat=_collect(self.nat),
+            relay=_collect(self.relay),
+            dht=_collect(self.dht),
+            bootstrap=_collect(self.bootstrap),
         )
 
 
-def _told(reporter: Callable[[], Told] | None) -> Told | None:
+def _collect(reporter: Callable[[], ReportT] | None) -> ReportT | None:
     return reporter() if reporter is not None else None
 
 
@@ -169,7 +169,7 @@ class NetworkCounters:
 
 
 @dataclass(slots=True)
-class Tally:
+class LiveCounters:
     """The running totals behind `NetworkCounters`."""
 
     frames_in: int = 0

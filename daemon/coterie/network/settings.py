@@ -46,32 +46,32 @@ class NetworkSettings:
     connections_max: int = 256
     connections_per_peer_max: int = 8
     """More than one, because both sides may dial simultaneously and dead connections take time to detect."""
-    strangers_max: int = 32
+    untrusted_connections_max: int = 32
     """The connection limit for peers that are neither members nor neighbors."""
-    stranger_s_max: float = 30.0
-    stranger_frames_max: int = 16
-    stranger_bytes_max: int = 512 * 1024
+    untrusted_s_max: float = 30.0
+    non_member_frames_max: int = 16
+    non_member_bytes_max: int = 512 * 1024
     faults_max: int = 8
     """The number of protocol violations tolerated before a connection is closed."""
     streams_per_peer_max: int = 32
     """The limit on concurrent inbound streams per peer, across all of its connections."""
-    streams_per_stranger_max: int = 16
-    arrivals_per_s_max: float = 4.0
+    streams_per_untrusted_peer_max: int = 16
+    handshakes_per_s_max: float = 4.0
     """The handshake rate limit per IPv4 address or IPv6 /64. A handshake takes a few milliseconds of CPU time."""
-    unknown_arrivals_per_s_max: float = 16.0
+    unknown_handshakes_per_s_max: float = 16.0
     """The combined handshake rate limit for all hosts from which no member has connected recently."""
-    arrivals_at_once_max: float = 64.0
+    handshake_burst_max: float = 64.0
     """The burst allowance, since many peers may share one NAT or start at the same time."""
-    strangers_share: float = 0.05
+    untrusted_cpu_share: float = 0.05
     """The fraction of one CPU that traffic from all untrusted peers may use together."""
-    neighbour_share: float = 0.1
+    neighbor_cpu_share: float = 0.1
     """The fraction of one CPU that traffic from each neighbor may use."""
-    neighbours_share: float = 0.2
+    all_neighbors_cpu_share: float = 0.2
     """The fraction of one CPU that traffic from all neighbors may use together."""
     penalty_s: float = 60.0
     """How long a dropped peer is banned."""
     penalties_max: int = 1024
-    farewell_s: float = 0.7
+    removal_notice_timeout_s: float = 0.7
     """How long a removed member has to read its removal notice."""
 
     frame_bytes_max: int = 128 * 1024
@@ -95,19 +95,19 @@ class NetworkSettings:
     keepalive_s: float = 3.0
     """The interval between keepalives from an idle fetch server. Must be well below `fetch_idle_timeout_s`."""
 
-    limited_answer_bytes_max: int = 48 * 1024
+    limited_response_bytes_max: int = 48 * 1024
     """The response size limit on a limited circuit. Public relays close a circuit after 128 KiB."""
 
     remembered_max: int = 1024
-    members_dialled_max: int = 64
+    members_dialed_max: int = 64
     """The number of members that each peer dials in a large coterie."""
-    members_at_once_max: int = 3
+    concurrent_member_dials_max: int = 3
     """The limit on concurrent dials to members.
 
     A handshake takes 20 ms of CPU time at each end. If all members on a few machines dialed each other simultaneously,
     every handshake would time out and be retried.
     """
-    visit_s: float = 60.0
+    on_demand_idle_s: float = 60.0
     """How long an on-demand connection stays open after its last fetch."""
     dials_max: int = 16
     """The limit on concurrently dialed addresses."""
@@ -119,7 +119,7 @@ class NetworkSettings:
     """The timeout for a relayed dial, which needs two more handshakes and doubles each round trip."""
     dial_stagger_s: float = 0.25
     """The delay between dials to successive addresses of a peer, as recommended by RFC 8305."""
-    lead_s: float = 2.0
+    head_start_s: float = 2.0
     """The head start given to one of two members that are about to dial each other."""
     redial_base_s: float = 0.2
     redial_cap_s: float = 30.0
@@ -138,8 +138,8 @@ class NetworkSettings:
     """The data limit in each direction. Peers open a new circuit before reaching it."""
 
     watchdog_interval_s: float = 15.0
-    patience_s: float = 6.0
-    doubt_s: float = 1.5
+    ping_timeout_s: float = 6.0
+    probe_timeout_s: float = 1.5
     """The ping timeout for connections that are probably dead, such as after a network change."""
     close_timeout_s: float = 3.0
     flush_timeout_s: float = 0.5
@@ -151,7 +151,7 @@ class NetworkSettings:
     """The mapping is renewed at half its lifetime. If the daemon is killed, the port stays open at most this long."""
     mapping_removal_s: float = 1.0
     """The timeout for deleting the mapping at shutdown."""
-    gateway_patience_s: float = 4.0
+    gateway_timeout_s: float = 4.0
     """The response timeout for each port mapping protocol."""
     gateway_interval_s: float = 30.0
     """The interval between checks for a new gateway. Address changes also trigger a check."""

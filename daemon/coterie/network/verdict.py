@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Literal
 
-from coterie.network.addresses import ip_of, is_global, is_loopback, parts_of
+from coterie.network.addresses import extract_ip, is_global, is_loopback, split_multiaddr
 from coterie.network.own_addresses import OwnAddress
 from coterie.network.report import MappingReport, NetworkReport
 
@@ -34,39 +34,43 @@ class Verdict:
     troubles: tuple[Trouble, ...]
 
 
-def judge(report: NetworkReport, others: int) -> Verdict:
+def build_verdict(report: NetworkReport, others: int) -> Verdict:
     """Build the verdict. `others` is the number of members other than this peer."""
-    reach = reach_of(report)
-    return Verdict(reach, _how(reach, report), (*_reach_troubles(reach, report), *_company_troubles(report, others)))
+    reach = classify_reach(report)
+    return Verdict(
+        reach,
+        _describe_reach(reach, report),
+        (*_find_reach_problems(reach, report), *_find_membership_problems(report, others)),
+    )
 
 
-def reach_of(report: NetworkReport) -> Reach:
+def classify_reach(report: NetworkReport) -> Reach:
     """Classify this peer's reachability. Dial-back results take precedence over the address types."""
     reachable = report.nat.reachable if report.nat else "unknown"
     if reachable == "yes":
         return "anywhere"
-    if reachable == "unknown" and _public(report):
+    if reachable == "unknown" and _find_public_address(report):
         return "likely"
     if report.relay and report.relay.relays:
         return "relayed"
     return "nobody" if all(is_loopback(entry.address) for entry in report.addresses) else "nearby"
 
 
-def _public(report: NetworkReport) -> OwnAddress | None:
+def _find_public_address(report: NetworkReport) -> OwnAddress | None:
     """Return the best direct address that is globally routable."""
     for entry in report.addresses:
-        ip = ip_of(entry.address)
+        ip = extract_ip(entry.address)
         if entry.source != "relayed" and (ip is None or is_global(ip)):  # A DNS name was configured by the user.
             return entry
     return None
 
 
-def _how(reach: Reach, report: NetworkReport) -> str:
+def _describe_reach(reach: Reach, report: NetworkReport) -> str:
     match reach:
         case "anywhere":
-            return f"reachable from anywhere: {_by(report)}"
+            return f"reachable from anywhere: {_describe_public_route(report)}"
         case "likely":
-            return f"probably reachable from anywhere: {_by(report)}"
+            return f"probably reachable from anywhere: {_describe_public_route(report)}"
         case "relayed":
             return "reachable through relays"
         case "nearby":
@@ -75,8 +79,8 @@ def _how(reach: Reach, report: NetworkReport) -> str:
             return "reachable only from this machine"
 
 
-def _by(report: NetworkReport) -> str:
-    public = _public(report)
+def _describe_public_route(report: NetworkReport) -> str:
+    public = _find_public_address(report)
     match public.source if public else "observed":
         case "configured":
             return "at the address set in `announce`"
@@ -88,18 +92,18 @@ def _by(report: NetworkReport) -> str:
             return "at the address observed by other peers"
 
 
-def _reach_troubles(reach: Reach, report: NetworkReport) -> Iterator[Trouble]:
+def _find_reach_problems(reach: Reach, report: NetworkReport) -> Iterator[Trouble]:
     if reach == "nobody":
         yield Trouble("No other machine can reach the listen address.", "set `listen` to /ip4/0.0.0.0/tcp/7411")
-    elif reach in ("relayed", "nearby") and not _is_asking(report.mapping):
-        yield _closed_door(report)
+    elif reach in ("relayed", "nearby") and not _is_mapping_pending(report.mapping):
+        yield _diagnose_unreachable(report)
 
 
-def _is_asking(mapping: MappingReport | None) -> bool:
+def _is_mapping_pending(mapping: MappingReport | None) -> bool:
     return mapping is not None and mapping.gateway is not None and not mapping.external and not mapping.reason
 
 
-def _closed_door(report: NetworkReport) -> Trouble:
+def _diagnose_unreachable(report: NetworkReport) -> Trouble:
     """Explain why external peers cannot connect directly, and how to fix it."""
     mapping = report.mapping
     if any(entry.source == "configured" for entry in report.addresses):
@@ -107,24 +111,28 @@ def _closed_door(report: NetworkReport) -> Trouble:
             "The address set in `announce` is unreachable.",
             "check that the router forwards the port to this machine and that no firewall blocks it",
         )
-    public = _public(report)
+    public = _find_public_address(report)
     if public and public.source == "listened":
-        return Trouble("This machine has a public address, but inbound connections fail.", _open_firewall(report))
+        return Trouble(
+            "This machine has a public address, but inbound connections fail.", _format_firewall_hint(report)
+        )
     if mapping is None:
-        return Trouble("The router blocks inbound connections.", f"{_forward(report)}, or set `port_mapping: true`")
+        return Trouble(
+            "The router blocks inbound connections.", f"{_format_forwarding_hint(report)}, or set `port_mapping: true`"
+        )
     if mapping.gateway is None:
         return Trouble(
             "This machine has no default gateway, so external peers cannot connect.", "check the output of `ip route`"
         )
     if mapping.external is not None:
-        return _mapped_in_vain(report, mapping.external)
+        return _diagnose_mapping(report, mapping.external)
     return Trouble(
         f"The router {mapping.gateway} blocks inbound connections, and port mapping failed.",
-        f"{_forward(report)}, or enable UPnP",
+        f"{_format_forwarding_hint(report)}, or enable UPnP",
     )
 
 
-def _mapped_in_vain(report: NetworkReport, external: str) -> Trouble:
+def _diagnose_mapping(report: NetworkReport, external: str) -> Trouble:
     host = external.rpartition(":")[0]
     public_ip = report.public_ip.ipv4 if report.public_ip else None
     if not is_global(IPv4Address(host)) or public_ip not in (None, host):
@@ -132,25 +140,25 @@ def _mapped_in_vain(report: NetworkReport, external: str) -> Trouble:
             f"The router forwards {external}, but it is behind another NAT.",
             "forward the port on the outer router too, or ask your ISP for a public address",
         )
-    return Trouble(f"The router forwards {external}, but inbound connections fail.", _open_firewall(report))
+    return Trouble(f"The router forwards {external}, but inbound connections fail.", _format_firewall_hint(report))
 
 
-def _open_firewall(report: NetworkReport) -> str:
-    return f"allow TCP port {_port(report)} in this machine's firewall"
+def _format_firewall_hint(report: NetworkReport) -> str:
+    return f"allow TCP port {_get_listen_port(report)} in this machine's firewall"
 
 
-def _forward(report: NetworkReport) -> str:
-    local_ips = (ip_of(entry.address) for entry in report.addresses if entry.source == "listened")
+def _format_forwarding_hint(report: NetworkReport) -> str:
+    local_ips = (extract_ip(entry.address) for entry in report.addresses if entry.source == "listened")
     host = next((ip for ip in local_ips if isinstance(ip, IPv4Address)), "this machine")
-    return f"forward TCP port {_port(report)} on the router to {host}"
+    return f"forward TCP port {_get_listen_port(report)} on the router to {host}"
 
 
-def _port(report: NetworkReport) -> str:
+def _get_listen_port(report: NetworkReport) -> str:
     """Return the listening port."""
-    return next((parts_of(entry.address)[3] for entry in report.addresses if entry.source == "listened"), "7411")
+    return next((split_multiaddr(entry.address)[3] for entry in report.addresses if entry.source == "listened"), "7411")
 
 
-def _company_troubles(report: NetworkReport, others: int) -> Iterator[Trouble]:
+def _find_membership_problems(report: NetworkReport, others: int) -> Iterator[Trouble]:
     if report.connections.other_keys and not report.connections.members:
         yield Trouble(
             "Other peers have a different private network key, or none.",

@@ -113,14 +113,14 @@ _NAMES = {
     ),
     "workflows": "WorkflowStatus WorkflowTask",
 }
-_MODULE_OF = {name: f"{__name__}.{module}" for module, names in _NAMES.items() for name in names.split()}
+_MODULE_BY_NAME = {name: f"{__name__}.{module}" for module, names in _NAMES.items() for name in names.split()}
 
 
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
         """Import and cache a public name on first access."""
-        return load_name(__name__, _MODULE_OF, name)
+        return load_name(__name__, _MODULE_BY_NAME, name)
 
 
 def __dir__() -> list[str]:

@@ -10,14 +10,20 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from coterie.cli.forge.runners import RUNNERS_MAX, jobs_of_daemon, print_runner, runner_dir_option, say_runner
-from coterie.cli.options import client_of, json_option
-from coterie.cli.render.output import print_json, say
-from coterie.p2p.github_commands import INTERVAL_S_MIN, discovery_service, owner_option, socket_option
+from coterie.cli.forge.runners import (
+    RUNNERS_MAX,
+    count_daemon_jobs,
+    print_runner_json,
+    print_runner_text,
+    runner_dir_option,
+)
+from coterie.cli.options import get_client, json_option
+from coterie.cli.render.output import print_json, print_message
+from coterie.p2p.github_commands import INTERVAL_S_MIN, create_discovery_service, owner_option, socket_option
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.forge.runners.keeper import KeeperReport
+    from coterie.forge.runners.autoscaler import AutoscalerStatus
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService
 
 STOP_S_MAX = 30.0
@@ -56,33 +62,37 @@ def autoscaler(
     Up to half of the runners are reserved while worker tasks are pending. See `coterie github runners` for more
     options.
     """
-    from coterie.forge.runners.places import LentRunners
-    from coterie.local.lending import Telling, lend_here
+    from coterie.forge.runners.scopes import RunnerConfig
+    from coterie.local.runner_host import RunnerCallbacks, host_runners
 
     del since_days
-    service, client = discovery_service(socket, owner, interval), client_of(socket)
+    service, client = create_discovery_service(socket, owner, interval), get_client(socket)
     slots = max_runners or os.cpu_count() or 1
-    runners = LentRunners(owner or service.own_name(), label, slots, shares=not no_p2p)
+    runners = RunnerConfig(owner or service.own_name(), label, slots, shares_slots=not no_p2p)
 
     def count_pending() -> int:
         """Count the local jobs and tasks that compete with GitHub's queue for runners."""
-        return jobs_of_daemon(client) + int(service.scheduler.get_status()["pending_tasks"])
+        return count_daemon_jobs(client) + int(service.scheduler.get_status()["pending_tasks"])
 
-    def print_report(report: "KeeperReport") -> None:
+    def print_report(report: "AutoscalerStatus") -> None:
         tasks = service.scheduler.get_status()
         if as_json:
             print_json({"schema": "coterie.p2p-autoscaler/1", "queue": asdict(report), "tasks": tasks})
         else:
-            say(round_of(report, tasks, slots, no_p2p))
+            print_message(format_report(report, tasks, slots, no_p2p))
 
     program = runner_dir and runner_dir.resolve()
-    with _looking(None if no_p2p else service):
-        lend_here(
-            runners, program, slots, count_pending, Telling(print_runner if as_json else say_runner, print_report)
+    with _poll_in_background(None if no_p2p else service):
+        host_runners(
+            runners,
+            program,
+            slots,
+            count_pending,
+            RunnerCallbacks(print_runner_json if as_json else print_runner_text, print_report),
         )
 
 
-def round_of(report: "KeeperReport", tasks: dict[str, Any], slots: int, no_p2p: bool) -> str:
+def format_report(report: "AutoscalerStatus", tasks: dict[str, Any], slots: int, no_p2p: bool) -> str:
     """Format a one-line summary of the pending work and runner allocation for GitHub and for workers."""
     if report.problem or not report.listening:
         return f"GitHub: {report.problem or 'connecting to the job queue'}"
@@ -94,12 +104,12 @@ def round_of(report: "KeeperReport", tasks: dict[str, Any], slots: int, no_p2p: 
 
 
 @contextmanager
-def _looking(service: "P2PWorkflowDiscoveryService | None") -> Generator[None]:
+def _poll_in_background(service: "P2PWorkflowDiscoveryService | None") -> Generator[None]:
     """Poll for tagged workflows in a background thread for the duration of the context."""
     if service is None:
         yield
         return
-    thread = threading.Thread(target=_look, args=(service,), daemon=True)
+    thread = threading.Thread(target=_poll_workflows, args=(service,), daemon=True)
     thread.start()
     try:
         yield
@@ -108,16 +118,16 @@ def _looking(service: "P2PWorkflowDiscoveryService | None") -> Generator[None]:
         thread.join(STOP_S_MAX)
 
 
-def _look(service: "P2PWorkflowDiscoveryService") -> None:
+def _poll_workflows(service: "P2PWorkflowDiscoveryService") -> None:
     """Poll until the service is stopped, printing a repeated error only once."""
     last_problem = [""]
 
     def report_problem(stats: dict[str, Any]) -> None:
         if stats["problem"] and stats["problem"] != last_problem[0]:
-            say(f"tagged workflows: {stats['problem']}")
+            print_message(f"tagged workflows: {stats['problem']}")
         last_problem[0] = stats["problem"]
 
     try:
         service.start(report_problem)
     except UserError as error:
-        say(f"cannot poll for tagged workflows: {error.message}")
+        print_message(f"cannot poll for tagged workflows: {error.message}")

@@ -13,10 +13,10 @@ from anyio.to_thread import run_sync
 from coterie.client.calls.client import DaemonNotRunning, find_client
 from coterie_protocols.errors import UserError
 
-NAMES: Final = ("ip4", "ip6", "dns", "dns4", "dns6")
+HOST_PROTOCOLS: Final = ("ip4", "ip6", "dns", "dns4", "dns6")
 
 
-class Answer(str):
+class AwaitableResult(str):
     """A result that works with or without `await`.
 
     Used directly, it is a string that is empty if the result is unknown. Awaiting it returns `value`.
@@ -25,7 +25,7 @@ class Answer(str):
     __slots__ = ("value",)
     value: str | bool | None
 
-    def __new__(cls, value: str | bool | None) -> "Answer":
+    def __new__(cls, value: str | bool | None) -> "AwaitableResult":
         result = super().__new__(cls, value or "")
         result.value = value
         return result
@@ -65,8 +65,8 @@ class BootstrapSystem:
 
     def __init__(self, max_concurrent_attempts: int = 3) -> None:
         self.nodes: list[BootstrapNode] = []
-        self._room = max(int(max_concurrent_attempts), 1)
-        self._tried: list[dict[str, Any]] = []
+        self._max_concurrent = max(int(max_concurrent_attempts), 1)
+        self._attempts: list[dict[str, Any]] = []
 
     def add_custom_server(self, multiaddr: str, priority: int = 3, timeout: float = 10.0) -> None:
         """Add a node by its multiaddr, such as /ip4/192.168.1.2/tcp/4001."""
@@ -78,19 +78,19 @@ class BootstrapSystem:
 
     async def bootstrap(self, max_nodes: int | None = 5, timeout: float = 30.0) -> dict[str, Any]:  # noqa: ASYNC109 - required for compatibility
         """Search for peers for at most `timeout` seconds, probing up to `max_nodes` of the added nodes."""
-        start_time, first_attempt = perf_counter(), len(self._tried)
-        semaphore = anyio.Semaphore(self._room)
+        start_time, first_attempt = perf_counter(), len(self._attempts)
+        semaphore = anyio.Semaphore(self._max_concurrent)
         with anyio.move_on_after(timeout):
-            await self._ask_daemon()
+            await self._bootstrap_daemon()
             async with anyio.create_task_group() as tasks:
                 for node in sorted(self.nodes, key=lambda node: node.priority)[:max_nodes]:
-                    tasks.start_soon(self._try, node, semaphore)
+                    tasks.start_soon(self._probe_node, node, semaphore)
         return {
-            "success": self._answered(first_attempt) > 0,
+            "success": self._count_successes(first_attempt) > 0,
             "public_ip": PublicIPDetector().get_public_ip().value,
             "nat_type": str(NATHelper.detect_nat_type()),
-            "successful_nodes": self._answered(first_attempt),
-            "total_attempts": len(self._tried) - first_attempt,
+            "successful_nodes": self._count_successes(first_attempt),
+            "total_attempts": len(self._attempts) - first_attempt,
             "execution_time": perf_counter() - start_time,
         }
 
@@ -98,12 +98,12 @@ class BootstrapSystem:
         """Return all attempts, each with `multiaddr`, `status` (success, failed or timeout), `duration` in seconds and
         `error`.
         """
-        return [dict(attempt) for attempt in self._tried]
+        return [dict(attempt) for attempt in self._attempts]
 
-    def _answered(self, since: int) -> int:
-        return sum(attempt["status"] == "success" for attempt in self._tried[since:])
+    def _count_successes(self, since: int) -> int:
+        return sum(attempt["status"] == "success" for attempt in self._attempts[since:])
 
-    async def _ask_daemon(self) -> None:
+    async def _bootstrap_daemon(self) -> None:
         client = find_client(None)
         try:
             report = await run_sync(client.bootstrap, abandon_on_cancel=True)
@@ -112,24 +112,26 @@ class BootstrapSystem:
         for attempt in report["tries"]:
             if attempt["address"]:
                 status = "success" if attempt["outcome"] == "connected" else "failed"
-                self._note(attempt["address"], attempt["method"], status, attempt["duration_s"], attempt["reason"])
+                self._record_attempt(
+                    attempt["address"], attempt["method"], status, attempt["duration_s"], attempt["reason"]
+                )
 
-    async def _try(self, node: BootstrapNode, semaphore: anyio.Semaphore) -> None:
+    async def _probe_node(self, node: BootstrapNode, semaphore: anyio.Semaphore) -> None:
         async with semaphore:
             start_time, status, error = perf_counter(), "timeout", ""
             try:
-                host, port = _host_and_port(node.multiaddr)
+                host, port = _parse_tcp_multiaddr(node.multiaddr)
                 with anyio.move_on_after(node.timeout):
                     async with await anyio.connect_tcp(host, port):
                         status = "success"
             except (OSError, ValueError) as connect_error:
                 status, error = "failed", str(connect_error)
             finally:
-                self._note(node.multiaddr, str(node.method), status, perf_counter() - start_time, error)
+                self._record_attempt(node.multiaddr, str(node.method), status, perf_counter() - start_time, error)
 
-    def _note(self, multiaddr: str, method: str, status: str, duration: float, error: str) -> None:
+    def _record_attempt(self, multiaddr: str, method: str, status: str, duration: float, error: str) -> None:
         attempt = {"multiaddr": multiaddr, "method": method, "status": status, "duration": duration, "error": error}
-        self._tried.append(attempt)
+        self._attempts.append(attempt)
 
 
 @cache
@@ -141,37 +143,37 @@ def get_bootstrap_system() -> BootstrapSystem:
 class PublicIPDetector:
     """Access to this machine's public IP address, which the daemon looks up using the configured services."""
 
-    def get_public_ip(self, prefer_ipv6: bool = False, force_refresh: bool = False) -> Answer:
+    def get_public_ip(self, prefer_ipv6: bool = False, force_refresh: bool = False) -> AwaitableResult:
         """Return the address last detected by the daemon, which refreshes it automatically.
 
         If it is unknown, the result is an empty string, or None when awaited.
         """
-        addresses = _network("public_ip")
+        addresses = _get_network_report("public_ip")
         kinds = ("ipv6", "ipv4") if prefer_ipv6 else ("ipv4", "ipv6")
-        return Answer(next((addresses[kind] for kind in kinds if addresses.get(kind)), None))
+        return AwaitableResult(next((addresses[kind] for kind in kinds if addresses.get(kind)), None))
 
 
 class NATHelper:
     """Access to the daemon's NAT detection and port mapping status."""
 
     @staticmethod
-    def detect_nat_type() -> Answer:
+    def detect_nat_type() -> AwaitableResult:
         """Return the NAT type: open, cone, symmetric or unknown."""
-        return Answer(_network("nat").get("nat", "unknown"))
+        return AwaitableResult(_get_network_report("nat").get("nat", "unknown"))
 
     @staticmethod
     def request_port_mapping(
         internal_port: int, external_port: int, protocol: str = "tcp", lifetime: int = 3600
-    ) -> Answer:
+    ) -> AwaitableResult:
         """Return whether the router forwards this port.
 
         No mapping is created: the daemon only maps and renews its own port.
         """
-        external = _network("mapping").get("external") or ""
-        return Answer(protocol.lower() == "tcp" and external.endswith(f":{external_port}"))
+        external = _get_network_report("mapping").get("external") or ""
+        return AwaitableResult(protocol.lower() == "tcp" and external.endswith(f":{external_port}"))
 
 
-def _network(section: str) -> dict[str, Any]:
+def _get_network_report(section: str) -> dict[str, Any]:
     """Return a section of the daemon's network report, or an empty dict if no daemon is running."""
     try:
         return cast(dict[str, Any], find_client(None).network()["report"].get(section) or {})
@@ -179,9 +181,9 @@ def _network(section: str) -> dict[str, Any]:
         return {}
 
 
-def _host_and_port(multiaddr: str) -> tuple[str, int]:
+def _parse_tcp_multiaddr(multiaddr: str) -> tuple[str, int]:
     """Return the host and port. Raise ValueError if `multiaddr` is not a TCP address."""
     parts = str(multiaddr).strip("/").split("/")
-    if len(parts) < 4 or parts[0] not in NAMES or parts[2] != "tcp":
+    if len(parts) < 4 or parts[0] not in HOST_PROTOCOLS or parts[2] != "tcp":
         raise ValueError(f"{multiaddr!r} is not of the form /ip4/HOST/tcp/PORT")
     return parts[1], int(parts[3])

@@ -7,17 +7,17 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from coterie.p2p.ledger import Ledger, cid_of_text, texts_named
+from coterie.p2p.ledger import Ledger, compute_text_cid, list_payload_cids
 from coterie_protocols.clock.event import Event, decode_event_untrusted
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Genesis, Join, Submit, TaskSpec
-from coterie_protocols.encoding import Cid, event_digest
+from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.errors import BadMessage
 
 DATA: Final = "data"
 """Event name of a submission that is never executed and only stores a clock entry, with the data as its plan."""
 
-_BEFORE_ALL: Final = 2
+_LAMPORT_OFFSET: Final = 2
 """Lamport time of a peer's join event. Subtracting it gives the peer's first entry a logical clock of 1."""
 
 
@@ -50,8 +50,8 @@ class MerkleClock:
         self._core = self.ledger.clock
         self._nodes: list[MerkleClockNode] = []
         self._by_hash: dict[str, MerkleClockNode] = {}
-        self._read = 0
-        self._is_sound = True
+        self._events_read = 0
+        self._is_intact = True
 
     @property
     def node_id(self) -> str:
@@ -61,16 +61,16 @@ class MerkleClock:
     @property
     def nodes(self) -> list[MerkleClockNode]:
         """All entries, parents first."""
-        with self.ledger.turn():
+        with self.ledger.lock():
             if self._core is not self.ledger.clock:  # The ledger was reloaded.
-                self._core, self._nodes, self._by_hash, self._read = self.ledger.clock, [], {}, 0
+                self._core, self._nodes, self._by_hash, self._events_read = self.ledger.clock, [], {}, 0
             events = self._core.events
-            for event in events[self._read :]:
+            for event in events[self._events_read :]:
                 if _is_entry(event):
-                    node = self._node(event)
+                    node = self._build_node(event)
                     self._nodes.append(node)
                     self._by_hash[node.hash] = node
-            self._read = len(events)
+            self._events_read = len(events)
         return self._nodes
 
     @property
@@ -96,10 +96,10 @@ class MerkleClock:
 
     def append(self, data: Any = None) -> MerkleClockNode:
         """Append an entry on top of all current heads. Data that is not JSON-serializable is stored as a string."""
-        text = json_text(data)
+        text = to_canonical_json(data)
         task = TaskSpec(DATA, DATA, (), ())
-        entry = Submit("", DATA, cid_of_text(text), None, {}, 0.0, "job", "normal", 0, (task,))
-        with self.ledger.turn():
+        entry = Submit("", DATA, compute_text_cid(text), None, {}, 0.0, "job", "normal", 0, (task,))
+        with self.ledger.lock():
             self.ledger.write(entry, texts=[text])
             return self.nodes[-1]
 
@@ -133,8 +133,10 @@ class MerkleClock:
             self.ledger.clock.verify()
         except BadMessage:
             return False
-        expected_nodes = [self._node(event) for event in self.ledger.clock.events if _is_entry(event)]
-        return self._is_sound and nodes == expected_nodes and all(map(self._has_its_text, self.ledger.clock.events))
+        expected_nodes = [self._build_node(event) for event in self.ledger.clock.events if _is_entry(event)]
+        return (
+            self._is_intact and nodes == expected_nodes and all(map(self._has_valid_payloads, self.ledger.clock.events))
+        )
 
     def to_dict(self) -> dict[str, Any]:
         """Return a JSON-serializable dict.
@@ -142,7 +144,7 @@ class MerkleClock:
         `events` holds the hex-encoded signed events, and `texts` any other payloads that they reference.
         """
         events = self.ledger.clock.events
-        payload_cids = {cid for event in events if not _is_data(event) for cid in texts_named(event)}
+        payload_cids = {cid for event in events if not _is_data(event) for cid in list_payload_cids(event)}
         return {
             "peer_id": self.peer_id,
             "node_id": self.peer_id,
@@ -152,7 +154,7 @@ class MerkleClock:
             "vector": self.vector,
             "nodes": [node.to_dict() for node in self.nodes],
             "events": [event.data.hex() for event in events],
-            "texts": {cid: self.ledger.text(cid) for cid in payload_cids},
+            "texts": {cid: self.ledger.get_payload(cid) for cid in payload_cids},
         }
 
     @classmethod
@@ -162,38 +164,38 @@ class MerkleClock:
         texts = {Cid(cid): str(text) for cid, text in value.get("texts", {}).items()}
         try:
             events = [decode_event_untrusted(bytes.fromhex(text)) for text in value["events"]]
-            data = [json_text(node["data"]) for node in value["nodes"]]
-            clock.ledger.take(events, {**texts, **{cid_of_text(text): text for text in data}})
+            data = [to_canonical_json(node["data"]) for node in value["nodes"]]
+            clock.ledger.ingest(events, {**texts, **{compute_text_cid(text): text for text in data}})
         except (BadMessage, ValueError):
-            clock._is_sound = False
+            clock._is_intact = False
         return clock
 
-    def _node(self, event: Event) -> MerkleClockNode:
+    def _build_node(self, event: Event) -> MerkleClockNode:
         header = event.header
-        parents = [self._by_hash[name] for cid in header.parents if (name := _hash(cid)) in self._by_hash]
+        parents = [self._by_hash[name] for cid in header.parents if (name := _to_hex_digest(cid)) in self._by_hash]
         newest = max(parents, key=lambda node: (node.logical_clock, node.hash), default=None)
         return MerkleClockNode(
             timestamp=header.time_ms / 1000,
-            peer_id=self.ledger.name_of(header.author),
-            data=self._data(event),
+            peer_id=self.ledger.get_peer_name(header.author),
+            data=self._extract_data(event),
             parent_hash=None if newest is None else newest.hash,
-            hash=_hash(event.cid),
-            logical_clock=header.lamport - _BEFORE_ALL,
+            hash=_to_hex_digest(event.cid),
+            logical_clock=header.lamport - _LAMPORT_OFFSET,
         )
 
-    def _data(self, event: Event) -> Any:
+    def _extract_data(self, event: Event) -> Any:
         """Return the data of an appended entry, or the serialized op of any other event."""
         if not _is_data(event):
             return op_to_value(event.ops[0])
-        text = self.ledger.text(texts_named(event)[0])
+        text = self.ledger.get_payload(list_payload_cids(event)[0])
         return json.loads(text) if text else None
 
-    def _has_its_text(self, event: Event) -> bool:
-        texts = {cid: self.ledger.text(cid) for cid in texts_named(event)}
-        return all(cid_of_text(text) == cid for cid, text in texts.items())
+    def _has_valid_payloads(self, event: Event) -> bool:
+        texts = {cid: self.ledger.get_payload(cid) for cid in list_payload_cids(event)}
+        return all(compute_text_cid(text) == cid for cid, text in texts.items())
 
 
-def json_text(data: object) -> str:
+def to_canonical_json(data: object) -> str:
     """Serialize data as canonical JSON.
 
     Unsupported values become strings, and characters that UTF-8 cannot encode become `?`.
@@ -202,10 +204,10 @@ def json_text(data: object) -> str:
         plain = json.loads(json.dumps(data, default=str))
     except (TypeError, ValueError):
         plain = str(data)
-    return plain_text(json.dumps(plain, sort_keys=True, ensure_ascii=False))
+    return to_encodable_str(json.dumps(plain, sort_keys=True, ensure_ascii=False))
 
 
-def plain_text(value: object) -> str:
+def to_encodable_str(value: object) -> str:
     """Convert a value to a string, replacing characters that UTF-8 cannot encode."""
     return str(value).encode(errors="replace").decode()
 
@@ -218,5 +220,5 @@ def _is_data(event: Event) -> bool:
     return isinstance(event.ops[0], Submit) and event.ops[0].event == DATA
 
 
-def _hash(cid: Cid) -> str:
-    return event_digest(cid).hex()
+def _to_hex_digest(cid: Cid) -> str:
+    return get_event_digest(cid).hex()

@@ -10,7 +10,7 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import WorkflowPath, daemon_options
-from coterie.cli.render.output import give, print_fields, print_json, print_table, say
+from coterie.cli.render.output import print_fields, print_json, print_message, print_raw, print_table
 from coterie_protocols.errors import NotFound, UserError
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ NAME_DEFAULT: Final = "cli-peer"
 STATUSES: Final = ("pending", "assigned", "in_progress", "completed", "failed", "cancelled")
 
 
-class Json(click.ParamType[Any, str]):
+class JsonParamType(click.ParamType[Any, str]):
     """A command-line parameter in JSON format."""
 
     name = "json"
@@ -53,14 +53,14 @@ def workflow() -> None:
 @click.argument("file", type=WorkflowPath())
 @click.option("--name", help="Display name.  [default: the name in the file]")
 @click.option("--priority", type=float, default=5.0, show_default=True, help="Lower runs first; 1.0 is critical.")
-@click.option("--inputs", type=Json(), default="{}", metavar="JSON", help="Workflow inputs as a JSON object.")
+@click.option("--inputs", type=JsonParamType(), default="{}", metavar="JSON", help="Workflow inputs as a JSON object.")
 def submit(
     socket: Path | None, as_json: bool, file: Path, name: str | None, priority: float, inputs: Mapping[str, Any]
 ) -> None:
     """Submit the workflow FILE and print its ID."""
     if not isinstance(inputs, dict):
         raise UserError("--inputs must be a JSON object", """for example: --inputs '{"target": "prod"}'""")
-    coordinator = _coordinator(socket)
+    coordinator = _create_coordinator(socket)
     try:
         id, _ = coordinator.submit(file.absolute(), name, inputs, priority, strict=True)
     except UserError as error:
@@ -70,20 +70,22 @@ def submit(
     if as_json:
         _print_workflow(coordinator, id)
         return
-    give(id)
+    print_raw(id)
     if reason := coordinator.why_alone:
-        say(f"{reason}: the workflow is queued for a client program; run `coterie up` and resubmit to use a coterie")
+        print_message(
+            f"{reason}: the workflow is queued for a client program; run `coterie up` and resubmit to use a coterie"
+        )
 
 
 @workflow.command("assign", epilog="Example:  coterie p2p workflow assign --json")
 @daemon_options
 def assign(socket: Path | None, as_json: bool) -> None:
     """Print the workflows assigned since the last call. Assignment is automatic."""
-    assigned = _coordinator(socket).assign_workflows()
+    assigned = _create_coordinator(socket).assign_workflows()
     if as_json:
         print_json({"schema": "coterie.p2p-assigned/1", "count": len(assigned), "assigned": assigned})
     for id in () if as_json else assigned:
-        give(id)
+        print_raw(id)
 
 
 @workflow.command("status", epilog="Example:  coterie p2p workflow status ID")
@@ -91,10 +93,15 @@ def assign(socket: Path | None, as_json: bool) -> None:
 @click.argument("id")
 def status(socket: Path | None, as_json: bool, id: str) -> None:
     """Show one workflow."""
-    coordinator = _coordinator(socket)
-    details = _print_workflow(coordinator, id) if as_json else _known(coordinator, id)
+    coordinator = _create_coordinator(socket)
+    details = _print_workflow(coordinator, id) if as_json else _require_workflow(coordinator, id)
     if not as_json:
-        print_fields({name: _time(value) if name.endswith("_at") else shown(value) for name, value in details.items()})
+        print_fields(
+            {
+                name: _format_time(value) if name.endswith("_at") else format_value(value)
+                for name, value in details.items()
+            }
+        )
 
 
 @workflow.command("list", epilog="Example:  coterie p2p workflow list --status failed")
@@ -103,13 +110,14 @@ def status(socket: Path | None, as_json: bool, id: str) -> None:
 @click.option("--peer-id", metavar="NAME", help="Filter by assigned peer.")
 def list_(socket: Path | None, as_json: bool, status: str | None, peer_id: str | None) -> None:
     """List workflows, oldest first."""
-    workflows = _coordinator(socket).list_workflows(status, peer_id)
+    workflows = _create_coordinator(socket).list_workflows(status, peer_id)
     if as_json:
         print_json({"schema": "coterie.p2p-workflows/1", "count": len(workflows), "workflows": workflows})
         return
     columns = ("workflow_id", "status", "priority", "assigned_peer", "name")
     print_table(
-        [name.replace("_", " ") for name in columns], [[shown(entry[name]) for name in columns] for entry in workflows]
+        [name.replace("_", " ") for name in columns],
+        [[format_value(entry[name]) for name in columns] for entry in workflows],
     )
 
 
@@ -117,7 +125,7 @@ def list_(socket: Path | None, as_json: bool, status: str | None, peer_id: str |
 @daemon_options
 @click.argument("id")
 @click.argument("status", type=click.Choice(STATUSES))
-@click.option("--result", type=Json(), metavar="JSON", help="Result of the workflow.")
+@click.option("--result", type=JsonParamType(), metavar="JSON", help="Result of the workflow.")
 @click.option("--error", help="Error message.")
 def update(socket: Path | None, as_json: bool, id: str, status: str, result: Any, error: str | None) -> None:
     """Update the status of a workflow that a client program executes.
@@ -125,8 +133,8 @@ def update(socket: Path | None, as_json: bool, id: str, status: str, result: Any
     A workflow that the coterie runs always has the status of its run: the result is recorded, and `cancelled` cancels
     the run.
     """
-    coordinator = _coordinator(socket)
-    details = _known(coordinator, id)
+    coordinator = _create_coordinator(socket)
+    details = _require_workflow(coordinator, id)
     if not coordinator.update_workflow_status(id, status, result, error):
         raise UserError(
             f"{id} has already finished with status {details['status']}", "resubmit the workflow to run it again"
@@ -134,7 +142,7 @@ def update(socket: Path | None, as_json: bool, id: str, status: str, result: Any
     if as_json:
         _print_workflow(coordinator, id)
     else:
-        say(f"{id} is {_known(coordinator, id)['status']}")
+        print_message(f"{id} is {_require_workflow(coordinator, id)['status']}")
 
 
 @p2p.group("peer", cls=CommandGroup)
@@ -147,11 +155,11 @@ def peer() -> None:
 @click.argument("name")
 def add(socket: Path | None, as_json: bool, name: str) -> None:
     """Record the peer NAME and print how to make that machine a member."""
-    advice = _coordinator(socket).peers.add(name)
+    advice = _create_coordinator(socket).peers.add(name)
     if as_json:
         print_json({"schema": "coterie.p2p-peer/1", "peer_id": name, "member": not advice})
     else:
-        say(advice or f"{name} is a member")
+        print_message(advice or f"{name} is a member")
 
 
 @peer.command("remove", epilog="Example:  coterie p2p peer remove laptop")
@@ -159,7 +167,7 @@ def add(socket: Path | None, as_json: bool, name: str) -> None:
 @click.argument("name")
 def remove(socket: Path | None, as_json: bool, name: str) -> None:
     """Remove a NAME recorded with `add`. Membership is not affected."""
-    coordinator = _coordinator(socket)
+    coordinator = _create_coordinator(socket)
     if not coordinator.remove_peer(name):
         if name in coordinator.peer_list:
             raise UserError(
@@ -174,38 +182,38 @@ def remove(socket: Path | None, as_json: bool, name: str) -> None:
 @daemon_options
 def peers(socket: Path | None, as_json: bool) -> None:
     """List all peers, this one first."""
-    names = _coordinator(socket).peer_list
+    names = _create_coordinator(socket).peer_list
     if as_json:
         print_json({"schema": "coterie.p2p-peers/1", "count": len(names), "peers": names})
     for name in () if as_json else names:
-        give(name)
+        print_raw(name)
 
 
 @p2p.command("stats", epilog="Example:  coterie p2p stats --json")
 @daemon_options
 def stats(socket: Path | None, as_json: bool) -> None:
     """Show workflow and peer counts."""
-    counts = _coordinator(socket).get_stats()
+    counts = _create_coordinator(socket).get_stats()
     if as_json:
         print_json({"schema": "coterie.p2p-stats/1", **counts})
     else:
-        print_fields({name.replace("_", " "): shown(value) for name, value in counts.items()})
+        print_fields({name.replace("_", " "): format_value(value) for name, value in counts.items()})
 
 
-def _coordinator(socket: Path | None) -> "P2PWorkflowCoordinator":
+def _create_coordinator(socket: Path | None) -> "P2PWorkflowCoordinator":
     from coterie.p2p.coordinator import P2PWorkflowCoordinator
 
     name = os.environ.get(NAME_VARIABLE) or NAME_DEFAULT
-    return P2PWorkflowCoordinator(name, socket=chosen_socket(socket), for_parent=True)
+    return P2PWorkflowCoordinator(name, socket=resolve_socket(socket), for_parent=True)
 
 
-def chosen_socket(socket: Path | None) -> Path | None:
+def resolve_socket(socket: Path | None) -> Path | None:
     """Return the subcommand's `--socket`, falling back to the global option."""
     path: Path | None = socket or click.get_current_context().find_root().params.get("socket")
     return path
 
 
-def _known(coordinator: "P2PWorkflowCoordinator", id: str) -> dict[str, Any]:
+def _require_workflow(coordinator: "P2PWorkflowCoordinator", id: str) -> dict[str, Any]:
     details = coordinator.get_workflow_status(id)
     if details is None:
         raise NotFound(f"workflow {id!r} not found", "list workflows with `coterie p2p workflow list`")
@@ -213,18 +221,18 @@ def _known(coordinator: "P2PWorkflowCoordinator", id: str) -> dict[str, Any]:
 
 
 def _print_workflow(coordinator: "P2PWorkflowCoordinator", id: str) -> dict[str, Any]:
-    details = _known(coordinator, id)
+    details = _require_workflow(coordinator, id)
     print_json({"schema": "coterie.p2p-workflow/1", **details})
     return details
 
 
-def _time(seconds: float | None) -> str:
-    from coterie.system.wall_clock import rfc3339
+def _format_time(seconds: float | None) -> str:
+    from coterie.system.wall_clock import format_rfc3339
 
-    return "" if seconds is None else rfc3339(int(seconds * 1000))
+    return "" if seconds is None else format_rfc3339(int(seconds * 1000))
 
 
-def shown(value: object) -> str:
+def format_value(value: object) -> str:
     """Format a value for display: strings unchanged, None and empty containers as "", anything else as JSON."""
     if value is None or value == {} or value == []:
         return ""

@@ -8,28 +8,28 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.client.client import Client
-from coterie.p2p.book import WorkflowBook
-from coterie.p2p.clock import MerkleClock, plain_text
+from coterie.p2p.clock import MerkleClock, to_encodable_str
 from coterie.p2p.ledger import Ledger
-from coterie.p2p.memory import PeerNames
-from coterie.p2p.queues import WorkflowPriorityQueue, priority_of
+from coterie.p2p.metadata import PeerNames
+from coterie.p2p.queues import WorkflowPriorityQueue, normalize_priority
+from coterie.p2p.registry import WorkflowRegistry
 from coterie.p2p.workflows import (
     WorkflowStatus,
     WorkflowTask,
-    file_of,
     is_p2p_workflow,
+    parse_status,
     parse_workflow_file,
-    status_of,
+    parse_workflow_path,
 )
-from coterie.system.locations import user_data_dir
+from coterie.system.locations import get_user_data_dir
 from coterie_protocols.errors import UserError
 
 DATA_DIR_VARIABLE: Final = "P2P_DATA_DIR"
 
 
-def state_dir(directory: str | Path | None = None) -> Path:
+def resolve_state_dir(directory: str | Path | None = None) -> Path:
     """Return `directory`, or else P2P_DATA_DIR, or else a sibling of the user's daemon data directory."""
-    path = directory or os.environ.get(DATA_DIR_VARIABLE) or user_data_dir().with_name("coterie-p2p")
+    path = directory or os.environ.get(DATA_DIR_VARIABLE) or get_user_data_dir().with_name("coterie-p2p")
     return Path(path).expanduser()
 
 
@@ -51,18 +51,18 @@ class P2PWorkflowCoordinator:
         socket: str | Path | None = None,
         for_parent: bool = False,
     ) -> None:
-        self.peer_id = plain_text(peer_id)
-        self.data_dir = state_dir(data_dir)
+        self.peer_id = to_encodable_str(peer_id)
+        self.data_dir = resolve_state_dir(data_dir)
         self.enable_auto_sync = enable_auto_sync
-        self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.kept(self.peer_id, self.data_dir))
+        self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.open_in(self.peer_id, self.data_dir))
         self._client = Client(socket).calls
-        self._book = WorkflowBook(self.merkle_clock, self._client if enable_auto_sync else None, for_parent)
-        self.peers = PeerNames(self._book.memory, self._members)
+        self._registry = WorkflowRegistry(self.merkle_clock, self._client if enable_auto_sync else None, for_parent)
+        self.peers = PeerNames(self._registry.metadata, self._list_members)
 
     @property
     def why_alone(self) -> str:
         """The reason why no coterie runs the workflows; empty if a daemon is available."""
-        return self._book.why_alone if self._book.runs() is None else ""
+        return self._registry.standalone_reason if self._registry.get_daemon_runs() is None else ""
 
     # --- workflows ---
 
@@ -104,21 +104,21 @@ class P2PWorkflowCoordinator:
                 raise
             metadata, problem = {"tags": [], "name": ""}, error.message
         details: dict[str, Any] = {
-            "name": str(name or metadata["name"] or file_of(workflow) or "workflow"),
+            "name": str(name or metadata["name"] or parse_workflow_path(workflow) or "workflow"),
             "workflow_file": str(workflow),
             "inputs": dict(inputs or {}),
-            "priority": priority_of(priority),
+            "priority": normalize_priority(priority),
             "tags": metadata["tags"],
         }
-        return self._book.submit(workflow, details, problem, strict)
+        return self._registry.submit(workflow, details, problem, strict)
 
     def assign_workflows(self) -> list[str]:
         """Claim pending workflows for this program and return the IDs assigned since the last call."""
-        return self._book.newly_assigned()
+        return self._registry.collect_new_assignments()
 
     def get_workflow_status(self, workflow_id: str) -> dict[str, Any] | None:
         """Return the workflow as a dict, or None if the ID is unknown."""
-        workflow = self._book.find(workflow_id)
+        workflow = self._registry.find(workflow_id)
         return None if workflow is None else workflow.to_dict()
 
     def list_workflows(
@@ -126,14 +126,16 @@ class P2PWorkflowCoordinator:
     ) -> list[dict[str, Any]]:
         """Return the workflows, oldest first, optionally filtered by status or assigned peer."""
         workflows = [
-            workflow for workflow in self._book.all() if status is None or workflow.status == status_of(status)
+            workflow
+            for workflow in self._registry.list_workflows()
+            if status is None or workflow.status == parse_status(status)
         ]
         return [workflow.to_dict() for workflow in workflows if peer_id is None or workflow.assigned_peer == peer_id]
 
     def get_my_workflows(self) -> list[WorkflowTask]:
         """Return this peer's workflows. The program is expected to execute those with the status ASSIGNED."""
-        self._book.claim()
-        return [workflow for workflow in self._book.all() if workflow.assigned_peer == self.peer_id]
+        self._registry.claim()
+        return [workflow for workflow in self._registry.list_workflows() if workflow.assigned_peer == self.peer_id]
 
     def update_workflow_status(
         self, workflow_id: str, status: WorkflowStatus | str, result: Any = None, error: str | None = None
@@ -144,11 +146,11 @@ class P2PWorkflowCoordinator:
         workflow that the coterie runs always has the status of its run: `result` and `error` are recorded, and
         CANCELLED cancels the run.
         """
-        workflow, new_status = self._book.find(workflow_id), status_of(status)
+        workflow, new_status = self._registry.find(workflow_id), parse_status(status)
         if workflow is None or new_status is None:
             return False
         fields = {name: value for name, value in (("result", result), ("error", error)) if value is not None}
-        return self._book.update(workflow, new_status, fields)
+        return self._registry.update(workflow, new_status, fields)
 
     # --- peers ---
 
@@ -168,29 +170,29 @@ class P2PWorkflowCoordinator:
         """Remove an added name. Return False for unknown names and for members, which cannot be removed here."""
         return self.peers.remove(str(peer_id))
 
-    def _members(self) -> list[str] | None:
-        runs = self._book.runs()
-        return None if runs is None else list(runs.peers().values())
+    def _list_members(self) -> list[str] | None:
+        runs = self._registry.get_daemon_runs()
+        return None if runs is None else list(runs.get_peer_names().values())
 
     # --- aggregates ---
 
     @property
     def workflows(self) -> dict[str, WorkflowTask]:
         """All workflows, by ID."""
-        return {workflow.workflow_id: workflow for workflow in self._book.all()}
+        return {workflow.workflow_id: workflow for workflow in self._registry.list_workflows()}
 
     @property
     def workflow_queue(self) -> WorkflowPriorityQueue:
         """A snapshot of the pending workflows, most urgent first. Removing an item does not affect the workflow."""
         queue = WorkflowPriorityQueue()
-        for workflow in self._book.all():
+        for workflow in self._registry.list_workflows():
             if workflow.status is WorkflowStatus.PENDING:
                 queue.add_workflow(workflow.workflow_id, workflow.priority, workflow.to_dict())
         return queue
 
     def get_stats(self) -> dict[str, Any]:
         """Return workflow and peer counts. With a daemon, `merkle_clock_height` refers to the coterie's clock."""
-        workflows, runs = self._book.all(), self._book.runs()
+        workflows, runs = self._registry.list_workflows(), self._registry.get_daemon_runs()
         counts = Counter(workflow.status.value for workflow in workflows)
         return {
             "peer_id": self.peer_id,

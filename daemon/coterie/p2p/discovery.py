@@ -9,9 +9,9 @@ from typing import Any, Final
 import trio
 
 from coterie.forge.api import http_client
-from coterie.forge.hosts import read_owner
-from coterie.forge.limits import FLOOR
-from coterie.forge.survey import Survey, Surveyed, own_account
+from coterie.forge.hosts import parse_owner
+from coterie.forge.rate_limits import RESERVED_FRACTION
+from coterie.forge.survey import Survey, SurveyedWorkflow, fetch_token_owner
 from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler
 from coterie.system.wall_clock import unix_ms
 
@@ -53,7 +53,7 @@ class P2PWorkflowDiscoveryService:
 
     def discover_workflows(self) -> list[WorkflowDiscovery]:
         """Return all eligible workflows. Raise UserError if the forge cannot be queried."""
-        return trio.run(self._once, _discoveries)
+        return trio.run(self._scan_once, _list_discoveries)
 
     def discover_workflows_in_repo(self, owner: str, repo: str) -> list[WorkflowDiscovery]:
         """Return the eligible workflows of one repository."""
@@ -71,7 +71,7 @@ class P2PWorkflowDiscoveryService:
 
         Raise UserError if the forge cannot be queried.
         """
-        return trio.run(self._once, self._submitted)
+        return trio.run(self._scan_once, self._submit_discoveries)
 
     def start(self, tell: Callable[[Stats], None] | None = None) -> None:
         """Poll until `stop` is called, passing the statistics of each cycle to `tell`.
@@ -92,16 +92,16 @@ class P2PWorkflowDiscoveryService:
 
     def own_name(self) -> str:
         """Return the owner, or else the token's account name. Raise UserError if there is neither."""
-        return self.owner or trio.run(self._own_name)
+        return self.owner or trio.run(self._fetch_account_name)
 
-    async def _own_name(self) -> str:
+    async def _fetch_account_name(self) -> str:
         async with http_client() as http:
-            return str(await own_account(os.environ, http))
+            return str(await fetch_token_owner(os.environ, http))
 
-    async def _once(self, build_result: Callable[[Survey], Any]) -> Any:
+    async def _scan_once(self, build_result: Callable[[Survey], Any]) -> Any:
         async with http_client() as http:
-            survey = await self._survey(http)
-            await survey.look()
+            survey = await self._create_survey(http)
+            await survey.scan()
             for account in survey.accounts:
                 if account.problem is not None:
                     raise account.problem
@@ -111,23 +111,23 @@ class P2PWorkflowDiscoveryService:
         scope = trio.CancelScope()
         self._running = trio.lowlevel.current_trio_token(), scope
         with scope:
-            await self._look_for_ever(on_cycle)
+            await self._poll_forever(on_cycle)
 
-    async def _look_for_ever(self, on_cycle: Callable[[Stats], None]) -> None:
+    async def _poll_forever(self, on_cycle: Callable[[Stats], None]) -> None:
         async with http_client() as http:
-            survey = await self._survey(http, FLOOR)
+            survey = await self._create_survey(http, RESERVED_FRACTION)
             while True:
-                await survey.look()
+                await survey.scan()
                 problems = [account.problem.message for account in survey.accounts if account.problem]
-                on_cycle({**self._submitted(survey), "problem": "; ".join(problems)})
+                on_cycle({**self._submit_discoveries(survey), "problem": "; ".join(problems)})
                 await trio.sleep(self.poll_interval)
 
-    async def _survey(self, http: Any, floor: float = 0.0) -> Survey:
-        owner = read_owner(self.owner, os.environ) if self.owner else await own_account(os.environ, http)
-        return Survey([owner], (), os.environ, http, floor=floor)
+    async def _create_survey(self, http: Any, floor: float = 0.0) -> Survey:
+        owner = parse_owner(self.owner, os.environ) if self.owner else await fetch_token_owner(os.environ, http)
+        return Survey([owner], (), os.environ, http, reserved_fraction=floor)
 
-    def _submitted(self, survey: Survey) -> Stats:
-        discoveries = _discoveries(survey)
+    def _submit_discoveries(self, survey: Survey) -> Stats:
+        discoveries = _list_discoveries(survey)
         return {
             "discovered": len(discoveries),
             "submitted": sum(map(self.submit_workflow_to_scheduler, discoveries)),
@@ -136,11 +136,11 @@ class P2PWorkflowDiscoveryService:
         }
 
 
-def _discoveries(survey: Survey) -> list[WorkflowDiscovery]:
-    return [_discovery(surveyed) for surveyed in survey.workflows if surveyed.workflow.tags.route != "github"]
+def _list_discoveries(survey: Survey) -> list[WorkflowDiscovery]:
+    return [_to_discovery(surveyed) for surveyed in survey.workflows if surveyed.workflow.tags.route != "github"]
 
 
-def _discovery(surveyed: Surveyed) -> WorkflowDiscovery:
+def _to_discovery(surveyed: SurveyedWorkflow) -> WorkflowDiscovery:
     owner, repo = surveyed.repository.split("/")[-2:]
     workflow = surveyed.workflow
     return WorkflowDiscovery(
@@ -149,5 +149,5 @@ def _discovery(surveyed: Surveyed) -> WorkflowDiscovery:
         workflow_id=f"{surveyed.repository}/{workflow.path}@{workflow.oid[:12]}",
         workflow_name=workflow.tags.name or workflow.path.rpartition("/")[2],
         workflow_path=workflow.path,
-        tags=list(workflow.tags.names()),
+        tags=list(workflow.tags.list_names()),
     )

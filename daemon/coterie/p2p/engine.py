@@ -116,8 +116,8 @@ class WorkflowEngine:
     def __init__(self, max_concurrent_tasks: int = 10) -> None:
         self.workflows: dict[str, Workflow] = {}
         self._engine = engines.WorkflowEngine(max_concurrent_tasks)
-        self._numbers = count()
-        self._started: dict[str, str] = {}
+        self._execution_counter = count()
+        self._execution_ids: dict[str, str] = {}
         """The ID of each workflow's latest execution."""
 
     def register_function(self, name: str, func: Callable[[], Any]) -> None:
@@ -135,21 +135,21 @@ class WorkflowEngine:
         """Run a workflow to completion. Failures are reported in the result's `error` and in each task's `error`."""
         workflow = self.workflows.get(workflow_id)
         if workflow is None:
-            return _told(Workflow(str(workflow_id)), "failed", error=f"workflow {workflow_id!r} not found")
-        execution_id = self._started[workflow_id] = f"w{next(self._numbers)}"
+            return _build_summary(Workflow(str(workflow_id)), "failed", error=f"workflow {workflow_id!r} not found")
+        execution_id = self._execution_ids[workflow_id] = f"w{next(self._execution_counter)}"
         self._engine.add_workflow(workflow.definition(execution_id))
         try:
             result = await self._engine.execute_workflow(execution_id)
         except UserError as error:
-            del self._started[workflow_id]
-            return _told(workflow, "failed", error=error.message)
-        self._tell_tasks(workflow, result)
+            del self._execution_ids[workflow_id]
+            return _build_summary(workflow, "failed", error=error.message)
+        self._update_tasks(workflow, result)
         errors = [f"{id}: {task.error}" for id, task in workflow.tasks.items() if task.error]
-        return _told(workflow, result.status, result.execution_time, "; ".join(errors))
+        return _build_summary(workflow, result.status, result.execution_time, "; ".join(errors))
 
     async def cancel_workflow(self, workflow_id: str) -> bool:
         """Cancel a workflow. Return False if it is not running."""
-        current = self._status(workflow_id)
+        current = self._get_execution_status(workflow_id)
         if current is None or current.done:
             return False
         await self._engine.cancel_workflow(current.execution_id)
@@ -160,21 +160,21 @@ class WorkflowEngine:
         workflow = self.workflows.get(workflow_id)
         if workflow is None:
             return None
-        current = self._status(workflow_id)
+        current = self._get_execution_status(workflow_id)
         if current is not None:
-            self._tell_tasks(workflow, self._engine.result(current.execution_id))
+            self._update_tasks(workflow, self._engine.result(current.execution_id))
         tasks = {id: task.status for id, task in workflow.tasks.items()}
         return {
-            **_told(workflow, "pending" if current is None else current.status),
+            **_build_summary(workflow, "pending" if current is None else current.status),
             "name": workflow.name,
             "tasks": tasks,
         }
 
-    def _status(self, workflow_id: str) -> WorkflowStatus | None:
-        execution_id = self._started.get(workflow_id)
+    def _get_execution_status(self, workflow_id: str) -> WorkflowStatus | None:
+        execution_id = self._execution_ids.get(workflow_id)
         return None if execution_id is None else self._engine.get_workflow_status(execution_id)
 
-    def _tell_tasks(self, workflow: Workflow, result: WorkflowResult) -> None:
+    def _update_tasks(self, workflow: Workflow, result: WorkflowResult) -> None:
         """Copy the execution's results into the workflow's tasks."""
         rows = self._engine.core.journal.rows(result.execution_id, limit=len(workflow.tasks))
         for row, id, task in zip(rows, workflow.step_ids().values(), workflow.tasks.values(), strict=False):
@@ -189,7 +189,7 @@ def get_workflow_engine() -> WorkflowEngine:
     return WorkflowEngine()
 
 
-def _told(workflow: Workflow, status: str, seconds: float = 0.0, error: str = "") -> dict[str, Any]:
+def _build_summary(workflow: Workflow, status: str, seconds: float = 0.0, error: str = "") -> dict[str, Any]:
     states = [task.status for task in workflow.tasks.values()]
     return {
         "workflow_id": workflow.workflow_id,

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.render.formatting import count
-from coterie.cli.render.output import print_json, say
-from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, chosen_socket
+from coterie.cli.render.formatting import format_count
+from coterie.cli.render.output import print_json, print_message
+from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, resolve_socket
 
 if TYPE_CHECKING:
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService
@@ -39,7 +39,7 @@ def p2p_discover() -> None:
 @click.option("--output-json", "--json", "as_json", is_flag=True, help="Print one JSON document with stable keys.")
 def once(socket: Path | None, owner: str | None, as_json: bool) -> None:
     """Poll the repositories once."""
-    _tell(discovery_service(socket, owner).run_discovery_cycle(), as_json)
+    _print_stats(create_discovery_service(socket, owner).run_discovery_cycle(), as_json)
 
 
 @p2p_discover.command("monitor", epilog="Example:  coterie github p2p-discover monitor --owner acme --interval 180")
@@ -56,26 +56,28 @@ def once(socket: Path | None, owner: str | None, as_json: bool) -> None:
 @click.option("--output-json", "--json", "as_json", is_flag=True, help="Print a JSON document for each poll.")
 def monitor(socket: Path | None, owner: str | None, interval: int, as_json: bool) -> None:
     """Poll the repositories repeatedly, until Ctrl-C."""
-    discovery_service(socket, owner, interval).start(lambda stats: _tell(stats, as_json))
+    create_discovery_service(socket, owner, interval).start(lambda stats: _print_stats(stats, as_json))
 
 
-def discovery_service(socket: Path | None, owner: str | None, interval: int = 300) -> "P2PWorkflowDiscoveryService":
+def create_discovery_service(
+    socket: Path | None, owner: str | None, interval: int = 300
+) -> "P2PWorkflowDiscoveryService":
     """Create a discovery service that shares its scheduler with `coterie p2p-workflow`."""
-    from coterie.p2p.coordinator import state_dir
+    from coterie.p2p.coordinator import resolve_state_dir
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService
     from coterie.p2p.scheduler import P2PWorkflowScheduler
 
     name = os.environ.get(NAME_VARIABLE) or NAME_DEFAULT
-    scheduler = P2PWorkflowScheduler(name, data_dir=state_dir(), socket=chosen_socket(socket), for_parent=True)
+    scheduler = P2PWorkflowScheduler(name, data_dir=resolve_state_dir(), socket=resolve_socket(socket), for_parent=True)
     return P2PWorkflowDiscoveryService(owner, interval, scheduler)
 
 
-def _tell(stats: dict[str, Any], as_json: bool) -> None:
+def _print_stats(stats: dict[str, Any], as_json: bool) -> None:
     if as_json:
         print_json({"schema": "coterie.p2p-discovery/1", **stats})
         return
     scheduler = stats["scheduler"]
     if stats.get("problem"):
-        say(stats["problem"])
-    summary = f"{count(stats['discovered'], 'workflow')} found, {stats['submitted']} new"
-    say(f"{summary}; tasks: {scheduler['pending_tasks']} pending, {scheduler['assigned_tasks']} assigned")
+        print_message(stats["problem"])
+    summary = f"{format_count(stats['discovered'], 'workflow')} found, {stats['submitted']} new"
+    print_message(f"{summary}; tasks: {scheduler['pending_tasks']} pending, {scheduler['assigned_tasks']} assigned")

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from coterie.store.sqlite import SqliteStore
-from coterie.system.disk import disk_errors, make_private_dir
+from coterie.system.disk import make_private_dir, translate_disk_errors
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import SigningKey
@@ -21,11 +21,11 @@ class LedgerFile:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._kept: SqliteStore | None = None  # Kept open because closing a database is slower than a write.
-        self._kept_by: tuple[int, ...] = ()
+        self._cached_store: SqliteStore | None = None  # Kept open because closing a database is slower than a write.
+        self._cached_store_owner: tuple[int, ...] = ()
         self._inode = 0
         self._store: SqliteStore | None = None
-        self._lock = -1
+        self._lock_fd = -1
         self._writes = -1
 
     @property
@@ -34,51 +34,51 @@ class LedgerFile:
         return self._store is not None
 
     @contextmanager
-    def opened(self) -> Generator[bool]:
+    def lock(self) -> Generator[bool]:
         """Acquire the file lock. Yield whether the file has changed since this object last held the lock."""
         make_private_dir(self._path.parent)
         lock_path = self._path.with_suffix(".lock")  # SQLite uses locks on the database file itself.
-        with disk_errors(lock_path):
-            self._lock = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        with translate_disk_errors(lock_path):
+            self._lock_fd = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX)
+            fcntl.flock(self._lock_fd, fcntl.LOCK_EX)
             with self._open_store() as is_new:
-                yield is_new or self._count() != self._writes
-                self._writes = self._count()
+                yield is_new or self._read_write_count() != self._writes
+                self._writes = self._read_write_count()
         finally:
-            os.close(self._lock)
+            os.close(self._lock_fd)
 
-    def key(self, default_key: SigningKey) -> SigningKey:
+    def load_or_store_key(self, default_key: SigningKey) -> SigningKey:
         """Return the peer's stored key. If the file has none yet, store and return `default_key`."""
-        seed = self._now.noted("seed")
+        seed = self._active_store.get_metadata("seed")
         if seed is None:
-            self._now.note("seed", default_key.seed.hex())
+            self._active_store.set_metadata("seed", default_key.seed.hex())
             return default_key
         return SigningKey(bytes.fromhex(seed))
 
-    def events(self) -> Iterator[bytes]:
+    def read_events(self) -> Iterator[bytes]:
         """Iterate over all events, parents first."""
-        return self._now.replay()
+        return self._active_store.replay()
 
     def append(self, events: Sequence[Event], texts: Mapping[Cid, str]) -> None:
         """Store the payloads, then the events that reference them."""
-        count = self._count() + 1  # Bump first, so readers notice the write even if this process is killed.
-        os.pwrite(self._lock, count.to_bytes(_COUNT_BYTES), 0)
+        count = self._read_write_count() + 1  # Bump first, so readers notice the write even if this process is killed.
+        os.pwrite(self._lock_fd, count.to_bytes(_COUNT_BYTES), 0)
         for cid, text in texts.items():
-            self._now.note(f"text/{cid}", text)
-        self._now.append(events)
+            self._active_store.set_metadata(f"text/{cid}", text)
+        self._active_store.append(events)
 
-    def text(self, cid: Cid) -> str:
+    def get_payload(self, cid: Cid) -> str:
         """Return the payload with this CID, or an empty string if it is missing."""
-        return self._now.noted(f"text/{cid}") or ""
+        return self._active_store.get_metadata(f"text/{cid}") or ""
 
     @property
-    def _now(self) -> SqliteStore:
+    def _active_store(self) -> SqliteStore:
         assert self._store is not None, "the file lock must be held"
         return self._store
 
-    def _count(self) -> int:
-        return int.from_bytes(os.pread(self._lock, _COUNT_BYTES, 0))
+    def _read_write_count(self) -> int:
+        return int.from_bytes(os.pread(self._lock_fd, _COUNT_BYTES, 0))
 
     @contextmanager
     def _open_store(self) -> Generator[bool]:
@@ -88,16 +88,16 @@ class LedgerFile:
         """
         thread_key = os.getpid(), threading.get_ident()
         is_new = not self._path.exists() or self._path.stat().st_ino != self._inode
-        should_cache = self._kept is None or (is_new and self._kept_by == thread_key)
+        should_cache = self._cached_store is None or (is_new and self._cached_store_owner == thread_key)
         if should_cache:
-            if self._kept is not None:
-                self._kept.close()
-            self._kept, self._kept_by = SqliteStore(self._path), thread_key
-        self._store = self._kept if self._kept_by == thread_key else SqliteStore(self._path)
+            if self._cached_store is not None:
+                self._cached_store.close()
+            self._cached_store, self._cached_store_owner = SqliteStore(self._path), thread_key
+        self._store = self._cached_store if self._cached_store_owner == thread_key else SqliteStore(self._path)
         self._inode = self._path.stat().st_ino
         try:
             yield is_new
         finally:
-            if self._store is not self._kept:
-                self._now.close()
+            if self._store is not self._cached_store:
+                self._active_store.close()
             self._store = None

@@ -70,10 +70,10 @@ class WorkflowPriorityQueue:
     def add_workflow(self, workflow_id: str, priority: float, workflow_data: Any = None) -> None:
         """Add a workflow, or update its priority and data if it is already queued."""
         if workflow_id in self._queue:
-            self._queue.reprioritise(workflow_id, priority_of(priority))
+            self._queue.reprioritise(workflow_id, normalize_priority(priority))
         else:
             self._added += 1
-            self._queue.push(workflow_id, priority_of(priority), self._added, monotonic())
+            self._queue.push(workflow_id, normalize_priority(priority), self._added, monotonic())
         self._data[workflow_id] = workflow_data
 
     def get_next_workflow(self) -> Any:
@@ -90,7 +90,7 @@ class WorkflowPriorityQueue:
         """Raise or lower a workflow's priority. Return False if it is not queued."""
         if workflow_id not in self._queue:
             return False
-        self._queue.reprioritise(workflow_id, priority_of(new_priority))
+        self._queue.reprioritise(workflow_id, normalize_priority(new_priority))
         return True
 
     def size(self) -> int:
@@ -104,7 +104,7 @@ class WorkflowPriorityQueue:
     __len__ = size
 
 
-def priority_of(value: object) -> float:
+def normalize_priority(value: object) -> float:
     """Clamp a priority to the range 0 to 1000 (lower runs first). Return PRIORITY_DEFAULT for non-numbers."""
     try:
         number = float(value)  # type: ignore[arg-type]
@@ -113,6 +113,6 @@ def priority_of(value: object) -> float:
     return PRIORITY_DEFAULT if math.isnan(number) else min(max(number, 0.0), PRIORITY_MAX)
 
 
-def priority_of_urgency(value: object) -> float:
+def urgency_to_priority(value: object) -> float:
     """Convert an urgency from 1 to 10 (higher runs first) to a priority; 10 becomes 1.0."""
-    return priority_of(URGENCY_MAX + 1 - priority_of(value))
+    return normalize_priority(URGENCY_MAX + 1 - normalize_priority(value))

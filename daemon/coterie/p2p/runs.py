@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import Refused
+from coterie.client.calls.connection import RequestRejected
 from coterie.client.client import Client as Handles
 from coterie.formats.documents import RunDocument
-from coterie.p2p.workflows import WorkflowStatus, WorkflowTask, as_file
-from coterie.system.given_file import workflow_text
-from coterie_protocols.clock.op_limits import shortened_reason
+from coterie.p2p.workflows import WorkflowStatus, WorkflowTask, ensure_workflow_file
+from coterie.system.input_files import read_workflow_text
+from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.scheduling.workers import TASK_EVENT
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 
@@ -27,19 +27,19 @@ _STATUS: Final = {
 }
 
 
-class Runs:
+class DaemonRuns:
     """Access to the runs of a daemon's coterie. `local_name` is this program's name for the daemon's machine."""
 
     def __init__(self, client: Client, local_name: str) -> None:
         self._client = client
-        self._me = local_name
+        self._local_name = local_name
 
     def submit(self, workflow: str | Path, inputs: Mapping[str, Any], priority: float, strict: bool) -> tuple[str, str]:
         """Submit a workflow, given as a path or YAML text. Return the run ID and a warning about ignored inputs.
 
         Raise UserError if the coterie cannot run the workflow or, with `strict`, if an input is not declared.
         """
-        with as_file(workflow) as file:
+        with ensure_workflow_file(workflow) as file:
             return self._submit(file, inputs, priority, strict)
 
     def _submit(self, file: Path, inputs: Mapping[str, Any], priority: float, strict: bool) -> tuple[str, str]:
@@ -49,17 +49,17 @@ class Runs:
             return Handles(self._client.path).submit(file, inputs, priority=priority, placement="job").id, ""
         from coterie.cli.workflow.submission import submit_file
 
-        parsed, _ = parse_workflow_untrusted(workflow_text(file))
+        parsed, _ = parse_workflow_untrusted(read_workflow_text(file))
         unknown = [] if strict else [name for name in inputs if parsed is None or name not in parsed.inputs]
-        assignments = [f"{name}={input_text(value)}" for name, value in inputs.items() if name not in unknown]
+        assignments = [f"{name}={format_input(value)}" for name, value in inputs.items() if name not in unknown]
         run = submit_file(self._client, file, inputs=assignments, priority=priority)["run"]
         return str(run), f"the workflow has no input {', '.join(map(repr, unknown))}" if unknown else ""
 
-    def all(self) -> list[WorkflowTask]:
+    def list_workflows(self) -> list[WorkflowTask]:
         """Return the latest LISTED_MAX runs, oldest first."""
         runs = [run for run in self._client.runs(LISTED_MAX)["runs"] if run["event"] != TASK_EVENT]
-        names = self.peers() if runs else {}
-        return [self._seen(run, names) for run in reversed(runs)]
+        names = self.get_peer_names() if runs else {}
+        return [self._to_workflow(run, names) for run in reversed(runs)]
 
     def find(self, id: str) -> WorkflowTask | None:
         """Find a run by its full ID."""
@@ -67,20 +67,22 @@ class Runs:
             return None
         try:
             run = self._client.run(id)
-        except Refused:
+        except RequestRejected:
             return None
-        return self._seen(run, self.peers()) if run["run"] == id and run["event"] != TASK_EVENT else None
+        return (
+            self._to_workflow(run, self.get_peer_names()) if run["run"] == id and run["event"] != TASK_EVENT else None
+        )
 
     def cancel(self, id: str, reason: str) -> None:
         """Request cancellation of a run."""
-        self._client.cancel(id, shortened_reason(reason))
+        self._client.cancel(id, truncate_reason(reason))
 
-    def peers(self) -> dict[str, str]:
+    def get_peer_names(self) -> dict[str, str]:
         """Return the members' names by peer ID, this machine first."""
         members = self._client.members()["members"]
-        return {member["peer"]: self._me if member["state"] == "self" else member["name"] for member in members}
+        return {member["peer"]: self._local_name if member["state"] == "self" else member["name"] for member in members}
 
-    def _seen(self, run: RunDocument, names: Mapping[str, str]) -> WorkflowTask:
+    def _to_workflow(self, run: RunDocument, names: Mapping[str, str]) -> WorkflowTask:
         jobs = run["jobs"]
         peers = [job["peer"] for job in jobs if job["peer"]]
         start_times = [job["started_at"] for job in jobs if job["started_at"]]
@@ -92,18 +94,18 @@ class Runs:
             priority=run["priority"],
             status=_STATUS[run["status"]],
             assigned_peer=names.get(peers[0], peers[0]) if peers else None,
-            created_at=_seconds(run["submitted_at"]),
-            started_at=_seconds(min(start_times, default=None)),
-            completed_at=_seconds(run["ended_at"]),
+            created_at=_parse_timestamp(run["submitted_at"]),
+            started_at=_parse_timestamp(min(start_times, default=None)),
+            completed_at=_parse_timestamp(run["ended_at"]),
             result=outputs or None,
             error="; ".join(failed) or None,
         )
 
 
-def input_text(value: object) -> str:
+def format_input(value: object) -> str:
     """Format an input value as GitHub Actions does, for example `true` instead of `True`."""
     return value if isinstance(value, str) else json.dumps(value, default=str)
 
 
-def _seconds(time: str | None) -> float | None:
+def _parse_timestamp(time: str | None) -> float | None:
     return None if time is None else datetime.fromisoformat(time).timestamp()

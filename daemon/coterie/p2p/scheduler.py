@@ -9,21 +9,21 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from coterie.client.client import Client
-from coterie.p2p.clock import MerkleClock, plain_text
+from coterie.p2p.clock import MerkleClock, to_encodable_str
 from coterie.p2p.ledger import Ledger
-from coterie.p2p.memory import Memory
+from coterie.p2p.metadata import MetadataStore
 from coterie.p2p.owners import create_task_hash, select_task_owner
-from coterie.p2p.queues import WorkflowPriorityQueue, priority_of_urgency
-from coterie.p2p.shared_tasks import ProgramTasks
+from coterie.p2p.queues import WorkflowPriorityQueue, urgency_to_priority
+from coterie.p2p.shared_tasks import CombinedTasks
 from coterie.p2p.tasks import WorkerTask
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.workflow.tags import route_of
+from coterie_protocols.workflow.tags import choose_route
 
 TAG: Final = "p2p-task"
 """Tag of the worker tasks submitted through a scheduler."""
 
 URGENCY_DEFAULT: Final = 5
-SILENT_S: Final = 300.0
+PEER_TIMEOUT_S: Final = 300.0
 KEY_CHARS_MAX: Final = 200
 
 
@@ -62,7 +62,7 @@ class P2PTask:
     def to_dict(self) -> dict[str, Any]:
         """Return a JSON-serializable dict."""
         fields = {name: getattr(self, name) for name in self.__dataclass_fields__}
-        return {**fields, "tags": tag_names(self.tags)}
+        return {**fields, "tags": normalize_tags(self.tags)}
 
 
 class P2PWorkflowScheduler:
@@ -81,10 +81,12 @@ class P2PWorkflowScheduler:
         socket: str | Path | None = None,
         for_parent: bool = False,
     ) -> None:
-        self.peer_id = plain_text(peer_id)
-        self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.kept(self.peer_id, data_dir, "tasks"))
+        self.peer_id = to_encodable_str(peer_id)
+        self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.open_in(self.peer_id, data_dir, "tasks"))
         self.known_peers: dict[str, dict[str, Any]] = {}
-        self._tasks = ProgramTasks(self.merkle_clock, Memory(self.merkle_clock), Client(socket).calls, for_parent)
+        self._tasks = CombinedTasks(
+            self.merkle_clock, MetadataStore(self.merkle_clock), Client(socket).calls, for_parent
+        )
         for peer in bootstrap_peers or ():
             self.known_peers[str(peer)] = {"clock": None, "last_seen": unix_ms() / 1000}
 
@@ -92,60 +94,64 @@ class P2PWorkflowScheduler:
 
     def submit_task(self, task: P2PTask) -> bool:
         """Add a task. Return False if its ID already exists."""
-        if not isinstance(task, P2PTask) or self._tasks.find(_key(task.task_id), TAG) is not None:
+        if not isinstance(task, P2PTask) or self._tasks.find(_build_task_key(task.task_id), TAG) is not None:
             return False
-        name, priority = str(task.name or task.task_id), priority_of_urgency(task.priority)
-        self._tasks.submit(name, task.to_dict(), [TAG], priority, _key(task.task_id))
+        name, priority = str(task.name or task.task_id), urgency_to_priority(task.priority)
+        self._tasks.submit(name, task.to_dict(), [TAG], priority, _build_task_key(task.task_id))
         return True
 
     def get_next_task(self) -> P2PTask | None:
         """Claim and return the most urgent task, or None if there is none."""
-        worker_task = self._tasks.next(TAG)
-        return None if worker_task is None else _task(worker_task)
+        worker_task = self._tasks.claim_next(TAG)
+        return None if worker_task is None else _to_p2p_task(worker_task)
 
     def mark_task_complete(self, task_id: str) -> bool:
         """Complete a task. Return False if this worker does not hold it."""
-        match = self._tasks.find(_key(task_id), TAG)
-        return match is not None and match[1].is_ours and match[0].end(match[1].id, True)
+        match = self._tasks.find(_build_task_key(task_id), TAG)
+        return match is not None and match[1].is_held_locally and match[0].finish(match[1].id, True)
 
     @property
     def pending_tasks(self) -> dict[str, P2PTask]:
         """The tasks waiting for a worker, by ID."""
-        return self._standing("waiting")
+        return self._filter_by_status("waiting")
 
     @property
     def assigned_tasks(self) -> dict[str, P2PTask]:
         """The tasks held by workers, by ID."""
-        return self._standing("held")
+        return self._filter_by_status("held")
 
     @property
     def completed_tasks(self) -> dict[str, P2PTask]:
         """The completed tasks, by ID."""
-        return self._standing("success")
+        return self._filter_by_status("success")
 
     @property
     def task_queue(self) -> WorkflowPriorityQueue:
         """A snapshot of the pending tasks, most urgent first. Removing an item does not affect the task."""
         queue = WorkflowPriorityQueue()
         for id, task in self.pending_tasks.items():
-            queue.add_workflow(id, priority_of_urgency(task.priority), task)
+            queue.add_workflow(id, urgency_to_priority(task.priority), task)
         return queue
 
-    def _standing(self, status: str) -> dict[str, P2PTask]:
-        return {id: _task(worker_task) for id, worker_task in self._by_id().items() if worker_task.status == status}
+    def _filter_by_status(self, status: str) -> dict[str, P2PTask]:
+        return {
+            id: _to_p2p_task(worker_task)
+            for id, worker_task in self._index_tasks().items()
+            if worker_task.status == status
+        }
 
-    def _by_id(self) -> dict[str, WorkerTask]:
-        return {str(worker_task.input["task_id"]): worker_task for worker_task in self._tasks.all(TAG)}
+    def _index_tasks(self) -> dict[str, WorkerTask]:
+        return {str(worker_task.input["task_id"]): worker_task for worker_task in self._tasks.list_tasks(TAG)}
 
     # --- routing ---
 
     def should_bypass_github(self, tags: Iterable[Any]) -> bool:
         """Return whether a workflow with these tags may run peer to peer."""
-        return route_of(tag_names(tags))[0] != "github"
+        return choose_route(normalize_tags(tags))[0] != "github"
 
     def is_p2p_only(self, tags: Iterable[Any]) -> bool:
         """Return whether a workflow with these tags must run peer to peer."""
-        return route_of(tag_names(tags))[0] == "p2p"
+        return choose_route(normalize_tags(tags))[0] == "p2p"
 
     # --- peers ---
 
@@ -160,7 +166,7 @@ class P2PWorkflowScheduler:
         if clock is not None:
             self.merkle_clock.merge(clock)
 
-    def check_peer_failure(self, peer_id: str, timeout_seconds: float = SILENT_S) -> bool:
+    def check_peer_failure(self, peer_id: str, timeout_seconds: float = PEER_TIMEOUT_S) -> bool:
         """Return whether the peer is unknown or has sent no heartbeat within the timeout."""
         peer_state = self.known_peers.get(str(peer_id))
         return peer_state is None or unix_ms() / 1000 - peer_state["last_seen"] > timeout_seconds
@@ -168,7 +174,7 @@ class P2PWorkflowScheduler:
     def get_status(self) -> dict[str, Any]:
         """Return task and peer counts and a summary of the clock."""
         clock = self.merkle_clock
-        counts = Counter(task.status for task in self._tasks.all(TAG, with_data=False))
+        counts = Counter(task.status for task in self._tasks.list_tasks(TAG, with_data=False))
         return {
             "peer_id": self.peer_id,
             "merkle_clock": {"node_id": self.peer_id, "vector": clock.vector, "merkle_root": clock.merkle_root},
@@ -180,18 +186,18 @@ class P2PWorkflowScheduler:
         }
 
 
-def _key(task_id: object) -> str:
+def _build_task_key(task_id: object) -> str:
     """Return the task's deduplication key, which is safe to use in control socket URLs."""
     quoted = quote(str(task_id), safe="")
     return f"{TAG}:{quoted if len(quoted) <= KEY_CHARS_MAX else create_task_hash({'task_id': quoted})}"
 
 
-def tag_names(tags: Iterable[Any] | None) -> list[str]:
+def normalize_tags(tags: Iterable[Any] | None) -> list[str]:
     """Convert `WorkflowTag` members or arbitrary tags to lowercase strings."""
     return [str(tag).strip().lower() for tag in ([tags] if isinstance(tags, str) else tags or ())]
 
 
-def _task(worker_task: WorkerTask) -> P2PTask:
+def _to_p2p_task(worker_task: WorkerTask) -> P2PTask:
     tags_by_value = {tag.value: tag for tag in WorkflowTag}
     fields: Mapping[str, Any] = worker_task.input
     return P2PTask(**{**fields, "tags": [tags_by_value.get(tag, tag) for tag in fields["tags"]]})

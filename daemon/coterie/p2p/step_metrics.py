@@ -41,24 +41,24 @@ class WorkflowMetrics:
         self, step_id: str, *given: str | float, workflow_id: str = "", duration: float = 0.0
     ) -> None:
         """Record a step's duration in seconds."""
-        workflow, seconds = _sorted(given, workflow_id, duration)
+        workflow, seconds = _parse_arguments(given, workflow_id, duration)
         self._seconds.labels(step_id, workflow).observe(seconds)
 
     def record_retry_attempt(self, step_id: str, *given: str | float, workflow_id: str = "", attempt: int = 1) -> None:
         """Count a retry of a step. The attempt number is ignored."""
-        workflow, _ = _sorted(given, workflow_id, attempt)
+        workflow, _ = _parse_arguments(given, workflow_id, attempt)
         self._retries.labels(step_id, workflow).inc()
 
     def record_parallel_efficiency(self, *given: str | float, workflow_id: str = "", efficiency: float = 0.0) -> None:
         """Record a workflow's parallel efficiency, where 1.0 equals one fully used worker."""
-        workflow, share = _sorted(given, workflow_id, efficiency)
+        workflow, share = _parse_arguments(given, workflow_id, efficiency)
         self._efficiency.labels(workflow).set(share)
 
     def __str__(self) -> str:
         return generate_latest(self.registry).decode()
 
 
-def _sorted(args: tuple[str | float, ...], workflow: str, number: float) -> tuple[str, float]:
+def _parse_arguments(args: tuple[str | float, ...], workflow: str, number: float) -> tuple[str, float]:
     """Return the workflow ID and the number from positional arguments in either order."""
     for arg in args:
         if isinstance(arg, str):

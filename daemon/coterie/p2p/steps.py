@@ -12,8 +12,8 @@ import anyio
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.failures import Classifier
 from coterie.engine.model import StepSpec, WorkflowSpec
-from coterie.engine.planning.cycles import components
-from coterie.engine.planning.plan import batches_of, edges_of
+from coterie.engine.planning.cycles import find_cyclic_components
+from coterie.engine.planning.plan import build_edges, compute_batches
 from coterie.engine.retry import RetryConfig as RetryConfig
 from coterie.engine.steps import factory
 from coterie.system.wall_clock import unix_ms
@@ -37,31 +37,34 @@ class TopologicalExecutor:
 
         Raise ValueError for a dependency on an unknown step.
         """
-        needs = _needs(steps)
+        needs = _collect_dependencies(steps)
         ids = list(needs)
         try:
-            edges = edges_of(list(needs.values()), ids)
+            edges = build_edges(list(needs.values()), ids)
         except KeyError as error:
             raise ValueError(f"a step depends on the unknown step {error.args[0]!r}") from None
         index_by_id = {id: index for index, id in enumerate(ids)}
-        cycles = components(
+        cycles = find_cyclic_components(
             {index_by_id[id]: [index_by_id[need] for need in dependencies] for id, dependencies in needs.items()}
         )
         cycle_indices = sorted(index for cycle in cycles for index in cycle)
-        order = [[ids[index] for index in batch] for batch in batches_of(edges)]
+        order = [[ids[index] for index in batch] for batch in compute_batches(edges)]
         return ExecutionPlan(order, needs, bool(cycle_indices), [ids[index] for index in cycle_indices])
 
 
-def _needs(steps: Mapping[str, Iterable[str]] | Iterable[Any]) -> dict[str, list[str]]:
+def _collect_dependencies(steps: Mapping[str, Iterable[str]] | Iterable[Any]) -> dict[str, list[str]]:
     if isinstance(steps, Mapping):
         return {str(id): list(needs) for id, needs in cast("Mapping[str, Iterable[str]]", steps).items()}
-    return {str(_one(step, "step_id", "task_id", "id")): list(_one(step, *_DEPENDENCIES) or ()) for step in steps}
+    return {
+        str(_get_first_field(step, "step_id", "task_id", "id")): list(_get_first_field(step, *_DEPENDENCY_FIELDS) or ())
+        for step in steps
+    }
 
 
-_DEPENDENCIES = ("dependencies", "depends_on", "needs")
+_DEPENDENCY_FIELDS = ("dependencies", "depends_on", "needs")
 
 
-def _one(step: Any, *names: str) -> Any:
+def _get_first_field(step: Any, *names: str) -> Any:
     """Return the first of the named keys or attributes that is not None."""
     fields = step if isinstance(step, Mapping) else {name: getattr(step, name, None) for name in names}
     return next((fields[name] for name in names if fields.get(name) is not None), None)

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
-Standing = Literal["waiting", "held", "success", "failure", "cancelled"]
+WorkerTaskState = Literal["waiting", "held", "success", "failure", "cancelled"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,12 +15,12 @@ class WorkerTask:
     """
 
     id: str
-    status: Standing
+    status: WorkerTaskState
     input: Mapping[str, Any]
     priority: float
     created_at: float
     peer: str | None = None
-    is_ours: bool = False
+    is_held_locally: bool = False
     started_at: float | None = None
     ended_at: float | None = None
     output: Any = None
@@ -28,22 +28,22 @@ class WorkerTask:
     tags: tuple[str, ...] = field(default=())
 
 
-class Tasks(Protocol):
+class TaskStore(Protocol):
     """Worker tasks of a program-local coterie or a daemon's coterie. Unknown IDs raise NotFound."""
 
     def submit(self, name: str, input: Mapping[str, Any], tags: Iterable[str], priority: float, key: str = "") -> str:
         """Add a task and return its ID. Reusing a `key` returns the first task submitted with it."""
         ...
 
-    def next(self, tag: str) -> WorkerTask | None:
+    def claim_next(self, tag: str) -> WorkerTask | None:
         """Claim and return the most urgent task with this tag, or None if there is none."""
         ...
 
-    def hold(self, id: str) -> bool:
+    def claim(self, id: str) -> bool:
         """Claim a specific task. Return False if it has finished or another program holds it."""
         ...
 
-    def end(self, id: str, succeeded: bool, output: Any = None, reason: str = "") -> bool:
+    def finish(self, id: str, succeeded: bool, output: Any = None, reason: str = "") -> bool:
         """Finish a task that this program holds. Return False if it already has a result."""
         ...
 
@@ -51,7 +51,7 @@ class Tasks(Protocol):
         """Cancel a task. Return False if it has already finished."""
         ...
 
-    def give_back(self, id: str) -> bool:
+    def release(self, id: str) -> bool:
         """Return a claimed task to the queue. Return False if this program does not hold it."""
         ...
 
@@ -59,6 +59,6 @@ class Tasks(Protocol):
         """Find a task by ID or key."""
         ...
 
-    def all(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
+    def list_tasks(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
         """Return all tasks with this tag, oldest first. Omitting their input and output data is faster."""
         ...

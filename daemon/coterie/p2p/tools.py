@@ -14,15 +14,15 @@ from coterie_protocols.errors import UserError
 
 NAME_DEFAULT: Final = "mcp-peer"
 
-Answer = dict[str, Any]
-Given = ParamSpec("Given")
+ToolResult = dict[str, Any]
+ToolParams = ParamSpec("ToolParams")
 
 
-def tool(function: Callable[Given, Answer]) -> Callable[Given, Answer]:
+def tool(function: Callable[ToolParams, ToolResult]) -> Callable[ToolParams, ToolResult]:
     """Wrap a tool so that its result includes `success`, and errors are returned instead of raised."""
 
     @wraps(function)
-    def wrapper(*args: Given.args, **kwargs: Given.kwargs) -> Answer:
+    def wrapper(*args: ToolParams.args, **kwargs: ToolParams.kwargs) -> ToolResult:
         try:
             return {"success": True, **function(*args, **kwargs)}
         except (UserError, ValueError, TypeError, KeyError, AttributeError) as error:
@@ -44,13 +44,13 @@ class P2PWorkflowTools:
         name: str | None = None,
         inputs: dict[str, Any] | None = None,
         priority: float | None = None,
-    ) -> Answer:
+    ) -> ToolResult:
         """Submit a workflow, given as a path or YAML text. Lower priorities run first; 1.0 is critical."""
         id, warning = self.coordinator.submit(workflow_file, name, inputs, priority)
         return {"workflow_id": id, "message": warning}
 
     @tool
-    def assign_p2p_workflows(self) -> Answer:
+    def assign_p2p_workflows(self) -> ToolResult:
         """List the workflows assigned to peers since the last call."""
         assigned = self.coordinator.assign_workflows()
         return {
@@ -61,7 +61,7 @@ class P2PWorkflowTools:
         }
 
     @tool
-    def get_p2p_workflow_status(self, workflow_id: str) -> Answer:
+    def get_p2p_workflow_status(self, workflow_id: str) -> ToolResult:
         """Get the status and result of a workflow."""
         workflow = self.coordinator.get_workflow_status(workflow_id)
         if workflow is None:
@@ -69,7 +69,7 @@ class P2PWorkflowTools:
         return workflow
 
     @tool
-    def list_p2p_workflows(self, status: str | None = None, peer_id: str | None = None) -> Answer:
+    def list_p2p_workflows(self, status: str | None = None, peer_id: str | None = None) -> ToolResult:
         """List workflows, optionally filtered by status or assigned peer."""
         workflows = self.coordinator.list_workflows(status, peer_id)
         return {"count": len(workflows), "workflows": workflows}
@@ -77,7 +77,7 @@ class P2PWorkflowTools:
     @tool
     def update_p2p_workflow_status(
         self, workflow_id: str, status: str, result: Any = None, error: str | None = None
-    ) -> Answer:
+    ) -> ToolResult:
         """Update the status of a workflow that you are executing."""
         if not self.coordinator.update_workflow_status(workflow_id, status, result, error):
             raise ValueError(
@@ -86,90 +86,90 @@ class P2PWorkflowTools:
         return {"workflow_id": workflow_id, "status": status, "new_status": status}
 
     @tool
-    def add_p2p_peer(self, peer_id: str) -> Answer:
+    def add_p2p_peer(self, peer_id: str) -> ToolResult:
         """Record a peer's name and get instructions for making its machine a member."""
         advice = self.coordinator.peers.add(str(peer_id))
         return {"peer_id": peer_id, "member": not advice, "message": advice}
 
     @tool
-    def remove_p2p_peer(self, peer_id: str) -> Answer:
+    def remove_p2p_peer(self, peer_id: str) -> ToolResult:
         """Remove an added peer name. Membership is not affected."""
         if not self.coordinator.remove_peer(peer_id):
             raise ValueError(f"cannot remove {peer_id!r}: it was never added, or it is a member")
         return {"peer_id": peer_id}
 
     @tool
-    def get_p2p_stats(self) -> Answer:
+    def get_p2p_stats(self) -> ToolResult:
         """Get workflow and peer counts."""
         return self.coordinator.get_stats()
 
     @tool
-    def parse_workflow_tags(self, workflow_file: str) -> Answer:
+    def parse_workflow_tags(self, workflow_file: str) -> ToolResult:
         """Get the tags, jobs and triggers of a workflow file, and whether it may run peer to peer."""
         metadata = parse_workflow_file(workflow_file)
         return {"is_p2p": is_p2p_workflow(metadata), "metadata": metadata}
 
     @tool
-    def get_my_p2p_workflows(self) -> Answer:
+    def get_my_p2p_workflows(self) -> ToolResult:
         """List this peer's workflows. You are expected to execute those with the status `assigned`."""
         workflows = [workflow.to_dict() for workflow in self.coordinator.get_my_workflows()]
         return {"count": len(workflows), "workflows": workflows}
 
 
 @cache
-def _scheduler() -> P2PWorkflowScheduler:
+def _get_scheduler() -> P2PWorkflowScheduler:
     return P2PWorkflowScheduler(os.environ.get("P2P_PEER_ID") or NAME_DEFAULT)
 
 
 @tool
-def p2p_scheduler_status() -> Answer:
+def p2p_scheduler_status() -> ToolResult:
     """Get the worker task counts."""
-    return _scheduler().get_status()
+    return _get_scheduler().get_status()
 
 
 @tool
 def p2p_submit_task(
     task_id: str, workflow_id: str, name: str, tags: list[str] | None = None, priority: int = 5
-) -> Answer:
+) -> ToolResult:
     """Submit a worker task. Priority ranges from 1 to 10; higher runs first."""
-    if not _scheduler().submit_task(P2PTask(task_id, workflow_id, name, list(tags or ()), priority)):
+    if not _get_scheduler().submit_task(P2PTask(task_id, workflow_id, name, list(tags or ()), priority)):
         raise ValueError(f"task {task_id!r} already exists")
     return {"task_id": task_id}
 
 
 @tool
-def p2p_get_next_task() -> Answer:
+def p2p_get_next_task() -> ToolResult:
     """Claim the most urgent task. `task` is null if none is pending."""
-    task = _scheduler().get_next_task()
+    task = _get_scheduler().get_next_task()
     return {"task": None if task is None else {**task.to_dict(), "task_hash": task.task_hash}}
 
 
 @tool
-def p2p_mark_task_complete(task_id: str) -> Answer:
+def p2p_mark_task_complete(task_id: str) -> ToolResult:
     """Mark a task that you claimed as complete."""
-    if not _scheduler().mark_task_complete(task_id):
+    if not _get_scheduler().mark_task_complete(task_id):
         raise ValueError(f"task {task_id!r} is not held by this worker")
     return {"task_id": task_id}
 
 
 @tool
-def p2p_check_workflow_tags(tags: list[str]) -> Answer:
+def p2p_check_workflow_tags(tags: list[str]) -> ToolResult:
     """Check whether a workflow with these tags may, or must, run peer to peer."""
-    scheduler = _scheduler()
+    scheduler = _get_scheduler()
     bypass, p2p_only = scheduler.should_bypass_github(tags), scheduler.is_p2p_only(tags)
     return {"tags": tags, "should_bypass_github": bypass, "is_p2p_only": p2p_only}
 
 
 @tool
-def p2p_get_merkle_clock() -> Answer:
+def p2p_get_merkle_clock() -> ToolResult:
     """Get this worker's clock, which another worker can merge with `p2p_update_peer_state`."""
-    return _scheduler().merkle_clock.to_dict()
+    return _get_scheduler().merkle_clock.to_dict()
 
 
 @tool
-def p2p_update_peer_state(peer_id: str, clock_data: dict[str, Any] | None = None) -> Answer:
+def p2p_update_peer_state(peer_id: str, clock_data: dict[str, Any] | None = None) -> ToolResult:
     """Record a heartbeat from a peer and merge its clock, as returned by `p2p_get_merkle_clock` on that peer."""
-    _scheduler().update_peer_state(peer_id, MerkleClock.from_dict(clock_data) if clock_data else None)
+    _get_scheduler().update_peer_state(peer_id, MerkleClock.from_dict(clock_data) if clock_data else None)
     return {"peer_id": peer_id}
 
 
@@ -184,7 +184,7 @@ _SCHEDULER_TOOLS: Final = (
 )
 
 
-def _described(function: Callable[..., Answer]) -> dict[str, Any]:
+def _describe_tool(function: Callable[..., ToolResult]) -> dict[str, Any]:
     """Return a tool definition in the Model Context Protocol format (modelcontextprotocol.io, tools)."""
     from pydantic import TypeAdapter
 
@@ -200,7 +200,7 @@ def _described(function: Callable[..., Answer]) -> dict[str, Any]:
 
 
 MCP_TOOLS: Final[list[Mapping[str, Any]]] = [
-    _described(function)
+    _describe_tool(function)
     for function in (
         *(method for method in vars(P2PWorkflowTools).values() if hasattr(method, "__wrapped__")),
         *_SCHEDULER_TOOLS,

@@ -9,8 +9,8 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options
-from coterie.cli.render.output import give, print_fields, print_json, say
-from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, chosen_socket, shown
+from coterie.cli.render.output import print_fields, print_json, print_message, print_raw
+from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, format_value, resolve_socket
 from coterie_protocols.errors import NotFound, UserError
 
 if TYPE_CHECKING:
@@ -39,12 +39,12 @@ def p2p_workflow() -> None:
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
     """Show the number of pending, assigned and completed tasks."""
-    summary = _scheduler(socket).get_status()
+    summary = _create_scheduler(socket).get_status()
     if as_json:
         print_json({"schema": "coterie.p2p-scheduler/1", **summary})
     else:
         print_fields(
-            {name.replace("_", " "): shown(value) for name, value in summary.items() if name != "merkle_clock"}
+            {name.replace("_", " "): format_value(value) for name, value in summary.items() if name != "merkle_clock"}
         )
 
 
@@ -77,25 +77,25 @@ def submit(
     from coterie.p2p.scheduler import P2PTask
 
     task = P2PTask(task_id, workflow_id, name, [*tags, *more], priority)
-    if not _scheduler(socket).submit_task(task):
+    if not _create_scheduler(socket).submit_task(task):
         raise UserError(f"task {task_id!r} already exists", "use a different --task-id")
     if as_json:
         print_json({"schema": "coterie.p2p-task/1", "task": task.to_dict()})
     else:
-        give(task_id)
+        print_raw(task_id)
 
 
 @p2p_workflow.command("next", epilog="Example:  coterie p2p-workflow next --json")
 @daemon_options
 def next_(socket: Path | None, as_json: bool) -> None:
     """Claim the most urgent task and print its ID, if any task is pending."""
-    task = _scheduler(socket).get_next_task()
+    task = _create_scheduler(socket).get_next_task()
     if as_json:
         print_json({"schema": "coterie.p2p-task/1", "task": None if task is None else task.to_dict()})
     elif task is None:
-        say("no pending tasks")
+        print_message("no pending tasks")
     else:
-        give(task.task_id)
+        print_raw(task.task_id)
 
 
 @p2p_workflow.command("complete", epilog="Example:  coterie p2p-workflow complete --task-id t1")
@@ -103,7 +103,7 @@ def next_(socket: Path | None, as_json: bool) -> None:
 @click.option("--task-id", required=True, help="Task ID printed by `next`.")
 def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
     """Mark a task as complete."""
-    if not _scheduler(socket).mark_task_complete(task_id):
+    if not _create_scheduler(socket).mark_task_complete(task_id):
         raise NotFound(f"task {task_id!r} is not held by this worker", "claim a task with `coterie p2p-workflow next`")
     if as_json:
         print_json({"schema": "coterie.p2p-completed/1", "task_id": task_id})
@@ -114,22 +114,22 @@ def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
 @tags_option
 def check_tags(as_json: bool, tags: tuple[str, ...], more: tuple[str, ...]) -> None:
     """Show where a workflow with these tags would run."""
-    from coterie_protocols.workflow.tags import route_of
+    from coterie_protocols.workflow.tags import choose_route
 
-    route, reason = route_of([*tags, *more])
+    route, reason = choose_route([*tags, *more])
     if as_json:
         routing = {"should_bypass_github": route != "github", "is_p2p_only": route == "p2p", "why": reason}
         print_json({"schema": "coterie.p2p-tags/1", "tags": [*tags, *more], **routing})
     else:
         descriptions = {"p2p": "peer to peer", "github": "on GitHub", "either": "peer to peer or on GitHub"}
-        give(f"{descriptions[route]}: {reason}")
+        print_raw(f"{descriptions[route]}: {reason}")
 
 
 @p2p_workflow.command("clock", epilog="Example:  coterie p2p-workflow clock --json")
 @daemon_options
 def clock(socket: Path | None, as_json: bool) -> None:
     """Show this worker's clock."""
-    merkle_clock = _scheduler(socket).merkle_clock
+    merkle_clock = _create_scheduler(socket).merkle_clock
     if as_json:
         print_json({"schema": "coterie.p2p-clock/1", **merkle_clock.to_dict()})
     else:
@@ -139,9 +139,9 @@ def clock(socket: Path | None, as_json: bool) -> None:
         )
 
 
-def _scheduler(socket: Path | None) -> "P2PWorkflowScheduler":
-    from coterie.p2p.coordinator import state_dir
+def _create_scheduler(socket: Path | None) -> "P2PWorkflowScheduler":
+    from coterie.p2p.coordinator import resolve_state_dir
     from coterie.p2p.scheduler import P2PWorkflowScheduler
 
     name = os.environ.get(NAME_VARIABLE) or NAME_DEFAULT
-    return P2PWorkflowScheduler(name, data_dir=state_dir(), socket=chosen_socket(socket), for_parent=True)
+    return P2PWorkflowScheduler(name, data_dir=resolve_state_dir(), socket=resolve_socket(socket), for_parent=True)

@@ -8,9 +8,9 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.system.given_file import workflow_text
-from coterie_protocols.workflow.node_values import fields, literals
-from coterie_protocols.workflow.tags import read_tags_untrusted, route_of
+from coterie.system.input_files import read_workflow_text
+from coterie_protocols.workflow.node_values import get_fields, read_literals
+from coterie_protocols.workflow.tags import choose_route, read_tags_untrusted
 from coterie_protocols.workflow.yaml_nodes import Mapping as YamlMapping
 from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
 
@@ -62,7 +62,7 @@ class WorkflowTask:
         return {**values, "inputs": dict(self.inputs), "tags": list(self.tags), "status": self.status.value}
 
 
-def status_of(value: object) -> WorkflowStatus | None:
+def parse_status(value: object) -> WorkflowStatus | None:
     """Return the matching status, or None if the value is not a valid status."""
     try:
         return WorkflowStatus(value)  # type: ignore[arg-type]
@@ -70,7 +70,7 @@ def status_of(value: object) -> WorkflowStatus | None:
         return None
 
 
-def file_of(workflow: object) -> Path | None:
+def parse_workflow_path(workflow: object) -> Path | None:
     """Return `workflow` as a path, or None if it is YAML text."""
     text = str(workflow)
     is_text = len(text) > PATH_CHARS_MAX or any(marker in text for marker in ("\0", "\n", ": "))
@@ -78,9 +78,9 @@ def file_of(workflow: object) -> Path | None:
 
 
 @contextmanager
-def as_file(workflow: str | Path) -> Generator[Path]:
+def ensure_workflow_file(workflow: str | Path) -> Generator[Path]:
     """Yield the workflow's path, using a temporary file if `workflow` is YAML text."""
-    if (file := file_of(workflow)) is not None:
+    if (file := parse_workflow_path(workflow)) is not None:
         yield file
         return
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
@@ -94,18 +94,18 @@ def parse_workflow_file(workflow: str | Path) -> dict[str, Any]:
 
     Raise UserError if the file does not exist.
     """
-    file = file_of(workflow)
-    text = str(workflow) if file is None else workflow_text(file)
+    file = parse_workflow_path(workflow)
+    text = str(workflow) if file is None else read_workflow_text(file)
     tags = read_tags_untrusted(text)
     root, _ = read_yaml_untrusted(text)
-    top = fields(root) if isinstance(root, YamlMapping) else {}
+    top = get_fields(root) if isinstance(root, YamlMapping) else {}
     jobs, triggers = top.get("jobs"), top.get("on")
     return {
         "name": tags.name or (file.stem if file else ""),
-        "tags": list(tags.names()),
-        "jobs": list(fields(jobs)) if isinstance(jobs, YamlMapping) else [],
+        "tags": list(tags.list_names()),
+        "jobs": list(get_fields(jobs)) if isinstance(jobs, YamlMapping) else [],
         "triggers": list(
-            fields(triggers) if isinstance(triggers, YamlMapping) else literals(triggers) if triggers else ()
+            get_fields(triggers) if isinstance(triggers, YamlMapping) else read_literals(triggers) if triggers else ()
         ),
     }
 
@@ -113,4 +113,4 @@ def parse_workflow_file(workflow: str | Path) -> dict[str, Any]:
 def is_p2p_workflow(metadata: Mapping[str, Any]) -> bool:
     """Return whether a workflow with the tags in `metadata` may run peer to peer."""
     tags: Iterable[Any] = metadata.get("tags") or ()
-    return route_of(map(str, tags))[0] != "github"
+    return choose_route(map(str, tags))[0] != "github"

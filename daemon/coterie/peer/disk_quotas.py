@@ -12,16 +12,16 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.ports.blobs import Blobs, KeptBlob
-from coterie.sandbox.processes.limits import size_text
+from coterie.ports.blobs import Blobs, StoredBlob
+from coterie.sandbox.processes.limits import format_binary_size
 from coterie.system.disk import DiskFailed
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.stimuli import RoomChanged
+from coterie_protocols.stimuli import DiskQuotaChanged
 from coterie_protocols.sync.messages import DISK, MemberUsage
 
-NEARLY: Final = 15 / 16
+FULL_THRESHOLD: Final = 15 / 16
 """The fraction of its quota at which a member's runs are no longer accepted, since they would run out of space."""
 _TABLE: Final = """
 CREATE TABLE IF NOT EXISTS kept (name TEXT PRIMARY KEY, member TEXT NOT NULL, size INTEGER NOT NULL) WITHOUT ROWID
@@ -30,7 +30,7 @@ CREATE TABLE IF NOT EXISTS kept (name TEXT PRIMARY KEY, member TEXT NOT NULL, si
 log = structlog.get_logger(__name__)
 
 
-class NoRoom(UserError):
+class QuotaExceeded(UserError):
     """A member's runs have used up their disk quota on this machine."""
 
     code = "no-room"
@@ -51,36 +51,36 @@ class DiskQuotas:
         self._me = me
         self._event_bytes = event_bytes
         self._lock = threading.RLock()
-        self._table = _opened(file)
-        rows = self._table.execute("SELECT member, sum(size) FROM kept GROUP BY member")
+        self._db = _open_database(file)
+        rows = self._db.execute("SELECT member, sum(size) FROM kept GROUP BY member")
         self._stored = Counter({PeerId(member): int(size) for member, size in rows})
         free = shutil.disk_usage(file.parent).free
         self.bytes_max = (free + self._stored.total()) // 2 if bytes_max is None else bytes_max
-        self._coming: Counter[PeerId] = Counter()
+        self._reserved: Counter[PeerId] = Counter()
         self._token: trio.lowlevel.TrioToken | None = None
-        self._bell = trio.Event()
+        self._changed = trio.Event()
 
-    def used(self, member: PeerId) -> int:
+    def get_usage(self, member: PeerId) -> int:
         """Return the bytes that count against a member's quota."""
-        return self._stored[member] + self._coming[member] + self._event_bytes(member)
+        return self._stored[member] + self._reserved[member] + self._event_bytes(member)
 
-    def shown(self) -> dict[PeerId, int]:
+    def get_all_usage(self) -> dict[PeerId, int]:
         """Return the usage of each member that has data stored on this machine, largest first."""
         with self._lock:
             stored = [member for member, size in self._stored.items() if size]
-        return {member: self.used(member) for member in sorted(stored, key=self.used, reverse=True)}
+        return {member: self.get_usage(member) for member in sorted(stored, key=self.get_usage, reverse=True)}
 
-    def reached(self) -> tuple[MemberUsage, ...]:
+    def find_exhausted(self) -> tuple[MemberUsage, ...]:
         """Return the members whose quota is used up or nearly so."""
         with self._lock:
-            used = {member: self.used(member) for member in self._stored}
-        full = sorted(member for member in used if used[member] >= self.bytes_max * NEARLY)
+            used = {member: self.get_usage(member) for member in self._stored}
+        full = sorted(member for member in used if used[member] >= self.bytes_max * FULL_THRESHOLD)
         return tuple(MemberUsage(member, DISK, used[member], self.bytes_max) for member in full)
 
     @contextmanager
-    def storing(self, member: PeerId | None) -> Generator["Reservation"]:
+    def open_reservation(self, member: PeerId | None) -> Generator["QuotaReservation"]:
         """Open a reservation for one blob. `member` is None for the local user, who has no quota."""
-        reservation = Reservation(self, None if member == self._me else member)
+        reservation = QuotaReservation(self, None if member == self._me else member)
         try:
             yield reservation
         finally:
@@ -88,76 +88,77 @@ class DiskQuotas:
 
     def put_file(self, blobs: Blobs, path: Path, member: PeerId | None) -> Cid:
         """Store a file and charge it to a member. Raise QuotaExceeded or UserError on failure."""
-        with self.storing(member) as reservation:
-            reservation.add(_bytes_in(path))
+        with self.open_reservation(member) as reservation:
+            reservation.add(_get_file_size(path))
             blob = blobs.put_file(path)
-            reservation.keep(blob)
+            reservation.commit(blob)
         return blob
 
     async def adopt(self, blobs: Blobs, path: Path, member: PeerId | None) -> Cid:
         """Like `put_file`, but for an immutable file that does not need to be copied."""
-        with self.storing(member) as reservation:
-            reservation.add(_bytes_in(path))
+        with self.open_reservation(member) as reservation:
+            reservation.add(_get_file_size(path))
             blob = await blobs.adopt(path)
-            reservation.keep(blob)
+            reservation.commit(blob)
         return blob
 
-    def note_blob(self, blobs: Blobs, blob: Cid, member: PeerId | None) -> None:
+    def charge_blob(self, blobs: Blobs, blob: Cid, member: PeerId | None) -> None:
         """Charge a member for a blob that is already stored, even if that exceeds its quota."""
         if member not in (None, self._me):
-            self.note(blob, member, blobs.size(blob))
+            self.charge(blob, member, blobs.get_size(blob))
 
-    def expect(self, member: PeerId, size: int) -> None:
+    def reserve(self, member: PeerId, size: int) -> None:
         """Reserve space for incoming bytes. Raise QuotaExceeded if they do not fit."""
         with self._lock:
-            used = self.used(member)
+            used = self.get_usage(member)
             if used + size > self.bytes_max:
                 self._stored[member] += 0  # list the member as full even if it has only events here
-                self._ring()
-                raise NoRoom(
-                    f"disk quota exceeded: this machine allows {size_text(self.bytes_max)} per member, and this "
-                    f"member uses {size_text(used)}",
+                self._notify()
+                raise QuotaExceeded(
+                    f"disk quota exceeded: this machine allows {format_binary_size(self.bytes_max)} per "
+                    f"member, and this "
+                    f"member uses {format_binary_size(used)}",
                     "ask the machine's owner to raise `limits` in the `policy` setting, or run the job on "
                     "another machine",
                 )
-            self._coming[member] += size
+            self._reserved[member] += size
 
-    def arrived(self, member: PeerId, size: int, name: str | None) -> None:
+    def settle(self, member: PeerId, size: int, name: str | None) -> None:
         """Release a reservation, and charge it as the blob `name`. `name` is None if the data was discarded."""
         with self._lock:
-            self._coming[member] -= size
+            self._reserved[member] -= size
             if name is not None:
-                self.note(name, member, size)
+                self.charge(name, member, size)
 
-    def note(self, name: str, member: PeerId, size: int) -> None:
+    def charge(self, name: str, member: PeerId, size: int) -> None:
         """Charge a member for a blob or another file, unless it is already charged to a member."""
         with self._lock:
             if self._write("INSERT OR IGNORE INTO kept VALUES (?, ?, ?)", name, member, size):
                 self._stored[member] += size
-        self._ring()
+        self._notify()
 
-    def forget(self, blobs: Iterable[str]) -> None:
+    def refund(self, blobs: Iterable[str]) -> None:
         """Remove the charges for deleted blobs or other files, given by name."""
         with self._lock:
             for blob in blobs:
-                for member, size in self._charged(blob):
+                for member, size in self._find_charges(blob):
                     if self._write("DELETE FROM kept WHERE name = ?", blob):
                         self._stored[member] -= size
-        self._ring()
+        self._notify()
 
-    def shrink(self, blobs: Iterable[KeptBlob]) -> None:
+    def shrink(self, blobs: Iterable[StoredBlob]) -> None:
         """Update the charges for blobs that now take less space."""
         with self._lock:
             for blob in blobs:
-                for member, size in self._charged(blob.cid):
+                for member, size in self._find_charges(blob.cid):
                     if self._write("UPDATE kept SET size = ? WHERE name = ?", blob.bytes, blob.cid):
                         self._stored[member] += blob.bytes - size
-        self._ring()
+        self._notify()
 
-    def _charged(self, name: str) -> list[tuple[PeerId, int]]:
+    def _find_charges(self, name: str) -> list[tuple[PeerId, int]]:
         """Return the members that are charged for a blob, each with the size."""
         try:
-            return self._table.execute("SELECT member, size FROM kept WHERE name = ?", (name,)).fetchall()
+            return self._db.execute("SELECT member, size FROM kept WHERE name = ?", (name,)).fetchall()
         except sqlite3.Error as error:
             log.warning("cannot read the disk usage index", reason=str(error))
             return []
@@ -168,12 +169,14 @@ class DiskQuotas:
         Return True on a write error such as a full disk, so that the change counts in memory until the next restart.
         """
         try:
-            return self._table.execute(statement, values).rowcount > 0
+            return self._db.execute(statement, values).rowcount > 0
         except sqlite3.Error as error:
             log.warning("cannot update the disk usage index", reason=str(error))
             return True
 
-    async def tell(self, deliver: Callable[[RoomChanged], Awaitable[None]], get_name: Callable[[PeerId], str]) -> None:
+    async def report_changes(
+        self, deliver: Callable[[DiskQuotaChanged], Awaitable[None]], get_name: Callable[[PeerId], str]
+    ) -> None:
         """Report the members with exhausted quotas to the peer on every change, and log each once. Run until
         cancelled.
         """
@@ -181,28 +184,28 @@ class DiskQuotas:
         reported: tuple[MemberUsage, ...] = ()
         logged = set[PeerId]()
         while True:
-            self._bell = trio.Event()
-            exhausted = self.reached()
+            self._changed = trio.Event()
+            exhausted = self.find_exhausted()
             if exhausted != reported:
-                await deliver(RoomChanged(exhausted))
+                await deliver(DiskQuotaChanged(exhausted))
                 reported = exhausted
             for usage in exhausted:
                 if usage.member not in logged:
                     logged.add(usage.member)
                     _log_full(usage, get_name(usage.member))
-            await self._bell.wait()
+            await self._changed.wait()
 
-    def _ring(self) -> None:
+    def _notify(self) -> None:
         """Wake `report_changes`. This may be called from any thread."""
         if self._token is not None:
-            self._token.run_sync_soon(lambda: self._bell.set())
+            self._token.run_sync_soon(lambda: self._changed.set())
 
     def close(self) -> None:
         """Close the database."""
-        self._table.close()
+        self._db.close()
 
 
-class Reservation:
+class QuotaReservation:
     """The space reserved for one incoming blob. `member` is None if no quota applies."""
 
     def __init__(self, quotas: DiskQuotas, member: PeerId | None) -> None:
@@ -214,20 +217,20 @@ class Reservation:
     def add(self, size: int) -> None:
         """Reserve space for more bytes. Raise QuotaExceeded if they do not fit."""
         if self._member is not None:
-            self._quotas.expect(self._member, size)
+            self._quotas.reserve(self._member, size)
             self._size += size
 
-    def keep(self, blob: Cid) -> None:
+    def commit(self, blob: Cid) -> None:
         """Mark the blob as stored, so that it is charged when the reservation is closed."""
         self._name = blob
 
     def close(self) -> None:
         """Release the reservation, and charge the blob if it was committed."""
         if self._member is not None:
-            self._quotas.arrived(self._member, self._size, self._name)
+            self._quotas.settle(self._member, self._size, self._name)
 
 
-def _bytes_in(path: Path) -> int:
+def _get_file_size(path: Path) -> int:
     return path.stat().st_size
 
 
@@ -235,13 +238,13 @@ def _log_full(usage: MemberUsage, name: str) -> None:
     log.warning(
         "member has used up its disk quota on this machine; its runs go to other machines",
         member=name,
-        used=size_text(usage.used),
-        limit=size_text(usage.most),
+        used=format_binary_size(usage.used),
+        limit=format_binary_size(usage.quota),
         remedy="raise `disk` under `limits` in the `policy` setting",
     )
 
 
-def _opened(file: Path) -> sqlite3.Connection:
+def _open_database(file: Path) -> sqlite3.Connection:
     """Open the database, recreating it if it is corrupt."""
     for _ in range(2):
         connection = sqlite3.connect(file, check_same_thread=False, isolation_level=None)

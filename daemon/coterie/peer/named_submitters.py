@@ -18,48 +18,50 @@ from coterie_protocols.policy import Policy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import PolicyChanged
 
-NOTE: Final = "policy-submitters"
+SUBMITTERS_KEY: Final = "policy-submitters"
 HINT: Final = "use the peer ID from `coterie peer list --json` instead"
 
 log = structlog.get_logger(__name__)
 
 
-class NamedSubmitters:
+class SubmitterResolver:
     """A resolver for `policy` as written in the settings. `own_name` is this machine's name."""
 
     def __init__(self, policy: Policy, store: Store, own_name: str) -> None:
         self._policy = policy
         self._store = store
         self._own_name = own_name
-        stored = cast("dict[str, PeerId]", json.loads(store.noted(NOTE) or "{}"))
-        self._found = {name: peer for name, peer in stored.items() if name in (policy.submitters or ())}
-        self._told: dict[str, int] = {}
+        stored = cast("dict[str, PeerId]", json.loads(store.get_metadata(SUBMITTERS_KEY) or "{}"))
+        self._resolved = {name: peer for name, peer in stored.items() if name in (policy.submitters or ())}
+        self._warned_counts: dict[str, int] = {}
 
     @property
     def policy(self) -> Policy:
         """The policy with every resolved name replaced by its peer ID."""
         if self._policy.submitters is None:
             return self._policy
-        return replace(self._policy, submitters=tuple(self._found.get(name, name) for name in self._policy.submitters))
+        return replace(
+            self._policy, submitters=tuple(self._resolved.get(name, name) for name in self._policy.submitters)
+        )
 
-    async def find(self, peer: Peer) -> None:
+    async def resolve_all(self, peer: Peer) -> None:
         """Resolve names as members appear, until none is left."""
         with peer.changes.watch() as changes:
-            while self._missing(peer.replica):
-                if self._look(peer.replica):
+            while self._list_unresolved(peer.replica):
+                if self._resolve_unique(peer.replica):
                     await peer.deliver(PolicyChanged(self.policy))
                 else:
                     await anext(changes)
 
-    def _missing(self, replica: Replica) -> Sequence[str]:
-        resolved = self._found.keys() | replica.members.keys()
+    def _list_unresolved(self, replica: Replica) -> Sequence[str]:
+        resolved = self._resolved.keys() | replica.members.keys()
         return [name for name in self._policy.submitters or () if name not in resolved]
 
-    def _look(self, replica: Replica) -> bool:
+    def _resolve_unique(self, replica: Replica) -> bool:
         """Resolve the names that exactly one member has. Return whether any was resolved."""
-        names = {peer: self._name_of(replica, peer) for peer in replica.members}
+        names = {peer: self._get_name(replica, peer) for peer in replica.members}
         resolved: dict[str, PeerId] = {}
-        for submitter in self._missing(replica):
+        for submitter in self._list_unresolved(replica):
             candidates = [peer for peer, name in names.items() if name in (submitter, None)]
             if len(candidates) == 1 and names[candidates[0]] is not None:
                 resolved[submitter] = candidates[0]
@@ -67,13 +69,13 @@ class NamedSubmitters:
             else:
                 self._warn(submitter, sum(names[peer] == submitter for peer in candidates))
         if resolved:
-            self._found |= resolved
-            self._store.note(NOTE, json.dumps(self._found))
+            self._resolved |= resolved
+            self._store.set_metadata(SUBMITTERS_KEY, json.dumps(self._resolved))
         return bool(resolved)
 
     def _warn(self, name: str, count: int) -> None:
-        if self._told.get(name) != count:
-            self._told[name] = count
+        if self._warned_counts.get(name) != count:
+            self._warned_counts[name] = count
             reason = f"{count} members may have that name" if count else "no known member has that name"
             log.warning(
                 "cannot resolve a submitter named in `policy`; its runs are not accepted",
@@ -82,8 +84,8 @@ class NamedSubmitters:
                 hint=HINT,
             )
 
-    def _name_of(self, replica: Replica, peer: PeerId) -> str | None:
+    def _get_name(self, replica: Replica, peer: PeerId) -> str | None:
         """Return a member's name, or None for a founder that has not announced its name yet."""
         if peer == replica.me:
             return self._own_name
-        return replica.members.name_of(peer) if replica.members.has_name(peer) else None
+        return replica.members.get_name(peer) if replica.members.has_name(peer) else None

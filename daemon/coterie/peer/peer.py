@@ -14,50 +14,50 @@ from typing import Final, assert_never
 import structlog
 import trio
 
-from coterie.peer.copies import Copies
+from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.event_streams import EventStreams
-from coterie.peer.history import History
+from coterie.peer.history import HistoryRetention
 from coterie.peer.inbox import Inbox, is_bulk
 from coterie.peer.metrics import Metrics
-from coterie.peer.questions import Questions
+from coterie.peer.pending_requests import PendingRequests
 from coterie.peer.running_tasks import RunningTasks
 from coterie.peer.unfinished_tasks import UnfinishedTasks
 from coterie.peer.worker_tasks import WorkerTasks
 from coterie.ports.blobs import Blobs
-from coterie.ports.events import Checks, Store
+from coterie.ports.events import SignatureVerifier, Store
 from coterie.ports.network import Network
 from coterie.ports.tasks import Launcher, Logs, Runner
-from coterie.system.changes import Changes
+from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister
 from coterie_protocols.effects import (
-    Answer,
     Broadcast,
-    Changed,
+    DiscardStagedEvents,
     Disconnect,
-    Dismiss,
     Drain,
-    DropAside,
+    DuplicateIdentityChanged,
     Effect,
     FetchBlobs,
-    Forget,
-    KeepGroupKey,
-    Remember,
+    LocalPeerRemoved,
+    MembershipRejected,
+    Prune,
+    RememberAddresses,
+    ReplaceLog,
+    Reply,
     Save,
+    SaveGroupKey,
     Send,
+    SendClockChunk,
     SendEvents,
-    SendExcerpt,
-    SendOnEach,
-    SendPart,
-    SetAside,
+    SendOnAllConnections,
+    SendPartialSnapshot,
+    SendRemovalNotice,
+    StageEvent,
     StartTask,
     StartWorkflow,
     StopTask,
-    TakeOver,
-    TellRefusal,
-    TellRemoval,
-    TellTwin,
     UseAliases,
+    ViewChanged,
 )
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
@@ -66,27 +66,27 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import (
     ApprovalDecided,
     DeadlineReached,
-    DrainAsked,
-    HeirNamed,
+    DrainRequested,
     Instant,
-    NoteMade,
-    OccasionPassed,
-    RecoveryKeyMade,
+    NoteWritten,
+    RecoveryKeyCreated,
     RegistrationChanged,
-    RemovalAsked,
-    RolesAsked,
+    RemovalRequested,
+    RoleChangeRequested,
     RunCancelled,
     RunSubmitted,
+    ShutdownStarted,
     Stimulus,
-    StopBegan,
+    SuccessorChosen,
+    TriggerFilteredOut,
 )
 
-NOTED_AT_ONCE: Final = 64
+NOTES_PER_OP_MAX: Final = 64
 """The number of notes per op, limited so that the op fits in an event."""
-BOOT_NOTE: Final = "boot-ms"
-TWIN_HINT: Final = "on the cloned machine, run `coterie down` and then `coterie peer renew`"
-DRAIN_NOTE: Final = "draining"
-GROUP_KEY_NOTE: Final = "group-key"
+BOOT_TIME_KEY: Final = "boot-ms"
+DUPLICATE_IDENTITY_HINT: Final = "on the cloned machine, run `coterie down` and then `coterie peer renew`"
+DRAIN_KEY: Final = "draining"
+GROUP_KEY_METADATA_KEY: Final = "group-key"
 
 log = structlog.get_logger(__name__)
 
@@ -119,22 +119,22 @@ class Peer:
         launcher: Launcher,
         wall_ms: Callable[[], int],
         settings: PeerSettings,
-        verifier: Checks | None = None,
+        verifier: SignatureVerifier | None = None,
         unfinished: UnfinishedTasks | None = None,
     ) -> None:
         self.replica = replica
-        self.changes = Changes[RunId | None]()
+        self.changes = ChangeNotifier[RunId | None]()
         """The IDs of runs as they change. None indicates a change to members, their liveness or the clock."""
         self.metrics = Metrics(version("coterie"), replica.me)
         self._store = store
-        replica.persistence.restore_group_key(bytes.fromhex(store.noted(GROUP_KEY_NOTE) or ""))
+        replica.persistence.restore_group_key(bytes.fromhex(store.get_metadata(GROUP_KEY_METADATA_KEY) or ""))
         self._launcher = launcher
         self._wall_ms = wall_ms
         self._settings = settings
         self._inbox = Inbox(settings.inbox_max, verifier)
-        self._questions = Questions(self.deliver, settings.answer_timeout_s)
+        self._requests = PendingRequests(self.deliver, settings.answer_timeout_s)
         self._event_streams = EventStreams(store, replica)
-        self.workers = WorkerTasks(replica, blobs, self._questions.ask, self.deliver)
+        self.workers = WorkerTasks(replica, blobs, self._requests.request, self.deliver)
         self._tasks = RunningTasks(
             replica,
             runner,
@@ -144,11 +144,11 @@ class Peer:
             self.metrics,
             self.changes,
             self.deliver,
-            self._name_of,
+            self._get_name,
             self.workers,
             unfinished,
         )
-        self.history = History(replica, store, self.deliver, wall_ms, settings.keep_days, settings.known_days)
+        self.history = HistoryRetention(replica, store, self.deliver, wall_ms, settings.keep_days, settings.known_days)
         self.removal = ""
         """Who removed this machine from the coterie and when. Empty while it is a member."""
         self.removed = trio.Event()
@@ -171,22 +171,24 @@ class Peer:
         """Return the current monotonic and wall-clock time."""
         return Instant(trio.current_time(), self._wall_ms())
 
-    def believes_in(self, other: PeerId) -> bool:
+    def is_alive(self, other: PeerId) -> bool:
         """Return whether a peer is considered online, even if it is not connected."""
         return self.replica.members.is_alive(other)
 
-    def _name_of(self, peer: PeerId) -> str:
-        return "this machine" if peer == self.replica.me else self.replica.members.name_of(peer)
+    def _get_name(self, peer: PeerId) -> str:
+        return "this machine" if peer == self.replica.me else self.replica.members.get_name(peer)
 
-    async def run(self, network: Network, blob_fetcher: Copies) -> None:
+    async def run(self, network: Network, blob_fetcher: BlobFetcher) -> None:
         """Run until cancelled. Store errors propagate, because a peer that cannot save events must stop."""
         async with trio.open_nursery() as nursery:
             self._network, self._copies, self._nursery = network, blob_fetcher, nursery
-            draining = bool(self._store.noted(DRAIN_NOTE))
-            self._perform(self.replica.start(self.now(), network.addresses(), self._boot_ms(), draining=draining))
+            draining = bool(self._store.get_metadata(DRAIN_KEY))
+            self._execute(
+                self.replica.start(self.now(), network.addresses(), self._record_boot_time(), draining=draining)
+            )
             nursery.start_soon(self.history.watch)
             while True:
-                stimuli = await self._inbox.next(self.replica.deadline(self.now())) or (DeadlineReached(),)
+                stimuli = await self._inbox.receive_batch(self.replica.deadline(self.now())) or (DeadlineReached(),)
                 self._handle(stimuli)
                 if any(map(is_bulk, stimuli)):
                     gc.freeze()  # history is long-lived, and scanning it adds a tenth to the cost of ingesting it
@@ -197,75 +199,76 @@ class Peer:
         """Pass stimuli to the replica and execute the effects in one commit, except during a log replacement."""
         now, effects = self.now(), list[Effect]()
         for stimulus in stimuli:
-            effects += self.replica.handle(self._inbox.checked(stimulus), now)
-            if any(isinstance(effect, SetAside | TakeOver) for effect in effects):
-                self._perform(effects)  # the next stimulus needs the staged events or the new log
+            effects += self.replica.handle(self._inbox.attach_signatures(stimulus), now)
+            if any(isinstance(effect, StageEvent | ReplaceLog) for effect in effects):
+                self._execute(effects)  # the next stimulus needs the staged events or the new log
                 effects = []
-        self._perform(effects)
+        self._execute(effects)
 
-    def _boot_ms(self) -> int:
+    def _record_boot_time(self) -> int:
         """Save and return this daemon's start time, which is always later than the previous one.
 
         If the system time was set back, other peers would otherwise ignore its announcements as outdated.
         """
-        earlier = self._store.noted(BOOT_NOTE)
+        earlier = self._store.get_metadata(BOOT_TIME_KEY)
         boot_ms = max(self._wall_ms(), 0 if earlier is None else int(earlier) + 1)
-        self._store.note(BOOT_NOTE, str(boot_ms))
+        self._store.set_metadata(BOOT_TIME_KEY, str(boot_ms))
         return boot_ms
 
-    def _perform(self, effects: Sequence[Effect]) -> None:
+    def _execute(self, effects: Sequence[Effect]) -> None:
         # Anything sent to other peers must survive a crash, so save the events first.
         events = [effect.event for effect in effects if isinstance(effect, Save)]
         if events:
-            with self.metrics.saving():
+            with self.metrics.time_save():
                 self._store.append(events)
-            self._count(events)
-        self._set_aside(effects)
+            self._count_events(events)
+        self._stage_events(effects)
         for effect in effects:
-            self._perform_one(effect)
+            self._execute_one(effect)
 
-    def _set_aside(self, effects: Sequence[Effect]) -> None:
+    def _stage_events(self, effects: Sequence[Effect]) -> None:
         events = list[Event]()
         for effect in effects:
-            if isinstance(effect, DropAside):
-                self._store.drop_aside()
+            if isinstance(effect, DiscardStagedEvents):
+                self._store.discard_staged()
                 events = []
-            elif isinstance(effect, SetAside):
+            elif isinstance(effect, StageEvent):
                 events.append(effect.event)
         if events:
-            self._store.set_aside(events)
+            self._store.stage(events)
 
-    def _count(self, events: Sequence[Event]) -> None:
+    def _count_events(self, events: Sequence[Event]) -> None:
         local_events = [event for event in events if event.header.author == self.replica.me]
-        self.metrics.events_appended(len(local_events))
-        self.metrics.events_received(len(events) - len(local_events))
+        self.metrics.count_appended_events(len(local_events))
+        self.metrics.count_received_events(len(events) - len(local_events))
         for event in local_events:
             if any(isinstance(op, Claim) for op in event.ops):
-                self.metrics.task_claimed()
+                self.metrics.record_claim()
 
-    def _perform_one(self, effect: Effect) -> None:
+    def _execute_one(self, effect: Effect) -> None:
         match effect:
-            case Save() | SetAside() | DropAside():
+            case Save() | StageEvent() | DiscardStagedEvents():
                 pass  # already executed as a batch
-            case TakeOver():
-                self.history.begin_anew()
-                self._store.swap_aside(effect.checkpoints, effect.excerpt)
-                if effect.moved:
+            case ReplaceLog():
+                self.history.reset()
+                self._store.promote_staged(effect.checkpoints, effect.partial_snapshot)
+                if effect.rewritten_runs:
                     log.warning(
-                        "other members had pruned runs of this machine; those runs now have new IDs", runs=effect.moved
+                        "other members had pruned runs of this machine; those runs now have new IDs",
+                        runs=effect.rewritten_runs,
                     )
             case Send():
                 self._network.post(effect.peer, effect.data)
-            case SendOnEach():
-                self._nursery.start_soon(self._network.send_on_each, effect.peer, effect.data)
-            case TellTwin():
-                self._tell_twin(effect.machine)
-            case SendEvents() | SendExcerpt() | SendPart():
-                self._nursery.start_soon(self._event_streams.answer, self._network, effect)
+            case SendOnAllConnections():
+                self._nursery.start_soon(self._network.send_on_all_connections, effect.peer, effect.data)
+            case DuplicateIdentityChanged():
+                self._log_duplicate_identity(effect.machine)
+            case SendEvents() | SendPartialSnapshot() | SendClockChunk():
+                self._nursery.start_soon(self._event_streams.respond, self._network, effect)
             case Broadcast():
                 self._network.broadcast(effect.data)
-            case KeepGroupKey():
-                self._store.note(GROUP_KEY_NOTE, effect.data.hex())
+            case SaveGroupKey():
+                self._store.set_metadata(GROUP_KEY_METADATA_KEY, effect.data.hex())
             case UseAliases():
                 self._network.use_aliases(effect.aliases)
             case StartTask():
@@ -275,34 +278,34 @@ class Peer:
             case StartWorkflow():
                 self._nursery.start_soon(self._launch, effect)
             case FetchBlobs():
-                self._copies.want(effect.blobs, effect.sources, effect.member)
-            case Remember():
-                self._network.remember(effect.peer, effect.addresses, effect.record)
+                self._copies.prefetch(effect.blobs, effect.sources, effect.member)
+            case RememberAddresses():
+                self._network.keep_connected(effect.peer, effect.addresses, effect.record)
             case Disconnect():
                 log.warning("peer dropped", peer=effect.peer, reason=effect.reason)
                 self._network.drop(effect.peer, effect.reason)
-            case Dismiss():
+            case SendRemovalNotice():
                 log.info("disconnecting a former member", peer=effect.peer)
-                self._nursery.start_soon(self._network.dismiss, effect.peer, effect.farewell)
-            case TellRemoval():
+                self._nursery.start_soon(self._network.dismiss, effect.peer, effect.frames)
+            case LocalPeerRemoved():
                 self._end_membership(effect)
-            case TellRefusal():
+            case MembershipRejected():
                 hint = "join with a new invitation and a different --data-dir"
                 log.warning("a member rejected this machine", peer=effect.peer, reason=effect.reason, hint=hint)
             case Drain():
                 self._drain(effect)
-            case Answer():
-                self._questions.answer(effect)
-            case Forget():
-                self._nursery.start_soon(self.history.forget)
-            case Changed():
-                self.changes.tell(effect.run)
+            case Reply():
+                self._requests.resolve(effect)
+            case Prune():
+                self._nursery.start_soon(self.history.prune)
+            case ViewChanged():
+                self.changes.notify(effect.run)
             case _:
                 assert_never(effect)
 
-    def _tell_twin(self, machine: str) -> None:
+    def _log_duplicate_identity(self, machine: str) -> None:
         if machine:
-            log.warning(f"another machine is using this machine's key: {machine}", hint=TWIN_HINT)
+            log.warning(f"another machine is using this machine's key: {machine}", hint=DUPLICATE_IDENTITY_HINT)
         else:
             log.info("no other machine is using this machine's key any longer; accepting jobs again")
 
@@ -310,34 +313,34 @@ class Peer:
         """Start or stop draining, and persist that if requested. Singleton tasks are handed over; jobs run to
         completion.
         """
-        self._store.note(DRAIN_NOTE, "yes" if effect.on and effect.keep else "")
+        self._store.set_metadata(DRAIN_KEY, "yes" if effect.on and effect.persistent else "")
         description = (
             "is draining: it accepts no new jobs and finishes the running ones" if effect.on else "accepts jobs again"
         )
-        log.info(f"this machine {description}", by=self._name_of(effect.by))
+        log.info(f"this machine {description}", by=self._get_name(effect.by))
         if effect.on:
-            self.workers.end_duties("this machine is draining")
+            self.workers.release_singletons("this machine is draining")
 
-    def _end_membership(self, effect: TellRemoval) -> None:
+    def _end_membership(self, effect: LocalPeerRemoved) -> None:
         """Signal the daemon to stop after its removal, unless the local user's removal request still awaits its
         response.
         """
-        log.warning(effect.said)
-        self.removal = effect.said
-        if not (effect.by_itself and self._questions.are_open):
+        log.warning(effect.message)
+        self.removal = effect.message
+        if not (effect.is_voluntary and self._requests.has_pending):
             self.removed.set()
 
     # -- registered workflows --------------------------------------------------------------------------------------
 
     async def _launch(self, start: StartWorkflow) -> None:
         """Submit a run of a registered workflow. After a failure, this peer and others retry it."""
-        workflow, trigger_key = start.occasion.workflow, start.occasion.key
+        workflow, trigger_key = start.trigger_key.workflow, start.trigger_key.key
         try:
             required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
-            await self._copies.need(required_blobs, (start.author,), member=start.author)
+            await self._copies.require(required_blobs, (start.author,), member=start.author)
             submit = self._launcher.prepare(start, self.replica)
             if submit is None:
-                await self.deliver(OccasionPassed(start.occasion))
+                await self.deliver(TriggerFilteredOut(start.trigger_key))
                 return
             run = await self.submit(submit)
         except (UserError, BadMessage) as error:
@@ -349,52 +352,52 @@ class Peer:
 
     async def submit(self, op: Submit) -> RunId:
         """Submit a run and return its ID once it is durable. Raise UserError on failure."""
-        run = await self._questions.ask(lambda request_id: RunSubmitted(request_id, op))
+        run = await self._requests.request(lambda request_id: RunSubmitted(request_id, op))
         assert run is not None, "a submitted run has an ID"
         return run
 
     async def cancel(self, run: RunId, reason: str) -> RunId:
         """Request the cancellation of a run. Raise UserError on failure."""
-        await self._questions.ask(lambda request_id: RunCancelled(request_id, run, reason))
+        await self._requests.request(lambda request_id: RunCancelled(request_id, run, reason))
         return run
 
     async def decide(self, run: RunId, task: str, reject: bool, comment: str) -> None:
         """Approve a task that is waiting for approval, or fail it if `reject` is true. Raise UserError on failure."""
-        await self._questions.ask(lambda request_id: ApprovalDecided(request_id, run, task, reject, comment))
+        await self._requests.request(lambda request_id: ApprovalDecided(request_id, run, task, reject, comment))
 
     async def register(self, op: Register | Unregister) -> None:
         """Register or unregister a workflow, and return once that is durable. Raise UserError on failure."""
-        await self._questions.ask(lambda request_id: RegistrationChanged(request_id, op))
+        await self._requests.request(lambda request_id: RegistrationChanged(request_id, op))
 
-    async def note(self, topic: str, notes: Mapping[str, str]) -> None:
+    async def write_notes(self, topic: str, notes: Mapping[str, str]) -> None:
         """Write replicated notes under a topic, and return once they are durable. Raise UserError on failure."""
         keys = list(notes)
-        for start in range(0, len(keys), NOTED_AT_ONCE):
-            note = Note(topic, {key: notes[key] for key in keys[start : start + NOTED_AT_ONCE]})
-            await self._questions.ask(partial(NoteMade, note=note))
+        for start in range(0, len(keys), NOTES_PER_OP_MAX):
+            note = Note(topic, {key: notes[key] for key in keys[start : start + NOTES_PER_OP_MAX]})
+            await self._requests.request(partial(NoteWritten, note=note))
 
     async def remove(self, member: PeerId, since: Cid | None, reason: str) -> None:
         """Remove a member, which may be this machine. Raise UserError on failure."""
-        await self._questions.ask(lambda request_id: RemovalAsked(request_id, member, since, reason))
+        await self._requests.request(lambda request_id: RemovalRequested(request_id, member, since, reason))
 
     async def set_roles(self, member: PeerId, roles: frozenset[Role]) -> None:
         """Change a member's roles. Raise UserError on failure."""
-        await self._questions.ask(lambda request_id: RolesAsked(request_id, member, roles))
+        await self._requests.request(lambda request_id: RoleChangeRequested(request_id, member, roles))
 
-    async def name_heir(self, member: PeerId) -> None:
+    async def set_successor(self, member: PeerId) -> None:
         """Make `member` the admin that ranks directly after this one. Raise UserError on failure."""
-        await self._questions.ask(lambda request_id: HeirNamed(request_id, member))
+        await self._requests.request(lambda request_id: SuccessorChosen(request_id, member))
 
-    async def make_recovery_key(self, invite: PeerId) -> None:
+    async def create_recovery_key(self, invite: PeerId) -> None:
         """Record that whoever joins with the invitation key `invite` ranks directly before this machine.
 
         Raise UserError on failure.
         """
-        await self._questions.ask(lambda request_id: RecoveryKeyMade(request_id, invite))
+        await self._requests.request(lambda request_id: RecoveryKeyCreated(request_id, invite))
 
     async def drain(self, member: PeerId, *, on: bool, keep: bool) -> None:
         """Start or stop draining a member, which may be this machine. Raise UserError on failure."""
-        await self._questions.ask(lambda request_id: DrainAsked(request_id, member, on, keep))
+        await self._requests.request(lambda request_id: DrainRequested(request_id, member, on, keep))
 
     # -- shutdown --
 
@@ -402,15 +405,15 @@ class Peer:
         """Release the running tasks and announce the shutdown. If `finish` is true, first give them
         `finish_timeout_s`.
         """
-        self._tasks.end_soon()
+        self._tasks.prepare_shutdown()
         with trio.move_on_after(self._settings.stop_timeout_s):
             if finish:
                 with trio.move_on_after(self._settings.finish_timeout_s):
                     await self._stop_and_wait(finish=True)
             if not self._idle.is_set():
                 await self._stop_and_wait(finish=False)
-        self._perform(self.replica.say_goodbye(self.now()))
+        self._execute(self.replica.announce_shutdown(self.now()))
 
     async def _stop_and_wait(self, finish: bool) -> None:
-        await self.deliver(StopBegan(finish))
+        await self.deliver(ShutdownStarted(finish))
         await self._idle.wait()

@@ -9,29 +9,29 @@ import structlog
 import trio
 
 from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.peer.copies import Copies
-from coterie.peer.disk_quotas import DiskQuotas, NoRoom
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
 from coterie.peer.metrics import Metrics
-from coterie.peer.task_log import canceller_of, log_end, log_start
+from coterie.peer.task_log import find_canceller, log_end, log_start
 from coterie.peer.unfinished_tasks import UnfinishedTasks
 from coterie.peer.worker_tasks import INPUT, WorkerTasks
 from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import Logs, Runner
-from coterie.system.blame import alone, user_error_in
-from coterie.system.changes import Changes
+from coterie.system.changes import ChangeNotifier
+from coterie.system.exception_groups import find_user_error, unwrap_single
 from coterie_protocols.clock.ops import Artifact, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import NotServed
+from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import TaskEnded, TaskResult
-from coterie_protocols.workflow.sealing import NotSealedForUs
+from coterie_protocols.workflow.sealed_secrets import NotARecipient
 
 RETURN_S_MAX: Final = 30.0
 """How long to wait for disconnected members, one of which may have an artifact that a job needs."""
-OUR_FAULT: Final = "internal error in the peer ({}); see its log for details"
+INTERNAL_ERROR_MESSAGE: Final = "internal error in the peer ({}); see its log for details"
 """Only the exception type is included: the result is replicated permanently, and a message may contain anything."""
 
 log = structlog.get_logger(__name__)
@@ -47,9 +47,9 @@ class RunningTasks:
     logs: Logs
     wall_ms: Callable[[], int]
     metrics: Metrics
-    changes: Changes[RunId | None]
+    changes: ChangeNotifier[RunId | None]
     deliver: Callable[[TaskEnded], Awaitable[None]]
-    name_of: Callable[[PeerId], str]
+    get_name: Callable[[PeerId], str]
     workers: WorkerTasks
     unfinished: UnfinishedTasks | None = None
     steps: dict[Cid, str] = field(default_factory=dict[Cid, str])
@@ -61,12 +61,12 @@ class RunningTasks:
     def __len__(self) -> int:
         return len(self._scopes)
 
-    def start(self, task: StartTask, blob_fetcher: Copies, nursery: trio.Nursery) -> None:
+    def start(self, task: StartTask, blob_fetcher: BlobFetcher, nursery: trio.Nursery) -> None:
         """Start a task in `nursery`."""
         scope = self._scopes[task.claim] = trio.CancelScope()
         nursery.start_soon(self._run, task, blob_fetcher, scope)
-        self.metrics.task_started()
-        self.metrics.jobs.started(task, self.replica.runs, self.wall_ms())
+        self.metrics.record_task_start()
+        self.metrics.jobs.record_start(task, self.replica.runs, self.wall_ms())
         log_start(task)
 
     def stop(self, effect: StopTask) -> None:
@@ -76,95 +76,102 @@ class RunningTasks:
             return  # the task has just finished, and its `TaskEnded` is queued
         self._stops[effect.claim] = effect
         self.workers.stop(effect)
-        if effect.gently and self.runner.interrupt(effect.claim, effect.reason):
+        if effect.is_graceful and self.runner.interrupt(effect.claim, effect.reason):
             self._cleaning_up.add(effect.claim)
         else:
             scope.cancel()
 
-    def end_soon(self) -> None:
+    def prepare_shutdown(self) -> None:
         """Prepare for daemon shutdown. Cancel the tasks that are cleaning up, since their results are not needed."""
         if self.unfinished is not None:
-            self.unfinished.forget()
-        self.workers.end_duties("the daemon is shutting down")
+            self.unfinished.clear()
+        self.workers.release_singletons("the daemon is shutting down")
         for claim in self._cleaning_up:
             self._scopes[claim].cancel()
 
-    async def _run(self, task: StartTask, blob_fetcher: Copies, scope: trio.CancelScope) -> None:
+    async def _run(self, task: StartTask, blob_fetcher: BlobFetcher, scope: trio.CancelScope) -> None:
         started_ms = self.wall_ms()
         result: TaskResult | None = None
         reason, ineligible = "", False
-        store = self._store_of(task, blob_fetcher)
+        store = self._create_artifact_store(task, blob_fetcher)
         try:
-            with scope, self._noted(task):
+            with scope, self._track_unfinished(task):
                 result = await self._execute(task, blob_fetcher, store)
         except* Exception as errors:  # includes errors raised during cleanup after a cancellation
-            user_error = user_error_in(errors)
+            user_error = find_user_error(errors)
             if user_error is None:
                 # A bug that one job triggers must not crash this peer, and then every peer that retries the job.
                 log.exception("task failed with an internal error", run=task.run, task=task.task)
-                result = TaskResult("failure", reason=OUR_FAULT.format(type(alone(errors)).__name__))
+                result = TaskResult(
+                    "failure", reason=INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(errors)).__name__)
+                )
             else:
-                reason, ineligible = user_error.message, isinstance(user_error, NotSealedForUs | NotServed | NoRoom)
+                reason, ineligible = (
+                    user_error.message,
+                    isinstance(user_error, NotARecipient | DeniedByPolicy | QuotaExceeded),
+                )
         if scope.cancelled_caught:
             result = TaskResult("cancelled")
         if result is not None:
             result = await self._complete(task, result, started_ms, blob_fetcher.quotas)
-            result = replace(result, artifacts=store.kept_artifacts, caches=store.kept_caches)
+            result = replace(result, artifacts=store.added_artifacts, caches=store.added_caches)
         self._log_end(task, result, reason, started_ms)
-        self.metrics.task_ended(status := result.status if result else "cancelled")
-        self.metrics.jobs.ended(task, status, max(0, self.wall_ms() - started_ms) / 1000)
+        self.metrics.record_task_end(status := result.status if result else "cancelled")
+        self.metrics.jobs.record_end(task, status, max(0, self.wall_ms() - started_ms) / 1000)
         del self._scopes[task.claim]
         self._cleaning_up.discard(task.claim)
         self.steps.pop(task.claim, None)
         await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible))
 
-    def _noted(self, task: StartTask) -> AbstractContextManager[None]:
+    def _track_unfinished(self, task: StartTask) -> AbstractContextManager[None]:
         """Mark a job as running on disk, as a suspect if this daemon is killed. Worker tasks are not marked."""
         if self.unfinished is None or task.worker is not None:
             return nullcontext()
-        return self.unfinished.noted(task.claim)
+        return self.unfinished.track(task.claim)
 
     def _log_end(self, task: StartTask, result: TaskResult | None, reason: str, started_ms: int) -> None:
-        canceller = canceller_of(task, self.replica.runs, self.name_of)
+        canceller = find_canceller(task, self.replica.runs, self.get_name)
         took_s = max(0, self.wall_ms() - started_ms) / 1000
         log_end(task, result, reason, self._stops.pop(task.claim, None), canceller, took_s)
 
-    def _store_of(self, task: StartTask, blob_fetcher: Copies) -> BlobArtifactStore:
+    def _create_artifact_store(self, task: StartTask, blob_fetcher: BlobFetcher) -> BlobArtifactStore:
         return BlobArtifactStore(
             self.blobs,
             task.run,
-            self._artifacts_of,
+            self._find_artifacts,
             caches=lambda: self.replica.coterie.caches,
-            fetch=lambda blob, depends: blob_fetcher.need((blob,), (), RETURN_S_MAX if depends else 0.0, task.account),
+            fetch=lambda blob, depends: blob_fetcher.require(
+                (blob,), (), RETURN_S_MAX if depends else 0.0, task.account
+            ),
             put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
         )
 
-    def _artifacts_of(self, run: str) -> tuple[Artifact, ...]:
+    def _find_artifacts(self, run: str) -> tuple[Artifact, ...]:
         """Return the artifacts of a run, given its ID or the numeric ID that its steps see."""
         exact = self.replica.runs.get(RunId(run))
         matches = [exact] if exact is not None else self.replica.runs.find(run) if run.isdecimal() else []
-        return self.replica.runs.artifacts(matches[0]) if len(matches) == 1 else ()
+        return self.replica.runs.get_artifacts(matches[0]) if len(matches) == 1 else ()
 
-    async def _execute(self, task: StartTask, blob_fetcher: Copies, store: BlobArtifactStore) -> TaskResult:
+    async def _execute(self, task: StartTask, blob_fetcher: BlobFetcher, store: BlobArtifactStore) -> TaskResult:
         blobs = (task.plan,) if task.source is None else (task.plan, task.source)
         if INPUT not in task.inputs or task.worker is None:
-            await blob_fetcher.need(blobs, (task.submitter,), member=task.account)
+            await blob_fetcher.require(blobs, (task.submitter,), member=task.account)
             for blob in blobs:
-                await self.blobs.file(blob)  # this may have to reassemble the file, which can be slow
+                await self.blobs.materialize(blob)  # this may have to reassemble the file, which can be slow
         for stored_output in (stored_output for need in task.needs.values() for stored_output in need.kept.values()):
-            await blob_fetcher.need((stored_output.blob,), (stored_output.peer, task.submitter), member=task.account)
+            await blob_fetcher.require((stored_output.blob,), (stored_output.peer, task.submitter), member=task.account)
         if task.worker is not None:
             return await self.workers.run(task)
 
         def report(step: str) -> None:
             self.steps[task.claim] = step
-            self.changes.tell(task.run)
+            self.changes.notify(task.run)
 
         async with self.logs.open(task.run, task.task, task.attempt) as writer:
             return await self.runner.run(task, writer, report, store)
 
     async def _complete(self, task: StartTask, result: TaskResult, started_ms: int, quotas: DiskQuotas) -> TaskResult:
-        path = self.logs.finished(task.run, task.task, task.attempt)
+        path = self.logs.find_finished(task.run, task.task, task.attempt)
         cid = None
         if path is not None:
             try:
@@ -172,8 +179,8 @@ class RunningTasks:
             except UserError as error:
                 log.warning("cannot store the job log", run=task.run, task=task.task, reason=str(error))
         if result.log is not None:
-            quotas.note_blob(self.blobs, result.log, task.account)
+            quotas.charge_blob(self.blobs, result.log, task.account)
         if result.steps is not None:
-            quotas.note_blob(self.blobs, result.steps, task.account)
+            quotas.charge_blob(self.blobs, result.steps, task.account)
         started = result.started_ms or started_ms
         return replace(result, log=cid or result.log, started_ms=started, ended_ms=result.ended_ms or self.wall_ms())

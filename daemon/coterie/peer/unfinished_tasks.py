@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from coterie.system.disk import disk_errors, make_private_dir
+from coterie.system.disk import make_private_dir, translate_disk_errors
 from coterie_protocols.encoding import Cid
 
 BOOT_ID_FILE: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -19,27 +19,27 @@ class UnfinishedTasks:
     """
 
     def __init__(self, directory: Path, boot: str | None = None) -> None:
-        self._folder = directory
+        self._directory = directory
         self._boot = boot or BOOT_ID_FILE.read_text().strip()
         make_private_dir(directory)
 
-    def left(self) -> frozenset[Cid]:
+    def find_interrupted(self) -> frozenset[Cid]:
         """Return the claims whose tasks were running when a daemon was killed, since the last clean shutdown."""
-        names = [file.name.split(".", 1) for file in self._folder.iterdir()]
+        names = [file.name.split(".", 1) for file in self._directory.iterdir()]
         return frozenset(Cid(claim) for boot, claim in names if boot == self._boot)
 
     @contextmanager
-    def noted(self, claim: Cid) -> Generator[None]:
+    def track(self, claim: Cid) -> Generator[None]:
         """Record a claim as running for the duration of the context. Raise DiskFailed on a disk error."""
-        file = self._folder / f"{self._boot}.{claim}"
-        with disk_errors(file):
+        file = self._directory / f"{self._boot}.{claim}"
+        with translate_disk_errors(file):
             file.touch(mode=0o600)
         try:
             yield
         finally:
             file.unlink(missing_ok=True)
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Delete all records on shutdown, since no job is responsible for the daemon's exit from then on."""
-        for file in self._folder.iterdir():
+        for file in self._directory.iterdir():
             file.unlink(missing_ok=True)

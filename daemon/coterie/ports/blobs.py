@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Removal:
+class BlobRemoval:
     """When a blob was evicted, in Unix milliseconds, and why, for example "after 30 days"."""
 
     at_ms: int
     why: str
 
 
-class KeptBlob(NamedTuple):
+class StoredBlob(NamedTuple):
     """A stored blob: its size on disk, its last use in Unix milliseconds, and whether it is a plain file or
     compressed.
     """
@@ -39,27 +39,27 @@ class Blobs(Protocol):
         """Return whether the blob is stored locally."""
         ...
 
-    def use(self, cid: Cid) -> bool:
+    def touch(self, cid: Cid) -> bool:
         """Return whether the blob is stored locally and, if so, protect it from eviction for a while."""
         ...
 
-    def path(self, cid: Cid) -> Path:
+    def get_path(self, cid: Cid) -> Path:
         """Return the path of a file with the blob's content. Raise KeyError if the blob is not stored."""
         ...
 
-    async def file(self, cid: Cid) -> Path:
+    async def materialize(self, cid: Cid) -> Path:
         """Like `get_path`, but asynchronous, for large blobs that may first have to be reassembled into a file."""
         ...
 
-    def opened(self, cid: Cid) -> BufferedReader:
+    def open_blob(self, cid: Cid) -> BufferedReader:
         """Open the blob for reading. Raise KeyError if it is not stored."""
         ...
 
-    def content(self, cid: Cid) -> bytes:
+    def read_bytes(self, cid: Cid) -> bytes:
         """Return the content of a small blob. Raise KeyError if it is not stored."""
         ...
 
-    def size(self, cid: Cid) -> int:
+    def get_size(self, cid: Cid) -> int:
         """Return the blob's size in bytes. Raise KeyError if it is not stored."""
         ...
 
@@ -83,7 +83,7 @@ class Blobs(Protocol):
         """Delete a blob if it is stored. Readers that have it open can continue."""
         ...
 
-    def removal_of(self, cid: Cid) -> Removal | None:
+    def get_removal(self, cid: Cid) -> BlobRemoval | None:
         """Return when and why a blob was evicted, or None if it was not or has been fetched again."""
         ...
 

@@ -6,21 +6,21 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from coterie_protocols.clock.clock import Headers
-    from coterie_protocols.clock.event import Event, Header, ShortFrontier, Signed
-    from coterie_protocols.clock.excerpt import Excerpt
+    from coterie_protocols.clock.clock import EventReader
+    from coterie_protocols.clock.event import Event, Header, ShortFrontier, VerifiedSignatures
+    from coterie_protocols.clock.partial_snapshot import PartialSnapshot
     from coterie_protocols.encoding import Cid
     from coterie_protocols.identity import PeerId
 
 
-class Checks(Protocol):
+class SignatureVerifier(Protocol):
     """A verifier that checks signatures in the background. Neither method blocks."""
 
     def offer(self, frame: bytes) -> None:
         """Submit a queued frame of events for verification."""
         ...
 
-    def signed(self, frame: bytes) -> Signed:
+    def get_result(self, frame: bytes) -> VerifiedSignatures:
         """Return whatever has been verified so far in an offered frame that is about to be processed."""
         ...
 
@@ -48,7 +48,7 @@ class Store(Protocol):
         """Yield all events in insertion order."""
         ...
 
-    def missing(self, have: ShortFrontier, after: int, bytes_max: int) -> tuple[int, list[bytes]]:
+    def read_missing(self, have: ShortFrontier, after: int, bytes_max: int) -> tuple[int, list[bytes]]:
         """Return about `bytes_max` bytes of the next events that `have` does not cover, in insertion order.
 
         The result is (position to continue from, events), and an empty list marks the end. A tip in `have` covers the
@@ -65,15 +65,15 @@ class Store(Protocol):
         """Return the number of stored events."""
         ...
 
-    def known_at(self, position: int) -> tuple[dict[PeerId, int], int]:
+    def get_frontier_at(self, position: int) -> tuple[dict[PeerId, int], int]:
         """Return each author's highest sequence number up to `position`, and the highest Lamport time up to it."""
         ...
 
-    def last(self) -> tuple[int, bytes]:
+    def get_last(self) -> tuple[int, bytes]:
         """Return the position and hash of the last event, or 0 and empty bytes if the store is empty."""
         ...
 
-    def since(self, position: int) -> dict[PeerId, int]:
+    def get_first_seqs_after(self, position: int) -> dict[PeerId, int]:
         """Return each author's lowest sequence number among the events stored after `position`."""
         ...
 
@@ -82,40 +82,40 @@ class Store(Protocol):
         ...
 
     @property
-    def aside(self) -> Headers:
+    def staged(self) -> EventReader:
         """A reader for the staged events. It remains valid for the lifetime of the store."""
         ...
 
-    def set_aside(self, events: Sequence[Event]) -> None:
+    def stage(self, events: Sequence[Event]) -> None:
         """Add events to the staging area, in the given order. Their ancestors may have been pruned."""
         ...
 
-    def drop_aside(self) -> None:
+    def discard_staged(self) -> None:
         """Delete all staged events."""
         ...
 
-    def swap_aside(self, checkpoints: Sequence[Cid], excerpt: Excerpt | None = None) -> None:
+    def promote_staged(self, checkpoints: Sequence[Cid], excerpt: PartialSnapshot | None = None) -> None:
         """Atomically replace all events with the staged ones.
 
         Also record the pruning checkpoints of the new log and, if it is a partial snapshot, its descriptor.
         """
         ...
 
-    def excerpt(self) -> Excerpt | None:
+    def get_partial_snapshot(self) -> PartialSnapshot | None:
         """Return the descriptor of the stored partial snapshot, or None if the store holds a full clock."""
         ...
 
-    def forgotten(self) -> tuple[Event, ...]:
+    def get_checkpoints(self) -> tuple[Event, ...]:
         """Return the checkpoint events under which events were pruned."""
         ...
 
-    def forget(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
+    def prune(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
         """Delete each author's events up to a sequence number, except those that `lasts` accepts. Yield small
         batches.
         """
         ...
 
-    def give_back(self) -> bool:
+    def reclaim_space(self) -> bool:
         """Return some of the space of deleted events to the file system. Return whether more remains."""
         ...
 
@@ -123,11 +123,11 @@ class Store(Protocol):
         """Return descriptions of any corruption in the database file, or nothing if it is intact."""
         ...
 
-    def note(self, key: str, value: str) -> None:
+    def set_metadata(self, key: str, value: str) -> None:
         """Store a small local value that persists across restarts."""
         ...
 
-    def noted(self, key: str) -> str | None:
+    def get_metadata(self, key: str) -> str | None:
         """Return a value stored by `set_metadata`, or None."""
         ...
 

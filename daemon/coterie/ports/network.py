@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from coterie_protocols.stimuli import Stimulus
 
 
-Kind = Literal["member", "neighbour"]
+PeerKind = Literal["member", "neighbour"]
 """A "neighbour" is a non-member that has provided a service, such as a relay or a bootstrap node."""
 
-Source = Literal["given", "told", "found"]
+AddressSource = Literal["given", "told", "found"]
 """Where an address came from.
 
 "given": the user, through an invitation or the settings.
@@ -31,7 +31,7 @@ class KnownAddress:
     """A peer's multiaddr without the trailing /p2p part. `failures` counts the failures since the last success."""
 
     address: str
-    source: Source = "told"
+    source: AddressSource = "told"
     worked_ms: int = 0
     """The time of the last successful connection to this address, or 0 if there was none."""
     failures: int = 0
@@ -44,7 +44,7 @@ class KnownPeer:
     """A peer and its addresses. `record` is its latest signed peer record as received, or empty if there is none."""
 
     peer: PeerId
-    kind: Kind = "member"
+    kind: PeerKind = "member"
     seen_ms: int = 0
     """The time at which the peer was last connected, or 0 if it never was."""
     addresses: tuple[KnownAddress, ...] = field(default=())
@@ -54,11 +54,11 @@ class KnownPeer:
 class PeerStore(Protocol):
     """Persistent storage for the address book. As with `Store`, any method may raise `StoreFailed`."""
 
-    def keep_peers(self, updated: Sequence[KnownPeer], deleted: Sequence[PeerId] = ()) -> None:
+    def save_peers(self, updated: Sequence[KnownPeer], deleted: Sequence[PeerId] = ()) -> None:
         """Replace the entries of some peers and delete those of others, in one transaction with one disk sync."""
         ...
 
-    def known_peers(self) -> tuple[KnownPeer, ...]:
+    def load_peers(self) -> tuple[KnownPeer, ...]:
         """Return all stored peers, in no particular order."""
         ...
 
@@ -98,7 +98,7 @@ class Network(Protocol):
         """Queue one frame without blocking. Return False if the peer is not connected or its queue is full."""
         ...
 
-    async def send_on_each(self, peer: PeerId, data: bytes) -> None:
+    async def send_on_all_connections(self, peer: PeerId, data: bytes) -> None:
         """Send one frame on every connection to `peer` if there are several, since they may lead to different
         machines.
         """
@@ -114,7 +114,7 @@ class Network(Protocol):
         """
         ...
 
-    def remember(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
+    def keep_connected(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
         """Stay connected to `peer`, also across restarts, redialing with backoff and jitter.
 
         `addresses` replaces the previous addresses. `record` is the signed peer record that lists them, if any.
@@ -143,7 +143,7 @@ class Download:
     chunks: AsyncIterator[bytes]
 
 
-class Exchange(Protocol):
+class FileDownloader(Protocol):
     """A downloader of files from IPFS nodes, whether or not they are members."""
 
     def download(self, cid: Cid, source: str) -> AbstractAsyncContextManager[Download]:

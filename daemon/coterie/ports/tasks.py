@@ -18,31 +18,31 @@ if TYPE_CHECKING:
 class ArtifactStore(Protocol):
     """The artifacts and caches that one attempt can see. All of them are blobs."""
 
-    def artifacts(self) -> tuple[Artifact, ...]:
+    def list_artifacts(self) -> tuple[Artifact, ...]:
         """Return the run's artifacts: those of finished jobs and those added by this attempt."""
         ...
 
-    def artifacts_of(self, run: str) -> tuple[Artifact, ...]:
+    def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
         """Return the artifacts of another run, or nothing if the run is unknown."""
         ...
 
-    def is_taken(self, name: str) -> bool:
+    def has_artifact(self, name: str) -> bool:
         """Return whether the run has an artifact with this name, which may be overwritten only on request."""
         ...
 
-    def keep_artifact(self, artifact: Artifact) -> None:
+    def add_artifact(self, artifact: Artifact) -> None:
         """Add an artifact to the run. Other jobs see it once the attempt has finished."""
         ...
 
-    def drop_artifact(self, name: str) -> None:
+    def delete_artifact(self, name: str) -> None:
         """Delete an artifact from the run, if it exists."""
         ...
 
-    def caches(self) -> Iterable[Cache]:
+    def list_caches(self) -> Iterable[Cache]:
         """Return all caches in the coterie, newest first."""
         ...
 
-    def keep_cache(self, cache: Cache) -> None:
+    def add_cache(self, cache: Cache) -> None:
         """Add a cache unless one has the same key, version and scope. Other jobs see it once the attempt has
         finished.
         """
@@ -52,7 +52,7 @@ class ArtifactStore(Protocol):
         """Store a file durably, using constant memory, and return its CID."""
         ...
 
-    async def bring(self, blob: Cid) -> Path:
+    async def fetch(self, blob: Cid) -> Path:
         """Return the local path of a blob, fetching it if needed. Raise UserError if no peer has it."""
         ...
 
@@ -60,7 +60,7 @@ class ArtifactStore(Protocol):
 class LogWriter(Protocol):
     """A line-oriented writer for an attempt's output."""
 
-    def line(self, text: str) -> None:
+    def handle_line(self, text: str) -> None:
         """Append a line with the current time. Secrets must already be masked."""
         ...
 
@@ -104,7 +104,7 @@ class Logs(Protocol):
         """Create a log. It is closed, and can no longer grow, when the context exits."""
         ...
 
-    def finished(self, run: RunId, task: str, attempt: int) -> Path | None:
+    def find_finished(self, run: RunId, task: str, attempt: int) -> Path | None:
         """Return the file of a closed log, or None."""
         ...
 

@@ -7,11 +7,11 @@ from typing import Final, NamedTuple, Protocol
 import structlog
 import trio
 
-from coterie.ports.blobs import KeptBlob
+from coterie.ports.blobs import StoredBlob
 from coterie.ports.events import Store
-from coterie.retention.choosing import Limits
-from coterie.retention.needed import needed_blobs
-from coterie.sandbox.processes.limits import size_text
+from coterie.retention.eviction import RetentionLimits
+from coterie.retention.gc_roots import find_required_blobs
+from coterie.sandbox.processes.limits import format_binary_size
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica
@@ -19,47 +19,47 @@ from coterie_protocols.replica.replica import Replica
 REMEDY: Final = (
     "run `coterie disk free` to apply the retention limits to them, or set `keep: all` to keep everything indefinitely"
 )
-FOUND_RUNS_NOTE: Final = "found-runs"
+LEGACY_RUNS_KEY: Final = "found-runs"
 """The metadata key for runs from before an upgrade. It is RETAIN until the owner opts in to retention, then PRUNE."""
-STAY: Final = "stay"
-GO: Final = "go"
+RETAIN: Final = "stay"
+PRUNE: Final = "go"
 
 log = structlog.get_logger(__name__)
 
 
-class ListedBlobs(Protocol):
+class InventoryBlobs(Protocol):
     """The blob store operations that the inventory needs."""
 
-    def kept(self) -> list[KeptBlob]:
+    def list_blobs(self) -> list[StoredBlob]:
         """Return all stored blobs. Thread-safe."""
         ...
 
-    def give(self, cids: Iterable[Cid]) -> None:
+    def pin(self, cids: Iterable[Cid]) -> None:
         """Mark blobs as added by the owner of this machine, which exempts them from retention."""
         ...
 
-    def given(self) -> frozenset[Cid]:
+    def get_pinned(self) -> frozenset[Cid]:
         """Return the blobs that the owner of this machine added."""
         ...
 
-    def found_until_ms(self) -> int | None:
+    def get_legacy_cutoff_ms(self) -> int | None:
         """Return the legacy cutoff: blobs last used before it are retained until the owner opts in to retention.
 
         Return 0 if there are no such blobs, or None before the first scan.
         """
         ...
 
-    def note_found(self, until_ms: int) -> None:
+    def set_legacy_cutoff(self, until_ms: int) -> None:
         """Store the legacy cutoff."""
         ...
 
 
-class BlobsHere(NamedTuple):
+class BlobListing(NamedTuple):
     """The blobs on disk: all `stored` blobs, the `evictable` ones, and the `idle` ones, which may be compressed."""
 
-    kept: list[KeptBlob]
-    free: list[KeptBlob]
-    idle: list[KeptBlob]
+    stored: list[StoredBlob]
+    evictable: list[StoredBlob]
+    idle: list[StoredBlob]
 
 
 @dataclass(slots=True)
@@ -72,68 +72,68 @@ class Inventory:
 
     replica: Replica
     store: Store
-    blobs: ListedBlobs
+    blobs: InventoryBlobs
     sources: Callable[[], set[Cid]]
-    limits: Callable[[int], Limits]
+    limits: Callable[[int], RetentionLimits]
     free_bytes: Callable[[], int]
     clock_bytes: Callable[[], int] = lambda: 0
-    has_decided: bool = False
+    is_configured: bool = False
     """Whether the owner configured the limits explicitly. If so, they also apply to data from an earlier release."""
-    kept_bytes: int = 0
+    stored_bytes: int = 0
     """The total size of all blobs at the last scan."""
-    found_bytes: int = 0
+    legacy_bytes: int = 0
     """The size of the data left by an earlier release, which is retained until the owner opts in to retention."""
     started_ms: int = field(default_factory=unix_ms)
 
-    async def look(self) -> BlobsHere:
+    async def scan(self) -> BlobListing:
         """List and classify the stored blobs. May raise UserError."""
-        needed = await needed_blobs(self.replica)
-        stored = await trio.to_thread.run_sync(self.blobs.kept)
-        if self.blobs.found_until_ms() is None:
-            self._note_found(stored)
-        if self.has_decided:
-            self.decide()
-        needed |= self.blobs.given()
+        needed = await find_required_blobs(self.replica)
+        stored = await trio.to_thread.run_sync(self.blobs.list_blobs)
+        if self.blobs.get_legacy_cutoff_ms() is None:
+            self._record_legacy_blobs(stored)
+        if self.is_configured:
+            self.release_legacy_data()
+        needed |= self.blobs.get_pinned()
         sources, idle = self.sources(), [blob for blob in stored if blob.cid not in needed]
         evictable = [blob for blob in idle if blob.cid not in sources]
-        self.kept_bytes = sum(blob.bytes for blob in stored)
-        legacy_cutoff_ms = self.found_ms()
-        runs_bytes = self.clock_bytes() if self.store.noted(FOUND_RUNS_NOTE) == STAY else 0
-        self.found_bytes = runs_bytes + sum(blob.bytes for blob in evictable if blob.used_ms < legacy_cutoff_ms)
-        return BlobsHere(stored, evictable, idle)
+        self.stored_bytes = sum(blob.bytes for blob in stored)
+        legacy_cutoff_ms = self.get_legacy_cutoff_ms()
+        runs_bytes = self.clock_bytes() if self.store.get_metadata(LEGACY_RUNS_KEY) == RETAIN else 0
+        self.legacy_bytes = runs_bytes + sum(blob.bytes for blob in evictable if blob.used_ms < legacy_cutoff_ms)
+        return BlobListing(stored, evictable, idle)
 
-    def limits_for(self, evictable: Iterable[KeptBlob]) -> Limits:
+    def compute_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
         """Return the retention limits, counting the space used by evictable blobs as available."""
         return self.limits(self.free_bytes() + sum(blob.bytes for blob in evictable))
 
-    def caches(self) -> set[Cid]:
+    def get_cache_blobs(self) -> set[Cid]:
         """Return the blobs that are used only as caches."""
         return {cache.blob for cache in self.replica.coterie.removable_caches}
 
-    def found_ms(self) -> int:
+    def get_legacy_cutoff_ms(self) -> int:
         """Return the time before which unused files are retained until the owner opts in to retention."""
-        return self.blobs.found_until_ms() or 0
+        return self.blobs.get_legacy_cutoff_ms() or 0
 
-    def decide(self) -> None:
+    def release_legacy_data(self) -> None:
         """Apply the normal retention limits to the data left by an earlier release."""
-        if self.blobs.found_until_ms() != 0:
-            self.blobs.note_found(0)
-        self.store.note(FOUND_RUNS_NOTE, GO)  # Takes effect at the next startup.
-        self.found_bytes = 0
+        if self.blobs.get_legacy_cutoff_ms() != 0:
+            self.blobs.set_legacy_cutoff(0)
+        self.store.set_metadata(LEGACY_RUNS_KEY, PRUNE)  # Takes effect at the next startup.
+        self.legacy_bytes = 0
 
-    def _note_found(self, stored: Iterable[KeptBlob]) -> None:
+    def _record_legacy_blobs(self, stored: Iterable[StoredBlob]) -> None:
         """Record the blobs left by an earlier release, before anything is evicted.
 
         Legacy blobs that nothing references are treated as added by the owner.
         """
         legacy = [blob for blob in stored if blob.used_ms < self.started_ms]
-        in_use = self.caches() | self.sources()
-        self.blobs.give(
+        in_use = self.get_cache_blobs() | self.sources()
+        self.blobs.pin(
             blob.cid for blob in legacy if blob.cid not in in_use and not self.replica.coterie.references(blob.cid)
         )
-        self.blobs.note_found(self.started_ms if legacy else 0)
-        if legacy and not self.has_decided:
-            size = size_text(sum(blob.bytes for blob in legacy))
+        self.blobs.set_legacy_cutoff(self.started_ms if legacy else 0)
+        if legacy and not self.is_configured:
+            size = format_binary_size(sum(blob.bytes for blob in legacy))
             log.warning(
                 "files from an earlier release are exempt from retention until you opt in", size=size, remedy=REMEDY
             )

@@ -12,22 +12,22 @@ from typing import Final
 from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionFailed
-from coterie_protocols.clock.kept_files import Cache
+from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
-from coterie_protocols.workflow.known_contexts import FOLDER, ORIGIN, git_of
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY, merge_git_metadata
 
 KEYS_MAX: Final = 10
 KEY_CHARS_MAX: Final = 512
 SCOPE_CHARS_MAX: Final = 256
-_WAYS: Final = {"zstd": "zstd-without-long", "gzip": "gzip"}
+_COMPRESSION_METHODS: Final = {"zstd": "zstd-without-long", "gzip": "gzip"}
 _SALT: Final = "1.0"
 
 
-def cache_version(paths: Sequence[str], compression: str) -> str:
+def compute_cache_version(paths: Sequence[str], compression: str) -> str:
     """Compute the cache version as the toolkit does, so that caches with other paths or compression do not match."""
-    return hashlib.sha256("|".join((*paths, _WAYS[compression], _SALT)).encode()).hexdigest()
+    return hashlib.sha256("|".join((*paths, _COMPRESSION_METHODS[compression], _SALT)).encode()).hexdigest()
 
 
 def check_keys(keys: Sequence[str]) -> None:
@@ -41,7 +41,9 @@ def check_keys(keys: Sequence[str]) -> None:
             raise ActionFailed(f"Key Validation Error: {key} cannot contain commas.")
 
 
-def matches(caches: Iterable[Cache], keys: Sequence[str], version: str, scopes: Sequence[str]) -> Iterator[Cache]:
+def find_matching_caches(
+    caches: Iterable[Cache], keys: Sequence[str], version: str, scopes: Sequence[str]
+) -> Iterator[Cache]:
     """Yield the matching caches, best first. `caches` must be ordered newest first.
 
     Scopes are searched in order. Within a scope, each key is tried as an exact match and then as a prefix.
@@ -54,44 +56,44 @@ def matches(caches: Iterable[Cache], keys: Sequence[str], version: str, scopes: 
             yield from (cache for cache in in_scope if cache.key.startswith(key) and cache.key != key)
 
 
-async def is_kept(store: ArtifactStore, target: Cache) -> bool:
+async def is_cache_available(store: ArtifactStore, target: Cache) -> bool:
     """Return whether any member still has a cache with this key, version and scope, and fetch it if so."""
-    for cache in tuple(store.caches()):
-        if same_cache(cache, target):
+    for cache in tuple(store.list_caches()):
+        if is_same_cache(cache, target):
             try:
-                await store.bring(cache.blob)
+                await store.fetch(cache.blob)
             except UserError:
                 continue
             return True
     return False
 
 
-def scopes_of(submission: Submission) -> tuple[str, ...]:
+def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
     """Return the cache scopes that a run may read, all within its repository.
 
     These are the run's ref, which is also where it saves, then the base branch, then the default branch. The event
     payload determines the repository, because a fork's branch may have the same name as an upstream branch.
     """
-    git = git_of(submission.event, submission.payload, submission.git)
+    git = merge_git_metadata(submission.event, submission.payload, submission.git)
     branches = [git.get(name, "") for name in ("base_ref", "default_branch")]
     refs = (git.get("ref", ""), *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
-    return tuple(dict.fromkeys(_scope(_repository(git), ref) for ref in refs))
+    return tuple(dict.fromkeys(_format_scope(_identify_repository(git), ref) for ref in refs))
 
 
-def _repository(git: Mapping[str, str]) -> str:
+def _identify_repository(git: Mapping[str, str]) -> str:
     """Return the repository that the run belongs to. The source tree may come from a fork on the same host."""
-    origin, name = git.get(ORIGIN, ""), git.get("repository", "").lower()
+    origin, name = git.get(ORIGIN_KEY, ""), git.get("repository", "").lower()
     if origin.endswith(f"/{name}"):
         return origin
-    return f"{origin.partition('/')[0] or git.get(FOLDER, '')}/{name}"
+    return f"{origin.partition('/')[0] or git.get(DIRECTORY_KEY, '')}/{name}"
 
 
-def _scope(repository: str, ref: str) -> str:
+def _format_scope(repository: str, ref: str) -> str:
     scope = f"{repository}@{ref}"
     return scope if len(scope) <= SCOPE_CHARS_MAX else hashlib.sha256(scope.encode()).hexdigest()
 
 
-def same_cache(first: Cache, second: Cache) -> bool:
+def is_same_cache(first: Cache, second: Cache) -> bool:
     """Return whether both caches have the same key, version and scope. Content is not compared: the first one wins."""
     return (first.key, first.version, first.scope) == (second.key, second.version, second.scope)
 
@@ -101,9 +103,9 @@ def mark_used(blob: Path) -> None:
     os.utime(blob)
 
 
-def make_room(blobs: Blobs, caches: Iterable[Cache], bytes_max: int) -> frozenset[Cid]:
+def evict_caches(blobs: Blobs, caches: Iterable[Cache], bytes_max: int) -> frozenset[Cid]:
     """Remove the least recently used cache blobs until the total is at most `bytes_max`. Return the removed CIDs."""
-    local_blobs = {cache.blob: blobs.path(cache.blob).stat() for cache in caches if blobs.has(cache.blob)}
+    local_blobs = {cache.blob: blobs.get_path(cache.blob).stat() for cache in caches if blobs.has(cache.blob)}
     total = sum(status.st_size for status in local_blobs.values())
     removed: set[Cid] = set()
     for blob, status in sorted(local_blobs.items(), key=lambda item: item[1].st_mtime_ns):

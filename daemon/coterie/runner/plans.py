@@ -14,47 +14,47 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.sealing import NotSealedForUs, open_sealed_untrusted
-from coterie_protocols.workflow.task_specs import run_facts
+from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted
+from coterie_protocols.workflow.task_specs import build_run_facts
 
-KEPT_MAX: Final = 16
-KEPT_BYTES_MAX: Final = 4 * 1024 * 1024
+CACHED_MAX: Final = 16
+CACHED_BYTES_MAX: Final = 4 * 1024 * 1024
 """The maximum total serialized size of the cached plans. They take several times as much memory."""
 
 
 @dataclass(slots=True)
-class KnownPlan:
+class CachedPlan:
     """A plan and the memoized facts about its run, by placement."""
 
     submission: Submission
     size: int
     _facts: dict[Placement, RunFacts] = field(default_factory=dict[Placement, RunFacts])
 
-    def facts(self, placement: Placement) -> RunFacts:
+    def get_facts(self, placement: Placement) -> RunFacts:
         """Return the facts that this machine's policy is evaluated against."""
         if placement not in self._facts:
-            self._facts[placement] = run_facts(self.submission, placement)
+            self._facts[placement] = build_run_facts(self.submission, placement)
         return self._facts[placement]
 
 
-class Plans:
+class RunPlanCache:
     """Reads plans from `blobs` and caches the most recently used ones."""
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
-        self._kept = BoundedCache[Cid, KnownPlan](KEPT_MAX, max_weight=KEPT_BYTES_MAX)
+        self._cache = BoundedCache[Cid, CachedPlan](CACHED_MAX, max_weight=CACHED_BYTES_MAX)
 
-    def read(self, cid: Cid) -> KnownPlan:
+    def read(self, cid: Cid) -> CachedPlan:
         """Return the plan in a local blob. Raise BadMessage if it is invalid."""
-        plan = self._kept.get(cid)
+        plan = self._cache.get(cid)
         if plan is None:
-            data = self._blobs.content(cid)
-            plan = KnownPlan(decode_submission_untrusted(data), len(data))
-            self._kept.put(cid, plan, plan.size)
+            data = self._blobs.read_bytes(cid)
+            plan = CachedPlan(decode_submission_untrusted(data), len(data))
+            self._cache.put(cid, plan, plan.size)
         return plan
 
 
-def open_values(submission: Submission, submitter: PeerId, key: SigningKey | None) -> RunValues:
+def decrypt_run_values(submission: Submission, submitter: PeerId, key: SigningKey | None) -> RunValues:
     """Return the run's variables and its secrets, decrypted with `key`.
 
     Raise BadMessage if the secrets are malformed, or NotSealedForUs if they were encrypted for another key.
@@ -62,5 +62,5 @@ def open_values(submission: Submission, submitter: PeerId, key: SigningKey | Non
     if not submission.secrets:
         return RunValues(variables=submission.variables)
     if key is None:
-        raise NotSealedForUs("cannot decrypt the run's secrets: no key is available on this machine")
+        raise NotARecipient("cannot decrypt the run's secrets: no key is available on this machine")
     return RunValues(open_sealed_untrusted(submission.secrets, submitter, key), submission.variables)

@@ -9,32 +9,32 @@ from typing import assert_never
 from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.containers.engine import Engine, NoEngine
-from coterie.runner.jobs.contexts import JobAttempt, needs_context
+from coterie.runner.jobs.contexts import JobAttempt, build_needs_context
 from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, skipped
-from coterie.runner.output.logs import JobLog
-from coterie.runner.output.step_records import StepEnd, StepRecords
-from coterie.runner.plans import KnownPlan, Plans, open_values
+from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, evaluate_job_condition
+from coterie.runner.output.logs import PrefixedJobLog
+from coterie.runner.output.step_records import StepRecords, StepResult
+from coterie.runner.plans import CachedPlan, RunPlanCache, decrypt_run_values
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
-from coterie.runner.runs.workflow_run import RunWork, WorkflowRun
+from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
 from coterie.sandbox.isolation.isolation import Isolation
 from coterie.sandbox.processes.tracking import kill_orphans
-from coterie.system.blame import user_error_in
-from coterie.system.disk import DiskFailed, disk_errors
+from coterie.system.disk import DiskFailed, translate_disk_errors
+from coterie.system.exception_groups import find_user_error
 from coterie_protocols.clock.ops import OUTPUTS_MAX, TASKS_MAX, JobReport, Status
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.policy import NotServed, TaskFacts, refusal
-from coterie_protocols.scheduling.long_outputs import shortened, with_long_outputs
+from coterie_protocols.policy import DeniedByPolicy, TaskFacts, find_policy_violation
+from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, split_outputs
 from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_untrusted
-from coterie_protocols.scheduling.task_facts import tags_of
+from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.calls import declared_outputs
+from coterie_protocols.workflow.calls import get_declared_outputs
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.model import Expr, PlannedJob
-from coterie_protocols.workflow.task_specs import stand_in_id, task_spec
+from coterie_protocols.workflow.task_specs import build_task_spec, format_placeholder_id
 
 
 class LocalRunner:
@@ -50,7 +50,7 @@ class LocalRunner:
     ) -> None:
         self._work_dir = work_dir
         self._blobs = blobs
-        self._plans = Plans(blobs)
+        self._plans = RunPlanCache(blobs)
         self._jobs = JobRunner(work_dir, settings)
         self._wall_ms = wall_ms
         self._key = key
@@ -61,9 +61,9 @@ class LocalRunner:
 
         Entering it raises IsolationFailed if the required isolation is unavailable.
         """
-        return self._jobs.ready()
+        return self._jobs.prepare()
 
-    async def engine(self) -> Engine | None:
+    async def find_engine(self) -> Engine | None:
         """Return this machine's container engine, or None if there is none."""
         try:
             return await self._jobs.engines.find()
@@ -75,7 +75,7 @@ class LocalRunner:
 
         Return the number of processes that were killed.
         """
-        with disk_errors(self._work_dir):
+        with translate_disk_errors(self._work_dir):
             self._work_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         killed = await kill_orphans(self._jobs.tracking)
         await self._jobs.clean()
@@ -93,39 +93,39 @@ class LocalRunner:
         started_ms = self._wall_ms()
         try:
             plan = self._plans.read(task.plan)
-            workflow = WorkflowInstance(plan.submission, self._values_for(task, plan))
+            workflow = WorkflowInstance(plan.submission, self._load_values(task, plan))
         except BadMessage as error:
             result = TaskResult("failure", reason=f"cannot read the plan: {error}")
         else:
-            observer = _TaskFollower(log, report, self._wall_ms, alone=task.placement == "job")
+            observer = _TaskObserver(log, report, self._wall_ms, is_single_job=task.placement == "job")
             match task.placement:
                 case "job":
-                    result = await self._run_one(task, workflow, observer, store)
+                    result = await self._run_job(task, workflow, observer, store)
                 case "run":
-                    result = await self._run_all(task, workflow, observer, store)
+                    result = await self._run_workflow(task, workflow, observer, store)
                 case _:
                     assert_never(task.placement)
-            result = replace(result, steps=self._keep(observer.records, log))
+            result = replace(result, steps=self._store_records(observer.records, log))
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
 
-    def _values_for(self, task: StartTask, plan: KnownPlan) -> RunValues:
+    def _load_values(self, task: StartTask, plan: CachedPlan) -> RunValues:
         """Check the policy and return the task's secrets and variables. A gate task skips the policy and the
         secrets.
         """
         if task.gate:
             return RunValues(variables=plan.submission.variables)
-        self._require_served(task, plan)
-        return open_values(plan.submission, task.submitter, self._key)
+        self._enforce_policy(task, plan)
+        return decrypt_run_values(plan.submission, task.submitter, self._key)
 
-    def _require_served(self, task: StartTask, plan: KnownPlan) -> None:
+    def _enforce_policy(self, task: StartTask, plan: CachedPlan) -> None:
         """Check the policy against the plan, and raise NotServed if it denies the task.
 
         The claim relied on facts that the submitter declared. The submitter is not rechecked, because the clock proves
         its identity.
         """
-        plan_facts = plan.facts(task.placement)
+        plan_facts = plan.get_facts(task.placement)
         actions = (plan_facts.actions or {}).get(task.job, ())
-        tags = tags_of(plan_facts, task.job)
+        tags = get_job_tags(plan_facts, task.job)
         facts = TaskFacts(
             (),
             plan.submission.event,
@@ -136,25 +136,29 @@ class LocalRunner:
             steps=False,
             tags=tags,
         )
-        if reason := refusal(self._jobs.settings.policy, facts):
-            raise NotServed(reason)
+        if reason := find_policy_violation(self._jobs.settings.policy, facts):
+            raise DeniedByPolicy(reason)
 
-    async def _run_one(
-        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskFollower", store: ArtifactStore
+    async def _run_job(
+        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskObserver", store: ArtifactStore
     ) -> TaskResult:
         """Run a single job. The task supplies the results of the run's other jobs."""
         planned = workflow.planned.get(task.job)
         if planned is None:
             return TaskResult("failure", reason=f"the plan has no job {task.job!r}")
-        needs = {need: with_long_outputs(result, self._steps_in) for need, result in task.needs.items()}
-        task = replace(task, needs={need: _in_order(workflow, need, result) for need, result in needs.items()})
-        workflow.leave_only(task.job, task.needs, task.ancestors)
-        if represented := _jobs_of(task, planned):
+        needs = {need: resolve_long_outputs(result, self._read_step_records) for need, result in task.needs.items()}
+        task = replace(task, needs={need: _order_outputs(workflow, need, result) for need, result in needs.items()})
+        workflow.restrict_to_job(task.job, task.needs, task.ancestors)
+        if represented := _select_represented_jobs(task, planned):
             return self._expand(task, workflow, represented, observer)
-        request = RunWork(
-            JobAttempt.of(task), workflow, self._source(task), store, chosen=lambda job: job.id == task.task
+        request = RunExecutionRequest(
+            JobAttempt.from_task(task),
+            workflow,
+            self._get_source_path(task),
+            store,
+            is_selected=lambda job: job.id == task.task,
         )
-        await self._follow(request, observer)
+        await self._execute(request, observer)
         [job] = workflow.jobs
         status, reason = job.outcome.status, job.outcome.reason
         if job.outcome.tolerated and isinstance(job.planned.continue_on_error, Expr):
@@ -164,45 +168,51 @@ class LocalRunner:
             problem = (
                 f"the job has {len(job.outcome.outputs)} outputs; at most {OUTPUTS_MAX} can be passed to other machines"
             )
-            observer.say(f"##[error]{problem}")
-            return TaskResult("failure", reason=problem, jobs=observer.told())
-        outputs, observer.records.long_outputs[job.id] = shortened(job.outcome.outputs)
-        return TaskResult(status, outputs, reason=reason, jobs=observer.told())
+            observer.write_line(f"##[error]{problem}")
+            return TaskResult("failure", reason=problem, jobs=observer.get_reports())
+        outputs, observer.records.long_outputs[job.id] = split_outputs(job.outcome.outputs)
+        return TaskResult(status, outputs, reason=reason, jobs=observer.get_reports())
 
     def _expand(
-        self, task: StartTask, workflow: WorkflowInstance, planned: Sequence[PlannedJob], observer: "_TaskFollower"
+        self, task: StartTask, workflow: WorkflowInstance, planned: Sequence[PlannedJob], observer: "_TaskObserver"
     ) -> TaskResult:
         """Expand a deferred task's matrix. The result holds the matrix jobs that replace it, or why there are none."""
         placeholder, matrix_jobs = planned[0], tuple(planned)
-        outcome = skipped(self._jobs.setting(JobAttempt.of(task), workflow.submission), placeholder)
+        outcome = evaluate_job_condition(
+            self._jobs.build_config(JobAttempt.from_task(task), workflow.submission), placeholder
+        )
         if outcome is None:
             try:
                 if placeholder.deferred:
-                    matrix_jobs = expand_job(workflow.submission, placeholder.job, needs_context(task.needs))
+                    matrix_jobs = expand_job(workflow.submission, placeholder.job, build_needs_context(task.needs))
             except UserError as error:
                 outcome = JobOutcome("failure", error.message)
             else:
                 names = ", ".join(matrix_job.id for matrix_job in matrix_jobs)
-                observer.say(
+                observer.write_line(
                     f"{names}: waiting for approval" if task.gate else f"{placeholder.job} expanded to {names}"
                 )
-                return TaskResult("success", cells=tuple(task_spec(matrix_job) for matrix_job in matrix_jobs))
-        observer.say(f"{outcome.status}: {outcome.reason}")
+                return TaskResult(
+                    "success", combinations=tuple(build_task_spec(matrix_job) for matrix_job in matrix_jobs)
+                )
+        observer.write_line(f"{outcome.status}: {outcome.reason}")
         return TaskResult(outcome.status, reason=outcome.reason)
 
-    async def _run_all(
-        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskFollower", store: ArtifactStore
+    async def _run_workflow(
+        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskObserver", store: ArtifactStore
     ) -> TaskResult:
-        run = await self._follow(RunWork(JobAttempt.of(task), workflow, self._source(task), store), observer)
-        status = run.machine.status()
-        return TaskResult(status, reason=observer.reason(status), jobs=observer.told())
+        run = await self._execute(
+            RunExecutionRequest(JobAttempt.from_task(task), workflow, self._get_source_path(task), store), observer
+        )
+        status = run.machine.get_status()
+        return TaskResult(status, reason=observer.get_reason(status), jobs=observer.get_reports())
 
-    async def _follow(self, request: RunWork, observer: "_TaskFollower") -> WorkflowRun:
+    async def _execute(self, request: RunExecutionRequest, observer: "_TaskObserver") -> WorkflowRun:
         run = self._running[request.task.claim] = WorkflowRun(request, self._jobs, observer)
         try:
             await run.run()
         except BaseExceptionGroup as group:
-            raise user_error_in(group) or group from None
+            raise find_user_error(group) or group from None
         finally:
             del self._running[request.task.claim]
         return run
@@ -217,102 +227,104 @@ class LocalRunner:
             run.cancel(reason)
         return run is not None
 
-    def _keep(self, records: StepRecords, log: LogWriter) -> Cid | None:
+    def _store_records(self, records: StepRecords, log: LogWriter) -> Cid | None:
         """Store the step records and return their CID. A full disk does not change the task's result."""
-        document = records.document()
+        document = records.serialize()
         try:
             return None if document is None else self._blobs.put(document)
         except DiskFailed as error:
             if any(records.long_outputs.values()):
                 raise  # dependent jobs need these outputs
-            log.line(f"##[warning]cannot store the step results: {error.message}")
+            log.handle_line(f"##[warning]cannot store the step results: {error.message}")
             return None
 
-    def _steps_in(self, blob: Cid) -> tuple[JobSteps, ...]:
+    def _read_step_records(self, blob: Cid) -> tuple[JobSteps, ...]:
         """Return the step records in another peer's blob, or no records if the blob is invalid."""
         try:
-            return decode_steps_untrusted(self._blobs.content(blob))
+            return decode_steps_untrusted(self._blobs.read_bytes(blob))
         except BadMessage:
             return ()
 
-    def _source(self, task: StartTask) -> Path | None:
-        return None if task.source is None else self._blobs.path(task.source)
+    def _get_source_path(self, task: StartTask) -> Path | None:
+        return None if task.source is None else self._blobs.get_path(task.source)
 
 
-class _TaskFollower:
+class _TaskObserver:
     """Reports a run's progress to the daemon (`workflow_run.RunObserver`).
 
     If the task has several jobs, each log line is prefixed with its job.
     """
 
-    def __init__(self, log: LogWriter, report: Callable[[str], None], wall_ms: Callable[[], int], alone: bool) -> None:
+    def __init__(
+        self, log: LogWriter, report: Callable[[str], None], wall_ms: Callable[[], int], is_single_job: bool
+    ) -> None:
         self.reports: list[JobReport] = []
         self.records = StepRecords(wall_ms)
         self._log = log
         self._report = report
         self._wall_ms = wall_ms
-        self._alone = alone
-        self._began_ms: dict[str, int] = {}
-        self._blamed: dict[Status, str] = {}
+        self._is_single_job = is_single_job
+        self._started_ms: dict[str, int] = {}
+        self._first_reasons: dict[Status, str] = {}
 
-    def say(self, text: str) -> None:
+    def write_line(self, text: str) -> None:
         """Write a line to the task's log."""
-        self._log.line(text)
+        self._log.handle_line(text)
 
-    def log(self, job: MatrixJob) -> LogWriter:
+    def open_log(self, job: MatrixJob) -> LogWriter:
         """Return the writer through which `job` writes to the task's log."""
-        return self._log if self._is_task(job) else JobLog(self._log, job.id)
+        return self._log if self._is_task(job) else PrefixedJobLog(self._log, job.id)
 
-    def began(self, job: MatrixJob) -> None:
+    def on_job_started(self, job: MatrixJob) -> None:
         """Record the job's start time."""
-        self._began_ms[job.id] = self._wall_ms()
+        self._started_ms[job.id] = self._wall_ms()
         if not self._is_task(job):
             self._report(job.id)
 
-    def step_began(self, job: MatrixJob, title: str, depth: int) -> None:
+    def on_step_started(self, job: MatrixJob, title: str, depth: int) -> None:
         """Report the top-level steps of a single-job task."""
         if self._is_task(job) and not depth:
             self._report(title)
 
-    def step_ended(self, job: MatrixJob, result: StepEnd) -> None:
-        self.records.take(job.id, result)
+    def on_step_finished(self, job: MatrixJob, result: StepResult) -> None:
+        self.records.record(job.id, result)
 
-    def settled(self, job: MatrixJob) -> None:
+    def on_job_finished(self, job: MatrixJob) -> None:
         """Record the job's outcome for the clock."""
         outcome, now_ms = job.outcome, self._wall_ms()
         if outcome.status == "skipped":
-            self.log(job).line(f"Skipped: {outcome.reason}")
-        elif job.id not in self._began_ms and outcome.reason:
-            self.log(job).line(f"##[error]{outcome.reason}")
+            self.open_log(job).handle_line(f"Skipped: {outcome.reason}")
+        elif job.id not in self._started_ms and outcome.reason:
+            self.open_log(job).handle_line(f"##[error]{outcome.reason}")
         if outcome.status != "success" and not outcome.tolerated:
-            self._blamed.setdefault(outcome.status, f"{job.id}: {outcome.reason}")
+            self._first_reasons.setdefault(outcome.status, f"{job.id}: {outcome.reason}")
         if not self._is_task(job):
-            self.reports.append(JobReport(job.id, outcome.status, self._began_ms.get(job.id, now_ms), now_ms))
+            self.reports.append(JobReport(job.id, outcome.status, self._started_ms.get(job.id, now_ms), now_ms))
 
-    def told(self) -> tuple[JobReport, ...]:
+    def get_reports(self) -> tuple[JobReport, ...]:
         """Return as many job reports as fit in the clock. If there are too many, unsuccessful jobs take priority."""
         if len(self.reports) <= TASKS_MAX:
             return tuple(self.reports)
         return tuple(sorted(self.reports, key=lambda report: report.status in ("success", "skipped"))[:TASKS_MAX])
 
-    def reason(self, status: Status) -> str:
+    def get_reason(self, status: Status) -> str:
         """Return the reason of the first job that finished with `status`."""
-        return self._blamed.get(status, "")
+        return self._first_reasons.get(status, "")
 
     def _is_task(self, job: MatrixJob) -> bool:
-        return self._alone and job.workflow.caller is None
+        return self._is_single_job and job.workflow.caller is None
 
 
-def _jobs_of(task: StartTask, planned: Sequence[PlannedJob]) -> Sequence[PlannedJob]:
+def _select_represented_jobs(task: StartTask, planned: Sequence[PlannedJob]) -> Sequence[PlannedJob]:
     """Return the matrix jobs that a placeholder task represents: all of them, or the one awaiting approval."""
-    if task.task == (planned[0].id if planned[0].deferred else stand_in_id(task.job)):
+    if task.task == (planned[0].id if planned[0].deferred else format_placeholder_id(task.job)):
         return planned
-    return [job for job in planned if task.task == stand_in_id(job.id)]
+    return [job for job in planned if task.task == format_placeholder_id(job.id)]
 
 
-def _in_order(workflow: WorkflowInstance, need: str, result: NeedResult) -> NeedResult:
+def _order_outputs(workflow: WorkflowInstance, need: str, result: NeedResult) -> NeedResult:
     """Restore the declared order of a job's outputs for expressions, since the clock sorts them by name."""
     if len(result.outputs) < 2 or need not in workflow.planned:
         return result
-    names = dict.fromkeys((*declared_outputs(workflow.submission, workflow.planned[need][0]), *result.outputs))
+    names = dict.fromkeys((*get_declared_outputs(workflow.submission, workflow.planned[need][0]), *result.outputs))
     return replace(result, outputs={name: result.outputs[name] for name in names if name in result.outputs})

@@ -9,22 +9,22 @@ from typing import Final
 
 import trio
 
-from coterie.formats.lines import Cutter, LineSplitter
+from coterie.formats.lines import LineSplitter, SplitPolicy
 
-TURN_S_MAX: Final = 0.005
+TIME_SLICE_S: Final = 0.005
 
 
-class Turns:
+class TimeSlicer:
     """A time slice for long-running work. Call `yield_if_due` after each unit of work."""
 
     def __init__(self) -> None:
-        self._ends_at = time.monotonic() + TURN_S_MAX
+        self._ends_at = time.monotonic() + TIME_SLICE_S
 
-    async def share(self) -> None:
+    async def yield_if_due(self) -> None:
         """Let other tasks run if the time slice has expired. This is not a cancellation point."""
         if time.monotonic() >= self._ends_at:
             await trio.lowlevel.cancel_shielded_checkpoint()
-            self._ends_at = time.monotonic() + TURN_S_MAX
+            self._ends_at = time.monotonic() + TIME_SLICE_S
 
 
 LINE_CHARS_MAX: Final = 1024 * 1024
@@ -33,7 +33,7 @@ READ_BYTES: Final = 64 * 1024  # the default pipe capacity
 
 
 @dataclass(frozen=True, slots=True)
-class Listener:
+class OutputListener:
     """The callbacks that receive a command's output.
 
     `on_block` is offered a block of newline-separated lines. If it returns False, they go to `on_line` one by one.
@@ -43,48 +43,48 @@ class Listener:
 
     on_line: Callable[[str], None]
     on_block: Callable[[str], bool] = lambda _: False
-    cutter: Cutter | None = None
-    go_on: Callable[[], bool] = lambda: False
+    split_policy: SplitPolicy | None = None
+    process_pending: Callable[[], bool] = lambda: False
 
 
-class Output:
+class OutputReader:
     """A reader for a command's output pipe. `is_closed` becomes true when all writers have closed the pipe."""
 
-    def __init__(self, descriptor: int, listener: Listener) -> None:
+    def __init__(self, descriptor: int, listener: OutputListener) -> None:
         os.set_blocking(descriptor, False)  # affects only the read end
         self._descriptor = descriptor
         self._listener = listener
-        self._lines = LineSplitter(LINE_CHARS_MAX, listener.cutter)
-        self.is_over = False
+        self._lines = LineSplitter(LINE_CHARS_MAX, listener.split_policy)
+        self.is_closed = False
 
     async def read(self) -> None:
         """Deliver lines until EOF. After a cancellation, it can be called again without losing any line."""
-        while not self.is_over:
+        while not self.is_closed:
             try:
                 data = os.read(self._descriptor, READ_BYTES)
             except BlockingIOError:
                 await trio.lowlevel.wait_readable(self._descriptor)
                 continue
             if data:
-                await self._tell(self._lines.blocks(data))
+                await self._deliver(self._lines.feed_blocks(data))
                 await trio.lowlevel.checkpoint_if_cancelled()
             else:
-                await self._tell(self._lines.end())
+                await self._deliver(self._lines.finish())
                 self.close()
 
-    async def _tell(self, blocks: Iterator[str]) -> None:
-        slicer = Turns()
+    async def _deliver(self, blocks: Iterator[str]) -> None:
+        slicer = TimeSlicer()
         for block in blocks:
             if self._listener.on_block(block):
                 continue
             for line in block.split("\n"):
                 self._listener.on_line(line)
-                await slicer.share()
-                while self._listener.go_on():
-                    await slicer.share()
+                await slicer.yield_if_due()
+                while self._listener.process_pending():
+                    await slicer.yield_if_due()
 
     @asynccontextmanager
-    async def being_read(self) -> AsyncGenerator[None]:
+    async def read_in_background(self) -> AsyncGenerator[None]:
         """Read the output in a background task until the context exits."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.read)
@@ -92,6 +92,6 @@ class Output:
             nursery.cancel_scope.cancel()
 
     def close(self) -> None:
-        if not self.is_over:
-            self.is_over = True
+        if not self.is_closed:
+            self.is_closed = True
             os.close(self._descriptor)

@@ -12,17 +12,17 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from coterie.sandbox.processes.system_calls import detach_mount
-from coterie.sandbox.processes.users import subordinate_ids
+from coterie.sandbox.processes.users import read_subordinate_ids
 
-SMALL: Final = 1000
+SMALL_TREE_ENTRIES: Final = 1000
 """Trees with fewer entries than this are faster to remove in this process than with a subprocess."""
 
-_SOURCES: Final = str(Path(__file__).parents[2])
-_TAKE_BACK: Final = """
+_SOURCE_ROOT: Final = str(Path(__file__).parents[2])
+_RECLAIM_SCRIPT: Final = """
 import sys
 sys.path.insert(0, sys.argv[1])
-from coterie.sandbox.processes.users import take_back
-take_back(sys.argv[2])
+from coterie.sandbox.processes.users import reclaim_ownership
+reclaim_ownership(sys.argv[2])
 """
 
 
@@ -33,9 +33,9 @@ def remove_tree(root: Path) -> None:
     """
     if not os.path.lexists(root):
         return
-    for mount_point in _mounted_below(root):
+    for mount_point in _list_submounts(root):
         detach_mount(mount_point)  # otherwise its content would be deleted
-    if is_small(root):
+    if is_small_tree(root):
         try:
             shutil.rmtree(root)
         except (OSError, RecursionError):
@@ -44,17 +44,17 @@ def remove_tree(root: Path) -> None:
         _remove_by_force(root)
 
 
-def is_small(root: Path) -> bool:
+def is_small_tree(root: Path) -> bool:
     """Return whether the tree has fewer than SMALL_TREE_ENTRIES entries."""
     count, pending = 0, [str(root)]
     while pending:
         try:
             with os.scandir(pending.pop()) as scan:
-                entries = list(islice(scan, SMALL))
+                entries = list(islice(scan, SMALL_TREE_ENTRIES))
         except OSError:
             return False  # unreadable, or the path is too long
         count += len(entries)
-        if count >= SMALL:
+        if count >= SMALL_TREE_ENTRIES:
             return False
         pending += [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     return True
@@ -66,8 +66,8 @@ def _remove_by_force(root: Path) -> None:
         return
     if os.geteuid() == 0:
         _run("chattr", "-R", "-f", "-i", "-a", str(root))
-    elif subordinate_ids():  # the job's other users may own some files
-        _run(sys.executable, "-I", "-S", "-c", _TAKE_BACK, _SOURCES, str(root))
+    elif read_subordinate_ids():  # the job's other users may own some files
+        _run(sys.executable, "-I", "-S", "-c", _RECLAIM_SCRIPT, _SOURCE_ROOT, str(root))
     _run("chmod", "-R", "u+rwX", "--", str(root))
     if error_output := _run("rm", "-rf", "--", str(root)):
         raise OSError(error_output.splitlines()[0])
@@ -79,7 +79,7 @@ def _run(*command: str) -> str:
     return "" if result.returncode == 0 else result.stderr.strip() or f"{command[0]}: exit code {result.returncode}"
 
 
-def _mounted_below(root: Path) -> Iterator[str]:
+def _list_submounts(root: Path) -> Iterator[str]:
     """Yield the mount points under `root`, innermost first. See proc(5)."""
     prefix = os.fsencode(os.path.realpath(root)) + b"/"
     mount_points = [
@@ -92,21 +92,21 @@ def _mounted_below(root: Path) -> Iterator[str]:
     )
 
 
-_FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def place_folder(source: Path, top: Path, names: Sequence[str]) -> bool:
+def move_directory_into(source: Path, top: Path, names: Sequence[str]) -> bool:
     """Move `source` to the path `top`/`names`, creating its parents. Return False if that path already exists.
 
     Raise NotADirectoryError if `top` or a parent under it is a symlink, and FileNotFoundError if `top` is missing. The
     parents of `top` are trusted, because steps cannot modify them. Both paths must be on the same file system.
     """
-    parent_fd = os.open(top, _FOLDER)
+    parent_fd = os.open(top, _DIRECTORY_FLAGS)
     try:
         for name in names[:-1]:
             with suppress(FileExistsError):
                 os.mkdir(name, dir_fd=parent_fd)
-            child_fd = os.open(name, _FOLDER, dir_fd=parent_fd)
+            child_fd = os.open(name, _DIRECTORY_FLAGS, dir_fd=parent_fd)
             os.close(parent_fd)
             parent_fd = child_fd
         try:
@@ -119,7 +119,7 @@ def place_folder(source: Path, top: Path, names: Sequence[str]) -> bool:
         os.close(parent_fd)
 
 
-EVERYWHERE = Path("/")
+FILE_SYSTEM_ROOT = Path("/")
 
 
 def open_guarded(path: Path, inside: Path) -> BinaryIO | None:

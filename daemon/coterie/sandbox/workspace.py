@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
-from coterie.sandbox.untrusted_files import is_small, remove_tree
-from coterie.system.disk import disk_errors
+from coterie.sandbox.untrusted_files import is_small_tree, remove_tree
+from coterie.system.disk import translate_disk_errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,23 +67,23 @@ class Workspaces:
 
     def __init__(self, work_dir: Path) -> None:
         self._work_dir = work_dir
-        self._taken: set[Path] = set()
+        self._in_use: set[Path] = set()
 
     @contextmanager
-    def one(self) -> Generator[Workspace]:
+    def allocate(self) -> Generator[Workspace]:
         """Reserve the first workspace that is not in use and does not exist on disk."""
         candidates = (self._work_dir / str(number) for number in count(1))
-        root = next(candidate for candidate in candidates if candidate not in self._taken and not candidate.exists())
-        self._taken.add(root)
+        root = next(candidate for candidate in candidates if candidate not in self._in_use and not candidate.exists())
+        self._in_use.add(root)
         try:
             yield Workspace(root)
         finally:
-            self._taken.remove(root)
+            self._in_use.remove(root)
 
 
 def make_workspace(workspace: Workspace) -> None:
     """Create the workspace's directories, empty. Raise DiskFailed on failure."""
-    with disk_errors(workspace.root):
+    with translate_disk_errors(workspace.root):
         if workspace.root.exists():
             remove_tree(workspace.root)
         for directory in (
@@ -99,43 +99,43 @@ def make_workspace(workspace: Workspace) -> None:
         workspace.system_temp.chmod(0o1777)
 
 
-_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,100}", re.ASCII)
+_REPOSITORY_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,100}", re.ASCII)
 """The repository names that GitHub allows."""
 
 
-def link_by_name(workspace: Workspace, repository: str) -> None:
+def link_repository_name(workspace: Workspace, repository: str) -> None:
     """Create a symlink so that `../thing` works in the repository ann/thing. GitHub names the workspace after it.
 
     The directory itself cannot have that name, because container actions expect it at /github/workspace. Call this
     after creating all other directories, so that they take precedence over the symlink.
     """
     name = repository.rpartition("/")[2]
-    if _NAME.fullmatch(name) and not os.path.lexists(workspace.root / name):
+    if _REPOSITORY_NAME.fullmatch(name) and not os.path.lexists(workspace.root / name):
         (workspace.root / name).symlink_to(workspace.source.name)
 
 
-REMOVED: Final = "removed"
+TRASH_DIR: Final = "removed"
 
 
-class Removal:
+class WorkspaceCleaner:
     """A remover of workspaces. Large ones are removed in the background, if enabled, so that jobs need not wait.
 
     With `leaves_large`, large workspaces are left in TRASH_DIR for a later process to remove.
     """
 
     def __init__(self, work_dir: Path, leaves_large: bool = False) -> None:
-        self._aside = work_dir / REMOVED
+        self._trash_dir = work_dir / TRASH_DIR
         self._leaves_large = leaves_large
         self._background: trio.Nursery | None = None
 
     @asynccontextmanager
-    async def in_background(self) -> AsyncGenerator[None]:
+    async def run_in_background(self) -> AsyncGenerator[None]:
         """Remove large workspaces in the background while the context is open, starting with those already in the
         trash.
         """
         async with trio.open_nursery() as nursery:
             self._background = nursery
-            for leftover in self._leftovers():
+            for leftover in self._list_trash():
                 nursery.start_soon(_remove_later, leftover)
             try:
                 yield
@@ -143,32 +143,32 @@ class Removal:
                 self._background = None
                 nursery.cancel_scope.cancel()
 
-    def set_aside(self, root: Path) -> Path:
+    def move_to_trash(self, root: Path) -> Path:
         """Move a directory to the trash, freeing its path, and return its new path."""
-        self._aside.mkdir(exist_ok=True, mode=0o700)
-        trash_entry = Path(tempfile.mkdtemp(dir=self._aside))
+        self._trash_dir.mkdir(exist_ok=True, mode=0o700)
+        trash_entry = Path(tempfile.mkdtemp(dir=self._trash_dir))
         return root.rename(trash_entry / root.name)
 
     async def remove_leftover(self, root: Path) -> None:
         """Remove a directory that another process left behind, or move it to the trash if it is large."""
-        if root == self._aside:
+        if root == self._trash_dir:
             return
-        if await trio.to_thread.run_sync(is_small, root):
+        if await trio.to_thread.run_sync(is_small_tree, root):
             await trio.to_thread.run_sync(remove_tree, root)
         else:
-            self.set_aside(root)
+            self.move_to_trash(root)
 
-    def _leftovers(self) -> list[Path]:
-        return list(self._aside.iterdir()) if self._aside.is_dir() else []
+    def _list_trash(self) -> list[Path]:
+        return list(self._trash_dir.iterdir()) if self._trash_dir.is_dir() else []
 
     async def remove(self, workspace: Workspace) -> None:
         """Remove a workspace. The call is shielded from cancellation."""
         with trio.CancelScope(shield=True):
             can_wait = self._leaves_large or self._background is not None
-            if not can_wait or await trio.to_thread.run_sync(is_small, workspace.root):
+            if not can_wait or await trio.to_thread.run_sync(is_small_tree, workspace.root):
                 await trio.to_thread.run_sync(remove_tree, workspace.root)
                 return
-            trash_entry = self.set_aside(workspace.root).parent
+            trash_entry = self.move_to_trash(workspace.root).parent
             if self._background is not None:
                 self._background.start_soon(_remove_later, trash_entry)
 

@@ -7,48 +7,48 @@ from typing import Annotated, Final, cast
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic_settings import NoDecode
 
-from coterie.forge.hosts import read_owner
-from coterie.forge.runners.places import RUNNER_LABEL, RUNNERS_MAX, LentRunners, read_place
-from coterie.settings.settings_fields import AbsolutePath, ListenedPort, Seconds, Whole, map_like
+from coterie.forge.hosts import parse_owner
+from coterie.forge.runners.scopes import RUNNER_LABEL, RUNNERS_MAX, RunnerConfig, parse_scope
+from coterie.settings.settings_fields import AbsolutePath, HostPort, Integer, Seconds, build_map_parser
 from coterie_protocols.errors import UserError
 
 OWNERS_MAX: Final = 64
 
 
-def _owner(text: str) -> str:
+def _validate_owner(text: str) -> str:
     try:
-        read_owner(text, os.environ)
+        parse_owner(text, os.environ)
     except UserError as error:
         raise ValueError(f"{error.message}; {error.hint}") from None
     return text
 
 
-def _as_text(value: object) -> object:
+def _coerce_to_string(value: object) -> object:
     return str(value) if isinstance(value, int) and not isinstance(value, bool) else value
 
 
-def _as_list(value: object) -> object:
+def _coerce_to_list(value: object) -> object:
     return [value] if isinstance(value, str) else value
 
 
-Owners = Annotated[tuple[Annotated[str, AfterValidator(_owner)], ...], BeforeValidator(_as_list)]
+Owners = Annotated[tuple[Annotated[str, AfterValidator(_validate_owner)], ...], BeforeValidator(_coerce_to_list)]
 
 
-def _place(text: str) -> str:
+def _validate_scope(text: str) -> str:
     try:
-        read_place(text, os.environ)
+        parse_scope(text, os.environ)
     except UserError as error:
         raise ValueError(f"{error.message}; {error.hint}") from None
     return text
 
 
-def _as_queues(value: object) -> object:
+def _coerce_to_queues(value: object) -> object:
     """Accept a plain owner name as shorthand for a queue."""
     entries = cast("Sequence[object]", value) if isinstance(value, list | tuple) else [value]
     return [{"owner": entry} if isinstance(entry, str) else entry for entry in entries]
 
 
-class RunnerKeys(BaseModel):
+class RunnerSettings(BaseModel):
     """A job queue for which the coterie provides self-hosted runners.
 
     `owner` is an organization or repository, and `label` is the label that its jobs use in `runs-on`. With `p2p`, up to
@@ -57,18 +57,18 @@ class RunnerKeys(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    owner: Annotated[str, AfterValidator(_place)]
+    owner: Annotated[str, AfterValidator(_validate_scope)]
     label: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")] = RUNNER_LABEL
-    max: Whole = Field(default=RUNNERS_MAX, ge=1, le=RUNNERS_MAX)
+    max: Integer = Field(default=RUNNERS_MAX, ge=1, le=RUNNERS_MAX)
     p2p: bool = True
     allow_public: bool = False
 
-    def lent(self) -> LentRunners:
+    def to_queue_settings(self) -> RunnerConfig:
         """Convert to the runner autoscaler's settings."""
-        return LentRunners(self.owner, self.label, self.max, self.p2p, self.allow_public)
+        return RunnerConfig(self.owner, self.label, self.max, self.p2p, self.allow_public)
 
 
-class GitHubKeys(BaseModel):
+class GitHubConfig(BaseModel):
     """The keys of the `github` setting. Without `owners`, nothing is polled.
 
     `webhook` is a local address that receives signed webhook deliveries, which trigger an early poll. With `report`,
@@ -80,18 +80,20 @@ class GitHubKeys(BaseModel):
 
     owners: Owners = Field(default=(), max_length=OWNERS_MAX)
     interval_s: Seconds = Field(default=60.0, ge=0.1, le=86_400.0)
-    webhook: ListenedPort = ""
+    webhook: HostPort = ""
     report: bool = False
-    app_id: Annotated[str, BeforeValidator(_as_text)] = ""
+    app_id: Annotated[str, BeforeValidator(_coerce_to_string)] = ""
     app_key: AbsolutePath | None = None
-    runners: Annotated[tuple[RunnerKeys, ...], BeforeValidator(_as_queues)] = Field(default=(), max_length=OWNERS_MAX)
+    runners: Annotated[tuple[RunnerSettings, ...], BeforeValidator(_coerce_to_queues)] = Field(
+        default=(), max_length=OWNERS_MAX
+    )
     runner_dir: AbsolutePath | None = None
 
     @model_validator(mode="after")
-    def _app_is_whole(self) -> "GitHubKeys":
+    def _validate_app(self) -> "GitHubConfig":
         if bool(self.app_id) != (self.app_key is not None):
             raise ValueError("`app_id` and `app_key` must be set together; both are in the GitHub App's settings")
         return self
 
 
-GitHubSetting = Annotated[GitHubKeys, NoDecode, BeforeValidator(map_like("{owners: [acme]}"))]
+GitHubSetting = Annotated[GitHubConfig, NoDecode, BeforeValidator(build_map_parser("{owners: [acme]}"))]

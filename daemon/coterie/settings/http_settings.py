@@ -6,7 +6,7 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic_settings import NoDecode
 
-from coterie.settings.settings_fields import AbsolutePath, ListenedPort, map_like
+from coterie.settings.settings_fields import AbsolutePath, HostPort, build_map_parser
 
 LOCAL_NAME: Final = "localhost"
 HOSTS_MAX: Final = 16
@@ -19,7 +19,7 @@ def is_loopback(address: str) -> bool:
     return host == LOCAL_NAME or ip_address(host).is_loopback
 
 
-class MetricsKeys(BaseModel):
+class MetricsConfig(BaseModel):
     """The keys of the `metrics` setting. Without `address`, metrics are served only on the control socket.
 
     `token_file` holds the bearer token for scrapers. By default the daemon generates one in its data directory.
@@ -28,13 +28,13 @@ class MetricsKeys(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    address: ListenedPort = ""
+    address: HostPort = ""
     token_file: AbsolutePath | None = None
     certificate: AbsolutePath | None = None
     key: AbsolutePath | None = None
 
     @model_validator(mode="after")
-    def _is_whole(self) -> "MetricsKeys":
+    def _validate_listener(self) -> "MetricsConfig":
         if (self.certificate is None) != (self.key is None):
             raise ValueError("`certificate` and `key` must be set together; both are PEM files")
         if not self.address:
@@ -48,10 +48,10 @@ class MetricsKeys(BaseModel):
         return self
 
 
-MetricsSetting = Annotated[MetricsKeys, NoDecode, BeforeValidator(map_like("{address: '127.0.0.1:9411'}"))]
+MetricsSetting = Annotated[MetricsConfig, NoDecode, BeforeValidator(build_map_parser("{address: '127.0.0.1:9411'}"))]
 
 
-def _on_loopback(address: str) -> str:
+def _require_loopback(address: str) -> str:
     if not address or not is_loopback(address):
         raise ValueError(
             f"`{address}` is reachable from other machines: listen on 127.0.0.1 and use `ssh -L` for remote access"
@@ -59,7 +59,7 @@ def _on_loopback(address: str) -> str:
     return address
 
 
-class DashboardKeys(BaseModel):
+class DashboardConfig(BaseModel):
     """The keys of the `dashboard` setting. Unless `enabled` is set, it listens only after `coterie dashboard`.
 
     `hosts` lists the host names under which a local reverse proxy serves the dashboard.
@@ -67,9 +67,9 @@ class DashboardKeys(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    address: Annotated[ListenedPort, AfterValidator(_on_loopback)] = "127.0.0.1:7412"
+    address: Annotated[HostPort, AfterValidator(_require_loopback)] = "127.0.0.1:7412"
     enabled: bool = False
     hosts: Annotated[tuple[HostName, ...], Field(max_length=HOSTS_MAX)] = ()
 
 
-DashboardSetting = Annotated[DashboardKeys, NoDecode, BeforeValidator(map_like("{enabled: true}"))]
+DashboardSetting = Annotated[DashboardConfig, NoDecode, BeforeValidator(build_map_parser("{enabled: true}"))]

@@ -16,54 +16,54 @@ from pydantic import Field, ValidationError
 from pydantic_core import ErrorDetails
 from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
-from coterie.settings.github_setting import GitHubKeys, GitHubSetting, RunnerKeys
-from coterie.settings.http_settings import DashboardKeys, DashboardSetting, MetricsKeys, MetricsSetting
-from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, job_memory
-from coterie.settings.keep_setting import KeepKeys, KeepSetting
-from coterie.settings.notify_setting import NotifySetting, PingKeys, PingSetting
-from coterie.settings.policy_setting import PolicyKeys, PolicySetting
+from coterie.settings.github_setting import GitHubConfig, GitHubSetting, RunnerSettings
+from coterie.settings.http_settings import DashboardConfig, DashboardSetting, MetricsConfig, MetricsSetting
+from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
+from coterie.settings.keep_setting import KeepConfig, KeepSetting
+from coterie.settings.notify_setting import NotifySetting, PingConfig, PingSetting
+from coterie.settings.policy_setting import PolicyConfig, PolicySetting
 from coterie.settings.settings_fields import (
     NAME_CHARS_MAX,
     AbsolutePath,
-    ActionFolders,
+    ActionDirectories,
     Amounts,
-    Announced,
+    AnnounceAddresses,
     BlobReaders,
     Cores,
     Days,
     DeniedPeers,
+    Directories,
     DnsServer,
-    Folders,
     GitAddress,
     HttpAddress,
     HttpsAddresses,
+    Integer,
     JobNetwork,
     Labels,
-    Listened,
+    ListenAddresses,
     Name,
     PeerAddresses,
     Seconds,
     Size,
     SocketPath,
-    Whole,
-    once,
+    deduplicate,
 )
 from coterie.settings.settings_file import SettingsFile, read_settings_file
 from coterie.system.locations import (
     CONFIG_VARIABLE,
     ENVIRONMENT_PREFIX,
     SYSTEM_CONFIG,
-    default_data_dir,
-    default_socket,
-    may_be_there,
-    usual_config_files,
+    get_default_data_dir,
+    get_default_socket,
+    list_default_config_files,
+    may_exist,
 )
-from coterie.system.machine import architecture, own_labels, processors, resources
+from coterie.system.machine import count_cpus, get_architecture, get_default_labels, get_machine_resources
 from coterie_protocols.errors import UserError
-from coterie_protocols.sync.messages import CLAIMS_SHOWN_MAX
-from coterie_protocols.workflow.tags import TAGS, labels_without_route
+from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX
+from coterie_protocols.workflow.tags import TAGS, strip_routing_tags
 
-SLOTS_MAX: Final = CLAIMS_SHOWN_MAX
+SLOTS_MAX: Final = ANNOUNCED_CLAIMS_MAX
 """The limit exists because each heartbeat lists the claims that it renews."""
 ENGINE_STEPS_MAX: Final = 4096
 IPFS_NODES: Final = (
@@ -85,20 +85,20 @@ IP_SERVICES: Final = (
 NETWORK_KEY_FILE: Final = "swarm.key"
 """The file name that Kubo uses."""
 _LOOPBACK: Final = re.compile(r"/ip4/127\.|/ip6/::1/")
-OPTIONS: Final = {"labels": "--label", "lease_s": "--lease"}
+OPTION_NAMES: Final = {"labels": "--label", "lease_s": "--lease"}
 """Command-line options whose names differ from those of their settings."""
 
 
-def _host_name() -> str:
+def _get_default_name() -> str:
     return (socket.gethostname().split(".")[0] or "peer")[:NAME_CHARS_MAX]
 
 
-def _processors() -> int:
-    return min(processors(), SLOTS_MAX)
+def _get_default_slots() -> int:
+    return min(count_cpus(), SLOTS_MAX)
 
 
-def _engine_steps() -> int:
-    return max(2, processors())
+def _get_default_engine_steps() -> int:
+    return max(2, count_cpus())
 
 
 class Settings(BaseSettings):
@@ -106,13 +106,13 @@ class Settings(BaseSettings):
 
     model_config = SettingsConfigDict(env_prefix=ENVIRONMENT_PREFIX, frozen=True, extra="forbid", validate_default=True)
 
-    data_dir: AbsolutePath = Field(default_factory=default_data_dir)
-    socket: SocketPath = Field(default_factory=default_socket)
+    data_dir: AbsolutePath = Field(default_factory=get_default_data_dir)
+    socket: SocketPath = Field(default_factory=get_default_socket)
     socket_group: str = ""
-    name: Name = Field(default_factory=_host_name)
+    name: Name = Field(default_factory=_get_default_name)
 
-    listen: Listened = ("/ip4/0.0.0.0/tcp/7411",)
-    announce: Announced = ()
+    listen: ListenAddresses = ("/ip4/0.0.0.0/tcp/7411",)
+    announce: AnnounceAddresses = ()
     port_mapping: bool = True
     relay_for: Literal["members", "anyone", "nobody"] = "members"
     deny: DeniedPeers = ()
@@ -127,8 +127,8 @@ class Settings(BaseSettings):
 
     labels: Labels = ()
     stands_in_for: Labels = ("ubuntu-latest", "ubuntu-24.04", "ubuntu-22.04")
-    slots: Whole = Field(default_factory=_processors, ge=0, le=SLOTS_MAX)
-    policy: PolicySetting = PolicyKeys()
+    slots: Integer = Field(default_factory=_get_default_slots, ge=0, le=SLOTS_MAX)
+    policy: PolicySetting = PolicyConfig()
 
     lease_s: Seconds = Field(default=12.0, ge=1.0, le=3600.0)
     presence_interval_s: Seconds = Field(default=10.0, ge=0.2, le=600.0)
@@ -139,13 +139,13 @@ class Settings(BaseSettings):
     grace_s: Seconds = Field(default=10.0, ge=0.0, le=60.0)
 
     isolation: Literal["auto", "walled", "bwrap", "landlock", "host"] = "auto"
-    isolation_shows: Folders = ()
+    isolation_shows: Directories = ()
     job_network: JobNetwork = True
     job_cpus: Cores = Field(default=0.0, ge=0.0, le=4096.0)
-    job_memory: Size = Field(default_factory=job_memory, ge=1024**2, le=1024**5)
+    job_memory: Size = Field(default_factory=compute_default_job_memory, ge=1024**2, le=1024**5)
     job_disk: Size | None = Field(default=None, ge=1024**2, le=1024**5)
-    job_processes: Whole = Field(default=JOB_PROCESSES, ge=8, le=4_194_304)
-    job_files: Whole = Field(default=JOB_FILES, ge=64, le=1_048_576)
+    job_processes: Integer = Field(default=JOB_PROCESSES, ge=8, le=4_194_304)
+    job_files: Integer = Field(default=JOB_FILES, ge=64, le=1_048_576)
     container_engine: Literal["auto", "podman", "docker", "none"] = "auto"
 
     announce_interval_s: Seconds = Field(default=0.1, ge=0.1, le=60.0)
@@ -154,59 +154,59 @@ class Settings(BaseSettings):
     blob_readers: BlobReaders = ()
 
     repository_interval_s: Seconds = Field(default=5.0, ge=0.1, le=86_400.0)
-    github: GitHubSetting = GitHubKeys()
+    github: GitHubSetting = GitHubConfig()
 
-    inbox_max: Whole = Field(default=1024, ge=16, le=1_000_000)
-    blob_bytes_max: Whole = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
-    keep: KeepSetting = KeepKeys()
-    cache_bytes_max: Whole = Field(default=10 * 1024**3, ge=0, le=1024**5)
-    log_bytes_max: Whole = Field(default=1024**3, ge=64 * 1024, le=64 * 1024**3)
+    inbox_max: Integer = Field(default=1024, ge=16, le=1_000_000)
+    blob_bytes_max: Integer = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
+    keep: KeepSetting = KeepConfig()
+    cache_bytes_max: Integer = Field(default=10 * 1024**3, ge=0, le=1024**5)
+    log_bytes_max: Integer = Field(default=1024**3, ge=64 * 1024, le=64 * 1024**3)
 
-    action_overrides: ActionFolders = Field(default_factory=dict[str, Path])
+    action_overrides: ActionDirectories = Field(default_factory=dict[str, Path])
     action_mirrors: AbsolutePath | None = None
     action_url: GitAddress = ACTION_URL
     action_cache: AbsolutePath | None = None
 
-    engine_steps: Whole = Field(default_factory=_engine_steps, ge=1, le=ENGINE_STEPS_MAX)
-    engine_queue_max: Whole = Field(default=1000, ge=1, le=1_000_000)
-    engine_resources: Amounts = Field(default_factory=resources)
+    engine_steps: Integer = Field(default_factory=_get_default_engine_steps, ge=1, le=ENGINE_STEPS_MAX)
+    engine_queue_max: Integer = Field(default=1000, ge=1, le=1_000_000)
+    engine_resources: Amounts = Field(default_factory=get_machine_resources)
     engine_durability: Literal["strict", "relaxed"] = "strict"
     engine_keep_days: Days = Field(default=30.0, ge=0.0, le=36_500.0)
-    engine_keep_bytes: Whole = Field(default=4 * 1024**3, ge=1024**2, le=1024**4)
+    engine_keep_bytes: Integer = Field(default=4 * 1024**3, ge=1024**2, le=1024**4)
     otel_endpoint: HttpAddress = ""
 
-    metrics: MetricsSetting = MetricsKeys()
-    dashboard: DashboardSetting = DashboardKeys()
+    metrics: MetricsSetting = MetricsConfig()
+    dashboard: DashboardSetting = DashboardConfig()
 
     notify: NotifySetting = ()
-    pings: PingSetting = PingKeys()
+    pings: PingSetting = PingConfig()
 
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: Literal["auto", "json", "console"] = "auto"
 
-    def network_key_file(self) -> Path | None:
+    def find_network_key_file(self) -> Path | None:
         """Return the private network's key file, or None if this peer is not in a private network."""
         default_path = self.data_dir / NETWORK_KEY_FILE
         return self.network_key or (default_path if os.path.exists(default_path) else None)
 
-    def speaks_with_strangers(self) -> bool:
+    def uses_public_network(self) -> bool:
         """Return whether this peer may use public nodes and services for discovery."""
         if self.public_network is not None:
             return self.public_network
-        return self.network_key_file() is None and not all(_LOOPBACK.match(address) for address in self.listen)
+        return self.find_network_key_file() is None and not all(_LOOPBACK.match(address) for address in self.listen)
 
     @property
-    def given_name(self) -> str | None:
+    def explicit_name(self) -> str | None:
         """The configured machine name, or None if it defaults to the host name."""
         return self.name if "name" in self.model_fields_set else None
 
-    def offered_labels(self) -> tuple[str, ...]:
+    def list_offered_labels(self) -> tuple[str, ...]:
         """Return the `runs-on` labels that this machine matches: its own, `stands_in_for`, `labels` and policy tags."""
-        tags = labels_without_route(tag for tag in self.policy.tags or () if tag in TAGS)
+        tags = strip_routing_tags(tag for tag in self.policy.tags or () if tag in TAGS)
         # GitHub's ARM runners have separate labels.
         arm_labels = (f"{label}-arm" for label in self.stands_in_for if re.fullmatch(r"ubuntu-[\d.]+", label))
-        stands_in_for = (*(arm_labels if architecture() == "arm64" else ()), *self.stands_in_for)
-        return once((*own_labels(), *stands_in_for, *self.labels, *tags))
+        stands_in_for = (*(arm_labels if get_architecture() == "arm64" else ()), *self.stands_in_for)
+        return deduplicate((*get_default_labels(), *stands_in_for, *self.labels, *tags))
 
     @classmethod
     def settings_customise_sources(
@@ -226,67 +226,67 @@ def load_settings(config: Path | None = None, overrides: Mapping[str, object] | 
 
     Raise a single UserError that lists every invalid value with its file and line, variable or option.
     """
-    file = _settings_file(config)
+    file = _load_settings_file(config)
     environment = EnvSettingsSource(Settings)()
     options = {key: value for key, value in (overrides or {}).items() if value is not None}
     try:
         return Settings.model_validate({**file.values, **environment, **options})
     except ValidationError as error:
-        problems = dict.fromkeys(_problem(details, file, environment, options) for details in error.errors())
+        problems = dict.fromkeys(_format_problem(details, file, environment, options) for details in error.errors())
         raise UserError("\n".join(problems), "list all settings and their defaults with: coterie config") from error
 
 
-def origins(config: Path | None = None) -> dict[str, str]:
+def find_setting_origins(config: Path | None = None) -> dict[str, str]:
     """Return the variable, or file and line, that sets each non-default value. May raise UserError."""
-    file = _settings_file(config)
+    file = _load_settings_file(config)
     variables = {key: ENVIRONMENT_PREFIX + key.upper() for key in EnvSettingsSource(Settings)()}
-    return {**{key: file.where((key,)) for key in file.values}, **variables}
+    return {**{key: file.locate((key,)) for key in file.values}, **variables}
 
 
-def _settings_file(config: Path | None) -> SettingsFile:
+def _load_settings_file(config: Path | None) -> SettingsFile:
     if config is None and (configured_path := os.environ.get(CONFIG_VARIABLE)):
         config = Path(configured_path)
     if config is not None:
         return read_settings_file(config)
-    for path in usual_config_files():
+    for path in list_default_config_files():
         if os.path.exists(path):  # an inaccessible file belongs to another user
             return read_settings_file(path)
     return SettingsFile(SYSTEM_CONFIG)
 
 
-def hidden_settings() -> Path | None:
+def find_inaccessible_settings() -> Path | None:
     """Return the settings file that would take precedence if this user could access its directory, or None."""
     if CONFIG_VARIABLE in os.environ:
         return None
-    first = next(filter(may_be_there, usual_config_files()), None)
+    first = next(filter(may_exist, list_default_config_files()), None)
     return None if first is None or os.path.exists(first) else first
 
 
-def _problem(
+def _format_problem(
     error: ErrorDetails, file: SettingsFile, environment: Mapping[str, object], options: Mapping[str, object]
 ) -> str:
     key, name = str(error["loc"][0]), ".".join(part for part in error["loc"] if isinstance(part, str))
     if key in options:
-        source = OPTIONS.get(key, f"--{key.replace('_', '-')}")
+        source = OPTION_NAMES.get(key, f"--{key.replace('_', '-')}")
     elif key in environment:
         source = ENVIRONMENT_PREFIX + key.upper()
     else:
-        source = file.where(error["loc"])
+        source = file.locate(error["loc"])
     if error["type"] == "extra_forbidden":
-        nested_keys = [f"policy.{field_name}" for field_name in PolicyKeys.model_fields]
-        nested_keys += [f"github.{field_name}" for field_name in GitHubKeys.model_fields]
-        nested_keys += [f"github.runners.{field_name}" for field_name in RunnerKeys.model_fields]
-        nested_keys += [f"keep.{field_name}" for field_name in KeepKeys.model_fields]
-        nested_keys += [f"metrics.{field_name}" for field_name in MetricsKeys.model_fields]
-        nested_keys += [f"pings.{field_name}" for field_name in PingKeys.model_fields]
-        nested_keys += [f"dashboard.{field_name}" for field_name in DashboardKeys.model_fields]
+        nested_keys = [f"policy.{field_name}" for field_name in PolicyConfig.model_fields]
+        nested_keys += [f"github.{field_name}" for field_name in GitHubConfig.model_fields]
+        nested_keys += [f"github.runners.{field_name}" for field_name in RunnerSettings.model_fields]
+        nested_keys += [f"keep.{field_name}" for field_name in KeepConfig.model_fields]
+        nested_keys += [f"metrics.{field_name}" for field_name in MetricsConfig.model_fields]
+        nested_keys += [f"pings.{field_name}" for field_name in PingConfig.model_fields]
+        nested_keys += [f"dashboard.{field_name}" for field_name in DashboardConfig.model_fields]
         valid_keys = [*Settings.model_fields, *nested_keys]
         suggestions = difflib.get_close_matches(name.lower().replace("-", "_"), valid_keys, n=1, cutoff=0.5)
         return f"{source}: unknown setting `{name}`" + (f"; did you mean `{suggestions[0]}`?" if suggestions else "")
-    return f"{source}: `{name}`: {_complaint(error)}"
+    return f"{source}: `{name}`: {_format_reason(error)}"
 
 
-def _complaint(error: ErrorDetails) -> str:
+def _format_reason(error: ErrorDetails) -> str:
     if error["type"] == "value_error":
         return str(error["msg"]).removeprefix("Value error, ")
     expectation = str(error["msg"]).replace("Input should", "must").split(", unable to parse")[0]

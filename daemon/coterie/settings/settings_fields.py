@@ -11,18 +11,18 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, TypeAdapter, ValidationError
 from pydantic_settings import NoDecode
 
-from coterie.formats.quantities import size_bytes
+from coterie.formats.quantities import parse_size_bytes
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
 
 ITEMS_MAX: Final = 16
 ANYONE: Final = "anyone"
 NAME_CHARS_MAX: Final = 64
 ACTION_OVERRIDES_MAX: Final = 1_000
-_YES_OR_NO: Final = TypeAdapter(bool)
+_BOOL_ADAPTER: Final = TypeAdapter(bool)
 _ADDRESS = re.compile(r"/(?P<kind>ip4|ip6|dns|dns4|dns6)/(?P<host>[^/]+)/tcp/(?P<port>\d{1,5})(|/ws|/wss|/tls/ws)")
 _PEER_ADDRESS = re.compile(r"(/dnsaddr/[^/]+|/(ip4|ip6|dns|dns4|dns6)/[^/]+/.+)/p2p/[1-9A-HJ-NP-Za-km-z]{20,100}")
 _DNS_SERVER = re.compile(r"(?P<host>[0-9.]+|\[[0-9a-fA-F:]+\])(:(?P<port>\d{1,5}))?")
-_LISTENED = re.compile(r"(?P<host>[0-9.]+|\[[0-9a-fA-F:]+\]|localhost):(?P<port>\d{1,5})")
+_HOST_PORT = re.compile(r"(?P<host>[0-9.]+|\[[0-9a-fA-F:]+\]|localhost):(?P<port>\d{1,5})")
 _PORT_MAX: Final = 65_535
 _ACTION = re.compile(r"[^/@\s]+/[^/@\s]+@[^@\s]+")
 _GIT_ADDRESS = re.compile(r"(https?|ssh|git|file)://")
@@ -31,7 +31,7 @@ _PEER_ID = re.compile(r"((12D3KooW|Qm)[1-9A-HJ-NP-Za-km-z]{44}|16Uiu2HA[1-9A-HJ-
 _LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._+:-]{0,63}")
 
 
-def map_like(example: str) -> Callable[[object], object]:
+def build_map_parser(example: str) -> Callable[[object], object]:
     """Return a validator for a map setting. A value from the environment is parsed as YAML."""
 
     def as_map(value: object) -> object:
@@ -48,17 +48,17 @@ def map_like(example: str) -> Callable[[object], object]:
     return as_map
 
 
-def _no_bool(value: object) -> object:
+def _reject_bool(value: object) -> object:
     if isinstance(value, bool):
         raise ValueError("must be a number, not a boolean")
     return value
 
 
-def _job_network(value: object) -> object:
+def _parse_job_network(value: object) -> object:
     if value == "own":
         return value
     try:
-        return _YES_OR_NO.validate_python(value)
+        return _BOOL_ADAPTER.validate_python(value)
     except ValidationError:
         raise ValueError(f"must be true, false or own; got {value!r}") from None
 
@@ -69,19 +69,19 @@ def _split(value: object) -> object:
     return value
 
 
-def _absolute(path: Path) -> Path:
+def _make_absolute(path: Path) -> Path:
     absolute = path.expanduser().absolute()
     return absolute.resolve() if ".." in absolute.parts else absolute  # containment is checked by path prefix
 
 
-def _socket_path(path: Path) -> Path:
+def _validate_socket_path(path: Path) -> Path:
     length = len(os.fsencode(path))
     if length > SOCKET_PATH_BYTES_MAX:
         raise ValueError(f"{path} is {length} bytes long; the limit for a Unix socket path is {SOCKET_PATH_BYTES_MAX}")
     return path
 
 
-def _address(text: str) -> str:
+def _validate_address(text: str) -> str:
     match = _ADDRESS.fullmatch(text)
     if match is None:
         raise ValueError(
@@ -96,8 +96,8 @@ def _address(text: str) -> str:
     return text
 
 
-def _listen_address(text: str) -> str:
-    if _address(text).startswith("/dns"):
+def _validate_listen_address(text: str) -> str:
+    if _validate_address(text).startswith("/dns"):
         raise ValueError(f"`{text}`: a listen address must be an IP address of this machine, not a DNS name")
     if text.endswith(("/wss", "/tls/ws")):
         raise ValueError(
@@ -106,19 +106,19 @@ def _listen_address(text: str) -> str:
     return text
 
 
-def _peer_address(text: str) -> str:
+def _validate_peer_address(text: str) -> str:
     if not _PEER_ADDRESS.fullmatch(text):
         raise ValueError(f"invalid peer address `{text}`: expected a value like /ip4/192.0.2.7/tcp/7411/p2p/12D3KooW…")
     return text
 
 
-def _blob_reader(text: str) -> str:
+def _validate_blob_reader(text: str) -> str:
     if text != ANYONE and not _PEER_ID.fullmatch(text):
         raise ValueError(f"`{text}` must be a peer ID, like 12D3KooW…, or `{ANYONE}`")
     return text
 
 
-def _denied(text: str) -> str:
+def _parse_deny_entry(text: str) -> str:
     if _PEER_ID.fullmatch(text):
         return text
     try:
@@ -127,7 +127,7 @@ def _denied(text: str) -> str:
         raise ValueError(f"`{text}` must be an IP address, a range like 192.0.2.0/24, or a peer ID") from None
 
 
-def _dns_server(text: str) -> str:
+def _validate_dns_server(text: str) -> str:
     match = _DNS_SERVER.fullmatch(text)
     if match is None or int(match["port"] or 53) > 65535:
         raise ValueError(f"invalid DNS server `{text}`: expected a value like 192.0.2.53 or [2001:db8::53]:53")
@@ -135,20 +135,20 @@ def _dns_server(text: str) -> str:
     return text
 
 
-def _listened(text: str) -> str:
-    match = _LISTENED.fullmatch(text)
+def _validate_host_port(text: str) -> str:
+    match = _HOST_PORT.fullmatch(text)
     if text and (match is None or int(match["port"]) > _PORT_MAX):
         raise ValueError(f"invalid listen address `{text}`: expected a value like 127.0.0.1:8099 or 0.0.0.0:8099")
     return text
 
 
-def _label(text: str) -> str:
+def _normalize_label(text: str) -> str:
     if not _LABEL.fullmatch(text):
         raise ValueError(f"invalid label `{text}`: use at most 64 letters, digits and the characters . _ + : -")
     return text.lower()
 
 
-def _amounts(value: object) -> object:
+def _parse_amounts(value: object) -> object:
     """Parse `cpu=4, memory=8GiB` or an equivalent mapping."""
     if isinstance(value, str):
         pairs = [item.partition("=") for item in value.split(",") if item.strip()]
@@ -157,38 +157,38 @@ def _amounts(value: object) -> object:
         value = {name.strip(): amount.strip() for name, _, amount in pairs}
     if not isinstance(value, Mapping):
         return value
-    return {str(name): _amount(amount) for name, amount in cast("Mapping[object, object]", value).items()}
+    return {str(name): _parse_amount(amount) for name, amount in cast("Mapping[object, object]", value).items()}
 
 
-def _amount(value: object) -> object:
+def _parse_amount(value: object) -> object:
     if isinstance(value, str):
         try:
             return float(value)
         except ValueError:
-            return float(size_bytes(value))
-    return _no_bool(value)
+            return float(parse_size_bytes(value))
+    return _reject_bool(value)
 
 
-def _size(value: object) -> object:
+def _parse_size(value: object) -> object:
     """Parse a number of bytes or a size such as 8GiB."""
-    return value if value is None else size_bytes(value)
+    return value if value is None else parse_size_bytes(value)
 
 
-def _http_address(text: str) -> str:
+def _validate_http_url(text: str) -> str:
     parts = urlsplit(text)
     if text and (parts.scheme not in ("http", "https") or not parts.hostname or parts.query or parts.fragment):
         raise ValueError(f"invalid collector URL `{text}`: expected a value like http://127.0.0.1:4318")
     return text.rstrip("/")
 
 
-def _https_address(text: str) -> str:
+def _validate_https_url(text: str) -> str:
     parts = urlsplit(text)
     if parts.scheme != "https" or not parts.hostname or parts.query or parts.fragment:
         raise ValueError(f"invalid service URL `{text}`: expected a value like https://icanhazip.com")
     return text
 
 
-def _action_folders(value: object) -> object:
+def _parse_action_dirs(value: object) -> object:
     """Parse `owner/name@ref=directory, …` or an equivalent mapping."""
     if not isinstance(value, str):
         return value
@@ -198,98 +198,98 @@ def _action_folders(value: object) -> object:
     return {name.strip(): directory.strip() for name, _, directory in pairs}
 
 
-def _action_name(text: str) -> str:
+def _validate_action_name(text: str) -> str:
     if not _ACTION.fullmatch(text):
         raise ValueError(f"invalid action `{text}`: expected owner/name@ref")
     return text
 
 
-def _git_address(text: str) -> str:
+def _validate_git_url(text: str) -> str:
     if text and not _GIT_ADDRESS.match(text):
         raise ValueError(f"invalid Git server URL `{text}`: expected a value like https://github.com")
     return text.rstrip("/")
 
 
-def once(items: tuple[str, ...]) -> tuple[str, ...]:
+def deduplicate(items: tuple[str, ...]) -> tuple[str, ...]:
     """Remove duplicates, preserving order."""
     return tuple(dict.fromkeys(items))
 
 
-JobNetwork = Annotated[bool | Literal["own"], BeforeValidator(_job_network)]
-AbsolutePath = Annotated[Path, AfterValidator(_absolute)]
-Folders = Annotated[tuple[AbsolutePath, ...], NoDecode, BeforeValidator(_split), Field(max_length=ITEMS_MAX)]
-SocketPath = Annotated[Path, AfterValidator(_absolute), AfterValidator(_socket_path)]
-ListenedPort = Annotated[str, AfterValidator(_listened)]
+JobNetwork = Annotated[bool | Literal["own"], BeforeValidator(_parse_job_network)]
+AbsolutePath = Annotated[Path, AfterValidator(_make_absolute)]
+Directories = Annotated[tuple[AbsolutePath, ...], NoDecode, BeforeValidator(_split), Field(max_length=ITEMS_MAX)]
+SocketPath = Annotated[Path, AfterValidator(_make_absolute), AfterValidator(_validate_socket_path)]
+HostPort = Annotated[str, AfterValidator(_validate_host_port)]
 Name = Annotated[str, Field(min_length=1, max_length=NAME_CHARS_MAX, pattern=r"^[^\x00-\x1f\x7f-\x9f]+$")]
-Whole = Annotated[int, BeforeValidator(_no_bool)]
-Seconds = Annotated[float, BeforeValidator(_no_bool), Field(allow_inf_nan=False)]
-Cores = Annotated[float, BeforeValidator(_no_bool), Field(allow_inf_nan=False)]
-Size = Annotated[int, BeforeValidator(_size)]
-Days = Annotated[float, BeforeValidator(_no_bool), Field(allow_inf_nan=False)]
+Integer = Annotated[int, BeforeValidator(_reject_bool)]
+Seconds = Annotated[float, BeforeValidator(_reject_bool), Field(allow_inf_nan=False)]
+Cores = Annotated[float, BeforeValidator(_reject_bool), Field(allow_inf_nan=False)]
+Size = Annotated[int, BeforeValidator(_parse_size)]
+Days = Annotated[float, BeforeValidator(_reject_bool), Field(allow_inf_nan=False)]
 Labels = Annotated[
-    tuple[Annotated[str, AfterValidator(_label)], ...],
+    tuple[Annotated[str, AfterValidator(_normalize_label)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(max_length=ITEMS_MAX),
-    AfterValidator(once),
+    AfterValidator(deduplicate),
 ]
-Announced = Annotated[
-    tuple[Annotated[str, AfterValidator(_address)], ...],
+AnnounceAddresses = Annotated[
+    tuple[Annotated[str, AfterValidator(_validate_address)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(max_length=ITEMS_MAX),
-    AfterValidator(once),
+    AfterValidator(deduplicate),
 ]
-Listened = Annotated[
-    tuple[Annotated[str, AfterValidator(_listen_address)], ...],
+ListenAddresses = Annotated[
+    tuple[Annotated[str, AfterValidator(_validate_listen_address)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(min_length=1, max_length=ITEMS_MAX),
-    AfterValidator(once),
+    AfterValidator(deduplicate),
 ]
 PeerAddresses = Annotated[
-    tuple[Annotated[str, AfterValidator(_peer_address)], ...],
+    tuple[Annotated[str, AfterValidator(_validate_peer_address)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(max_length=4 * ITEMS_MAX),
-    AfterValidator(once),
+    AfterValidator(deduplicate),
 ]
 BlobReaders = Annotated[
-    tuple[Annotated[str, AfterValidator(_blob_reader)], ...],
+    tuple[Annotated[str, AfterValidator(_validate_blob_reader)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(max_length=ITEMS_MAX),
-    AfterValidator(once),
+    AfterValidator(deduplicate),
 ]
 DeniedPeers = Annotated[
-    tuple[Annotated[str, AfterValidator(_denied)], ...],
+    tuple[Annotated[str, AfterValidator(_parse_deny_entry)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(max_length=64 * ITEMS_MAX),
-    AfterValidator(once),
+    AfterValidator(deduplicate),
 ]
 HttpsAddresses = Annotated[
-    tuple[Annotated[str, AfterValidator(_https_address)], ...],
+    tuple[Annotated[str, AfterValidator(_validate_https_url)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(max_length=ITEMS_MAX),
-    AfterValidator(once),
+    AfterValidator(deduplicate),
 ]
-DnsServer = Annotated[str, AfterValidator(_dns_server)]
+DnsServer = Annotated[str, AfterValidator(_validate_dns_server)]
 Amounts = Annotated[
     dict[
         Annotated[str, Field(min_length=1, max_length=NAME_CHARS_MAX)],
         Annotated[float, Field(ge=0, allow_inf_nan=False)],
     ],
     NoDecode,
-    BeforeValidator(_amounts),
+    BeforeValidator(_parse_amounts),
     Field(max_length=ITEMS_MAX),
 ]
-HttpAddress = Annotated[str, AfterValidator(_http_address)]
-ActionFolders = Annotated[
-    dict[Annotated[str, AfterValidator(_action_name)], AbsolutePath],
+HttpAddress = Annotated[str, AfterValidator(_validate_http_url)]
+ActionDirectories = Annotated[
+    dict[Annotated[str, AfterValidator(_validate_action_name)], AbsolutePath],
     NoDecode,
-    BeforeValidator(_action_folders),
+    BeforeValidator(_parse_action_dirs),
     Field(max_length=ACTION_OVERRIDES_MAX),
 ]
-GitAddress = Annotated[str, AfterValidator(_git_address)]
+GitAddress = Annotated[str, AfterValidator(_validate_git_url)]

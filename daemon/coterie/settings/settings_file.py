@@ -13,7 +13,7 @@ import yaml
 
 from coterie_protocols.errors import UserError
 
-Place = tuple[str | int, ...]
+KeyPath = tuple[str | int, ...]
 """A top-level key, optionally followed by a list index or nested key."""
 
 KEY_BYTES: Final = 32
@@ -27,9 +27,9 @@ class SettingsFile:
 
     path: Path
     values: Mapping[str, object] = field(default_factory=dict[str, object])
-    lines: Mapping[Place, int] = field(default_factory=dict[Place, int])
+    lines: Mapping[KeyPath, int] = field(default_factory=dict[KeyPath, int])
 
-    def where(self, key_path: Place) -> str:
+    def locate(self, key_path: KeyPath) -> str:
         """Return `file:line` for a key or list item, as precisely as it is known."""
         for end in (2, 1):
             if line := self.lines.get(key_path[:end]):
@@ -46,7 +46,7 @@ def read_settings_file(path: Path) -> SettingsFile:
             f"cannot read {path}: {error.strerror}", "specify another file with --config or COTERIE_CONFIG"
         ) from error
     try:
-        return _understood(path, yaml.SafeLoader(content))
+        return _parse_settings(path, yaml.SafeLoader(content))
     except yaml.MarkedYAMLError as error:
         line = f":{error.problem_mark.line + 1}" if error.problem_mark else ""
         raise UserError(f"{path}{line}: invalid YAML: {error.problem}") from error
@@ -54,13 +54,13 @@ def read_settings_file(path: Path) -> SettingsFile:
         raise UserError(f"{path}: invalid YAML: the file contains invalid characters") from error
 
 
-def _understood(path: Path, loader: yaml.SafeLoader) -> SettingsFile:
+def _parse_settings(path: Path, loader: yaml.SafeLoader) -> SettingsFile:
     root = loader.get_single_node()
     if root is None:  # an empty document, which the type stub omits
         return SettingsFile(path)
     if not isinstance(root, yaml.MappingNode):
         raise UserError(f"{path}:1: must be a mapping with one `key: value` per line")
-    lines: dict[Place, int] = {}
+    lines: dict[KeyPath, int] = {}
     values: dict[str, object] = {}
     for key_node, value_node in root.value:
         key, line = str(key_node.value), key_node.start_mark.line + 1
@@ -85,7 +85,7 @@ def read_network_key(path: Path) -> bytes:
             header, encoding, key = file.read(FILE_BYTES_MAX).split(b"\n", 2)
         if header.strip() != HEADER:
             raise ValueError
-        decoded = _decoded(encoding.strip(), key)
+        decoded = _decode_key(encoding.strip(), key)
     except OSError as error:
         raise UserError(f"cannot read the network key {path}: {error.strerror}", hint) from error
     except ValueError:
@@ -93,7 +93,7 @@ def read_network_key(path: Path) -> bytes:
     return decoded
 
 
-def _decoded(encoding: bytes, key: bytes) -> bytes:
+def _decode_key(encoding: bytes, key: bytes) -> bytes:
     match encoding:
         case b"/base16/":
             decoded = bytes.fromhex(key.strip().decode("ascii"))

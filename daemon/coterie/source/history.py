@@ -17,13 +17,13 @@ from tempfile import TemporaryFile
 from typing import IO, Any, Final
 from urllib.parse import urlsplit, urlunsplit
 
-from coterie.source.git.git_command import GitFailed, ask_git, run_git
-from coterie.source.work_tree import Recorder, WorkTree
+from coterie.source.git.git_command import GitFailed, query_git, run_git
+from coterie.source.work_tree import WorkTree, WorkTreeRecorder
 from coterie_protocols.errors import UserError
 
-FACTS: Final = ".git/facts"
-PACK: Final = ".git/pack"
-OURS: Final = "refs/coterie/"
+FACTS_ENTRY: Final = ".git/facts"
+PACK_ENTRY: Final = ".git/pack"
+COTERIE_REFS: Final = "refs/coterie/"
 FILES: Final = "files"
 COMMIT: Final = "commit"
 MODULES: Final = "modules/"
@@ -34,23 +34,23 @@ REMOTE: Final = "remote"
 - `modules/N/` has the same refs for the Nth submodule, plus its `commit`, `refs/heads/` and `refs/tags/`.
 - `remote` is the newest commit that the remote has. It is only set if steps fetch.
 """
-LARGE_FILES: Final = ":(attr:filter=lfs)"
+LFS_PATHSPEC: Final = ":(attr:filter=lfs)"
 """The pathspec for files that Git LFS stores as pointers."""
 HISTORY_BYTES_MAX: Final = 4 * 1024**3
 GIT_S_MAX: Final = 300.0
 WORKFLOWS_MAX: Final = 500
-_NOTHING: Final[Mapping[str, str]] = {}
-_BY_SSH: Final = re.compile(
+_EMPTY_ENV: Final[Mapping[str, str]] = {}
+_SSH_URL: Final = re.compile(
     r"(?:ssh://)?git@([\w-]+(?:\.[\w-]+)+)(?::22(?=/))?[:/](?!\d+/)([^/:]+(?:/[^/:]+?)+?)(?:\.git)?/?"
 )
 """The SSH URL of a repository on GitHub or a similar forge, which serves the same path over HTTPS."""
-_AS_IT_IS: Final = "--no-replace-objects"
-_WANTS_MORE: Final = re.compile(
+_NO_REPLACE_OBJECTS: Final = "--no-replace-objects"
+_FULL_HISTORY_OPTIONS: Final = re.compile(
     r"""(?:^[^\S\n]*(?:-\s+)?["']?|[{,]\s*)"""
     r"""(?:fetch-depth["']?\s*:\s*(?!\s|["']?1\b)|fetch-tags["']?\s*:\s*(?!\s|["']?false)|ref["']?\s*:)""",
     re.MULTILINE | re.IGNORECASE,
 )
-_FETCHES: Final = re.compile(r"\bgit\s+(?:-\S+\s+)*(?:fetch|pull)\b|/(?:paths-filter|changed-files)@")
+_FETCH_COMMANDS: Final = re.compile(r"\bgit\s+(?:-\S+\s+)*(?:fetch|pull)\b|/(?:paths-filter|changed-files)@")
 """A command or action that fetches more history than the checkout provided."""
 
 
@@ -70,26 +70,26 @@ class HistoryFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Added:
+class AppendedHistory:
     """The result of `append_history`: whether the pack includes the tree's files, and the paths skipped, with
     reasons.
     """
 
     has_files: bool
-    left_out: tuple[str, ...] = ()
+    skipped: tuple[str, ...] = ()
 
 
-def wants_all(workflows: Iterable[str]) -> bool:
+def needs_full_history(workflows: Iterable[str]) -> bool:
     """Return whether the source of any workflow asks its checkout for more than the latest commit."""
-    return any(_WANTS_MORE.search(text) for text in workflows)
+    return any(_FULL_HISTORY_OPTIONS.search(text) for text in workflows)
 
 
-def do_fetch(workflows: Iterable[str]) -> bool:
+def has_fetch_steps(workflows: Iterable[str]) -> bool:
     """Return whether the source of any workflow has steps that fetch from the remote."""
-    return any(_FETCHES.search(text) for text in workflows)
+    return any(_FETCH_COMMANDS.search(text) for text in workflows)
 
 
-def workflow_texts(root: Path, workflow: str) -> Iterator[str]:
+def collect_workflow_sources(root: Path, workflow: str) -> Iterator[str]:
     """Yield a workflow's source and, if it may use local workflows or actions, all YAML files under `.github`."""
     yield workflow
     if "./" in workflow:
@@ -101,13 +101,13 @@ def workflow_texts(root: Path, workflow: str) -> Iterator[str]:
 def append_history(
     tar: Path,
     repository: Path,
-    everything: bool,
+    full_history: bool,
     commit: str = "HEAD",
     ref: str | None = None,
     origin: str = "",
-    more: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
+    add_extra: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
     steps_fetch: bool = False,
-) -> Added | None:
+) -> AppendedHistory | None:
     """Append the history of `commit` to its tree's tar file. With `full_history`, include all branches and tags.
 
     Steps that fetch need the full history, because the remote may lack unpushed commits or may not exist. For a work
@@ -119,56 +119,58 @@ def append_history(
 
     Return None outside git and for a subdirectory of a repository. Raise UserError on failure.
     """
-    if _try(repository, "rev-parse", "--show-prefix"):
+    if _query_git(repository, "rev-parse", "--show-prefix"):
         return None
-    commit_id = _try(repository, "rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
-    branch = _try(repository, "symbolic-ref", "--quiet", "HEAD")
+    commit_id = _query_git(repository, "rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
+    branch = _query_git(repository, "symbolic-ref", "--quiet", "HEAD")
     if not commit_id:
         if commit != "HEAD" or not branch:
             return None
-        _append(tar, HistoryFacts("", branch, origin or _origin(repository), {}, ()), None)
-        return Added(has_files=False)
-    ref = (branch or _exact_tag(repository, commit_id)) if ref is None else ref
-    refs = {**(_branches_and_tags(repository) if everything else {})}
+        _append(tar, HistoryFacts("", branch, origin or _get_origin_url(repository), {}, ()), None)
+        return AppendedHistory(has_files=False)
+    ref = (branch or _find_exact_tag(repository, commit_id)) if ref is None else ref
+    refs = {**(_list_branches_and_tags(repository) if full_history else {})}
     if ref:
         refs[ref] = (
-            _try(repository, "rev-parse", "--verify", "--quiet", ref) if ref.startswith("refs/tags/") else commit_id
+            _query_git(repository, "rev-parse", "--verify", "--quiet", ref)
+            if ref.startswith("refs/tags/")
+            else commit_id
         )
     with (
         tempfile.TemporaryDirectory(prefix="objects-", dir=tar.parent) as staging_dir,
         TemporaryFile(dir=staging_dir) as pack,
     ):
-        recorder = Recorder(Path(staging_dir))
-        if _try(repository, "rev-parse", "--is-inside-work-tree") == "true":
+        recorder = WorkTreeRecorder(Path(staging_dir))
+        if _query_git(repository, "rev-parse", "--is-inside-work-tree") == "true":
             tree = recorder.record(repository, commit_id)
         else:
-            tree = recorder.committed(repository, commit_id)
-        refs |= dict(_refs_of(tree, OURS, everything))
+            tree = recorder.record_commit(repository, commit_id)
+        refs |= dict(_list_tree_refs(tree, COTERIE_REFS, full_history))
         if steps_fetch:
-            refs[f"{OURS}{REMOTE}"] = _newest_pushed(repository, commit_id)
-        shallow = _pack_objects(tree, refs.values(), everything, recorder.environment, pack)
-        _append(tar, HistoryFacts(commit_id, ref, origin or _origin(repository), refs, shallow), pack)
-        more(tar, tree, recorder.environment)
-    return Added(True, tuple(recorder.left_out))
+            refs[f"{COTERIE_REFS}{REMOTE}"] = _find_newest_pushed(repository, commit_id)
+        shallow = _pack_objects(tree, refs.values(), full_history, recorder.environment, pack)
+        _append(tar, HistoryFacts(commit_id, ref, origin or _get_origin_url(repository), refs, shallow), pack)
+        add_extra(tar, tree, recorder.environment)
+    return AppendedHistory(True, tuple(recorder.skipped))
 
 
-def _newest_pushed(repository: Path, commit: str) -> str:
+def _find_newest_pushed(repository: Path, commit: str) -> str:
     """Return `commit` or its newest ancestor that the remote has. Return `commit` if there is no remote."""
-    if not _try(repository, "for-each-ref", "--count=1", "refs/remotes/origin/"):
+    if not _query_git(repository, "for-each-ref", "--count=1", "refs/remotes/origin/"):
         return commit
-    output = _git(repository, "rev-list", "--boundary", commit, "--not", "--remotes=origin").split()
+    output = _run_git(repository, "rev-list", "--boundary", commit, "--not", "--remotes=origin").split()
     return next((line[1:] for line in reversed(output) if line.startswith("-")), commit)
 
 
-def _refs_of(tree: WorkTree, prefix: str, full_history: bool) -> Iterator[tuple[str, str]]:
+def _list_tree_refs(tree: WorkTree, prefix: str, full_history: bool) -> Iterator[tuple[str, str]]:
     """Yield the refs through which a checkout finds the files of a work tree and its submodules."""
     yield f"{prefix}{FILES}", tree.files
     for number, module in tree.modules.items():
         module_prefix = f"{prefix}{MODULES}{number}/"
         yield f"{module_prefix}{COMMIT}", module.commit
-        for name, id_ in _branches_and_tags(module.folder).items() if full_history else ():
+        for name, id_ in _list_branches_and_tags(module.directory).items() if full_history else ():
             yield f"{module_prefix}{name}", id_
-        yield from _refs_of(module, module_prefix, full_history)
+        yield from _list_tree_refs(module, module_prefix, full_history)
 
 
 def _pack_objects(
@@ -177,28 +179,32 @@ def _pack_objects(
     """Pack the tips and their files, and with `full_history` their ancestors. Return the shallow boundary."""
     revisions = sorted({tree.commit, *tips})
     if full_history:
-        shallow = sorted({commit for module in _all(tree) for commit in _shallow(module.folder)})
+        shallow = sorted(
+            {commit for module in _walk_modules(tree) for commit in _read_shallow_commits(module.directory)}
+        )
         stdin = "".join(f"{line}\n" for line in (*(f"--shallow {commit}" for commit in shallow), *revisions))
-        _git(tree.folder, "pack-objects", "--revs", "--stdout", "--quiet", stdin=stdin, out=pack, env=environment)
+        _run_git(
+            tree.directory, "pack-objects", "--revs", "--stdout", "--quiet", stdin=stdin, out=pack, env=environment
+        )
         return tuple(shallow)
     lines = "".join(f"{tip}\n" for tip in revisions)
-    objects = _git(tree.folder, "rev-list", "--objects", "--no-walk", "--stdin", stdin=lines, env=environment)
+    objects = _run_git(tree.directory, "rev-list", "--objects", "--no-walk", "--stdin", stdin=lines, env=environment)
     # Add the tips explicitly, because annotated tags are not among a commit's objects.
-    _git(tree.folder, "pack-objects", "--stdout", "--quiet", stdin=objects + lines, out=pack, env=environment)
-    commits = "".join(f"{module.commit}\n" for module in _all(tree))
-    parents = _git(tree.folder, "rev-list", "--parents", "--no-walk", "--stdin", stdin=commits, env=environment)
+    _run_git(tree.directory, "pack-objects", "--stdout", "--quiet", stdin=objects + lines, out=pack, env=environment)
+    commits = "".join(f"{module.commit}\n" for module in _walk_modules(tree))
+    parents = _run_git(tree.directory, "rev-list", "--parents", "--no-walk", "--stdin", stdin=commits, env=environment)
     return tuple(sorted(line.split()[0] for line in parents.splitlines() if " " in line))
 
 
-def _all(tree: WorkTree) -> Iterator[WorkTree]:
+def _walk_modules(tree: WorkTree) -> Iterator[WorkTree]:
     yield tree
     for module in tree.modules.values():
-        yield from _all(module)
+        yield from _walk_modules(module)
 
 
-def _shallow(repository: Path) -> list[str]:
+def _read_shallow_commits(repository: Path) -> list[str]:
     """Return the commits whose parents the repository does not have."""
-    file = Path(_git(repository, "rev-parse", "--path-format=absolute", "--git-path", "shallow").removesuffix("\n"))
+    file = Path(_run_git(repository, "rev-parse", "--path-format=absolute", "--git-path", "shallow").removesuffix("\n"))
     return file.read_text().split() if file.exists() else []
 
 
@@ -208,13 +214,13 @@ def find_ref(repository: Path, requested: str) -> tuple[str, str]:
     A remote-tracking branch is treated as a branch, and a commit ID has an empty name. Raise UserError if there is no
     match.
     """
-    requested = requested or _try(repository, "symbolic-ref", "--quiet", "HEAD") or "HEAD"
+    requested = requested or _query_git(repository, "symbolic-ref", "--quiet", "HEAD") or "HEAD"
     branch, tag = f"refs/heads/{requested}", f"refs/tags/{requested}"
     candidates = {requested: requested if requested.startswith("refs/") else ""}
     if not requested.startswith("refs/"):
         candidates = {branch: branch, f"refs/remotes/origin/{requested}": branch, tag: tag, **candidates}
     for revision, name in candidates.items():
-        if commit := _try(repository, "rev-parse", "--verify", "--quiet", f"{revision}^{{commit}}"):
+        if commit := _query_git(repository, "rev-parse", "--verify", "--quiet", f"{revision}^{{commit}}"):
             return name, commit
     raise UserError(f"A branch or tag with the name '{requested}' could not be found")
 
@@ -236,7 +242,7 @@ def _append(tar: Path, facts: HistoryFacts, pack: IO[bytes] | None) -> None:
         )
     text = json.dumps(asdict(facts), sort_keys=True).encode()
     with tarfile.open(tar, "a", format=tarfile.PAX_FORMAT) as archive:
-        for name, content, length in ((FACTS, io.BytesIO(text), len(text)), (PACK, pack, size)):
+        for name, content, length in ((FACTS_ENTRY, io.BytesIO(text), len(text)), (PACK_ENTRY, pack, size)):
             if content:
                 info = tarfile.TarInfo(name)
                 info.size = length
@@ -244,10 +250,10 @@ def _append(tar: Path, facts: HistoryFacts, pack: IO[bytes] | None) -> None:
                 archive.addfile(info, content)
 
 
-def _branches_and_tags(repository: Path) -> dict[str, str]:
+def _list_branches_and_tags(repository: Path) -> dict[str, str]:
     """Return the remote's branches and all tags. Local-only branches are included as if they had been pushed."""
     kinds = ("refs/heads", "refs/remotes/origin", "refs/tags")
-    output = _git(repository, "for-each-ref", "--format=%(objectname) %(refname)", *kinds)
+    output = _run_git(repository, "for-each-ref", "--format=%(objectname) %(refname)", *kinds)
     refs = {name: id_ for id_, name in (line.split(" ", 1) for line in output.splitlines())}
     remote = {
         name.replace("refs/remotes/origin/", "refs/heads/"): id_
@@ -257,15 +263,15 @@ def _branches_and_tags(repository: Path) -> dict[str, str]:
     return {**{name: id_ for name, id_ in refs.items() if not name.startswith("refs/remotes/")}, **remote}
 
 
-def _exact_tag(repository: Path, commit: str) -> str:
-    tag = _try(repository, "describe", "--tags", "--exact-match", commit)
+def _find_exact_tag(repository: Path, commit: str) -> str:
+    tag = _query_git(repository, "describe", "--tags", "--exact-match", commit)
     return f"refs/tags/{tag}" if tag else ""
 
 
-def _origin(repository: Path) -> str:
+def _get_origin_url(repository: Path) -> str:
     """Return the remote's URL without credentials."""
-    url = _try(repository, "config", "--get", "remote.origin.url")
-    if ssh_match := _BY_SSH.fullmatch(url):
+    url = _query_git(repository, "config", "--get", "remote.origin.url")
+    if ssh_match := _SSH_URL.fullmatch(url):
         # Jobs have a token but not the user's SSH keys. A host without a dot is an alias in ~/.ssh/config, and does not
         # match.
         return f"https://{ssh_match[1]}/{ssh_match[2]}"
@@ -280,16 +286,22 @@ def _origin(repository: Path) -> str:
     return urlunsplit((parts.scheme, host, path, "", ""))
 
 
-def _try(repository: Path, *arguments: str) -> str:
+def _query_git(repository: Path, *arguments: str) -> str:
     """Run git and return its output, or an empty string if it fails."""
-    return ask_git(repository, _AS_IT_IS, *arguments, timeout_s=GIT_S_MAX)
+    return query_git(repository, _NO_REPLACE_OBJECTS, *arguments, timeout_s=GIT_S_MAX)
 
 
-def _git(
-    repository: Path, *arguments: str, stdin: str = "", out: IO[bytes] | None = None, env: Mapping[str, str] = _NOTHING
+def _run_git(
+    repository: Path,
+    *arguments: str,
+    stdin: str = "",
+    out: IO[bytes] | None = None,
+    env: Mapping[str, str] = _EMPTY_ENV,
 ) -> str:
     try:
-        return run_git(repository, _AS_IT_IS, *arguments, timeout_s=GIT_S_MAX, stdin=stdin, out=out, environment=env)
+        return run_git(
+            repository, _NO_REPLACE_OBJECTS, *arguments, timeout_s=GIT_S_MAX, stdin=stdin, out=out, environment=env
+        )
     except GitFailed as error:
         raise UserError(
             f"cannot read the git repository {repository}: {error}", "run `git fsck` in that directory for details"

@@ -7,14 +7,21 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
 
-from coterie.source.history import LARGE_FILES
-from coterie.source.unpacking import stays_inside
-from coterie.source.work_tree import BYTES_MAX, FILES_MAX, WorkTree, ask_work_tree, refuse_bytes, refuse_files
+from coterie.source.extraction import stays_inside
+from coterie.source.history import LFS_PATHSPEC
+from coterie.source.work_tree import (
+    BYTES_MAX,
+    FILES_MAX,
+    WorkTree,
+    build_file_count_error,
+    build_size_error,
+    query_work_tree,
+)
 
 _SYMLINK: Final = "120000"
 _EXECUTABLE: Final = "100755"
-_MODULE: Final = "160000"
-_CONVERTED: Final = (LARGE_FILES, ":(attr:eol=crlf)")
+_GITLINK: Final = "160000"
+_CONVERTED_PATHSPECS: Final = (LFS_PATHSPEC, ":(attr:eol=crlf)")
 """Pathspecs for files whose content in the work tree differs from the stored blob."""
 
 
@@ -26,7 +33,7 @@ class _File(NamedTuple):
     name: str
     mode: str
     id: str
-    disk: Path | None
+    disk_path: Path | None
 
 
 def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -> None:
@@ -34,13 +41,13 @@ def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -
 
     `environment` lets git find the objects.
     """
-    files = sorted(_files(tree, environment, ""), key=lambda file: os.fsencode(file.name))
+    files = sorted(_list_files(tree, environment, ""), key=lambda file: os.fsencode(file.name))
     if len(files) > FILES_MAX:
-        raise refuse_files(tree.folder, FILES_MAX, [file.name for file in files])
+        raise build_file_count_error(tree.directory, FILES_MAX, [file.name for file in files])
     sizes: dict[str, int] = {}
     with TemporaryFile(dir=out.parent) as blobs, tarfile.open(out, "a", format=tarfile.PAX_FORMAT) as archive:
         object_ids = "".join(f"{file.id}\n" for file in files)
-        ask_work_tree(tree.folder, environment, "cat-file", "--batch", "--buffer", stdin=object_ids, out=blobs)
+        query_work_tree(tree.directory, environment, "cat-file", "--batch", "--buffer", stdin=object_ids, out=blobs)
         blobs.seek(0)
         for file in files:
             size = int(blobs.readline().split()[2])
@@ -48,21 +55,21 @@ def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -
             sizes[file.name] = _add(archive, file, size, blobs)
             blobs.seek(end)
     if sum(sizes.values()) > BYTES_MAX:
-        raise refuse_bytes(tree.folder, BYTES_MAX, sizes)
+        raise build_size_error(tree.directory, BYTES_MAX, sizes)
 
 
-def _files(tree: WorkTree, environment: Mapping[str, str], prefix: str) -> Iterator[_File]:
-    converted = {*ask_work_tree(tree.folder, environment, "ls-files", "-z", *_CONVERTED).split("\0")}
+def _list_files(tree: WorkTree, environment: Mapping[str, str], prefix: str) -> Iterator[_File]:
+    converted = {*query_work_tree(tree.directory, environment, "ls-files", "-z", *_CONVERTED_PATHSPECS).split("\0")}
     number = 0
-    for entry in ask_work_tree(tree.folder, environment, "ls-tree", "-r", "-z", tree.files).split("\0")[:-1]:
+    for entry in query_work_tree(tree.directory, environment, "ls-tree", "-r", "-z", tree.files).split("\0")[:-1]:
         metadata, _, name = entry.partition("\t")
         mode, _, id_ = metadata.split()
-        if mode != _MODULE:
-            disk_path = tree.folder / name
+        if mode != _GITLINK:
+            disk_path = tree.directory / name
             yield _File(prefix + name, mode, id_, disk_path if name in converted and disk_path.is_file() else None)
             continue
         if module := tree.modules.get(number):
-            yield from _files(module, environment, f"{prefix}{name}/")
+            yield from _list_files(module, environment, f"{prefix}{name}/")
         number += 1
 
 
@@ -75,11 +82,11 @@ def _add(archive: tarfile.TarFile, file: _File, size: int, blobs: IO[bytes]) -> 
             archive.addfile(info)
         return 0
     info.mode = 0o755 if file.mode == _EXECUTABLE else 0o644
-    if file.disk is None:
+    if file.disk_path is None:
         info.size = size
         archive.addfile(info, blobs)
         return size
-    with file.disk.open("rb") as content:
+    with file.disk_path.open("rb") as content:
         info.size = os.fstat(content.fileno()).st_size
         archive.addfile(info, content)
     return info.size

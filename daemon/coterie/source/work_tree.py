@@ -17,11 +17,11 @@ from coterie_protocols.errors import UserError
 
 FILES_MAX: Final = 200_000
 BYTES_MAX: Final = 4 * 1024**3
-MODULES_DEEP_MAX: Final = 8
-LARGEST: Final = 3
+SUBMODULE_DEPTH_MAX: Final = 8
+LARGEST_FILES_SHOWN: Final = 3
 """The number of files to list in the error for a tree that is too large."""
 GIT_S_MAX: Final = 300.0
-_LINK: Final = "160000"
+_GITLINK: Final = "160000"
 """The mode of a submodule in git's listings."""
 
 
@@ -32,85 +32,89 @@ class WorkTree:
     `modules` holds the checked-out submodules, keyed by their index among all gitlinks.
     """
 
-    folder: Path
+    directory: Path
     commit: str
     files: str
     modules: Mapping[int, "WorkTree"]
 
 
-class Recorder:
+class WorkTreeRecorder:
     """A recorder of work trees. `skipped` lists the paths that were not recorded, with reasons."""
 
     def __init__(self, staging_dir: Path) -> None:
-        self._aside = staging_dir
-        self._stores: list[str] = []
+        self._staging_dir = staging_dir
+        self._object_dirs: list[str] = []
         self._bytes = self._files = self._indexes = 0
-        self.left_out: list[str] = []
+        self.skipped: list[str] = []
 
     @property
     def environment(self) -> dict[str, str]:
         """The environment variables that let git find all objects of the recorded trees."""
-        quoted = (store.replace("\\", "\\\\").replace('"', '\\"') for store in self._stores)
+        quoted = (store.replace("\\", "\\\\").replace('"', '\\"') for store in self._object_dirs)
         stores = ":".join(f'"{store}"' for store in quoted)
-        return {"GIT_OBJECT_DIRECTORY": str(self._aside), "GIT_ALTERNATE_OBJECT_DIRECTORIES": stores}
+        return {"GIT_OBJECT_DIRECTORY": str(self._staging_dir), "GIT_ALTERNATE_OBJECT_DIRECTORIES": stores}
 
-    def record(self, directory: Path, commit: str, prefix: str = "", depth_max: int = MODULES_DEEP_MAX) -> WorkTree:
+    def record(self, directory: Path, commit: str, prefix: str = "", depth_max: int = SUBMODULE_DEPTH_MAX) -> WorkTree:
         """Record the work tree in `directory`, whose path in the top-level tree is `prefix`. Raise UserError on
         failure.
         """
-        self._stores.append(_path(directory, "objects"))
+        self._object_dirs.append(_resolve_git_path(directory, "objects"))
         self._indexes += 1
-        index = self._aside / f"index-{self._indexes}"
-        if os.path.exists(real_index := _path(directory, "index")):
+        index = self._staging_dir / f"index-{self._indexes}"
+        if os.path.exists(real_index := _resolve_git_path(directory, "index")):
             shutil.copyfile(real_index, index)
         environment = {**self.environment, "GIT_INDEX_FILE": str(index)}
-        names = "".join(f"{name}\0" for name in self._changed(directory, environment, prefix))
+        names = "".join(f"{name}\0" for name in self._list_changed(directory, environment, prefix))
         # A job reads these objects only once, so use the fastest compression.
         update = ("-c", "core.looseCompression=1", "update-index", "--add", "--remove", "--replace", "-z", "--stdin")
-        ask_work_tree(directory, environment, *update, stdin=names)
-        files = ask_work_tree(directory, environment, "write-tree", "--missing-ok").strip()
-        modules = dict(self._modules(directory, environment, prefix, depth_max)) if depth_max else {}
+        query_work_tree(directory, environment, *update, stdin=names)
+        files = query_work_tree(directory, environment, "write-tree", "--missing-ok").strip()
+        modules = dict(self._record_modules(directory, environment, prefix, depth_max)) if depth_max else {}
         return WorkTree(directory, commit, files, modules)
 
-    def committed(self, repository: Path, commit: str) -> WorkTree:
+    def record_commit(self, repository: Path, commit: str) -> WorkTree:
         """Record a commit of a bare repository. Raise UserError on failure."""
-        self._stores.append(_path(repository, "objects"))
+        self._object_dirs.append(_resolve_git_path(repository, "objects"))
         return WorkTree(
-            repository, commit, ask_work_tree(repository, {}, "rev-parse", f"{commit}^{{tree}}").strip(), {}
+            repository, commit, query_work_tree(repository, {}, "rev-parse", f"{commit}^{{tree}}").strip(), {}
         )
 
-    def _changed(self, directory: Path, environment: Mapping[str, str], prefix: str) -> Iterator[str]:
+    def _list_changed(self, directory: Path, environment: Mapping[str, str], prefix: str) -> Iterator[str]:
         """Yield the paths that differ from the index. Unreadable paths are skipped, so their indexed version is
         used.
         """
-        changed = ask_work_tree(directory, environment, "diff-files", "--name-only", "--ignore-submodules=dirty", "-z")
-        untracked = ask_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
+        changed = query_work_tree(
+            directory, environment, "diff-files", "--name-only", "--ignore-submodules=dirty", "-z"
+        )
+        untracked = query_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
         sizes: dict[str, int] = {}
         for name in dict.fromkeys(entry.rstrip("/") for entry in (changed + untracked).split("\0") if entry):
-            reason, size = _look(directory / name)
+            reason, size = _inspect_path(directory / name)
             if reason:
-                self.left_out.append(f"{prefix}{name}: {reason}")
+                self.skipped.append(f"{prefix}{name}: {reason}")
                 continue
             sizes[f"{prefix}{name}"] = size
             yield name
         self._files += len(sizes)
         self._bytes += sum(sizes.values())
         if self._files > FILES_MAX:
-            raise refuse_files(directory, FILES_MAX, sizes)
+            raise build_file_count_error(directory, FILES_MAX, sizes)
         if self._bytes > BYTES_MAX:
-            raise refuse_bytes(directory, BYTES_MAX, sizes)
+            raise build_size_error(directory, BYTES_MAX, sizes)
 
-    def _modules(
+    def _record_modules(
         self, directory: Path, environment: Mapping[str, str], prefix: str, depth_max: int
     ) -> Iterator[tuple[int, WorkTree]]:
-        for number, name in enumerate(links_in(ask_work_tree(directory, environment, "ls-files", "--stage", "-z"))):
+        for number, name in enumerate(
+            parse_gitlinks(query_work_tree(directory, environment, "ls-files", "--stage", "-z"))
+        ):
             module = directory / name
-            commit = _head(module) if (module / ".git").exists() else ""
+            commit = _resolve_head(module) if (module / ".git").exists() else ""
             if commit:
                 yield number, self.record(module, commit, f"{prefix}{name}/", depth_max - 1)
 
 
-def refuse_files(root: Path, files_max: int, names: Iterable[str]) -> UserError:
+def build_file_count_error(root: Path, files_max: int, names: Iterable[str]) -> UserError:
     """Return the error for too many files, naming the top-level directory that has the most."""
     directory, count = Counter(name.partition("/")[0] for name in names).most_common(1)[0]
     return UserError(
@@ -119,19 +123,19 @@ def refuse_files(root: Path, files_max: int, names: Iterable[str]) -> UserError:
     )
 
 
-def refuse_bytes(root: Path, bytes_max: int, sizes: Mapping[str, int]) -> UserError:
+def build_size_error(root: Path, bytes_max: int, sizes: Mapping[str, int]) -> UserError:
     """Return the error for too many bytes, naming the largest files."""
-    largest = sorted(sizes, key=lambda name: -sizes[name])[:LARGEST]
+    largest = sorted(sizes, key=lambda name: -sizes[name])[:LARGEST_FILES_SHOWN]
     details = ", ".join(f"{name} ({sizes[name]} bytes)" for name in largest)
     return UserError(f"{root}: more than {bytes_max} bytes; largest files: {details}", "add large files to .gitignore")
 
 
-def links_in(output: str) -> Iterator[str]:
+def parse_gitlinks(output: str) -> Iterator[str]:
     """Yield the submodule paths from the output of `git ls-files --stage -z`."""
-    return (entry.partition("\t")[2] for entry in output.split("\0") if entry.startswith(_LINK))
+    return (entry.partition("\t")[2] for entry in output.split("\0") if entry.startswith(_GITLINK))
 
 
-def _look(path: Path) -> tuple[str, int]:
+def _inspect_path(path: Path) -> tuple[str, int]:
     """Return the reason why git cannot add `path`, or an empty string, and its size."""
     try:
         status = path.lstat()
@@ -140,7 +144,7 @@ def _look(path: Path) -> tuple[str, int]:
     except OSError as error:
         return error.strerror or "", 0
     if stat.S_ISDIR(status.st_mode):
-        is_empty_repository = (path / ".git").exists() and not _head(path)
+        is_empty_repository = (path / ".git").exists() and not _resolve_head(path)
         return "a repository with no commits" if is_empty_repository else "", 0
     if stat.S_ISLNK(status.st_mode):
         return "", 0
@@ -149,18 +153,18 @@ def _look(path: Path) -> tuple[str, int]:
     return "" if os.access(path, os.R_OK) else "Permission denied", status.st_size
 
 
-def _head(directory: Path) -> str:
+def _resolve_head(directory: Path) -> str:
     try:
         return run_git(directory, "rev-parse", "--verify", "--quiet", "HEAD^{commit}", timeout_s=GIT_S_MAX).strip()
     except GitFailed:
         return ""
 
 
-def _path(directory: Path, name: str) -> str:
-    return ask_work_tree(directory, {}, "rev-parse", "--path-format=absolute", "--git-path", name).removesuffix("\n")
+def _resolve_git_path(directory: Path, name: str) -> str:
+    return query_work_tree(directory, {}, "rev-parse", "--path-format=absolute", "--git-path", name).removesuffix("\n")
 
 
-def ask_work_tree(
+def query_work_tree(
     directory: Path, environment: Mapping[str, str], *arguments: str, stdin: str = "", out: IO[bytes] | None = None
 ) -> str:
     """Run git and return its output, or write it to `out`. Raise UserError on failure."""

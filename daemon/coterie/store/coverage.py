@@ -20,12 +20,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from coterie_protocols.clock.event import ShortFrontier, ShortTip, short_author
+from coterie_protocols.clock.event import ShortFrontier, ShortTip, hash_author
 from coterie_protocols.identity import PeerId
 
 
 @dataclass(frozen=True, slots=True)
-class EventPlace:
+class EventLocation:
     """The location of a stored event: its chain, its position in the table, and its sequence number."""
 
     chain: int
@@ -38,12 +38,12 @@ class Chain:
     """A branch of an author's log: the event that it forks from (None if it does not fork), and its last event."""
 
     author: PeerId
-    base: EventPlace | None
-    last: EventPlace
+    base: EventLocation | None
+    last: EventLocation
 
 
-def covered(
-    chains: Mapping[int, Chain], have: ShortFrontier, find: Callable[[ShortTip], EventPlace | None]
+def find_covered_positions(
+    chains: Mapping[int, Chain], have: ShortFrontier, find: Callable[[ShortTip], EventLocation | None]
 ) -> dict[int, int]:
     """Return the position of the last covered event in each chain that `have` covers at least in part.
 
@@ -52,7 +52,7 @@ def covered(
     ends: dict[int, int] = {}
     chains_by_author: dict[bytes, list[Chain]] = {}
     for chain in chains.values():
-        chains_by_author.setdefault(short_author(chain.author), []).append(chain)
+        chains_by_author.setdefault(hash_author(chain.author), []).append(chain)
     tip_counts = Counter(tip.author for tip in have)
     for tip in have:
         branches = chains_by_author.get(tip.author, [])
@@ -60,27 +60,27 @@ def covered(
         if (
             location is not None
             and location.seq == tip.seq
-            and short_author(chains[location.chain].author) == tip.author
+            and hash_author(chains[location.chain].author) == tip.author
         ):
-            _follow(chains, location, ends)
-        elif tip_counts[tip.author] == 1 and _is_beyond(tip, branches):
+            _mark_ancestors(chains, location, ends)
+        elif tip_counts[tip.author] == 1 and _is_ahead(tip, branches):
             ends.update((chain.last.chain, chain.last.position) for chain in branches)
     return ends
 
 
-def _is_beyond(tip: ShortTip, branches: Sequence[Chain]) -> bool:
+def _is_ahead(tip: ShortTip, branches: Sequence[Chain]) -> bool:
     """Return whether `tip` is ahead of all stored events of its author. False if `branches` has several authors."""
     return len({chain.author for chain in branches}) == 1 and all(chain.last.seq < tip.seq for chain in branches)
 
 
-def wanted(chains: Iterable[Chain], ends: Mapping[int, int], after: int) -> list[tuple[int, int]]:
+def find_uncovered_ranges(chains: Iterable[Chain], ends: Mapping[int, int], after: int) -> list[tuple[int, int]]:
     """Return (chain, position to read after) for each chain that has uncovered events beyond `after`."""
     starts = ((chain.last, max(after, ends.get(chain.last.chain, 0))) for chain in chains)
     return [(last.chain, start) for last, start in starts if last.position > start]
 
 
-def _follow(chains: Mapping[int, Chain], location: EventPlace, ends: dict[int, int]) -> None:
-    current: EventPlace | None = location
+def _mark_ancestors(chains: Mapping[int, Chain], location: EventLocation, ends: dict[int, int]) -> None:
+    current: EventLocation | None = location
     while (
         current is not None and ends.get(current.chain, 0) < current.position
     ):  # stop where another tip's walk has been

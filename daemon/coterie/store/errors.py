@@ -18,14 +18,14 @@ class StoreFailed(UserError):
 
 
 @contextmanager
-def failures_of(path: Path) -> Generator[None, None, None]:
+def translate_store_errors(path: Path) -> Generator[None, None, None]:
     """Convert errors caused by the disk, the file or another program to StoreFailed. Let programming errors
     propagate.
     """
     try:
         yield
     except sqlite3.Error as error:
-        failure = _from_sqlite(path, error)
+        failure = _convert_sqlite_error(path, error)
         if failure is None:
             raise
         raise failure from error
@@ -36,7 +36,7 @@ def failures_of(path: Path) -> Generator[None, None, None]:
         ) from error
 
 
-def damaged(path: Path, detail: str) -> StoreFailed:
+def build_corruption_error(path: Path, detail: str) -> StoreFailed:
     """Return the error for a corrupt database file."""
     return StoreFailed(
         f"{path} is corrupt or not a database: {detail}",
@@ -45,24 +45,24 @@ def damaged(path: Path, detail: str) -> StoreFailed:
     )
 
 
-def _from_sqlite(path: Path, error: sqlite3.Error) -> StoreFailed | None:
-    if is_damage(error):
-        return damaged(path, str(error))
-    explanation = explained(str(path), error, "only the daemon")
+def _convert_sqlite_error(path: Path, error: sqlite3.Error) -> StoreFailed | None:
+    if is_corruption(error):
+        return build_corruption_error(path, str(error))
+    explanation = explain_sqlite_error(str(path), error, "only the daemon")
     return None if explanation is None else StoreFailed(*explanation)
 
 
-def is_damage(error: sqlite3.Error) -> bool:
+def is_corruption(error: sqlite3.Error) -> bool:
     """Return whether an error means that the file is corrupt."""
-    return _primary_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+    return _get_primary_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def explained(location: str, error: sqlite3.Error, owner: str) -> tuple[str, str] | None:
+def explain_sqlite_error(location: str, error: sqlite3.Error, owner: str) -> tuple[str, str] | None:
     """Return a message and a hint for an error caused by the disk or another program, or None for a programming error.
 
     `owner` describes the only process that may write the file.
     """
-    match _primary_code(error):
+    match _get_primary_code(error):
         case sqlite3.SQLITE_FULL:
             return (
                 f"no disk space left for {location}",
@@ -90,6 +90,6 @@ def explained(location: str, error: sqlite3.Error, owner: str) -> tuple[str, str
             return None
 
 
-def _primary_code(error: sqlite3.Error) -> int | None:
+def _get_primary_code(error: sqlite3.Error) -> int | None:
     extended: int | None = getattr(error, "sqlite_errorcode", None)  # absent if raised by the Python module
     return None if extended is None else extended & _PRIMARY_CODE

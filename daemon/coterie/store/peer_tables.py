@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Iterable
 from typing import cast
 
-from coterie.ports.network import Kind, KnownAddress, KnownPeer, Source
+from coterie.ports.network import AddressSource, KnownAddress, KnownPeer, PeerKind
 from coterie_protocols.identity import PeerId
 
 
@@ -15,10 +15,10 @@ def read_peers(connection: sqlite3.Connection) -> tuple[KnownPeer, ...]:
         "SELECT peer, address, source, worked, failures, connect_ms FROM known_address ORDER BY peer, rank"
     )
     for peer, address, source, worked_ms, failures, connect_ms in rows:
-        known_address = KnownAddress(address, cast(Source, source), worked_ms, failures, connect_ms)
+        known_address = KnownAddress(address, cast(AddressSource, source), worked_ms, failures, connect_ms)
         addresses.setdefault(peer, []).append(known_address)
     return tuple(
-        KnownPeer(PeerId(peer), cast(Kind, kind), seen_ms, tuple(addresses.get(peer, ())), record)
+        KnownPeer(PeerId(peer), cast(PeerKind, kind), seen_ms, tuple(addresses.get(peer, ())), record)
         for peer, kind, seen_ms, record in connection.execute("SELECT peer, kind, seen, record FROM known_peer")
     )
 

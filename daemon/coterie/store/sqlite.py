@@ -5,42 +5,42 @@ from pathlib import Path
 from typing import Final, cast
 
 from coterie.ports.network import KnownPeer
-from coterie.store.errors import StoreFailed, failures_of
-from coterie.store.forgetting import ForgettingTables
+from coterie.store.errors import StoreFailed, translate_store_errors
 from coterie.store.peer_tables import read_peers, write_peers
+from coterie.store.pruning import PrunableEventTables
 from coterie.store.store_file import StoreFile
 from coterie_protocols.clock.event import Event, Header
-from coterie_protocols.clock.excerpt import Excerpt
-from coterie_protocols.encoding import Cid, event_digest
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
+from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted, encode_message
 
 PROBLEMS_MAX: Final = 20
-CHECKPOINTS_NOTE: Final = "checkpoints"
-EXCERPT_NOTE: Final = "excerpt"
-WAITING_BYTES_MAX: Final = 1_000_000
+CHECKPOINTS_KEY: Final = "checkpoints"
+PARTIAL_SNAPSHOT_KEY: Final = "excerpt"
+STAGING_BUFFER_BYTES_MAX: Final = 1_000_000
 """The staged bytes per commit: about 2,000 events, or 100 ms. Batching helps because a commit rewrites most of the
 index.
 """
-_ASIDE: Final = "aside_"
-_NEW_ASIDE: Final = f"""
-CREATE TABLE {_ASIDE}chain (
+_STAGING_PREFIX: Final = "aside_"
+_CREATE_STAGING_TABLES: Final = f"""
+CREATE TABLE {_STAGING_PREFIX}chain (
     id      INTEGER PRIMARY KEY,
     author  TEXT NOT NULL,
-    base    INTEGER REFERENCES {_ASIDE}event (position),
+    base    INTEGER REFERENCES {_STAGING_PREFIX}event (position),
     coterie BLOB NOT NULL
 ) STRICT;
-CREATE TABLE {_ASIDE}event (
+CREATE TABLE {_STAGING_PREFIX}event (
     position INTEGER PRIMARY KEY,
     digest   BLOB NOT NULL UNIQUE CHECK (length(digest) = 32),
-    chain    INTEGER NOT NULL REFERENCES {_ASIDE}chain (id),
+    chain    INTEGER NOT NULL REFERENCES {_STAGING_PREFIX}chain (id),
     seq      INTEGER NOT NULL CHECK (seq >= 1),
     data     BLOB NOT NULL,
     UNIQUE (chain, position)
 ) STRICT;
 """
 """The same schema as in the migrations. The index is unnamed, so that the tables can be renamed into place."""
-_POSITIONS_BETWEEN: Final = 1_000_000
+_POSITION_GAP: Final = 1_000_000
 """The gap between the last live position and the first staged one.
 
 It exceeds the number of events that can arrive during a log replacement, so a reader that resumes from a position
@@ -48,7 +48,7 @@ misses nothing.
 """
 
 
-class SqliteStore(ForgettingTables):
+class SqliteStore(PrunableEventTables):
     """The event store in `path`. Events are fsynced before `append` returns.
 
     Methods raise StoreFailed and leave no partial changes. Use the store from only one thread of one process.
@@ -56,12 +56,12 @@ class SqliteStore(ForgettingTables):
 
     def __init__(self, path: Path) -> None:
         file = StoreFile(path)
-        self._held_aside: ForgettingTables | None = None
-        self._waiting: dict[Cid, Event] = {}
+        self._staged_tables: PrunableEventTables | None = None
+        self._staging_buffer: dict[Cid, Event] = {}
         """The staged events that have not been written to the file yet."""
-        self.aside = _Aside(self)
+        self.staged = _StagedEvents(self)
         try:
-            _drop_tables(file, _ASIDE)  # left by a killed daemon; the transfer starts over
+            _drop_tables(file, _STAGING_PREFIX)  # left by a killed daemon; the transfer starts over
             super().__init__(file)
         except StoreFailed:
             file.close()
@@ -69,87 +69,87 @@ class SqliteStore(ForgettingTables):
 
     # -- staging for log replacement ----------------------------------------------------------------------------------
 
-    def set_aside(self, events: Sequence[Event]) -> None:
+    def stage(self, events: Sequence[Event]) -> None:
         """Stage events in the given order. Their predecessors may have been pruned by other peers.
 
         Staged events only become durable when they replace the log. They are discarded at startup.
         """
-        self._waiting.update((event.cid, event) for event in events)
-        if sum(len(event.data) for event in self._waiting.values()) >= WAITING_BYTES_MAX:
-            self._write_aside()
+        self._staging_buffer.update((event.cid, event) for event in events)
+        if sum(len(event.data) for event in self._staging_buffer.values()) >= STAGING_BUFFER_BYTES_MAX:
+            self._flush_staged()
 
-    def _write_aside(self) -> None:
-        if self._held_aside is None:
+    def _flush_staged(self) -> None:
+        if self._staged_tables is None:
             with self._file.transaction() as connection:
-                for statement in _NEW_ASIDE.split(";\n"):
+                for statement in _CREATE_STAGING_TABLES.split(";\n"):
                     connection.execute(statement)
-            self._held_aside = ForgettingTables(self._file, _ASIDE, self.last()[0] + _POSITIONS_BETWEEN)
+            self._staged_tables = PrunableEventTables(self._file, _STAGING_PREFIX, self.get_last()[0] + _POSITION_GAP)
         with self._file.without_fsync():
-            self._held_aside.append(tuple(self._waiting.values()))
-        self._waiting.clear()
+            self._staged_tables.append(tuple(self._staging_buffer.values()))
+        self._staging_buffer.clear()
 
-    def drop_aside(self) -> None:
+    def discard_staged(self) -> None:
         """Discard all staged events."""
-        self._waiting.clear()
-        if self._held_aside is not None:
-            self._held_aside = None
-            _drop_tables(self._file, _ASIDE)
+        self._staging_buffer.clear()
+        if self._staged_tables is not None:
+            self._staged_tables = None
+            _drop_tables(self._file, _STAGING_PREFIX)
 
-    def swap_aside(self, checkpoints: Sequence[Cid], excerpt: Excerpt | None = None) -> None:
+    def promote_staged(self, checkpoints: Sequence[Cid], excerpt: PartialSnapshot | None = None) -> None:
         """Atomically replace all events with the staged ones.
 
         Also record the new log's pruning checkpoints and, if it is a partial snapshot, its descriptor.
         """
-        if self._waiting:
-            self._write_aside()
-        with self._file.dropping() as connection:
+        if self._staging_buffer:
+            self._flush_staged()
+        with self._file.unchecked_transaction() as connection:
             for table in ("event", "chain"):
                 connection.execute(f"DROP TABLE {table}")
-                connection.execute(f"ALTER TABLE {_ASIDE}{table} RENAME TO {table}")
+                connection.execute(f"ALTER TABLE {_STAGING_PREFIX}{table} RENAME TO {table}")
             metadata = {
-                CHECKPOINTS_NOTE: " ".join(checkpoints),
-                EXCERPT_NOTE: "" if excerpt is None else encode_message(excerpt).hex(),
+                CHECKPOINTS_KEY: " ".join(checkpoints),
+                PARTIAL_SNAPSHOT_KEY: "" if excerpt is None else encode_message(excerpt).hex(),
             }
             connection.executemany("INSERT OR REPLACE INTO note VALUES (?, ?)", metadata.items())
-        self._held_aside = None
-        self._read_anew()
+        self._staged_tables = None
+        self._reload()
 
-    def forgotten(self) -> tuple[Event, ...]:
+    def get_checkpoints(self) -> tuple[Event, ...]:
         """Return the checkpoints up to which events were pruned."""
-        checkpoints = [self.event(Cid(cid)) for cid in (self.noted(CHECKPOINTS_NOTE) or "").split()]
+        checkpoints = [self.event(Cid(cid)) for cid in (self.get_metadata(CHECKPOINTS_KEY) or "").split()]
         return tuple(event for event in checkpoints if event is not None)
 
-    def excerpt(self) -> Excerpt | None:
+    def get_partial_snapshot(self) -> PartialSnapshot | None:
         """Return the descriptor of the stored partial snapshot, or None if the store has the complete clock."""
-        encoded = self.noted(EXCERPT_NOTE)
-        return cast(Excerpt, decode_frame_untrusted(bytes.fromhex(encoded))) if encoded else None
+        encoded = self.get_metadata(PARTIAL_SNAPSHOT_KEY)
+        return cast(PartialSnapshot, decode_frame_untrusted(bytes.fromhex(encoded))) if encoded else None
 
-    def give_back(self) -> bool:
+    def reclaim_space(self) -> bool:
         """Release some of the space of pruned events to the file system, and return whether more remains."""
-        return self._file.give_back()
+        return self._file.vacuum_step()
 
     # -- address book and metadata ------------------------------------------------------------------------------------
 
-    def keep_peers(self, kept: Sequence[KnownPeer], forgotten: Sequence[PeerId] = ()) -> None:
+    def save_peers(self, kept: Sequence[KnownPeer], forgotten: Sequence[PeerId] = ()) -> None:
         """Replace the given peers' entries and delete the removed peers, in one transaction."""
         with self._file.transaction() as connection:
             write_peers(connection, kept, forgotten)
 
-    def known_peers(self) -> tuple[KnownPeer, ...]:
+    def load_peers(self) -> tuple[KnownPeer, ...]:
         """Return the saved address book."""
-        with failures_of(self._file.path):
+        with translate_store_errors(self._file.path):
             return read_peers(self._file.connection)
 
-    def note(self, key: str, value: str) -> None:
+    def set_metadata(self, key: str, value: str) -> None:
         """Set a metadata value, replacing any previous value for `key`."""
-        if self.noted(key) == value:
+        if self.get_metadata(key) == value:
             return
         with self._file.transaction() as connection:
             connection.execute("INSERT OR REPLACE INTO note (key, value) VALUES (?, ?)", (key, value))
 
-    def noted(self, key: str) -> str | None:
+    def get_metadata(self, key: str) -> str | None:
         """Return a metadata value, or None if it is not set."""
-        row = self._file.row("SELECT value FROM note WHERE key = ?", key)
+        row = self._file.fetch_one("SELECT value FROM note WHERE key = ?", key)
         return None if row is None else row[0]
 
     def quick_check(self) -> tuple[str, ...]:
@@ -158,8 +158,8 @@ class SqliteStore(ForgettingTables):
         Hashes and signatures are not checked here, but during replay.
         """
         try:
-            rows = self._file.rows(f"PRAGMA quick_check({PROBLEMS_MAX})")
-            dangling = self._file.rows("PRAGMA foreign_key_check")[:PROBLEMS_MAX]
+            rows = self._file.fetch_all(f"PRAGMA quick_check({PROBLEMS_MAX})")
+            dangling = self._file.fetch_all("PRAGMA foreign_key_check")[:PROBLEMS_MAX]
         except StoreFailed as failure:
             return (failure.message,)
         problems = [str(row[0]) for row in rows if row[0] != "ok"]
@@ -172,7 +172,7 @@ class SqliteStore(ForgettingTables):
         self._file.close()
 
 
-class _Aside:
+class _StagedEvents:
     """A read-only view of a store's staged events."""
 
     def __init__(self, store: SqliteStore) -> None:
@@ -180,27 +180,27 @@ class _Aside:
 
     def header(self, cid: Cid) -> Header | None:
         """Return a staged event's header, or None."""
-        buffered, tables = self._store._waiting.get(cid), self._store._held_aside
+        buffered, tables = self._store._staging_buffer.get(cid), self._store._staged_tables
         if buffered is not None:
             return buffered.header
         return None if tables is None else tables.header(cid)
 
     def event(self, cid: Cid) -> Event | None:
         """Return a staged event, or None."""
-        buffered, tables = self._store._waiting.get(cid), self._store._held_aside
+        buffered, tables = self._store._staging_buffer.get(cid), self._store._staged_tables
         return buffered if buffered is not None or tables is None else tables.event(cid)
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
         """Yield the hashes of an author's staged events with sequence numbers in the range (`after`, `until`]."""
-        tables = self._store._held_aside
+        tables = self._store._staged_tables
         if tables is not None:
             yield from tables.digests(author, after, until)
-        for event in self._store._waiting.values():
+        for event in self._store._staging_buffer.values():
             if event.header.author == author and after < event.header.seq <= until:
-                yield event_digest(event.cid)
+                yield get_event_digest(event.cid)
 
 
 def _drop_tables(file: StoreFile, prefix: str) -> None:
-    with file.dropping() as connection:
+    with file.unchecked_transaction() as connection:
         for table in ("event", "chain"):
             connection.execute(f"DROP TABLE IF EXISTS {prefix}{table}")

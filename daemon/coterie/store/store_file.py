@@ -6,12 +6,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.store.errors import failures_of
-from coterie.store.opening import open_database
+from coterie.store.database import open_database
+from coterie.store.errors import translate_store_errors
 
-PAGES_GIVEN_BACK: Final = 500
+VACUUM_STEP_PAGES: Final = 500
 """The number of pages released per vacuum step: 2 MB, in about 10 ms."""
-SHRUNK_PAGES_MIN: Final = 10_000
+FULL_VACUUM_PAGES_MIN: Final = 10_000
 """The number of free pages (40 MB) that justifies a full VACUUM at startup."""
 _INCREMENTAL: Final = 2
 
@@ -23,29 +23,29 @@ class StoreFile:
         self.path = path
         self.connection = open_database(path)
         self.connection.execute("PRAGMA secure_delete = FAST")  # ON would write every deleted page again
-        if self.integer("PRAGMA auto_vacuum") != _INCREMENTAL and self._free_pages() > SHRUNK_PAGES_MIN:
+        if self.fetch_int("PRAGMA auto_vacuum") != _INCREMENTAL and self._count_free_pages() > FULL_VACUUM_PAGES_MIN:
             self.connection.executescript("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # from an older release
 
-    def rows(self, sql: str, *values: object) -> list[tuple[Any, ...]]:
-        with failures_of(self.path):
+    def fetch_all(self, sql: str, *values: object) -> list[tuple[Any, ...]]:
+        with translate_store_errors(self.path):
             return self.connection.execute(sql, values).fetchall()
 
-    def row(self, sql: str, *values: object) -> tuple[Any, ...] | None:
+    def fetch_one(self, sql: str, *values: object) -> tuple[Any, ...] | None:
         """Return the first row of a query, or None."""
-        with failures_of(self.path):
+        with translate_store_errors(self.path):
             first_row: tuple[Any, ...] | None = self.connection.execute(sql, values).fetchone()
         return first_row
 
-    def integer(self, sql: str) -> int:
+    def fetch_int(self, sql: str) -> int:
         """Return the result of a query that selects a single integer."""
-        with failures_of(self.path):
+        with translate_store_errors(self.path):
             number: int = self.connection.execute(sql).fetchone()[0]
         return number
 
     @contextmanager
     def transaction(self) -> Generator[sqlite3.Connection]:
         """Run an atomic transaction, which is durable once the context exits."""
-        with failures_of(self.path):
+        with translate_store_errors(self.path):
             self.connection.execute("BEGIN IMMEDIATE")
             try:
                 yield self.connection
@@ -64,7 +64,7 @@ class StoreFile:
             self.connection.execute("PRAGMA synchronous = FULL")
 
     @contextmanager
-    def dropping(self) -> Generator[sqlite3.Connection]:
+    def unchecked_transaction(self) -> Generator[sqlite3.Connection]:
         """Run a transaction without foreign key checks, which would cost a table scan for each deleted row."""
         self.connection.execute("PRAGMA foreign_keys = OFF")
         try:
@@ -73,20 +73,20 @@ class StoreFile:
         finally:
             self.connection.execute("PRAGMA foreign_keys = ON")
 
-    def give_back(self) -> bool:
+    def vacuum_step(self) -> bool:
         """Release some free pages to the file system, and return whether more remain."""
-        with failures_of(self.path):
-            if self._free_pages() and self.integer("PRAGMA auto_vacuum") == _INCREMENTAL:
-                self.connection.executescript(f"PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})")
-                if self._free_pages():
+        with translate_store_errors(self.path):
+            if self._count_free_pages() and self.fetch_int("PRAGMA auto_vacuum") == _INCREMENTAL:
+                self.connection.executescript(f"PRAGMA incremental_vacuum({VACUUM_STEP_PAGES})")
+                if self._count_free_pages():
                     return True
                 self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         return False
 
-    def _free_pages(self) -> int:
-        return self.integer("PRAGMA freelist_count")
+    def _count_free_pages(self) -> int:
+        return self.fetch_int("PRAGMA freelist_count")
 
     def close(self) -> None:
         """Close the file, checkpointing the write-ahead log. Idempotent."""
-        with failures_of(self.path):
+        with translate_store_errors(self.path):
             self.connection.close()

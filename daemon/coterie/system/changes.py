@@ -18,12 +18,12 @@ class Watcher(AsyncIterator[Change]):
 
     def __init__(self) -> None:
         self.pending: dict[Change, None] = {}
-        self._news = trio.Event()
+        self._wakeup = trio.Event()
 
-    def tell(self, changes: Iterable[Change]) -> None:
+    def notify(self, changes: Iterable[Change]) -> None:
         """Queue `changes` and wake the watcher, even if `changes` is empty."""
         self.pending.update(dict.fromkeys(changes))
-        self._news.set()
+        self._wakeup.set()
 
     def take(self, count: int) -> list[Change]:
         """Remove and return up to `count` changes, oldest first."""
@@ -34,8 +34,8 @@ class Watcher(AsyncIterator[Change]):
 
     async def wait(self) -> None:
         """Wait until there has been a notification since the previous call."""
-        await self._news.wait()
-        self._news = trio.Event()
+        await self._wakeup.wait()
+        self._wakeup = trio.Event()
 
     async def __anext__(self) -> Change:
         while not self.pending:
@@ -43,16 +43,16 @@ class Watcher(AsyncIterator[Change]):
         return self.take(1)[0]
 
 
-class Changes(Generic[Change]):
+class ChangeNotifier(Generic[Change]):
     """The set of watchers for one source of changes."""
 
     def __init__(self) -> None:
         self.watchers: set[Watcher[Change]] = set()
 
-    def tell(self, *changes: Change) -> None:
+    def notify(self, *changes: Change) -> None:
         """Notify all watchers."""
         for watcher in self.watchers:
-            watcher.tell(changes)
+            watcher.notify(changes)
 
     @contextmanager
     def watch(self) -> Generator[Watcher[Change]]:

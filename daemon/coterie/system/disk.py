@@ -14,7 +14,7 @@ _DENIED: Final = (
     "permission denied",
     "choose another location (--data-dir or XDG_STATE_HOME), or make this user its owner",
 )
-_SENTENCES: Final = {
+_ERRNO_MESSAGES: Final = {
     errno.ENOSPC: (
         "the disk is full",
         "free some space, for example with `coterie disk free 5GiB`, or move data_dir to a larger disk",
@@ -31,9 +31,9 @@ _SENTENCES: Final = {
 """The message and hint for each OS error that the user can fix. Any other error is a bug."""
 
 
-FULL: Final = (errno.ENOSPC, errno.EDQUOT)
-SPARED_BYTES_MAX: Final = 256 * 1024**2
-_SPARED_SHARE: Final = 16
+DISK_FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
+RESERVED_BYTES_MAX: Final = 256 * 1024**2
+_RESERVED_DIVISOR: Final = 16
 
 
 class DiskFailed(UserError):
@@ -44,42 +44,42 @@ class DiskFailed(UserError):
 
 
 @contextmanager
-def disk_errors(path: Path) -> Generator[None]:
+def translate_disk_errors(path: Path) -> Generator[None]:
     """Convert disk errors that the user can fix to DiskFailed. Let other OSErrors propagate."""
     try:
         yield
     except OSError as error:
-        if error.errno not in _SENTENCES:
+        if error.errno not in _ERRNO_MESSAGES:
             raise
-        message, hint = _SENTENCES[error.errno]
+        message, hint = _ERRNO_MESSAGES[error.errno]
         raise DiskFailed(f"cannot write to {path}: {message}", hint) from error
 
 
-def refusal_of(error: OSError) -> DiskFailed | None:
+def explain_os_error(error: OSError) -> DiskFailed | None:
     """Convert an unhandled OSError to DiskFailed if it names a path or the disk is full. Return None for a bug."""
-    if error.errno not in _SENTENCES or (error.filename is None and error.errno not in FULL):
+    if error.errno not in _ERRNO_MESSAGES or (error.filename is None and error.errno not in DISK_FULL_ERRNOS):
         return None
-    message, hint = _SENTENCES[error.errno]
+    message, hint = _ERRNO_MESSAGES[error.errno]
     if isinstance(error, PermissionError):
         hint = "run coterie as a user with access to it, or choose another path"
     return DiskFailed(message if error.filename is None else f"{os.fsdecode(error.filename)}: {message}", hint)
 
 
-def can_be_written(directory: Path) -> bool:
+def is_writable_dir(directory: Path) -> bool:
     """Return whether this user can write to `directory` or create it."""
     nearest = next(ancestor for ancestor in (directory, *directory.parents) if os.path.exists(ancestor))
     return os.path.isdir(nearest) and os.access(nearest, os.R_OK | os.W_OK | os.X_OK)
 
 
-def write_sparing(file: int, data: bytes) -> None:
+def write_with_reserve(file: int, data: bytes) -> None:
     """Write all of `data`, unless that would use the disk space reserved for the event store.
 
     The reserve is RESERVED_BYTES_MAX, or 1/16 of a small disk. Raise OSError on failure.
     """
     disk = os.fstatvfs(file)
-    if disk.f_bavail * disk.f_frsize < min(SPARED_BYTES_MAX, disk.f_blocks * disk.f_frsize // _SPARED_SHARE) + len(
-        data
-    ):
+    if disk.f_bavail * disk.f_frsize < min(
+        RESERVED_BYTES_MAX, disk.f_blocks * disk.f_frsize // _RESERVED_DIVISOR
+    ) + len(data):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     remaining = memoryview(data)
     while remaining:
@@ -88,7 +88,7 @@ def write_sparing(file: int, data: bytes) -> None:
 
 def make_private_dir(path: Path) -> None:
     """Create a directory with mode 0700. An existing one is not changed. Raise UserError on failure."""
-    with disk_errors(path):
+    with translate_disk_errors(path):
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except (FileExistsError, NotADirectoryError) as error:
@@ -102,7 +102,7 @@ def write_file_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     DiskFailed.
     """
     temp_path = path.with_name(f".{path.name}.{os.getpid()}")
-    with disk_errors(path):
+    with translate_disk_errors(path):
         try:
             with open(os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as file:
                 file.write(data)
@@ -129,15 +129,15 @@ class NewerFormat(UserError):
     code = "newer-format"
 
 
-def note_version(data_dir: Path) -> None:
+def record_version(data_dir: Path) -> None:
     """Record that this version uses the data directory and could read all of it. Raise DiskFailed on failure."""
-    if _last_version(data_dir) != (installed := _this_version()):
+    if _read_recorded_version(data_dir) != (installed := _get_installed_version()):
         write_file_durably(data_dir / VERSION_FILE, f"{installed}\n".encode())
 
 
-def newer_format(path: Path, actual: int, supported: int) -> tuple[str, str]:
+def explain_newer_format(path: Path, actual: int, supported: int) -> tuple[str, str]:
     """Return a message and a hint for a file whose format is newer than this version supports."""
-    installed, writer = _this_version(), _last_version(path.parent)
+    installed, writer = _get_installed_version(), _read_recorded_version(path.parent)
     written_by = f"coterie {writer}" if writer and writer != installed else "a newer coterie"
     return (
         f"{path} was written by {written_by} in format {actual}; coterie {installed} supports up to format {supported}",
@@ -150,10 +150,10 @@ def require_known_format(path: Path, declared: object, supported: str) -> None:
     name, _, number = supported.rpartition("/")
     match = re.fullmatch(rf"{re.escape(name)}/(\d{{1,9}})", declared) if isinstance(declared, str) else None
     if match and int(match[1]) > int(number):
-        raise NewerFormat(*newer_format(path, int(match[1]), int(number)))
+        raise NewerFormat(*explain_newer_format(path, int(match[1]), int(number)))
 
 
-def _last_version(directory: Path) -> str:
+def _read_recorded_version(directory: Path) -> str:
     try:
         recorded = (directory / VERSION_FILE).read_text(encoding="utf-8", errors="replace").strip()
     except OSError:
@@ -161,7 +161,7 @@ def _last_version(directory: Path) -> str:
     return recorded if _VERSION.fullmatch(recorded) else ""
 
 
-def _this_version() -> str:
+def _get_installed_version() -> str:
     from importlib.metadata import version  # lazy: the import takes longer than many jobs
 
     return version("coterie")

@@ -24,21 +24,21 @@ SYSTEM_UNITS = Path("/etc/systemd/system")
 UNIT_NAME = "coterie.service"
 
 
-def default_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
+def get_default_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
     """Return the default data directory for a daemon that runs as this process's user or systemd unit."""
     if configured := environ.get("STATE_DIRECTORY"):
         return Path(configured.split(":")[0])
-    return SYSTEM_DATA_DIR if os.geteuid() == 0 else user_data_dir(environ)
+    return SYSTEM_DATA_DIR if os.geteuid() == 0 else get_user_data_dir(environ)
 
 
-def default_socket(environ: Mapping[str, str] = os.environ) -> Path:
+def get_default_socket(environ: Mapping[str, str] = os.environ) -> Path:
     """Return the default control socket for a daemon that runs as this process's user or systemd unit."""
     if configured := environ.get("RUNTIME_DIRECTORY"):
         return Path(configured.split(":")[0]) / SOCKET_NAME
-    return SYSTEM_SOCKET if os.geteuid() == 0 else user_socket(environ)
+    return SYSTEM_SOCKET if os.geteuid() == 0 else get_user_socket(environ)
 
 
-def home_dir() -> Path:
+def get_home_dir() -> Path:
     """Return this user's home directory, or NO_HOME if neither HOME nor /etc/passwd provides one."""
     try:
         return Path.home()
@@ -46,21 +46,21 @@ def home_dir() -> Path:
         return NO_HOME
 
 
-def user_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
+def get_user_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
     """Return the data directory of a per-user daemon."""
     state = environ.get("XDG_STATE_HOME", "")
-    base = Path(state) if state.startswith("/") else home_dir() / ".local" / "state"
+    base = Path(state) if state.startswith("/") else get_home_dir() / ".local" / "state"
     return base / "coterie"
 
 
-def user_socket(environ: Mapping[str, str] = os.environ) -> Path:
+def get_user_socket(environ: Mapping[str, str] = os.environ) -> Path:
     """Return a per-user daemon's control socket, which is in the data directory if there is no runtime directory."""
     runtime = environ.get("XDG_RUNTIME_DIR", "")
-    base = Path(runtime) / "coterie" if runtime.startswith("/") else user_data_dir(environ)
+    base = Path(runtime) / "coterie" if runtime.startswith("/") else get_user_data_dir(environ)
     return base / SOCKET_NAME
 
 
-def client_sockets(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
+def list_client_sockets(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
     """Return the sockets that a client should try, in order.
 
     This is only `explicit` or COTERIE_SOCKET if either is set. Otherwise it is the socket from the settings file,
@@ -70,14 +70,14 @@ def client_sockets(explicit: Path | None, environ: Mapping[str, str] = os.enviro
         return (explicit,)
     if configured := environ.get("COTERIE_SOCKET"):
         return (Path(configured),)
-    from_settings = _socket_of_settings(environ)
-    return tuple(dict.fromkeys((*from_settings, default_socket(environ), user_socket(environ), SYSTEM_SOCKET)))
+    from_settings = _read_socket_setting(environ)
+    return tuple(dict.fromkeys((*from_settings, get_default_socket(environ), get_user_socket(environ), SYSTEM_SOCKET)))
 
 
-def _socket_of_settings(environ: Mapping[str, str]) -> tuple[Path, ...]:
+def _read_socket_setting(environ: Mapping[str, str]) -> tuple[Path, ...]:
     """Read the `socket` setting with a regex, because importing a YAML parser takes longer than most commands."""
     config_path = environ.get(CONFIG_VARIABLE)
-    for file in (Path(config_path),) if config_path else usual_config_files(environ):
+    for file in (Path(config_path),) if config_path else list_default_config_files(environ):
         try:
             text = file.read_text(encoding="utf-8", errors="replace")
         except OSError:
@@ -87,7 +87,7 @@ def _socket_of_settings(environ: Mapping[str, str]) -> tuple[Path, ...]:
     return ()
 
 
-def may_be_there(path: Path) -> bool:
+def may_exist(path: Path) -> bool:
     """Return whether a file exists or is in a directory that this user cannot access."""
     try:
         path.stat()
@@ -98,7 +98,7 @@ def may_be_there(path: Path) -> bool:
     return True
 
 
-def usual_config_files(environ: Mapping[str, str] = os.environ) -> Iterator[Path]:
+def list_default_config_files(environ: Mapping[str, str] = os.environ) -> Iterator[Path]:
     """Yield the default settings files: the user's, then the system's."""
     configured = environ.get("XDG_CONFIG_HOME", "")
     if configured.startswith("/"):

@@ -5,35 +5,42 @@ import platform
 from typing import Final
 
 _ARCHITECTURES: Final = {"x86_64": "x64", "amd64": "x64", "aarch64": "arm64", "armv7l": "arm", "i686": "x86"}
-_IN_LABELS: Final = {"arm": "arm64", "arm64": "arm64", "aarch64": "arm64", "x64": "x64", "amd64": "x64", "intel": "x64"}
+_LABEL_ARCHITECTURES: Final = {
+    "arm": "arm64",
+    "arm64": "arm64",
+    "aarch64": "arm64",
+    "x64": "x64",
+    "amd64": "x64",
+    "intel": "x64",
+}
 
 
-def architecture() -> str:
+def get_architecture() -> str:
     """Return `x64`, `arm64`, `arm` or `x86`, or the system's name for any other architecture."""
     name = platform.machine().lower()
     return _ARCHITECTURES.get(name, name)
 
 
-def named_architecture(label: str) -> str:
+def parse_label_architecture(label: str) -> str:
     """Return the architecture in a GitHub-hosted runner label such as `ubuntu-24.04-arm`, or an empty string."""
-    return next((_IN_LABELS[word] for word in label.split("-") if word in _IN_LABELS), "")
+    return next((_LABEL_ARCHITECTURES[word] for word in label.split("-") if word in _LABEL_ARCHITECTURES), "")
 
 
-def own_labels() -> tuple[str, ...]:
+def get_default_labels() -> tuple[str, ...]:
     """Return the labels for this machine's operating system and architecture, and `self-hosted`."""
-    return "self-hosted", platform.system().lower(), architecture()
+    return "self-hosted", platform.system().lower(), get_architecture()
 
 
-def processors() -> int:
+def count_cpus() -> int:
     """Return the number of CPUs that this process may use."""
     return len(os.sched_getaffinity(0))
 
 
-def memory_bytes() -> int:
+def get_memory_bytes() -> int:
     """Return the size of this machine's physical memory."""
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
-def resources() -> dict[str, float]:
+def get_machine_resources() -> dict[str, float]:
     """Return this machine's resources in the engine's units: `cpu` in CPUs and `memory` in bytes."""
-    return {"cpu": float(processors()), "memory": float(memory_bytes())}
+    return {"cpu": float(count_cpus()), "memory": float(get_memory_bytes())}

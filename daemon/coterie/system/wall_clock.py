@@ -13,7 +13,7 @@ def unix_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def rfc3339(ms: int) -> str:
+def format_rfc3339(ms: int) -> str:
     """Format Unix milliseconds as RFC 3339 in UTC, such as `2026-11-21T14:31:00.123Z`.
 
     Times outside the years 1970 to 9999, which a peer's faulty clock can produce, are clamped.

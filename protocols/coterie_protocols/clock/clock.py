@@ -11,9 +11,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, Protocol, cast
 
-from coterie_protocols.clock.cut import Cut, tells_what_lasts
-from coterie_protocols.clock.cut_parts import checkpoints_of
-from coterie_protocols.clock.entering import Placed, check_join_untrusted
 from coterie_protocols.clock.event import (
     PARENTS_MAX,
     SEQ_MAX,
@@ -22,25 +19,28 @@ from coterie_protocols.clock.event import (
     Header,
     ShortFrontier,
     Tip,
-    shortened,
+    shorten_frontier,
     write_event,
 )
-from coterie_protocols.clock.excerpt import Excerpt, cut_at
+from coterie_protocols.clock.genesis_and_join import EventRef, check_join_untrusted
+from coterie_protocols.clock.horizon import Horizon, has_permanent_op
+from coterie_protocols.clock.horizon_parts import iter_checkpoints
 from coterie_protocols.clock.ops import Checkpoint, Genesis, Join, Op
-from coterie_protocols.clock.pending import Pending
-from coterie_protocols.encoding import Cid, event_digest, link
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot, snapshot_to_horizon
+from coterie_protocols.clock.pending import PendingPool
+from coterie_protocols.encoding import Cid, encode_link, get_event_digest
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
 
 RECENT_MAX: Final = 8192
-LEAP_MAX: Final = 2**20
+LAMPORT_GAP_MAX: Final = 2**20
 """The maximum by which an event may exceed the greatest known Lamport time if its parents may have been pruned. This
 prevents a peer from exhausting the range of Lamport times.
 """
 _FINGERPRINT_MODULUS: Final = 2**256
 
 
-class Headers(Protocol):
+class EventReader(Protocol):
     """Read access to stored events, which the clock does not hold in memory."""
 
     def header(self, cid: Cid) -> Header | None:
@@ -56,7 +56,7 @@ class Headers(Protocol):
         ...
 
 
-class NoHeaders:
+class EmptyEventReader:
     """An `EventReader` for an empty store."""
 
     def header(self, cid: Cid) -> Header | None:
@@ -75,38 +75,38 @@ class Clock:
     Only recent headers and tips are held in memory, so memory use does not grow with the history.
     """
 
-    def __init__(self, coterie: Cid, store: Headers, recent_max: int = RECENT_MAX) -> None:
+    def __init__(self, coterie: Cid, store: EventReader, recent_max: int = RECENT_MAX) -> None:
         self.coterie = coterie
         self.count = 0
-        self.bytes_of: Counter[PeerId] = Counter()
+        self.bytes_by_author: Counter[PeerId] = Counter()
         self.forks: dict[PeerId, int] = {}
         self.entries: dict[PeerId, dict[Cid, bool]] = {}  # author -> entry CID -> whether it made an admin
         self._branches: dict[Cid, list[Cid]] = {}  # tip -> the forked part of its log, newest first
-        self._stored = store
+        self._store = store
         self._recent: dict[Cid, Header] = {}
         self._recent_max = recent_max
-        self._forget_at = recent_max + recent_max // 8 + 1
+        self._eviction_threshold = recent_max + recent_max // 8 + 1
         self._heads: dict[Cid, Header] = {}
         self._tips: dict[PeerId, Tip] = {}
-        self._pending = Pending()
+        self._pending = PendingPool()
         self._fingerprint = 0
-        self.is_void: Callable[[Header], bool] = lambda _: False
+        self.is_after_removal: Callable[[Header], bool] = lambda _: False
         """A predicate that is true for events that have no effect because their author had been removed."""
-        self.cut = Cut()
-        self.others_forgot = 0
+        self.horizon = Horizon()
+        self.checkpoint_lamport = 0
         """The greatest Lamport time below the horizon of any known checkpoint. Other peers may have pruned events up to
         this time, and then omit them from their responses.
         """
-        self.excerpt: Excerpt | None = None
+        self.partial_snapshot: PartialSnapshot | None = None
         """The partial snapshot, while this peer has only that. Events below it have not been received yet, as opposed
         to having been pruned.
         """
-        self.takes_all = False
+        self.accepts_below_horizon = False
         """Whether events below the horizon are accepted. True only while a member is transferring its full clock."""
-        self.lasting: dict[Cid, Header] = {}
+        self.permanent_events: dict[Cid, Header] = {}
         """The events that stay effective below the horizon: those that affect membership or registered workflows."""
-        self._latest = 0
-        self._absent: set[Cid] = set()
+        self._greatest_lamport = 0
+        self._missing_parents: set[Cid] = set()
         self.order_changed = False
         """Whether an event arrived that was assumed to be pruned. If so, the causal order of other events may have
         changed.
@@ -118,12 +118,12 @@ class Clock:
         return tuple(sorted(self._heads.values(), key=_newest_first))
 
     @property
-    def sound_heads(self) -> tuple[Header, ...]:
+    def eligible_heads(self) -> tuple[Header, ...]:
         """The heads to use as parents of new events. Events that an author wrote after its removal are excluded, unless
         there are no other heads.
         """
         heads = self.heads
-        return tuple(head for head in heads if not self.is_void(head)) or heads
+        return tuple(head for head in heads if not self.is_after_removal(head)) or heads
 
     @property
     def frontier(self) -> Frontier:
@@ -142,200 +142,202 @@ class Clock:
 
     def header(self, cid: Cid) -> Header | None:
         """Return the header of an inserted event, or None if the event is unknown."""
-        return self._recent.get(cid) or self._stored.header(cid)
+        return self._recent.get(cid) or self._store.header(cid)
 
-    def stored(self, cid: Cid) -> Event | None:
+    def load_event(self, cid: Cid) -> Event | None:
         """Return an event from the store, or None if it is not stored (yet)."""
-        return self._stored.event(cid)
+        return self._store.event(cid)
 
-    def derived(self) -> dict[str, Any]:
+    def export_state(self) -> dict[str, Any]:
         """Return the attributes that are derived from events: all except the injected store and predicate."""
-        injected = (self._stored, self.is_void)
+        injected = (self._store, self.is_after_removal)
         return {
             name: value for name, value in vars(self).items() if not any(value is dependency for dependency in injected)
         }
 
-    def knows(self, cid: Cid) -> bool:
+    def has_event(self, cid: Cid) -> bool:
         """Return whether the event has been inserted."""
         return self.header(cid) is not None
 
-    def _has(self, header: Header) -> bool:
+    def _is_duplicate(self, header: Header) -> bool:
         """Like `has_event`, but skip the store lookup if the event is beyond its author's tip."""
         tip = self._tips.get(header.author)
-        return tip is not None and header.seq <= tip.seq and self.knows(header.cid)
+        return tip is not None and header.seq <= tip.seq and self.has_event(header.cid)
 
-    def recalls(self, cid: Cid) -> bool:
+    def is_recent_or_pending(self, cid: Cid) -> bool:
         """Return whether the event was inserted recently or is pending. This does not read the store."""
         return cid in self._recent or cid in self._pending
 
-    def invites(self, peer: PeerId) -> bool:
+    def entered_as_admin(self, peer: PeerId) -> bool:
         """Return whether an entry made the peer an admin, which is required for others to accept its invitations."""
         return any(self.entries.get(peer, {}).values())
 
-    def missing(self) -> tuple[Cid, ...]:
+    def get_missing_parents(self) -> tuple[Cid, ...]:
         """Return the missing parents of pending events."""
-        return self._pending.missing()
+        return self._pending.get_missing()
 
-    def lacks(self, have: ShortFrontier) -> bool:
+    def is_behind(self, have: ShortFrontier) -> bool:
         """Return whether a peer with the frontier `have` has events that this clock lacks.
 
         Shorter branches of a fork are not detected.
         """
-        local_tips = {tip.author: tip for tip in shortened(self._tips)}
+        local_tips = {tip.author: tip for tip in shorten_frontier(self._tips)}
         for tip in have:
             local_tip = local_tips.get(tip.author)
             if local_tip is None or (tip.seq >= local_tip.seq and tip != local_tip):
                 return True
         return False
 
-    def insert(self, event: Event, *, answered: bool = False) -> list[Event]:
+    def insert(self, event: Event, *, in_response: bool = False) -> list[Event]:
         """Insert `event` and any pending events that it unblocks, in causal order. Ignore an event that is known.
 
         Return the inserted events. The caller must make them durable before exposing them. Raise BadMessage if the
         event can never be part of this coterie. Set `in_response` if the event is part of a sync response, which omits
         only events that the sender has pruned.
         """
-        if self._has(event.header):
+        if self._is_duplicate(event.header):
             return []
-        if self.cut.covers(event.header):
-            return self._insert_below(event)
-        parents_may_be_pruned = answered and self.others_forgot > 0
+        if self.horizon.covers(event.header):
+            return self._insert_below_horizon(event)
+        parents_may_be_pruned = in_response and self.checkpoint_lamport > 0
         if event.cid in self._pending:
             if not parents_may_be_pruned:
                 return []
             self._pending.remove(event)
-        missing = self._lacking(event)
-        if missing and not (parents_may_be_pruned and self._goes_on(event)):
-            self._wait(event, missing)
+        missing = self._find_missing_predecessors(event)
+        if missing and not (parents_may_be_pruned and self._can_accept_without_parents(event)):
+            self._add_pending(event, missing)
             return []
         try:
-            self._check(event)
+            self._validate(event)
         except BadMessage:
             self._pending.drop_descendants(event.cid)
             raise
         self._add(event)
-        return [event, *self._wake(event.cid)]
+        return [event, *self._insert_unblocked(event.cid)]
 
-    def _insert_below(self, event: Event) -> list[Event]:
+    def _insert_below_horizon(self, event: Event) -> list[Event]:
         """Insert an event that is below the horizon, but only during a transfer of the full clock."""
-        if not self.takes_all or event.header.author not in self.entries:
+        if not self.accepts_below_horizon or event.header.author not in self.entries:
             return []
         if event.header.coterie != self.coterie:
             raise BadMessage("the event belongs to another coterie")
         self._add(event)
         return [event]
 
-    def hear_of(self, checkpoint: Checkpoint, header: Header) -> None:
+    def observe_checkpoint(self, checkpoint: Checkpoint, header: Header) -> None:
         """Record that other peers may prune up to `checkpoint`, whether or not this peer applies it."""
-        self.others_forgot = max(self.others_forgot, min(checkpoint.lamport, header.lamport))
+        self.checkpoint_lamport = max(self.checkpoint_lamport, min(checkpoint.lamport, header.lamport))
 
-    def heed(self, checkpoint: Checkpoint) -> None:
+    def apply_checkpoint(self, checkpoint: Checkpoint) -> None:
         """Raise the horizon, and remove the events below it from the fingerprint, the heads and the pending pool."""
-        previous_seqs = dict(self.cut.seqs)
-        self.cut.raise_to(checkpoint)
-        for author, until in self.cut.seqs.items():
+        previous_seqs = dict(self.horizon.seqs)
+        self.horizon.apply_checkpoint(checkpoint)
+        for author, until in self.horizon.seqs.items():
             after = max(1, previous_seqs.get(author, 0))  # an entry is never below the horizon
-            pruned_sum = sum(int.from_bytes(digest, "big") for digest in self._stored.digests(author, after, until))
+            pruned_sum = sum(int.from_bytes(digest, "big") for digest in self._store.digests(author, after, until))
             self._fingerprint = (self._fingerprint - pruned_sum) % _FINGERPRINT_MODULUS
-        for header in self.lasting.values():
-            if self.cut.covers(header) and header.seq > previous_seqs.get(header.author, 0):
-                self._count(header.cid)
-        self._heads = self._heads_above()
-        self._pending.drop(self.cut.covers)
+        for header in self.permanent_events.values():
+            if self.horizon.covers(header) and header.seq > previous_seqs.get(header.author, 0):
+                self._add_to_fingerprint(header.cid)
+        self._heads = self._find_heads_above_horizon()
+        self._pending.drop_pruned(self.horizon.covers)
 
-    def _heads_above(self) -> dict[Cid, Header]:
+    def _find_heads_above_horizon(self) -> dict[Cid, Header]:
         """Return the heads above the horizon.
 
         If there are none, a branch below the horizon descends from the real heads, so search among its ancestors.
         """
         heads = self._heads
         while heads:
-            heads_above = {cid: head for cid, head in heads.items() if not self.cut.reaches(head.author, head.seq)}
+            heads_above = {
+                cid: head for cid, head in heads.items() if not self.horizon.covers_seq(head.author, head.seq)
+            }
             if heads_above:
                 return heads_above
             parents = (self.header(parent) for head in heads.values() for parent in head.parents)
             heads = {head.cid: head for head in parents if head is not None}
         return self._heads
 
-    def sum_of_lasting(self, horizon: Mapping[PeerId, int]) -> bytes:
+    def compute_permanent_fingerprint(self, horizon: Mapping[PeerId, int]) -> bytes:
         """Return the 32-byte fingerprint of the events below `horizon` that every peer must have.
 
         These are the permanent events (membership and registered workflows) and the events in the forked part of a log.
         A peer that has a branch that is unknown to the others therefore sees a mismatch.
         """
         forks = {author: seq for author, seq in self.forks.items() if seq <= horizon.get(author, 0)}
-        permanent = [header for header in self.lasting.values() if header.seq <= horizon.get(header.author, 0)]
-        digests = [event_digest(event.cid) for event in permanent if event.seq < forks.get(event.author, SEQ_MAX)]
+        permanent = [header for header in self.permanent_events.values() if header.seq <= horizon.get(header.author, 0)]
+        digests = [get_event_digest(event.cid) for event in permanent if event.seq < forks.get(event.author, SEQ_MAX)]
         for author, seq in forks.items():
-            digests += self._stored.digests(author, seq - 1, horizon[author])
+            digests += self._store.digests(author, seq - 1, horizon[author])
         total = sum(int.from_bytes(digest, "big") for digest in digests) % _FINGERPRINT_MODULUS
         return total.to_bytes(32, "big")
 
-    def forgot(self, count: int, events: Iterable[Event] = ()) -> None:
+    def record_pruning(self, count: int, events: Iterable[Event] = ()) -> None:
         """Update the clock after the store has deleted `events`. `count` is the number of events that remain."""
         self.count = count
         for event in events:
             self._recent.pop(event.cid, None)
-            self.bytes_of[event.header.author] -= len(event.data)
+            self.bytes_by_author[event.header.author] -= len(event.data)
 
-    def begin_at(self, checkpoints: Iterable[Event], snapshot: Excerpt | None = None) -> None:
+    def start_from(self, checkpoints: Iterable[Event], snapshot: PartialSnapshot | None = None) -> None:
         """Initialize an empty clock at the horizon of `checkpoints`, or at that of a partial snapshot."""
         if snapshot is not None:
-            self.excerpt, self.cut = snapshot, cut_at(snapshot)
-            self.others_forgot = self._latest = snapshot.lamport
-        for header, checkpoint in checkpoints_of(checkpoints):
-            self.cut.raise_to(checkpoint)
-            self.hear_of(checkpoint, header)
-            self._latest = max(self._latest, header.lamport)
+            self.partial_snapshot, self.horizon = snapshot, snapshot_to_horizon(snapshot)
+            self.checkpoint_lamport = self._greatest_lamport = snapshot.lamport
+        for header, checkpoint in iter_checkpoints(checkpoints):
+            self.horizon.apply_checkpoint(checkpoint)
+            self.observe_checkpoint(checkpoint, header)
+            self._greatest_lamport = max(self._greatest_lamport, header.lamport)
 
-    def become(self, other: "Clock") -> None:
+    def replace_with(self, other: "Clock") -> None:
         """Share the state of `other`, so that references to either clock see the same state.
 
         This clock keeps its store, which the caller must fill with the events of `other`.
         """
-        store = self._stored
+        store = self._store
         self.__dict__ = other.__dict__
-        self._stored, self.takes_all = store, False
+        self._store, self.accepts_below_horizon = store, False
 
     def restore(self, event: Event) -> None:
         """Add an event that this peer validated and stored earlier. Restore events in their original order."""
         self._add(event, saved=True)
 
-    def _goes_on(self, event: Event) -> bool:
+    def _can_accept_without_parents(self, event: Event) -> bool:
         """Return whether an event may be accepted on the assumption that its missing parents were pruned.
 
         Its author's previous event must be known or below the horizon. An entry must have the issuer's entry as a
         parent, because entries are never pruned.
         """
         header = event.header
-        if header.lamport > self._latest + LEAP_MAX:
+        if header.lamport > self._greatest_lamport + LAMPORT_GAP_MAX:
             return False
         if header.prev is None:
-            return self._is_invited(event)
-        return self.cut.reaches(header.author, header.seq - 1) or self.knows(header.prev)
+            return self._has_issuer_entry_as_parent(event)
+        return self.horizon.covers_seq(header.author, header.seq - 1) or self.has_event(header.prev)
 
-    def _lacking(self, event: Event) -> list[Cid]:
+    def _find_missing_predecessors(self, event: Event) -> list[Cid]:
         header = event.header
-        skip_prev = header.prev is None or self.cut.reaches(header.author, header.seq - 1)
+        skip_prev = header.prev is None or self.horizon.covers_seq(header.author, header.seq - 1)
         required = header.parents if skip_prev else (*header.parents, cast(Cid, header.prev))
-        return [cid for cid in dict.fromkeys(required) if not self.knows(cid)]
+        return [cid for cid in dict.fromkeys(required) if not self.has_event(cid)]
 
-    def _wait(self, event: Event, missing: Sequence[Cid]) -> None:
+    def _add_pending(self, event: Event, missing: Sequence[Cid]) -> None:
         if event.header.coterie != self.coterie:
             raise BadMessage("the event belongs to another coterie")
         if event.header.author in self.entries:  # Non-members must not fill the pool; sync redelivers their events.
             self._pending.add(event, missing)
 
-    def _wake(self, inserted_cid: Cid) -> list[Event]:
+    def _insert_unblocked(self, inserted_cid: Cid) -> list[Event]:
         unblocked: list[Event] = []
         queue = [inserted_cid]
         while queue:
-            for event in self._pending.waiting_for(queue.pop(0)):
-                if self._lacking(event):
+            for event in self._pending.pop_dependents(queue.pop(0)):
+                if self._find_missing_predecessors(event):
                     continue
                 self._pending.remove(event)
                 try:
-                    self._check(event)
+                    self._validate(event)
                 except BadMessage:  # it could not be validated until its parents arrived
                     self._pending.drop_descendants(event.cid)
                     continue
@@ -344,7 +346,7 @@ class Clock:
                 queue.append(event.cid)
         return unblocked
 
-    def _check(self, event: Event) -> None:
+    def _validate(self, event: Event) -> None:
         header = event.header
         if header.coterie is None:
             if event.cid != self.coterie or not (event.ops and isinstance(event.ops[0], Genesis)):
@@ -354,36 +356,36 @@ class Clock:
             raise BadMessage("the event belongs to another coterie")
         predecessors = [self.header(cid) for cid in header.parents]
         if header.prev is None:
-            self._check_entry(event)
+            self._validate_entry(event)
         else:
             prev = self.header(header.prev)
             if prev is not None and (prev.author != header.author or prev.seq + 1 != header.seq):
                 raise BadMessage("event: prev is not the author's previous event")
             predecessors.append(prev)
-        self._check_lamport(header, [predecessor.lamport for predecessor in predecessors if predecessor is not None])
+        self._validate_lamport(header, [predecessor.lamport for predecessor in predecessors if predecessor is not None])
 
-    def _check_lamport(self, header: Header, parent_lamports: Sequence[int]) -> None:
+    def _validate_lamport(self, header: Header, parent_lamports: Sequence[int]) -> None:
         """Raise BadMessage if the event's Lamport time is invalid.
 
         Once peers may prune, a peer that lacks a parent cannot check the exact value. Peers that have the parent must
         accept the same events, so all peers check only an upper bound.
         """
         if (
-            header.lamport > self._latest + LEAP_MAX
-            if self.others_forgot
+            header.lamport > self._greatest_lamport + LAMPORT_GAP_MAX
+            if self.checkpoint_lamport
             else header.lamport != 1 + max(parent_lamports)
         ):
             raise BadMessage("event: lamport is inconsistent with its parents")
 
-    def _check_entry(self, event: Event) -> None:
+    def _validate_entry(self, event: Event) -> None:
         join = event.ops[0] if event.ops else None
         if not isinstance(join, Join):
             raise BadMessage("the author's first event does not start with a join")
         check_join_untrusted(join, self.coterie, event.header.author, event.header.time_ms)
-        if not self._is_invited(event):
+        if not self._has_issuer_entry_as_parent(event):
             raise BadMessage("join: no parent of the event makes the certificate's issuer an admin")
 
-    def _is_invited(self, event: Event) -> bool:
+    def _has_issuer_entry_as_parent(self, event: Event) -> bool:
         """Return whether one of the parents of an entry is the entry that made the certificate's issuer an admin."""
         join = event.ops[0] if event.ops else None
         entries = self.entries.get(join.certificate.issuer, {}) if isinstance(join, Join) else {}
@@ -392,17 +394,19 @@ class Clock:
     def _add(self, event: Event, *, saved: bool = False) -> None:
         header = event.header
         self._recent[header.cid] = header
-        self._forget_recent(saved)
+        self._evict_recent(saved)
         self.count += 1
-        self.bytes_of[header.author] += len(event.data)
-        self._latest = max(self._latest, header.lamport)
-        if header.prev is not None and tells_what_lasts(event.ops):
-            self.lasting[event.cid] = header
-        if event.cid in self.lasting or not self.cut.covers(header):
-            self._count(event.cid)
-        if not self.cut.reaches(header.author, header.seq) or (self.excerpt and header.cid in self.excerpt.heads):
-            self._place(header)
-        self._advance(header)
+        self.bytes_by_author[header.author] += len(event.data)
+        self._greatest_lamport = max(self._greatest_lamport, header.lamport)
+        if header.prev is not None and has_permanent_op(event.ops):
+            self.permanent_events[event.cid] = header
+        if event.cid in self.permanent_events or not self.horizon.covers(header):
+            self._add_to_fingerprint(event.cid)
+        if not self.horizon.covers_seq(header.author, header.seq) or (
+            self.partial_snapshot and header.cid in self.partial_snapshot.heads
+        ):
+            self._update_heads(header)
+        self._update_tip(header)
         if header.prev is None:
             first_op = event.ops[0]
             is_admin = isinstance(first_op, Genesis) or (
@@ -410,20 +414,20 @@ class Clock:
             )
             self.entries.setdefault(header.author, {})[event.cid] = is_admin
 
-    def _count(self, cid: Cid) -> None:
-        self._fingerprint = (self._fingerprint + int.from_bytes(link(cid)[4:], "big")) % _FINGERPRINT_MODULUS
+    def _add_to_fingerprint(self, cid: Cid) -> None:
+        self._fingerprint = (self._fingerprint + int.from_bytes(encode_link(cid)[4:], "big")) % _FINGERPRINT_MODULUS
 
-    def _place(self, header: Header) -> None:
+    def _update_heads(self, header: Header) -> None:
         """Update the heads for a new event, and record which of its parents are missing."""
         for parent in header.parents:
             self._heads.pop(parent, None)
-        if header.cid in self._absent:
-            self._absent.discard(header.cid)
+        if header.cid in self._missing_parents:
+            self._missing_parents.discard(header.cid)
             self.order_changed = True
         else:
             self._heads[header.cid] = header
-        if self.others_forgot:
-            self._absent.update(cid for cid in header.parents if not self._is_inserted(cid))
+        if self.checkpoint_lamport:
+            self._missing_parents.update(cid for cid in header.parents if not self._is_inserted(cid))
 
     def _is_inserted(self, cid: Cid) -> bool:
         """Return whether the event is inserted, not just stored. At startup, the store also has unrestored events."""
@@ -431,21 +435,21 @@ class Clock:
         tip = None if header is None else self._tips.get(header.author)
         return header is not None and tip is not None and header.seq <= tip.seq
 
-    def _forget_recent(self, saved: bool) -> None:
+    def _evict_recent(self, saved: bool) -> None:
         """Evict headers that the store can return. Evict them in batches, because store reads are slow.
 
         Many events share one fsync, and until it completes only the clock has them. Events are saved in insertion
         order, so if the newest eviction candidate is stored, all of them are.
         """
-        if len(self._recent) < self._forget_at:
+        if len(self._recent) < self._eviction_threshold:
             return
         surplus = list(islice(self._recent, len(self._recent) - self._recent_max))
-        if saved or self._stored.header(surplus[-1]) is not None:
+        if saved or self._store.header(surplus[-1]) is not None:
             for cid in surplus:
                 del self._recent[cid]
-        self._forget_at = len(self._recent) + self._recent_max // 8 + 1
+        self._eviction_threshold = len(self._recent) + self._recent_max // 8 + 1
 
-    def _advance(self, header: Header) -> None:
+    def _update_tip(self, header: Header) -> None:
         tip = self._tips.get(header.author)
         if tip is None or header.seq > tip.seq:
             self._tips[header.author] = Tip(header.seq, header.cid)
@@ -465,7 +469,7 @@ class Clock:
         tip = self._tips.get(key.peer_id)
         if tip is None:
             raise ValueError("the author has not joined this coterie")
-        parents = self._parents(required_parents)
+        parents = self._choose_parents(required_parents)
         prev = cast(Header, self.header(tip.cid))
         lamport = 1 + max(prev.lamport, *(head.lamport for head in parents))
         event = write_event(
@@ -481,34 +485,36 @@ class Clock:
         self._add(event)
         return event
 
-    def _parents(self, required_cids: Collection[Cid]) -> list[Header]:
+    def _choose_parents(self, required_cids: Collection[Cid]) -> list[Header]:
         """Return the required parents plus as many of the newest heads as fit, newest first."""
         required = [cast(Header, self.header(cid)) for cid in required_cids]
-        heads = [head for head in self.sound_heads if head.cid not in required_cids]
+        heads = [head for head in self.eligible_heads if head.cid not in required_cids]
         return sorted([*required, *heads][:PARENTS_MAX], key=_newest_first)
 
-    def is_ancestor(self, older: Cid, newer: Header, *, below: bool = False) -> bool:
+    def is_ancestor(self, older: Cid, newer: Header, *, include_below_horizon: bool = False) -> bool:
         """Return whether `older` is in the causal past of `newer`. The search stops at the Lamport time of `older`.
 
         Paths through events below the horizon are ignored unless `include_below_horizon` is set.
         """
         target = self.header(older)
-        return target is not None and self.knows_any(newer, (target,), below=below)
+        return target is not None and self.has_any_ancestor(
+            newer, (target,), include_below_horizon=include_below_horizon
+        )
 
     def precedes(self, older: Header, newer: Header) -> bool:
         """Like `is_ancestor`, except that an event below the horizon precedes all events with a greater Lamport
         time.
         """
-        if self.cut.covers(older):
+        if self.horizon.covers(older):
             return older.lamport < newer.lamport
         return self.is_ancestor(older.cid, newer)
 
-    def is_tip_of(self, tip: Tip, author: PeerId) -> bool:
+    def is_valid_tip(self, tip: Tip, author: PeerId) -> bool:
         """Return whether `tip` identifies a known event of `author`."""
         header = self.header(tip.cid)
         return header is not None and (header.author, header.seq) == (author, tip.seq)
 
-    def leads_to(self, event: Header, tip: Tip) -> bool:
+    def is_covered_by(self, event: Header, tip: Tip) -> bool:
         """Return whether `event` is the event `tip` or precedes it in the log. Both must have the same author.
 
         The `prev` chain is followed only in the forked part of a log.
@@ -522,7 +528,9 @@ class Clock:
             branch.append(cast(Cid, cast(Header, self.header(branch[-1])).prev))
         return branch[tip.seq - event.seq] == event.cid
 
-    def knows_any(self, newer: Header, older: Iterable[Placed], *, below: bool = False) -> bool:
+    def has_any_ancestor(
+        self, newer: Header, older: Iterable[EventRef], *, include_below_horizon: bool = False
+    ) -> bool:
         """Return whether any event in `older` is in the causal past of `newer`, using a single traversal."""
         targets = {event.cid: event.lamport for event in older if event.lamport < newer.lamport}
         if not targets:
@@ -538,7 +546,7 @@ class Clock:
                 parent = self.header(cid)
                 if cid in seen or parent is None or parent.lamport <= least_lamport:
                     continue
-                if self.cut.covers(parent) and not below:
+                if self.horizon.covers(parent) and not include_below_horizon:
                     continue
                 seen.add(cid)
                 stack.append(parent)

@@ -12,18 +12,18 @@ from heapq import nlargest
 from struct import Struct
 from typing import Final
 
-from coterie_protocols.clock.op_reading import op_untrusted
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import MS_MAX, OPS_MAX, Claim, Op
 from coterie_protocols.encoding import (
     Cid,
     Value,
-    cid_of_event,
+    compute_event_cid,
     decode_value_untrusted,
     encode,
+    encode_link,
     event_cid_from_link_untrusted,
-    event_digest,
-    link,
+    get_event_digest,
 )
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
@@ -48,8 +48,8 @@ AUTHORS_MAX: Final = 1024
 AUTHOR_BYTES: Final = 8
 DIGEST_BYTES: Final = 16
 FINGERPRINT_BYTES: Final = 32
-_HEAD: Final = b"\xaa"  # same first byte as an event, so no codec mistakes it for a link
-_TIP: Final = Struct(f">{AUTHOR_BYTES}sQ{DIGEST_BYTES}s")
+_FRONTIER_PREFIX: Final = b"\xaa"  # same first byte as an event, so no codec mistakes it for a link
+_TIP_STRUCT: Final = Struct(f">{AUTHOR_BYTES}sQ{DIGEST_BYTES}s")
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,11 +105,11 @@ def write_event(
     """Create and sign an event. Raise ValueError if it exceeds EVENT_BYTES_MAX."""
     body: dict[str, Value] = {
         "v": VERSION,
-        "coterie": None if coterie is None else link(coterie),
+        "coterie": None if coterie is None else encode_link(coterie),
         "author": key.peer_id,
         "seq": seq,
-        "prev": None if prev is None else link(prev),
-        "parents": [link(parent) for parent in parents],
+        "prev": None if prev is None else encode_link(prev),
+        "parents": [encode_link(parent) for parent in parents],
         "lamport": lamport,
         "time": time_ms,
         "ops": [op_to_value(op) for op in ops],
@@ -118,7 +118,7 @@ def write_event(
     data = bytes((signed[0] + 1,)) + signed[1:] + _TAIL + key.sign(DOMAIN + signed)
     if len(data) > EVENT_BYTES_MAX:
         raise ValueError(f"the event is {len(data)} bytes long; the limit is {EVENT_BYTES_MAX}")
-    header = Header(cid_of_event(data), coterie, key.peer_id, seq, prev, parents, lamport, time_ms)
+    header = Header(compute_event_cid(data), coterie, key.peer_id, seq, prev, parents, lamport, time_ms)
     return Event(header, ops, data)
 
 
@@ -127,27 +127,27 @@ def decode_event_untrusted(data: bytes, *, verify: bool = True) -> Event:
 
     Pass `verify=False` only for bytes that this machine has already verified.
     """
-    fields, author = _body_untrusted(data, verify)
-    fields.exactly(_BODY_KEYS)
+    fields, author = _decode_body_untrusted(data, verify)
+    fields.require_keys(_BODY_KEYS)
     fields.integer("v", VERSION, VERSION)
     header = Header(
-        cid=cid_of_event(data),
-        coterie=_optional_link(fields.raw("coterie")),
+        cid=compute_event_cid(data),
+        coterie=_parse_optional_link(fields.raw("coterie")),
         author=author,
         seq=fields.integer("seq", 1, SEQ_MAX),
-        prev=_optional_link(fields.raw("prev")),
+        prev=_parse_optional_link(fields.raw("prev")),
         parents=fields.items("parents", PARENTS_MAX, event_cid_from_link_untrusted),
         lamport=fields.integer("lamport", 1, SEQ_MAX),
         time_ms=fields.integer("time", 0, MS_MAX),
     )
-    _check_shape(header)
-    ops = fields.items("ops", OPS_MAX, op_untrusted)
+    _validate_header(header)
+    ops = fields.items("ops", OPS_MAX, parse_op_untrusted)
     if sum(isinstance(op, Claim) for op in ops) > 1:
         raise BadMessage("event: more than one claim")
     return Event(header, ops, data)
 
 
-def _body_untrusted(data: bytes, verify: bool) -> tuple[Fields, PeerId]:
+def _decode_body_untrusted(data: bytes, verify: bool) -> tuple[Fields, PeerId]:
     """Return the signed fields and the author of an event. If `verify` is set, check the author's signature."""
     if not _TAIL_BYTES < len(data) <= EVENT_BYTES_MAX:
         raise BadMessage(f"invalid event size: {len(data)} bytes")
@@ -162,7 +162,7 @@ def _body_untrusted(data: bytes, verify: bool) -> tuple[Fields, PeerId]:
 
 
 @dataclass(frozen=True, slots=True)
-class Signed:
+class VerifiedSignatures:
     """The SHA-256 hashes of events whose signatures this machine has verified, possibly in another process.
 
     The events may still be invalid for other reasons.
@@ -171,27 +171,27 @@ class Signed:
     digests: frozenset[bytes]
 
 
-NOTHING_SIGNED: Final = Signed(frozenset())
+NO_VERIFIED_SIGNATURES: Final = VerifiedSignatures(frozenset())
 
 
-def signed_among(events: Iterable[bytes]) -> Signed:
+def verify_signatures(events: Iterable[bytes]) -> VerifiedSignatures:
     """Return the hashes of the correctly signed events, so that decoding can skip the signature check for them."""
-    return Signed(frozenset(hashlib.sha256(data).digest() for data in events if _is_signed(data)))
+    return VerifiedSignatures(frozenset(hashlib.sha256(data).digest() for data in events if _has_valid_signature(data)))
 
 
-def _is_signed(data: bytes) -> bool:
+def _has_valid_signature(data: bytes) -> bool:
     try:
-        _body_untrusted(data, verify=True)
+        _decode_body_untrusted(data, verify=True)
     except BadMessage:
         return False
     return True
 
 
-def _optional_link(value: object) -> Cid | None:
+def _parse_optional_link(value: object) -> Cid | None:
     return None if value is None else event_cid_from_link_untrusted(value)
 
 
-def _check_shape(header: Header) -> None:
+def _validate_header(header: Header) -> None:
     if (header.seq == 1) != (header.prev is None):
         raise BadMessage("event: prev must be null if and only if seq is 1")
     if (header.coterie is None) != (not header.parents):
@@ -219,15 +219,15 @@ author prefixes is cheaper, but only causes events to be sent again until both a
 """
 
 
-def short_author(peer: PeerId) -> bytes:
+def hash_author(peer: PeerId) -> bytes:
     """Return the hash prefix that identifies an author in a `ShortTip`."""
     return hashlib.sha256(peer.encode()).digest()[:AUTHOR_BYTES]
 
 
-def shortened(frontier: Frontier) -> ShortFrontier:
+def shorten_frontier(frontier: Frontier) -> ShortFrontier:
     """Return the compact form of a frontier."""
     return tuple(
-        ShortTip(short_author(author), tip.seq, event_digest(tip.cid)[:DIGEST_BYTES])
+        ShortTip(hash_author(author), tip.seq, get_event_digest(tip.cid)[:DIGEST_BYTES])
         for author, tip in frontier.items()
     )
 
@@ -240,17 +240,17 @@ def frontier_to_bytes(have: ShortFrontier, fingerprint: bytes) -> bytes:
     """
     if len(have) > AUTHORS_MAX:
         have = tuple(nlargest(AUTHORS_MAX, have, key=lambda tip: (tip.seq, tip.author)))
-    return _HEAD + fingerprint + b"".join(_TIP.pack(tip.author, tip.seq, tip.digest) for tip in have)
+    return _FRONTIER_PREFIX + fingerprint + b"".join(_TIP_STRUCT.pack(tip.author, tip.seq, tip.digest) for tip in have)
 
 
 def frontier_from_bytes_untrusted(value: object) -> tuple[ShortFrontier, bytes]:
     """Decode a frontier into its tips and its fingerprint. Raise BadMessage if it is malformed."""
-    start = len(_HEAD) + FINGERPRINT_BYTES
-    if not isinstance(value, bytes) or not value.startswith(_HEAD) or len(value) < start:
+    start = len(_FRONTIER_PREFIX) + FINGERPRINT_BYTES
+    if not isinstance(value, bytes) or not value.startswith(_FRONTIER_PREFIX) or len(value) < start:
         raise BadMessage("not a frontier")
-    if (len(value) - start) % _TIP.size or len(value) - start > AUTHORS_MAX * _TIP.size:
+    if (len(value) - start) % _TIP_STRUCT.size or len(value) - start > AUTHORS_MAX * _TIP_STRUCT.size:
         raise BadMessage(f"frontier: truncated, or more than {AUTHORS_MAX} authors")
-    have = tuple(ShortTip(*tip) for tip in _TIP.iter_unpack(value[start:]))
+    have = tuple(ShortTip(*tip) for tip in _TIP_STRUCT.iter_unpack(value[start:]))
     if not all(1 <= tip.seq <= SEQ_MAX for tip in have):
         raise BadMessage("frontier: seq is out of range")
-    return have, value[len(_HEAD) : start]
+    return have, value[len(_FRONTIER_PREFIX) : start]

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
-from coterie_protocols.clock.op_reading import op_untrusted
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import MS_MAX, OPS_MAX, REASON_CHARS_MAX, Cancel, Claim, Done, Op, Release
 from coterie_protocols.encoding import decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
@@ -17,7 +17,7 @@ OP_BYTES_MAX: Final = 48 * 1024
 BATCH_BYTES: Final = 48 * 1024
 
 
-def objection(op: Op) -> str:
+def find_op_error(op: Op) -> str:
     """Return the reason why other peers would reject an event with this op, or an empty string if it is valid."""
     try:
         data = encode(op_to_value(op))
@@ -26,13 +26,13 @@ def objection(op: Op) -> str:
     if len(data) > OP_BYTES_MAX:
         return f"its encoded size is {len(data)} bytes; the limit is {OP_BYTES_MAX}"
     try:
-        op_untrusted(decode_value_untrusted(data, OP_BYTES_MAX))
+        parse_op_untrusted(decode_value_untrusted(data, OP_BYTES_MAX))
     except BadMessage as error:
         return str(error)
     return ""
 
 
-def within_limits(op: Op) -> Op:
+def fit_to_limits(op: Op) -> Op:
     """Shorten an op until it fits. A result that cannot fit is replaced by a failure that explains why.
 
     If the result of a whole run has too many jobs, report only the unsuccessful jobs, or none if those do not fit
@@ -40,43 +40,43 @@ def within_limits(op: Op) -> Op:
     """
     match op:
         case Release() | Cancel():
-            return replace(op, reason=shortened_reason(op.reason))
-        case Claim() if objection(op):
+            return replace(op, reason=truncate_reason(op.reason))
+        case Claim() if find_op_error(op):
             return replace(op, consumed={})
         case Done():
-            op = replace(op, reason=shortened_reason(op.reason))
+            op = replace(op, reason=truncate_reason(op.reason))
             failed = tuple(job for job in op.jobs if job.status != "success")
             candidates = (replace(op, jobs=jobs) for jobs in (op.jobs, failed, ()))
-            valid_op = next((candidate for candidate in candidates if not objection(candidate)), None)
-            return valid_op or _unrecordable(op, objection(replace(op, jobs=())))
+            valid_op = next((candidate for candidate in candidates if not find_op_error(candidate)), None)
+            return valid_op or _replace_with_failure(op, find_op_error(replace(op, jobs=())))
         case _:
             return op
 
 
-def shortened_reason(reason: str) -> str:
+def truncate_reason(reason: str) -> str:
     """Truncate a reason to the maximum length that an op allows."""
     return reason.encode(errors="replace").decode()[:REASON_CHARS_MAX]
 
 
-def _unrecordable(op: Done, error: str) -> Done:
+def _replace_with_failure(op: Done, error: str) -> Done:
     return replace(
         op,
         status="failure",
         outputs={},
         started_ms=min(max(op.started_ms, 0), MS_MAX),
         ended_ms=min(max(op.ended_ms, 0), MS_MAX),
-        reason=shortened_reason(f"cannot record the result: {error}"),
+        reason=truncate_reason(f"cannot record the result: {error}"),
         jobs=(),
     )
 
 
-def batches(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
+def batch_ops(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
     """Group ops into as few events as possible. An event has at most one claim, because its CID identifies the
     claim.
     """
     batch: list[Op] = []
     size = claims = 0
-    for op in map(within_limits, ops):
+    for op in map(fit_to_limits, ops):
         op_bytes, op_claims = len(encode(op_to_value(op))), int(isinstance(op, Claim))
         if batch and (len(batch) == OPS_MAX or size + op_bytes > BATCH_BYTES or claims + op_claims > 1):
             yield tuple(batch)

@@ -7,18 +7,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from coterie_protocols.clock.kept_files import Artifact as Artifact
-from coterie_protocols.clock.kept_files import Cache as Cache
-from coterie_protocols.clock.submission import CARES as CARES
-from coterie_protocols.clock.submission import Care as Care
+from coterie_protocols.clock.job_files import Artifact as Artifact
+from coterie_protocols.clock.job_files import Cache as Cache
+from coterie_protocols.clock.submission import EXECUTION_GUARANTEES as EXECUTION_GUARANTEES
+from coterie_protocols.clock.submission import ConcurrencyGroup as ConcurrencyGroup
+from coterie_protocols.clock.submission import ExecutionGuarantee as ExecutionGuarantee
 from coterie_protocols.clock.submission import Expand as Expand
-from coterie_protocols.clock.submission import Group as Group
-from coterie_protocols.clock.submission import Occasion as Occasion
 from coterie_protocols.clock.submission import Rerun as Rerun
 from coterie_protocols.clock.submission import RunFacts as RunFacts
 from coterie_protocols.clock.submission import Submit as Submit
 from coterie_protocols.clock.submission import TaskSpec as TaskSpec
-from coterie_protocols.encoding import event_digest
+from coterie_protocols.clock.submission import TriggerKey as TriggerKey
+from coterie_protocols.encoding import get_event_digest
 from coterie_protocols.names import GROUP_CHARS_MAX as GROUP_CHARS_MAX
 from coterie_protocols.names import LABELS_MAX as LABELS_MAX
 from coterie_protocols.names import MS_MAX as MS_MAX
@@ -44,18 +44,18 @@ REASON_CHARS_MAX = 512
 ARTIFACTS_MAX = 100
 CACHES_MAX = 32
 SCHEDULES_MAX = 32
-VOID_MAX = 512
-KEEP_MAX = 1_024
-KEPT_BYTES = 16
-AFTER_MAX = 64
+INVALIDATED_ENTRIES_MAX = 512
+RETAINED_ENTRIES_MAX = 1_024
+ENTRY_PREFIX_BYTES = 16
+SUPERSEDED_ROLE_OPS_MAX = 64
 RULES_VERSION = 2
 ACTIONS_MAX = 64
 RUN_TAGS_MAX = 16
 NOTES_MAX = 256
-CUT_MAX = 1_024
-CUT_PARTS_MAX = 64
-FILES_MAX = 256
-KEPT_RUNS_MAX = 256
+HORIZON_AUTHORS_MAX = 1_024
+HORIZON_PARTS_MAX = 64
+RUN_COUNTS_MAX = 256
+RETAINED_RUNS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +100,7 @@ class Rules:
     """
 
     version: int = RULES_VERSION
-    void: tuple[Cid, ...] = ()
+    invalidated_entries: tuple[Cid, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +115,7 @@ class Remove:
     seq: int
     last: Cid | None
     reason: str = ""
-    keep: frozenset[bytes] = frozenset()
+    retained_entries: frozenset[bytes] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,13 +130,13 @@ class SetRoles:
     roles: tuple[Role, ...]
     seq: int
     last: Cid | None
-    after: tuple[Cid, ...] = ()
-    keep: frozenset[bytes] = frozenset()
+    supersedes: tuple[Cid, ...] = ()
+    retained_entries: frozenset[bytes] = frozenset()
     certificate: Certificate | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class NameHeir:
+class SetSuccessor:
     """An admin's choice of the member that ranks directly after it."""
 
     member: PeerId
@@ -224,10 +224,10 @@ class Cancel:
     waiting: bool = False
 
 
-Missed = Literal["skip", "latest", "all"]
-MISSED: Final[frozenset[str]] = frozenset({"skip", "latest", "all"})
-Overlap = Literal["allow", "skip", "cancel"]
-OVERLAPS: Final[frozenset[str]] = frozenset({"allow", "skip", "cancel"})
+MissedRunPolicy = Literal["skip", "latest", "all"]
+MISSED_RUN_POLICIES: Final[frozenset[str]] = frozenset({"skip", "latest", "all"})
+OverlapPolicy = Literal["allow", "skip", "cancel"]
+OVERLAP_POLICIES: Final[frozenset[str]] = frozenset({"allow", "skip", "cancel"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,8 +246,8 @@ class Register:
     source: Cid | None
     events: tuple[str, ...]
     schedules: tuple[tuple[str, str], ...]
-    missed: Missed = "latest"
-    overlap: Overlap = "allow"
+    missed: MissedRunPolicy = "latest"
+    overlap: OverlapPolicy = "allow"
     shared: bool = False
 
 
@@ -264,7 +264,7 @@ class Note:
     """Replicated key-value entries under a topic (see `scheduling.notes`). An empty value deletes its key."""
 
     topic: str
-    texts: Mapping[str, str]
+    entries: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,20 +278,20 @@ class Checkpoint:
     `parts` has the hashes of the `HorizonPart` ops that contain it.
     """
 
-    cut: Mapping[PeerId, int]
+    horizon: Mapping[PeerId, int]
     lamport: int
     time_ms: int
-    lasting: bytes
-    runs: tuple[tuple[str, str, int], ...] = ()
-    kept: frozenset[RunId] = frozenset()
+    permanent_fingerprint: bytes
+    run_counts: tuple[tuple[str, str, int], ...] = ()
+    retained_runs: frozenset[RunId] = frozenset()
     parts: tuple[bytes, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class CutPart:
+class HorizonPart:
     """One part of the horizon of a later checkpoint."""
 
-    cut: Mapping[PeerId, int]
+    horizon: Mapping[PeerId, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,15 +301,15 @@ class Unknown:
     kind: str
 
 
-def kept_name(entry: Cid) -> bytes:
+def get_entry_prefix(entry: Cid) -> bytes:
     """Return the hash prefix that identifies an entry in `retained_entries`.
 
     It is short enough for hundreds to fit into an event, and long enough to make collisions infeasible.
     """
-    return event_digest(entry)[:KEPT_BYTES]
+    return get_event_digest(entry)[:ENTRY_PREFIX_BYTES]
 
 
-Act = Remove | SetRoles | NameHeir
+AdminOp = Remove | SetRoles | SetSuccessor
 """The ops by which admins manage members."""
 Op = (
     Genesis
@@ -317,7 +317,7 @@ Op = (
     | Rules
     | Remove
     | SetRoles
-    | NameHeir
+    | SetSuccessor
     | RecoveryKey
     | Submit
     | Expand
@@ -329,12 +329,12 @@ Op = (
     | Unregister
     | Note
     | Checkpoint
-    | CutPart
+    | HorizonPart
     | Unknown
 )
 
 
-def blobs_of(op: Op) -> tuple[Cid, ...]:
+def get_referenced_blobs(op: Op) -> tuple[Cid, ...]:
     """Return the blobs that an op refers to, excluding caches."""
     blobs: tuple[Cid | None, ...] = ()
     match op:

@@ -6,12 +6,12 @@ from typing import Final, Literal
 
 from coterie_protocols.names import Cid, Placement, RunId
 
-Care = Literal["normal", "careful", "at-most-once"]
-CARES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
+ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
+EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class ConcurrencyGroup:
     """A concurrency group. Only one of the runs and tasks in the group proceeds at a time. `name` is lowercase.
 
     The newest `pending_max` participants may wait, and older waiting ones are cancelled. With `cancel_in_progress`, the
@@ -43,11 +43,11 @@ class TaskSpec:
     fail_fast: bool = False
     max_parallel: int = 0
     deferred: bool = False
-    group: Group | None = None
+    group: ConcurrencyGroup | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Occasion:
+class TriggerKey:
     """The trigger of a run of a registered workflow, such as `schedule/0 5 * * */1766466000000`.
 
     Only one run is executed for each trigger key.
@@ -100,11 +100,11 @@ class Submit:
     inputs: Mapping[str, str]
     priority: float
     placement: Placement
-    care: Care
+    guarantee: ExecutionGuarantee
     retries: int
     tasks: tuple[TaskSpec, ...]
-    group: Group | None = None
-    occasion: Occasion | None = None
+    group: ConcurrencyGroup | None = None
+    trigger_key: TriggerKey | None = None
     rerun: Rerun | None = None
     facts: RunFacts | None = None
 

@@ -24,7 +24,7 @@ _KINDS: Final = {0: "raw", 1: "directory", FILE: "file", 3: "metadata", 4: "symb
 _FILE_KINDS: Final = ("raw", "file")
 
 
-def fields_untrusted(data: bytes) -> Iterator[tuple[int, int | bytes]]:
+def iter_fields_untrusted(data: bytes) -> Iterator[tuple[int, int | bytes]]:
     """Yield the field number and value of each field in a protobuf message. Raise BadMessage if it is malformed."""
     offset = 0
     while offset < len(data):
@@ -53,7 +53,7 @@ def read_varint_untrusted(data: bytes, offset: int) -> tuple[int, int]:
     raise BadMessage("malformed protobuf varint")
 
 
-def varint(value: int) -> bytes:
+def encode_varint(value: int) -> bytes:
     """Encode an integer with seven bits per byte, least significant group first."""
     encoded = bytearray()
     while value >= 0x80:
@@ -63,8 +63,8 @@ def varint(value: int) -> bytes:
     return bytes(encoded)
 
 
-def sized(data: bytes) -> bytes:
-    return varint(len(data)) + data
+def prefix_with_length(data: bytes) -> bytes:
+    return encode_varint(len(data)) + data
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,24 +102,30 @@ class DagNode:
 def encode_file_node(links: Sequence[DagLink]) -> bytes:
     """Encode an internal node canonically, exactly as `ipfs add` does."""
     size = sum(link.size_bytes for link in links)
-    sizes = b"".join(b"\x20" + varint(link.size_bytes) for link in links)
-    file_message = b"\x08\x02\x18" + varint(size) + sizes
-    encoded_links = (b"\x0a" + sized(link.cid) + b"\x12\x00\x18" + varint(link.blocks_bytes) for link in links)
-    return b"".join(b"\x12" + sized(encoded_link) for encoded_link in encoded_links) + b"\x0a" + sized(file_message)
+    sizes = b"".join(b"\x20" + encode_varint(link.size_bytes) for link in links)
+    file_message = b"\x08\x02\x18" + encode_varint(size) + sizes
+    encoded_links = (
+        b"\x0a" + prefix_with_length(link.cid) + b"\x12\x00\x18" + encode_varint(link.blocks_bytes) for link in links
+    )
+    return (
+        b"".join(b"\x12" + prefix_with_length(encoded_link) for encoded_link in encoded_links)
+        + b"\x0a"
+        + prefix_with_length(file_message)
+    )
 
 
 def decode_node_untrusted(block: bytes) -> DagNode:
     """Decode a DAG-PB block. Raise BadMessage if it is malformed."""
     links: list[tuple[bytes, int, str]] = []
     message: bytes | None = None
-    for number, value in fields_untrusted(block):
+    for number, value in iter_fields_untrusted(block):
         if number == 2 and isinstance(value, bytes):
-            links.append(_link(value))
+            links.append(_decode_link(value))
         elif number == 1 and isinstance(value, bytes):
             message = value
     if message is None:
         raise BadMessage("DAG-PB node has no UnixFS data")
-    kind, data, sizes = _unixfs(message)
+    kind, data, sizes = _decode_unixfs(message)
     if kind not in _FILE_KINDS:
         sizes = [0] * len(links)
     if len(sizes) != len(links):
@@ -128,7 +134,7 @@ def decode_node_untrusted(block: bytes) -> DagNode:
     return DagNode(kind, data, tuple(dag_links))
 
 
-def digest_untrusted(cid: bytes) -> bytes:
+def extract_digest_untrusted(cid: bytes) -> bytes:
     """Return the SHA-256 digest in the binary CID of a raw or DAG-PB block. Raise BadMessage for any other CID."""
     for prefix in (RAW_PREFIX, DAG_PB_PREFIX, V0_PREFIX):
         if cid.startswith(prefix) and len(cid) == len(prefix) + DIGEST_BYTES:
@@ -136,32 +142,32 @@ def digest_untrusted(cid: bytes) -> bytes:
     raise BadMessage(f"link is not the SHA-256 CID of a raw or DAG-PB block: {cid[:8].hex()}")
 
 
-def _link(data: bytes) -> tuple[bytes, int, str]:
+def _decode_link(data: bytes) -> tuple[bytes, int, str]:
     cid, blocks_bytes, name = b"", 0, ""
-    for number, value in fields_untrusted(data):
+    for number, value in iter_fields_untrusted(data):
         if number == 1 and isinstance(value, bytes):
             cid = value
         elif number == 2 and isinstance(value, bytes):
             name = value.decode(errors="replace")
         elif number == 3 and isinstance(value, int):
             blocks_bytes = value
-    digest_untrusted(cid)
+    extract_digest_untrusted(cid)
     return cid, blocks_bytes, name
 
 
-def _unixfs(message: bytes) -> tuple[str, bytes, list[int]]:
+def _decode_unixfs(message: bytes) -> tuple[str, bytes, list[int]]:
     kind, data, sizes = 0, b"", list[int]()
-    for number, value in fields_untrusted(message):
+    for number, value in iter_fields_untrusted(message):
         if number == 1 and isinstance(value, int):
             kind = value
         elif number == 2 and isinstance(value, bytes):
             data = value
         elif number == 4:
-            sizes += [value] if isinstance(value, int) else _packed(value)
+            sizes += [value] if isinstance(value, int) else _decode_packed_varints(value)
     return _KINDS.get(kind, f"kind {kind}"), data, sizes
 
 
-def _packed(data: bytes) -> list[int]:
+def _decode_packed_varints(data: bytes) -> list[int]:
     values, offset = list[int](), 0
     while offset < len(data):
         value, offset = read_varint_untrusted(data, offset)

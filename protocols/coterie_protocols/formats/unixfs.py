@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 import libipld
 
-from coterie_protocols.encoding import Cid, cid_of_blob, link
+from coterie_protocols.encoding import Cid, blob_cid_from_digest, encode_link
 from coterie_protocols.formats.protobuf import DAG_PB_PREFIX, RAW_PREFIX, DagLink, encode_file_node
 
 LEAF_BYTES: Final = 262_144
@@ -23,14 +23,14 @@ OnNode = Callable[[bytes, bytes], None]
 """A callback that receives the SHA-256 digest and the bytes of each internal node."""
 
 
-def _pass_by(digest: bytes, node: bytes) -> None:
+def _discard_node(digest: bytes, node: bytes) -> None:
     """Discard the node. This is the default for callers that only need the CID."""
 
 
 class FileTree:
     """The tree over the leaves of one file. Only one node per level is held in memory."""
 
-    def __init__(self, on_node: OnNode = _pass_by) -> None:
+    def __init__(self, on_node: OnNode = _discard_node) -> None:
         self._levels: list[list[DagLink]] = [[]]
         self._on_node = on_node
 
@@ -39,21 +39,21 @@ class FileTree:
         if level == len(self._levels):
             self._levels.append([])
         elif len(self._levels[level]) == LINKS_MAX:
-            self._fold(level)
+            self._flush_level(level)
         self._levels[level].append(child)
 
-    def root(self) -> DagLink:
+    def finish(self) -> DagLink:
         """Finish the tree and return the link to its root.
 
         The tree must have at least one leaf. No leaves can be added afterward.
         """
         level = 0
         while level + 1 < len(self._levels) or len(self._levels[level]) > 1:
-            self._fold(level)
+            self._flush_level(level)
             level += 1
         return self._levels[level][0]
 
-    def _fold(self, level: int) -> None:
+    def _flush_level(self, level: int) -> None:
         links, self._levels[level] = self._levels[level], []
         node = encode_file_node(links)
         digest = hashlib.sha256(node).digest()
@@ -62,7 +62,7 @@ class FileTree:
         self.add(DagLink(DAG_PB_PREFIX + digest, sum(link.size_bytes for link in links), blocks_bytes), level + 1)
 
 
-class Naming(Protocol):
+class CidHasher(Protocol):
     """An incremental hasher that computes the CID of a byte stream."""
 
     def update(self, data: bytes) -> None:
@@ -74,10 +74,10 @@ class Naming(Protocol):
         ...
 
 
-class FileNaming:
+class UnixfsHasher:
     """A hasher that computes the UnixFS CID of a blob in constant memory."""
 
-    def __init__(self, on_node: OnNode = _pass_by) -> None:
+    def __init__(self, on_node: OnNode = _discard_node) -> None:
         self._tree = FileTree(on_node)
         self._leaf = hashlib.sha256()
         self._leaf_bytes = 0
@@ -87,7 +87,7 @@ class FileNaming:
         remaining = memoryview(data)
         while remaining:
             if self._leaf_bytes == LEAF_BYTES:
-                self._end_leaf()
+                self._finish_leaf()
             chunk = remaining[: LEAF_BYTES - self._leaf_bytes]
             self._leaf.update(chunk)
             self._leaf_bytes += len(chunk)
@@ -95,15 +95,15 @@ class FileNaming:
 
     def cid(self) -> Cid:
         """Return the CID of all data hashed so far. `update` must not be called afterward."""
-        self._end_leaf()
-        return Cid(libipld.encode_cid(self._tree.root().cid))
+        self._finish_leaf()
+        return Cid(libipld.encode_cid(self._tree.finish().cid))
 
-    def _end_leaf(self) -> None:
+    def _finish_leaf(self) -> None:
         self._tree.add(DagLink(RAW_PREFIX + self._leaf.digest(), self._leaf_bytes, self._leaf_bytes))
         self._leaf, self._leaf_bytes = hashlib.sha256(), 0
 
 
-class WholeNaming:
+class RawHasher:
     """A hasher that computes a raw CID from a single hash of all data: the legacy scheme for blobs of any size."""
 
     def __init__(self) -> None:
@@ -113,16 +113,16 @@ class WholeNaming:
         self._hash.update(data)
 
     def cid(self) -> Cid:
-        return cid_of_blob(self._hash.digest())
+        return blob_cid_from_digest(self._hash.digest())
 
 
-def naming_like(cid: Cid) -> Naming:
+def create_hasher_for(cid: Cid) -> CidHasher:
     """Return a hasher that can verify data against `cid`. Old events identify large blobs by a single raw hash."""
-    return FileNaming() if link(cid).startswith(DAG_PB_PREFIX) else WholeNaming()
+    return UnixfsHasher() if encode_link(cid).startswith(DAG_PB_PREFIX) else RawHasher()
 
 
-def cid_of_file(data: bytes) -> Cid:
+def compute_file_cid(data: bytes) -> Cid:
     """Return the CID of a blob with this content."""
-    hasher = FileNaming()
+    hasher = UnixfsHasher()
     hasher.update(data)
     return hasher.cid()

@@ -9,26 +9,26 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Act, Certificate, RecoveryKey, Remove, Role
+from coterie_protocols.clock.ops import AdminOp, Certificate, RecoveryKey, Remove, Role
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.membership.admins import Standings, standings
+from coterie_protocols.membership.admin_conflicts import RoleHistories, resolve_role_histories
 from coterie_protocols.membership.entries import (
+    Admissions,
     AuthorityOp,
-    Entered,
-    all_invited,
-    counting_rules,
-    first_comers,
-    in_order,
+    find_effective_rules,
+    resolve_admissions,
+    resolve_legacy_members,
+    sort_authority_ops,
 )
 from coterie_protocols.membership.entries import Member as Member
-from coterie_protocols.membership.entries import authority_ops as authority_ops
-from coterie_protocols.membership.entries import rules_after as rules_after
-from coterie_protocols.membership.seniority import second_keys
-from coterie_protocols.membership.standing import Logs, Standing, UnforkedLogs
+from coterie_protocols.membership.entries import build_rules_op as build_rules_op
+from coterie_protocols.membership.entries import extract_authority_ops as extract_authority_ops
+from coterie_protocols.membership.ranking import find_secondary_keys
+from coterie_protocols.membership.role_history import LogOrder, RoleHistory, UnforkedLogOrder
 
-LATE: Final = "its invitation had been revoked"
-NOBODY_ELSE: Final[Standings] = {}
+REVOKED_INVITATION_REASON: Final = "its invitation had been revoked"
+NO_ROLE_HISTORIES: Final[RoleHistories] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,84 +50,84 @@ class Authority:
     that no admin has explicitly removed yet.
     """
 
-    __slots__ = ("_owners", "_recovery_keys", "_standings", "former", "latecomers", "members", "rules_from")
+    __slots__ = ("_owners", "_recovery_keys", "_role_histories", "former", "members", "revoked_joins", "rules_from")
 
     def __init__(
         self,
         members: Mapping[PeerId, Member],
         rules_from: int | None = None,
         former: Mapping[PeerId, FormerMember] | None = None,
-        role_histories: Standings = NOBODY_ELSE,
+        role_histories: RoleHistories = NO_ROLE_HISTORIES,
         owners: Mapping[PeerId, PeerId] | None = None,
         recovery_keys: frozenset[PeerId] = frozenset(),
     ) -> None:
         self.members = members
         self.rules_from = rules_from
         self.former = former or {}
-        self._standings = role_histories
+        self._role_histories = role_histories
         self._owners = owners or {}
         self._recovery_keys = recovery_keys
-        self.latecomers = frozenset(
-            peer for peer, history in role_histories.items() if history.late and not history.is_removed_by_others
+        self.revoked_joins = frozenset(
+            peer for peer, history in role_histories.items() if history.revoked_by and not history.is_removed_by_others
         )
 
-    def under_rules(self, event: Header) -> bool:
+    def uses_current_rules(self, event: Header) -> bool:
         """Return whether the event is evaluated under version 2 of the rules. Older events keep their meaning."""
         return self.rules_from is not None and event.lamport > self.rules_from
 
-    def may(self, peer: PeerId, role: Role) -> bool:
+    def has_role(self, peer: PeerId, role: Role) -> bool:
         """Return whether the peer currently has the role."""
         member = self.members.get(peer)
         return member is not None and role in member.roles
 
-    def allows(self, event: Header, role: Role) -> bool:
+    def had_role(self, event: Header, role: Role) -> bool:
         """Return whether the author had the role when it wrote the event. This determines which ops are effective."""
-        history = self._standings.get(event.author)
-        return self.may(event.author, role) if history is None else role in history.at(event)
+        history = self._role_histories.get(event.author)
+        return self.has_role(event.author, role) if history is None else role in history.get_roles_at(event)
 
-    def ever(self, peer: PeerId) -> Member | None:
+    def find_current_or_former(self, peer: PeerId) -> Member | None:
         """Return the member record of a current or former member, or None."""
         if peer in self.former:
             return self.former[peer].member
         return self.members.get(peer)
 
-    def changes_of(self, peer: PeerId) -> tuple[Cid, ...]:
+    def get_role_changes(self, peer: PeerId) -> tuple[Cid, ...]:
         """Return the CIDs of the events that contain effective role changes for the peer."""
-        history = self._standings.get(peer)
+        history = self._role_histories.get(peer)
         return () if history is None else tuple(change.header.cid for change in history.changes)
 
-    def voids(self, event: Header) -> bool:
+    def is_after_removal(self, event: Header) -> bool:
         """Return whether the author wrote the event after its removal."""
-        return event.author in self.former and not self._standings[event.author].counts(event)
+        return event.author in self.former and not self._role_histories[event.author].precedes_removals(event)
 
     @property
-    def known(self) -> frozenset[PeerId]:
+    def all_peers(self) -> frozenset[PeerId]:
         """All current and former members."""
-        return frozenset((*self.members, *self._standings))
+        return frozenset((*self.members, *self._role_histories))
 
-    def rights_of(self, peer: PeerId) -> tuple[object, object]:
+    def get_permission_state(self, peer: PeerId) -> tuple[object, object]:
         """Return a value that determines the peer's permissions, to be compared for equality."""
-        return self.members.get(peer), self._standings.get(peer)
+        return self.members.get(peer), self._role_histories.get(peer)
 
-    def second_certificates(self, peer: PeerId) -> list[Certificate]:
+    def get_secondary_key_certificates(self, peer: PeerId) -> list[Certificate]:
         """Return the certificates for the secondary key of a peer that was promoted to admin after joining."""
-        history = self._standings.get(peer)
+        history = self._role_histories.get(peer)
         changes = () if history is None else history.changes
         return [change.op.certificate for change in changes if change.op.certificate is not None]
 
-    def owner_of(self, issuer: PeerId) -> PeerId:
+    def get_key_owner(self, issuer: PeerId) -> PeerId:
         """Return the member that owns a signing key: the key's own peer id, unless it is a secondary key."""
         return self._owners.get(issuer, issuer)
 
-    def is_open(self, certificate: Certificate) -> bool:
+    def is_unrevoked(self, certificate: Certificate) -> bool:
         """Return whether the invitation has not been revoked. A recovery key stays valid if its issuer leaves."""
-        issuer = self.owner_of(certificate.issuer)
+        issuer = self.get_key_owner(certificate.issuer)
         former = self.former.get(issuer)
         if former is not None:
             return former.by == issuer and certificate.invite in self._recovery_keys
-        return not self.changes_of(issuer) or self.may(issuer, "admin")
+        return not self.get_role_changes(issuer) or self.has_role(issuer, "admin")
 
-    def overused(self) -> list[list[Member]]:
+    def find_overused_invitations(self) -> list[list[Member]]:
         """Return the members of each invitation that was used too often, as can happen during a network partition."""
         members_by_invite: dict[PeerId, list[Member]] = {}
         for member in self.members.values():
@@ -136,50 +136,56 @@ class Authority:
         return [group for group in members_by_invite.values() if len(group) > group[0].uses]
 
 
-def resolve_authority(ops: Iterable[AuthorityOp], logs: Logs | None = None) -> Authority:
+def resolve_authority(ops: Iterable[AuthorityOp], logs: LogOrder | None = None) -> Authority:
     """Resolve a set of authority ops. The result does not depend on their order."""
-    ordered = in_order(ops)
-    rules = counting_rules(ordered)
+    ordered = sort_authority_ops(ops)
+    rules = find_effective_rules(ordered)
     if not rules:
-        return Authority(first_comers(ordered))
-    admissions = all_invited(ordered, rules)
-    admin_ops = [(header, op) for header, op in ordered if isinstance(op, Act)]
-    owners = second_keys(admissions.entries, admin_ops)
+        return Authority(resolve_legacy_members(ordered))
+    admissions = resolve_admissions(ordered, rules)
+    admin_ops = [(header, op) for header, op in ordered if isinstance(op, AdminOp)]
+    owners = find_secondary_keys(admissions.entries, admin_ops)
     recovery = [(header, op) for header, op in ordered if isinstance(op, RecoveryKey)]
-    histories = standings(admissions.entries, owners, admin_ops, logs or UnforkedLogs(), recovery)
-    return _judged(admissions, histories, owners, rules[0][0].lamport, frozenset(op.invite for _, op in recovery))
+    histories = resolve_role_histories(admissions.entries, owners, admin_ops, logs or UnforkedLogOrder(), recovery)
+    return _build_authority(
+        admissions, histories, owners, rules[0][0].lamport, frozenset(op.invite for _, op in recovery)
+    )
 
 
-def changed_rights(before: Authority, after: Authority) -> frozenset[PeerId]:
+def find_changed_permissions(before: Authority, after: Authority) -> frozenset[PeerId]:
     """Return the peers whose events may be authorized differently in `after` than in `before`."""
-    peers = before.known | after.known
+    peers = before.all_peers | after.all_peers
     if before.rules_from != after.rules_from:
         return peers
-    return frozenset(peer for peer in peers if before.rights_of(peer) != after.rights_of(peer))
+    return frozenset(peer for peer in peers if before.get_permission_state(peer) != after.get_permission_state(peer))
 
 
-def _judged(
-    admissions: Entered,
-    histories: Standings,
+def _build_authority(
+    admissions: Admissions,
+    histories: RoleHistories,
     owners: Mapping[PeerId, PeerId],
     rules_from: int,
     recovery_keys: frozenset[PeerId],
 ) -> Authority:
     members = {
-        peer: replace(member, roles=histories[peer].now()) if peer in histories else member
+        peer: replace(member, roles=histories[peer].get_current_roles()) if peer in histories else member
         for peer, member in admissions.members.items()
-        if peer not in owners and (peer not in histories or histories[peer].end is None)
+        if peer not in owners and (peer not in histories or histories[peer].first_removal is None)
     }
     former = {
-        peer: _former(admissions.members[peer], history)
+        peer: _build_former_member(admissions.members[peer], history)
         for peer, history in histories.items()
-        if history.end is not None
+        if history.first_removal is not None
     }
     return Authority(members, rules_from, former, histories, owners, recovery_keys)
 
 
-def _former(member: Member, history: Standing) -> FormerMember:
-    removal = history.end
+def _build_former_member(member: Member, history: RoleHistory) -> FormerMember:
+    removal = history.first_removal
     assert removal is not None, "the peer is a former member"
-    reason = removal.op.reason if isinstance(removal.op, Remove) and removal.op.member == member.peer else LATE
+    reason = (
+        removal.op.reason
+        if isinstance(removal.op, Remove) and removal.op.member == member.peer
+        else REVOKED_INVITATION_REASON
+    )
     return FormerMember(member, removal.header.author, removal.header.cid, removal.header.time_ms, reason)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from coterie_protocols.clock.event import Event, Header
-from coterie_protocols.clock.ops import ROLES, Act, Genesis, Join, NameHeir, RecoveryKey, Role, Rules
+from coterie_protocols.clock.ops import ROLES, AdminOp, Genesis, Join, RecoveryKey, Role, Rules, SetSuccessor
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 
@@ -38,58 +38,66 @@ FOUNDER_ROLES: Final[frozenset[Role]] = frozenset(("admin", "submit", "work", "o
 assert FOUNDER_ROLES == ROLES
 
 Entry = tuple[Header, Genesis | Join]
-AuthorityOp = tuple[Header, Genesis | Join | Rules | Act | RecoveryKey]
+AuthorityOp = tuple[Header, Genesis | Join | Rules | AdminOp | RecoveryKey]
 
 
 @dataclass(frozen=True, slots=True)
-class Entered:
+class Admissions:
     """All peers that were ever admitted. `entries` has the valid entries of each author, in order."""
 
     members: Members = field(default_factory=Members)
     entries: dict[PeerId, list[Entry]] = field(default_factory=dict[PeerId, list[Entry]])
 
 
-def authority_ops(event: Event) -> tuple[AuthorityOp, ...]:
+def extract_authority_ops(event: Event) -> tuple[AuthorityOp, ...]:
     """Return the ops of `event` that affect authority. A `genesis` or `join` must be the first op of an entry."""
     entry_ops = event.ops[:1] if event.header.prev is None else ()
     ops = [
         *(op for op in entry_ops if isinstance(op, Genesis | Join)),
-        *(op for op in event.ops if isinstance(op, Rules | NameHeir | RecoveryKey)),
-        *(op for op in event.ops if isinstance(op, Act) and not isinstance(op, NameHeir) and _shows_last(event, op)),
+        *(op for op in event.ops if isinstance(op, Rules | SetSuccessor | RecoveryKey)),
+        *(
+            op
+            for op in event.ops
+            if isinstance(op, AdminOp) and not isinstance(op, SetSuccessor) and _has_last_as_parent(event, op)
+        ),
     ]
     return tuple((event.header, op) for op in ops)
 
 
-def _shows_last(event: Event, op: Act) -> bool:
+def _has_last_as_parent(event: Event, op: AdminOp) -> bool:
     """Return whether the op's `last`, if required, is a parent of the event. Any peer with the op then has `last`."""
     targets_author = op.member == event.header.author
-    return isinstance(op, NameHeir) or targets_author or op.last is None or op.last in event.header.parents
+    return isinstance(op, SetSuccessor) or targets_author or op.last is None or op.last in event.header.parents
 
 
-def rules_after(ops: Sequence[AuthorityOp]) -> Rules:
+def build_rules_op(ops: Sequence[AuthorityOp]) -> Rules:
     """Return the `rules` op for a coterie that has none yet. Peers that are currently excluded stay excluded."""
-    members = first_comers(in_order(ops))
+    members = resolve_legacy_members(sort_authority_ops(ops))
     admitted = {member.entry for member in members.values()}
-    return Rules(void=tuple(header.cid for header, op in ops if isinstance(op, Join) and header.cid not in admitted))
+    return Rules(
+        invalidated_entries=tuple(
+            header.cid for header, op in ops if isinstance(op, Join) and header.cid not in admitted
+        )
+    )
 
 
-def in_order(ops: Iterable[AuthorityOp]) -> list[AuthorityOp]:
+def sort_authority_ops(ops: Iterable[AuthorityOp]) -> list[AuthorityOp]:
     """Sort ops by (Lamport time, CID)."""
     return sorted(ops, key=lambda item: (item[0].lamport, item[0].cid))
 
 
-def counting_rules(ordered: Sequence[AuthorityOp]) -> list[tuple[Header, Rules]]:
+def find_effective_rules(ordered: Sequence[AuthorityOp]) -> list[tuple[Header, Rules]]:
     """Return the `rules` ops of authors that joined as admins. Later role changes never invalidate these ops."""
-    admins = {header.author for header, op in ordered if isinstance(op, Genesis | Join) and makes_admin(op)}
+    admins = {header.author for header, op in ordered if isinstance(op, Genesis | Join) and grants_admin(op)}
     return [(header, op) for header, op in ordered if isinstance(op, Rules) and header.author in admins]
 
 
-def makes_admin(op: Genesis | Join) -> bool:
+def grants_admin(op: Genesis | Join) -> bool:
     """Return whether the op admits its author as an admin."""
     return isinstance(op, Genesis) or "admin" in op.certificate.roles
 
 
-def first_comers(ordered: Iterable[AuthorityOp]) -> Members:
+def resolve_legacy_members(ordered: Iterable[AuthorityOp]) -> Members:
     """Return the members of a coterie that has no `rules` op."""
     members: Members = {}
     uses: dict[PeerId, int] = {}
@@ -98,27 +106,27 @@ def first_comers(ordered: Iterable[AuthorityOp]) -> Members:
             continue
         match op:
             case Genesis():
-                members[header.author] = _founder(header, op)
+                members[header.author] = _member_from_genesis(header, op)
             case Join(certificate=certificate):
                 used = uses.get(certificate.invite, 0)
                 if _is_admin(members, certificate.issuer) and used < certificate.uses:
                     uses[certificate.invite] = used + 1
-                    members[header.author] = _newcomer(header, op)
+                    members[header.author] = _member_from_join(header, op)
             case _:
                 pass
     return members
 
 
-def all_invited(ordered: Sequence[AuthorityOp], rules: Sequence[tuple[Header, Rules]]) -> Entered:
+def resolve_admissions(ordered: Sequence[AuthorityOp], rules: Sequence[tuple[Header, Rules]]) -> Admissions:
     """Return the peers admitted to a coterie that has a `rules` op. Several entries of a peer add up their roles."""
-    invalidated, admissions = _left_out(ordered, rules), Entered()
+    invalidated, admissions = _find_invalidated_entries(ordered, rules), Admissions()
     members = admissions.members
     for header, op in ordered:
         match op:
             case Genesis():
-                members[header.author] = _founder(header, op)
+                members[header.author] = _member_from_genesis(header, op)
             case Join() if header.cid not in invalidated and _is_admin(members, op.certificate.issuer):
-                member, existing = _newcomer(header, op), members.get(header.author)
+                member, existing = _member_from_join(header, op), members.get(header.author)
                 members[header.author] = replace(existing, roles=existing.roles | member.roles) if existing else member
             case _:
                 continue
@@ -126,13 +134,13 @@ def all_invited(ordered: Sequence[AuthorityOp], rules: Sequence[tuple[Header, Ru
     return admissions
 
 
-def _left_out(ordered: Iterable[AuthorityOp], rules: Sequence[tuple[Header, Rules]]) -> frozenset[Cid]:
+def _find_invalidated_entries(ordered: Iterable[AuthorityOp], rules: Sequence[tuple[Header, Rules]]) -> frozenset[Cid]:
     """Return the entries that stay excluded because their invitation was used up before the `rules` op.
 
     Any other entry that the op lists is ignored; otherwise the op could remove members. No entry is invalidated in a
     coterie whose genesis contains a `rules` op.
     """
-    listed = set[Cid]() if rules[0][0].coterie is None else {cid for _, op in rules for cid in op.void}
+    listed = set[Cid]() if rules[0][0].coterie is None else {cid for _, op in rules for cid in op.invalidated_entries}
     if not listed:
         return frozenset()
     invalidated = set[Cid]()
@@ -150,11 +158,11 @@ def _is_admin(members: Mapping[PeerId, Member], peer: PeerId) -> bool:
     return peer in members and "admin" in members[peer].roles
 
 
-def _founder(header: Header, op: Genesis) -> Member:
+def _member_from_genesis(header: Header, op: Genesis) -> Member:
     return Member(header.author, header.cid, op.name, FOUNDER_ROLES, (), 0)
 
 
-def _newcomer(header: Header, op: Join) -> Member:
+def _member_from_join(header: Header, op: Join) -> Member:
     certificate = op.certificate
     labels = tuple(dict.fromkeys((*certificate.labels, *op.labels)))
     roles = frozenset(certificate.roles)

@@ -17,17 +17,17 @@ _ALIAS_DOMAIN: Final = "coterie/alias/1"
 _SECRET_DOMAIN: Final = b"coterie/group-key/1\n"
 
 
-def alias_of(coterie: Cid, secret: bytes) -> str:
+def derive_alias(coterie: Cid, secret: bytes) -> str:
     """Return the alias of a coterie for the group key `secret`."""
     return hashlib.sha256("\n".join((_ALIAS_DOMAIN, coterie, secret.hex())).encode()).hexdigest()
 
 
-def hash_of_former(former: Iterable[PeerId]) -> bytes:
+def hash_former_members(former: Iterable[PeerId]) -> bytes:
     """Return the hash that identifies the set of former members that a group key excludes."""
     return hashlib.sha256("\n".join(sorted(former)).encode()).digest()
 
 
-def new_group_key(creator: SigningKey, excluded_hash: bytes, created_ms: int, number: int = 1) -> GroupKey:
+def create_group_key(creator: SigningKey, excluded_hash: bytes, created_ms: int, number: int = 1) -> GroupKey:
     """Return a group key that cannot be guessed without the creator's private key."""
     metadata = b"".join((excluded_hash, number.to_bytes(8, "big"), created_ms.to_bytes(8, "big")))
     secret = hashlib.sha256(_SECRET_DOMAIN + creator.seed + metadata).digest()[:GROUP_KEY_BYTES]

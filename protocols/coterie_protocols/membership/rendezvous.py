@@ -17,8 +17,8 @@ from typing import Final
 
 from nacl.public import Box
 
-from coterie_protocols.encoding import Cid, cid_of_blob
-from coterie_protocols.identity import PeerId, SigningKey, encryption_key_of
+from coterie_protocols.encoding import Cid, blob_cid_from_digest
+from coterie_protocols.identity import PeerId, SigningKey, derive_encryption_key
 
 EPOCH_MS: Final = 86_400_000
 """The lifetime of a rendezvous key: one day, starting at midnight UTC."""
@@ -33,17 +33,17 @@ _PROOF_DOMAIN: Final = "coterie/proof/1"
 _PAIR_DOMAIN: Final = b"coterie/pair/1\n"
 
 
-def epochs_at(wall_ms: int) -> tuple[int, ...]:
+def get_active_epochs(wall_ms: int) -> tuple[int, ...]:
     """Return the epochs in which to advertise and search at this Unix time: one, or two around midnight."""
     return tuple(range((wall_ms - OVERLAP_MS) // EPOCH_MS, (wall_ms + OVERLAP_MS) // EPOCH_MS + 1))
 
 
-def rendezvous_key(alias: str, epoch: int) -> Cid:
+def derive_rendezvous_key(alias: str, epoch: int) -> Cid:
     """Return the key that members provide and search for in the DHT. It is indistinguishable from a blob CID."""
-    return cid_of_blob(_hash(_KEY_DOMAIN, alias, str(epoch)))
+    return blob_cid_from_digest(_hash(_KEY_DOMAIN, alias, str(epoch)))
 
 
-def local_name(alias: str, epoch: int, peer: PeerId) -> str:
+def derive_local_name(alias: str, epoch: int, peer: PeerId) -> str:
     """Return the name under which `peer` advertises itself on the local network.
 
     Without the alias the name looks random, and the names of different members cannot be linked, so they do not reveal
@@ -52,7 +52,7 @@ def local_name(alias: str, epoch: int, peer: PeerId) -> str:
     return base64.b32encode(_hash(_NAME_DOMAIN, alias, str(epoch), peer)).decode().rstrip("=").lower()
 
 
-def proof_of_knowledge(alias: str, prover: PeerId, verifier: PeerId) -> bytes:
+def compute_alias_proof(alias: str, prover: PeerId, verifier: PeerId) -> bytes:
     """Return the 32-byte proof that `prover` knows the alias, for a connection that authenticates both peers.
 
     The proof is valid only from `prover` to `verifier`.
@@ -60,25 +60,27 @@ def proof_of_knowledge(alias: str, prover: PeerId, verifier: PeerId) -> bytes:
     return _hash(_PROOF_DOMAIN, alias, prover, verifier)
 
 
-def pair_alias(key: SigningKey, other: PeerId) -> str:
+def derive_pairwise_alias(key: SigningKey, other: PeerId) -> str:
     """Return the alias that only the two peers can compute, each with its own private key."""
-    shared_key = Box(key.decryption_key(), encryption_key_of(other)).shared_key()
+    shared_key = Box(key.derive_decryption_key(), derive_encryption_key(other)).shared_key()
     return hashlib.sha256(_PAIR_DOMAIN + shared_key).hexdigest()
 
 
-def nearest_to(offline_peer: PeerId, members: Iterable[PeerId], count: int) -> list[PeerId]:
+def find_nearest_members(offline_peer: PeerId, members: Iterable[PeerId], count: int) -> list[PeerId]:
     """Return the members that should wait for an offline member, nearest first.
 
     All peers compute the same list without coordination.
     """
-    position = _place(offline_peer)
+    position = _get_ring_position(offline_peer)
     return nsmallest(
-        count, (peer for peer in members if peer != offline_peer), key=lambda peer: (_place(peer) - position) % 2**256
+        count,
+        (peer for peer in members if peer != offline_peer),
+        key=lambda peer: (_get_ring_position(peer) - position) % 2**256,
     )
 
 
 @lru_cache(maxsize=4096)
-def _place(peer: PeerId) -> int:
+def _get_ring_position(peer: PeerId) -> int:
     """Return the position of a peer on the hash ring."""
     return int.from_bytes(_hash(peer), "big")
 

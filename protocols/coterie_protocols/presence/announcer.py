@@ -7,31 +7,31 @@ from typing import Final
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid
-from coterie_protocols.policy import EVERYTHING, Policy
+from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
-    CLAIMS_SHOWN_MAX,
+    ANNOUNCED_CLAIMS_MAX,
+    ANNOUNCED_HEADS_MAX,
     GOSSIP_BYTES_MAX,
-    HEADS_SHOWN_MAX,
     INLINE_BYTES_MAX,
     VERSION,
     Announcement,
     MemberUsage,
 )
-from coterie_protocols.sync.sync import Chance
+from coterie_protocols.sync.sync import RandomSource
 
 LABELS_BYTES_MAX: Final = 4096
-Offered = tuple[tuple[tuple[str, ...], ...], tuple[tuple[str, ...], ...]]
+WorkerTags = tuple[tuple[tuple[str, ...], ...], tuple[tuple[str, ...], ...]]
 """The tags of the waiting workers, and those of the busy workers."""
-WORKERLESS: Final[Offered] = ((), ())
-LEASE_SIGNS: Final = 4
+NO_WORKERS: Final[WorkerTags] = ((), ())
+HEARTBEATS_PER_LEASE: Final = 4
 """The number of heartbeats that a holder sends per lease, so that three may be lost."""
-NEWCOMERS_INTERVAL_S: Final = 3.0
+GREETING_INTERVAL_S: Final = 3.0
 """The minimum interval between announcements for new peers. Every member has to process each announcement, so peers
 that appear at the same time share one.
 """
-SPREAD: Final = (0.8, 1.2)
+JITTER_RANGE: Final = (0.8, 1.2)
 """The range of the random factor that is applied to the heartbeat interval.
 
 Without jitter, peers that started together would keep announcing at the same time, and the network drops most of a
@@ -49,8 +49,8 @@ class Announcer:
         slots: int,
         interval_s: float,
         presence_interval_s: float,
-        chance: Chance,
-        policy: Policy = EVERYTHING,
+        rng: RandomSource,
+        policy: Policy = ALLOW_ALL,
     ) -> None:
         if len("".join(labels).encode()) > LABELS_BYTES_MAX:
             raise ValueError(f"labels: the total size must not exceed {LABELS_BYTES_MAX} bytes")
@@ -60,21 +60,21 @@ class Announcer:
         self._policy = policy
         self._interval_s = interval_s
         self._presence_interval_s = presence_interval_s
-        self._chance = chance
-        self._spread = 1.0
+        self._rng = rng
+        self._jitter = 1.0
         self._boot_ms = 0
         self._number = 0
-        self._news: list[bytes] = []
-        self._wanted = True
-        self._greets_at = float("inf")
+        self._inline_events: list[bytes] = []
+        self._is_requested = True
+        self._greeting_at = float("inf")
         self._announced_at = float("-inf")
-        self._claims_shown = 0
-        self._told_workers = WORKERLESS
-        self.reached: Callable[[], tuple[MemberUsage, ...]] = tuple
-        self.workers: Callable[[], Offered] = lambda: WORKERLESS
-        self.company: Callable[[], bytes] = bytes
-        self.crowding: Callable[[], float] = lambda: 1.0
-        self._crowding = 1.0
+        self._claims_offset = 0
+        self._announced_workers = NO_WORKERS
+        self.get_reached_quotas: Callable[[], tuple[MemberUsage, ...]] = tuple
+        self.get_worker_tags: Callable[[], WorkerTags] = lambda: NO_WORKERS
+        self.get_connected_hash: Callable[[], bytes] = bytes
+        self.get_interval_factor: Callable[[], float] = lambda: 1.0
+        self._interval_factor = 1.0
         self.addresses: tuple[str, ...] = ()
         self.leaving = False
         self.draining = False
@@ -83,80 +83,81 @@ class Announcer:
         """Record the start time of the daemon, in Unix milliseconds."""
         self._boot_ms = boot_ms
 
-    def move(self, addresses: tuple[str, ...]) -> None:
+    def set_addresses(self, addresses: tuple[str, ...]) -> None:
         """Change the announced addresses, and request an announcement."""
         self.addresses = addresses
-        self._wanted = True
+        self._is_requested = True
 
-    def serve(self, policy: Policy) -> None:
+    def set_policy(self, policy: Policy) -> None:
         """Change the announced policy, and request an announcement."""
         self._policy = policy
-        self._wanted = True
+        self._is_requested = True
 
-    def add(self, event: bytes) -> None:
+    def add_event(self, event: bytes) -> None:
         """Request an announcement, and include one of this peer's events in it if the event fits."""
-        self._wanted = True
-        if sum(map(len, self._news)) + len(event) <= INLINE_BYTES_MAX:
-            self._news.append(event)
+        self._is_requested = True
+        if sum(map(len, self._inline_events)) + len(event) <= INLINE_BYTES_MAX:
+            self._inline_events.append(event)
 
-    def add_together(self, events: Sequence[bytes]) -> None:
+    def add_events(self, events: Sequence[bytes]) -> None:
         """Request an announcement, and include either all of these events or, if they do not fit, none."""
-        self._wanted = True
-        if sum(map(len, (*self._news, *events))) <= INLINE_BYTES_MAX:
-            self._news += events
+        self._is_requested = True
+        if sum(map(len, (*self._inline_events, *events))) <= INLINE_BYTES_MAX:
+            self._inline_events += events
 
-    def want(self) -> None:
+    def request_announcement(self) -> None:
         """Request an announcement as soon as the rate limit allows."""
-        self._wanted = True
+        self._is_requested = True
 
-    def greet_newcomer(self, now: float) -> None:
+    def schedule_greeting(self, now: float) -> None:
         """Schedule an announcement for a peer that does not know this peer's labels and addresses yet.
 
         A directly connected peer has already received them. In a large coterie, a random delay staggers the greetings.
         """
-        delay_s = self._chance.uniform(0.0, NEWCOMERS_INTERVAL_S * (self._crowding - 1.0))
-        self._greets_at = min(self._greets_at, now + delay_s)
+        delay_s = self._rng.uniform(0.0, GREETING_INTERVAL_S * (self._interval_factor - 1.0))
+        self._greeting_at = min(self._greeting_at, now + delay_s)
 
-    def due(self, lease_s: float, claims: int) -> float:
+    def get_due_time(self, lease_s: float, claims: int) -> float:
         """Return the time of the next announcement.
 
         While this peer holds claims, it announces more often, because each announcement renews the claims that it
         lists.
         """
-        if self._wanted or self.workers() != self._told_workers:
+        if self._is_requested or self.get_worker_tags() != self._announced_workers:
             return self._announced_at + self._interval_s
-        batch_count = math.ceil(claims / CLAIMS_SHOWN_MAX)
-        interval_s = self._presence_interval_s * self._crowding * self._spread
-        greeting_at = max(self._greets_at, self._announced_at + NEWCOMERS_INTERVAL_S * self._crowding)
+        batch_count = math.ceil(claims / ANNOUNCED_CLAIMS_MAX)
+        interval_s = self._presence_interval_s * self._interval_factor * self._jitter
+        greeting_at = max(self._greeting_at, self._announced_at + GREETING_INTERVAL_S * self._interval_factor)
         return min(
             greeting_at,
-            self._announced_at + (min(interval_s, lease_s / LEASE_SIGNS / batch_count) if claims else interval_s),
+            self._announced_at
+            + (min(interval_s, lease_s / HEARTBEATS_PER_LEASE / batch_count) if claims else interval_s),
         )
 
     def publish(self, clock: Clock, claims: Sequence[Cid], now: float) -> Announcement:
         """Return the announcement that is due, and clear the queued events."""
-        self._wanted, self._greets_at, self._announced_at = False, float("inf"), now
-        self._crowding, self._spread = self.crowding(), self._chance.uniform(*SPREAD)
-        events, self._news = tuple(self._news), []
-        announcement = self.compose(clock, self._next_claims(claims), events)
-        self._told_workers = announcement.workers, announcement.busy_workers
+        self._is_requested, self._greeting_at, self._announced_at = False, float("inf"), now
+        self._interval_factor, self._jitter = self.get_interval_factor(), self._rng.uniform(*JITTER_RANGE)
+        events, self._inline_events = tuple(self._inline_events), []
+        announcement = self.compose(clock, self._rotate_claims(claims), events)
+        self._announced_workers = announcement.workers, announcement.busy_workers
         if len(encode_message(announcement)) <= GOSSIP_BYTES_MAX:
             return announcement
         # Long labels left no space for the events. Receivers detect them from the heads.
         return replace(announcement, events=())
 
-    def _next_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:
+    def _rotate_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:
         """Return the claims to list in the next announcement: all of them, or the next batch in rotation."""
-        if len(claims) <= CLAIMS_SHOWN_MAX:
+        if len(claims) <= ANNOUNCED_CLAIMS_MAX:
             return claims
-        first = self._claims_shown % len(claims)
-        self._claims_shown = first + CLAIMS_SHOWN_MAX
-        return [*claims[first:], *claims[:first]][:CLAIMS_SHOWN_MAX]
+        first = self._claims_offset % len(claims)
+        self._claims_offset = first + ANNOUNCED_CLAIMS_MAX
+        return [*claims[first:], *claims[:first]][:ANNOUNCED_CLAIMS_MAX]
 
     def compose(self, clock: Clock, claims: Sequence[Cid], events: tuple[bytes, ...] = ()) -> Announcement:
         """Build an announcement with the next sequence number."""
         self._number += 1
-        free, busy = self.workers()
+        free, busy = self.get_worker_tags()
         return Announcement(
             boot_ms=self._boot_ms,
             number=self._number,
@@ -164,17 +165,17 @@ class Announcer:
             labels=self._labels,
             slots=0 if self.draining else self._slots,
             leaving=self.leaving,
-            claims=tuple(claims)[:CLAIMS_SHOWN_MAX],
+            claims=tuple(claims)[:ANNOUNCED_CLAIMS_MAX],
             addresses=self.addresses[:ADDRESSES_MAX],
-            heads=tuple(head.cid for head in clock.heads[:HEADS_SHOWN_MAX]),
+            heads=tuple(head.cid for head in clock.heads[:ANNOUNCED_HEADS_MAX]),
             fingerprint=clock.fingerprint,
             events=events,
             policy=self._policy,
-            reached=self.reached(),
+            reached_quotas=self.get_reached_quotas(),
             workers=free,
             busy_workers=busy,
-            company=self.company(),
-            every_s=math.ceil(self._presence_interval_s * self._crowding) if self._crowding > 1 else 0,
+            connected_hash=self.get_connected_hash(),
+            every_s=math.ceil(self._presence_interval_s * self._interval_factor) if self._interval_factor > 1 else 0,
             version=VERSION,
             draining=self.draining,
         )

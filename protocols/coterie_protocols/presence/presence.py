@@ -13,39 +13,39 @@ from typing import Final, Literal
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.messages import Announcement
 
-WITNESSES: Final = 3
+PROBE_FANOUT: Final = 3
 """The number of members that are probed about a suspect, regardless of the size of the coterie."""
-LATE_S: Final = 0.25
+TOLERATED_LATENESS_S: Final = 0.25
 """The time by which a healthy peer may miss a deadline."""
 LATENESS_S_MAX: Final = 10.0
-REMEMBERED_S: Final = 10.0
+LATENESS_WINDOW_S: Final = 10.0
 """How long this peer's own lateness extends the timeouts of suspects."""
 
 Liveness = Literal["alive", "suspect", "gone", "unknown"]
-SILENT_INTERVALS: Final = 2.5
+HEARTBEAT_TIMEOUT_INTERVALS: Final = 2.5
 """The number of announcement intervals without a heartbeat after which a peer is suspected."""
-UNCROWDED_MAX: Final = 64
+BASE_INTERVAL_MEMBERS_MAX: Final = 64
 """The number of online members above which the heartbeat interval grows, to keep the load per peer constant."""
-PACES_VERSION: Final = 2
+VARIABLE_INTERVAL_VERSION: Final = 2
 """The first announcement version whose senders honor `Announcement.every_s`."""
 
 
-class OwnHealth:
+class LocalHealth:
     """A record of how late this peer's own timers fire. Times are in monotonic seconds."""
 
     def __init__(self) -> None:
         self._late_s = 0.0
         self._late_at = float("-inf")
 
-    def woke(self, due: float, now: float) -> None:
+    def record_wakeup(self, due: float, now: float) -> None:
         """Record that work scheduled for `due` ran at `now`."""
         late_s = min(now - due, LATENESS_S_MAX) if math.isfinite(due) else 0.0
-        if late_s > LATE_S and (late_s >= self._late_s or now - self._late_at >= REMEMBERED_S):
+        if late_s > TOLERATED_LATENESS_S and (late_s >= self._late_s or now - self._late_at >= LATENESS_WINDOW_S):
             self._late_s, self._late_at = late_s, now
 
-    def lateness_s(self, now: float) -> float:
+    def get_lateness_s(self, now: float) -> float:
         """Return the greatest lateness within the last `LATENESS_WINDOW_S` seconds, or 0 if this peer is healthy."""
-        return self._late_s if now - self._late_at < REMEMBERED_S else 0.0
+        return self._late_s if now - self._late_at < LATENESS_WINDOW_S else 0.0
 
 
 @dataclass(slots=True)
@@ -53,11 +53,11 @@ class Suspicion:
     """The suspicion of one peer: its start, the number of members probed, and the members that confirmed it."""
 
     since: float
-    asked: int = 0
+    probed_count: int = 0
     confirmed_by: set[PeerId] = field(default_factory=set[PeerId])
 
 
-class Suspicions:
+class SuspicionTracker:
     """The peers that may be offline. A suspicion lasts from `shortest_s` to `longest_s`, plus the local lateness.
 
     Based on SWIM (Das, Gupta and Motivala, 2002) and Lifeguard (Dadgar, Phillips and Currey, 2018). An unreachable peer
@@ -66,57 +66,57 @@ class Suspicions:
     """
 
     def __init__(self, shortest_s: float, longest_s: float) -> None:
-        self.health = OwnHealth()
+        self.health = LocalHealth()
         self._shortest_s = shortest_s
         self._longest_s = longest_s
-        self._open: dict[PeerId, Suspicion] = {}
+        self._suspicions: dict[PeerId, Suspicion] = {}
 
     def __contains__(self, peer: PeerId) -> bool:
-        return peer in self._open
+        return peer in self._suspicions
 
-    def begin(self, peer: PeerId, now: float) -> bool:
+    def start(self, peer: PeerId, now: float) -> bool:
         """Start suspecting a peer. Return False if it is already suspected."""
-        if peer in self._open:
+        if peer in self._suspicions:
             return False
-        self._open[peer] = Suspicion(now)
+        self._suspicions[peer] = Suspicion(now)
         return True
 
-    def ask(self, peer: PeerId, probed_count: int) -> None:
+    def record_probes(self, peer: PeerId, probed_count: int) -> None:
         """Record how many members were probed about a suspect. If there are none, the shortest timeout applies."""
-        self._open[peer].asked = probed_count
+        self._suspicions[peer].probed_count = probed_count
 
     def confirm(self, peer: PeerId, member: PeerId) -> None:
         """Record that `member` cannot reach the suspect either."""
-        if peer in self._open:
-            self._open[peer].confirmed_by.add(member)
+        if peer in self._suspicions:
+            self._suspicions[peer].confirmed_by.add(member)
 
-    def end(self, peer: PeerId) -> None:
+    def clear(self, peer: PeerId) -> None:
         """Stop suspecting a peer, because it sent a heartbeat or is now considered offline."""
-        self._open.pop(peer, None)
+        self._suspicions.pop(peer, None)
 
-    def due(self, peer: PeerId, now: float) -> float:
+    def get_expiry(self, peer: PeerId, now: float) -> float:
         """Return the time at which a suspect is considered offline.
 
         This is Lifeguard's formula, in which the first confirmations have the most weight.
         """
-        suspicion = self._open[peer]
+        suspicion = self._suspicions[peer]
         share = 1.0
-        if suspicion.asked:
-            share = min(1.0, math.log(len(suspicion.confirmed_by) + 1) / math.log(suspicion.asked + 1))
+        if suspicion.probed_count:
+            share = min(1.0, math.log(len(suspicion.confirmed_by) + 1) / math.log(suspicion.probed_count + 1))
         wait_s = self._longest_s - (self._longest_s - self._shortest_s) * share
-        return suspicion.since + wait_s + self.health.lateness_s(now)
+        return suspicion.since + wait_s + self.health.get_lateness_s(now)
 
-    def over(self, now: float) -> Iterable[PeerId]:
+    def find_expired(self, now: float) -> Iterable[PeerId]:
         """Return the suspects whose timeout has expired."""
-        return [peer for peer in self._open if self.due(peer, now) <= now]
+        return [peer for peer in self._suspicions if self.get_expiry(peer, now) <= now]
 
-    def deadline(self, now: float) -> float:
+    def get_deadline(self, now: float) -> float:
         """Return the time at which the next suspicion expires, or infinity if there is none."""
-        return min((self.due(peer, now) for peer in self._open), default=float("inf"))
+        return min((self.get_expiry(peer, now) for peer in self._suspicions), default=float("inf"))
 
 
 @dataclass(slots=True)
-class Sighting:
+class PeerStatus:
     """The local, non-replicated status of one peer.
 
     `clock_skew_ms` is how far the peer's wall clock was ahead of the local one when it last signed an event. It is
@@ -124,155 +124,162 @@ class Sighting:
     """
 
     announcement: Announcement | None = None
-    heard_at: float | None = None
+    last_seen_at: float | None = None
     connected: bool = False
-    knows_us: bool = False
+    accepts_local_peer: bool = False
     """Whether the peer has shown, on the current connection, that it accepts this peer as a member."""
-    gone: bool = False
-    ahead_ms: int | None = None
-    older: tuple[int, int] | None = None
+    offline: bool = False
+    clock_skew_ms: int | None = None
+    older_daemon_version: tuple[int, int] | None = None
     """The (boot time, number) of the last announcement from a daemon that started before the current sender."""
 
 
 class Presence:
     """The status of all peers, and the time of the last change in liveness."""
 
-    def __init__(self, alive_for_s: float, suspicions: Suspicions) -> None:
+    def __init__(self, alive_for_s: float, suspicions: SuspicionTracker) -> None:
         self.suspicions = suspicions
         self._alive_for_s = alive_for_s
-        self._sightings: dict[PeerId, Sighting] = {}
-        self._believed: dict[PeerId, bool] = {}
-        self._silence_at = float("-inf")
+        self._statuses: dict[PeerId, PeerStatus] = {}
+        self._last_liveness: dict[PeerId, bool] = {}
+        self._next_timeout_at = float("-inf")
         """The earliest time at which another heartbeat timeout can expire."""
         self.changed_at = float("-inf")
 
-    def sighting(self, peer: PeerId) -> Sighting:
+    def get_status(self, peer: PeerId) -> PeerStatus:
         """Return the status of a peer, creating it if necessary."""
-        return self._sightings.setdefault(peer, Sighting())
+        return self._statuses.setdefault(peer, PeerStatus())
 
-    def hear(self, peer: PeerId, announcement: Announcement, now: float) -> bool:
+    def record_announcement(self, peer: PeerId, announcement: Announcement, now: float) -> bool:
         """Record an announcement. Return False if it is not newer than the previous one."""
-        status = self.sighting(peer)
+        status = self.get_status(peer)
         last = status.announcement
         if last and (announcement.boot_ms, announcement.number) <= (last.boot_ms, last.number):
             return False
         if last and announcement.boot_ms > last.boot_ms:
-            status.older = last.boot_ms, last.number
+            status.older_daemon_version = last.boot_ms, last.number
         status.announcement = announcement
-        self.vouch(peer, now)
+        self.record_heartbeat(peer, now)
         return True
 
-    def hear_older(self, peer: PeerId, announcement: Announcement, now: float) -> bool:
+    def record_older_daemon(self, peer: PeerId, announcement: Announcement, now: float) -> bool:
         """Record an announcement from a daemon that is still running although a duplicate started after it.
 
         Return False if the announcement is not a new one from such a daemon.
         """
-        status, version = self.sighting(peer), (announcement.boot_ms, announcement.number)
+        status, version = self.get_status(peer), (announcement.boot_ms, announcement.number)
         if status.announcement is None or announcement.boot_ms >= status.announcement.boot_ms:
             return False
-        previous, status.older = status.older, max(version, status.older or version)
+        previous, status.older_daemon_version = (
+            status.older_daemon_version,
+            max(version, status.older_daemon_version or version),
+        )
         if previous is None or version <= previous:  # may be a replay of an old announcement
             return False
-        self.vouch(peer, now)
+        self.record_heartbeat(peer, now)
         return True
 
-    def vouch(self, peer: PeerId, now: float) -> None:
+    def record_heartbeat(self, peer: PeerId, now: float) -> None:
         """Record evidence that the peer is alive."""
-        status = self.sighting(peer)
-        status.heard_at, status.gone = now, False
-        self._silence_at = min(self._silence_at, now + self._alive_for_s)
-        self.suspicions.end(peer)
-        self._note(peer, now)
+        status = self.get_status(peer)
+        status.last_seen_at, status.offline = now, False
+        self._next_timeout_at = min(self._next_timeout_at, now + self._alive_for_s)
+        self.suspicions.clear(peer)
+        self._update_liveness(peer, now)
 
-    def connect(self, peer: PeerId, now: float, *, counts: bool = True) -> None:
+    def connect(self, peer: PeerId, now: float, *, is_member: bool = True) -> None:
         """Record a new connection. Pass `is_member=False` for a non-member, so that `changed_at` is not updated."""
-        status = self.sighting(peer)
-        status.connected, status.gone, status.heard_at = True, False, now
-        self._silence_at = min(self._silence_at, now + self._alive_for_s)
-        self.suspicions.end(peer)
-        if counts:
-            self._note(peer, now)
+        status = self.get_status(peer)
+        status.connected, status.offline, status.last_seen_at = True, False, now
+        self._next_timeout_at = min(self._next_timeout_at, now + self._alive_for_s)
+        self.suspicions.clear(peer)
+        if is_member:
+            self._update_liveness(peer, now)
 
     def disconnect(self, peer: PeerId, now: float) -> bool:
         """Record that the last connection to the peer was closed. Return whether this starts a suspicion."""
-        status = self.sighting(peer)
-        status.connected = status.knows_us = False
-        if not self.alive(peer) or not self.suspicions.begin(peer, now):
+        status = self.get_status(peer)
+        status.connected = status.accepts_local_peer = False
+        if not self.is_alive(peer) or not self.suspicions.start(peer, now):
             return False
         self.changed_at = now  # other peers may now have a different view
         return True
 
-    def forget(self, peer: PeerId) -> None:
+    def remove(self, peer: PeerId) -> None:
         """Remove the status of a non-member whose last connection was closed."""
-        self._sightings.pop(peer, None)
-        self._believed.pop(peer, None)
-        self.suspicions.end(peer)
+        self._statuses.pop(peer, None)
+        self._last_liveness.pop(peer, None)
+        self.suspicions.clear(peer)
 
-    def alive(self, peer: PeerId) -> bool:
+    def is_alive(self, peer: PeerId) -> bool:
         """Return whether the peer is believed to be alive."""
-        status = self._sightings.get(peer)
-        if status is None or status.gone or _said_goodbye(status):
+        status = self._statuses.get(peer)
+        if status is None or status.offline or _is_leaving(status):
             return False
-        return status.heard_at is not None
+        return status.last_seen_at is not None
 
-    def liveness(self, peer: PeerId) -> Liveness:
+    def get_liveness(self, peer: PeerId) -> Liveness:
         """Return the liveness of a peer, for display."""
-        status = self._sightings.get(peer)
-        if status is None or status.heard_at is None:
+        status = self._statuses.get(peer)
+        if status is None or status.last_seen_at is None:
             return "unknown"
-        if status.gone or _said_goodbye(status):
+        if status.offline or _is_leaving(status):
             return "gone"
         return "suspect" if peer in self.suspicions else "alive"
 
-    def reaches(self, peer: PeerId) -> bool:
+    def is_connected(self, peer: PeerId) -> bool:
         """Return whether this peer has a connection to `peer`."""
-        status = self._sightings.get(peer)
+        status = self._statuses.get(peer)
         return status is not None and status.connected
 
-    def connected(self, among: Container[PeerId]) -> list[PeerId]:
+    def list_connected(self, among: Container[PeerId]) -> list[PeerId]:
         """Return the connected peers that are in `among`, sorted."""
-        return sorted(peer for peer, status in self._sightings.items() if status.connected and peer in among)
+        return sorted(peer for peer, status in self._statuses.items() if status.connected and peer in among)
 
     def refresh(self, peers: Iterable[PeerId], now: float) -> list[PeerId]:
         """Process expired timeouts, and return the newly suspected peers among `peers`."""
-        for peer in self.suspicions.over(now):
-            self.sighting(peer).gone = True
-            self.suspicions.end(peer)
-            self._note(peer, now)
-        if now < self._silence_at:
+        for peer in self.suspicions.find_expired(now):
+            self.get_status(peer).offline = True
+            self.suspicions.clear(peer)
+            self._update_liveness(peer, now)
+        if now < self._next_timeout_at:
             return []  # scanning all members for every message would be too slow
-        suspects = [peer for peer in peers if self._silent_from(peer) <= now and self.suspicions.begin(peer, now)]
-        deadlines = [deadline for peer in peers if (deadline := self._silent_from(peer)) > now]
-        self._silence_at = min([*deadlines, now + self._alive_for_s])
+        suspects = [
+            peer for peer in peers if self._get_heartbeat_deadline(peer) <= now and self.suspicions.start(peer, now)
+        ]
+        deadlines = [deadline for peer in peers if (deadline := self._get_heartbeat_deadline(peer)) > now]
+        self._next_timeout_at = min([*deadlines, now + self._alive_for_s])
         return suspects
 
-    def _silent_from(self, peer: PeerId) -> float:
+    def _get_heartbeat_deadline(self, peer: PeerId) -> float:
         """Return the time at which a peer's heartbeat times out.
 
         This also applies to connected peers, because a frozen machine keeps its connections open.
         """
-        status = self._sightings.get(peer)
-        if status is None or status.heard_at is None or not self.alive(peer):
+        status = self._statuses.get(peer)
+        if status is None or status.last_seen_at is None or not self.is_alive(peer):
             return float("inf")
         interval_s = status.announcement.every_s if status.announcement else 0
-        return status.heard_at + max(self._alive_for_s, SILENT_INTERVALS * interval_s)
+        return status.last_seen_at + max(self._alive_for_s, HEARTBEAT_TIMEOUT_INTERVALS * interval_s)
 
-    def crowding(self, peers: Iterable[PeerId]) -> float:
+    def compute_interval_factor(self, peers: Iterable[PeerId]) -> float:
         """Return the factor by which the heartbeat interval is extended in a large coterie.
 
         The factor is 1 while any online member runs an older release, which would consider slower peers offline.
         """
-        announcements = [self._sightings[peer].announcement for peer in peers if self.alive(peer)]
-        if any(announcement is None or announcement.version < PACES_VERSION for announcement in announcements):
+        announcements = [self._statuses[peer].announcement for peer in peers if self.is_alive(peer)]
+        if any(
+            announcement is None or announcement.version < VARIABLE_INTERVAL_VERSION for announcement in announcements
+        ):
             return 1.0
-        return max(1.0, (len(announcements) + 1) / UNCROWDED_MAX)
+        return max(1.0, (len(announcements) + 1) / BASE_INTERVAL_MEMBERS_MAX)
 
-    def _note(self, peer: PeerId, now: float) -> None:
-        alive = self.alive(peer)
-        if self._believed.get(peer) != alive:
-            self._believed[peer] = alive
+    def _update_liveness(self, peer: PeerId, now: float) -> None:
+        alive = self.is_alive(peer)
+        if self._last_liveness.get(peer) != alive:
+            self._last_liveness[peer] = alive
             self.changed_at = now
 
 
-def _said_goodbye(status: Sighting) -> bool:
+def _is_leaving(status: PeerStatus) -> bool:
     return status.announcement is not None and status.announcement.leaving

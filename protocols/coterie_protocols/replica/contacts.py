@@ -3,23 +3,23 @@
 from dataclasses import dataclass
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.effects import Broadcast, Changed, Effect, Remember, Send
+from coterie_protocols.effects import Broadcast, Effect, RememberAddresses, Send, ViewChanged
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.credentials import Credentials
+from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.replica.event_exchange import EventExchange
 from coterie_protocols.replica.group_keys import GroupKeys
 from coterie_protocols.replica.prober import Prober
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.twin import Twin
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import Instant
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Announcement, Message, PeerRecords
 from coterie_protocols.sync.peer_exchange import PeerExchange, PeerRecord
-from coterie_protocols.sync.sync import Recovery
+from coterie_protocols.sync.sync import StartupRecovery
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,29 +37,29 @@ class Contacts:
     prober: Prober
     credentials: Credentials
     event_exchange: EventExchange
-    recovery: Recovery
-    twin: Twin
+    recovery: StartupRecovery
+    duplicate_detector: DuplicateIdentityDetector
     group_keys: GroupKeys
 
-    def connected(self, peer: PeerId, reaction: Reaction) -> None:
+    def on_connected(self, peer: PeerId, reaction: Reaction) -> None:
         """Record a new connection, and greet the peer if it is a member."""
-        self.presence.connect(peer, reaction.now.monotonic, counts=peer in self.state.members)
-        reaction.effects.append(Changed(None))
+        self.presence.connect(peer, reaction.now.monotonic, is_member=peer in self.state.members)
+        reaction.effects.append(ViewChanged(None))
         if peer in self.state.members:
             self.greet(peer, reaction)
 
-    def welcome(self, reaction: Reaction) -> None:
+    def greet_new_members(self, reaction: Reaction) -> None:
         """Greet connected peers that have just become members, and schedule an announcement for the other new
         members.
         """
-        for peer in reaction.entered:
-            self.announcer.greet_newcomer(reaction.now.monotonic)
-            if peer in self.state.members and self.presence.reaches(peer):
+        for peer in reaction.joined:
+            self.announcer.schedule_greeting(reaction.now.monotonic)
+            if peer in self.state.members and self.presence.is_connected(peer):
                 self.greet(peer, reaction)
 
-    def meet(self, peer: PeerId, reaction: Reaction) -> None:
+    def on_handshake(self, peer: PeerId, reaction: Reaction) -> None:
         """Prove our membership to a peer after the membership handshake, unless it already knows us as a member."""
-        if not self.presence.sighting(peer).knows_us:
+        if not self.presence.get_status(peer).accepts_local_peer:
             reaction.effects += [Send(peer, encode_message(message)) for message in self.credentials.present()]
 
     def greet(self, peer: PeerId, reaction: Reaction) -> None:
@@ -69,77 +69,81 @@ class Contacts:
         heads in the other's announcements.
         """
         announcement = self.announcer.compose(self.clock, tuple(self.scheduler.held))
-        records = self.peer_exchange.greeting(peer, self.state.members)
+        records = self.peer_exchange.build_greeting(peer, self.state.members)
         key = self.group_keys.current
         messages: tuple[Message, ...] = (*self.credentials.present(), announcement, records, *((key,) if key else ()))
         reaction.effects += [Send(peer, encode_message(message)) for message in messages]
-        self.twin.ask_soon()
-        if self.recovery.under_way(reaction.now.monotonic):
-            self.recovery.meet(reaction.now.monotonic)
-            if not self.recovery.is_told:
-                self.event_exchange.ask(peer, reaction)
+        self.duplicate_detector.probe_soon()
+        if self.recovery.is_in_progress(reaction.now.monotonic):
+            self.recovery.record_member_contact(reaction.now.monotonic)
+            if not self.recovery.is_synced:
+                self.event_exchange.request_events(peer, reaction)
 
-    def disconnected(self, peer: PeerId, reaction: Reaction) -> None:
+    def on_disconnected(self, peer: PeerId, reaction: Reaction) -> None:
         """Record that the last connection to a peer has closed. If it is a member, probe it through other members."""
         if peer not in self.state.members:
-            self.presence.forget(peer)
+            self.presence.remove(peer)
         elif self.presence.disconnect(peer, reaction.now.monotonic):
             self._probe(peer, reaction)
-        self.event_exchange.forget(peer)
-        self.group_keys.forget(peer)
-        reaction.effects.append(Changed(None))
+        self.event_exchange.drop_peer(peer)
+        self.group_keys.drop_peer(peer)
+        reaction.effects.append(ViewChanged(None))
 
     def _probe(self, suspect: PeerId, reaction: Reaction) -> None:
-        reaction.effects += self.prober.ask(suspect, self.presence.connected(self.state.members), reaction.now)
+        reaction.effects += self.prober.probe(suspect, self.presence.list_connected(self.state.members), reaction.now)
 
-    def announced(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
+    def on_announcement(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
         """Handle a member's announcement. The events that it carries must already have been ingested."""
-        peer_status = self.presence.sighting(peer)
-        if event_times := [event.header.time_ms for event in reaction.learned if event.header.author == peer]:
+        peer_status = self.presence.get_status(peer)
+        if event_times := [event.header.time_ms for event in reaction.received if event.header.author == peer]:
             # Announced events are always new, so they show the clock skew.
-            peer_status.ahead_ms = event_times[-1] - reaction.now.wall_ms
+            peer_status.clock_skew_ms = event_times[-1] - reaction.now.wall_ms
         previous = peer_status.announcement
-        if self.presence.hear(peer, message, reaction.now.monotonic):
-            self.scheduler.hear_claims(message.claims, peer, reaction.now.monotonic)
+        if self.presence.record_announcement(peer, message, reaction.now.monotonic):
+            self.scheduler.renew_leases(message.claims, peer, reaction.now.monotonic)
             if previous is None or previous.addresses != message.addresses:
-                reaction.effects.append(Remember(peer, message.addresses))
-            if previous is None or _offer(previous) != _offer(message):
-                reaction.effects.append(Changed(None))
-        elif self.presence.hear_older(peer, message, reaction.now.monotonic):
-            self.scheduler.hear_claims(message.claims, peer, reaction.now.monotonic)
-        self.event_exchange.look_for(message.heads, peer, reaction)
+                reaction.effects.append(RememberAddresses(peer, message.addresses))
+            if previous is None or _get_offered_capacity(previous) != _get_offered_capacity(message):
+                reaction.effects.append(ViewChanged(None))
+        elif self.presence.record_older_daemon(peer, message, reaction.now.monotonic):
+            self.scheduler.renew_leases(message.claims, peer, reaction.now.monotonic)
+        self.event_exchange.request_missing_heads(message.heads, peer, reaction)
 
-    def keep_in_touch(self, reaction: Reaction) -> None:
+    def run_periodic_tasks(self, reaction: Reaction) -> None:
         """Probe unresponsive members, request events, and announce this peer, each if it is due."""
         now = reaction.now.monotonic
         for suspect in self.presence.refresh(self.state.members, now):
             self._probe(suspect, reaction)
-        self.event_exchange.ask_when_due(reaction)
-        reaction.effects += self.twin.ask_when_due(self.presence.connected(self.state.members), reaction.now)
-        if self.announce_due() <= now:
+        self.event_exchange.request_when_due(reaction)
+        reaction.effects += self.duplicate_detector.probe_when_due(
+            self.presence.list_connected(self.state.members), reaction.now
+        )
+        if self.get_announcement_deadline() <= now:
             announcement = encode_message(self.announcer.publish(self.clock, tuple(self.scheduler.held), now))
-            self.group_keys.renew_when_old(reaction)
-            self.group_keys.tell_aliases(reaction)
-            if self.group_keys.are_new(now):
-                reaction.effects += [Send(peer, announcement) for peer in self.presence.connected(self.state.members)]
+            self.group_keys.rotate_when_due(reaction)
+            self.group_keys.publish_aliases(reaction)
+            if self.group_keys.is_in_transition(now):
+                reaction.effects += [
+                    Send(peer, announcement) for peer in self.presence.list_connected(self.state.members)
+                ]
             reaction.effects.append(Broadcast(announcement))
-            self.event_exchange.announced(reaction)
+            self.event_exchange.on_announcement_sent(reaction)
 
-    def announce_due(self) -> float:
+    def get_announcement_deadline(self) -> float:
         """Return the monotonic time of the next heartbeat."""
-        return self.announcer.due(self.lease_s, len(self.scheduler.held))
+        return self.announcer.get_due_time(self.lease_s, len(self.scheduler.held))
 
-    def say_goodbye(self, now: Instant) -> list[Effect]:
+    def announce_shutdown(self, now: Instant) -> list[Effect]:
         """Send the final announcement, so that other peers stop waiting for this one."""
         self.announcer.leaving = True
         announcement = encode_message(self.announcer.publish(self.clock, (), now.monotonic))
         return [
             Broadcast(announcement),
-            *(Send(peer, announcement) for peer in self.presence.connected(self.state.members)),
+            *(Send(peer, announcement) for peer in self.presence.list_connected(self.state.members)),
         ]
 
 
-def _offer(announcement: Announcement) -> tuple[object, ...]:
+def _get_offered_capacity(announcement: Announcement) -> tuple[object, ...]:
     return announcement.labels, announcement.slots, announcement.leaving, announcement.workers
 
 
@@ -152,31 +156,31 @@ class MemberAddresses:
         self._presence = presence
         self._credentials = credentials
 
-    def hear(self, peer: PeerId, message: PeerRecords, reaction: Reaction) -> None:
+    def on_records(self, peer: PeerId, message: PeerRecords, reaction: Reaction) -> None:
         """Ingest the peer records that a member sent, and respond to its greeting. Raise BadMessage if one is
         invalid.
         """
-        self._peer_exchange.hear(message)
-        responses = self._peer_exchange.answer(peer, message, self._state.members)
+        self._peer_exchange.receive_records(message)
+        responses = self._peer_exchange.respond_to_greeting(peer, message, self._state.members)
         reaction.effects += [Send(peer, encode_message(response)) for response in responses]
 
-    def move(self, addresses: tuple[str, ...], reaction: Reaction) -> None:
+    def update_addresses(self, addresses: tuple[str, ...], reaction: Reaction) -> None:
         """Send our new addresses to all connected members."""
-        message = encode_message(self._peer_exchange.move(addresses, reaction.now.wall_ms))
-        reaction.effects += [Send(peer, message) for peer in self._presence.connected(self._state.members)]
+        message = encode_message(self._peer_exchange.set_addresses(addresses, reaction.now.wall_ms))
+        reaction.effects += [Send(peer, message) for peer in self._presence.list_connected(self._state.members)]
 
-    def remember(self, reaction: Reaction) -> None:
+    def report_new_addresses(self, reaction: Reaction) -> None:
         """Report members' new addresses to the daemon. Announced addresses take precedence over signed records."""
-        for record in self._peer_exchange.news(self._state.members):
-            peer_status = self._presence.sighting(record.peer)
+        for record in self._peer_exchange.pop_new_records(self._state.members):
+            peer_status = self._presence.get_status(record.peer)
             addresses = record.addresses if peer_status.announcement is None else peer_status.announcement.addresses
-            reaction.effects.append(Remember(record.peer, addresses, record.envelope))
-            if peer_status.connected and self._peer_exchange.is_newcomer(record.peer):
+            reaction.effects.append(RememberAddresses(record.peer, addresses, record.envelope))
+            if peer_status.connected and self._peer_exchange.is_new_peer(record.peer):
                 self._introduce(record, reaction)
 
     def _introduce(self, record: PeerRecord, reaction: Reaction) -> None:
         """Send a new member's entry and addresses to all connected members, so that they can dial it immediately."""
         entry = self._credentials.introduce(record.peer)
         messages = encode_message(entry), encode_message(PeerRecords((record.envelope,)))
-        recipients = [peer for peer in self._presence.connected(self._state.members) if peer != record.peer]
+        recipients = [peer for peer in self._presence.list_connected(self._state.members) if peer != record.peer]
         reaction.effects += [Send(peer, message) for peer in recipients for message in messages]

@@ -11,17 +11,17 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Genesis, Join, Remove, SetRoles
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.membership.entries import makes_admin
+from coterie_protocols.membership.entries import grants_admin
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES, Events
 
-STRANGER_EVENTS_MAX: Final = 8
+NON_MEMBER_EVENTS_MAX: Final = 8
 """The maximum number of events in a frame from a non-member."""
-SHOWN_MAX: Final = 32
+PRESENTED_ENTRIES_MAX: Final = 32
 """The maximum number of entries that a peer presents. Members that know none of them learn of it from other members."""
 
 
-Kept = tuple[dict[Cid, Event], dict[Cid, Event], dict[Cid, Event]]
+CredentialsSnapshot = tuple[dict[Cid, Event], dict[Cid, Event], dict[Cid, Event]]
 
 
 class Credentials:
@@ -32,75 +32,75 @@ class Credentials:
         self._state = state
         self._entries: dict[Cid, Event] = {}
         self._witnesses: dict[Cid, Event] = {}
-        self._endings: dict[Cid, Event] = {}
+        self._revocations: dict[Cid, Event] = {}
 
-    def kept(self) -> Kept:
+    def snapshot(self) -> CredentialsSnapshot:
         """Return the collected events, for `restore` in another replica of this peer."""
-        return self._entries, self._witnesses, self._endings
+        return self._entries, self._witnesses, self._revocations
 
-    def restore(self, snapshot: Kept) -> None:
-        self._entries, self._witnesses, self._endings = snapshot
+    def restore(self, snapshot: CredentialsSnapshot) -> None:
+        self._entries, self._witnesses, self._revocations = snapshot
 
-    def take(self, event: Event) -> None:
+    def add_event(self, event: Event) -> None:
         """Record an event that was inserted into the clock."""
         if any(isinstance(op, Remove | SetRoles) for op in event.ops):
-            self._endings[event.cid] = event
+            self._revocations[event.cid] = event
         if event.header.prev is None:
             self._entries[event.cid] = event
             return
         for cid in event.header.parents if len(event.data) <= EVENTS_FRAME_BYTES else ():
-            if cid in self._entries and testifies(event, self._entries[cid]):
+            if cid in self._entries and is_witness(event, self._entries[cid]):
                 current = self._witnesses.get(cid, event)
                 # Prefer the smallest: it is sent often.
                 self._witnesses[cid] = min(current, event, key=lambda witness: len(witness.data))
 
-    def of_invitation(self, invite: PeerId) -> Iterator[tuple[PeerId, Join]]:
+    def find_invitees(self, invite: PeerId) -> Iterator[tuple[PeerId, Join]]:
         """Yield the peers that joined with an invitation, whether or not they are members."""
         for entry in self._entries.values():
             if isinstance(join := entry.ops[0], Join) and join.certificate.invite == invite:
                 yield entry.header.author, join
 
-    def entry_of(self, member: PeerId) -> Event:
+    def get_entry(self, member: PeerId) -> Event:
         """Return the event that made a peer a member."""
-        record = self._state.ever(member)
+        record = self._state.get_member_record(member)
         assert record is not None, "the peer has an entry"
         return self._entries[record.entry]
 
-    def ending(self, cid: Cid) -> Event:
+    def get_revocation(self, cid: Cid) -> Event:
         """Return the event that removed a peer or revoked its invitation, or the peer's entry if it was never valid."""
-        return self._endings.get(cid) or self._entries[cid]
+        return self._revocations.get(cid) or self._entries[cid]
 
-    def witnesses(self) -> set[Cid]:
+    def get_witnesses(self) -> set[Cid]:
         return {event.cid for event in self._witnesses.values()}
 
     def has_witness(self, entry: Cid) -> bool:
         """Return whether another member has written an event with the entry as a parent."""
         return entry in self._witnesses
 
-    def lineage(self) -> tuple[Event, ...]:
+    def get_lineage(self) -> tuple[Event, ...]:
         """Return the entries that made this peer a member: the genesis, each issuer's entry, and its own."""
-        return self._chain_to(self._own_entry())
+        return self._build_chain(self._get_own_entry())
 
-    def lineage_of(self, issuer: PeerId) -> tuple[Event, ...]:
+    def get_admin_lineage(self, issuer: PeerId) -> tuple[Event, ...]:
         """Return the chain of entries from the genesis to the entry that made `issuer` an admin."""
         entries = (entry for entry in self._entries.values() if entry.header.author == issuer)
-        return self._chain_to(
-            next(entry for entry in entries if isinstance(op := entry.ops[0], Genesis | Join) and makes_admin(op))
+        return self._build_chain(
+            next(entry for entry in entries if isinstance(op := entry.ops[0], Genesis | Join) and grants_admin(op))
         )
 
-    def _chain_to(self, entry: Event) -> tuple[Event, ...]:
+    def _build_chain(self, entry: Event) -> tuple[Event, ...]:
         chain = [entry]
-        while (issuer := self._issuer_of(chain[-1])) is not None:
+        while (issuer := self._find_issuer_entry(chain[-1])) is not None:
             chain.append(issuer)
         return tuple(reversed(chain))
 
-    def _own_entry(self) -> Event:
+    def _get_own_entry(self) -> Event:
         """Return this peer's effective entry, or its first entry if none is effective."""
         if self._me in self._state.members:
-            return self.entry_of(self._me)
+            return self.get_entry(self._me)
         return next(entry for entry in self._entries.values() if entry.header.author == self._me)
 
-    def _issuer_of(self, entry: Event) -> Event | None:
+    def _find_issuer_entry(self, entry: Event) -> Event | None:
         """Return the entry that made the issuer of this entry's certificate an admin."""
         join = entry.ops[0]
         if not isinstance(join, Join):
@@ -110,45 +110,45 @@ class Credentials:
 
     def introduce(self, member: PeerId) -> Events:
         """Return the events that introduce a member to peers that already know us."""
-        return Events(tuple(event.data for event in self._with_witness(self.entry_of(member))))
+        return Events(tuple(event.data for event in self._pair_with_witness(self.get_entry(member))))
 
     def present(self) -> Iterator[Events]:
         """Yield the frames that prove our membership. Each entry is in the same frame as its witness."""
         batch = list[bytes]()
-        for entry in self._pedigree()[-SHOWN_MAX:]:
-            encoded = [event.data for event in self._with_witness(entry)]
+        for entry in self._collect_required_entries()[-PRESENTED_ENTRIES_MAX:]:
+            encoded = [event.data for event in self._pair_with_witness(entry)]
             size = sum(map(len, (*batch, *encoded)))
-            if batch and (len(batch) + len(encoded) > STRANGER_EVENTS_MAX or size > EVENTS_FRAME_BYTES):
+            if batch and (len(batch) + len(encoded) > NON_MEMBER_EVENTS_MAX or size > EVENTS_FRAME_BYTES):
                 yield Events(tuple(batch))
                 batch = []
             batch += encoded
         yield Events(tuple(batch))
 
-    def _with_witness(self, entry: Event) -> Iterable[Event]:
+    def _pair_with_witness(self, entry: Event) -> Iterable[Event]:
         return (entry, self._witnesses[entry.cid]) if entry.cid in self._witnesses else (entry,)
 
-    def _pedigree(self) -> list[Event]:
+    def _collect_required_entries(self) -> list[Event]:
         """Return all entries that ours depends on, through a certificate or a witness, dependencies first."""
         entries = dict[Cid, Event]()
-        stack, seen = [(self._own_entry(), False)], set[Cid]()
+        stack, seen = [(self._get_own_entry(), False)], set[Cid]()
         while stack:
             entry, is_ready = stack.pop()
             if is_ready:
                 entries[entry.cid] = entry
             elif entry.cid not in seen:
                 seen.add(entry.cid)
-                stack += [(entry, True), *((dependency, False) for dependency in self._needed_for(entry))]
+                stack += [(entry, True), *((dependency, False) for dependency in self._get_dependencies(entry))]
         return list(entries.values())
 
-    def _needed_for(self, entry: Event) -> Iterator[Event]:
-        if issuer := self._issuer_of(entry):
+    def _get_dependencies(self, entry: Event) -> Iterator[Event]:
+        if issuer := self._find_issuer_entry(entry):
             yield issuer
         witness = self._witnesses.get(entry.cid)
-        if witness and self._state.ever(witness.header.author):
-            yield self.entry_of(witness.header.author)
+        if witness and self._state.get_member_record(witness.header.author):
+            yield self.get_entry(witness.header.author)
 
 
-def testifies(event: Event, entry: Event) -> bool:
+def is_witness(event: Event, entry: Event) -> bool:
     """Return whether the event is a witness for the entry.
 
     An author's first event is never a witness, because it always has its issuer's entry as a parent.

@@ -13,17 +13,17 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.blob_copies import BlobCopies
+from coterie_protocols.scheduling.blob_replication import BlobReplication
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import Touched
 from coterie_protocols.scheduling.workflow_starter import WorkflowStarter
 
-WAIT_EVENTS: Final = 1_000
+BUFFERED_EVENTS_MIN: Final = 1_000
 """The number of events that must follow an event before it is released from an incomplete response."""
 
 
 @dataclass(slots=True)
-class News:
+class EventBatch:
     """Remote events, and the runs and tasks that they may have changed."""
 
     events: list[Event] = field(default_factory=list[Event])
@@ -34,26 +34,26 @@ class News:
         self.touched.update(touched)
 
 
-class AnswerBuffer:
+class SyncResponseBuffer:
     """The events of incomplete sync responses, in two batches. When the newer batch is full, the older is released."""
 
     def __init__(self) -> None:
-        self._older = News()
-        self._newer = News()
+        self._older = EventBatch()
+        self._newer = EventBatch()
 
-    def add(self, events: Iterable[Event], touched: Iterable[Touched]) -> News:
+    def add(self, events: Iterable[Event], touched: Iterable[Touched]) -> EventBatch:
         """Buffer the events of one response frame, and return the events that are old enough to release."""
         self._newer.add(events, touched)
-        if len(self._newer.events) < WAIT_EVENTS:
-            return News()
-        released, self._older, self._newer = self._older, self._newer, News()
+        if len(self._newer.events) < BUFFERED_EVENTS_MIN:
+            return EventBatch()
+        released, self._older, self._newer = self._older, self._newer, EventBatch()
         return released
 
-    def release(self) -> News:
+    def release(self) -> EventBatch:
         """Return all buffered events and empty the buffer. Call this when the response is complete."""
-        released, self._older, self._newer = self._older, self._newer, News()
+        released, self._older, self._newer = self._older, self._newer, EventBatch()
         released.add(self._older.events, self._older.touched)
-        self._older = News()
+        self._older = EventBatch()
         return released
 
 
@@ -68,7 +68,7 @@ class Backlog:
 
     def add(self, touched: Iterable[Touched]) -> None:
         """Add changes. Changes that are already queued keep their position."""
-        self._waiting.update(dict.fromkeys(in_order(touched)))
+        self._waiting.update(dict.fromkeys(sort_changes(touched)))
 
     def take(self, count: int) -> list[Touched]:
         """Remove and return the first `count` changes."""
@@ -78,13 +78,13 @@ class Backlog:
         return changes
 
 
-def in_order(touched: Iterable[Touched]) -> list[Touched]:
+def sort_changes(touched: Iterable[Touched]) -> list[Touched]:
     """Sort changes by run and task, so that decisions are deterministic across restarts."""
     return sorted(touched, key=lambda change: (change[0], change[1] or ""))
 
 
 ROUNDS_MAX: Final = 16
-PICKED_UP_MAX: Final = 250
+BACKLOG_BATCH_MAX: Final = 250
 """The number of backlog changes processed per stimulus (about 10 ms of work). Only a tenth of this is processed while
 other stimuli are queued, because they all share one commit.
 """
@@ -94,13 +94,13 @@ class Decisions:
     """Makes scheduling decisions, deferring them while incoming events may still change the outcome."""
 
     def __init__(
-        self, blob_copies: BlobCopies, scheduler: Scheduler, starter: WorkflowStarter, event_log: EventLog
+        self, blob_copies: BlobReplication, scheduler: Scheduler, starter: WorkflowStarter, event_log: EventLog
     ) -> None:
         self._blob_copies = blob_copies
         self._scheduler = scheduler
         self._starter = starter
         self._event_log = event_log
-        self._answers = AnswerBuffer()
+        self._response_buffer = SyncResponseBuffer()
         self._backlog = Backlog()
         self._unsettled: set[Touched] = set()
 
@@ -108,27 +108,29 @@ class Decisions:
         """Return whether any changes are still unprocessed."""
         return bool(self._backlog or self._unsettled)
 
-    def hold_back(self, reaction: Reaction) -> None:
+    def buffer_events(self, reaction: Reaction) -> None:
         """Buffer the events of an incomplete sync response, because later events may finish their tasks."""
-        watched = self._scheduler.watched()
+        watched = self._scheduler.get_watched_runs()
         immediate = {change for change in reaction.touched if change[0] in watched}
-        released = self._answers.add(reaction.learned, reaction.touched - immediate)
-        reaction.learned, reaction.touched = [], immediate | released.touched
+        released = self._response_buffer.add(reaction.received, reaction.touched - immediate)
+        reaction.received, reaction.touched = [], immediate | released.touched
         for event in released.events:
-            reaction.effects += self._blob_copies.fetches(event, old=True)
+            reaction.effects += self._blob_copies.plan_fetches(event, old=True)
 
     def release(self, reaction: Reaction) -> None:
         """Release the buffered events after the sync response is complete."""
-        released = self._answers.release()
-        reaction.learned += released.events
+        released = self._response_buffer.release()
+        reaction.received += released.events
         reaction.touched |= released.touched
 
     def copy_blobs(self, reaction: Reaction) -> None:
         """Fetch the blobs of new remote events that this peer has to replicate."""
-        for event in reaction.learned:  # after all are applied: a run's results may arrive together with its submission
-            reaction.effects += self._blob_copies.fetches(event)
+        for (
+            event
+        ) in reaction.received:  # after all are applied: a run's results may arrive together with its submission
+            reaction.effects += self._blob_copies.plan_fetches(event)
 
-    def put_off(self, touched: set[Touched]) -> None:
+    def defer(self, touched: set[Touched]) -> None:
         """Add changes to the backlog."""
         self._backlog.add(touched)
 
@@ -137,9 +139,9 @@ class Decisions:
         changed: set[RunId] = set()
         now = reaction.now.monotonic
         reaction.touched |= self._unsettled
-        deferred = self._backlog.take(PICKED_UP_MAX if reaction.idle else PICKED_UP_MAX // 10)
+        deferred = self._backlog.take(BACKLOG_BATCH_MAX if reaction.idle else BACKLOG_BATCH_MAX // 10)
         for _ in range(ROUNDS_MAX):
-            touched, deferred, reaction.touched = [*deferred, *in_order(reaction.touched)], [], set()
+            touched, deferred, reaction.touched = [*deferred, *sort_changes(reaction.touched)], [], set()
             changed |= {run for run, _ in touched}
             ops, effects = self._scheduler.consider(touched, now)
             timer_ops, timer_effects = self._scheduler.decide(now)

@@ -3,54 +3,54 @@
 from typing import Final
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.event import ShortFrontier, shortened
-from coterie_protocols.clock.ops import CutPart
-from coterie_protocols.effects import Send, SendEvents, SendPart
+from coterie_protocols.clock.event import ShortFrontier, shorten_frontier
+from coterie_protocols.clock.ops import HorizonPart
+from coterie_protocols.effects import Send, SendClockChunk, SendEvents
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.replica.excerpts import Excerpts
+from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
-    CHECKPOINTS_SHOWN_MAX,
-    HEEDS_CHECKPOINTS,
-    KNOWS_CUT_PARTS,
-    AllWanted,
-    Forgotten,
-    JoinRefused,
+    CHECKPOINTS_PER_FRAME_MAX,
+    CHECKPOINTS_VERSION,
+    HORIZON_PARTS_VERSION,
+    ClockChunkRequest,
+    EventsPruned,
+    JoinRejected,
     SyncDone,
     SyncRequest,
 )
-from coterie_protocols.sync.sync import Recovery, Sync, answer
+from coterie_protocols.sync.sync import StartupRecovery, SyncScheduler, build_sync_response
 
-TOO_OLD: Final = (
+RELEASE_TOO_OLD: Final = (
     "the other members have pruned old history that this release of Coterie needs; upgrade Coterie on this machine"
 )
 
-NO_WORD: Final = (
+NO_EFFECTIVE_CHECKPOINT: Final = (
     "the pruned history has no valid checkpoint; this is fixed automatically once an admin's machine is online"
 )
 
-OWN_MAX: Final = 100
+OWN_EVENTS_MAX: Final = 100
 """The number of events that a joining peer may write before its first sync response and still be considered new."""
 
 
 class EventExchange:
-    """Synchronizes the clock with other peers. `Sync` decides when to send a request; this class chooses the peer."""
+    """Synchronizes the clock with other peers. `SyncScheduler` decides when to send a request; this class chooses the peer."""
 
     def __init__(
         self,
         me: PeerId,
-        sync: Sync,
+        sync: SyncScheduler,
         clock: Clock,
         state: State,
         presence: Presence,
         scheduler: Scheduler,
-        recovery: Recovery,
-        partial_snapshots: Excerpts,
+        recovery: StartupRecovery,
+        partial_snapshots: PartialSnapshotBuilder,
     ) -> None:
         self._me = me
         self._sync = sync
@@ -59,94 +59,108 @@ class EventExchange:
         self._presence = presence
         self._scheduler = scheduler
         self._recovery = recovery
-        self._excerpts = partial_snapshots
-        self._missed: frozenset[Cid] = frozenset()
-        self._rumour: tuple[Cid, ...] = ()
-        self._signed_at = float("-inf")
-        self._unproven: dict[PeerId, float] = {}  # queried peer -> time of our last heartbeat before the request
+        self._partial_snapshots = partial_snapshots
+        self._missing_parents: frozenset[Cid] = frozenset()
+        self._unknown_heads: tuple[Cid, ...] = ()
+        self._announced_at = float("-inf")
+        self._unconfirmed_heartbeats: dict[
+            PeerId, float
+        ] = {}  # queried peer -> time of our last heartbeat before the request
         self._is_new: bool | None = None
         """Whether this peer had no history at its first request and has not received a complete response since."""
-        self._asked_for_excerpt: PeerId | None = None
+        self._snapshot_source: PeerId | None = None
 
-    def ask(self, peer: PeerId, reaction: Reaction, *, beside: bool = False) -> bool:
-        """Request missing events from a peer, unless a request is already open. For `concurrent`, see `Sync.begin`.
+    def request_events(self, peer: PeerId, reaction: Reaction, *, concurrent: bool = False) -> bool:
+        """Request missing events from a peer, unless a request is already open. For `concurrent`, see `SyncScheduler.begin`.
 
         A joining peer always sends a request to the first admin, because it accepts a partial snapshot only from an
         admin.
         """
         if self._is_new is None:
             self._is_new = self._knows_only_entries()
-        wants_snapshot = self._is_new and not self._awaits_excerpt() and self._state.authority.may(peer, "admin")
-        started = self._sync.begin(peer, reaction.now.monotonic, beside=beside or wants_snapshot)
+        wants_snapshot = (
+            self._is_new and not self._is_awaiting_snapshot() and self._state.authority.has_role(peer, "admin")
+        )
+        started = self._sync.start_request(peer, reaction.now.monotonic, concurrent=concurrent or wants_snapshot)
         if started:
-            self._unproven.setdefault(peer, self._signed_at)
-            self._asked_for_excerpt = peer if wants_snapshot else self._asked_for_excerpt
-            request = SyncRequest(shortened(self._clock.frontier), self._clock.fingerprint, excerpt=wants_snapshot)
+            self._unconfirmed_heartbeats.setdefault(peer, self._announced_at)
+            self._snapshot_source = peer if wants_snapshot else self._snapshot_source
+            request = SyncRequest(
+                shorten_frontier(self._clock.frontier), self._clock.fingerprint, accepts_snapshot=wants_snapshot
+            )
             reaction.effects.append(Send(peer, encode_message(request)))
         return started
 
     def _knows_only_entries(self) -> bool:
         """Return whether this peer has only the entries of other peers, and few events of its own."""
-        return all(tip.seq <= (OWN_MAX if author == self._me else 1) for author, tip in self._clock.frontier.items())
+        return all(
+            tip.seq <= (OWN_EVENTS_MAX if author == self._me else 1) for author, tip in self._clock.frontier.items()
+        )
 
-    def _awaits_excerpt(self) -> bool:
-        return self._asked_for_excerpt is not None and self._sync.is_asked(self._asked_for_excerpt)
+    def _is_awaiting_snapshot(self) -> bool:
+        return self._snapshot_source is not None and self._sync.has_open_request(self._snapshot_source)
 
-    def takes_excerpt_of(self, peer: PeerId) -> bool:
+    def accepts_snapshot_from(self, peer: PeerId) -> bool:
         """Return whether to accept a partial snapshot from the peer: only from the queried admin, and only while
         new.
         """
-        return bool(self._is_new) and peer == self._asked_for_excerpt and self._sync.is_asked(peer)
+        return bool(self._is_new) and peer == self._snapshot_source and self._sync.has_open_request(peer)
 
-    def ask_anew(self, reaction: Reaction) -> None:
+    def restart_requests(self, reaction: Reaction) -> None:
         """Replace the open requests with new ones, because most of their responses would now be redundant."""
-        for peer in self._sync.asked:
-            self._sync.end(peer)
-            self.ask(peer, reaction, beside=True)
+        for peer in self._sync.requested_peers:
+            self._sync.finish_request(peer)
+            self.request_events(peer, reaction, concurrent=True)
 
-    def ask_for_all(self, reaction: Reaction) -> None:
+    def request_all_events(self, reaction: Reaction) -> None:
         """Send a request with an empty frontier. If the responder has pruned events, its clock replaces ours."""
-        peer = self._sync.choose(self._presence.connected(self._state.members))
-        if peer is not None and self._sync.begin(peer, reaction.now.monotonic, beside=True):
+        peer = self._sync.choose_peer(self._presence.list_connected(self._state.members))
+        if peer is not None and self._sync.start_request(peer, reaction.now.monotonic, concurrent=True):
             reaction.effects.append(Send(peer, encode_message(SyncRequest((), bytes(32)))))
 
-    def ask_anybody(self, reaction: Reaction, but: PeerId | None = None, *, beside: bool = False) -> bool:
+    def request_from_any_member(
+        self, reaction: Reaction, avoid: PeerId | None = None, *, concurrent: bool = False
+    ) -> bool:
         """Request events from a connected member, choosing `avoid` only if there is no other."""
-        peers = self._presence.connected(self._state.members)
-        chosen = self._sync.choose([peer for peer in peers if peer != but] or peers)
-        return chosen is not None and self.ask(chosen, reaction, beside=beside)
+        peers = self._presence.list_connected(self._state.members)
+        chosen = self._sync.choose_peer([peer for peer in peers if peer != avoid] or peers)
+        return chosen is not None and self.request_events(chosen, reaction, concurrent=concurrent)
 
-    def ask_when_due(self, reaction: Reaction) -> None:
+    def request_when_due(self, reaction: Reaction) -> None:
         """Retry requests that timed out, and send periodic anti-entropy requests because gossip can lose events."""
         now = reaction.now.monotonic
-        if any([self._sync.expired(now), self._sync.round_due(now)]):  # evaluate both: after a suspend, both are due
-            self.ask_anybody(reaction, beside=True)
+        if any(
+            [self._sync.expire_requests(now), self._sync.start_round_if_due(now)]
+        ):  # evaluate both: after a suspend, both are due
+            self.request_from_any_member(reaction, concurrent=True)
 
-    def look_for(self, heads: tuple[Cid, ...], peer: PeerId, reaction: Reaction) -> None:
+    def request_missing_heads(self, heads: tuple[Cid, ...], peer: PeerId, reaction: Reaction) -> None:
         """Request events if `peer` announced heads that we do not have."""
-        if all(self._clock.knows(head) for head in heads):
+        if all(self._clock.has_event(head) for head in heads):
             return
-        is_connected = self._presence.reaches(peer)
-        requested = self.ask(peer, reaction) if is_connected else self.ask_anybody(reaction)
+        is_connected = self._presence.is_connected(peer)
+        requested = self.request_events(peer, reaction) if is_connected else self.request_from_any_member(reaction)
         if not requested:  # the open request may deliver them; otherwise retry when it completes
-            self._rumour = heads
+            self._unknown_heads = heads
 
-    def answer(self, peer: PeerId, request: SyncRequest, reaction: Reaction) -> None:
+    def respond(self, peer: PeerId, request: SyncRequest, reaction: Reaction) -> None:
         """Send a peer the events that it lacks, and in the same response request the events that only it has."""
         now = reaction.now.monotonic
-        has_unknown_events = self._lacks_something_of(request)
+        has_unknown_events = self._has_unknown_events(request)
         if request.have and not has_unknown_events:  # our log is complete; an empty frontier would not prove that
-            self._recovery.end(now)
-        wants_reply = has_unknown_events and self._sync.begin(peer, now)
+            self._recovery.finish(now)
+        wants_reply = has_unknown_events and self._sync.start_request(peer, now)
         snapshot = (
-            self._excerpts.make(peer, reaction.now.wall_ms, reply_wanted=wants_reply) if request.excerpt else None
+            self._partial_snapshots.build(peer, reaction.now.wall_ms, reply_wanted=wants_reply)
+            if request.accepts_snapshot
+            else None
         )
         if snapshot is not None:
             reaction.effects.append(snapshot)
             return
-        self._tell(peer, request.have, request.fingerprint, reaction, reply_wanted=wants_reply)
+        self._send_events(peer, request.have, request.fingerprint, reaction, reply_wanted=wants_reply)
 
-    def _tell(
+    def _send_events(
         self, peer: PeerId, have: ShortFrontier, fingerprint: bytes, reaction: Reaction, *, reply_wanted: bool
     ) -> None:
         """Send the events that a peer lacks, or the whole clock if some of them have been pruned.
@@ -154,78 +168,86 @@ class EventExchange:
         A peer that has only a partial snapshot does not respond to members that lack events below its horizon. They
         retry with another member.
         """
-        if not self._clock.cut.is_behind(have):
-            reaction.effects.append(answer(peer, have, fingerprint, self._clock, reply_wanted=reply_wanted))
-        elif self._clock.excerpt is not None:
+        if not self._clock.horizon.is_ahead_of(have):
+            reaction.effects.append(
+                build_sync_response(peer, have, fingerprint, self._clock, reply_requested=reply_wanted)
+            )
+        elif self._clock.partial_snapshot is not None:
             return
-        elif self._hand_over(peer, reaction):
-            reaction.effects.append(SendEvents(peer, (), reply_wanted, but_old=True))
+        elif self._send_checkpoints(peer, reaction):
+            reaction.effects.append(SendEvents(peer, (), reply_wanted, skip_prunable=True))
 
-    def answer_in_parts(self, peer: PeerId, request: AllWanted, reaction: Reaction) -> None:
+    def send_clock_chunk(self, peer: PeerId, request: ClockChunkRequest, reaction: Reaction) -> None:
         """Send one chunk of the full clock to a joining peer that has a partial snapshot."""
-        is_pruned = bool(self._clock.cut)
-        if self._clock.excerpt is None and (request.after or not is_pruned or self._hand_over(peer, reaction)):
-            reaction.effects.append(SendPart(peer, request.after, but_old=is_pruned))
+        is_pruned = bool(self._clock.horizon)
+        if self._clock.partial_snapshot is None and (
+            request.after or not is_pruned or self._send_checkpoints(peer, reaction)
+        ):
+            reaction.effects.append(SendClockChunk(peer, request.after, skip_prunable=is_pruned))
 
-    def _hand_over(self, peer: PeerId, reaction: Reaction) -> bool:
+    def _send_checkpoints(self, peer: PeerId, reaction: Reaction) -> bool:
         """Send the checkpoints by which we pruned to a peer that lacks pruned events.
 
         Return False and send a rejection instead if the peer does not support them, or if no checkpoint is effective.
         """
-        announcement = self._presence.sighting(peer).announcement
-        events = map(self._clock.stored, self._state.vouchers(CHECKPOINTS_SHOWN_MAX))
+        announcement = self._presence.get_status(peer).announcement
+        events = map(self._clock.load_event, self._state.get_effective_checkpoints(CHECKPOINTS_PER_FRAME_MAX))
         checkpoint_events = [event for event in events if event is not None]
-        in_parts = any(isinstance(op, CutPart) for event in checkpoint_events for op in event.ops)
-        required_version = KNOWS_CUT_PARTS if in_parts else HEEDS_CHECKPOINTS
+        in_parts = any(isinstance(op, HorizonPart) for event in checkpoint_events for op in event.ops)
+        required_version = HORIZON_PARTS_VERSION if in_parts else CHECKPOINTS_VERSION
         if announcement is not None and announcement.version < required_version:
-            reaction.effects.append(Send(peer, encode_message(JoinRefused(TOO_OLD))))
+            reaction.effects.append(Send(peer, encode_message(JoinRejected(RELEASE_TOO_OLD))))
             return False
         if not checkpoint_events:
-            reaction.effects.append(Send(peer, encode_message(JoinRefused(NO_WORD))))
+            reaction.effects.append(Send(peer, encode_message(JoinRejected(NO_EFFECTIVE_CHECKPOINT))))
             return False
-        for start in range(0, len(checkpoint_events), CHECKPOINTS_SHOWN_MAX):
-            message = Forgotten(tuple(event.data for event in checkpoint_events[start : start + CHECKPOINTS_SHOWN_MAX]))
+        for start in range(0, len(checkpoint_events), CHECKPOINTS_PER_FRAME_MAX):
+            message = EventsPruned(
+                tuple(event.data for event in checkpoint_events[start : start + CHECKPOINTS_PER_FRAME_MAX])
+            )
             reaction.effects.append(Send(peer, encode_message(message)))
         return True
 
-    def _lacks_something_of(self, request: SyncRequest) -> bool:
+    def _has_unknown_events(self, request: SyncRequest) -> bool:
         """Return whether the requester has events that we lack.
 
         A fork that only the requester knows is detected in the next anti-entropy round.
         """
         if request.fingerprint == self._clock.fingerprint:
             return False
-        return bool(self._clock.forks) or self._clock.lacks(request.have)
+        return bool(self._clock.forks) or self._clock.is_behind(request.have)
 
-    def answered(self, peer: PeerId, message: SyncDone, reaction: Reaction) -> None:
+    def on_response_complete(self, peer: PeerId, message: SyncDone, reaction: Reaction) -> None:
         """Handle the end of a sync response, and send another request if events are still missing."""
-        self._sync.end(peer)
+        self._sync.finish_request(peer)
         self._is_new = False
-        if (announced_at := self._unproven.pop(peer, None)) is not None:
+        if (announced_at := self._unconfirmed_heartbeats.pop(peer, None)) is not None:
             self._scheduler.held.renew(announced_at)
-        self._recovery.end(reaction.now.monotonic)
-        if message.reply_wanted:
-            self._tell(peer, message.have, message.fingerprint, reaction, reply_wanted=False)
-        missing = frozenset(self._clock.missing())
-        if missing - self._missed:  # only newly missing parents: fabricated ones must not cause endless requests
-            self.ask_anybody(reaction, but=peer)
-        self._missed = missing
-        unknown_heads, self._rumour = self._rumour, ()
-        if not all(self._clock.knows(head) for head in unknown_heads):
-            self.ask_anybody(reaction, but=peer)
+        self._recovery.finish(reaction.now.monotonic)
+        if message.reply_requested:
+            self._send_events(peer, message.have, message.fingerprint, reaction, reply_wanted=False)
+        missing = frozenset(self._clock.get_missing_parents())
+        if (
+            missing - self._missing_parents
+        ):  # only newly missing parents: fabricated ones must not cause endless requests
+            self.request_from_any_member(reaction, avoid=peer)
+        self._missing_parents = missing
+        unknown_heads, self._unknown_heads = self._unknown_heads, ()
+        if not all(self._clock.has_event(head) for head in unknown_heads):
+            self.request_from_any_member(reaction, avoid=peer)
 
-    def announced(self, reaction: Reaction) -> None:
+    def on_announcement_sent(self, reaction: Reaction) -> None:
         """Record that we sent an announcement.
 
         Our leases are renewed only by a later sync response, which proves that another member can hear us.
         """
-        self._signed_at = reaction.now.monotonic
+        self._announced_at = reaction.now.monotonic
         if len(self._state.members) == 1:
-            self._scheduler.held.renew(self._signed_at)
-        elif self._scheduler.held.needs_company():
-            self.ask_anybody(reaction, beside=True)
+            self._scheduler.held.renew(self._announced_at)
+        elif self._scheduler.held.requires_connectivity():
+            self.request_from_any_member(reaction, concurrent=True)
 
-    def forget(self, peer: PeerId) -> None:
+    def drop_peer(self, peer: PeerId) -> None:
         """Drop the open request to a peer that has disconnected."""
-        self._sync.forget(peer)
-        self._unproven.pop(peer, None)
+        self._sync.cancel_request(peer)
+        self._unconfirmed_heartbeats.pop(peer, None)

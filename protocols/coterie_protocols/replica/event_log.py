@@ -10,16 +10,16 @@ from typing import Final
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, decode_event_untrusted
-from coterie_protocols.clock.op_limits import batches
-from coterie_protocols.clock.ops import Act, Op, Register, Unregister
-from coterie_protocols.effects import Changed, Save
-from coterie_protocols.encoding import Cid, event_cid
+from coterie_protocols.clock.op_limits import batch_ops
+from coterie_protocols.clock.ops import AdminOp, Op, Register, Unregister
+from coterie_protocols.effects import Save, ViewChanged
+from coterie_protocols.encoding import Cid, event_cid_from_digest
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.notes import is_name
+from coterie_protocols.scheduling.notes import is_name_note
 from coterie_protocols.scheduling.state import State, Touched
 
 
@@ -43,70 +43,74 @@ class EventLog:
             self._apply(event)
             self._state.unload_ended(saved=True)
 
-    def learn(self, events: Iterable[bytes], reaction: Reaction, *, answered: bool = False) -> None:
+    def ingest_encoded(self, events: Iterable[bytes], reaction: Reaction, *, from_response: bool = False) -> None:
         """Ingest events that a member sent, optionally as part of a sync response. Raise BadMessage if one is
         invalid.
         """
         for data in events:
-            cid = event_cid(hashlib.sha256(data).digest())
-            if answered or not self._clock.recalls(cid):  # gossip delivers duplicates
-                self.take_in(self.read(data, reaction), reaction, answered=answered)
+            cid = event_cid_from_digest(hashlib.sha256(data).digest())
+            if from_response or not self._clock.is_recent_or_pending(cid):  # gossip delivers duplicates
+                self.ingest(self.decode(data, reaction), reaction, from_response=from_response)
 
-    def read(self, data: bytes, reaction: Reaction) -> Event:
+    def decode(self, data: bytes, reaction: Reaction) -> Event:
         """Decode an event and verify its signature, unless it was already verified. Raise BadMessage if it is
         invalid.
         """
         digest = hashlib.sha256(data).digest()
-        is_checked = digest in reaction.signed.digests or self._clock.recalls(event_cid(digest))
+        is_checked = digest in reaction.signed.digests or self._clock.is_recent_or_pending(
+            event_cid_from_digest(digest)
+        )
         return decode_event_untrusted(data, verify=not is_checked)
 
-    def take_in(self, event: Event, reaction: Reaction, *, answered: bool = False) -> None:
+    def ingest(self, event: Event, reaction: Reaction, *, from_response: bool = False) -> None:
         """Apply an event, and the pending events that it unblocks. Raise BadMessage if it is invalid."""
-        for inserted in self._clock.insert(event, answered=answered):
-            self._take(inserted, reaction)
-            reaction.learned.append(inserted)
+        for inserted in self._clock.insert(event, in_response=from_response):
+            self._accept(inserted, reaction)
+            reaction.received.append(inserted)
 
     def write(self, ops: Iterable[Op], reaction: Reaction) -> None:
         """Write the ops in as few events as possible."""
-        for batch in batches(ops):
-            self.write_one(batch, reaction)
+        for batch in batch_ops(ops):
+            self.write_event(batch, reaction)
 
-    def write_one(self, ops: tuple[Op, ...], reaction: Reaction, over: Collection[Cid] = ()) -> Event:
+    def write_event(self, ops: tuple[Op, ...], reaction: Reaction, required_parents: Collection[Cid] = ()) -> Event:
         """Write one event and add it to the next announcement. Its parents always include `required_parents`."""
-        event = self.write_untold(ops, reaction, over)
-        self._announcer.add(event.data)
+        event = self.write_unannounced(ops, reaction, required_parents)
+        self._announcer.add_event(event.data)
         return event
 
-    def write_over(self, entries: Collection[Cid], reaction: Reaction) -> None:
+    def write_witness(self, entries: Collection[Cid], reaction: Reaction) -> None:
         """Write an event without ops that has these entries among its parents."""
-        self.write_one((), reaction, entries)
+        self.write_event((), reaction, entries)
 
-    def write_untold(self, ops: tuple[Op, ...], reaction: Reaction, required_parents: Collection[Cid] = ()) -> Event:
+    def write_unannounced(
+        self, ops: tuple[Op, ...], reaction: Reaction, required_parents: Collection[Cid] = ()
+    ) -> Event:
         """Write one event without announcing it. Pass it to `announce_together` afterward."""
         event = self._clock.write(self._key, ops, reaction.now.wall_ms, required_parents)
-        self._take(event, reaction)
+        self._accept(event, reaction)
         return event
 
-    def tell_together(self, events: Iterable[Event]) -> None:
+    def announce_together(self, events: Iterable[Event]) -> None:
         """Add all of these events to the next announcement, or none of them if they do not all fit."""
-        self._announcer.add_together([event.data for event in events])
+        self._announcer.add_events([event.data for event in events])
 
-    def _take(self, event: Event, reaction: Reaction) -> None:
+    def _accept(self, event: Event, reaction: Reaction) -> None:
         reaction.effects.append(Save(event))
         if event.header.prev is None:
-            reaction.entered.append(event.header.author)
+            reaction.joined.append(event.header.author)
         reaction.touched |= self._apply(event)
         self._state.unload_ended()
-        if any(isinstance(op, Register | Unregister | Act) or is_name(op) for op in event.ops):
-            reaction.effects.append(Changed(None))
+        if any(isinstance(op, Register | Unregister | AdminOp) or is_name_note(op) for op in event.ops):
+            reaction.effects.append(ViewChanged(None))
 
     def _apply(self, event: Event) -> set[Touched]:
-        self._credentials.take(event)
+        self._credentials.add_event(event)
         return self._state.apply(event)
 
 
 HEADS_MAX: Final = 16
-HEADS_PATIENCE_S: Final = 5.0
+HEAD_MERGE_DELAY_S: Final = 5.0
 
 
 class HeadMerger:
@@ -121,16 +125,16 @@ class HeadMerger:
 
     def is_due(self, now: float, *, may_write: bool) -> bool:
         """Return whether this peer should write the merge event now."""
-        if len(self._clock.sound_heads) <= HEADS_MAX:
+        if len(self._clock.eligible_heads) <= HEADS_MAX:
             self._since = None
         elif self._since is None:
             self._since = now
         elif now >= self.deadline() and may_write:
             self._since = now
-            online = [peer for peer in self._state.members if self._presence.alive(peer)]
+            online = [peer for peer in self._state.members if self._presence.is_alive(peer)]
             return self._me == min([self._me, *online])
         return False
 
     def deadline(self) -> float:
         """Return the time at which the heads are due to be merged, or infinity if there are few enough."""
-        return float("inf") if self._since is None else self._since + HEADS_PATIENCE_S
+        return float("inf") if self._since is None else self._since + HEAD_MERGE_DELAY_S

@@ -13,32 +13,32 @@ from itertools import islice
 from typing import Final
 
 from coterie_protocols.clock.event import SEQ_MAX
-from coterie_protocols.effects import Aliases, KeepGroupKey, Send, UseAliases
+from coterie_protocols.effects import Aliases, SaveGroupKey, Send, UseAliases
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.membership.group_key import alias_of, hash_of_former, new_group_key
-from coterie_protocols.membership.rendezvous import nearest_to
+from coterie_protocols.membership.group_key import create_group_key, derive_alias, hash_former_members
+from coterie_protocols.membership.rendezvous import find_nearest_members
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted, encode_message
-from coterie_protocols.sync.messages import KNOWS_GROUP_KEYS, GroupKey
+from coterie_protocols.sync.messages import GROUP_KEYS_VERSION, GroupKey
 
-RENEWED_AFTER_MS: Final = 30 * 86_400_000
-GRACE_S: Final = 1.0
+ROTATION_INTERVAL_MS: Final = 30 * 86_400_000
+FIRST_MEMBER_DELAY_S: Final = 1.0
 """How long the online member with the least peer id waits for a key. The remover normally creates one immediately."""
-PATIENCE_S: Final = 10.0
+OTHER_MEMBER_DELAY_S: Final = 10.0
 """How long all other members wait before creating a key."""
-NEW_S: Final = 2.0
+ALIAS_TRANSITION_S: Final = 2.0
 """How long after an alias change announcements are also sent directly, because peers may not have subscribed yet."""
-WAITING: Final = 3
+RENDEZVOUS_PROVIDERS: Final = 3
 """The number of members that provide a pairwise rendezvous in the DHT for each offline member."""
 AWAITED_MAX: Final = 8
 """The maximum number of offline members for which one member provides a rendezvous."""
-OLDER_HEARD: Final = 2
+PREVIOUS_ALIASES_MAX: Final = 2
 """The number of previous aliases under which this peer still listens."""
 
 
@@ -50,25 +50,25 @@ class GroupKeys:
     ) -> None:
         self.key: GroupKey | None = None
         """The most recently used key, which may be outdated. See `current`."""
-        self._own = signing_key
+        self._signing_key = signing_key
         self._coterie = coterie
         self._state = state
         self._presence = presence
         self._announcer = announcer
-        self._older: tuple[str, ...] = ()
+        self._previous_aliases: tuple[str, ...] = ()
         self._offers: dict[PeerId, GroupKey] = {}
-        self._judged: Authority | None = None
-        self._without = hash_of_former(())
-        self._is_ours = False
+        self._last_authority: Authority | None = None
+        self._former_members_hash = hash_former_members(())
+        self._is_remover = False
         """Whether this peer performed the most recent removal."""
-        self._lacking_since: float | None = None
+        self._missing_since: float | None = None
         self._is_settled = True
         """False after any change that could lead to a different key."""
-        self._told = Aliases((coterie,), (coterie,))
-        self._new_until = float("-inf")
+        self._published_aliases = Aliases((coterie,), (coterie,))
+        self._transition_until = float("-inf")
 
     def restore(self, stored: bytes) -> None:
-        """Restore the key saved by `KeepGroupKey`. An unreadable key is ignored, because other members can resend
+        """Restore the key saved by `SaveGroupKey`. An unreadable key is ignored, because other members can resend
         it.
         """
         with suppress(BadMessage):
@@ -78,137 +78,153 @@ class GroupKeys:
     @property
     def current(self) -> GroupKey | None:
         """The key for the current members. None if there is none yet, or if no member has ever been removed."""
-        self._look_who_left()
-        return self.key if self.key and self._needs_one() and self.key.without == self._without else None
+        self._refresh_former_members()
+        return (
+            self.key if self.key and self._needs_key() and self.key.excluded_hash == self._former_members_hash else None
+        )
 
-    def _needs_one(self) -> bool:
+    def _needs_key(self) -> bool:
         former = self._state.authority.former
-        return bool(former) and self._own.peer_id not in former
+        return bool(former) and self._signing_key.peer_id not in former
 
-    def _look_who_left(self) -> None:
+    def _refresh_former_members(self) -> None:
         """Recompute the hash of former members that a key must carry, if the membership has changed."""
-        previous, authority = self._judged, self._state.authority
+        previous, authority = self._last_authority, self._state.authority
         if authority is previous:
             return
-        self._judged, self._is_settled = authority, False
-        former_hash = hash_of_former(authority.former)
-        if former_hash != self._without:
-            self._without, me = former_hash, self._own.peer_id
+        self._last_authority, self._is_settled = authority, False
+        former_hash = hash_former_members(authority.former)
+        if former_hash != self._former_members_hash:
+            self._former_members_hash, me = former_hash, self._signing_key.peer_id
             already_former = authority.former if previous is None else previous.former
-            self._is_ours = any(
+            self._is_remover = any(
                 former.by == me for peer, former in authority.former.items() if peer not in already_former
             )
 
-    def hear(self, peer: PeerId, key: GroupKey) -> None:
+    def on_key(self, peer: PeerId, key: GroupKey) -> None:
         """Record the key that a member uses."""
         self._offers[peer], self._is_settled = key, False
 
-    def forget(self, peer: PeerId) -> None:
+    def drop_peer(self, peer: PeerId) -> None:
         """Drop the key sent by a peer that has disconnected."""
         self._offers.pop(peer, None)
 
-    def remind(self, peer: PeerId, reaction: Reaction) -> None:
+    def send_key(self, peer: PeerId, reaction: Reaction) -> None:
         """Send our key to a member, unless it already uses that key."""
         if (key := self.current) and self._offers.get(peer) != key:
             reaction.effects.append(Send(peer, encode_message(key)))
 
-    def settle(self, reaction: Reaction, *, may_make: bool) -> None:
+    def update(self, reaction: Reaction, *, may_create: bool) -> None:
         """Adopt the best available key for the current members, or create one if there is none."""
-        self._look_who_left()
+        self._refresh_former_members()
         if self._is_settled:
             return
-        best = self._best() if self._needs_one() else None
-        if best is None and self._needs_one() and may_make:
-            best = self._make_when_due(reaction)
-        self._is_settled = best is not None or not self._needs_one()
+        best = self._select_key() if self._needs_key() else None
+        if best is None and self._needs_key() and may_create:
+            best = self._create_when_due(reaction)
+        self._is_settled = best is not None or not self._needs_key()
         if self._is_settled:
-            self._lacking_since = None
+            self._missing_since = None
         if best is not None and best != self.current:
-            self._take(best, reaction)
-        self.tell_aliases(reaction)
+            self._adopt(best, reaction)
+        self.publish_aliases(reaction)
 
-    def _best(self) -> GroupKey | None:
+    def _select_key(self) -> GroupKey | None:
         """Return the winner among our key and those that members sent, or None if none matches the current members."""
         offered = (key for peer, key in self._offers.items() if peer in self._state.members)
-        usable = [key for key in (self.key, *offered) if key and key.without == self._without]
+        usable = [key for key in (self.key, *offered) if key and key.excluded_hash == self._former_members_hash]
         return max(usable, key=lambda key: (key.number, key.secret), default=None)
 
-    def _make_when_due(self, reaction: Reaction) -> GroupKey | None:
-        if self._lacking_since is None:
-            self._lacking_since = reaction.now.monotonic
+    def _create_when_due(self, reaction: Reaction) -> GroupKey | None:
+        if self._missing_since is None:
+            self._missing_since = reaction.now.monotonic
         if self.deadline() > reaction.now.monotonic:
             return None
-        return new_group_key(self._own, self._without, reaction.now.wall_ms)
+        return create_group_key(self._signing_key, self._former_members_hash, reaction.now.wall_ms)
 
     def deadline(self) -> float:
         """Return the time at which this peer creates a key, or infinity if no key is missing."""
-        if self._lacking_since is None:
+        if self._missing_since is None:
             return float("inf")
-        return self._lacking_since + (0.0 if self._is_ours else GRACE_S if self._is_first() else PATIENCE_S)
+        return self._missing_since + (
+            0.0 if self._is_remover else FIRST_MEMBER_DELAY_S if self._is_first() else OTHER_MEMBER_DELAY_S
+        )
 
     def _is_first(self) -> bool:
         """Return whether this peer has the least peer id among the online members that support group keys."""
-        me, get_status = self._own.peer_id, self._presence.sighting
-        lesser_peers = (peer for peer in self._state.members if peer < me and self._presence.alive(peer))
+        me, get_status = self._signing_key.peer_id, self._presence.get_status
+        lesser_peers = (peer for peer in self._state.members if peer < me and self._presence.is_alive(peer))
         return not any(
-            (announcement := get_status(peer).announcement) and announcement.version >= KNOWS_GROUP_KEYS
+            (announcement := get_status(peer).announcement) and announcement.version >= GROUP_KEYS_VERSION
             for peer in lesser_peers
         )
 
-    def renew_when_old(self, reaction: Reaction) -> None:
+    def rotate_when_due(self, reaction: Reaction) -> None:
         """Create the next key if the current one is too old or dated too far in the future."""
         key, now_ms = self.current, reaction.now.wall_ms
-        if key and abs(now_ms - key.made_ms) > RENEWED_AFTER_MS and self._is_first():
-            self._take(new_group_key(self._own, self._without, now_ms, min(key.number + 1, SEQ_MAX)), reaction)
+        if key and abs(now_ms - key.created_ms) > ROTATION_INTERVAL_MS and self._is_first():
+            self._adopt(
+                create_group_key(self._signing_key, self._former_members_hash, now_ms, min(key.number + 1, SEQ_MAX)),
+                reaction,
+            )
 
-    def _take(self, key: GroupKey, reaction: Reaction) -> None:
+    def _adopt(self, key: GroupKey, reaction: Reaction) -> None:
         """Switch to a key. It is saved before it is sent to other members."""
         if self.key:
-            self._older = (alias_of(self._coterie, self.key.secret), *self._older)[:OLDER_HEARD]
-        self.key, self._is_ours = key, False
+            self._previous_aliases = (derive_alias(self._coterie, self.key.secret), *self._previous_aliases)[
+                :PREVIOUS_ALIASES_MAX
+            ]
+        self.key, self._is_remover = key, False
         encoded = encode_message(key)
-        reaction.effects.append(KeepGroupKey(encoded))
-        self.tell_aliases(reaction)
-        reaction.effects += [Send(peer, encoded) for peer in self._presence.connected(self._state.members)]
-        self._announcer.want()
+        reaction.effects.append(SaveGroupKey(encoded))
+        self.publish_aliases(reaction)
+        reaction.effects += [Send(peer, encoded) for peer in self._presence.list_connected(self._state.members)]
+        self._announcer.request_announcement()
 
-    def tell_aliases(self, reaction: Reaction) -> None:
+    def publish_aliases(self, reaction: Reaction) -> None:
         """Notify the daemon if the aliases have changed."""
-        if (aliases := self.aliases()) != self._told:
-            self._new_until = reaction.now.monotonic + NEW_S
-            self._told = aliases
+        if (aliases := self.get_aliases()) != self._published_aliases:
+            self._transition_until = reaction.now.monotonic + ALIAS_TRANSITION_S
+            self._published_aliases = aliases
             reaction.effects.append(UseAliases(aliases))
 
-    def are_new(self, now: float) -> bool:
+    def is_in_transition(self, now: float) -> bool:
         """Return whether some connected members may not receive our gossip yet."""
-        return now < self._new_until or not self._told.spoken
+        return now < self._transition_until or not self._published_aliases.published
 
-    def aliases(self) -> Aliases:
+    def get_aliases(self) -> Aliases:
         """Return the aliases to use now. Members with older releases know only the coterie id."""
-        if not self._needs_one():
+        if not self._needs_key():
             return Aliases((self._coterie,), (self._coterie,))
-        by_key = (alias_of(self._coterie, self.key.secret),) if self.key else ()
+        by_key = (derive_alias(self._coterie, self.key.secret),) if self.key else ()
         by_id = (self._coterie,) if self._has_older_release() else ()
         published = (*by_key, *by_id) if self.current else by_id
-        return Aliases(published, tuple(dict.fromkeys((*by_key, self._coterie, *self._older))))
+        return Aliases(published, tuple(dict.fromkeys((*by_key, self._coterie, *self._previous_aliases))))
 
-    def awaited(self) -> tuple[PeerId, ...]:
+    def get_awaited_members(self) -> tuple[PeerId, ...]:
         """Return the offline members for which this peer provides a pairwise rendezvous.
 
         These members may lack the current key and know no working address.
         """
         if self.current is None:
             return ()
-        me, alive = self._own.peer_id, self._presence.alive
+        me, alive = self._signing_key.peer_id, self._presence.is_alive
         members = self._state.members
         online = [peer for peer in members if peer == me or alive(peer)]
         offline = (peer for peer in members if peer != me and not alive(peer))
-        return tuple(islice((peer for peer in offline if me in nearest_to(peer, online, WAITING)), AWAITED_MAX))
+        return tuple(
+            islice(
+                (peer for peer in offline if me in find_nearest_members(peer, online, RENDEZVOUS_PROVIDERS)),
+                AWAITED_MAX,
+            )
+        )
 
     def _has_older_release(self) -> bool:
         announcements = (
-            self._presence.sighting(peer).announcement for peer in self._state.members if self._presence.alive(peer)
+            self._presence.get_status(peer).announcement
+            for peer in self._state.members
+            if self._presence.is_alive(peer)
         )
         return any(
-            announcement is not None and announcement.version < KNOWS_GROUP_KEYS for announcement in announcements
+            announcement is not None and announcement.version < GROUP_KEYS_VERSION for announcement in announcements
         )

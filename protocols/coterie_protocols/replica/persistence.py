@@ -6,22 +6,22 @@ from typing import Any, NamedTuple
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.excerpt import Excerpt
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.credentials import Credentials, Kept
-from coterie_protocols.replica.forgetting import Forgetting
+from coterie_protocols.replica.credentials import Credentials, CredentialsSnapshot
 from coterie_protocols.replica.group_keys import GroupKeys
+from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.peer_exchange import PeerExchange
 
 
-class Derived(NamedTuple):
+class DerivedState(NamedTuple):
     """The attributes of the clock, the state and the credentials, as saved in a state snapshot."""
 
     clock: dict[str, Any]
     state: dict[str, Any]
-    credentials: Kept
+    credentials: CredentialsSnapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,53 +34,53 @@ class Persistence:
     _clock: Clock
     _state: State
     _credentials: Credentials
-    _forgetting: Forgetting
+    _pruner: Pruner
     _group_keys: GroupKeys
     _peer_exchange: PeerExchange
 
-    def derived(self) -> Derived:
+    def export_derived_state(self) -> DerivedState:
         """Return everything derived from the events so far, for `Replica.load` after a restart of the same code."""
-        return Derived(self._clock.derived(), vars(self._state), self._credentials.kept())
+        return DerivedState(self._clock.export_state(), vars(self._state), self._credentials.snapshot())
 
     def resolve_reference(self, kind: type[Clock | State]) -> object:
         """Return the object that references to a clock or a state inside a `DerivedState` must point to once loaded."""
         return self._clock if kind is Clock else self._state
 
-    def restore_horizon(self, checkpoints: Iterable[Event], snapshot: Excerpt | None) -> None:
+    def restore_horizon(self, checkpoints: Iterable[Event], snapshot: PartialSnapshot | None) -> None:
         """Start an empty replica at the horizon of these checkpoints, or at a partial snapshot."""
-        self._clock.begin_at(checkpoints, snapshot)
+        self._clock.start_from(checkpoints, snapshot)
 
     def restore_peer_records(self, envelopes: Iterable[bytes]) -> None:
         """Restore stored peer records, skipping damaged ones."""
         self._peer_exchange.restore(envelopes)
 
     def restore_group_key(self, stored: bytes) -> None:
-        """Restore the content of the last `KeepGroupKey` effect."""
+        """Restore the content of the last `SaveGroupKey` effect."""
         self._group_keys.restore(stored)
 
     @property
-    def in_step(self) -> dict[PeerId, int]:
+    def last_in_sync(self) -> dict[PeerId, int]:
         """When each member last had all our events (Unix milliseconds). The daemon stores and restores it."""
-        return self._forgetting.in_step
+        return self._pruner.last_in_sync
 
     @property
     def checkpoints(self) -> tuple[Cid, ...]:
         """The events that establish the pruning horizon. They must be recorded before the store is pruned."""
-        return self._state.heeded
+        return self._state.applied_checkpoints
 
     @property
     def horizon(self) -> dict[PeerId, int]:
         """A copy of the sequence number up to which each author's events may be pruned."""
-        return dict(self._clock.cut.seqs)
+        return dict(self._clock.horizon.seqs)
 
-    def lasts(self, event: Event) -> bool:
+    def must_retain(self, event: Event) -> bool:
         """Return whether a stored event below the horizon must be retained."""
-        return self._forgetting.lasts(event)
+        return self._pruner.must_retain(event)
 
-    def stays(self, event: Event) -> bool:
+    def is_retained(self, event: Event) -> bool:
         """Return whether every peer retains a stored event."""
-        return not self._clock.cut.covers(event.header) or self.lasts(event)
+        return not self._clock.horizon.covers(event.header) or self.must_retain(event)
 
     def record_pruned(self, events: Iterable[Event], remaining: int) -> None:
         """Record that the store has deleted these events and has `remaining` left."""
-        self._clock.forgot(remaining, events)
+        self._clock.record_pruning(remaining, events)

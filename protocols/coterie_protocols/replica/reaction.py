@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from coterie_protocols.clock.event import NOTHING_SIGNED, Event, Signed
+from coterie_protocols.clock.event import NO_VERIFIED_SIGNATURES, Event, VerifiedSignatures
 from coterie_protocols.clock.ops import Op
 from coterie_protocols.effects import Effect
 from coterie_protocols.identity import PeerId
@@ -21,10 +21,10 @@ class Reaction:
     now: Instant
     idle: bool = False
     """Whether no other stimuli are queued."""
-    signed: Signed = NOTHING_SIGNED
+    signed: VerifiedSignatures = NO_VERIFIED_SIGNATURES
     """The events whose signatures have already been verified."""
     effects: list[Effect] = field(default_factory=list[Effect])
     ops: list[Op] = field(default_factory=list[Op])
-    learned: list[Event] = field(default_factory=list[Event])
-    entered: list[PeerId] = field(default_factory=list[PeerId])
+    received: list[Event] = field(default_factory=list[Event])
+    joined: list[PeerId] = field(default_factory=list[PeerId])
     touched: set[Touched] = field(default_factory=set[Touched])

@@ -25,34 +25,41 @@ The daemon does not access them directly. It reads through the `queries` package
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from coterie_protocols.clock.clock import Clock, Headers, NoHeaders
+from coterie_protocols.clock.clock import Clock, EmptyEventReader, EventReader
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.excerpt import Excerpt
-from coterie_protocols.effects import Changed, Disconnect, Effect, Send, TakeOver, TellRefusal, TellTwin
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
+from coterie_protocols.effects import (
+    Disconnect,
+    DuplicateIdentityChanged,
+    Effect,
+    MembershipRejected,
+    ReplaceLog,
+    Send,
+    ViewChanged,
+)
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UnknownKind
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
-from coterie_protocols.presence.presence import SILENT_INTERVALS, Presence, Suspicions
+from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Presence, SuspicionTracker
 from coterie_protocols.replica.contacts import Contacts, MemberAddresses
 from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.decisions import Decisions
-from coterie_protocols.replica.draining import Draining
+from coterie_protocols.replica.drain import DrainController
+from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.replica.event_exchange import EventExchange
 from coterie_protocols.replica.event_log import EventLog, HeadMerger
-from coterie_protocols.replica.excerpts import Excerpts
-from coterie_protocols.replica.farewells import Farewells
-from coterie_protocols.replica.forgetting import Forgetting
 from coterie_protocols.replica.group_keys import GroupKeys
-from coterie_protocols.replica.handover import Handover
-from coterie_protocols.replica.inviting_key import InvitingKey
+from coterie_protocols.replica.issuer_key import IssuerKey
 from coterie_protocols.replica.join_checker import JoinChecker
-from coterie_protocols.replica.latecomers import Latecomers
 from coterie_protocols.replica.local_requests import LocalRequests
+from coterie_protocols.replica.log_replacement import LogReplacement
 from coterie_protocols.replica.member_requests import MemberRequests
-from coterie_protocols.replica.own_name import OwnName
-from coterie_protocols.replica.persistence import Derived, Persistence
+from coterie_protocols.replica.name_publisher import NamePublisher
+from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
+from coterie_protocols.replica.persistence import DerivedState, Persistence
 from coterie_protocols.replica.prober import Prober
+from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.replica.queries.capacity import CapacityQueries
 from coterie_protocols.replica.queries.coterie import CoterieQueries
 from coterie_protocols.replica.queries.local import LocalQueries
@@ -60,43 +67,44 @@ from coterie_protocols.replica.queries.log import LogQueries
 from coterie_protocols.replica.queries.members import MemberQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.replica.removal_notices import RemovalNotices
+from coterie_protocols.replica.revoked_joins import RevokedJoins
 from coterie_protocols.replica.settings import ReplicaSettings
-from coterie_protocols.replica.takeover import Takeover
-from coterie_protocols.replica.twin import Twin
-from coterie_protocols.scheduling.blob_copies import BlobCopies
-from coterie_protocols.scheduling.idle_runs import IdleRuns
+from coterie_protocols.replica.state_transfer import StateTransfer
+from coterie_protocols.scheduling.blob_replication import BlobReplication
+from coterie_protocols.scheduling.idle_runs import IdleRunCanceller
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.workflow_starter import NEWS_MS_MAX, WorkflowStarter
+from coterie_protocols.scheduling.workflow_starter import TRIGGER_AGE_MS_MAX, WorkflowStarter
 from coterie_protocols.stimuli import (
-    AcquaintanceMade,
     AddressesChanged,
     ApprovalDecided,
     DeadlineReached,
-    DrainAsked,
+    DiskQuotaChanged,
+    DrainRequested,
     FrameReceived,
     GossipReceived,
-    HeirNamed,
-    HistoryAged,
+    HandshakeCompleted,
     Instant,
-    NoteMade,
-    OccasionPassed,
+    NoteWritten,
     PeerConnected,
     PeerDisconnected,
     PolicyChanged,
-    RecoveryKeyMade,
+    RecoveryKeyCreated,
     RegistrationChanged,
-    RemovalAsked,
-    RolesAsked,
-    RoomChanged,
+    RemovalRequested,
+    RetentionUpdated,
+    RoleChangeRequested,
     RunCancelled,
     RunSubmitted,
+    ShutdownStarted,
     Stimulus,
-    StopBegan,
+    SuccessorChosen,
     TaskEnded,
+    TriggerFilteredOut,
     WorkerLeft,
-    WorkerWaits,
+    WorkerWaiting,
 )
 from coterie_protocols.sync.message_encoding import (
     decode_announcement_untrusted,
@@ -104,26 +112,26 @@ from coterie_protocols.sync.message_encoding import (
     encode_message,
 )
 from coterie_protocols.sync.messages import (
-    AllWanted,
     Announcement,
-    ClockPart,
-    DrainWanted,
+    ClockChunk,
+    ClockChunkRequest,
+    DrainCommand,
     Events,
-    Forgotten,
+    EventsPruned,
     GroupKey,
-    JoinRefused,
+    JoinRejected,
     Message,
     PeerRecords,
     Probe,
+    ProbeAck,
     SyncDone,
     SyncRequest,
-    Vouch,
-    company_of,
+    hash_connected_members,
 )
 from coterie_protocols.sync.peer_exchange import PeerExchange
-from coterie_protocols.sync.sync import Chance, Recovery, Sync
+from coterie_protocols.sync.sync import RandomSource, StartupRecovery, SyncScheduler
 
-SUSPICION_SHARES: Final = (1 / 12, 1 / 2)
+SUSPICION_LEASE_FRACTIONS: Final = (1 / 12, 1 / 2)
 """The minimum and maximum suspicion timeout, in leases. The leases of a suspect's claims have expired by then."""
 
 
@@ -134,22 +142,22 @@ class Replica:
         self,
         key: SigningKey,
         coterie: Cid,
-        stored: Headers,
+        stored: EventReader,
         settings: ReplicaSettings,
-        rng: Chance,
-        staged: Headers | None = None,
+        rng: RandomSource,
+        staged: EventReader | None = None,
     ) -> None:
         """`staged` provides the events that were staged during a state transfer."""
         self.me: PeerId = key.peer_id
         self.settings = settings
         self.clock = Clock(coterie, stored)
-        self.state = State(self.clock, keeps_all=settings.keeps_all)
+        self.state = State(self.clock, keeps_pruned_runs=settings.keeps_pruned_runs)
         lease_s = settings.scheduler.lease_s
-        suspicions = Suspicions(lease_s * SUSPICION_SHARES[0], lease_s * SUSPICION_SHARES[1])
-        self.presence = Presence(SILENT_INTERVALS * settings.presence_interval_s, suspicions)
+        suspicions = SuspicionTracker(lease_s * SUSPICION_LEASE_FRACTIONS[0], lease_s * SUSPICION_LEASE_FRACTIONS[1])
+        self.presence = Presence(HEARTBEAT_TIMEOUT_INTERVALS * settings.presence_interval_s, suspicions)
         self.scheduler = Scheduler(self.me, settings.scheduler, self.state, self.presence, settings.name)
         self.starter = WorkflowStarter(self.me, self.state, self.presence, self.scheduler.candidates)
-        self.sync = Sync(settings.sync_timeout_s, settings.anti_entropy_interval_s, rng)
+        self.sync = SyncScheduler(settings.sync_timeout_s, settings.anti_entropy_interval_s, rng)
         self.announcer = Announcer(
             settings.name,
             sorted(settings.scheduler.labels),
@@ -159,50 +167,52 @@ class Replica:
             rng,
             settings.scheduler.policy,
         )
-        self.announcer.reached = self.scheduler.claimer.reached
-        self.announcer.workers = self.scheduler.claimer.offered_workers
-        self.announcer.company = self._company
-        self.announcer.crowding = lambda: self.presence.crowding(self.state.members)
+        self.announcer.get_reached_quotas = self.scheduler.claimer.get_local_reached_limits
+        self.announcer.get_worker_tags = self.scheduler.claimer.get_announced_workers
+        self.announcer.get_connected_hash = self._hash_connected_members
+        self.announcer.get_interval_factor = lambda: self.presence.compute_interval_factor(self.state.members)
         self.peer_exchange = PeerExchange(key)
         self._due = float("inf")
-        self._refused_for = ""
-        self._recovery = Recovery(settings.recover_timeout_s)
-        self._idle_runs = IdleRuns(self.scheduler)
+        self._last_rejection = ""
+        self._recovery = StartupRecovery(settings.recover_timeout_s)
+        self._idle_runs = IdleRunCanceller(self.scheduler)
         self._credentials = Credentials(self.me, self.state)
-        self._forgetting = Forgetting(self.me, self.clock, self.state, self.presence, self._credentials)
+        self._pruner = Pruner(self.me, self.clock, self.state, self.presence, self._credentials)
         self._event_log = EventLog(key, self.clock, self.state, self._credentials, self.announcer)
         self._join_checker = JoinChecker(self.clock, self.state, self._credentials, self._event_log)
-        self.inviting = InvitingKey(key, settings.name, self.clock, self.state, self._credentials, self._event_log)
+        self.issuer_key = IssuerKey(key, settings.name, self.clock, self.state, self._credentials, self._event_log)
         members = MemberRequests(
-            self.me, self.clock, self.state, self.presence, self._event_log, self.scheduler.name_of, self.inviting
+            self.me, self.clock, self.state, self.presence, self._event_log, self.scheduler.get_name, self.issuer_key
         )
-        self._draining = Draining(
-            self.me, self.state, self.presence, self.scheduler, self.announcer, self.scheduler.name_of
+        self._drain = DrainController(
+            self.me, self.state, self.presence, self.scheduler, self.announcer, self.scheduler.get_name
         )
         self._requests = LocalRequests(
-            self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._draining
+            self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._drain
         )
-        self._farewells = Farewells(self.me, self.state, self.presence, self._credentials, self.scheduler.name_of)
-        self._latecomers = Latecomers(self.me, self.clock, self.state, self.presence, self._event_log)
-        self._own_name = OwnName(self.me, settings.name, self.state, self.presence)
-        blob_copies = BlobCopies(self.me, self.state, self.presence)
+        self._removal_notices = RemovalNotices(
+            self.me, self.state, self.presence, self._credentials, self.scheduler.get_name
+        )
+        self._revoked_joins = RevokedJoins(self.me, self.clock, self.state, self.presence, self._event_log)
+        self._name_publisher = NamePublisher(self.me, settings.name, self.state, self.presence)
+        blob_copies = BlobReplication(self.me, self.state, self.presence)
         self._decisions = Decisions(blob_copies, self.scheduler, self.starter, self._event_log)
         self._head_merger = HeadMerger(self.me, self.clock, self.state, self.presence)
         self._prober = Prober(key, coterie, self.presence, rng)
         self.group_keys = GroupKeys(key, coterie, self.state, self.presence, self.announcer)
-        self.twin = Twin(key, self._prober, self._describe)
+        self.duplicate_detector = DuplicateIdentityDetector(key, self._prober, self._describe)
         self._member_addresses = MemberAddresses(self.peer_exchange, self.state, self.presence, self._credentials)
-        partial_snapshots = Excerpts(self.clock, self.state, self._credentials)
+        partial_snapshots = PartialSnapshotBuilder(self.clock, self.state, self._credentials)
         self._event_exchange = EventExchange(
             self.me, self.sync, self.clock, self.state, self.presence, self.scheduler, self._recovery, partial_snapshots
         )
-        self._handover = Handover(
+        self._state_transfer = StateTransfer(
             self.clock,
             self.state,
             self.presence,
             self.sync,
             self._recovery,
-            Takeover(key, self.clock, self.state, self._credentials, staged or NoHeaders()),
+            LogReplacement(key, self.clock, self.state, self._credentials, staged or EmptyEventReader()),
             self._event_log,
             self._event_exchange,
         )
@@ -219,22 +229,24 @@ class Replica:
             credentials=self._credentials,
             event_exchange=self._event_exchange,
             recovery=self._recovery,
-            twin=self.twin,
+            duplicate_detector=self.duplicate_detector,
             group_keys=self.group_keys,
         )
         self.runs = RunQueries(self.state)
         self.members = MemberQueries(
             self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials
         )
-        self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.inviting)
+        self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.issuer_key)
         self.capacity = CapacityQueries(self.scheduler)
-        self.local = LocalQueries(self.me, self.state, self.scheduler, self.twin)
-        self.log = LogQueries(self.clock, self.state, self._forgetting)
+        self.local = LocalQueries(self.me, self.state, self.scheduler, self.duplicate_detector)
+        self.log = LogQueries(self.clock, self.state, self._pruner)
         self.persistence = Persistence(
-            self.clock, self.state, self._credentials, self._forgetting, self.group_keys, self.peer_exchange
+            self.clock, self.state, self._credentials, self._pruner, self.group_keys, self.peer_exchange
         )
 
-    def load(self, events: Iterable[bytes], killed_during: Iterable[Cid] = (), derived: Derived | None = None) -> None:
+    def load(
+        self, events: Iterable[bytes], killed_during: Iterable[Cid] = (), derived: DerivedState | None = None
+    ) -> None:
         """Load the events that this peer stored earlier. Their signatures are not verified again.
 
         `killed_during` lists the claims whose tasks were running when the previous daemon was killed. If `derived` is
@@ -257,90 +269,90 @@ class Replica:
         """
         self.announcer.start(now.wall_ms if boot_ms is None else boot_ms)
         self.announcer.addresses = addresses
-        self.peer_exchange.move(addresses, now.wall_ms if boot_ms is None else boot_ms)
-        self._draining.set(draining)
+        self.peer_exchange.set_addresses(addresses, now.wall_ms if boot_ms is None else boot_ms)
+        self._drain.set_draining(draining)
         self.sync.start(now.monotonic)
         if len(self.state.members) > 1:
-            self._recovery.begin(now.monotonic)
-        self._look_at_all(now)
-        return self._settle(Reaction(now, idle=True))
+            self._recovery.start(now.monotonic)
+        self._reconsider_all_runs(now)
+        return self._finish_reaction(Reaction(now, idle=True))
 
-    def _look_at_all(self, now: Instant) -> None:
+    def _reconsider_all_runs(self, now: Instant) -> None:
         """Add all runs that may need a decision to the backlog, which is processed incrementally."""
-        runs = (run for run in self.state.runs if not self.state.is_past(run))
-        self._decisions.put_off({(run.id, None) for run in runs if self._may_matter(run, now)})
+        runs = (run for run in self.state.runs if not self.state.is_archived(run))
+        self._decisions.defer({(run.id, None) for run in runs if self._needs_reconsidering(run, now)})
 
-    def _may_matter(self, run: Run, now: Instant) -> bool:
+    def _needs_reconsidering(self, run: Run, now: Instant) -> bool:
         """Return whether a run may need a decision: it is not over, or ended recently enough to trigger a workflow."""
         authority = self.state.authority
-        return not run.is_over(authority) or now.wall_ms - (run.ended_ms(authority) or 0) < NEWS_MS_MAX
+        return not run.is_over(authority) or now.wall_ms - (run.get_ended_ms(authority) or 0) < TRIGGER_AGE_MS_MAX
 
     def handle(self, stimulus: Stimulus, now: Instant) -> list[Effect]:
         """Process a stimulus and return its effects."""
         reaction = Reaction(now, isinstance(stimulus, DeadlineReached))
-        self.presence.suspicions.health.woke(self._due, now.monotonic)
+        self.presence.suspicions.health.record_wakeup(self._due, now.monotonic)
         match stimulus:
             case PeerConnected():
-                self._contacts.connected(stimulus.peer, reaction)
+                self._contacts.on_connected(stimulus.peer, reaction)
             case PeerDisconnected():
-                self._contacts.disconnected(stimulus.peer, reaction)
-            case AcquaintanceMade():
-                self._contacts.meet(stimulus.peer, reaction)
+                self._contacts.on_disconnected(stimulus.peer, reaction)
+            case HandshakeCompleted():
+                self._contacts.on_handshake(stimulus.peer, reaction)
             case FrameReceived():
-                reaction.signed = stimulus.signed
-                self._received(stimulus, reaction)
+                reaction.signed = stimulus.verified
+                self._on_message(stimulus, reaction)
             case GossipReceived():
-                self._received(stimulus, reaction)
+                self._on_message(stimulus, reaction)
             case AddressesChanged():
-                self.announcer.move(stimulus.addresses)
-                self._member_addresses.move(stimulus.addresses, reaction)
+                self.announcer.set_addresses(stimulus.addresses)
+                self._member_addresses.update_addresses(stimulus.addresses, reaction)
             case (
                 RunSubmitted()
                 | RunCancelled()
                 | ApprovalDecided()
                 | RegistrationChanged()
-                | NoteMade()
-                | WorkerWaits()
+                | NoteWritten()
+                | WorkerWaiting()
                 | TaskEnded()
-                | RemovalAsked()
-                | RolesAsked()
-                | HeirNamed()
-                | RecoveryKeyMade()
-                | DrainAsked()
+                | RemovalRequested()
+                | RoleChangeRequested()
+                | SuccessorChosen()
+                | RecoveryKeyCreated()
+                | DrainRequested()
             ):
-                if self._recovery.under_way(now.monotonic):
-                    self._requests.hold(stimulus, reaction)
+                if self._recovery.is_in_progress(now.monotonic):
+                    self._requests.enqueue(stimulus, reaction)
                 else:
-                    self._requests.serve(stimulus, reaction)
+                    self._requests.handle_request(stimulus, reaction)
             case PolicyChanged():
                 self.scheduler.candidates.policy = stimulus.policy
-                self.announcer.serve(stimulus.policy)
-            case OccasionPassed():
-                self.starter.refuse(stimulus.occasion)
+                self.announcer.set_policy(stimulus.policy)
+            case TriggerFilteredOut():
+                self.starter.dismiss(stimulus.trigger_key)
             case WorkerLeft():
-                reaction.effects += self.scheduler.worker_left(stimulus.worker)
-            case RoomChanged():
-                self.scheduler.member_limits.full = {usage.member: usage for usage in stimulus.reached}
-                self.announcer.want()
-            case StopBegan():
+                reaction.effects += self.scheduler.on_worker_left(stimulus.worker)
+            case DiskQuotaChanged():
+                self.scheduler.member_limits.over_disk_quota = {usage.member: usage for usage in stimulus.reached}
+                self.announcer.request_announcement()
+            case ShutdownStarted():
                 ops, effects = self.scheduler.stop("the peer is shutting down", finish=stimulus.finish)
                 reaction.ops += ops
                 reaction.effects += effects
-            case HistoryAged() if self.clock.excerpt is not None:
+            case RetentionUpdated() if self.clock.partial_snapshot is not None:
                 pass  # not meaningful until the full clock has arrived
-            case HistoryAged():
-                may_write = not self._recovery.under_way(now.monotonic) and not self.sync.answering
-                self._forgetting.age(stimulus, reaction, may_write=may_write)
+            case RetentionUpdated():
+                may_write = not self._recovery.is_in_progress(now.monotonic) and not self.sync.is_receiving_response
+                self._pruner.on_history_aged(stimulus, reaction, may_write=may_write)
             case DeadlineReached():
                 pass  # `_finish_reaction` runs due timers after every stimulus
             case _:
                 assert_never(stimulus)
-        if any(isinstance(effect, TakeOver) for effect in reaction.effects):
-            self._look_at_all(now)
+        if any(isinstance(effect, ReplaceLog) for effect in reaction.effects):
+            self._reconsider_all_runs(now)
             return reaction.effects  # the new clock is readable only after these effects are executed
-        return self._settle(reaction)
+        return self._finish_reaction(reaction)
 
-    def _received(self, stimulus: FrameReceived | GossipReceived, reaction: Reaction) -> None:
+    def _on_message(self, stimulus: FrameReceived | GossipReceived, reaction: Reaction) -> None:
         peer = stimulus.peer
         if self.me in self.state.authority.former:
             return  # a removed peer ignores all messages
@@ -348,63 +360,63 @@ class Replica:
             gossip = isinstance(stimulus, GossipReceived)
             message = (decode_announcement_untrusted if gossip else decode_frame_untrusted)(stimulus.data)
             if peer in self.state.members:
-                self._from_member(peer, message, reaction)
+                self._on_member_message(peer, message, reaction)
             else:
-                self._from_stranger(peer, message, reaction)
+                self._on_non_member_message(peer, message, reaction)
         except UnknownKind:
             pass  # later releases may add kinds of frames
         except BadMessage as error:
             reaction.effects.append(Disconnect(peer, str(error)))
 
-    def _from_stranger(self, peer: PeerId, message: Message, reaction: Reaction) -> None:
+    def _on_non_member_message(self, peer: PeerId, message: Message, reaction: Reaction) -> None:
         """Accept only events from a non-member: a joining peer sends the events that make it a member."""
         if isinstance(message, Events):
-            self._join_checker.hear(peer, message.events, reaction)
+            self._join_checker.on_events(peer, message.events, reaction)
 
-    def _from_member(self, peer: PeerId, message: Message, reaction: Reaction) -> None:
+    def _on_member_message(self, peer: PeerId, message: Message, reaction: Reaction) -> None:
         match message:
-            case Events() | SyncDone() if self._handover.is_under_way(peer):
-                self._handover.hear(peer, message, reaction)
+            case Events() | SyncDone() if self._state_transfer.is_in_progress(peer):
+                self._state_transfer.on_response(peer, message, reaction)
             case Events():
-                self._event_log.learn(message.events, reaction, answered=self.sync.is_asked(peer))
-                self._farewells.hear(message.events, reaction)
-                if self.sync.progress(peer, reaction.now.monotonic):
-                    self._recovery.go_on(reaction.now.monotonic)
-                    self._decisions.hold_back(reaction)
+                self._event_log.ingest_encoded(message.events, reaction, from_response=self.sync.has_open_request(peer))
+                self._removal_notices.on_events(message.events, reaction)
+                if self.sync.record_progress(peer, reaction.now.monotonic):
+                    self._recovery.extend(reaction.now.monotonic)
+                    self._decisions.buffer_events(reaction)
             case Announcement():
-                self._event_log.learn(message.events, reaction)
-                self._forgetting.hear(peer, message, reaction.now.wall_ms)
-                self._contacts.announced(peer, message, reaction)
+                self._event_log.ingest_encoded(message.events, reaction)
+                self._pruner.on_announcement(peer, message, reaction.now.wall_ms)
+                self._contacts.on_announcement(peer, message, reaction)
             case SyncRequest():
-                self._event_exchange.answer(peer, message, reaction)
-                self.group_keys.remind(peer, reaction)
+                self._event_exchange.respond(peer, message, reaction)
+                self.group_keys.send_key(peer, reaction)
             case SyncDone():
-                self._event_exchange.answered(peer, message, reaction)
+                self._event_exchange.on_response_complete(peer, message, reaction)
             case PeerRecords():  # sent only to members, so the sender knows us
-                self.presence.sighting(peer).knows_us = True
-                self._member_addresses.hear(peer, message, reaction)
+                self.presence.get_status(peer).accepts_local_peer = True
+                self._member_addresses.on_records(peer, message, reaction)
             case Probe() if message.about == message.by == self.me:
-                reaction.effects += self.twin.asked(peer, message)
-            case Vouch() if message.about == message.by == self.me:
-                self.twin.answered(message, reaction.now.monotonic)
+                reaction.effects += self.duplicate_detector.on_probe(peer, message)
+            case ProbeAck() if message.about == message.by == self.me:
+                self.duplicate_detector.on_acknowledgement(message, reaction.now.monotonic)
             case Probe():
-                reaction.effects += self._prober.probed(peer, message)
-            case Vouch():
-                reaction.effects += self._prober.vouched(peer, message, reaction.now)
-            case DrainWanted():
-                self._draining.hear(peer, message, reaction)
+                reaction.effects += self._prober.on_probe(peer, message)
+            case ProbeAck():
+                reaction.effects += self._prober.on_acknowledgement(peer, message, reaction.now)
+            case DrainCommand():
+                self._drain.on_remote_request(peer, message, reaction)
             case GroupKey():
-                self.group_keys.hear(peer, message)
-            case JoinRefused():
-                if message.reason != self._refused_for:  # repeated on every connection
-                    self._refused_for = message.reason
-                    reaction.effects.append(TellRefusal(peer, message.reason))
-            case Forgotten() | Excerpt():
-                self._handover.begin(peer, message, reaction)
-            case ClockPart():
-                self._handover.hear_part(peer, message, reaction)
-            case AllWanted():
-                self._event_exchange.answer_in_parts(peer, message, reaction)
+                self.group_keys.on_key(peer, message)
+            case JoinRejected():
+                if message.reason != self._last_rejection:  # repeated on every connection
+                    self._last_rejection = message.reason
+                    reaction.effects.append(MembershipRejected(peer, message.reason))
+            case EventsPruned() | PartialSnapshot():
+                self._state_transfer.start(peer, message, reaction)
+            case ClockChunk():
+                self._state_transfer.on_chunk(peer, message, reaction)
+            case ClockChunkRequest():
+                self._event_exchange.send_clock_chunk(peer, message, reaction)
             case _:
                 assert_never(message)
 
@@ -412,93 +424,95 @@ class Replica:
         """Return a human-readable description of this machine."""
         return " ".join((self.settings.name, *(f"at {address}" for address in self.announcer.addresses[:1])))
 
-    def _heed_twin(self, reaction: Reaction) -> None:
+    def _handle_duplicate_identity(self, reaction: Reaction) -> None:
         """Stop claiming tasks while another daemon uses our key, and ignore that daemon's claims."""
         candidates = self.scheduler.candidates
-        has_duplicate = self.twin.is_there(reaction.now.monotonic)
-        if candidates.has_twin == has_duplicate:
+        has_duplicate = self.duplicate_detector.has_duplicate(reaction.now.monotonic)
+        if candidates.has_duplicate == has_duplicate:
             return
-        candidates.has_twin = has_duplicate
+        candidates.has_duplicate = has_duplicate
         if not has_duplicate:  # peers use the announcements and addresses of the daemon that started last
             self.announcer.start(reaction.now.wall_ms)
-            self._member_addresses.move(self.announcer.addresses, reaction)
-        self._draining.show()
+            self._member_addresses.update_addresses(self.announcer.addresses, reaction)
+        self._drain.announce()
         announcement = encode_message(self.announcer.compose(self.clock, tuple(self.scheduler.held)))
-        members = self.presence.connected(self.state.members)
+        members = self.presence.list_connected(self.state.members)
         reaction.effects += [
-            TellTwin(self.twin.machine),
-            Changed(None),
+            DuplicateIdentityChanged(self.duplicate_detector.machine),
+            ViewChanged(None),
             *(Send(member, announcement) for member in members),
         ]
-        self._decisions.put_off({(run.id, None) for run in self.state.unfinished})
+        self._decisions.defer({(run.id, None) for run in self.state.unfinished})
 
-    def _company(self) -> bytes:
-        connected = self.presence.connected(self.state.members)
-        return company_of((self.me, *connected)) if connected else b""
+    def _hash_connected_members(self) -> bytes:
+        connected = self.presence.list_connected(self.state.members)
+        return hash_connected_members((self.me, *connected)) if connected else b""
 
-    def _settle(self, reaction: Reaction) -> list[Effect]:
+    def _finish_reaction(self, reaction: Reaction) -> list[Effect]:
         """Finish the reaction to any stimulus: process new events, then run the timers that are due."""
         now = reaction.now.monotonic
-        self._heed_twin(reaction)
-        if not self._recovery.under_way(now):
-            self._join_checker.testify(reaction)
-        self._contacts.welcome(reaction)
-        if not self.sync.answering:
+        self._handle_duplicate_identity(reaction)
+        if not self._recovery.is_in_progress(now):
+            self._join_checker.write_witnesses(reaction)
+        self._contacts.greet_new_members(reaction)
+        if not self.sync.is_receiving_response:
             self._decisions.release(reaction)
         self._decisions.copy_blobs(reaction)
         changed = {run for run, _ in reaction.touched}
-        if self._recovery.under_way(now):
-            self._decisions.put_off(reaction.touched)
+        if self._recovery.is_in_progress(now):
+            self._decisions.defer(reaction.touched)
         else:
-            self._requests.serve_held(reaction)
-            if (rules := self.state.missing_rules(self.me)) is not None:
+            self._requests.handle_queued(reaction)
+            if (rules := self.state.build_missing_rules(self.me)) is not None:
                 reaction.ops.append(rules)
-            self._own_name.tell(reaction, has_twin=self.scheduler.candidates.has_twin)
-            reaction.ops += self._idle_runs.cancels(reaction.now)
+            self._name_publisher.publish_when_due(reaction, has_duplicate=self.scheduler.candidates.has_duplicate)
+            reaction.ops += self._idle_runs.build_cancels(reaction.now)
             self._event_log.write(reaction.ops, reaction)
-            if self.clock.excerpt is None and self._forgetting.heed(reaction):
-                self._event_exchange.ask_for_all(reaction)
-            self.inviting.enter(reaction)
-            if not self.sync.answering:
-                self._latecomers.remove(reaction)
+            if self.clock.partial_snapshot is None and self._pruner.apply_checkpoints(reaction):
+                self._event_exchange.request_all_events(reaction)
+            self.issuer_key.enroll_secondary_key(reaction)
+            if not self.sync.is_receiving_response:
+                self._revoked_joins.remove_when_due(reaction)
             changed |= self._decisions.decide(reaction)
-        self.group_keys.settle(reaction, may_make=not self._recovery.under_way(now) and not self.sync.answering)
-        self._farewells.part(reaction)
-        self._member_addresses.remember(reaction)
-        if self._head_merger.is_due(now, may_write=not self._recovery.under_way(now)):
-            self._event_log.write_one((), reaction)
-        self._contacts.keep_in_touch(reaction)
-        self._handover.ask_when_due(reaction)
-        self._handover.note_beside(reaction)
-        reaction.effects += [Changed(run) for run in sorted(changed)]
+        self.group_keys.update(
+            reaction, may_create=not self._recovery.is_in_progress(now) and not self.sync.is_receiving_response
+        )
+        self._removal_notices.notify_removed(reaction)
+        self._member_addresses.report_new_addresses(reaction)
+        if self._head_merger.is_due(now, may_write=not self._recovery.is_in_progress(now)):
+            self._event_log.write_event((), reaction)
+        self._contacts.run_periodic_tasks(reaction)
+        self._state_transfer.request_when_due(reaction)
+        self._state_transfer.track_concurrent_events(reaction)
+        reaction.effects += [ViewChanged(run) for run in sorted(changed)]
         return reaction.effects
 
     def deadline(self, now: Instant) -> float:
         """Return the monotonic time at which `DeadlineReached` is due, or infinity if nothing is scheduled."""
         times = [
-            self._contacts.announce_due(),
-            self.sync.deadline(),
-            self._handover.deadline(),
+            self._contacts.get_announcement_deadline(),
+            self.sync.get_deadline(),
+            self._state_transfer.deadline(),
             self._head_merger.deadline(),
-            self._latecomers.deadline(),
-            self._own_name.deadline(),
-            self.presence.suspicions.deadline(now.monotonic),
-            self.twin.deadline(self.presence.connected(self.state.members)),
+            self._revoked_joins.deadline(),
+            self._name_publisher.deadline(),
+            self.presence.suspicions.get_deadline(now.monotonic),
+            self.duplicate_detector.deadline(self.presence.list_connected(self.state.members)),
         ]
-        if self._recovery.under_way(now.monotonic):
+        if self._recovery.is_in_progress(now.monotonic):
             times.append(self._recovery.until)
         else:
             times.append(self.scheduler.deadline())
-            times.append(float("inf") if self.sync.answering else self.group_keys.deadline())
+            times.append(float("inf") if self.sync.is_receiving_response else self.group_keys.deadline())
             times.append(float("inf") if self.scheduler.stopping else self.starter.deadline(now))
             times.append(now.monotonic if self._decisions else float("inf"))
         self._due = min(times)  # used to detect late timers
         return self._due
 
-    def say_goodbye(self, now: Instant) -> list[Effect]:
+    def announce_shutdown(self, now: Instant) -> list[Effect]:
         """Send the final announcement, so that other peers stop waiting for this one."""
-        return self._contacts.say_goodbye(now)
+        return self._contacts.announce_shutdown(now)
 
-    def lineage(self) -> tuple[Event, ...]:
+    def get_lineage(self) -> tuple[Event, ...]:
         """Return the entries that made this peer a member: the genesis, each issuer's entry, and its own."""
-        return self._credentials.lineage()
+        return self._credentials.get_lineage()

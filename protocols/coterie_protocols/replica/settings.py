@@ -16,5 +16,5 @@ class ReplicaSettings:
     anti_entropy_interval_s: float = 30.0
     sync_timeout_s: float = 10.0
     recover_timeout_s: float = 3.0
-    keeps_all: bool = False
+    keeps_pruned_runs: bool = False
     """Whether this peer still shows runs that other members have pruned."""

@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # standalone runs must not have to import the clock
     from coterie_protocols.stimuli import ApprovalDecided
 
 APPROVERS_MAX: Final = 16
-GATED_MAX: Final = LABELS_MAX - APPROVERS_MAX
+GATE_ENVIRONMENTS_MAX: Final = LABELS_MAX - APPROVERS_MAX
 """The maximum number of environments that one gate can name."""
 _ENVIRONMENT: Final = "approval:"
 _APPROVER: Final = "approver:"
@@ -32,12 +32,12 @@ class Gate:
     environments: tuple[str, ...]
     approvers: tuple[PeerId, ...]
 
-    def labels(self) -> tuple[str, ...]:
+    def to_labels(self) -> tuple[str, ...]:
         """Encode the gate as task labels."""
         return (*(_ENVIRONMENT + name for name in self.environments), *(_APPROVER + peer for peer in self.approvers))
 
 
-def gate_of(task: "TaskSpec") -> Gate | None:
+def get_gate(task: "TaskSpec") -> Gate | None:
     """Return the gate that a task represents, or None if it is not a gate."""
     if not task.deferred or not task.labels:
         return None
@@ -46,39 +46,39 @@ def gate_of(task: "TaskSpec") -> Gate | None:
     return Gate(environments, approvers) if environments else None
 
 
-def asking(run: "Run", authority: "Authority") -> "tuple[tuple[TaskSpec, Gate], ...]":
+def get_pending_approvals(run: "Run", authority: "Authority") -> "tuple[tuple[TaskSpec, Gate], ...]":
     """Return the tasks of a run that are waiting only for an approval."""
-    gates = [(spec, gate) for spec in run.specs.values() if (gate := gate_of(spec)) is not None]
-    return tuple((spec, gate) for spec, gate in gates if run.view(spec.id, authority).ready)
+    gates = [(spec, gate) for spec in run.specs.values() if (gate := get_gate(spec)) is not None]
+    return tuple((spec, gate) for spec, gate in gates if run.get_view(spec.id, authority).ready)
 
 
-def approval_of(run: "Run", task: str, authority: "Authority") -> "tuple[Gate, DoneRecord] | None":
+def get_approval(run: "Run", task: str, authority: "Authority") -> "tuple[Gate, DoneRecord] | None":
     """Return the gate that a task replaced, and the result by which an approver approved it."""
-    gate_spec = run.places.get(task)
-    gate = None if gate_spec is None else gate_of(gate_spec)
+    gate_spec = run.replaced_tasks.get(task)
+    gate = None if gate_spec is None else get_gate(gate_spec)
     if gate_spec is None or gate is None:
         return None
-    done = run.standing(gate_spec.id, authority).done
+    done = run.get_task_state(gate_spec.id, authority).done
     return (gate, done) if done is not None and done.header.author in gate.approvers else None
 
 
-def looks_first(run: "Run", task: "TaskView", me: PeerId, authority: "Authority") -> bool:
+def must_evaluate_condition(run: "Run", task: "TaskView", me: PeerId, authority: "Authority") -> bool:
     """Return whether the local peer must evaluate the job's `if` before approval is requested.
 
     The submitter of the run does this or, if the submitter lacks the `work` role, each approver.
     """
-    gate = gate_of(task.spec)
-    if gate is None or run.submission is None or not task.spec.conditional or task.standing.attempt > 1:
+    gate = get_gate(task.spec)
+    if gate is None or run.submission is None or not task.spec.conditional or task.state.attempt > 1:
         return False
     submitter = run.submission.header.author
-    return submitter == me or (not authority.may(submitter, "work") and me in gate.approvers)
+    return submitter == me or (not authority.has_role(submitter, "work") and me in gate.approvers)
 
 
 def check_decision(run: "Run | None", task: str, me: PeerId, authority: "Authority") -> None:
     """Raise UserError if the local peer cannot approve or reject the task."""
     if run is None or task not in run.specs:
         raise NotFound(f"no such task: {task!r}", "see: coterie workflow list")
-    gate = gate_of(run.specs[task])
+    gate = get_gate(run.specs[task])
     if gate is None:
         raise UserError(f"{task} is not waiting for approval", f"see: coterie workflow status {run.id}")
     if me not in gate.approvers:
@@ -87,15 +87,15 @@ def check_decision(run: "Run | None", task: str, me: PeerId, authority: "Authori
             f"{', '.join(gate.environments)}"
         )
         raise NotAllowed(message, f"see: coterie workflow status {run.id}")
-    if not authority.may(me, "work"):
+    if not authority.has_role(me, "work"):
         raise NotAllowed(
             "this peer cannot approve because it does not have the work role", "ask an admin for the work role"
         )
-    if status := run.view(task, authority).status:
+    if status := run.get_view(task, authority).status:
         raise UserError(f"{task} has already finished: {status}", f"run it again: coterie workflow rerun {run.id}")
 
 
-def decision(request: "ApprovalDecided") -> str:
+def format_decision(request: "ApprovalDecided") -> str:
     """Format the decision and its comment for other members."""
     verdict = "rejected" if request.reject else "approved"
     return f"{verdict}: {request.comment}" if request.comment else verdict

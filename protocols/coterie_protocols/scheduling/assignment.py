@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
-from coterie_protocols.encoding import Cid, Value, encode, link
+from coterie_protocols.encoding import Cid, Value, encode, encode_link
 from coterie_protocols.identity import PeerId
 
 HASH_BITS: Final = 256
@@ -22,17 +22,17 @@ ClaimOrder = tuple[int, bytes]
 """(distance, tiebreaker). The least value belongs to the nearest peer."""
 
 
-def head_of(parents: Iterable[Cid]) -> bytes:
+def compute_head(parents: Iterable[Cid]) -> bytes:
     """Return the head of a submission: SHA-256 of its parents' CIDs, 36 bytes each, in ascending order."""
-    return hashlib.sha256(b"".join(sorted(link(parent) for parent in parents))).digest()
+    return hashlib.sha256(b"".join(sorted(encode_link(parent) for parent in parents))).digest()
 
 
-def task_hash(task: Value) -> bytes:
+def hash_task(task: Value) -> bytes:
     """Return SHA-256 of the canonical DAG-CBOR of `task`, the map {"run": run id, "task": task id}."""
     return hashlib.sha256(encode(task)).digest()
 
 
-def combined(head: bytes, task_hash: bytes, attempt: int = 1) -> bytes:
+def combine_hashes(head: bytes, task_hash: bytes, attempt: int = 1) -> bytes:
     """Return the hash that peers are compared with: SHA-256(head ‖ task hash).
 
     From attempt 2 on, the attempt is appended as 4 big-endian bytes, so that each attempt has a different ranking.
@@ -41,21 +41,21 @@ def combined(head: bytes, task_hash: bytes, attempt: int = 1) -> bytes:
     return hashlib.sha256(head + task_hash + suffix).digest()
 
 
-def distance(combined: bytes, peer: PeerId) -> int:
+def compute_distance(combined: bytes, peer: PeerId) -> int:
     """Count the bits in which `combined` and SHA-256 of the peer id's text differ (R. W. Hamming, 1950)."""
-    return (int.from_bytes(combined, "big") ^ _peer_bits(peer)).bit_count()
+    return (int.from_bytes(combined, "big") ^ _hash_peer(peer)).bit_count()
 
 
-def claim_order(combined: bytes, peer: PeerId) -> ClaimOrder:
+def compute_claim_order(combined: bytes, peer: PeerId) -> ClaimOrder:
     """Return the sort key of a claim, least for the nearest peer: (distance, SHA-256(combined ‖ peer id as text))."""
-    return distance(combined, peer), hashlib.sha256(combined + peer.encode()).digest()
+    return compute_distance(combined, peer), hashlib.sha256(combined + peer.encode()).digest()
 
 
 def rank(combined: bytes, peers: Iterable[PeerId]) -> list[PeerId]:
     """Sort the peers, nearest first. The input order does not matter."""
-    return sorted(peers, key=lambda peer: claim_order(combined, peer))
+    return sorted(peers, key=lambda peer: compute_claim_order(combined, peer))
 
 
 @lru_cache(maxsize=4096)
-def _peer_bits(peer: PeerId) -> int:
+def _hash_peer(peer: PeerId) -> int:
     return int.from_bytes(hashlib.sha256(peer.encode()).digest(), "big")

@@ -13,7 +13,7 @@ from typing import Final
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header
-from coterie_protocols.clock.ops import Cancel, Expand, Group, RunId, Submit, TaskSpec
+from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, Expand, RunId, Submit, TaskSpec
 from coterie_protocols.encoding import Cid
 
 SCHEDULE: Final = "schedule"
@@ -21,7 +21,7 @@ SCHEDULE: Final = "schedule"
 
 
 @dataclass(frozen=True, slots=True)
-class _Entrant:
+class _GroupReference:
     """A run, or one of its tasks if `task` is set, that names a concurrency group in the event `cid`.
 
     `arrival` orders the submission among other submissions. It is None for participants that may arrive later than
@@ -32,11 +32,11 @@ class _Entrant:
     lamport: int
     run: RunId
     task: str
-    group: Group
-    came: tuple[int, RunId] | None
+    group: ConcurrencyGroup
+    arrival: tuple[int, RunId] | None
 
     @property
-    def age(self) -> tuple[int, Cid]:
+    def sort_key(self) -> tuple[int, Cid]:
         """The order of the events that name the group, oldest first."""
         return self.lamport, self.cid
 
@@ -46,102 +46,108 @@ class AutomaticCancels:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._entrants: dict[str, list[_Entrant]] = {}
-        self._groups_of: dict[tuple[RunId, str], list[_Entrant]] = {}
+        self._references_by_group: dict[str, list[_GroupReference]] = {}
+        self._references_by_task: dict[tuple[RunId, str], list[_GroupReference]] = {}
         self._scheduled: dict[Cid, tuple[int, set[str]]] = {}
-        self._covered: dict[tuple[Cid, RunId, str], bool] = {}
+        self._justified: dict[tuple[Cid, RunId, str], bool] = {}
 
-    def take(self, event: Event) -> None:
+    def add_event(self, event: Event) -> None:
         """Index an event that contains cancels, because the scheduled runs that it submits may justify them."""
         submits = [op for op in event.ops if isinstance(op, Submit) and op.event == SCHEDULE]
-        workflows = {op.occasion.workflow for op in submits if op.occasion is not None}
+        workflows = {op.trigger_key.workflow for op in submits if op.trigger_key is not None}
         if workflows:
             self._scheduled[event.cid] = event.header.lamport, workflows
 
-    def submit(self, run: RunId, header: Header, op: Submit) -> None:
+    def add_submission(self, run: RunId, header: Header, op: Submit) -> None:
         """Index the groups that a run and its tasks name."""
         arrival = header.lamport, run
         if op.group is not None:
-            self._enter(_Entrant(header.cid, header.lamport, run, "", op.group, arrival))
+            self._add_reference(_GroupReference(header.cid, header.lamport, run, "", op.group, arrival))
         for task in op.tasks:
-            self._name(header, run, task, None if task.needs else arrival)
+            self._add_task(header, run, task, None if task.needs else arrival)
 
-    def expand(self, header: Header, op: Expand) -> None:
+    def add_expansion(self, header: Header, op: Expand) -> None:
         """Index the groups that the matrix combinations of a deferred task name."""
         for combination in op.tasks:
-            self._name(header, op.run, combination, None)
+            self._add_task(header, op.run, combination, None)
 
-    def _name(self, header: Header, run: RunId, task: TaskSpec, arrival: tuple[int, RunId] | None) -> None:
+    def _add_task(self, header: Header, run: RunId, task: TaskSpec, arrival: tuple[int, RunId] | None) -> None:
         if task.group is not None:
-            self._enter(_Entrant(header.cid, header.lamport, run, task.id, task.group, arrival))
+            self._add_reference(_GroupReference(header.cid, header.lamport, run, task.id, task.group, arrival))
 
-    def _enter(self, reference: _Entrant) -> None:
-        insort(self._entrants.setdefault(reference.group.name, []), reference, key=lambda other: other.age)
-        self._groups_of.setdefault((reference.run, reference.task), []).append(reference)
+    def _add_reference(self, reference: _GroupReference) -> None:
+        insort(
+            self._references_by_group.setdefault(reference.group.name, []), reference, key=lambda other: other.sort_key
+        )
+        self._references_by_task.setdefault((reference.run, reference.task), []).append(reference)
 
-    def forget(self, run_ids: AbstractSet[RunId]) -> None:
-        self._entrants = {
+    def drop_runs(self, run_ids: AbstractSet[RunId]) -> None:
+        self._references_by_group = {
             name: remaining
-            for name, references in self._entrants.items()
+            for name, references in self._references_by_group.items()
             if (remaining := [value for value in references if value.run not in run_ids])
         }
-        self._groups_of = {key: value for key, value in self._groups_of.items() if key[0] not in run_ids}
-        horizon_lamport = self._clock.cut.lamport  # earlier cancels need no justification: see `is_justified`
+        self._references_by_task = {
+            key: value for key, value in self._references_by_task.items() if key[0] not in run_ids
+        }
+        horizon_lamport = self._clock.horizon.lamport  # earlier cancels need no justification: see `is_justified`
         self._scheduled = {cid: value for cid, value in self._scheduled.items() if value[0] > horizon_lamport}
-        self.judge_again()
+        self.clear_cache()
 
-    def judge_again(self) -> None:
+    def clear_cache(self) -> None:
         """Discard the cached results, which depend on the causal past of each cancel."""
-        self._covered.clear()
+        self._justified.clear()
 
-    def cover(self, header: Header, op: Cancel, run: tuple[Header, Submit]) -> bool:
+    def is_justified(self, header: Header, op: Cancel, run: tuple[Header, Submit]) -> bool:
         """Return whether a concurrency group or a schedule requires this cancel of `run`."""
-        horizon, is_partial = self._clock.cut, self._clock.excerpt is not None
+        horizon, is_partial = self._clock.horizon, self._clock.partial_snapshot is not None
         if run[0].lamport <= horizon.lamport and (not is_partial or horizon.covers(header)):
             return True  # the justifying event may have been pruned
         key = header.cid, op.run, op.task
-        if key not in self._covered:
-            self._covered[key] = self._is_for_next_time(header, run[1]) or self._is_for_group(header, op, run[0])
-        return self._covered[key]
+        if key not in self._justified:
+            self._justified[key] = self._is_replaced_by_schedule(header, run[1]) or self._is_required_by_group(
+                header, op, run[0]
+            )
+        return self._justified[key]
 
-    def _is_for_group(self, header: Header, op: Cancel, submission: Header) -> bool:
+    def _is_required_by_group(self, header: Header, op: Cancel, submission: Header) -> bool:
         return any(
-            self._gives_way(header, op, reference.group.name, submission)
-            for reference in self._groups_of.get((op.run, op.task), ())
+            self._is_preempted(header, op, reference.group.name, submission)
+            for reference in self._references_by_task.get((op.run, op.task), ())
             if reference.cid == submission.cid or self._knows_any(header, [reference])
         )
 
-    def _is_for_next_time(self, header: Header, submit: Submit) -> bool:
+    def _is_replaced_by_schedule(self, header: Header, submit: Submit) -> bool:
         """Return whether the event also submits the next scheduled run of the same workflow."""
         _, workflows = self._scheduled.get(header.cid, (0, set[str]()))
-        return submit.event == SCHEDULE and submit.occasion is not None and submit.occasion.workflow in workflows
+        return submit.event == SCHEDULE and submit.trigger_key is not None and submit.trigger_key.workflow in workflows
 
-    def _gives_way(self, header: Header, op: Cancel, group: str, submission: Header) -> bool:
+    def _is_preempted(self, header: Header, op: Cancel, group: str, submission: Header) -> bool:
         """Return whether the author knew of a possibly newer participant in the group that preempts the target."""
-        references = self._entrants[group]
+        references = self._references_by_group[group]
         earlier_count = bisect_left(references, header.lamport, key=lambda reference: reference.lamport)
         arrival = submission.lamport, op.run
         competitors = [
             reference
             for reference in references[:earlier_count]
             if (op.waiting or reference.group.cancel_in_progress)
-            and (reference.came is None or reference.came >= arrival)
-            and _are_rivals(reference, op)
+            and (reference.arrival is None or reference.arrival >= arrival)
+            and _are_competitors(reference, op)
         ]
         # The author has almost always just received the newest one, so trying it first keeps the graph walk short.
         return self._knows_any(header, competitors[-1:]) or self._knows_any(header, competitors)
 
-    def _knows_any(self, header: Header, references: Sequence[_Entrant]) -> bool:
+    def _knows_any(self, header: Header, references: Sequence[_GroupReference]) -> bool:
         """Return whether any of the references is in the causal past of `header`.
 
         A peer with a partial snapshot assumes that every author knows the events in the snapshot.
         """
-        snapshot = self._clock.excerpt
+        snapshot = self._clock.partial_snapshot
         if snapshot is not None and any(reference.lamport <= snapshot.lamport for reference in references):
             return True
-        return self._clock.knows_any(header, references)
+        return self._clock.has_any_ancestor(header, references)
 
 
-def _are_rivals(reference: _Entrant, op: Cancel) -> bool:
+def _are_competitors(reference: _GroupReference, op: Cancel) -> bool:
     """Return False if the reference is the target itself, or if one is a run and the other is a task of that run."""
     return reference.run != op.run or ("" not in (reference.task, op.task) and reference.task != op.task)

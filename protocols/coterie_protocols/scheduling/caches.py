@@ -10,90 +10,90 @@ from typing import Final
 
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Cache, Done
-from coterie_protocols.encoding import Cid, link
+from coterie_protocols.encoding import Cid, encode_link
 from coterie_protocols.membership.authority import Authority
 
-CACHES_KNOWN_MAX: Final = 1_000
-_PRINT_BYTES: Final = 6
-_PLACES: Final = 4096
+CACHES_MAX: Final = 1_000
+_FINGERPRINT_BYTES: Final = 6
+_BUCKETS: Final = 4096
 
-_Saved = tuple[int, Cid, int, int]
+_CacheOrder = tuple[int, Cid, int, int]
 """(Lamport time, event, op index, position in the op)."""
 
 
-class Prints:
+class BlobFingerprints:
     """A compact set of blobs that uses six bytes per blob.
 
     The false-positive rate is about 1e-14, and a false positive only delays the eviction of a cache.
     """
 
     def __init__(self) -> None:
-        self._prints: dict[int, bytearray] = {}  # bucket -> concatenated fingerprints
+        self._buckets: dict[int, bytearray] = {}  # bucket -> concatenated fingerprints
 
     def add(self, blob: Cid) -> None:
         if blob not in self:
-            bucket, fingerprint = _print(blob)
-            self._prints.setdefault(bucket, bytearray()).extend(fingerprint)
+            bucket, fingerprint = _compute_fingerprint(blob)
+            self._buckets.setdefault(bucket, bytearray()).extend(fingerprint)
 
     def __contains__(self, blob: Cid) -> bool:
-        bucket, fingerprint = _print(blob)
-        fingerprints = self._prints.get(bucket, b"")
+        bucket, fingerprint = _compute_fingerprint(blob)
+        fingerprints = self._buckets.get(bucket, b"")
         offset = fingerprints.find(fingerprint)
-        while offset % _PRINT_BYTES and offset >= 0:  # an unaligned match spans two fingerprints
+        while offset % _FINGERPRINT_BYTES and offset >= 0:  # an unaligned match spans two fingerprints
             offset = fingerprints.find(fingerprint, offset + 1)
         return offset >= 0
 
 
-def _print(blob: Cid) -> tuple[int, bytes]:
-    digest = link(blob)[-32:]
-    return int.from_bytes(digest[:2]) % _PLACES, digest[2 : 2 + _PRINT_BYTES]
+def _compute_fingerprint(blob: Cid) -> tuple[int, bytes]:
+    digest = encode_link(blob)[-32:]
+    return int.from_bytes(digest[:2]) % _BUCKETS, digest[2 : 2 + _FINGERPRINT_BYTES]
 
 
-class Caches:
+class CacheIndex:
     """All caches ever saved. Only the newest `caches_max` whose authors had the `work` role can be restored."""
 
-    def __init__(self, caches_max: int = CACHES_KNOWN_MAX) -> None:
+    def __init__(self, caches_max: int = CACHES_MAX) -> None:
         self._caches_max = caches_max
-        self._saved: dict[_Saved, tuple[Header, Cache]] = {}
-        self._known: tuple[Authority, tuple[Cache, ...]] | None = None
-        self._blobs_beside = Prints()
+        self._saved: dict[_CacheOrder, tuple[Header, Cache]] = {}
+        self._restorable: tuple[Authority, tuple[Cache, ...]] | None = None
+        self._other_blobs = BlobFingerprints()
 
-    def keep_for_others(self, blobs: Iterable[Cid]) -> None:
+    def add_other_references(self, blobs: Iterable[Cid]) -> None:
         """Record blobs that are referenced other than as a cache, so that they are not deleted with a cache."""
         for blob in blobs:
-            self._blobs_beside.add(blob)
+            self._other_blobs.add(blob)
 
-    def is_named_beside(self, blob: Cid) -> bool:
+    def has_other_reference(self, blob: Cid) -> bool:
         """Return whether a blob is referenced other than as a cache."""
-        return blob in self._blobs_beside
+        return blob in self._other_blobs
 
-    def take(self, header: Header, index: int, op: Done) -> None:
+    def add_result(self, header: Header, index: int, op: Done) -> None:
         """Record the caches of a finished job, regardless of its status."""
         for position, cache in enumerate(op.caches):
             self._saved[header.lamport, header.cid, index, position] = header, cache
-            self._known = None
+            self._restorable = None
 
     @property
     def removable(self) -> tuple[Cache, ...]:
         """All caches whose blobs have no other reference, whether or not they can be restored."""
-        return tuple(cache for _, cache in self._saved.values() if cache.blob not in self._blobs_beside)
+        return tuple(cache for _, cache in self._saved.values() if cache.blob not in self._other_blobs)
 
-    def known(self, authority: Authority) -> tuple[Cache, ...]:
+    def get_restorable(self, authority: Authority) -> tuple[Cache, ...]:
         """Return the caches that jobs can restore, newest first."""
-        if self._known is None or self._known[0] is not authority:
-            self._known = authority, self._judge(authority)
-        return self._known[1]
+        if self._restorable is None or self._restorable[0] is not authority:
+            self._restorable = authority, self._select_restorable(authority)
+        return self._restorable[1]
 
-    def events(self, authority: Authority) -> set[Cid]:
+    def get_events(self, authority: Authority) -> set[Cid]:
         """Return the events that saved the restorable caches."""
-        blobs = {cache.blob for cache in self.known(authority)}
+        blobs = {cache.blob for cache in self.get_restorable(authority)}
         return {order[1] for order, (_, cache) in self._saved.items() if cache.blob in blobs}
 
-    def _judge(self, authority: Authority) -> tuple[Cache, ...]:
+    def _select_restorable(self, authority: Authority) -> tuple[Cache, ...]:
         newest: dict[tuple[str, str, str], Cache] = {}
         for order in sorted(self._saved):
             header, cache = self._saved[order]
-            if authority.allows(header, "work"):
+            if authority.had_role(header, "work"):
                 key = cache.key, cache.version, cache.scope
                 newest.pop(key, None)
                 newest[key] = cache

@@ -5,15 +5,15 @@ from dataclasses import dataclass, field, replace
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import EVERYTHING, Policy, TaskFacts, refusal
+from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.assignment import rank
 from coterie_protocols.scheduling.open_tasks import OpenTask
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.task_facts import task_facts
-from coterie_protocols.scheduling.workers import Tags, WorkersHere, is_duty, tags_of, takes
+from coterie_protocols.scheduling.task_facts import collect_task_facts
+from coterie_protocols.scheduling.workers import LocalWorkers, Tags, accepts_tags, get_worker_tags, is_singleton_task
 from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 
 
@@ -26,40 +26,42 @@ class Candidates:
     state: State
     presence: Presence
     policy: Policy = field(init=False)
-    workers: WorkersHere = field(default_factory=WorkersHere)
+    workers: LocalWorkers = field(default_factory=LocalWorkers)
     draining: bool = False
     """Whether the user or an admin has asked this peer to claim no new tasks."""
-    has_twin: bool = False
+    has_duplicate: bool = False
     """Whether another daemon is running with this peer's key."""
 
     def __post_init__(self) -> None:
         self.policy = self.settings.policy
 
-    def wait(self, open_task: OpenTask, free: Mapping[PeerId, int]) -> float | None:
+    def compute_claim_delay(self, open_task: OpenTask, free: Mapping[PeerId, int]) -> float | None:
         """Return how many seconds to wait for nearer peers before claiming, or None if this peer cannot execute the
         task.
         """
-        if not self.serves(open_task):
+        if not self.can_execute(open_task):
             return None
         stagger = self.settings.careful_stagger_s if open_task.careful else self.settings.stagger_s
-        nearer = [peer for peer in self._nearer(open_task) if self._fits(peer, open_task)]
-        open_task.nearest = not nearer
+        nearer = [peer for peer in self._get_nearer_peers(open_task) if self._is_eligible(peer, open_task)]
+        open_task.is_nearest = not nearer
         return stagger * sum(1 for peer in nearer if self._is_free(peer, open_task.tags, free))
 
-    def serves(self, open_task: OpenTask) -> bool:
+    def can_execute(self, open_task: OpenTask) -> bool:
         """Return whether this peer's role, labels and policy allow it to execute the task."""
-        if not self._offers(self.me, open_task) or not self.state.authority.may(self.me, "work"):
+        if not self._offers(self.me, open_task) or not self.state.authority.has_role(self.me, "work"):
             return False
-        return not self.refusal_by(self.me, open_task.facts)
+        return not self.get_policy_rejection(self.me, open_task.facts)
 
-    def _nearer(self, open_task: OpenTask) -> tuple[PeerId, ...]:
-        ranking = self._ranking(open_task)
+    def _get_nearer_peers(self, open_task: OpenTask) -> tuple[PeerId, ...]:
+        ranking = self._get_ranking(open_task)
         return ranking[: ranking.index(self.me)]
 
-    def _fits(self, peer: PeerId, open_task: OpenTask) -> bool:
-        if not self.presence.alive(peer) or not self._offers(peer, open_task):
+    def _is_eligible(self, peer: PeerId, open_task: OpenTask) -> bool:
+        if not self.presence.is_alive(peer) or not self._offers(peer, open_task):
             return False
-        return not self.refusal_by(peer, open_task.facts) and not self.limits_at(peer, open_task.member, DISK, RUNNING)
+        return not self.get_policy_rejection(peer, open_task.facts) and not self.get_reached_limits(
+            peer, open_task.member, DISK, RUNNING
+        )
 
     def _offers(self, peer: PeerId, open_task: OpenTask) -> bool:
         if open_task.tags is None:
@@ -68,17 +70,17 @@ class Candidates:
 
     def has_worker(self, peer: PeerId, tags: Tags, *, free: bool = False) -> bool:
         """Return whether a member has a worker for these tags, as far as is known. With `free`, it must be idle."""
-        return any(takes(offered, tags) for offered in self._workers_of(peer, free))
+        return any(accepts_tags(offered, tags) for offered in self._get_worker_tags(peer, free))
 
-    def rivals(self, tags: Tags) -> frozenset[PeerId]:
+    def find_competitors(self, tags: Tags) -> frozenset[PeerId]:
         """Return the other online members that have workers for these tags."""
         peers = (peer for peer in self.state.members if peer != self.me)
-        return frozenset(peer for peer in peers if self.presence.alive(peer) and self.has_worker(peer, tags))
+        return frozenset(peer for peer in peers if self.presence.is_alive(peer) and self.has_worker(peer, tags))
 
-    def _workers_of(self, peer: PeerId, free: bool) -> Iterable[Tags]:
+    def _get_worker_tags(self, peer: PeerId, free: bool) -> Iterable[Tags]:
         if peer == self.me:
             return self.workers.waiting.values() if free else self.workers.kinds
-        announcement = self.presence.sighting(peer).announcement
+        announcement = self.presence.get_status(peer).announcement
         if announcement is None:
             return ()
         return map(frozenset, (*announcement.workers, *(() if free else announcement.busy_workers)))
@@ -86,18 +88,18 @@ class Candidates:
     def _is_free(self, peer: PeerId, tags: Tags | None, free: Mapping[PeerId, int]) -> bool:
         return free.get(peer, 0) > 0 if tags is None else self.has_worker(peer, tags, free=True)
 
-    def _ranking(self, open_task: OpenTask) -> tuple[PeerId, ...]:
+    def _get_ranking(self, open_task: OpenTask) -> tuple[PeerId, ...]:
         authority = self.state.authority
         if open_task.ranked_for is not authority:
-            workers = [peer for peer in authority.members if authority.may(peer, "work")]
+            workers = [peer for peer in authority.members if authority.has_role(peer, "work")]
             open_task.ranked_for, open_task.ranking = authority, tuple(rank(open_task.combined, workers))
         return open_task.ranking
 
-    def labels_of(self, peer: PeerId) -> frozenset[str]:
+    def get_labels(self, peer: PeerId) -> frozenset[str]:
         """Return a peer's labels in lower case, from its announcement or else from its entry."""
         if peer == self.me:
             return self.settings.labels
-        announcement = self.presence.sighting(peer).announcement
+        announcement = self.presence.get_status(peer).announcement
         member = self.state.members.get(peer)
         labels = announcement.labels if announcement else member.labels if member else ()
         return frozenset(label.lower() for label in labels)
@@ -107,35 +109,35 @@ class Candidates:
 
         Its peer id counts as a label, so that a job can target one machine.
         """
-        return labels - {peer.lower()} <= self.labels_of(peer)
+        return labels - {peer.lower()} <= self.get_labels(peer)
 
-    def policy_of(self, peer: PeerId) -> Policy:
+    def get_policy(self, peer: PeerId) -> Policy:
         """Return the policy that a peer announces. Without an announcement, everything is allowed."""
         if peer == self.me:
             return self.policy
-        announcement = self.presence.sighting(peer).announcement
-        return announcement.policy if announcement else EVERYTHING
+        announcement = self.presence.get_status(peer).announcement
+        return announcement.policy if announcement else ALLOW_ALL
 
-    def facts_of(self, run: Run, task: TaskSpec) -> TaskFacts | None:
+    def get_task_facts(self, run: Run, task: TaskSpec) -> TaskFacts | None:
         """Return the facts that policies check. Return None for a singleton task or if the submission is unknown."""
-        if run.submission is None or is_duty(run.submission.op):
+        if run.submission is None or is_singleton_task(run.submission.op):
             return None
-        facts = task_facts(run.submission.op, self.state.owners(run), task)
-        return facts if tags_of(run.submission.op) is None else replace(facts, for_worker=True)
+        facts = collect_task_facts(run.submission.op, self.state.get_owners(run), task)
+        return facts if get_worker_tags(run.submission.op) is None else replace(facts, for_worker=True)
 
-    def refusal_by(self, peer: PeerId, facts: TaskFacts | None) -> str:
+    def get_policy_rejection(self, peer: PeerId, facts: TaskFacts | None) -> str:
         """Return why a peer's policy rejects a task, or "" if it accepts the task or there are no facts to check."""
-        policy = self.policy_of(peer)
-        return "" if facts is None or policy == EVERYTHING else refusal(policy, facts)
+        policy = self.get_policy(peer)
+        return "" if facts is None or policy == ALLOW_ALL else find_policy_violation(policy, facts)
 
-    def account(self, run: Run) -> PeerId:
+    def get_quota_owner(self, run: Run) -> PeerId:
         """Return the member whose quota on this machine a run counts against, normally its submitter.
 
         A run that this machine started for a registered workflow counts against the member that registered the
         workflow.
         """
         assert run.submission is not None, "only submitted runs count against a quota"
-        submitter, trigger_key = run.submission.header.author, run.submission.op.occasion
+        submitter, trigger_key = run.submission.header.author, run.submission.op.trigger_key
         registration = self.state.registrations.get(trigger_key.workflow) if trigger_key else None
         return (
             submitter
@@ -143,35 +145,35 @@ class Candidates:
             else registration.header.author
         )
 
-    def limits_at(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
+    def get_reached_limits(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
         """Return the limits, out of `limits`, that `member` has reached according to the announcement of `peer`."""
-        announcement = self.presence.sighting(peer).announcement
+        announcement = self.presence.get_status(peer).announcement
         if announcement is None or peer == member:
             return ()
-        return tuple(usage for usage in announcement.reached if usage.member == member and usage.limit in limits)
+        return tuple(usage for usage in announcement.reached_quotas if usage.member == member and usage.limit in limits)
 
-    def slots_of(self, peer: PeerId) -> int:
+    def get_slots(self, peer: PeerId) -> int:
         """Return the number of tasks that a peer runs concurrently, from its announcement or else from its entry."""
         if peer == self.me:
             return 0 if self.paused else self.settings.slots
-        announcement = self.presence.sighting(peer).announcement
+        announcement = self.presence.get_status(peer).announcement
         member = self.state.members.get(peer)
         return announcement.slots if announcement else member.slots if member else 0
 
     @property
     def paused(self) -> bool:
         """Whether this peer claims no new tasks."""
-        return self.draining or self.has_twin
+        return self.draining or self.has_duplicate
 
-    def drains(self, peer: PeerId) -> bool:
+    def is_draining(self, peer: PeerId) -> bool:
         """Return whether a peer has stopped claiming new tasks."""
-        announcement = self.presence.sighting(peer).announcement
+        announcement = self.presence.get_status(peer).announcement
         return self.paused if peer == self.me else announcement is not None and announcement.draining
 
-    def alone(self) -> bool:
+    def is_isolated(self) -> bool:
         """Return whether no other member is connected."""
-        return not self.presence.connected(self.state.members)
+        return not self.presence.list_connected(self.state.members)
 
-    def needs_company(self, careful: bool) -> bool:
+    def requires_connectivity(self, careful: bool) -> bool:
         """Return whether a task must stop while no other member is connected. Never true with a single member."""
         return (self.settings.when_isolated == "stop" or careful) and len(self.state.members) > 1

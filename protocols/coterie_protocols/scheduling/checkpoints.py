@@ -5,66 +5,70 @@ call.
 from collections.abc import Iterable
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.cut_parts import CutParts
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Checkpoint, CutPart
+from coterie_protocols.clock.horizon_parts import HorizonPartIndex
+from coterie_protocols.clock.ops import Checkpoint, HorizonPart
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
 
 
-class Checkpoints:
+class CheckpointIndex:
     """`by_event` maps event CIDs to the checkpoints that are still relevant, each with its fully assembled horizon."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self.known: dict[Cid, tuple[Header, Checkpoint]] = {}
-        self._parts = CutParts()
+        self.by_event: dict[Cid, tuple[Header, Checkpoint]] = {}
+        self._parts = HorizonPartIndex()
 
-    def take(self, header: Header, op: Checkpoint | CutPart, authority: Authority) -> None:
+    def add(self, header: Header, op: Checkpoint | HorizonPart, authority: Authority) -> None:
         """Record a checkpoint, or a part of the horizon of a later checkpoint."""
-        if isinstance(op, CutPart):
-            self._parts.take(header, op)
+        if isinstance(op, HorizonPart):
+            self._parts.add(header, op)
             return
-        if self._clock.invites(header.author) or authority.allows(header, "admin"):
-            self._clock.hear_of(op, header)
-        if (assembled := self._parts.whole(op)) is not None:
-            self.known[header.cid] = header, assembled
+        if self._clock.entered_as_admin(header.author) or authority.had_role(header, "admin"):
+            self._clock.observe_checkpoint(op, header)
+        if (assembled := self._parts.assemble(op)) is not None:
+            self.by_event[header.cid] = header, assembled
 
-    def forget(self) -> None:
+    def drop_obsolete(self) -> None:
         """Drop the checkpoints that the clock's horizon already covers, except for those that were applied."""
-        horizon = self._clock.cut
-        checkpoints = self.known.items()
-        self.known = {
+        horizon = self._clock.horizon
+        checkpoints = self.by_event.items()
+        self.by_event = {
             cid: checkpoint
             for cid, checkpoint in checkpoints
-            if checkpoint[1] in horizon.heeded or not horizon.includes(checkpoint[1])
+            if checkpoint[1] in horizon.applied_checkpoints or not horizon.includes(checkpoint[1])
         }
-        self._parts.forget(horizon.covers, (op for _, op in self.known.values()))
+        self._parts.prune(horizon.covers, (op for _, op in self.by_event.values()))
 
-    def is_right(self, header: Header, op: Checkpoint, authority: Authority) -> bool:
+    def is_valid(self, header: Header, op: Checkpoint, authority: Authority) -> bool:
         """Return whether an admin wrote the checkpoint and its fingerprint of permanent events matches ours."""
-        return authority.allows(header, "admin") and op.lasting == self._clock.sum_of_lasting(op.cut)
+        return authority.had_role(
+            header, "admin"
+        ) and op.permanent_fingerprint == self._clock.compute_permanent_fingerprint(op.horizon)
 
-    def heeded(self) -> tuple[Cid, ...]:
+    def get_applied(self) -> tuple[Cid, ...]:
         """Return the events of the applied checkpoints, each preceded by the parts of its horizon.
 
         Equal checkpoints by different authors are all included.
         """
-        return self._with_parts(cid for cid, (_, op) in self.known.items() if op in self._clock.cut.heeded)
+        return self._include_parts(
+            cid for cid, (_, op) in self.by_event.items() if op in self._clock.horizon.applied_checkpoints
+        )
 
-    def vouchers(self, limit: int, authority: Authority) -> tuple[Cid, ...]:
+    def get_effective(self, limit: int, authority: Authority) -> tuple[Cid, ...]:
         """Return the events of the last `limit` applied checkpoints that are still effective.
 
         A checkpoint stops being effective if its author turns out not to have been an admin.
         """
-        applied = {cid: self.known[cid] for cid in self.heeded() if cid in self.known}
-        valid = [cid for cid, (header, op) in applied.items() if self.is_right(header, op, authority)]
-        return self._with_parts(valid[-limit:])
+        applied = {cid: self.by_event[cid] for cid in self.get_applied() if cid in self.by_event}
+        valid = [cid for cid, (header, op) in applied.items() if self.is_valid(header, op, authority)]
+        return self._include_parts(valid[-limit:])
 
-    def events(self) -> frozenset[Cid]:
+    def get_events(self) -> frozenset[Cid]:
         """Return the events that contain the known checkpoints and their parts."""
-        return frozenset(self._with_parts(self.known))
+        return frozenset(self._include_parts(self.by_event))
 
-    def _with_parts(self, checkpoints: Iterable[Cid]) -> tuple[Cid, ...]:
-        event_groups = ((*self._parts.events(self.known[cid][1]), cid) for cid in checkpoints)
+    def _include_parts(self, checkpoints: Iterable[Cid]) -> tuple[Cid, ...]:
+        event_groups = ((*self._parts.get_part_events(self.by_event[cid][1]), cid) for cid in checkpoints)
         return tuple(dict.fromkeys(cid for cids in event_groups for cid in cids))

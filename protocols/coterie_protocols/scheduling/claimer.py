@@ -9,9 +9,9 @@ from coterie_protocols.clock.ops import Claim, RunId, Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId
-from coterie_protocols.presence.announcer import Offered
-from coterie_protocols.priority_queue import aged_priority
-from coterie_protocols.scheduling.approval import check_decision, decision
+from coterie_protocols.presence.announcer import WorkerTags
+from coterie_protocols.priority_queue import compute_aged_priority
+from coterie_protocols.scheduling.approval import check_decision, format_decision
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.held_claims import HeldClaims
 from coterie_protocols.scheduling.leases import Leases
@@ -19,12 +19,18 @@ from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.scheduling.task import TaskView
-from coterie_protocols.scheduling.task_results import KnownResults
-from coterie_protocols.scheduling.workers import Tags, Workers, is_for_workers, shown, tags_of
+from coterie_protocols.scheduling.task_results import PredeterminedResults
+from coterie_protocols.scheduling.workers import (
+    Tags,
+    WorkerTaskQueues,
+    get_worker_tags,
+    is_for_workers,
+    select_announced_tags,
+)
 from coterie_protocols.stimuli import ApprovalDecided
-from coterie_protocols.sync.messages import REACHED_SHOWN_MAX, RUNNING, MemberUsage
+from coterie_protocols.sync.messages import ANNOUNCED_QUOTAS_MAX, RUNNING, MemberUsage
 
-JUDGED_S_MAX: Final = 15.0
+REVOKED_JOIN_DELAY_S: Final = 15.0
 """How long admins have to validate the work of a peer admitted by a revoked invitation before it is executed again."""
 
 
@@ -35,104 +41,111 @@ class Claimer:
     candidates: Candidates
     held: HeldClaims
     leases: Leases
-    results: KnownResults
+    results: PredeterminedResults
     member_limits: MemberLimits
     open_tasks: OpenTasks
-    workers: Workers
+    workers: WorkerTaskQueues
     stopping: bool = False
-    unfit: dict[RunId, str] = field(default_factory=dict[RunId, str])
+    ineligible: dict[RunId, str] = field(default_factory=dict[RunId, str])
     """The runs that this peer cannot execute, each with the reason."""
-    claimed_here: dict[TaskKey, set[int]] = field(default_factory=dict[TaskKey, set[int]])
+    local_attempts: dict[TaskKey, set[int]] = field(default_factory=dict[TaskKey, set[int]])
     """The attempts of unfinished tasks that this peer has claimed since it started."""
 
     def open(self, key: TaskKey, run: Run, view: TaskView, now: float) -> None:
         """Open the next attempt of a task, with a backoff if earlier attempts failed."""
-        task_state = view.standing
+        task_state = view.state
         supersedes = task_state.claim.cid if task_state.claim else None
         existing = self.open_tasks.get(key)
-        has_result = self.results.of(key) is not None
-        delay = 0.0 if has_result else self.candidates.settings.retry_delay(task_state.attempt, task_state.failures)
-        if not self.candidates.state.authority.latecomers.isdisjoint(claim.author for claim in run.claims(key[1])):
-            delay = max(delay, JUDGED_S_MAX)
+        has_result = self.results.get(key) is not None
+        delay = (
+            0.0 if has_result else self.candidates.settings.compute_retry_delay(task_state.attempt, task_state.failures)
+        )
+        if not self.candidates.state.authority.revoked_joins.isdisjoint(
+            claim.author for claim in run.get_claims(key[1])
+        ):
+            delay = max(delay, REVOKED_JOIN_DELAY_S)
         is_new = existing is None or (existing.attempt, existing.supersedes) != (task_state.attempt, supersedes)
         if is_new or (existing is not None and existing.opens_at > now + delay):
             self.open_at(now + delay, key, run, task_state.attempt, supersedes)
 
     def open_at(self, opens_at: float, key: TaskKey, run: Run, attempt: int, supersedes: Cid | None) -> None:
         """Open an attempt that may be claimed from `opens_at` on."""
-        if run.submission is None or self._lacks_run_before(run.submission.op):
+        if run.submission is None or self._lacks_original_run(run.submission.op):
             return
         is_finished = (
-            run.view(key[1], self.candidates.state.authority).status is not None or self.results.of(key) is not None
+            run.get_view(key[1], self.candidates.state.authority).status is not None
+            or self.results.get(key) is not None
         )
         open_task = OpenTask(
             key=key,
-            member=self.candidates.account(run),
+            member=self.candidates.get_quota_owner(run),
             attempt=attempt,
             supersedes=supersedes,
             opens_at=opens_at,
             priority=run.submission.op.priority,
             lamport=run.submission.header.lamport,
-            combined=run.combined(key[1], attempt),
+            combined=run.compute_ranking_hash(key[1], attempt),
             # Any peer can record a predetermined result.
             labels=frozenset() if is_finished else frozenset(label.lower() for label in run.specs[key[1]].labels),
-            careful=run.submission.op.care != "normal",
-            facts=None if is_finished else self.candidates.facts_of(run, run.specs[key[1]]),
-            tags=None if is_finished else tags_of(run.submission.op),
+            careful=run.submission.op.guarantee != "normal",
+            facts=None if is_finished else self.candidates.get_task_facts(run, run.specs[key[1]]),
+            tags=None if is_finished else get_worker_tags(run.submission.op),
         )
         if open_task.tags is not None:
-            open_task.counts = False  # queued for a worker, so exempt from this machine's queue limit
+            open_task.counts_toward_limit = False  # queued for a worker, so exempt from this machine's queue limit
             self.workers.add(open_task)
             return
-        open_task.counts = run.id not in self.unfit and self.candidates.serves(open_task)
+        open_task.counts_toward_limit = run.id not in self.ineligible and self.candidates.can_execute(open_task)
         self.open_tasks.add(open_task)
 
-    def _lacks_run_before(self, op: Submit) -> bool:
+    def _lacks_original_run(self, op: Submit) -> bool:
         """Return whether this is a rerun whose original run has not arrived yet, so that its reused results are
         unknown.
         """
         state = self.candidates.state
-        return state.is_excerpt and op.rerun is not None and state.run(op.rerun.run) is None
+        return state.is_partial and op.rerun is not None and state.run(op.rerun.run) is None
 
-    def priority_now(self, key: TaskKey, now: float) -> float | None:
+    def get_current_priority(self, key: TaskKey, now: float) -> float | None:
         """Return the priority of an open task after aging, or None if the task is not open."""
         open_task = self.open_tasks.get(key) or self.workers.get(key)
-        return None if open_task is None else aged_priority(open_task.priority, now - open_task.opens_at)
+        return None if open_task is None else compute_aged_priority(open_task.priority, now - open_task.opens_at)
 
     def close(self, key: TaskKey) -> None:
         """Remove a task that may no longer be claimed."""
         self.open_tasks.remove(key)
         self.workers.remove(key)
 
-    def forget(self, key: TaskKey, run: Run) -> None:
+    def drop_task(self, key: TaskKey, run: Run) -> None:
         """Drop the local state of a finished task and, once the run is over, that of its run."""
-        self.claimed_here.pop(key, None)
-        if run.id in self.unfit and run.is_over(self.candidates.state.authority):
-            del self.unfit[run.id]
+        self.local_attempts.pop(key, None)
+        if run.id in self.ineligible and run.is_over(self.candidates.state.authority):
+            del self.ineligible[run.id]
 
-    def bar(self, run: RunId, reason: str) -> None:
+    def mark_ineligible(self, run: RunId, reason: str) -> None:
         """Leave all tasks of a run to other peers."""
-        self.unfit[run] = reason
+        self.ineligible[run] = reason
         for open_task in [open_task for open_task in self.open_tasks if open_task.key[0] == run]:
-            self.open_tasks.add(replace(open_task, counts=False))  # back to the waiting state, now indefinitely
+            self.open_tasks.add(
+                replace(open_task, counts_toward_limit=False)
+            )  # back to the waiting state, now indefinitely
 
     def claim_due(self, now: float) -> list[Claim]:
         """Claim the tasks that are due, as long as there are free slots or idle workers."""
         return [*self._claim_jobs(now), *self._claim_for_workers(now)]
 
     def _claim_jobs(self, now: float) -> list[Claim]:
-        free = self.free_here()
+        free = self.count_local_free_slots()
         if free <= 0 or not len(self.open_tasks) or not self._may_claim():
             return []
         claims: list[Claim] = []
         self.open_tasks.admit(now)
-        delays, running = self._waits(self.open_tasks), self.running()
-        is_isolated = self.candidates.alone()
+        delays, running = self._compute_delays(self.open_tasks), self.count_running()
+        is_isolated = self.candidates.is_isolated()
         while len(claims) < free:
             open_task = self.open_tasks.pop_due(now, delays, running)
             if open_task is None:
                 break
-            if is_isolated and self.candidates.needs_company(open_task.careful):
+            if is_isolated and self.candidates.requires_connectivity(open_task.careful):
                 self.open_tasks.add(open_task)
             else:
                 claims.append(self._claim(open_task))
@@ -141,36 +154,39 @@ class Claimer:
 
     def _claim_for_workers(self, now: float) -> Iterator[Claim]:
         self.workers.chosen.clear()  # earlier claims are in `held` by now, unless they were lost
-        self.workers.here.remember({held.worker for held in self.held.values()}, now)
-        free = self.free_workers()
+        self.workers.local.refresh({held.worker for held in self.held.values()}, now)
+        free = self.get_free_workers()
         if not free or not len(self.workers):
             return
-        self.workers.rank_among(self.candidates.rivals)
-        delays, running = self._waits(*self.workers.fitting(free.values())), self.running(for_workers=True)
-        is_isolated = self.candidates.alone()
+        self.workers.update_competitors(self.candidates.find_competitors)
+        delays, running = (
+            self._compute_delays(*self.workers.find_queues(free.values())),
+            self.count_running(for_workers=True),
+        )
+        is_isolated = self.candidates.is_isolated()
         for worker in free:
             open_task = self.workers.pop_due(worker, now, delays, running)
             if open_task is None:
                 continue
-            if is_isolated and self.candidates.needs_company(open_task.careful):
+            if is_isolated and self.candidates.requires_connectivity(open_task.careful):
                 self.workers.add(open_task)
             else:
                 running[open_task.member] += 1
                 yield self._claim(open_task)
 
-    def free_workers(self) -> Mapping[int, Tags]:
+    def get_free_workers(self) -> Mapping[int, Tags]:
         """Return the waiting local workers that have not been assigned a task."""
-        if not self.workers.here.waiting or self.candidates.paused or not self._may_claim():
+        if not self.workers.local.waiting or self.candidates.paused or not self._may_claim():
             return {}
         assigned = {held.worker for held in self.held.values()}
-        return {worker: tags for worker, tags in self.workers.here.waiting.items() if worker not in assigned}
+        return {worker: tags for worker, tags in self.workers.local.waiting.items() if worker not in assigned}
 
-    def offered_workers(self) -> Offered:
+    def get_announced_workers(self) -> WorkerTags:
         """Return the tags of the idle and the busy local workers, for an announcement."""
-        free = set(self.free_workers().values())
-        return shown(free, self.workers.here.kinds.keys() - free)
+        free = set(self.get_free_workers().values())
+        return select_announced_tags(free, self.workers.local.kinds.keys() - free)
 
-    def claim_at_once(self, key: TaskKey) -> Claim | None:
+    def claim_immediately(self, key: TaskKey) -> Claim | None:
         """Claim a task regardless of its labels and of free slots."""
         open_task = self.open_tasks.get(key)
         if open_task is None or not self._may_claim():
@@ -182,45 +198,45 @@ class Claimer:
         """Claim a gate to record the user's decision. Raise UserError if that is not possible."""
         me, state = self.candidates.me, self.candidates.state
         check_decision(state.run(request.run), request.task, me, state.authority)
-        claim = self.claim_at_once((request.run, request.task))
+        claim = self.claim_immediately((request.run, request.task))
         if claim is None:
             hint = f"check the run's status and try again in a moment: coterie workflow status {request.run}"
             raise TryLater(f"{request.task} is not currently waiting for approval", hint)
         if not request.reject:
-            self.held.approvals[request.run, request.task, claim.attempt] = decision(request)
+            self.held.approvals[request.run, request.task, claim.attempt] = format_decision(request)
         return claim
 
     def _may_claim(self) -> bool:
-        return not self.stopping and self.candidates.state.authority.may(self.candidates.me, "work")
+        return not self.stopping and self.candidates.state.authority.has_role(self.candidates.me, "work")
 
     def _claim(self, open_task: OpenTask) -> Claim:
         id, task = open_task.key
-        self.claimed_here.setdefault(open_task.key, set()).add(open_task.attempt)
+        self.local_attempts.setdefault(open_task.key, set()).add(open_task.attempt)
         run = self.candidates.state.run(id)
         assert run is not None, "an open task belongs to a known run"
-        consumed = run.consumed(run.specs[task], self.candidates.state.authority)
+        consumed = run.get_consumed(run.specs[task], self.candidates.state.authority)
         return Claim(id, task, open_task.attempt, open_task.supersedes, consumed)
 
-    def _waits(self, *queues: OpenTasks) -> Mapping[TaskKey, float | None]:
+    def _compute_delays(self, *queues: OpenTasks) -> Mapping[TaskKey, float | None]:
         """Return the claim delay in seconds for each waiting task, or None for tasks that must not run here."""
-        free, is_isolated = self.free_slots(), self.candidates.alone()
+        free, is_isolated = self.count_free_slots(), self.candidates.is_isolated()
         delays: dict[TaskKey, float | None] = {}
         for open_task in (task for queue in queues for task in queue.waiting):
-            is_blocked = open_task.key[0] in self.unfit or (
-                is_isolated and self.candidates.needs_company(open_task.careful)
+            is_blocked = open_task.key[0] in self.ineligible or (
+                is_isolated and self.candidates.requires_connectivity(open_task.careful)
             )
-            delays[open_task.key] = None if is_blocked else self.candidates.wait(open_task, free)
+            delays[open_task.key] = None if is_blocked else self.candidates.compute_claim_delay(open_task, free)
         return delays
 
-    def free_here(self) -> int:
+    def count_local_free_slots(self) -> int:
         """Return the number of additional jobs that this peer would accept now."""
-        return max(0, self.candidates.slots_of(self.candidates.me) - self.held.jobs())
+        return max(0, self.candidates.get_slots(self.candidates.me) - self.held.count_jobs())
 
-    def free_slots(self) -> dict[PeerId, int]:
+    def count_free_slots(self) -> dict[PeerId, int]:
         """Return each member's declared slots minus its active claims."""
-        free = {peer: self.candidates.slots_of(peer) for peer in self.candidates.state.members}
-        free[self.candidates.me] = self.free_here()
-        for lease in self.leases.live():
+        free = {peer: self.candidates.get_slots(peer) for peer in self.candidates.state.members}
+        free[self.candidates.me] = self.count_local_free_slots()
+        for lease in self.leases.get_active():
             if lease.claim.author in free and not self._is_for_worker(lease.claim.op.run):
                 free[lease.claim.author] -= 1
         return free
@@ -229,39 +245,45 @@ class Claimer:
         run = self.candidates.state.run(id)
         return run is not None and is_for_workers(run)
 
-    def running(self, *, for_workers: bool = False) -> Counter[PeerId]:
+    def count_running(self, *, for_workers: bool = False) -> Counter[PeerId]:
         """Count the jobs that this peer holds for each member or, with `for_workers`, the worker tasks."""
         held = (claim for claim in self.held.values() if (claim.worker is not None) == for_workers)
         runs = (self.candidates.state.run(claim.key[0]) for claim in held)
-        return Counter(self.candidates.account(run) for run in runs if run is not None)
+        return Counter(self.candidates.get_quota_owner(run) for run in runs if run is not None)
 
-    def reached(self) -> tuple[MemberUsage, ...]:
+    def get_local_reached_limits(self) -> tuple[MemberUsage, ...]:
         """Return the limits that members have reached on this machine, truncated to fit into an announcement."""
         running_max = self.member_limits.running_max
         running = [
             MemberUsage(member, RUNNING, count, running_max)
-            for member, count in self.running().items()
+            for member, count in self.count_running().items()
             if running_max is not None and count >= running_max and member != self.candidates.me
         ]
-        return (*self.member_limits.full.values(), *running, *self.open_tasks.reached())[:REACHED_SHOWN_MAX]
+        return (*self.member_limits.over_disk_quota.values(), *running, *self.open_tasks.get_reached_limits())[
+            :ANNOUNCED_QUOTAS_MAX
+        ]
 
-    def limits_at(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
+    def get_reached_limits(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
         """Return the limits, out of `limits`, that `member` has reached on the machine `peer`, which may be this
         one.
         """
         if peer != self.candidates.me:
-            return self.candidates.limits_at(peer, member, *limits)
-        return tuple(usage for usage in self.reached() if usage.member == member and usage.limit in limits)
+            return self.candidates.get_reached_limits(peer, member, *limits)
+        return tuple(
+            usage for usage in self.get_local_reached_limits() if usage.member == member and usage.limit in limits
+        )
 
-    def next_due(self) -> float:
+    def get_next_due(self) -> float:
         """Return the time at which the next task may be claimed, or infinity if there is none."""
         due = float("inf")
         if (
-            self.held.jobs() < self.candidates.slots_of(self.candidates.me)
+            self.held.count_jobs() < self.candidates.get_slots(self.candidates.me)
             and len(self.open_tasks)
             and self._may_claim()
         ):
-            due = self.open_tasks.next_due(self._waits(self.open_tasks), self.running())
-        queues = self.workers.fitting(self.free_workers().values())
-        delays, running = (self._waits(*queues), self.running(for_workers=True)) if queues else ({}, Counter())
-        return min((due, *(queue.next_due(delays, running) for queue in queues)))
+            due = self.open_tasks.get_next_due(self._compute_delays(self.open_tasks), self.count_running())
+        queues = self.workers.find_queues(self.get_free_workers().values())
+        delays, running = (
+            (self._compute_delays(*queues), self.count_running(for_workers=True)) if queues else ({}, Counter())
+        )
+        return min((due, *(queue.get_next_due(delays, running) for queue in queues)))

@@ -36,16 +36,16 @@ _FIELDS: Final[tuple[tuple[int, int, tuple[str, ...]], ...]] = (
 )
 """The minimum, the maximum and the value names of each field."""
 _DIGITS_MAX: Final = 9
-_SHIFT: Final = timedelta(hours=3)
+_DST_MARGIN: Final = timedelta(hours=3)
 """More than the largest backward transition of any time zone."""
 
 
-def schedule_problem(cron: str, zone: str = UTC_ZONE) -> str | None:
+def check_schedule(cron: str, zone: str = UTC_ZONE) -> str | None:
     """Return the error in an `on.schedule` entry, or None. An invalid expression gets GitHub's message."""
     if not _is_valid(cron):
         return FORMAT_PROBLEM
     try:
-        _zone(zone)
+        _load_zone(zone)
     except (ValueError, OSError, LookupError):  # raised by zoneinfo for unknown names and for directories
         return ZONE_PROBLEM.format(zone)
     return None
@@ -60,15 +60,17 @@ def is_too_frequent(cron: str) -> bool:
     return min(gaps) < GITHUB_MINUTES_MIN
 
 
-def next_time(cron: str, zone: str, after_ms: int) -> int | None:
+def find_next_time(cron: str, zone: str, after_ms: int) -> int | None:
     """Return the first time after `after_ms` at which a valid schedule is due, or None. Times are Unix milliseconds."""
-    return next((time_ms for time_ms in _moments(cron, zone, after_ms, reverse=False) if time_ms > after_ms), None)
+    return next(
+        (time_ms for time_ms in _iterate_times(cron, zone, after_ms, reverse=False) if time_ms > after_ms), None
+    )
 
 
-def last_times(cron: str, zone: str, after_ms: int, until_ms: int, times_max: int) -> tuple[int, ...]:
+def find_last_times(cron: str, zone: str, after_ms: int, until_ms: int, times_max: int) -> tuple[int, ...]:
     """Return the latest `times_max` times in (`after_ms`, `until_ms`] at which a valid schedule was due, ascending."""
     times: dict[int, None] = {}
-    for time_ms in takewhile(lambda time_ms: time_ms > after_ms, _moments(cron, zone, until_ms, reverse=True)):
+    for time_ms in takewhile(lambda time_ms: time_ms > after_ms, _iterate_times(cron, zone, until_ms, reverse=True)):
         if time_ms <= until_ms:
             times[time_ms] = None
             if len(times) == times_max:
@@ -76,10 +78,10 @@ def last_times(cron: str, zone: str, after_ms: int, until_ms: int, times_max: in
     return tuple(sorted(times))
 
 
-def _moments(cron: str, zone: str, from_ms: int, *, reverse: bool) -> Iterator[int]:
+def _iterate_times(cron: str, zone: str, from_ms: int, *, reverse: bool) -> Iterator[int]:
     """Yield the scheduled times forward or backward from `from_ms`. The first few may be on the wrong side of it."""
-    expression, tz = _plain(cron), _zone(zone)
-    if not _ever(expression):
+    expression, tz = _normalize(cron), _load_zone(zone)
+    if not _is_satisfiable(expression):
         return
     start = datetime.fromtimestamp(from_ms / 1000, tz)
     if expression.split(" ")[1].startswith("*"):
@@ -88,22 +90,22 @@ def _moments(cron: str, zone: str, from_ms: int, *, reverse: bool) -> Iterator[i
         return
     # A fixed hour refers to local time. Iterate over naive local times, so that each occurs exactly once, and only then
     # convert them to UTC.
-    local_start = start.replace(tzinfo=None) + (_SHIFT if reverse else -_SHIFT)
-    yield from (_moment_of(local_time, tz) for local_time in CronSim(expression, local_start, reverse=reverse))
+    local_start = start.replace(tzinfo=None) + (_DST_MARGIN if reverse else -_DST_MARGIN)
+    yield from (_resolve_local_time(local_time, tz) for local_time in CronSim(expression, local_start, reverse=reverse))
 
 
-def _moment_of(local_time: datetime, tz: ZoneInfo) -> int:
+def _resolve_local_time(local_time: datetime, tz: ZoneInfo) -> int:
     """Return the first occurrence of a local time in Unix milliseconds, or the transition if that time is skipped."""
     moment = local_time.replace(tzinfo=tz).astimezone(UTC)
     round_trip = moment.astimezone(tz).replace(tzinfo=None)
     if round_trip != local_time:  # skipped: `moment` is as far past the transition as the time is into the gap
         before = local_time.replace(tzinfo=tz, fold=0).utcoffset() or timedelta()
         after = local_time.replace(tzinfo=tz, fold=1).utcoffset() or timedelta()
-        moment = _jump(moment - abs(after - before), moment, tz)
+        moment = _find_transition(moment - abs(after - before), moment, tz)
     return int(moment.timestamp()) * 1000
 
 
-def _jump(before: datetime, after: datetime, tz: ZoneInfo) -> datetime:
+def _find_transition(before: datetime, after: datetime, tz: ZoneInfo) -> datetime:
     """Find the first second that has the UTC offset of `after`, by binary search. Both arguments are in UTC."""
     offset = after.astimezone(tz).utcoffset()
     while after - before > timedelta(seconds=1):
@@ -116,7 +118,7 @@ def _jump(before: datetime, after: datetime, tz: ZoneInfo) -> datetime:
 
 
 @lru_cache(maxsize=1024)
-def _ever(expression: str) -> bool:
+def _is_satisfiable(expression: str) -> bool:
     """Return False for an expression that never matches, such as February 30."""
     try:
         return next(CronSim(expression, datetime(2000, 1, 1, tzinfo=UTC)), None) is not None
@@ -125,14 +127,14 @@ def _ever(expression: str) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def _plain(cron: str) -> str:
+def _normalize(cron: str) -> str:
     """Rewrite an expression for cronsim, whose weekdays are 0-7, so that `1/3` does not wrap around to Sunday."""
     *fields, days = re.split(" +", cron)
     return " ".join([*fields, re.sub(r"(?<![-\w])(\w+)/", r"\1-6/", days)])
 
 
 @lru_cache(maxsize=64)
-def _zone(name: str) -> ZoneInfo:
+def _load_zone(name: str) -> ZoneInfo:
     return ZoneInfo(name or UTC_ZONE)
 
 
@@ -140,24 +142,27 @@ def _zone(name: str) -> ZoneInfo:
 def _is_valid(cron: str) -> bool:
     fields = re.split(" +", cron)
     return len(fields) == len(_FIELDS) and all(
-        _fits(item, *bounds) for field, bounds in zip(fields, _FIELDS, strict=True) for item in field.split(",")
+        _is_valid_item(item, *bounds)
+        for field, bounds in zip(fields, _FIELDS, strict=True)
+        for item in field.split(",")
     )
 
 
-def _fits(item: str, minimum: int, maximum: int, names: tuple[str, ...]) -> bool:
+def _is_valid_item(item: str, minimum: int, maximum: int, names: tuple[str, ...]) -> bool:
     """Return whether the item is `*`, a value or a range, optionally followed by `/` and a step."""
     first, slash, step = item.partition("/")
-    if slash and (_number(step) or 0) not in range(max(minimum, 1), maximum + 1):
+    if slash and (_parse_number(step) or 0) not in range(max(minimum, 1), maximum + 1):
         return False
     if first == "*":
         return True
     start, dash, end = first.partition("-")
     values = [
-        names.index(bound.upper()) + minimum if bound.upper() in names else _number(bound) for bound in (start, end)
+        names.index(bound.upper()) + minimum if bound.upper() in names else _parse_number(bound)
+        for bound in (start, end)
     ]
     low, high = values[0], values[1] if dash else values[0]
     return low is not None and high is not None and minimum <= low <= high <= maximum
 
 
-def _number(text: str) -> int | None:
+def _parse_number(text: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX else None

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
-from coterie_protocols.encoding import Cid, event_cid, event_digest
-from coterie_protocols.scheduling.run_summary import Outcome
+from coterie_protocols.encoding import Cid, event_cid_from_digest, get_event_digest
+from coterie_protocols.scheduling.run_summary import RunOutcome
 
 DIGEST_BYTES: Final = 32
 
@@ -21,18 +21,18 @@ class DroppableRecords(ABC):
         """`reload` must apply all events of the run again. It is called on the first access to an evicted attribute."""
         self.is_loaded = True
         """Whether the records are in memory."""
-        self._read = reload
+        self._reload = reload
         self._stored = b""
         self._digest: bytes | None = None
-        self._outcome: Outcome | None = None
-        self._begin()
+        self._outcome: RunOutcome | None = None
+        self._init_records()
 
     @abstractmethod
-    def _begin(self) -> None:
+    def _init_records(self) -> None:
         """Initialize the records as empty."""
 
     @abstractmethod
-    def _events(self) -> list[Cid]:
+    def _list_events(self) -> list[Cid]:
         """Return the events that the records were built from, parents first."""
 
     if not TYPE_CHECKING:  # with `__getattr__`, a type checker would accept any attribute name
@@ -47,28 +47,28 @@ class DroppableRecords(ABC):
         """Reload the records if they are not in memory."""
         if not self.is_loaded:
             cached = self._digest, self._outcome
-            self._begin()
+            self._init_records()
             self.is_loaded = True
-            self._read(self)
+            self._reload(self)
             self._digest, self._outcome = cached
 
     def _drop_records(self) -> None:
-        self._stored = b"".join(map(event_digest, self._events()))
+        self._stored = b"".join(map(get_event_digest, self._list_events()))
         self.is_loaded = False
-        for name in self._names_of_records():
+        for name in self._get_record_names():
             delattr(self, name)
 
     @classmethod
     @cache
-    def _names_of_records(cls) -> frozenset[str]:
+    def _get_record_names(cls) -> frozenset[str]:
         """Return the names of the attributes that `_init_records` sets, which are absent after eviction."""
         blank = cls.__new__(cls)
-        blank._begin()
+        blank._init_records()
         return frozenset(vars(blank))
 
-    def stored_events(self) -> list[Cid]:
+    def get_stored_events(self) -> list[Cid]:
         """Return the events of a run whose records were evicted, parents first."""
         return [
-            event_cid(self._stored[offset : offset + DIGEST_BYTES])
+            event_cid_from_digest(self._stored[offset : offset + DIGEST_BYTES])
             for offset in range(0, len(self._stored), DIGEST_BYTES)
         ]

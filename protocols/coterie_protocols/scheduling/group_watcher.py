@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from coterie_protocols.clock.ops import Cancel, RunId
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.scheduling.groups import Overruled
+from coterie_protocols.scheduling.groups import Preemption
 from coterie_protocols.scheduling.run import Run, may_cancel
 from coterie_protocols.scheduling.state import State
 
@@ -20,33 +20,35 @@ class GroupWatcher:
     presence: Presence
     _holders: dict[str, tuple[RunId, str] | None] = field(default_factory=dict[str, tuple[RunId, str] | None])
 
-    def moved(self, names: Iterable[str]) -> list[Run]:
+    def find_affected_runs(self, names: Iterable[str]) -> list[Run]:
         """Return the runs in the named groups whose holder has changed since the last call."""
         runs: dict[RunId, Run] = {}
         for name in names:
-            holder = self.state.groups.holder(name, self.state.authority)
+            holder = self.state.groups.get_holder(name, self.state.authority)
             key = None if holder is None else holder.key
             if self._holders.get(name) != key:
-                runs |= {run.id: run for run in self.state.groups.fellows(name)}
+                runs |= {run.id: run for run in self.state.groups.get_runs(name)}
             if key is None:
                 self._holders.pop(name, None)
             else:
                 self._holders[name] = key
         return list(runs.values())
 
-    def give_way(self, names: Iterable[str]) -> list[Cancel]:
+    def build_cancels(self, names: Iterable[str]) -> list[Cancel]:
         """Return the cancels of preempted runs and tasks that this peer is responsible for writing."""
         preemptions = [
-            preemption for name in names for preemption in self.state.groups.overruled(name, self.state.authority)
+            preemption
+            for name in names
+            for preemption in self.state.groups.find_preemptions(name, self.state.authority)
         ]
-        return [preemption.cancel for preemption in preemptions if self._speaker(preemption) == self.me]
+        return [preemption.cancel for preemption in preemptions if self._choose_author(preemption) == self.me]
 
-    def _speaker(self, preemption: Overruled) -> PeerId:
+    def _choose_author(self, preemption: Preemption) -> PeerId:
         """Choose who writes the cancel: the newer run's submitter or, if offline, the member with the least peer id."""
         submission, authority = preemption.by.run.submission, self.state.authority
         assert submission is not None, "only submitted runs have a group"
         submitter = submission.header.author
-        if submitter == self.me or self.presence.alive(submitter):
+        if submitter == self.me or self.presence.is_alive(submitter):
             return submitter
-        online = [peer for peer in authority.members if peer == self.me or self.presence.alive(peer)]
+        online = [peer for peer in authority.members if peer == self.me or self.presence.is_alive(peer)]
         return min((peer for peer in online if may_cancel(peer, preemption.cancel.task, authority)), default=submitter)

@@ -4,15 +4,15 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Op, Release
-from coterie_protocols.effects import Effect, StartTask, Stop, StopTask
+from coterie_protocols.effects import Effect, StartTask, StopCause, StopTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.scheduling.approval import approval_of, gate_of
+from coterie_protocols.scheduling.approval import get_approval, get_gate
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.open_tasks import TaskKey
-from coterie_protocols.scheduling.reruns import attempt_of
+from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord
-from coterie_protocols.scheduling.task_results import KnownResults, give_back, record
+from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.stimuli import TaskEnded, TaskResult
 
@@ -25,19 +25,19 @@ class HeldClaim:
     claim: ClaimRecord
     start_at: float | None
     lease_until: float
-    stop: Stop | None = None
+    stop: StopCause | None = None
     reason: str = ""
     worker: int | None = None
     """The worker that the task is assigned to. None for a job, which occupies a slot instead."""
 
-    def release(self) -> Release:
+    def build_release(self) -> Release:
         return Release(self.key[0], self.key[1], self.claim.op.attempt, self.claim.cid, self.reason)
 
 
 class HeldClaims(Mapping[Cid, HeldClaim]):
     """The claims that this peer holds, by event CID. Times are monotonic seconds."""
 
-    def __init__(self, candidates: Candidates, results: KnownResults) -> None:
+    def __init__(self, candidates: Candidates, results: PredeterminedResults) -> None:
         self._candidates = candidates
         self._settings = candidates.settings
         self._state = candidates.state
@@ -55,32 +55,32 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def __len__(self) -> int:
         return len(self._held)
 
-    def jobs(self) -> int:
+    def count_jobs(self) -> int:
         """Return the number of occupied slots."""
         return sum(held.worker is None for held in self._held.values())
 
     def hold(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, worker: int | None = None) -> None:
         """Start holding a claim. Its task starts once competing claims have had time to arrive."""
         settings, state = self._settings, self._state
-        is_careful = run.submission is not None and run.submission.op.care != "normal"
+        is_careful = run.submission is not None and run.submission.op.guarantee != "normal"
         stable = now - self._candidates.presence.changed_at >= settings.stable_after_s
         has_competitors = any(
-            state.authority.may(peer, "work") for peer in state.members if peer != self._candidates.me
+            state.authority.has_role(peer, "work") for peer in state.members if peer != self._candidates.me
         )
         settled = stable or not has_competitors
         delay = settings.careful_settle_s if is_careful else 0.0 if settled else settings.settle_s
-        if has_competitors and self._takes_group(run, key[1], claim):
+        if has_competitors and self._acquires_group(run, key[1], claim):
             delay = max(delay, settings.group_settle_s)
         self._held[claim.cid] = HeldClaim(key, claim, now + delay, now + settings.lease_s, worker=worker)
 
-    def _takes_group(self, run: Run, task: str, claim: ClaimRecord) -> bool:
+    def _acquires_group(self, run: Run, task: str, claim: ClaimRecord) -> bool:
         """Return whether this claim acquires a concurrency group."""
         if run.submission is None or not run.groups:
             return False
-        is_first_claim = run.began(self._state.authority) == (claim.header.lamport, claim.cid)
+        is_first_claim = run.get_first_claim(self._state.authority) == (claim.header.lamport, claim.cid)
         return run.specs[task].group is not None or (run.submission.op.group is not None and is_first_claim)
 
-    def stop(self, cid: Cid, stop: Stop, reason: str, effects: list[Effect]) -> None:
+    def stop(self, cid: Cid, stop: StopCause, reason: str, effects: list[Effect]) -> None:
         """Mark a claim as stopped, and stop its task if it has started."""
         held = self._held[cid]
         held.stop, held.reason = stop, reason
@@ -92,32 +92,32 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         ops: list[Op] = []
         for cid, held in list(self._held.items()):
             if held.start_at is not None and held.start_at <= now and held.stop is None:
-                result = self._results.of(held.key)
+                result = self._results.get(held.key)
                 if result is not None:
                     del self._held[cid]
-                    ops += record(held.claim, result)
+                    ops += build_result_ops(held.claim, result)
                 elif held.worker is None and self._is_for_worker(held):
                     del self._held[cid]
                     held.reason = "no worker is waiting on this machine anymore"
-                    ops.append(held.release())
+                    ops.append(held.build_release())
                 else:
                     held.start_at = None
                     if held.worker is not None:
-                        self._candidates.workers.begin(held.worker)
-                    effects.append(self._start(cid, held))
+                        self._candidates.workers.mark_working(held.worker)
+                    effects.append(self._build_start_effect(cid, held))
         return ops
 
     def _is_for_worker(self, held: HeldClaim) -> bool:
         run = self._state.run(held.key[0])
         return run is not None and is_for_workers(run)
 
-    def _start(self, cid: Cid, held: HeldClaim) -> StartTask:
+    def _build_start_effect(self, cid: Cid, held: HeldClaim) -> StartTask:
         id, task = held.key
         run, authority = self._state.run(id), self._state.authority
         assert run is not None, "a held claim belongs to a known run"
         assert run.submission is not None, "a known run has a submission"
         op, spec = run.submission.op, run.specs[task]
-        approval = approval_of(run, task, authority)
+        approval = get_approval(run, task, authority)
         return StartTask(
             run=id,
             task=task,
@@ -131,13 +131,13 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             plan=op.plan,
             source=op.source,
             inputs=op.inputs,
-            needs=run.need_results(spec, authority),
-            ancestors=run.ancestor_results(spec, authority),
-            run_attempt=attempt_of(run),
-            account=self._candidates.account(run),
+            needs=run.get_need_results(spec, authority),
+            ancestors=run.get_ancestor_results(spec, authority),
+            run_attempt=get_run_attempt(run),
+            account=self._candidates.get_quota_owner(run),
             approved=() if approval is None else approval[0].environments,
-            gate=gate_of(spec) is not None,
-            owners=self._state.owners(run),
+            gate=get_gate(spec) is not None,
+            owners=self._state.get_owners(run),
             worker=held.worker,
         )
 
@@ -150,7 +150,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         for cid, held in stopped:
             del self._held[cid]
             if held.stop != "lost":
-                ops.append(held.release())
+                ops.append(held.build_release())
         return ops
 
     def renew(self, announced_at: float) -> None:
@@ -161,55 +161,55 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def expire(self, now: float, effects: list[Effect]) -> None:
         """Stop the tasks whose leases have expired, if they may not continue while this peer is isolated."""
         for cid, held in self._held.items():
-            if held.lease_until <= now and held.stop is None and self._must_stop_alone(held):
+            if held.lease_until <= now and held.stop is None and self._must_stop_when_isolated(held):
                 self.stop(cid, "released", "the lease expired while no other member was reachable", effects)
 
-    def _must_stop_alone(self, held: HeldClaim) -> bool:
+    def _must_stop_when_isolated(self, held: HeldClaim) -> bool:
         run = self._state.run(held.key[0])
-        return self._candidates.needs_company(
-            run is not None and run.submission is not None and run.submission.op.care != "normal"
+        return self._candidates.requires_connectivity(
+            run is not None and run.submission is not None and run.submission.op.guarantee != "normal"
         )
 
-    def needs_company(self) -> bool:
+    def requires_connectivity(self) -> bool:
         """Return whether any claim must be released when no other member is reachable."""
-        return any(self._must_stop_alone(held) for held in self._held.values())
+        return any(self._must_stop_when_isolated(held) for held in self._held.values())
 
-    def deadlines(self) -> list[float]:
+    def get_deadlines(self) -> list[float]:
         """Return the times at which claims settle and leases expire."""
         live = [held for held in self._held.values() if held.stop is None]
         starts = [held.start_at for held in live if held.start_at is not None]
-        return starts + [held.lease_until for held in live if self._must_stop_alone(held)]
+        return starts + [held.lease_until for held in live if self._must_stop_when_isolated(held)]
 
-    def ended(self, stimulus: TaskEnded) -> list[Op]:
+    def on_task_ended(self, stimulus: TaskEnded) -> list[Op]:
         """Drop the claim of a task that has finished locally, and return the ops that record the outcome."""
         held = self._held.pop(stimulus.claim, None)
         if held is None:
             return []
-        result = self._approved(held, stimulus.result)
+        result = self._apply_approval(held, stimulus.result)
         match held.stop:
             case "lost":
                 return []
             case "released" if result is not None and result.status != "cancelled":
-                return record(held.claim, result)  # it finished before it could be stopped
+                return build_result_ops(held.claim, result)  # it finished before it could be stopped
             case "released":
-                return self._give_back(held)
+                return self._abandon(held)
             case "cancelled":
-                return record(held.claim, result or TaskResult("cancelled", reason=held.reason))
+                return build_result_ops(held.claim, result or TaskResult("cancelled", reason=held.reason))
             case None:
                 if result is not None:
-                    return record(held.claim, result)
+                    return build_result_ops(held.claim, result)
                 held.reason = stimulus.reason[:REASON_CHARS_MAX]
-                return self._give_back(held)
+                return self._abandon(held)
 
-    def _give_back(self, held: HeldClaim) -> list[Op]:
+    def _abandon(self, held: HeldClaim) -> list[Op]:
         run = self._state.run(held.key[0])
-        return [held.release()] if run is None else give_back(run, held.claim, held.reason)
+        return [held.build_release()] if run is None else abandon_claim(run, held.claim, held.reason)
 
-    def _approved(self, held: HeldClaim, result: TaskResult | None) -> TaskResult | None:
+    def _apply_approval(self, held: HeldClaim, result: TaskResult | None) -> TaskResult | None:
         """Return the result to record. A gate may succeed only if the user approved it on this machine."""
         run = self._state.run(held.key[0])
         spec = None if run is None else run.specs.get(held.key[1])
-        if result is None or result.status != "success" or spec is None or gate_of(spec) is None:
+        if result is None or result.status != "success" or spec is None or get_gate(spec) is None:
             return result
         decision_text = self.approvals.get((*held.key, held.claim.op.attempt))
         return None if decision_text is None else replace(result, reason=decision_text)

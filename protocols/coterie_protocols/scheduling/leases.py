@@ -9,7 +9,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.task import ClaimRecord
 
-OBSERVER_PATIENCE: Final = 1.25
+OBSERVER_LEASE_FACTOR: Final = 1.25
 """How many lease periods an observer waits. If clocks drift by less than 10%, the holder's own lease expires first."""
 
 
@@ -26,7 +26,7 @@ class Leases(Mapping[TaskKey, Lease]):
     """The lease of each task that another peer holds. Times are monotonic seconds."""
 
     def __init__(self, lease_s: float) -> None:
-        self._patience_s = OBSERVER_PATIENCE * lease_s
+        self._timeout_s = OBSERVER_LEASE_FACTOR * lease_s
         self._leases: dict[TaskKey, Lease] = {}
         self._by_claim: dict[Cid, TaskKey] = {}
 
@@ -39,10 +39,10 @@ class Leases(Mapping[TaskKey, Lease]):
     def __len__(self) -> int:
         return len(self._leases)
 
-    def begin(self, key: TaskKey, claim: ClaimRecord, now: float) -> None:
+    def start(self, key: TaskKey, claim: ClaimRecord, now: float) -> None:
         """Start the lease of a new claim."""
         self.drop(key)
-        self._leases[key] = Lease(claim, now + self._patience_s)
+        self._leases[key] = Lease(claim, now + self._timeout_s)
         self._by_claim[claim.cid] = key
 
     def drop(self, key: TaskKey) -> None:
@@ -59,7 +59,7 @@ class Leases(Mapping[TaskKey, Lease]):
             if key is None or self._leases[key].claim.author != holder:
                 continue
             lease = self._leases[key]
-            lease.expires_at = now + self._patience_s
+            lease.expires_at = now + self._timeout_s
             if lease.expired:
                 lease.expired = False
                 revived.append(key)
@@ -72,6 +72,6 @@ class Leases(Mapping[TaskKey, Lease]):
             lease.expired = True
         return [(key, lease.claim) for key, lease in expired]
 
-    def live(self) -> list[Lease]:
+    def get_active(self) -> list[Lease]:
         """Return the leases that have not expired."""
         return [lease for lease in self._leases.values() if not lease.expired]

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX
-from coterie_protocols.effects import KeptOutput, NeedResult
+from coterie_protocols.effects import LargeOutputRef, NeedResult
 from coterie_protocols.encoding import Cid
 from coterie_protocols.scheduling.step_records import JobSteps
 
@@ -18,39 +18,39 @@ if TYPE_CHECKING:
 
 INLINE_BYTES_MAX: Final = 40 * 1024
 """The maximum total size of the outputs in a `done`. The whole op is limited to 48 KiB."""
-_WORD_BYTES: Final = 100
-_IN_PLACE: Final = re.compile(r"\(\d+ characters, which only newer releases of Coterie hand on\)")
+_PLACEHOLDER_BYTES: Final = 100
+_PLACEHOLDER: Final = re.compile(r"\(\d+ characters, which only newer releases of Coterie hand on\)")
 
 
-def shortened(outputs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
+def split_outputs(outputs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
     """Return the outputs for the `done` op, with placeholders, and the long outputs that the placeholders replace."""
     long: dict[str, str] = {}
-    remaining_bytes = INLINE_BYTES_MAX - _WORD_BYTES * len(outputs)
+    remaining_bytes = INLINE_BYTES_MAX - _PLACEHOLDER_BYTES * len(outputs)
     for name, value in sorted(outputs.items(), key=lambda item: len(item[1])):
         size = len(value.encode("utf-8", "surrogatepass"))
         if len(value) > OUTPUT_CHARS_MAX or size > remaining_bytes:
             long[name] = value
         else:
             remaining_bytes -= size
-    return {name: _in_place_of(value) if name in long else value for name, value in outputs.items()}, long
+    return {name: _format_placeholder(value) if name in long else value for name, value in outputs.items()}, long
 
 
-def _in_place_of(value: str) -> str:
+def _format_placeholder(value: str) -> str:
     return f"({len(value)} characters, which only newer releases of Coterie hand on)"
 
 
-def kept_outputs(outputs: Mapping[str, str], dones: "Sequence[DoneRecord]") -> dict[str, KeptOutput]:
+def locate_long_outputs(outputs: Mapping[str, str], dones: "Sequence[DoneRecord]") -> dict[str, LargeOutputRef]:
     """Locate the blobs that hold a job's long outputs. `dones` are its tasks' results; later ones take precedence."""
-    locations: dict[str, KeptOutput] = {}
+    locations: dict[str, LargeOutputRef] = {}
     for name, value in outputs.items():
-        if _IN_PLACE.fullmatch(value):
+        if _PLACEHOLDER.fullmatch(value):
             last = next(done for done in reversed(dones) if done.op.outputs.get(name))
             if last.op.steps is not None:
-                locations[name] = KeptOutput(last.op.steps, last.op.task, last.header.author)
+                locations[name] = LargeOutputRef(last.op.steps, last.op.task, last.header.author)
     return locations
 
 
-def with_long_outputs(need: NeedResult, read_steps: Callable[[Cid], Iterable[JobSteps]]) -> NeedResult:
+def resolve_long_outputs(need: NeedResult, read_steps: Callable[[Cid], Iterable[JobSteps]]) -> NeedResult:
     """Replace the placeholders in a needed job's outputs with the values that `read_steps` finds in their blobs.
 
     A placeholder is left unchanged if its value is missing.

@@ -14,57 +14,57 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 
-NAMES: Final = "names"
+NAMES_TOPIC: Final = "names"
 """The topic under which each member publishes its name, keyed by its own peer id."""
 
 
-def is_name(op: Op) -> bool:
-    return isinstance(op, Note) and op.topic == NAMES
+def is_name_note(op: Op) -> bool:
+    return isinstance(op, Note) and op.topic == NAMES_TOPIC
 
 
-class Noted(NamedTuple):
+class NoteValue(NamedTuple):
     """The text of a note, and the time at which it was written (Unix milliseconds)."""
 
     text: str
     time_ms: int
 
 
-class Notes:
+class NoteIndex:
     """Stores the newest note per key and author, because any author may later turn out to be unauthorized."""
 
     def __init__(self) -> None:
-        self._said: dict[str, dict[str, dict[PeerId, tuple[tuple[int, Cid, int], Noted, Header]]]] = {}
+        self._notes: dict[str, dict[str, dict[PeerId, tuple[tuple[int, Cid, int], NoteValue, Header]]]] = {}
 
-    def take(self, header: Header, index: int, op: Note, authority: Authority) -> None:
+    def add(self, header: Header, index: int, op: Note, authority: Authority) -> None:
         """Record op `index` of an event. An unauthorized note never replaces an earlier one."""
         order = header.lamport, header.cid, index
-        topic = self._said.setdefault(op.topic, {})
-        for key, text in op.texts.items():
-            is_authorized = _counts(header, op.topic, key, authority)
+        topic = self._notes.setdefault(op.topic, {})
+        for key, text in op.entries.items():
+            is_authorized = _is_authorized(header, op.topic, key, authority)
             by_author = topic.setdefault(key, {})
             if header.author not in by_author or (is_authorized and by_author[header.author][0] < order):
-                by_author[header.author] = order, Noted(text, header.time_ms), header
+                by_author[header.author] = order, NoteValue(text, header.time_ms), header
 
-    def events(self) -> set[Cid]:
+    def get_events(self) -> set[Cid]:
         """Return the events that contain the newest notes."""
-        keys = (by_author for topic in self._said.values() for by_author in topic.values())
+        keys = (by_author for topic in self._notes.values() for by_author in topic.values())
         return {header.cid for by_author in keys for _, _, header in by_author.values()}
 
-    def about(self, topic: str, authority: Authority) -> Mapping[str, Noted]:
+    def get_topic(self, topic: str, authority: Authority) -> Mapping[str, NoteValue]:
         """Return the notes of a topic by key."""
-        values = {key: self.under(topic, key, authority) for key in self._said.get(topic, {})}
+        values = {key: self.get(topic, key, authority) for key in self._notes.get(topic, {})}
         return {key: value for key, value in values.items() if value is not None}
 
-    def under(self, topic: str, key: str, authority: Authority) -> Noted | None:
+    def get(self, topic: str, key: str, authority: Authority) -> NoteValue | None:
         """Return the effective note for a key, or None if the key has no value."""
-        by_author = self._said.get(topic, {}).get(key, {})
-        authorized = [entry for entry in by_author.values() if _counts(entry[2], topic, key, authority)]
+        by_author = self._notes.get(topic, {}).get(key, {})
+        authorized = [entry for entry in by_author.values() if _is_authorized(entry[2], topic, key, authority)]
         value = max(authorized, key=lambda entry: entry[0])[1] if authorized else None
         return value if value and value.text else None
 
 
-def _counts(header: Header, topic: str, key: str, authority: Authority) -> bool:
+def _is_authorized(header: Header, topic: str, key: str, authority: Authority) -> bool:
     """Return whether the author was allowed to write this note."""
-    if topic == NAMES:
-        return key == header.author and not authority.voids(header)
-    return authority.allows(header, "submit")
+    if topic == NAMES_TOPIC:
+        return key == header.author and not authority.is_after_removal(header)
+    return authority.had_role(header, "submit")

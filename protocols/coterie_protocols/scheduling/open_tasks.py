@@ -11,14 +11,14 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.policy import TaskFacts
 from coterie_protocols.priority_queue import QUEUE_MAX, WorkflowPriorityQueue
-from coterie_protocols.scheduling.assignment import claim_order
+from coterie_protocols.scheduling.assignment import compute_claim_order
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.sync.messages import QUEUED, MemberUsage
 
 TaskKey = tuple[RunId, str]
-Turn = tuple[float, ...]
-PLACE_BYTES: Final = 6
-NOTHING_RUNS: Final[Mapping[PeerId, int]] = {}
+ClaimPrecedence = tuple[float, ...]
+POSITION_BYTES: Final = 6
+NO_RUNNING_TASKS: Final[Mapping[PeerId, int]] = {}
 
 
 @dataclass(slots=True)
@@ -40,11 +40,11 @@ class OpenTask:
     """The facts that policies check. None if there is nothing to execute."""
     tags: frozenset[str] | None = None
     """The tags of a worker task (see `workers.py`). None for a job, which occupies a slot instead."""
-    counts: bool = True
+    counts_toward_limit: bool = True
     """Whether the task counts toward its member's queue limit. Tasks that this peer leaves to others do not."""
     ranked_for: Authority | None = None
     ranking: tuple[PeerId, ...] = field(default=())
-    nearest: bool = True
+    is_nearest: bool = True
     """Whether this peer is the nearest eligible one, busy or not. This steers peers with a free slot to different
     tasks.
     """
@@ -54,11 +54,11 @@ _Queue = WorkflowPriorityQueue[TaskKey]
 
 
 @dataclass(frozen=True, slots=True)
-class _Ready:
+class _ReadyQueues:
     """The due tasks of one member: `nearest` if this peer is the nearest candidate, and `fallback` otherwise."""
 
     nearest: _Queue = field(default_factory=_Queue)
-    helping: _Queue = field(default_factory=_Queue)
+    fallback: _Queue = field(default_factory=_Queue)
 
 
 class OpenTasks:
@@ -72,10 +72,10 @@ class OpenTasks:
     def __init__(self, limits: MemberLimits) -> None:
         self._limits = limits
         self._open_tasks: dict[TaskKey, OpenTask] = {}
-        self._beyond: dict[PeerId, dict[TaskKey, OpenTask]] = {}
+        self._overflow: dict[PeerId, dict[TaskKey, OpenTask]] = {}
         self._admitted: Counter[PeerId] = Counter()
         self._waiting: dict[TaskKey, OpenTask] = {}
-        self._ready: dict[PeerId, _Ready] = {}
+        self._ready: dict[PeerId, _ReadyQueues] = {}
 
     def __iter__(self) -> Iterator[OpenTask]:
         return iter(self._open_tasks.values())
@@ -95,104 +95,108 @@ class OpenTasks:
         """Add or replace a task. If its member's queue is full, the task waits in the overflow."""
         self.remove(open_task.key)
         self._open_tasks[open_task.key] = open_task
-        if not open_task.counts or self._limits.may_wait(open_task.member, self._admitted[open_task.member]):
+        if not open_task.counts_toward_limit or self._limits.may_queue(
+            open_task.member, self._admitted[open_task.member]
+        ):
             self._admit(open_task)
         else:
-            self._beyond.setdefault(open_task.member, {})[open_task.key] = open_task
+            self._overflow.setdefault(open_task.member, {})[open_task.key] = open_task
 
     def _admit(self, open_task: OpenTask) -> None:
-        self._admitted[open_task.member] += open_task.counts
+        self._admitted[open_task.member] += open_task.counts_toward_limit
         self._waiting[open_task.key] = open_task
 
     def admit(self, now: float) -> None:
         """Move tasks from the overflow into the queue, as far as each member's limit allows."""
-        for member, overflow in list(self._beyond.items()):
-            while overflow and self._limits.may_wait(member, self._admitted[member]):
+        for member, overflow in list(self._overflow.items()):
+            while overflow and self._limits.may_queue(member, self._admitted[member]):
                 open_task = overflow.pop(next(iter(overflow)))
                 open_task.opens_at = max(open_task.opens_at, now)
                 self._admit(open_task)
             if not overflow:
-                del self._beyond[member]
+                del self._overflow[member]
 
-    def reached(self) -> tuple[MemberUsage, ...]:
+    def get_reached_limits(self) -> tuple[MemberUsage, ...]:
         """Return the usage of the members that have reached their queue limit on this machine."""
         return tuple(
-            MemberUsage(member, QUEUED, count + len(self._beyond.get(member, ())), self._limits.queued_max)
+            MemberUsage(member, QUEUED, count + len(self._overflow.get(member, ())), self._limits.queued_max)
             for member, count in self._admitted.items()
-            if not self._limits.may_wait(member, count)
+            if not self._limits.may_queue(member, count)
         )
 
     def remove(self, key: TaskKey) -> None:
         """Remove a task that may no longer be claimed."""
         open_task = self._open_tasks.pop(key, None)
-        if open_task is None or self._beyond.get(open_task.member, {}).pop(key, None) is not None:
+        if open_task is None or self._overflow.get(open_task.member, {}).pop(key, None) is not None:
             return
-        self._admitted[open_task.member] -= open_task.counts
+        self._admitted[open_task.member] -= open_task.counts_toward_limit
         if self._waiting.pop(key, None) is None:
             ready = self._ready[open_task.member]
-            (ready.nearest if key in ready.nearest else ready.helping).remove(key)
+            (ready.nearest if key in ready.nearest else ready.fallback).remove(key)
 
     def pop_due(
-        self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NOTHING_RUNS
+        self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NO_RUNNING_TASKS
     ) -> OpenTask | None:
         """Remove and return the task to claim now, if one is due.
 
         `delays` has the claim delay of each waiting task in seconds, or None if this peer is not eligible. `running`
         has the number of tasks that run here for each member.
         """
-        candidate = self.due(now, delays, running)
+        candidate = self.peek_due(now, delays, running)
         if candidate is None:
             return None
         self.remove(candidate[1].key)
         return candidate[1]
 
-    def due(
+    def peek_due(
         self, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int]
-    ) -> tuple[Turn, OpenTask] | None:
+    ) -> tuple[ClaimPrecedence, OpenTask] | None:
         """Return the precedence and the task to claim now, if one is due. The least precedence goes first."""
-        for item in [item for item in self._waiting.values() if _due(item, delays) <= now]:
-            ready = self._ready.setdefault(item.member, _Ready())
-            queue = ready.nearest if item.nearest else ready.helping
+        for item in [item for item in self._waiting.values() if _get_due_time(item, delays) <= now]:
+            ready = self._ready.setdefault(item.member, _ReadyQueues())
+            queue = ready.nearest if item.is_nearest else ready.fallback
             if len(queue) < QUEUE_MAX:
-                queue.push(item.key, item.priority, self._place(item), item.opens_at)
+                queue.push(item.key, item.priority, self._get_position(item), item.opens_at)
                 del self._waiting[item.key]
-        candidates: list[tuple[Turn, OpenTask]] = []
-        for member, queue in self._served(running):
+        candidates: list[tuple[ClaimPrecedence, OpenTask]] = []
+        for member, queue in self._get_runnable_queues(running):
             queue.age(now)
             first = queue.peek()
-            is_fallback = queue is self._ready[member].helping
+            is_fallback = queue is self._ready[member].fallback
             precedence = (running.get(member, 0), first.aged, is_fallback, first.lamport)
             candidates.append((precedence, self._open_tasks[first.task]))
         return min(candidates, key=lambda item: item[0], default=None)
 
-    def _place(self, open_task: OpenTask) -> int:
+    def _get_position(self, open_task: OpenTask) -> int:
         """Return the position of a task among tasks of equal priority.
 
         A peer that is not the nearest takes worker tasks in pseudorandom order, because the nearest member is about to
         claim the oldest ones.
         """
-        if open_task.nearest or open_task.tags is None:
+        if open_task.is_nearest or open_task.tags is None:
             return open_task.lamport
-        return int.from_bytes(claim_order(open_task.combined, self._limits.me)[1][:PLACE_BYTES], "big")
+        return int.from_bytes(compute_claim_order(open_task.combined, self._limits.me)[1][:POSITION_BYTES], "big")
 
-    def rank_anew(self) -> None:
+    def rerank(self) -> None:
         """Return all tasks to the waiting state, because the nearest candidate may have changed."""
         for open_task in list(self._open_tasks.values()):
             self.add(open_task)
 
-    def _served(self, running: Mapping[PeerId, int]) -> Iterator[tuple[PeerId, _Queue]]:
+    def _get_runnable_queues(self, running: Mapping[PeerId, int]) -> Iterator[tuple[PeerId, _Queue]]:
         """Yield the nonempty ready queues of the members that may run another task here."""
         for member, ready in self._ready.items():
             if self._limits.may_run(member, running.get(member, 0)):
-                yield from ((member, queue) for queue in (ready.nearest, ready.helping) if queue)
+                yield from ((member, queue) for queue in (ready.nearest, ready.fallback) if queue)
 
-    def next_due(self, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NOTHING_RUNS) -> float:
+    def get_next_due(
+        self, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int] = NO_RUNNING_TASKS
+    ) -> float:
         """Return when the next task may be claimed: infinity if there is none, minus infinity if one is due."""
-        if any(self._served(running)):
+        if any(self._get_runnable_queues(running)):
             return float("-inf")
-        return min((_due(open_task, delays) for open_task in self._waiting.values()), default=float("inf"))
+        return min((_get_due_time(open_task, delays) for open_task in self._waiting.values()), default=float("inf"))
 
 
-def _due(open_task: OpenTask, delays: Mapping[TaskKey, float | None]) -> float:
+def _get_due_time(open_task: OpenTask, delays: Mapping[TaskKey, float | None]) -> float:
     delay = delays.get(open_task.key)
     return float("inf") if delay is None else open_task.opens_at + delay

@@ -10,27 +10,27 @@ from dataclasses import replace
 
 from coterie_protocols.clock.ops import Done, Rerun, TaskSpec
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.results import with_dependents
-from coterie_protocols.scheduling.approval import gate_of
+from coterie_protocols.results import expand_with_dependents
+from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import TaskResult
 
 
-def tasks_again(previous: Run, rerun: Rerun, authority: Authority) -> set[str]:
+def select_tasks_to_rerun(previous: Run, rerun: Rerun, authority: Authority) -> set[str]:
     """Return the tasks of a finished run that the rerun executes again."""
     if rerun.job:
         chosen = [spec.id for spec in previous.specs.values() if rerun.job in (spec.id, spec.job)]
     elif rerun.failed:
         chosen = [
-            task for task in previous.specs if previous.view(task, authority).status not in ("success", "skipped")
+            task for task in previous.specs if previous.get_view(task, authority).status not in ("success", "skipped")
         ]
     else:
         return set(previous.specs)
-    return with_dependents(chosen, previous.dependents)
+    return expand_with_dependents(chosen, previous.get_dependents)
 
 
-def kept_results(run: Run, state: State) -> Mapping[str, TaskResult]:
+def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
     """Return the results that a rerun reuses from the previous run, by task. Empty if the run is not a rerun.
 
     A task that was skipped because of its needs is omitted, because it will be skipped again. An approved job that is
@@ -40,70 +40,75 @@ def kept_results(run: Run, state: State) -> Mapping[str, TaskResult]:
     previous = state.run(rerun.run) if rerun is not None else None
     if rerun is None or previous is None or previous.submission is None:
         return {}
-    rerun_tasks = tasks_again(previous, rerun, state.authority)
+    rerun_tasks = select_tasks_to_rerun(previous, rerun, state.authority)
     reused: dict[str, TaskResult] = {}
     submitted = {spec.id: spec for spec in previous.submission.op.tasks}
     for task in previous.deferred:
-        done, combinations = previous.standing(task, state.authority).done, previous.cells(task, state.authority)
+        done, combinations = (
+            previous.get_task_state(task, state.authority).done,
+            previous.get_combinations(task, state.authority),
+        )
         if done is None or not combinations or task in previous.specs:
             continue  # not replaced by combinations; handled in the next loop
-        needs_approval = gate_of(submitted[task]) is not None and any(
+        needs_approval = get_gate(submitted[task]) is not None and any(
             combination.id in rerun_tasks for combination in combinations
         )
-        if not needs_approval and not rerun_tasks.intersection(previous.needs(combinations[0].id)):
+        if not needs_approval and not rerun_tasks.intersection(previous.get_needs(combinations[0].id)):
             reused[task] = replace(
-                _result(done.op), cells=repeated_tasks(combinations, previous, rerun, state.authority)
+                _to_task_result(done.op), combinations=build_rerun_specs(combinations, previous, rerun, state.authority)
             )
     for task in previous.specs:
-        view = previous.view(task, state.authority)
+        view = previous.get_view(task, state.authority)
         if task in rerun_tasks or view.status is None:
             continue
         if view.done is not None:  # use the view's status: an expansion may have failed despite a successful result
-            reused[task] = replace(_result(view.done.op), status=view.status, reason=view.reason)
+            reused[task] = replace(_to_task_result(view.done.op), status=view.status, reason=view.reason)
         elif view.status != "skipped":
-            ended_ms = previous.ended_ms(state.authority) or 0
+            ended_ms = previous.get_ended_ms(state.authority) or 0
             reused[task] = TaskResult(view.status, started_ms=ended_ms, ended_ms=ended_ms, reason=view.reason)
     return reused
 
 
-def repeated_tasks(
+def build_rerun_specs(
     tasks: Iterable[TaskSpec], previous: Run, rerun: Rerun, authority: Authority
 ) -> tuple[TaskSpec, ...]:
     """Return the task specs adjusted for a rerun.
 
     If only part of a matrix is executed again, fail-fast is disabled, so that reused failures do not cancel that part.
     """
-    rerun_tasks = tasks_again(previous, rerun, authority) if rerun.job else set(previous.specs)
+    rerun_tasks = select_tasks_to_rerun(previous, rerun, authority) if rerun.job else set(previous.specs)
     partial_jobs = {spec.job for spec in previous.specs.values() if spec.id not in rerun_tasks}
     return tuple(replace(task, fail_fast=task.fail_fast and task.job not in partial_jobs) for task in tasks)
 
 
-def kept_from(run: Run, task: str, state: State) -> Run | None:
+def find_result_source(run: Run, task: str, state: State) -> Run | None:
     """Return the earlier run that executed a task whose result this rerun reuses, or None if it is not reused."""
-    source, done = None, run.standing(task, state.authority).done
+    source, done = None, run.get_task_state(task, state.authority).done
     while done is not None and run.submission is not None and run.submission.op.rerun is not None:
         previous = state.run(run.submission.op.rerun.run)
-        earlier = previous.standing(task, state.authority).done if previous is not None else None
-        if previous is None or earlier is None or _result(earlier.op) != _result(done.op):
+        earlier = previous.get_task_state(task, state.authority).done if previous is not None else None
+        if previous is None or earlier is None or _to_task_result(earlier.op) != _to_task_result(done.op):
             break
         source = run = previous
     return source
 
 
-def next_attempt(run: Run, state: State) -> int:
+def get_next_attempt(run: Run, state: State) -> int:
     """Return the attempt number of the next rerun, considering all reruns of the same original run."""
-    original = first_try(run, state)
+    original = get_original_run(run, state)
     reruns = (other for other in state.runs if other.origin is not None and other.origin.rerun is not None)
-    return 1 + max((attempt_of(other) for other in reruns if first_try(other, state) is original), default=1)
+    return 1 + max(
+        (get_run_attempt(other) for other in reruns if get_original_run(other, state) is original), default=1
+    )
 
 
-def attempt_of(run: Run) -> int:
+def get_run_attempt(run: Run) -> int:
     """Return the attempt number of a run, which is 1 unless it is a rerun."""
     rerun = run.origin.rerun if run.origin is not None else None
     return 1 if rerun is None else rerun.attempt
 
 
-def first_try(run: Run, state: State) -> Run:
+def get_original_run(run: Run, state: State) -> Run:
     """Return the first run in a chain of reruns. The chain has no cycles, because a rerun names an earlier run."""
     while run.origin is not None and run.origin.rerun is not None:
         previous = state.run(run.origin.rerun.run)
@@ -113,7 +118,7 @@ def first_try(run: Run, state: State) -> Run:
     return run
 
 
-def _result(op: Done) -> TaskResult:
+def _to_task_result(op: Done) -> TaskResult:
     return TaskResult(
         status=op.status,
         outputs=op.outputs,

@@ -9,20 +9,20 @@ from coterie_protocols.clock.ops import Artifact, Cancel, RunId, Status, TaskSpe
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.results import NeedResult, matrix_result
-from coterie_protocols.scheduling.long_outputs import kept_outputs
-from coterie_protocols.scheduling.rights import Rights
+from coterie_protocols.results import NeedResult, merge_matrix_results
+from coterie_protocols.scheduling.long_outputs import locate_long_outputs
+from coterie_protocols.scheduling.permissions import RunPermissions
 from coterie_protocols.scheduling.run_records import RunRecords
-from coterie_protocols.scheduling.run_summary import Outcome
+from coterie_protocols.scheduling.run_summary import RunOutcome
 from coterie_protocols.scheduling.run_summary import RunStatus as RunStatus
 from coterie_protocols.scheduling.task import (
     ATTEMPTS_LOST_MAX,
-    Matrix,
-    TaskStanding,
+    MatrixState,
+    TaskAttemptState,
     TaskView,
+    compute_matrix_state,
     has_failed,
-    is_through,
-    matrix_of,
+    is_finished,
 )
 
 
@@ -31,11 +31,11 @@ class DerivedTasks:
     """Lazily computed values derived from the records of a run, keyed by task or by job."""
 
     views: dict[str, TaskView] = field(default_factory=dict[str, TaskView])
-    matrices: dict[str, Matrix] = field(default_factory=dict[str, Matrix])
+    matrices: dict[str, MatrixState] = field(default_factory=dict[str, MatrixState])
     results: dict[str, NeedResult] = field(default_factory=dict[str, NeedResult])
     awaited: dict[str, str] = field(default_factory=dict[str, str])
     """For each task that is waiting for its needs, the last need that has not finished."""
-    news: list[str] = field(default_factory=list[str])
+    stale: list[str] = field(default_factory=list[str])
     """The tasks whose views do not reflect their latest records."""
     changes: set[str | None] = field(default_factory=set[str | None])
     """The tasks whose views have changed since the last `pop_changes`. None means all tasks."""
@@ -44,97 +44,105 @@ class DerivedTasks:
 class Run(RunRecords):
     """A run. All peers that have the same events derive the same state for it."""
 
-    def __init__(self, id: RunId, permissions: Rights, reload: Callable[[RunRecords], None]) -> None:
+    def __init__(self, id: RunId, permissions: RunPermissions, reload: Callable[[RunRecords], None]) -> None:
         super().__init__(id, reload)
-        self._rights = permissions
-        self._void = ""
+        self._permissions = permissions
+        self._invalidation = ""
 
-    def _begin(self) -> None:
-        super()._begin()
+    def _init_records(self) -> None:
+        super()._init_records()
         self._derived = DerivedTasks()
 
     @property
-    def void(self) -> str:
+    def invalidation(self) -> str:
         """Why the run was invalidated, such as another run winning its trigger key. Empty if it was not."""
-        return self._void
+        return self._invalidation
 
-    @void.setter
-    def void(self, reason: str) -> None:
-        self._void, self._outcome = reason, None
+    @invalidation.setter
+    def invalidation(self, reason: str) -> None:
+        self._invalidation, self._outcome = reason, None
 
     def unload(self, authority: Authority) -> None:
         """Evict the records of a finished run, keeping its outcome and digest."""
         if self._outcome is None:
-            status, ended_ms, is_valid = self.status(authority), self.ended_ms(authority), self.is_valid(authority)
-            self._outcome = Outcome(status, ended_ms, is_valid, self.is_over(authority), _shared(self.authors()))
+            status, ended_ms, is_valid = (
+                self.get_status(authority),
+                self.get_ended_ms(authority),
+                self.is_valid(authority),
+            )
+            self._outcome = RunOutcome(status, ended_ms, is_valid, self.is_over(authority), _intern(self.get_authors()))
         self.digest(authority)
         self._drop_records()
 
-    def concerns(self, changed: frozenset[PeerId]) -> bool:
+    def is_affected_by(self, changed: frozenset[PeerId]) -> bool:
         """Return whether role changes of these peers can affect the outcome. Cancels depend on other peers' roles
         too.
         """
         return self._outcome is None or self.has_cancels or not changed.isdisjoint(self._outcome.authors)
 
-    def _forget(self, task: str) -> None:
-        super()._forget(task)
+    def _invalidate_task(self, task: str) -> None:
+        super()._invalidate_task(task)
         if self.cancels:  # some cancels apply only while no task has started
             self._derived = DerivedTasks()
-        self._derived.news.append(task)
+        self._derived.stale.append(task)
 
-    def forget_all(self) -> None:
+    def clear_derived(self) -> None:
         """Discard all derived values after the submission, a cancel or the authority has changed."""
-        super().forget_all()
+        super().clear_derived()
         if self.is_loaded:
             self._derived = DerivedTasks()
 
-    def take_changes(self, authority: Authority) -> set[str | None]:
+    def pop_changes(self, authority: Authority) -> set[str | None]:
         """Return the tasks whose views have changed since the last call. None means the whole run."""
-        self._renew(authority)
+        self._refresh(authority)
         changes, self._derived.changes = self._derived.changes, set()
         return changes
 
-    def _renew(self, authority: Authority) -> None:
+    def _refresh(self, authority: Authority) -> None:
         """Recompute the views of stale tasks, and propagate any changes to the tasks that they affect."""
         if len(self._derived.views) < len(self.specs):
             self._derived = DerivedTasks(changes={None})
         derived = self._derived
-        while derived.news:
-            task = derived.news.pop()
+        while derived.stale:
+            task = derived.stale.pop()
             old_view = derived.views.get(task)
             if old_view is None:
                 continue  # the run has no such task
             new_view = derived.views[task] = self._derive(old_view.spec, authority)
             derived.changes.add(task)
             derived.results.pop(new_view.spec.job, None)
-            if _counts_in_matrix(new_view) != _counts_in_matrix(old_view):
-                derived.news += self._renew_matrix(new_view.spec.job, authority)
-            if _counts_for_dependents(new_view) != _counts_for_dependents(old_view):
-                dependents = self._graph.dependents(task)
-                derived.news += [dependent for dependent in dependents if derived.awaited.get(dependent, task) == task]
+            if _get_matrix_inputs(new_view) != _get_matrix_inputs(old_view):
+                derived.stale += self._refresh_matrix(new_view.spec.job, authority)
+            if _get_dependent_inputs(new_view) != _get_dependent_inputs(old_view):
+                dependents = self._graph.get_dependents(task)
+                derived.stale += [dependent for dependent in dependents if derived.awaited.get(dependent, task) == task]
 
-    def _renew_matrix(self, job: str, authority: Authority) -> Iterable[str]:
+    def _refresh_matrix(self, job: str, authority: Authority) -> Iterable[str]:
         """Recompute the state of a matrix, and return the tasks that the change affects."""
         old_matrix = self._derived.matrices.pop(job, None)
         if old_matrix is None:
             return ()
-        new_matrix = self._matrix(job, authority)
-        return self._graph.jobs[job] if new_matrix.failed != old_matrix.failed else new_matrix.turns ^ old_matrix.turns
+        new_matrix = self._get_matrix(job, authority)
+        return (
+            self._graph.jobs[job]
+            if new_matrix.failed != old_matrix.failed
+            else new_matrix.runnable ^ old_matrix.runnable
+        )
 
-    def view(self, task: str, authority: Authority) -> TaskView:
+    def get_view(self, task: str, authority: Authority) -> TaskView:
         """Return the view of a task, which accounts for its needs and for cancellation or invalidation of the run."""
-        view = self._view(task, authority)
-        if self.void and view.status is None:
-            return TaskView(view.spec, view.standing, False, "cancelled", None, self.void)
+        view = self._get_cached_view(task, authority)
+        if self.invalidation and view.status is None:
+            return TaskView(view.spec, view.state, False, "cancelled", None, self.invalidation)
         return view
 
-    def is_through(self, authority: Authority) -> bool:
+    def is_complete(self, authority: Authority) -> bool:
         """Return whether every task has a status, ignoring any invalidation of the run."""
-        return all(self._view(task, authority).status is not None for task in self.specs)
+        return all(self._get_cached_view(task, authority).status is not None for task in self.specs)
 
-    def _view(self, task: str, authority: Authority) -> TaskView:
-        if self._derived.news:
-            self._renew(authority)
+    def _get_cached_view(self, task: str, authority: Authority) -> TaskView:
+        if self._derived.stale:
+            self._refresh(authority)
         if task not in self._derived.views:
             # `specs` is in topological order, which avoids recursion on long chains of needs.
             for spec in self.specs.values():
@@ -145,14 +153,14 @@ class Run(RunRecords):
         return self._derived.views[task]
 
     def _derive(self, spec: TaskSpec, authority: Authority) -> TaskView:
-        task_state = self.standing(spec.id, authority)
-        if spec.id in self._refused:
-            return TaskView(spec, task_state, False, "failure", task_state.done, self._refused[spec.id])
+        task_state = self.get_task_state(spec.id, authority)
+        if spec.id in self._expansion_errors:
+            return TaskView(spec, task_state, False, "failure", task_state.done, self._expansion_errors[spec.id])
         if task_state.done is not None:
             return TaskView(
                 spec, task_state, False, task_state.done.op.status, task_state.done, task_state.done.op.reason
             )
-        cancel = self.cancelled(authority) or self.cancelled(authority, spec.id) if self.cancels else None
+        cancel = self.get_cancel_op(authority) or self.get_cancel_op(authority, spec.id) if self.cancels else None
         if cancel is not None:
             return TaskView(spec, task_state, False, "cancelled", None, cancel.reason or "the run was cancelled")
         if task_state.lost:
@@ -163,20 +171,20 @@ class Run(RunRecords):
                 else "the task may run at most once, and the machine that was running it was removed"
             )
             return TaskView(spec, task_state, False, "failure", None, reason)
-        if spec.fail_fast and (failed := self._matrix(spec.job, authority).failed):
+        if spec.fail_fast and (failed := self._get_matrix(spec.job, authority).failed):
             return TaskView(spec, task_state, False, "cancelled", None, f"fail-fast: {failed} failed")
-        return self._await_needs(spec, task_state, authority)
+        return self._derive_from_needs(spec, task_state, authority)
 
-    def cancelled(self, authority: Authority, task: str = "") -> Cancel | None:
+    def get_cancel_op(self, authority: Authority, task: str = "") -> Cancel | None:
         """Return the effective cancel op of the run or, if `task` is set, of only that task."""
-        cancellation = self.cancellation(authority, task)
+        cancellation = self.get_cancellation(authority, task)
         return None if cancellation is None else cancellation[1]
 
-    def cancellation(self, authority: Authority, task: str = "") -> tuple[Header, Cancel] | None:
+    def get_cancellation(self, authority: Authority, task: str = "") -> tuple[Header, Cancel] | None:
         """Return the effective cancel op together with the header of its event."""
         keys = [key for key, (_, op) in self.cancels.items() if op.task == task]
-        valid = [key for key in keys if self._counts(*self.cancels[key], authority)]
-        if valid and self.began(authority, task):
+        valid = [key for key in keys if self._is_effective_cancel(*self.cancels[key], authority)]
+        if valid and self.get_first_claim(authority, task):
             valid = [key for key in valid if not self.cancels[key][1].waiting]
         return self.cancels[min(valid)] if valid else None
 
@@ -185,123 +193,130 @@ class Run(RunRecords):
 
         Evaluating either requires the causal past of the event.
         """
-        has_duplicate_claims = self.has_rivals and any(record.rivals for record in self._records.values())
-        return has_duplicate_claims or not all(self._counts(*cancel, authority) for cancel in self.cancels.values())
+        has_duplicate_claims = self.has_competing_claims and any(
+            record.prior_claims for record in self._records.values()
+        )
+        return has_duplicate_claims or not all(
+            self._is_effective_cancel(*cancel, authority) for cancel in self.cancels.values()
+        )
 
-    def _counts(self, header: Header, op: Cancel, authority: Authority) -> bool:
-        has_role = authority.allows(header, "submit") or (bool(op.task) and authority.allows(header, "work"))
+    def _is_effective_cancel(self, header: Header, op: Cancel, authority: Authority) -> bool:
+        has_role = authority.had_role(header, "submit") or (bool(op.task) and authority.had_role(header, "work"))
         if self.submission is None or not has_role:
             return False
-        return self._rights.may_cancel(header, op, (self.submission.header, self.submission.op), authority)
+        return self._permissions.may_cancel(header, op, (self.submission.header, self.submission.op), authority)
 
-    def ready_at(self, spec: TaskSpec, authority: Authority) -> int:
+    def get_ready_lamport(self, spec: TaskSpec, authority: Authority) -> int:
         """Return the Lamport time at which a task's needs were met."""
         assert self.submission is not None, "only submitted runs have tasks"
-        dones = [self._view(need, authority).done for need in self._graph.needs[spec.id]]
+        dones = [self._get_cached_view(need, authority).done for need in self._graph.needs[spec.id]]
         return max(self.submission.header.lamport, *(done.header.lamport for done in dones if done is not None), 0)
 
     def is_over(self, authority: Authority) -> bool:
         """Return whether every task has a status and no task is still claimed."""
         if self._outcome is not None:
             return self._outcome.is_over
-        views = (self.view(task, authority) for task in self.specs)
-        return all(view.status is not None and view.standing.phase != "claimed" for view in views)
+        views = (self.get_view(task, authority) for task in self.specs)
+        return all(view.status is not None and view.state.phase != "claimed" for view in views)
 
-    def _matrix(self, job: str, authority: Authority) -> Matrix:
+    def _get_matrix(self, job: str, authority: Authority) -> MatrixState:
         """Return the state that the tasks of a job share."""
         if job not in self._derived.matrices:
             tasks = self._graph.jobs[job]
-            self._derived.matrices[job] = matrix_of(
-                (self.specs[task], self.standing(task, authority), self._is_dropped(task, authority)) for task in tasks
+            self._derived.matrices[job] = compute_matrix_state(
+                (self.specs[task], self.get_task_state(task, authority), self._is_dropped(task, authority))
+                for task in tasks
             )
         return self._derived.matrices[job]
 
     def _is_dropped(self, task: str, authority: Authority) -> bool:
         """Return whether the task was cancelled individually and is no longer claimed."""
-        is_cancelled = bool(self.cancels) and self.cancelled(authority, task) is not None
-        return is_cancelled and self.standing(task, authority).phase != "claimed"
+        is_cancelled = bool(self.cancels) and self.get_cancel_op(authority, task) is not None
+        return is_cancelled and self.get_task_state(task, authority).phase != "claimed"
 
-    def _await_needs(self, spec: TaskSpec, task_state: TaskStanding, authority: Authority) -> TaskView:
+    def _derive_from_needs(self, spec: TaskSpec, task_state: TaskAttemptState, authority: Authority) -> TaskView:
         needs = self._graph.needs[spec.id]
         # Wait for the last unfinished need. Needs finish roughly in order, so this rarely has to be recomputed.
-        awaited = next((need for need in reversed(needs) if _goes_on(self._derived.views[need])), None)
+        awaited = next((need for need in reversed(needs) if _blocks_dependents(self._derived.views[need])), None)
         if awaited is not None:
             self._derived.awaited[spec.id] = awaited
             return TaskView(spec, task_state, False, None, None, "waiting for its dependencies")
         self._derived.awaited.pop(spec.id, None)
-        unmet = [need for need in needs if outcome(self._derived.views[need]) != "success"]
+        unmet = [need for need in needs if get_effective_status(self._derived.views[need]) != "success"]
         if unmet and not spec.conditional:
             return TaskView(spec, task_state, False, "skipped", None, f"needs {unmet[0]}, which did not succeed")
-        if spec.max_parallel and spec.id not in self._matrix(spec.job, authority).turns:
+        if spec.max_parallel and spec.id not in self._get_matrix(spec.job, authority).runnable:
             return TaskView(spec, task_state, False, None, None, f"max-parallel is {spec.max_parallel}")
         return TaskView(spec, task_state, task_state.phase == "open", None, None)
 
-    def status(self, authority: Authority) -> RunStatus:
+    def get_status(self, authority: Authority) -> RunStatus:
         """Return the status of the run by GitHub's rules. A failure with `continue-on-error` counts as a success."""
         if self._outcome is not None:
             return self._outcome.status
-        if self.void:
+        if self.invalidation:
             return "cancelled"
-        views = [self._view(task, authority) for task in self.specs]
-        outcomes = {outcome(view) for view in views}
+        views = [self._get_cached_view(task, authority) for task in self.specs]
+        outcomes = {get_effective_status(view) for view in views}
         if None in outcomes:
-            has_started = any(view.status or view.standing.claim is not None for view in views)
-            return "running" if has_started or self._graph.has_cells else "queued"
-        if "cancelled" in outcomes and self.cancelled(authority):
+            has_started = any(view.status or view.state.claim is not None for view in views)
+            return "running" if has_started or self._graph.has_combinations else "queued"
+        if "cancelled" in outcomes and self.get_cancel_op(authority):
             return "cancelled"
         if "failure" in outcomes:
             return "failure"
         return "cancelled" if "cancelled" in outcomes else "success"
 
-    def ended_ms(self, authority: Authority) -> int | None:
+    def get_ended_ms(self, authority: Authority) -> int | None:
         """Return when the run ended (Unix milliseconds, by the clocks of the peers that ended it), or None."""
         if self._outcome is not None:
             return self._outcome.ended_ms
-        if self.submission is None or self.status(authority) in ("queued", "running"):
+        if self.submission is None or self.get_status(authority) in ("queued", "running"):
             return None
-        dones = [done for task in self.specs if (done := self.view(task, authority).done) is not None]
+        dones = [done for task in self.specs if (done := self.get_view(task, authority).done) is not None]
         end_times = [done.header.time_ms for done in dones] or [header.time_ms for header, _ in self.cancels.values()]
         return max(end_times, default=self.submission.header.time_ms)
 
     def has_ended(self, authority: Authority) -> bool:
         """Return whether the run is neither queued nor running."""
-        return self.status(authority) not in ("queued", "running")
+        return self.get_status(authority) not in ("queued", "running")
 
-    def need_results(self, spec: TaskSpec, authority: Authority) -> Mapping[str, NeedResult]:
+    def get_need_results(self, spec: TaskSpec, authority: Authority) -> Mapping[str, NeedResult]:
         """Return the `needs` context of a task: for each job, the worst result and the merged outputs of its tasks."""
         jobs = dict.fromkeys(self.specs[need].job for need in self._graph.needs[spec.id])
-        return {job: self._job_result(job, authority) for job in jobs}
+        return {job: self._get_job_result(job, authority) for job in jobs}
 
-    def _job_result(self, job: str, authority: Authority) -> NeedResult:
-        if self.void:
-            return self._work_out_result(job, authority)
-        if self._derived.news:
-            self._renew(authority)
+    def _get_job_result(self, job: str, authority: Authority) -> NeedResult:
+        if self.invalidation:
+            return self._compute_job_result(job, authority)
+        if self._derived.stale:
+            self._refresh(authority)
         if job not in self._derived.results:
-            self._derived.results[job] = self._work_out_result(job, authority)
+            self._derived.results[job] = self._compute_job_result(job, authority)
         return self._derived.results[job]
 
-    def _work_out_result(self, job: str, authority: Authority) -> NeedResult:
-        views = [self.view(task, authority) for task in self._graph.jobs[job]]
+    def _compute_job_result(self, job: str, authority: Authority) -> NeedResult:
+        views = [self.get_view(task, authority) for task in self._graph.jobs[job]]
         dones = [view.done for view in views if view.done is not None]
         dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
-        result = matrix_result({outcome(view) for view in views}, [done.op.outputs for done in dones])
-        long_outputs = kept_outputs(result.outputs, dones)
+        result = merge_matrix_results(
+            {get_effective_status(view) for view in views}, [done.op.outputs for done in dones]
+        )
+        long_outputs = locate_long_outputs(result.outputs, dones)
         return replace(result, kept=long_outputs) if long_outputs else result
 
-    def ancestor_results(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Status]:
+    def get_ancestor_results(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Status]:
         """Return the result of every job that the task depends on, directly or indirectly."""
-        jobs = self._graph.ancestors(spec.id)
-        return {job: self._job_result(job, authority).result for job in jobs}
+        jobs = self._graph.get_ancestors(spec.id)
+        return {job: self._get_job_result(job, authority).result for job in jobs}
 
-    def consumed(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Cid]:
+    def get_consumed(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Cid]:
         """Return the events of the results that a claim made now would consume."""
-        dones = {need: self.view(need, authority).done for need in self._graph.needs[spec.id]}
+        dones = {need: self.get_view(need, authority).done for need in self._graph.needs[spec.id]}
         return {need: done.header.cid for need, done in dones.items() if done is not None}
 
-    def artifacts(self, authority: Authority) -> tuple[Artifact, ...]:
+    def get_artifacts(self, authority: Authority) -> tuple[Artifact, ...]:
         """Return the newest artifact of each name from the accepted results, including those of failed jobs."""
-        task_states = [self.standing(task, authority) for task in self._makers if task in self.specs]
+        task_states = [self.get_task_state(task, authority) for task in self._artifact_tasks if task in self.specs]
         dones = [task_state.done for task_state in task_states if task_state.done is not None]
         dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
         latest = {artifact.name: (artifact, done.op.ended_ms) for done in dones for artifact in done.op.artifacts}
@@ -309,7 +324,7 @@ class Run(RunRecords):
 
 
 @lru_cache(maxsize=1024)
-def _shared(authors: frozenset[PeerId]) -> frozenset[PeerId]:
+def _intern(authors: frozenset[PeerId]) -> frozenset[PeerId]:
     """Return one shared object for equal sets. This saves memory, because a few members write most runs."""
     return authors
 
@@ -319,22 +334,22 @@ def may_cancel(peer: PeerId, task: str, authority: Authority) -> bool:
 
     The `work` role suffices for a task, because such a member could end the task anyway.
     """
-    return authority.may(peer, "submit") or (bool(task) and authority.may(peer, "work"))
+    return authority.has_role(peer, "submit") or (bool(task) and authority.has_role(peer, "work"))
 
 
-def _counts_in_matrix(view: TaskView) -> tuple[bool, bool]:
-    return has_failed(view.spec, view.standing), bool(view.spec.max_parallel) and is_through(view.standing)
+def _get_matrix_inputs(view: TaskView) -> tuple[bool, bool]:
+    return has_failed(view.spec, view.state), bool(view.spec.max_parallel) and is_finished(view.state)
 
 
-def _goes_on(view: TaskView) -> bool:
+def _blocks_dependents(view: TaskView) -> bool:
     """Return whether a task blocks its dependents. A cancelled task may still be cleaning up and produce outputs."""
-    return view.status is None or view.standing.phase == "claimed"
+    return view.status is None or view.state.phase == "claimed"
 
 
-def _counts_for_dependents(view: TaskView) -> tuple[Status | None, bool]:
-    return outcome(view), _goes_on(view)
+def _get_dependent_inputs(view: TaskView) -> tuple[Status | None, bool]:
+    return get_effective_status(view), _blocks_dependents(view)
 
 
-def outcome(view: TaskView) -> Status | None:
+def get_effective_status(view: TaskView) -> Status | None:
     """Return the status as dependents and the run see it: `continue-on-error` turns a failure into a success."""
     return "success" if view.status == "failure" and view.spec.continue_on_error else view.status

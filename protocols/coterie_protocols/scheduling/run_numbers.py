@@ -10,28 +10,28 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:  # standalone runs need only the number
     from coterie_protocols.scheduling.run import Run
 
-_BELOW: Final = 10**15
+_ID_LIMIT: Final = 10**15
 """Expressions format larger numbers with an exponent."""
-_BYTES: Final = 16
+_HASH_BYTES: Final = 16
 
 
-def numeric_id(run: str) -> int:
+def to_numeric_id(run: str) -> int:
     """Return the `github.run_id` of a run. The ids of standalone runs are already numeric."""
     if run.isascii() and run.isdecimal():
         return int(run)
-    return int.from_bytes(hashlib.sha256(run.encode()).digest()[:_BYTES]) % _BELOW
+    return int.from_bytes(hashlib.sha256(run.encode()).digest()[:_HASH_BYTES]) % _ID_LIMIT
 
 
-def runs_named(name: str, runs: "Iterable[Run]") -> "list[Run]":
+def find_runs(name: str, runs: "Iterable[Run]") -> "list[Run]":
     """Return the runs whose ids start with `name` or, if there are none, the run with that numeric id."""
     runs = tuple(runs)
     matches = [run for run in runs if run.id.startswith(name)] if name else []
     if matches or not (name.isascii() and name.isdecimal()):
         return matches
-    return [run for run in runs if numeric_id(run.id) == int(name)]
+    return [run for run in runs if to_numeric_id(run.id) == int(name)]
 
 
-def next_number(repository: str, file: str, runs: "Iterable[Run]", pruned: int = 0) -> int:
+def compute_next_number(repository: str, file: str, runs: "Iterable[Run]", pruned: int = 0) -> int:
     """Return the number of a workflow's next run: one more than its runs so far, including pruned ones but not reruns.
 
     `runs` are the runs known at submission time. Partitioned members may assign the same number twice.

@@ -6,12 +6,12 @@ from functools import lru_cache
 from typing import Literal
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Occasion, Rerun, RunFacts, Submit
+from coterie_protocols.clock.ops import Rerun, RunFacts, Submit, TriggerKey
 from coterie_protocols.identity import PeerId
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class RunOrigin:
     """The fields of a submission that are needed for queries over all runs.
 
     `labels` is set only for worker tasks (see `workers.py`). `file` is the repository and path by which the workflow's
@@ -23,7 +23,7 @@ class Origin:
     workflow: str
     event: str
     ref: str
-    occasion: Occasion | None
+    trigger_key: TriggerKey | None
     rerun: Rerun | None
     labels: tuple[str, ...]
     file: tuple[str, str]
@@ -34,7 +34,7 @@ RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RunOutcome:
     """The outcome of a finished run. It stays valid until the roles of one of its `authors` change.
 
     `is_over` is false while a task is still claimed, even though the task may no longer be executed.
@@ -47,15 +47,17 @@ class Outcome:
     authors: frozenset[PeerId]
 
 
-def origin_of(header: Header, op: Submit) -> Origin:
+def build_origin(header: Header, op: Submit) -> RunOrigin:
     labels = tuple(map(sys.intern, op.tasks[0].labels)) if op.event == "task" else ()
     submitter, facts = PeerId(sys.intern(header.author)), op.facts or RunFacts()
-    file = _shared((facts.repository, facts.workflow))
+    file = _intern((facts.repository, facts.workflow))
     workflow, event, ref = map(sys.intern, (op.workflow, op.event, facts.ref))
-    return Origin(submitter, header.time_ms, workflow, event, ref, op.occasion, op.rerun, labels, file, header.seq)
+    return RunOrigin(
+        submitter, header.time_ms, workflow, event, ref, op.trigger_key, op.rerun, labels, file, header.seq
+    )
 
 
 @lru_cache(maxsize=1024)
-def _shared(file: tuple[str, str]) -> tuple[str, str]:
+def _intern(file: tuple[str, str]) -> tuple[str, str]:
     """Return one shared object for equal tuples, to save memory."""
     return file

@@ -12,11 +12,11 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
 from coterie_protocols.clock.ops import Op, Release, RunId
-from coterie_protocols.effects import Effect, Stop
+from coterie_protocols.effects import Effect, StopCause
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.scheduling.approval import looks_first
+from coterie_protocols.scheduling.approval import must_evaluate_condition
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.claimer import Claimer
 from coterie_protocols.scheduling.group_watcher import GroupWatcher
@@ -27,8 +27,8 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits, SchedulerSettings
 from coterie_protocols.scheduling.state import State, Touched
 from coterie_protocols.scheduling.task import ClaimRecord, TaskView
-from coterie_protocols.scheduling.task_results import KnownResults, give_back, report
-from coterie_protocols.scheduling.workers import Workers
+from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_kill_report
+from coterie_protocols.scheduling.workers import WorkerTaskQueues
 from coterie_protocols.stimuli import TaskEnded
 
 
@@ -57,9 +57,9 @@ class Scheduler:
         self.group_watcher = GroupWatcher(self.me, self.state, self.presence)
         self.member_limits = MemberLimits(self.me, self.settings.member_queued, self.settings.member_running)
         self.open_tasks = OpenTasks(self.member_limits)
-        results = KnownResults(self.state, self.name_of)
+        results = PredeterminedResults(self.state, self.get_name)
         self.held = HeldClaims(self.candidates, results)
-        workers = Workers(self.member_limits, self.candidates.workers)
+        workers = WorkerTaskQueues(self.member_limits, self.candidates.workers)
         self.claimer = Claimer(
             self.candidates, self.held, self.leases, results, self.member_limits, self.open_tasks, workers
         )
@@ -69,90 +69,94 @@ class Scheduler:
     def consider(self, touched: Iterable[Touched], now: float) -> tuple[list[Op], list[Effect]]:
         """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""
         effects: list[Effect] = []
-        affected = self._affected(touched, effects)
+        affected = self._find_affected_tasks(touched, effects)
         groups = sorted({name for run, _ in affected.values() for name in run.groups})
-        for run in self.group_watcher.moved(groups):
+        for run in self.group_watcher.find_affected_runs(groups):
             affected |= {(run.id, task): (run, task) for task in run.specs}
-        ops: list[Op] = [*self.group_watcher.give_way(groups)]
+        ops: list[Op] = [*self.group_watcher.build_cancels(groups)]
         for run, task in affected.values():
             self._consider(run, task, now, ops, effects)
         return ops, effects
 
-    def _affected(self, touched: Iterable[Touched], effects: list[Effect]) -> dict[TaskKey, tuple[Run, str]]:
+    def _find_affected_tasks(self, touched: Iterable[Touched], effects: list[Effect]) -> dict[TaskKey, tuple[Run, str]]:
         affected: dict[TaskKey, tuple[Run, str]] = {}
         for id, task in sorted(touched, key=lambda item: (item[0], item[1] or "")):
             run = self.state.run(id)
-            if run is None or self.state.is_past(run):
-                self._forget_run(id, effects)
+            if run is None or self.state.is_archived(run):
+                self._drop_run(id, effects)
                 continue
             if task is None and run.deferred:
-                self._forget_replaced(run, effects)
+                self._drop_replaced_tasks(run, effects)
             for item in run.specs if task is None else {task} & run.specs.keys():
                 affected[(id, item)] = (run, item)
         return affected
 
-    def _forget_run(self, id: RunId, effects: list[Effect]) -> None:
+    def _drop_run(self, id: RunId, effects: list[Effect]) -> None:
         """Stop tracking a run whose submission is unknown, unauthorized or pruned."""
-        self._forget({key for key in self._keys() if key[0] == id}, "the run is no longer valid", effects)
+        self._drop_tasks(
+            {key for key in self._iterate_tracked_tasks() if key[0] == id}, "the run is no longer valid", effects
+        )
 
-    def _forget_replaced(self, run: Run, effects: list[Effect]) -> None:
+    def _drop_replaced_tasks(self, run: Run, effects: list[Effect]) -> None:
         """Stop tracking the tasks that were replaced by matrix combinations."""
-        replaced = {key for key in self._keys() if key[0] == run.id and key[1] not in run.specs}
-        self._forget(replaced, "the task was replaced by its matrix combinations", effects)
+        replaced = {key for key in self._iterate_tracked_tasks() if key[0] == run.id and key[1] not in run.specs}
+        self._drop_tasks(replaced, "the task was replaced by its matrix combinations", effects)
 
-    def watched(self) -> frozenset[RunId]:
+    def get_watched_runs(self) -> frozenset[RunId]:
         """Return the runs with a task that this peer is tracking. New events about them are processed immediately."""
-        return frozenset(run for run, _ in self._keys())
+        return frozenset(run for run, _ in self._iterate_tracked_tasks())
 
-    def _keys(self) -> Iterator[TaskKey]:
+    def _iterate_tracked_tasks(self) -> Iterator[TaskKey]:
         yield from (open_task.key for open_task in (*self.open_tasks, *self.claimer.workers))
         yield from self.leases
-        yield from self.claimer.claimed_here
+        yield from self.claimer.local_attempts
         yield from (held.key for held in self.held.values())
 
-    def _forget(self, keys: AbstractSet[TaskKey], reason: str, effects: list[Effect]) -> None:
+    def _drop_tasks(self, keys: AbstractSet[TaskKey], reason: str, effects: list[Effect]) -> None:
         for key in keys:
             self._close(key)
-            self.claimer.claimed_here.pop(key, None)
+            self.claimer.local_attempts.pop(key, None)
         for cid, held in self.held.items():
             if held.key in keys and held.stop is None:
                 self.held.stop(cid, "lost", reason, effects)
 
     def _consider(self, run: Run, task: str, now: float, ops: list[Op], effects: list[Effect]) -> None:
         key = (run.id, task)
-        view = run.view(task, self.state.authority)
-        if reports := self._reports(run, view):
+        view = run.get_view(task, self.state.authority)
+        if reports := self._build_kill_reports(run, view):
             ops += reports  # the task is considered again after they are written
             return
         # An invalidated run must not get results, because they could make it win its trigger key.
-        stop_kind: Stop = "lost" if view.status != "cancelled" else "released" if run.void else "cancelled"
-        self._stop_others(key, view, stop_kind, effects)
-        claim = view.standing.claim if view.standing.phase == "claimed" else None
-        wait_reason = self.state.groups.wait(run, view.spec, self.state.authority) if run.groups else ""
+        stop_kind: StopCause = "lost" if view.status != "cancelled" else "released" if run.invalidation else "cancelled"
+        self._stop_losing_claims(key, view, stop_kind, effects)
+        claim = view.state.claim if view.state.phase == "claimed" else None
+        wait_reason = self.state.groups.get_wait_reason(run, view.spec, self.state.authority) if run.groups else ""
         if view.status is not None:
-            self.claimer.forget(key, run)
-            self._leave(key, run, claim, now, ops)
+            self.claimer.drop_task(key, run)
+            self._handle_finished(key, run, claim, now, ops)
         elif claim is not None:
-            self._claimed(key, run, claim, now, ops)
-            self._yield(claim.cid, wait_reason, effects)
+            self._handle_claimed(key, run, claim, now, ops)
+            self._release_if_blocked(claim.cid, wait_reason, effects)
         elif view.ready and not wait_reason:
             self.leases.drop(key)
             self.claimer.open(key, run, view, now)
-            if looks_first(run, view, self.me, self.state.authority) and (own_claim := self.claimer.claim_at_once(key)):
+            if must_evaluate_condition(run, view, self.me, self.state.authority) and (
+                own_claim := self.claimer.claim_immediately(key)
+            ):
                 ops.append(own_claim)
         else:
             self._close(key)
 
-    def _reports(self, run: Run, view: TaskView) -> list[Op]:
+    def _build_kill_reports(self, run: Run, view: TaskView) -> list[Op]:
         """Report that the previous daemon was killed while running the task, even if another peer has taken it over."""
-        if not self.killed_during or self.candidates.has_twin or view.status is not None:
+        if not self.killed_during or self.candidates.has_duplicate or view.status is not None:
             return []
-        claims = [claim for claim in run.claims(view.spec.id) if claim.cid in self.killed_during]
+        claims = [claim for claim in run.get_claims(view.spec.id) if claim.cid in self.killed_during]
         self.killed_during.difference_update(claim.cid for claim in claims)
-        return [report(claim) for claim in claims if not run.is_released(claim, self.state.authority)]
+        return [build_kill_report(claim) for claim in claims if not run.is_released(claim, self.state.authority)]
 
-    def _stop_others(self, key: TaskKey, view: TaskView, stop_kind: Stop, effects: list[Effect]) -> None:
-        task_state = view.standing
+    def _stop_losing_claims(self, key: TaskKey, view: TaskView, stop_kind: StopCause, effects: list[Effect]) -> None:
+        task_state = view.state
         holding_cid = (
             task_state.claim.cid if task_state.claim and task_state.phase == "claimed" and view.status is None else None
         )
@@ -160,21 +164,21 @@ class Scheduler:
             if held.key == key and cid != holding_cid and held.stop is None:
                 self.held.stop(cid, stop_kind, view.reason or "another member's claim won", effects)
 
-    def _leave(self, key: TaskKey, run: Run, claim: ClaimRecord | None, now: float, ops: list[Op]) -> None:
+    def _handle_finished(self, key: TaskKey, run: Run, claim: ClaimRecord | None, now: float, ops: list[Op]) -> None:
         """Handle a task that has finished or was cancelled.
 
         Its concurrency groups and dependents wait until its last claim is released.
         """
         if claim is None or not run.is_awaited(key[1]):
             self._close(key)
-        elif claim.author != self.me or self._is_of_twin(claim):
+        elif claim.author != self.me or self._is_held_by_duplicate(claim):
             self._observe(key, claim, now)
         else:
             self._close(key)
             if claim.cid not in self.held:
                 ops.append(Release(key[0], key[1], claim.op.attempt, claim.cid, "the task is no longer running"))
 
-    def _yield(self, claim: Cid, wait_reason: str, effects: list[Effect]) -> None:
+    def _release_if_blocked(self, claim: Cid, wait_reason: str, effects: list[Effect]) -> None:
         """Release a claim whose task has not started if another run or task holds its concurrency group."""
         held = self.held.get(claim)
         if wait_reason and held is not None and held.start_at is not None and held.stop is None:
@@ -184,28 +188,28 @@ class Scheduler:
         self.claimer.close(key)
         self.leases.drop(key)
 
-    def _claimed(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, ops: list[Op]) -> None:
-        if claim.author != self.me or self._is_of_twin(claim):
+    def _handle_claimed(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, ops: list[Op]) -> None:
+        if claim.author != self.me or self._is_held_by_duplicate(claim):
             self._observe(key, claim, now)
             return
         self._close(key)
         if claim.cid in self.held:
             return
-        if claim.op.attempt in self.claimer.claimed_here.get(key, ()):
+        if claim.op.attempt in self.claimer.local_attempts.get(key, ()):
             self.held.hold(key, run, claim, now, self.claimer.workers.chosen.get((*key, claim.op.attempt)))
         else:
-            ops += give_back(run, claim, "the peer was restarted")
+            ops += abandon_claim(run, claim, "the peer was restarted")
 
-    def _is_of_twin(self, claim: ClaimRecord) -> bool:
+    def _is_held_by_duplicate(self, claim: ClaimRecord) -> bool:
         """Return whether another daemon with our key holds the claim."""
-        return self.candidates.has_twin and claim.cid not in self.held
+        return self.candidates.has_duplicate and claim.cid not in self.held
 
     def _observe(self, key: TaskKey, claim: ClaimRecord, now: float) -> None:
         lease = self.leases.get(key)
         if lease is not None and lease.claim.cid == claim.cid:
             return
         self._close(key)
-        self.leases.begin(key, claim, now)
+        self.leases.start(key, claim, now)
 
     # -- timers ---------------------------------------------------------------------------------------------------
 
@@ -214,42 +218,44 @@ class Scheduler:
         effects: list[Effect] = []
         ops = self.held.start_settled(now, effects)
         self.held.expire(now, effects)
-        self._expire_others(now)
+        self._expire_remote_leases(now)
         return [*ops, *self.held.release_unstarted(), *self.claimer.claim_due(now)], effects
 
-    def name_of(self, peer: PeerId) -> str:
+    def get_name(self, peer: PeerId) -> str:
         """Return a member's latest known name, from its announcement, its name note or its entry."""
         if peer == self.me:
             return self.name
-        announcement, name_note = self.presence.sighting(peer).announcement, self.state.noted_name(peer)
+        announcement, name_note = self.presence.get_status(peer).announcement, self.state.get_name_note(peer)
         if announcement is None or (name_note is not None and name_note.time_ms >= announcement.boot_ms):
-            return self.state.name_of(peer)
+            return self.state.get_name(peer)
         return announcement.name
 
-    def _expire_others(self, now: float) -> None:
+    def _expire_remote_leases(self, now: float) -> None:
         for key, claim in self.leases.expire(now):
             run = self.state.run(key[0])
             if run is None or run.submission is None:
                 continue
-            is_finished = run.view(key[1], self.state.authority).status is not None
-            if is_finished or run.submission.op.care != "at-most-once":
+            is_finished = run.get_view(key[1], self.state.authority).status is not None
+            if is_finished or run.submission.op.guarantee != "at-most-once":
                 # If the task has already killed one daemon, give the holder time to restart and report the same.
-                delay = self.settings.killed_return_s if run.stops(key[1], self.state.authority) else 0.0
+                delay = (
+                    self.settings.kill_report_timeout_s if run.get_kill_reports(key[1], self.state.authority) else 0.0
+                )
                 self.claimer.open_at(now + delay, key, run, claim.op.attempt + 1, claim.cid)
 
     def deadline(self) -> float:
         """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
-        expiries = [lease.expires_at for lease in self.leases.live()]
-        return min(*self.held.deadlines(), *expiries, self.claimer.next_due(), float("inf"))
+        expiries = [lease.expires_at for lease in self.leases.get_active()]
+        return min(*self.held.get_deadlines(), *expiries, self.claimer.get_next_due(), float("inf"))
 
     # -- heartbeats and task completion ---------------------------------------------------------------------------
 
-    def hear_claims(self, claims: Iterable[Cid], holder: PeerId, now: float) -> None:
+    def renew_leases(self, claims: Iterable[Cid], holder: PeerId, now: float) -> None:
         """Renew the leases of the claims that a holder lists in its heartbeat."""
         for key in self.leases.renew(claims, holder, now):
             self.claimer.close(key)
 
-    def worker_left(self, worker: int) -> list[Effect]:
+    def on_worker_left(self, worker: int) -> list[Effect]:
         """Stop claiming tasks for a worker, and release any unstarted task that was assigned to it."""
         self.candidates.workers.waiting.pop(worker, None)
         effects: list[Effect] = []
@@ -258,11 +264,11 @@ class Scheduler:
                 self.held.stop(cid, "released", "the worker has disconnected", effects)
         return effects
 
-    def ended(self, stimulus: TaskEnded) -> list[Op]:
+    def on_task_ended(self, stimulus: TaskEnded) -> list[Op]:
         """Return the ops that record the outcome of a locally executed task."""
-        if stimulus.unfit:
-            self.claimer.bar(stimulus.run, stimulus.reason)
-        return self.held.ended(stimulus)
+        if stimulus.ineligible:
+            self.claimer.mark_ineligible(stimulus.run, stimulus.reason)
+        return self.held.on_task_ended(stimulus)
 
     def drop_unstarted(self, reason: str) -> list[Op]:
         """Release the claims whose tasks have not started yet."""

@@ -6,8 +6,8 @@ from typing import Final, Literal
 
 from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import EVERYTHING, Policy
-from coterie_protocols.sync.messages import CLAIMS_SHOWN_MAX, MemberUsage
+from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX, MemberUsage
 
 QUEUED_MAX: Final = 2_000
 
@@ -21,10 +21,10 @@ class MemberLimits:
     me: PeerId
     queued_max: int = QUEUED_MAX
     running_max: int | None = None
-    full: Mapping[PeerId, MemberUsage] = field(default_factory=dict[PeerId, MemberUsage])
+    over_disk_quota: Mapping[PeerId, MemberUsage] = field(default_factory=dict[PeerId, MemberUsage])
     """The members that have reached their disk quota on this machine. None of their tasks starts here."""
 
-    def may_wait(self, member: PeerId, waiting: int) -> bool:
+    def may_queue(self, member: PeerId, waiting: int) -> bool:
         """Return whether a member that has `waiting` queued tasks here may queue another."""
         return member == self.me or waiting < self.queued_max
 
@@ -32,7 +32,7 @@ class MemberLimits:
         """Return whether a member that has `running` running tasks here may start another."""
         if member == self.me:
             return True
-        return member not in self.full and (self.running_max is None or running < self.running_max)
+        return member not in self.over_disk_quota and (self.running_max is None or running < self.running_max)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class SchedulerSettings:
     careful_settle_s: float = 1.5
     stable_after_s: float = 2.0
     group_settle_s: float = 0.5
-    killed_return_s: float = 60.0
+    kill_report_timeout_s: float = 60.0
     """The extra time that an offline holder gets to restart and report a kill, if the task already killed another
     daemon.
     """
@@ -60,15 +60,15 @@ class SchedulerSettings:
     when_isolated: Literal["continue", "stop"] = "continue"
     member_queued: int = QUEUED_MAX
     member_running: int | None = None
-    policy: Policy = EVERYTHING
+    policy: Policy = ALLOW_ALL
 
     def __post_init__(self) -> None:
-        if not 0 <= self.slots <= CLAIMS_SHOWN_MAX:
+        if not 0 <= self.slots <= ANNOUNCED_CLAIMS_MAX:
             raise ValueError(
-                f"slots: {self.slots} is out of range; a heartbeat can list at most {CLAIMS_SHOWN_MAX} claims"
+                f"slots: {self.slots} is out of range; a heartbeat can list at most {ANNOUNCED_CLAIMS_MAX} claims"
             )
 
-    def retry_delay(self, attempt: int, failures: int) -> float:
+    def compute_retry_delay(self, attempt: int, failures: int) -> float:
         """Return the exponential backoff in seconds before an attempt may be claimed. The first release has no
         delay.
         """

@@ -12,20 +12,18 @@ from typing import assert_never
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import (
-    VOID_MAX,
-    Act,
+    INVALIDATED_ENTRIES_MAX,
+    AdminOp,
     Cache,
     Cancel,
     Checkpoint,
     Claim,
-    CutPart,
     Done,
     Expand,
     Genesis,
+    HorizonPart,
     Join,
-    NameHeir,
     Note,
-    Occasion,
     Op,
     RecoveryKey,
     Register,
@@ -34,27 +32,29 @@ from coterie_protocols.clock.ops import (
     Rules,
     RunId,
     SetRoles,
+    SetSuccessor,
     Submit,
+    TriggerKey,
     Unknown,
     Unregister,
-    blobs_of,
-    kept_name,
+    get_entry_prefix,
+    get_referenced_blobs,
 )
 from coterie_protocols.encoding import Cid, Value, encode
 from coterie_protocols.identity import PeerId
-from coterie_protocols.membership.authority import Authority, changed_rights, resolve_authority
-from coterie_protocols.membership.entries import AuthorityOp, Member, authority_ops, rules_after
-from coterie_protocols.scheduling.caches import Caches
-from coterie_protocols.scheduling.checkpoints import Checkpoints
-from coterie_protocols.scheduling.groups import Groups
-from coterie_protocols.scheduling.hearsay import Hearsay
-from coterie_protocols.scheduling.loaded_runs import CHANGED_MAX, LoadedRuns, WholePast
-from coterie_protocols.scheduling.notes import NAMES, Noted, Notes
-from coterie_protocols.scheduling.occasions import Occasions
-from coterie_protocols.scheduling.registrations import Registration, Registrations
-from coterie_protocols.scheduling.rights import Rights
+from coterie_protocols.membership.authority import Authority, find_changed_permissions, resolve_authority
+from coterie_protocols.membership.entries import AuthorityOp, Member, build_rules_op, extract_authority_ops
+from coterie_protocols.scheduling.caches import CacheIndex
+from coterie_protocols.scheduling.checkpoints import CheckpointIndex
+from coterie_protocols.scheduling.first_seen import FirstSeenTracker
+from coterie_protocols.scheduling.groups import ConcurrencyGroups
+from coterie_protocols.scheduling.loaded_runs import RECENTLY_CHANGED_MAX, LoadedRuns, UnprunedCausalOrder
+from coterie_protocols.scheduling.notes import NAMES_TOPIC, NoteIndex, NoteValue
+from coterie_protocols.scheduling.permissions import RunPermissions
+from coterie_protocols.scheduling.registrations import Registration, RegistrationIndex
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import run_id, run_of
+from coterie_protocols.scheduling.run_records import compute_run_id, get_run_id
+from coterie_protocols.scheduling.trigger_dedup import TriggerDeduplicator
 
 Touched = tuple[RunId, str | None]
 """A run and one of its tasks that an event may have changed. A task of None means the whole run."""
@@ -63,30 +63,32 @@ Touched = tuple[RunId, str | None]
 class State:
     """The members and runs derived from the applied events."""
 
-    def __init__(self, clock: Clock, loaded_max: int = CHANGED_MAX, *, keeps_all: bool = False) -> None:
+    def __init__(
+        self, clock: Clock, loaded_max: int = RECENTLY_CHANGED_MAX, *, keeps_pruned_runs: bool = False
+    ) -> None:
         """`loaded_max` is the number of most recently changed runs whose records stay in memory after they finish.
 
         With `keeps_pruned_runs`, runs that other members prune are archived and can still be shown.
         """
         self._clock = clock
-        self.keeps_all = keeps_all
-        self._past: dict[RunId, Run] = {}
-        clock.is_void = lambda event: self.authority.voids(event)
+        self.keeps_pruned_runs = keeps_pruned_runs
+        self._archived: dict[RunId, Run] = {}
+        clock.is_after_removal = lambda event: self.authority.is_after_removal(event)
         self._authority_ops: list[AuthorityOp] = []
         self._runs: dict[RunId, Run] = {}
-        self.groups = Groups()
-        self._caches = Caches()
-        self._occasions = Occasions()
-        self._registrations = Registrations(clock)
-        self._notes = Notes()
-        self._rights = Rights(clock, self._registrations)
+        self.groups = ConcurrencyGroups()
+        self._caches = CacheIndex()
+        self._triggers = TriggerDeduplicator()
+        self._registrations = RegistrationIndex(clock)
+        self._notes = NoteIndex()
+        self._permissions = RunPermissions(clock, self._registrations)
         self._authority: Authority | None = Authority({})
-        self._loaded = LoadedRuns(clock, self._judge, loaded_max)
-        self._hearsay = Hearsay(clock)
-        self._checkpoints = Checkpoints(clock)
+        self._loaded = LoadedRuns(clock, self._get_authority, loaded_max)
+        self._first_seen = FirstSeenTracker(clock)
+        self._checkpoints = CheckpointIndex(clock)
         self.coterie_name = ""
 
-    def become(self, other: "State") -> None:
+    def replace_with(self, other: "State") -> None:
         """Adopt the contents of another state. Both objects share their attributes from then on."""
         self.__dict__ = other.__dict__
 
@@ -97,136 +99,141 @@ class State:
             self._authority = resolve_authority(self._authority_ops, self._clock)
         return self._authority
 
-    def _judge(self) -> Authority:
+    def _get_authority(self) -> Authority:
         return self.authority
 
     def apply(self, event: Event) -> set[Touched]:
         """Apply an event whose parents have been applied, and return the runs and tasks that it may have changed."""
-        if self._clock.cut.covers(event.header):
-            return self._take_lasting(event)
-        self._hearsay.take(event.header)
-        touched: set[Touched] = self._judge_order() if self._clock.order_changed else set()
-        if ops := authority_ops(event):
-            touched |= self._enter(ops)
+        if self._clock.horizon.covers(event.header):
+            return self._apply_below_horizon(event)
+        self._first_seen.add_event(event.header)
+        touched: set[Touched] = self._reevaluate_causal_order() if self._clock.order_changed else set()
+        if ops := extract_authority_ops(event):
+            touched |= self._apply_membership_ops(ops)
         if any(isinstance(op, Cancel) for op in event.ops):
-            self._rights.automatic_cancels.take(event)
+            self._permissions.automatic_cancels.add_event(event)
         for index, op in enumerate(event.ops):
-            touched |= self._take(event.header, index, op)
-        return touched | self._follow({id for id, _ in touched})
+            touched |= self._apply_op(event.header, index, op)
+        return touched | self._propagate_changes({id for id, _ in touched})
 
-    def _take_lasting(self, event: Event) -> set[Touched]:
+    def _apply_below_horizon(self, event: Event) -> set[Touched]:
         """Apply the ops of an event below the horizon that remain effective."""
-        touched = self._enter(ops) if (ops := authority_ops(event)) else set[Touched]()
+        touched = self._apply_membership_ops(ops) if (ops := extract_authority_ops(event)) else set[Touched]()
         for index, op in enumerate(event.ops):
-            run = run_of(event, index)
-            if isinstance(op, Register | Unregister | Note | Checkpoint | CutPart) or run in self._clock.cut.kept:
-                touched |= self._take(event.header, index, op)
+            run = get_run_id(event, index)
+            if (
+                isinstance(op, Register | Unregister | Note | Checkpoint | HorizonPart)
+                or run in self._clock.horizon.retained_runs
+            ):
+                touched |= self._apply_op(event.header, index, op)
                 continue
             if isinstance(op, Done):
-                self._caches.take(event.header, index, op)
-            if self.keeps_all and run is not None and not self.is_excerpt:
-                self._take_past(run, event.header, index, op)
-        return touched | self._follow({id for id, _ in touched})
+                self._caches.add_result(event.header, index, op)
+            if self.keeps_pruned_runs and run is not None and not self.is_partial:
+                self._apply_to_archived(run, event.header, index, op)
+        return touched | self._propagate_changes({id for id, _ in touched})
 
-    def _take_past(self, id: RunId, header: Header, index: int, op: Op) -> None:
+    def _apply_to_archived(self, id: RunId, header: Header, index: int, op: Op) -> None:
         """Apply an op about a run that other members have pruned. The run is kept only for display."""
-        run = self._past.get(id)
+        run = self._archived.get(id)
         if run is None:
-            run = self._past[id] = Run(id, self._rights, self._loaded.read)
+            run = self._archived[id] = Run(id, self._permissions, self._loaded.reload)
         run.load()
-        run.newest = header.cid
-        run.take(header, index, op, WholePast(self._clock))
-        self._loaded.change(run)
+        run.newest_event = header.cid
+        run.apply(header, index, op, UnprunedCausalOrder(self._clock))
+        self._loaded.mark_changed(run)
 
-    def forget(self, checkpoint: Checkpoint) -> set[Touched]:
+    def prune(self, checkpoint: Checkpoint) -> set[Touched]:
         """Prune the runs below a checkpoint's horizon, and return the remaining runs that this may have changed."""
-        self._clock.heed(checkpoint)
-        horizon = self._clock.cut
-        pruned = {run.id for run in self._runs.values() if run.is_below(horizon) and run.id not in horizon.kept}
-        if self.keeps_all:
-            self._past |= {id: run for id, run in self._runs.items() if id in pruned}
-        competitors = self._drop(pruned)
-        unretained = (run for run in self._runs.values() if run.id not in horizon.kept)
+        self._clock.apply_checkpoint(checkpoint)
+        horizon = self._clock.horizon
+        pruned = {
+            run.id for run in self._runs.values() if run.is_below(horizon) and run.id not in horizon.retained_runs
+        }
+        if self.keeps_pruned_runs:
+            self._archived |= {id: run for id, run in self._runs.items() if id in pruned}
+        competitors = self._drop_runs(pruned)
+        unretained = (run for run in self._runs.values() if run.id not in horizon.retained_runs)
         straddling = [run for run in unretained if run.least_lamport <= horizon.lamport]
-        self._drop({run.id for run in straddling if not run.take_again(self._clock, but=horizon.covers)})
-        retained = [self._runs[id] for id in horizon.kept if id in self._runs]
+        self._drop_runs({run.id for run in straddling if not run.reapply(self._clock, exclude=horizon.covers)})
+        retained = [self._runs[id] for id in horizon.retained_runs if id in self._runs]
         for run in retained:
-            run.take_again(self._clock)
-        self._checkpoints.forget()
-        self._registrations.judge_again()
+            run.reapply(self._clock)
+        self._checkpoints.drop_obsolete()
+        self._registrations.clear_cache()
         self._authority = None  # a new authority object invalidates cached run listings
         old_runs = (run for run in self._runs.values() if run.origin and run.origin.submitted_ms <= horizon.time_ms)
         affected = {
             id for id in (*competitors, *(run.id for run in (*straddling, *retained, *old_runs))) if id in self._runs
         }
-        return {(id, None) for id in affected} | self._follow(affected)
+        return {(id, None) for id in affected} | self._propagate_changes(affected)
 
-    def _judge_order(self) -> set[Touched]:
+    def _reevaluate_causal_order(self) -> set[Touched]:
         """Reevaluate everything that depends on the causal order, after an event that was assumed pruned has
         arrived.
         """
         self._clock.order_changed = False
-        self._registrations.judge_again()
-        self._rights.automatic_cancels.judge_again()
-        runs = [run for run in self._runs.values() if run.has_rivals or run.has_cancels]
+        self._registrations.clear_cache()
+        self._permissions.automatic_cancels.clear_cache()
+        runs = [run for run in self._runs.values() if run.has_competing_claims or run.has_cancels]
         for run in runs:
-            run.take_again(self._clock)
+            run.reapply(self._clock)
         return {(run.id, None) for run in runs}
 
     @property
     def checkpoints(self) -> Mapping[Cid, tuple[Header, Checkpoint]]:
         """The checkpoints that are still relevant, by event CID."""
-        return self._checkpoints.known
+        return self._checkpoints.by_event
 
-    def is_right(self, header: Header, op: Checkpoint) -> bool:
+    def is_valid_checkpoint(self, header: Header, op: Checkpoint) -> bool:
         """Return whether an admin wrote the checkpoint and its fingerprint of permanent events matches ours."""
-        return self._checkpoints.is_right(header, op, self.authority)
+        return self._checkpoints.is_valid(header, op, self.authority)
 
     @property
-    def heeded(self) -> tuple[Cid, ...]:
+    def applied_checkpoints(self) -> tuple[Cid, ...]:
         """The events of the applied checkpoints, each preceded by the parts of its horizon."""
-        return self._checkpoints.heeded()
+        return self._checkpoints.get_applied()
 
-    def vouchers(self, limit: int) -> tuple[Cid, ...]:
+    def get_effective_checkpoints(self, limit: int) -> tuple[Cid, ...]:
         """Return the events of the last `limit` applied checkpoints that are still effective."""
-        return self._checkpoints.vouchers(limit, self.authority)
+        return self._checkpoints.get_effective(limit, self.authority)
 
-    def lasting(self) -> set[Cid]:
+    def get_retained_events(self) -> set[Cid]:
         """Return the events that pruning must retain.
 
         These contain current notes, caches, shared workflows or checkpoints, or are referenced by a removal or a role
         change.
         """
         referenced = {op.last for _, op in self._authority_ops if isinstance(op, Remove | SetRoles) and op.last}
-        referenced |= self._checkpoints.events()
+        referenced |= self._checkpoints.get_events()
         return (
             referenced
-            | self._notes.events()
-            | self._caches.events(self.authority)
-            | self._registrations.shared_events()
+            | self._notes.get_events()
+            | self._caches.get_events(self.authority)
+            | self._registrations.get_shared_events()
         )
 
-    def _drop(self, run_ids: AbstractSet[RunId]) -> set[RunId]:
+    def _drop_runs(self, run_ids: AbstractSet[RunId]) -> set[RunId]:
         for id in run_ids:
             del self._runs[id]
-        competitors = self._occasions.forget(run_ids)
-        for index in (self._rights.automatic_cancels, self.groups, self._loaded, self._hearsay):
-            index.forget(run_ids)
+        competitors = self._triggers.drop_runs(run_ids)
+        for index in (self._permissions.automatic_cancels, self.groups, self._loaded, self._first_seen):
+            index.drop_runs(run_ids)
         return competitors
 
-    def _follow(self, ids: set[RunId]) -> set[Touched]:
+    def _propagate_changes(self, ids: set[RunId]) -> set[Touched]:
         """Return the indirect changes in runs that have deferred tasks, concurrency groups, cancels or trigger keys."""
-        runs = [run for id in ids if not (run := self._runs[id]).is_plain]
+        runs = [run for id in ids if not (run := self._runs[id]).is_simple]
         changed = {
-            run.id for run in runs if run.place_cells(self.authority) or run.cancels
+            run.id for run in runs if run.expand_deferred_tasks(self.authority) or run.cancels
         }  # a cancel may depend on whether a task has started
         for run in runs:
-            changed |= self._occasions.judge(run, self.authority, self._clock.cut)
+            changed |= self._triggers.update_winner(run, self.authority, self._clock.horizon)
         for id in changed.union(run.id for run in runs):
             self.groups.watch(self._runs[id])
         return {(id, None) for id in changed}
 
-    def _enter(self, ops: Sequence[AuthorityOp]) -> set[Touched]:
+    def _apply_membership_ops(self, ops: Sequence[AuthorityOp]) -> set[Touched]:
         """Resolve the authority again, and return the runs whose authors may have gained or lost roles."""
         self._authority_ops += ops
         previous, self._authority = self._authority, None
@@ -234,183 +241,183 @@ class State:
             self.coterie_name = ops[0][1].name
         runs = list(self._runs.values())
         if (
-            previous is not None and self._loaded.dropped_any
+            previous is not None and self._loaded.has_evicted
         ):  # with all runs in memory, reevaluating them all is cheaper
-            changed = changed_rights(previous, self.authority)
-            runs = [run for run in runs if run.concerns(changed)]
+            changed = find_changed_permissions(previous, self.authority)
+            runs = [run for run in runs if run.is_affected_by(changed)]
         for run in runs:
-            run.forget_all()
+            run.clear_derived()
         return {(run.id, None) for run in runs}
 
     def unload_ended(self, *, saved: bool = False) -> None:
         """Evict the records of finished runs whose events are stored. `saved` means that all events are stored."""
         self._loaded.unload(saved=saved)
 
-    def authority_with(self, event: Header, *ops: Genesis | Join | Rules | Act | RecoveryKey) -> Authority:
+    def simulate_authority(self, event: Header, *ops: Genesis | Join | Rules | AdminOp | RecoveryKey) -> Authority:
         """Return the authority that would result if this event were applied too."""
         return resolve_authority([*self._authority_ops, *((event, op) for op in ops)], self._clock)
 
-    def guests_of(self, member: PeerId) -> frozenset[bytes]:
+    def get_invitees(self, member: PeerId) -> frozenset[bytes]:
         """Return the truncated hashes of the entries of the current members that `member` invited."""
         authority = self.authority
         return frozenset(
-            kept_name(header.cid)
+            get_entry_prefix(header.cid)
             for header, op in self._authority_ops
             if isinstance(op, Join)
-            and authority.owner_of(op.certificate.issuer) == member
+            and authority.get_key_owner(op.certificate.issuer) == member
             and header.author in authority.members
         )
 
-    def _take(self, header: Header, index: int, op: Op) -> set[Touched]:
-        self._caches.keep_for_others(blobs_of(op))
+    def _apply_op(self, header: Header, index: int, op: Op) -> set[Touched]:
+        self._caches.add_other_references(get_referenced_blobs(op))
         match op:
-            case Genesis() | Join() | Rules() | Remove() | SetRoles() | NameHeir() | RecoveryKey() | Unknown():
+            case Genesis() | Join() | Rules() | Remove() | SetRoles() | SetSuccessor() | RecoveryKey() | Unknown():
                 return set()
             case Register() | Unregister():
-                self._registrations.take(header, index, op, self.authority)
-                return self._judge_cancels(op.name)
+                self._registrations.add(header, index, op, self.authority)
+                return self._reevaluate_cancels(op.name)
             case Note():
-                self._notes.take(header, index, op, self.authority)
+                self._notes.add(header, index, op, self.authority)
                 return set()
-            case Checkpoint() | CutPart():
-                self._checkpoints.take(header, op, self.authority)
+            case Checkpoint() | HorizonPart():
+                self._checkpoints.add(header, op, self.authority)
                 return set()
             case Submit():
-                run = self._run(run_id(header.cid, index), header)
-                run.take(header, index, op, self._clock)
-                self._rights.automatic_cancels.submit(run.id, header, op)
-                self._occasions.take(run)
-                self._hearsay.submitted(header, run)
+                run = self._touch_run(compute_run_id(header.cid, index), header)
+                run.apply(header, index, op, self._clock)
+                self._permissions.automatic_cancels.add_submission(run.id, header, op)
+                self._triggers.add_run(run)
+                self._first_seen.add_run(header, run)
                 return {(run.id, None)}
             case Expand():
-                self._rights.automatic_cancels.expand(header, op)
+                self._permissions.automatic_cancels.add_expansion(header, op)
             case Done():
-                self._caches.take(header, index, op)
+                self._caches.add_result(header, index, op)
             case Claim() | Release() | Cancel():
                 pass
             case _:
                 assert_never(op)
-        run = self._run(op.run, header)
-        run.take(header, index, op, self._clock)
-        changes = {None} if isinstance(op, Cancel) else run.take_changes(self.authority) | {op.task}
+        run = self._touch_run(op.run, header)
+        run.apply(header, index, op, self._clock)
+        changes = {None} if isinstance(op, Cancel) else run.pop_changes(self.authority) | {op.task}
         return {(run.id, task) for task in changes}
 
-    def _judge_cancels(self, workflow: str) -> set[Touched]:
+    def _reevaluate_cancels(self, workflow: str) -> set[Touched]:
         """Reevaluate the cancels of a workflow's runs, because the member that registered it may cancel them."""
-        runs = [run for run in self._occasions.all_for(workflow) if run.has_cancels]
+        runs = [run for run in self._triggers.get_all_runs(workflow) if run.has_cancels]
         for run in runs:
-            run.forget_all()
+            run.clear_derived()
         return {(run.id, None) for run in runs}
 
-    def _run(self, id: RunId, header: Header) -> Run:
+    def _touch_run(self, id: RunId, header: Header) -> Run:
         """Return the run that an event refers to, creating or reloading it if necessary, and mark it as changed."""
         run = self._runs.get(id)
         if run is None:
-            run = self._runs[id] = Run(id, self._rights, self._loaded.read)
+            run = self._runs[id] = Run(id, self._permissions, self._loaded.reload)
         run.load()
-        run.newest = header.cid
+        run.newest_event = header.cid
         run.least_lamport = min(run.least_lamport, header.lamport)
-        self._loaded.change(run)
+        self._loaded.mark_changed(run)
         return run
 
-    def missing_rules(self, peer: PeerId) -> Rules | None:
+    def build_missing_rules(self, peer: PeerId) -> Rules | None:
         """Return the `rules` op that `peer` must write to upgrade a coterie created by the first release.
 
         Return None if `peer` is not an admin, the coterie already has rules, or too many entries would be invalidated.
         """
-        if self.authority.rules_from is not None or not self.authority.may(peer, "admin"):
+        if self.authority.rules_from is not None or not self.authority.has_role(peer, "admin"):
             return None
-        rules = rules_after(self._authority_ops)
-        return rules if len(rules.void) <= VOID_MAX else None
+        rules = build_rules_op(self._authority_ops)
+        return rules if len(rules.invalidated_entries) <= INVALIDATED_ENTRIES_MAX else None
 
     @property
     def members(self) -> Mapping[PeerId, Member]:
         """The members by peer id."""
         return self.authority.members
 
-    def ever(self, peer: PeerId) -> Member | None:
+    def get_member_record(self, peer: PeerId) -> Member | None:
         """Return the record of a current or former member."""
-        return self.authority.ever(peer)
+        return self.authority.find_current_or_former(peer)
 
     def is_founder(self, peer: PeerId) -> bool:
         """Return whether the peer created the coterie. A founder's entry has the coterie's name, not the machine's."""
-        member = self.ever(peer)
+        member = self.get_member_record(peer)
         return member is not None and member.entry == self._clock.coterie
 
-    def noted_name(self, peer: PeerId) -> Noted | None:
+    def get_name_note(self, peer: PeerId) -> NoteValue | None:
         """Return the name that a member published in a note."""
-        return self._notes.under(NAMES, peer, self.authority)
+        return self._notes.get(NAMES_TOPIC, peer, self.authority)
 
-    def name_of(self, peer: PeerId) -> str:
+    def get_name(self, peer: PeerId) -> str:
         """Return a member's name, from its name note or else from its entry."""
-        if name_note := self.noted_name(peer):
+        if name_note := self.get_name_note(peer):
             return name_note.text
-        member = self.ever(peer)
+        member = self.get_member_record(peer)
         name = peer if member is None else member.name
         return f"the founder of {name}" if self.is_founder(peer) else name
 
     def run(self, id: RunId) -> Run | None:
         """Return the run with this id, if its submitter had the `submit` role."""
-        matches = (runs.get(id) for runs in (self._runs, self._past))
+        matches = (runs.get(id) for runs in (self._runs, self._archived))
         return next((run for run in matches if run is not None and run.is_valid(self.authority)), None)
 
-    def is_past(self, run: Run) -> bool:
+    def is_archived(self, run: Run) -> bool:
         """Return whether other members have pruned the run, so that it is kept only for display."""
-        return run.id in self._past
+        return run.id in self._archived
 
     @property
     def runs(self) -> tuple[Run, ...]:
         """All runs whose submitters had the `submit` role, in order of arrival."""
-        runs = (*self._past.values(), *self._runs.values())
+        runs = (*self._archived.values(), *self._runs.values())
         return tuple(run for run in runs if run.is_valid(self.authority))
 
     @property
-    def forgotten_ms(self) -> int:
+    def horizon_ms(self) -> int:
         """The time up to which runs may be pruned or not yet received (Unix milliseconds). 0 if all runs are known."""
-        snapshot = self._clock.excerpt
-        return self._clock.cut.time_ms if snapshot is None else snapshot.time_ms
+        snapshot = self._clock.partial_snapshot
+        return self._clock.horizon.time_ms if snapshot is None else snapshot.time_ms
 
     @property
-    def is_excerpt(self) -> bool:
+    def is_partial(self) -> bool:
         """Whether this peer has only a partial snapshot and is still receiving older runs."""
-        return self._clock.excerpt is not None
+        return self._clock.partial_snapshot is not None
 
-    def forgotten_runs(self, repository: str, file: str) -> int:
+    def count_pruned_runs(self, repository: str, file: str) -> int:
         """Return the number of a workflow's runs that were pruned and are not archived locally."""
-        archived = sum(1 for run in self._past.values() if run.origin and run.origin.file == (repository, file))
-        return max(0, self._clock.cut.runs.get((repository, file), 0) - archived)
+        archived = sum(1 for run in self._archived.values() if run.origin and run.origin.file == (repository, file))
+        return max(0, self._clock.horizon.run_counts.get((repository, file), 0) - archived)
 
     @property
     def unfinished(self) -> tuple[Run, ...]:
         """The runs that are running or waiting."""
-        runs = (run for run in self._loaded.unfinished() if run.id in self._runs)
+        runs = (run for run in self._loaded.get_unfinished() if run.id in self._runs)
         return tuple(run for run in runs if run.is_valid(self.authority))
 
-    def owners(self, run: Run) -> tuple[PeerId, ...]:
+    def get_owners(self, run: Run) -> tuple[PeerId, ...]:
         """Return the submitter of a run and, if different, the member that registered its workflow."""
         assert run.submission is not None, "a known run has a submission"
-        return self._rights.owners(run.submission.header, run.submission.op, self.authority)
+        return self._permissions.get_owners(run.submission.header, run.submission.op, self.authority)
 
-    def run_for(self, trigger_key: Occasion) -> Run | None:
+    def get_run_for_trigger(self, trigger_key: TriggerKey) -> Run | None:
         """Return the winning run for a trigger key."""
-        return self._occasions.run_for(trigger_key, self.authority)
+        return self._triggers.get_winner(trigger_key, self.authority)
 
-    def runs_for(self, workflow: str) -> tuple[Run, ...]:
+    def get_triggered_runs(self, workflow: str) -> tuple[Run, ...]:
         """Return the winning triggered runs of a registered workflow, in order of arrival."""
-        return self._occasions.runs_for(workflow, self.authority)
+        return self._triggers.get_winners(workflow, self.authority)
 
     @property
     def registrations(self) -> Mapping[str, Registration]:
         """The registered workflows by name."""
-        return self._registrations.current(self.authority)
+        return self._registrations.get_current(self.authority)
 
-    def notes(self, topic: str) -> Mapping[str, Noted]:
+    def get_notes(self, topic: str) -> Mapping[str, NoteValue]:
         """Return the notes of a topic by key."""
-        return self._notes.about(topic, self.authority)
+        return self._notes.get_topic(topic, self.authority)
 
-    def names(self, blob: Cid) -> bool:
+    def references_blob(self, blob: Cid) -> bool:
         """Return whether any event references a blob other than as a cache."""
-        return self._caches.is_named_beside(blob)
+        return self._caches.has_other_reference(blob)
 
     @property
     def removable_caches(self) -> tuple[Cache, ...]:
@@ -420,7 +427,7 @@ class State:
     @property
     def caches(self) -> tuple[Cache, ...]:
         """The caches that jobs can restore, newest first."""
-        return self._caches.known(self.authority)
+        return self._caches.get_restorable(self.authority)
 
     def digest(self) -> str:
         """Return the hex SHA-256 hash of the members, runs and registrations. Equal sets of events have equal
@@ -432,9 +439,9 @@ class State:
         ]
         hasher = hashlib.sha256(encode(members))
         for id in sorted(self._runs):
-            if self._clock.cut and self._runs[id].origin is None:
+            if self._clock.horizon and self._runs[id].origin is None:
                 continue  # a peer that never had the submission cannot tell whether it was pruned
             hasher.update(self._runs[id].digest(self.authority))
-        invalidated: list[Value] = [id for id in sorted(self._runs) if self._runs[id].void]
-        hasher.update(encode([invalidated, self._registrations.digest_value(self.authority)]))
+        invalidated: list[Value] = [id for id in sorted(self._runs) if self._runs[id].invalidation]
+        hasher.update(encode([invalidated, self._registrations.build_digest_value(self.authority)]))
         return hasher.hexdigest()

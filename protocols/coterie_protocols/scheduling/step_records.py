@@ -19,7 +19,7 @@ STEPS_MAX: Final = 20_000
 ANNOTATIONS_MAX: Final = 30
 MESSAGE_CHARS_MAX: Final = 4096
 NAME_CHARS_MAX: Final = 4096
-PLACE_CHARS_MAX: Final = 1024
+LOCATION_CHARS_MAX: Final = 1024
 NUMBER_MAX: Final = 2**31 - 1
 
 
@@ -61,13 +61,13 @@ class JobSteps:
     outputs: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
-def steps_to_bytes(jobs: Iterable[JobSteps]) -> bytes:
+def encode_steps(jobs: Iterable[JobSteps]) -> bytes:
     value = {
         "format": FORMAT,
         "jobs": [
             {
                 "id": job.id,
-                "steps": [_step_to_value(step) for step in job.steps],
+                "steps": [_encode_step(step) for step in job.steps],
                 **({"outputs": dict(job.outputs)} if job.outputs else {}),
             }
             for job in jobs
@@ -76,7 +76,7 @@ def steps_to_bytes(jobs: Iterable[JobSteps]) -> bytes:
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace")
 
 
-def _step_to_value(step: StepRecord) -> dict[str, object]:
+def _encode_step(step: StepRecord) -> dict[str, object]:
     return {
         "number": step.number,
         "name": step.name,
@@ -86,7 +86,7 @@ def _step_to_value(step: StepRecord) -> dict[str, object]:
         "ended": step.ended_ms,
         **({"reason": step.reason} if step.reason else {}),
         **(
-            {"annotations": [_annotation_to_value(annotation) for annotation in step.annotations]}
+            {"annotations": [_encode_annotation(annotation) for annotation in step.annotations]}
             if step.annotations
             else {}
         ),
@@ -94,7 +94,7 @@ def _step_to_value(step: StepRecord) -> dict[str, object]:
     }
 
 
-def _annotation_to_value(annotation: Annotation) -> dict[str, object]:
+def _encode_annotation(annotation: Annotation) -> dict[str, object]:
     names = ("level", "message", "title", "file", "line", "end_line", "column", "end_column")
     values = {name: cast(object, getattr(annotation, name)) for name in names}
     return {name: value for name, value in values.items() if value not in ("", None)}
@@ -111,16 +111,16 @@ def decode_steps_untrusted(data: bytes) -> tuple[JobSteps, ...]:
     fields = Fields(value, "steps")
     if fields.raw("format") != FORMAT:
         raise BadMessage(f"steps: expected the format {FORMAT}")
-    return fields.items("jobs", TASKS_MAX, _job)
+    return fields.items("jobs", TASKS_MAX, _decode_job)
 
 
-def _job(value: object) -> JobSteps:
+def _decode_job(value: object) -> JobSteps:
     fields = Fields(value, "job")
-    outputs = fields.text_map("outputs", OUTPUTS_MAX, LONG_OUTPUT_CHARS_MAX) if fields.has("outputs") else {}
-    return JobSteps(fields.text("id", NAME_CHARS_MAX), fields.items("steps", STEPS_MAX, _step), outputs)
+    outputs = fields.string_map("outputs", OUTPUTS_MAX, LONG_OUTPUT_CHARS_MAX) if fields.has("outputs") else {}
+    return JobSteps(fields.text("id", NAME_CHARS_MAX), fields.items("steps", STEPS_MAX, _decode_step), outputs)
 
 
-def _step(value: object) -> StepRecord:
+def _decode_step(value: object) -> StepRecord:
     fields = Fields(value, "step")
     return StepRecord(
         number=fields.integer("number", 1, NUMBER_MAX),
@@ -130,24 +130,24 @@ def _step(value: object) -> StepRecord:
         started_ms=fields.integer("started", 0, MS_MAX),
         ended_ms=fields.integer("ended", 0, MS_MAX),
         reason=fields.optional_text("reason", MESSAGE_CHARS_MAX) or "",
-        annotations=fields.items("annotations", ANNOTATIONS_MAX, _annotation),
+        annotations=fields.items("annotations", ANNOTATIONS_MAX, _decode_annotation),
         summary=fields.optional_text("summary", SUMMARY_CHARS_MAX) or "",
     )
 
 
-def _annotation(value: object) -> Annotation:
+def _decode_annotation(value: object) -> Annotation:
     fields = Fields(value, "annotation")
     return Annotation(
         level=cast(Level, fields.choice("level", frozenset(LEVELS))),
         message=fields.optional_text("message", MESSAGE_CHARS_MAX) or "",
-        title=fields.optional_text("title", PLACE_CHARS_MAX) or "",
-        file=fields.optional_text("file", PLACE_CHARS_MAX) or "",
-        line=_number(fields, "line"),
-        end_line=_number(fields, "end_line"),
-        column=_number(fields, "column"),
-        end_column=_number(fields, "end_column"),
+        title=fields.optional_text("title", LOCATION_CHARS_MAX) or "",
+        file=fields.optional_text("file", LOCATION_CHARS_MAX) or "",
+        line=_decode_optional_number(fields, "line"),
+        end_line=_decode_optional_number(fields, "end_line"),
+        column=_decode_optional_number(fields, "column"),
+        end_column=_decode_optional_number(fields, "end_column"),
     )
 
 
-def _number(fields: Fields, name: str) -> int | None:
+def _decode_optional_number(fields: Fields, name: str) -> int | None:
     return fields.integer(name, 0, NUMBER_MAX) if fields.has(name) else None

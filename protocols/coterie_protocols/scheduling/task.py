@@ -11,7 +11,7 @@ from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Claim, Done, Expand, Release, Status, TaskSpec
 from coterie_protocols.encoding import Cid, Value
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.assignment import claim_order
+from coterie_protocols.scheduling.assignment import compute_claim_order
 
 if TYPE_CHECKING:  # standalone runs have no members
     from coterie_protocols.membership.authority import Authority
@@ -55,7 +55,7 @@ class TaskRecord:
     """
 
     claims: dict[Cid, ClaimRecord] = field(default_factory=dict[Cid, ClaimRecord])
-    rivals: dict[Cid, tuple[Cid, ...]] = field(default_factory=dict[Cid, tuple[Cid, ...]])
+    prior_claims: dict[Cid, tuple[Cid, ...]] = field(default_factory=dict[Cid, tuple[Cid, ...]])
     releases: dict[Cid, tuple[Header, Release]] = field(default_factory=dict[Cid, tuple[Header, Release]])
     dones: dict[Cid, DoneRecord] = field(default_factory=dict[Cid, DoneRecord])
     expands: dict[Cid, tuple[Header, Expand]] = field(default_factory=dict[Cid, tuple[Header, Expand]])
@@ -65,7 +65,7 @@ Phase = Literal["open", "claimed", "ended"]
 
 
 @dataclass(frozen=True, slots=True)
-class TaskStanding:
+class TaskAttemptState:
     """The state of a task based only on its own records, ignoring its needs and any cancellation.
 
     - open: `attempt` may be claimed, superseding `claim` (None for the first attempt).
@@ -83,17 +83,17 @@ class TaskStanding:
     lost: bool = False
 
     @property
-    def began(self) -> tuple[int, Cid] | None:
+    def first_claim(self) -> tuple[int, Cid] | None:
         """(Lamport time, event) of the claim that started the task. None if there is none or it was released."""
         if self.claim is None or (self.phase == "open" and not self.failures):
             return None
         return self.claim.header.lamport, self.claim.cid
 
 
-OPEN: Final = TaskStanding("open", 1)
+OPEN: Final = TaskAttemptState("open", 1)
 
 
-def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: bool = False) -> TaskStanding:
+def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: bool = False) -> TaskAttemptState:
     """Derive the state of a task: its accepted result, otherwise its holding claim, otherwise its open attempt.
 
     Attempts are processed in order. The valid claim with the least order holds an attempt, and the result whose claim
@@ -102,48 +102,48 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
     If the holder loses the `work` role, the next attempt opens, unless the task may run only `once`. The task is then
     lost.
     """
-    attempts = _valid_claims(record, authority)
-    best_done = _best_dones(record, attempts, authority)
+    attempts = _find_valid_claims(record, authority)
+    best_done = _find_winning_results(record, attempts, authority)
     task_state, failures, previous = OPEN, 0, None
     for attempt in sorted(attempts):
         winner = min(attempts[attempt].values(), key=lambda claim: claim.order)
         done = best_done.get(attempt)
         if done is not None:
             if done.op.status != "failure" or failures >= retries:
-                return TaskStanding("ended", attempt, record.claims[done.op.claim], done, failures)
+                return TaskAttemptState("ended", attempt, record.claims[done.op.claim], done, failures)
             failures += 1
-            task_state = TaskStanding("open", attempt + 1, winner, None, failures)
-        elif (released := is_released(record, winner, authority)) or not authority.may(winner.author, "work"):
+            task_state = TaskAttemptState("open", attempt + 1, winner, None, failures)
+        elif (released := is_released(record, winner, authority)) or not authority.has_role(winner.author, "work"):
             is_last = attempt - failures >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
-            task_state = TaskStanding("open", attempt + 1, winner, None, failures, lost=is_last)
+            task_state = TaskAttemptState("open", attempt + 1, winner, None, failures, lost=is_last)
             if task_state.lost:
                 return task_state  # permanently: later claims must not revive the task
         else:
-            task_state = TaskStanding("claimed", attempt, winner, None, failures)
+            task_state = TaskAttemptState("claimed", attempt, winner, None, failures)
         previous = winner
     return task_state if previous is not None else OPEN
 
 
-def _valid_claims(record: TaskRecord, authority: "Authority") -> dict[int, dict[Cid, ClaimRecord]]:
+def _find_valid_claims(record: TaskRecord, authority: "Authority") -> dict[int, dict[Cid, ClaimRecord]]:
     attempts: dict[int, dict[Cid, ClaimRecord]] = {}
     in_causal_order = sorted(record.claims.values(), key=lambda item: (item.op.attempt, item.header.lamport, item.cid))
     for claim in in_causal_order:
         attempt = claim.op.attempt
         has_predecessor = attempt == 1 or claim.op.supersedes in attempts.get(attempt - 1, {})
         valid = attempts.setdefault(attempt, {})
-        is_duplicate = any(rival in valid for rival in record.rivals.get(claim.cid, ()))
-        if has_predecessor and not is_duplicate and authority.allows(claim.header, "work"):
+        is_duplicate = any(rival in valid for rival in record.prior_claims.get(claim.cid, ()))
+        if has_predecessor and not is_duplicate and authority.had_role(claim.header, "work"):
             valid[claim.cid] = claim
     return {attempt: claims for attempt, claims in attempts.items() if claims}
 
 
-def _best_dones(
+def _find_winning_results(
     record: TaskRecord, attempts: dict[int, dict[Cid, ClaimRecord]], authority: "Authority"
 ) -> dict[int, DoneRecord]:
     best: dict[int, tuple[tuple[Order, Cid], DoneRecord]] = {}
     for done in record.dones.values():
         claim = attempts.get(done.op.attempt, {}).get(done.op.claim)
-        if claim is None or claim.author != done.header.author or not authority.allows(done.header, "work"):
+        if claim is None or claim.author != done.header.author or not authority.had_role(done.header, "work"):
             continue
         key = (claim.order, done.header.cid)
         if done.op.attempt not in best or key < best[done.op.attempt][0]:
@@ -154,12 +154,12 @@ def _best_dones(
 def is_released(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> bool:
     """Return whether the author of a claim has released it."""
     return any(
-        release.claim == claim.cid and header.author == claim.author and authority.allows(header, "work")
+        release.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
         for header, release in record.releases.values()
     )
 
 
-def digest_value(record: TaskRecord, task_state: TaskStanding | None) -> Value:
+def build_digest_value(record: TaskRecord, task_state: TaskAttemptState | None) -> Value:
     """Return a task's input to the state digest: the events about it, and its state."""
     cids: list[Value] = [sorted(ops) for ops in (record.claims, record.releases, record.dones, record.expands)]
     if task_state is None:
@@ -169,9 +169,9 @@ def digest_value(record: TaskRecord, task_state: TaskStanding | None) -> Value:
     return [*cids, task_state.phase, task_state.attempt, claim, done]
 
 
-def new_claim(header: Header, op: Claim, combined: bytes) -> ClaimRecord:
+def build_claim_record(header: Header, op: Claim, combined: bytes) -> ClaimRecord:
     """Build a claim record, ranked by the attempt's combined hash (see `assignment.combine_hashes`)."""
-    return ClaimRecord(header, op, claim_order(combined, header.author))
+    return ClaimRecord(header, op, compute_claim_order(combined, header.author))
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +183,7 @@ class TaskView:
     """
 
     spec: TaskSpec
-    standing: TaskStanding
+    state: TaskAttemptState
     ready: bool
     status: Status | None
     done: DoneRecord | None
@@ -191,7 +191,7 @@ class TaskView:
 
 
 @dataclass(frozen=True, slots=True)
-class Matrix:
+class MatrixState:
     """The state that the tasks of one job share.
 
     `failed` is the first task whose failure triggers fail-fast. `runnable` contains the tasks that `max_parallel`
@@ -199,10 +199,10 @@ class Matrix:
     """
 
     failed: str | None
-    turns: frozenset[str]
+    runnable: frozenset[str]
 
 
-def matrix_of(tasks: Iterable[tuple[TaskSpec, TaskStanding, bool]]) -> Matrix:
+def compute_matrix_state(tasks: Iterable[tuple[TaskSpec, TaskAttemptState, bool]]) -> MatrixState:
     """Compute the shared state from a job's tasks, given in order as (spec, state, whether it will never run)."""
     failed: str | None = None
     runnable: set[str] = set()
@@ -210,19 +210,19 @@ def matrix_of(tasks: Iterable[tuple[TaskSpec, TaskStanding, bool]]) -> Matrix:
     for spec, task_state, is_dropped in tasks:
         if failed is None and has_failed(spec, task_state):
             failed = spec.id
-        if not is_dropped and not is_through(task_state):
+        if not is_dropped and not is_finished(task_state):
             if outstanding < spec.max_parallel:
                 runnable.add(spec.id)
             outstanding += 1
-    return Matrix(failed, frozenset(runnable))
+    return MatrixState(failed, frozenset(runnable))
 
 
-def has_failed(spec: TaskSpec, task_state: TaskStanding) -> bool:
+def has_failed(spec: TaskSpec, task_state: TaskAttemptState) -> bool:
     """Return whether the task failed in a way that triggers fail-fast."""
     failed = task_state.lost or (task_state.done is not None and task_state.done.op.status == "failure")
     return failed and not spec.continue_on_error
 
 
-def is_through(task_state: TaskStanding) -> bool:
+def is_finished(task_state: TaskAttemptState) -> bool:
     """Return whether the task has a result or is lost."""
     return task_state.done is not None or task_state.lost

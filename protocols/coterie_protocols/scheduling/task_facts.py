@@ -5,7 +5,7 @@ from coterie_protocols.names import PeerId
 from coterie_protocols.policy import TaskFacts
 
 
-def task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) -> TaskFacts:
+def collect_task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) -> TaskFacts:
     run_facts = run.facts or RunFacts()
     return TaskFacts(
         owners=owners,
@@ -15,10 +15,10 @@ def task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) -> TaskF
         ref=run_facts.ref,
         actions=None if run_facts.actions is None else run_facts.actions.get(task.job, ()),
         steps=not task.deferred,
-        tags=tags_of(run_facts, task.job),
+        tags=get_job_tags(run_facts, task.job),
     )
 
 
-def tags_of(run: RunFacts, job: str) -> tuple[str, ...]:
+def get_job_tags(run: RunFacts, job: str) -> tuple[str, ...]:
     """Return the tags that apply to a job: the workflow's tags and the job's own."""
     return tuple(sorted({*run.tags.get("", ()), *run.tags.get(job, ())}))

@@ -9,11 +9,11 @@ from coterie_protocols.clock.ops import TASKS_MAX, TaskSpec
 class TaskGraph:
     """Tasks in topological order. `combinations` maps the id of each expanded task to the ids that replace it."""
 
-    __slots__ = ("_dependents", "has_cells", "jobs", "needs", "specs")
+    __slots__ = ("_dependents", "has_combinations", "jobs", "needs", "specs")
 
     def __init__(self, tasks: Iterable[TaskSpec], combinations: Mapping[str, tuple[str, ...]]) -> None:
         self.specs = {spec.id: spec for spec in tasks}
-        self.has_cells = bool(combinations)
+        self.has_combinations = bool(combinations)
         self.needs: dict[str, tuple[str, ...]] = {}
         jobs: dict[str, list[str]] = {}
         dependents: dict[str, list[str]] = {}
@@ -32,11 +32,11 @@ class TaskGraph:
         self.jobs = {job: tuple(ids) for job, ids in jobs.items()}
         self._dependents = {need: tuple(ids) for need, ids in dependents.items()}
 
-    def dependents(self, task: str) -> tuple[str, ...]:
+    def get_dependents(self, task: str) -> tuple[str, ...]:
         """Return the tasks that depend on `task`."""
         return self._dependents.get(task, ())
 
-    def ancestors(self, task: str) -> Iterable[str]:
+    def get_ancestors(self, task: str) -> Iterable[str]:
         """Return the jobs that a task depends on, directly or indirectly."""
         jobs: dict[str, None] = {}
         seen: set[int] = set()
@@ -54,35 +54,35 @@ NO_TASKS = TaskGraph((), {})
 
 
 @dataclass(slots=True)
-class PlacedCells:
+class ExpandedTasks:
     """The tasks of a run after matrix expansion. `errors` has the reason for each task that could not be expanded."""
 
     tasks: list[TaskSpec] = field(default_factory=list[TaskSpec])
-    cells: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
-    refused: dict[str, str] = field(default_factory=dict[str, str])
+    combinations: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
+    errors: dict[str, str] = field(default_factory=dict[str, str])
 
 
-def place_cells(tasks: Iterable[TaskSpec], expansions: Mapping[str, tuple[TaskSpec, ...]]) -> PlacedCells:
+def expand_tasks(tasks: Iterable[TaskSpec], expansions: Mapping[str, tuple[TaskSpec, ...]]) -> ExpandedTasks:
     """Replace each task in `expansions` with its combinations, if their ids are unique and the task limit allows."""
     tasks = tuple(tasks)
-    expanded, ids, count = PlacedCells(), {task.id for task in tasks}, len(tasks)
+    expanded, ids, count = ExpandedTasks(), {task.id for task in tasks}, len(tasks)
     for task in tasks:
-        combinations = tuple(_cell(combination, task) for combination in expansions.get(task.id, ()))
+        combinations = tuple(_inherit_from_job(combination, task) for combination in expansions.get(task.id, ()))
         new_ids = {combination.id for combination in combinations}
         if not combinations:
             expanded.tasks.append(task)
-        elif error := _objection(combinations, new_ids, ids, count - 1):
+        elif error := _check_expansion(combinations, new_ids, ids, count - 1):
             expanded.tasks.append(task)
-            expanded.refused[task.id] = error
+            expanded.errors[task.id] = error
         else:
             expanded.tasks += combinations
-            expanded.cells[task.id] = tuple(combination.id for combination in combinations)
+            expanded.combinations[task.id] = tuple(combination.id for combination in combinations)
             ids |= new_ids
             count += len(combinations) - 1
     return expanded
 
 
-def _cell(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpec:
+def _inherit_from_job(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpec:
     """Return the combination with the fields that it inherits from its deferred task."""
     conditional = deferred_task.conditional or combination.conditional
     return replace(
@@ -90,7 +90,7 @@ def _cell(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpec:
     )
 
 
-def _objection(combinations: tuple[TaskSpec, ...], new_ids: set[str], ids: set[str], count: int) -> str:
+def _check_expansion(combinations: tuple[TaskSpec, ...], new_ids: set[str], ids: set[str], count: int) -> str:
     # A combination that reused the id of a replaced task, even its own deferred task, would inherit that task's ops.
     if len(new_ids) < len(combinations) or new_ids & ids:
         return "two tasks in the run would have the same name"

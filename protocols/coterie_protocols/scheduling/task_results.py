@@ -10,35 +10,37 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.op_limits import objection
+from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Done, Expand, Op, Release, RunId
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.open_tasks import TaskKey
-from coterie_protocols.scheduling.reruns import kept_results
+from coterie_protocols.scheduling.reruns import get_reused_results
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.stimuli import TaskResult
 
-MEMBERS_STOPPED_MAX: Final = 2
+KILLED_MEMBERS_MAX: Final = 2
 
 
-def report(claim: ClaimRecord) -> Release:
+def build_kill_report(claim: ClaimRecord) -> Release:
     """Build the release of a claim whose task was running when the previous daemon was killed."""
     reason = "the daemon was killed while running this job"
     return Release(claim.op.run, claim.op.task, claim.op.attempt, claim.cid, reason, stopped=True)
 
 
-def given_up(run: Run, task: str, authority: Authority, get_name: Callable[[PeerId], str]) -> TaskResult | None:
+def build_kill_failure(
+    run: Run, task: str, authority: Authority, get_name: Callable[[PeerId], str]
+) -> TaskResult | None:
     """Return the failure of a task that has killed too many daemons, or None if it may run again."""
     first_reports: dict[PeerId, Header] = {}
-    for header in run.stops(task, authority):
+    for header in run.get_kill_reports(task, authority):
         first_reports.setdefault(header.author, header)
-    if len(first_reports) < MEMBERS_STOPPED_MAX:
+    if len(first_reports) < KILLED_MEMBERS_MAX:
         return None
-    first_peer, second_peer = list(first_reports)[:MEMBERS_STOPPED_MAX]
+    first_peer, second_peer = list(first_reports)[:KILLED_MEMBERS_MAX]
     reason = (
         f"not retried: the daemons on {get_name(first_peer)} and {get_name(second_peer)} were killed while "
         f"running this job. If the job was not the cause, run it again: coterie rerun {run.id} --failed"
@@ -47,33 +49,35 @@ def given_up(run: Run, task: str, authority: Authority, get_name: Callable[[Peer
     return TaskResult("failure", started_ms=at_ms, ended_ms=at_ms, reason=reason)
 
 
-def record(claim: ClaimRecord, result: TaskResult) -> list[Op]:
+def build_result_ops(claim: ClaimRecord, result: TaskResult) -> list[Op]:
     """Return the ops that record the result of an attempt.
 
     The `expand` of a deferred task comes first, so that no peer sees the result without its matrix combinations.
     """
-    if not result.cells:
-        return [_done(claim, result)]
+    if not result.combinations:
+        return [_build_done(claim, result)]
     op = claim.op
-    expand = Expand(op.run, op.task, op.attempt, claim.cid, result.cells)
-    if problem := objection(expand):
-        reason = f"cannot record its {len(result.cells)} jobs: {problem}; submit the run with --placement run"
-        return [_done(claim, TaskResult("failure", log=result.log, reason=reason))]
-    return [expand, _done(claim, result)]
+    expand = Expand(op.run, op.task, op.attempt, claim.cid, result.combinations)
+    if problem := find_op_error(expand):
+        reason = f"cannot record its {len(result.combinations)} jobs: {problem}; submit the run with --placement run"
+        return [_build_done(claim, TaskResult("failure", log=result.log, reason=reason))]
+    return [expand, _build_done(claim, result)]
 
 
-def give_back(run: Run, claim: ClaimRecord, reason: str) -> list[Op]:
+def abandon_claim(run: Run, claim: ClaimRecord, reason: str) -> list[Op]:
     """Release the claim of a started task, so that other peers can retry it.
 
     An at-most-once worker task fails instead, because it is unknown how much of it the worker has executed.
     """
-    once = run.submission is not None and run.submission.op.care == "at-most-once"
+    once = run.submission is not None and run.submission.op.guarantee == "at-most-once"
     if once and is_for_workers(run):
-        return record(claim, TaskResult("failure", reason=f"{reason}; not retried because the task is at-most-once"))
+        return build_result_ops(
+            claim, TaskResult("failure", reason=f"{reason}; not retried because the task is at-most-once")
+        )
     return [Release(claim.op.run, claim.op.task, claim.op.attempt, claim.cid, reason)]
 
 
-def _done(claim: ClaimRecord, result: TaskResult) -> Done:
+def _build_done(claim: ClaimRecord, result: TaskResult) -> Done:
     return Done(
         run=claim.op.run,
         task=claim.op.task,
@@ -92,22 +96,22 @@ def _done(claim: ClaimRecord, result: TaskResult) -> Done:
     )
 
 
-class KnownResults:
+class PredeterminedResults:
     """Results that need no execution: those reused by a rerun, and failures of tasks that killed too many daemons."""
 
     def __init__(self, state: State, get_name: Callable[[PeerId], str]) -> None:
         self._state = state
-        self._name_of = get_name
+        self._get_name = get_name
         self._rerun: tuple[RunId, Mapping[str, TaskResult]] | None = None  # cache for the most recently queried rerun
 
-    def of(self, key: TaskKey) -> TaskResult | None:
+    def get(self, key: TaskKey) -> TaskResult | None:
         """Return the predetermined result of a task, or None if the task must be executed."""
         run = self._state.run(key[0])
         if run is None or run.submission is None:
             return None
         if run.submission.op.rerun is not None:
             if self._rerun is None or self._rerun[0] != run.id:
-                self._rerun = (run.id, kept_results(run, self._state))
+                self._rerun = (run.id, get_reused_results(run, self._state))
             if (reused := self._rerun[1].get(key[1])) is not None:
                 return reused
-        return given_up(run, key[1], self._state.authority, self._name_of)
+        return build_kill_failure(run, key[1], self._state.authority, self._get_name)

@@ -11,61 +11,61 @@ from typing import Final
 
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.presence.announcer import Offered
+from coterie_protocols.presence.announcer import WorkerTags
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
-from coterie_protocols.sync.messages import WORKERS_SHOWN_MAX
+from coterie_protocols.sync.messages import ANNOUNCED_WORKERS_MAX
 
 WORKERS_BYTES_MAX: Final = 400
-REMEMBERED_S: Final = 10.0
+TAGS_TTL_S: Final = 10.0
 TASK_EVENT: Final = "task"
 WORKER_LABEL: Final = "coterie/worker"
 """The slash prevents users from configuring this label on a machine."""
-DUTY: Final = "duty/"
+SINGLETON_TAG_PREFIX: Final = "duty/"
 """The tag prefix of singleton tasks, which one member executes on behalf of all. Users cannot set such a tag."""
 
 Tags = frozenset[str]
 Attempt = tuple[RunId, str, int]
 
 
-def worker_task(tags: Sequence[str]) -> TaskSpec:
+def build_worker_task(tags: Sequence[str]) -> TaskSpec:
     """Build the single task of a run for workers."""
     return TaskSpec("task", "task", (), (WORKER_LABEL, *tags))
 
 
-def tags_of(run: Submit) -> Tags | None:
+def get_worker_tags(run: Submit) -> Tags | None:
     """Return the lowercase tags of a worker task, or None for a workflow run."""
-    return _tags(run.event, run.tasks[0].labels)
+    return _extract_tags(run.event, run.tasks[0].labels)
 
 
-def _tags(event: str, labels: Iterable[str]) -> Tags | None:
+def _extract_tags(event: str, labels: Iterable[str]) -> Tags | None:
     if event != TASK_EVENT or WORKER_LABEL not in labels:
         return None
     return frozenset(label.lower() for label in labels) - {WORKER_LABEL}
 
 
-def is_duty(run: Submit) -> bool:
+def is_singleton_task(run: Submit) -> bool:
     """Return whether the submission is a singleton task rather than one submitted by a user."""
-    return _names_duty(tags_of(run))
+    return _has_singleton_tag(get_worker_tags(run))
 
 
-def _names_duty(tags: Tags | None) -> bool:
-    return any(tag.startswith(DUTY) for tag in tags or ())
+def _has_singleton_tag(tags: Tags | None) -> bool:
+    return any(tag.startswith(SINGLETON_TAG_PREFIX) for tag in tags or ())
 
 
 def is_for_workers(run: Run) -> bool:
     """Return whether the run is a worker task or a singleton task rather than a workflow run."""
-    return run.origin is not None and _tags(run.origin.event, run.origin.labels) is not None
+    return run.origin is not None and _extract_tags(run.origin.event, run.origin.labels) is not None
 
 
-def is_task(run: Run) -> bool:
+def is_user_task(run: Run) -> bool:
     """Return whether the run is a worker task that a user submitted."""
-    tags = None if run.origin is None else _tags(run.origin.event, run.origin.labels)
-    return tags is not None and not _names_duty(tags)
+    tags = None if run.origin is None else _extract_tags(run.origin.event, run.origin.labels)
+    return tags is not None and not _has_singleton_tag(tags)
 
 
-def takes(offered: Tags, required: Tags) -> bool:
+def accepts_tags(offered: Tags, required: Tags) -> bool:
     """Return whether a worker with the tags `offered` accepts a task with the tags `required`.
 
     The worker must offer all required tags. A task without tags goes only to a worker without tags.
@@ -73,21 +73,21 @@ def takes(offered: Tags, required: Tags) -> bool:
     return required <= offered and bool(required) == bool(offered)
 
 
-def shown(free: Iterable[Tags], busy: Iterable[Tags] = ()) -> Offered:
+def select_announced_tags(free: Iterable[Tags], busy: Iterable[Tags] = ()) -> WorkerTags:
     """Return the distinct tag sets of idle and busy workers that fit into an announcement. Idle workers go first."""
     announced: tuple[list[tuple[str, ...]], list[tuple[str, ...]]] = ([], [])
     remaining_bytes = WORKERS_BYTES_MAX
     for kinds, selected in zip((free, busy), announced, strict=True):
         for tags in sorted({tuple(sorted(kind)) for kind in kinds}):
             size = 2 + sum(len(tag.encode()) + 2 for tag in tags)
-            if size <= remaining_bytes and len(selected) < WORKERS_SHOWN_MAX:
+            if size <= remaining_bytes and len(selected) < ANNOUNCED_WORKERS_MAX:
                 selected.append(tags)
                 remaining_bytes -= size
     return tuple(announced[0]), tuple(announced[1])
 
 
 @dataclass(slots=True)
-class WorkersHere:
+class LocalWorkers:
     """The workers connected to this peer, by a number that is never reused."""
 
     waiting: dict[int, Tags] = field(default_factory=dict[int, Tags])
@@ -97,27 +97,27 @@ class WorkersHere:
     once.
     """
 
-    def remember(self, held: Container[int | None], now: float) -> None:
+    def refresh(self, held: Container[int | None], now: float) -> None:
         """Update the known workers and tag sets. `held` contains the workers that have a task."""
         for worker in [worker for worker in self.working if worker not in held]:
             del self.working[worker]
         self.kinds = {tags: until for tags, until in self.kinds.items() if until > now}
-        self.kinds |= dict.fromkeys((*self.waiting.values(), *self.working.values()), now + REMEMBERED_S)
+        self.kinds |= dict.fromkeys((*self.waiting.values(), *self.working.values()), now + TAGS_TTL_S)
 
-    def begin(self, worker: int) -> None:
+    def mark_working(self, worker: int) -> None:
         if worker in self.waiting:
             self.working[worker] = self.waiting.pop(worker)
 
 
 @dataclass(slots=True)
-class Workers:
+class WorkerTaskQueues:
     """The open worker tasks, queued by tags, and the local workers that can take them."""
 
     limits: MemberLimits
-    here: WorkersHere
+    local: LocalWorkers
     chosen: dict[Attempt, int] = field(default_factory=dict[Attempt, int])
     """The worker assigned to each attempt that this peer has just claimed."""
-    rivals: dict[Tags, frozenset[PeerId]] = field(default_factory=dict[Tags, frozenset[PeerId]])
+    competitors: dict[Tags, frozenset[PeerId]] = field(default_factory=dict[Tags, frozenset[PeerId]])
     """For each tag set, the other members that had matching workers when the tasks were last ranked."""
     _queues: dict[Tags, OpenTasks] = field(default_factory=dict[Tags, OpenTasks])
     _tags: dict[TaskKey, Tags] = field(default_factory=dict[TaskKey, Tags])
@@ -145,29 +145,31 @@ class Workers:
         self._queues[tags].remove(key)
         if not self._queues[tags]:
             del self._queues[tags]
-            self.rivals.pop(tags, None)
+            self.competitors.pop(tags, None)
 
-    def fitting(self, offered: Iterable[Tags]) -> tuple[OpenTasks, ...]:
+    def find_queues(self, offered: Iterable[Tags]) -> tuple[OpenTasks, ...]:
         """Return the queues whose tasks are accepted by workers with these tag sets."""
         tag_sets = set(offered)
         return tuple(
-            queue for tags, queue in self._queues.items() if any(takes(worker_tags, tags) for worker_tags in tag_sets)
+            queue
+            for tags, queue in self._queues.items()
+            if any(accepts_tags(worker_tags, tags) for worker_tags in tag_sets)
         )
 
-    def rank_among(self, find_competitors: Callable[[Tags], frozenset[PeerId]]) -> None:
+    def update_competitors(self, find_competitors: Callable[[Tags], frozenset[PeerId]]) -> None:
         """Rerank the tasks of each queue whose set of competing members has changed."""
         for tags, queue in self._queues.items():
             competitors = find_competitors(tags)
-            if competitors != self.rivals.get(tags):
-                self.rivals[tags] = competitors
-                queue.rank_anew()
+            if competitors != self.competitors.get(tags):
+                self.competitors[tags] = competitors
+                queue.rerank()
 
     def pop_due(
         self, worker: int, now: float, delays: Mapping[TaskKey, float | None], running: Mapping[PeerId, int]
     ) -> OpenTask | None:
         """Remove and return the task to assign to a worker now, if one is due. See `OpenTasks.pop_due`."""
-        queues = self.fitting([self.here.waiting[worker]])
-        candidates = [due for queue in queues if (due := queue.due(now, delays, running)) is not None]
+        queues = self.find_queues([self.local.waiting[worker]])
+        candidates = [due for queue in queues if (due := queue.peek_due(now, delays, running)) is not None]
         if not candidates:
             return None
         _, open_task = min(candidates, key=lambda candidate: candidate[0])

@@ -14,46 +14,46 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.clock.ops import Cancel, Occasion, RunId, Submit
+from coterie_protocols.clock.ops import Cancel, RunId, Submit, TriggerKey
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.scheduling.assignment import rank, task_hash
+from coterie_protocols.scheduling.assignment import hash_task, rank
 from coterie_protocols.scheduling.candidates import Candidates
-from coterie_protocols.scheduling.cron import last_times, next_time
+from coterie_protocols.scheduling.cron import find_last_times, find_next_time
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.stimuli import Instant
 
-ON_TIME_MS: Final = 60_000
+MISSED_AFTER_MS: Final = 60_000
 """A scheduled time counts as missed if no peer has started its run within this time."""
 CATCH_UP_MAX: Final = 100
 """The maximum number of most recent missed times for which `missed: all` starts runs."""
-PATIENCE_S: Final = 10.0
+SYNC_GRACE_PERIOD_S: Final = 10.0
 """How long a peer that was offline waits for other members' events before it starts missed runs."""
 RETRY_S: Final = 30.0
-TRIES_MAX: Final = 5
-LOOK_S_MAX: Final = 60.0
+ATTEMPTS_MAX: Final = 5
+CLOCK_CHECK_S_MAX: Final = 60.0
 """The maximum time between two checks of the wall clock, which can be changed at any moment."""
-NEWS_MS_MAX: Final = 3_600_000
+TRIGGER_AGE_MS_MAX: Final = 3_600_000
 """A status change of a run that is older than this triggers no workflows."""
-NEWCOMER_MS: Final = 600_000
+SNAPSHOT_GRACE_PERIOD_MS: Final = 600_000
 """How long after its partial snapshot a joining peer leaves triggers to other members. It knows all later runs."""
 CHAIN_MAX: Final = 3
 """The maximum length of a chain of `workflow_run` triggers. Source: docs.github.com, "Events that trigger workflows",
 workflow_run.
 """
-PASSED_MAX: Final = 10_000
-RUNS_LOOKED_AT_MAX: Final = 100
+DISMISSED_MAX: Final = 10_000
+RECENT_RUNS_MAX: Final = 100
 SCHEDULE: Final = "schedule"
 WORKFLOW_RUN: Final = "workflow_run"
 _NEVER: Final = float("inf")
 
 
 @dataclass(slots=True)
-class _Due:
+class _DueTrigger:
     """A trigger that is due. `at_ms` is its wall time, and a run may be started from `opens_at` (monotonic) on.
 
     `unblock_delay_s` is None unless the trigger is blocked. It is the delay that applies once the block is lifted.
@@ -61,17 +61,17 @@ class _Due:
 
     start: StartWorkflow
     at_ms: int
-    late: bool
+    is_missed: bool
     opens_at: float
-    tries: int = 0
-    bar_s: float | None = None
+    attempts: int = 0
+    unblock_delay_s: float | None = None
 
 
 @dataclass(slots=True)
-class _Page:
+class _ScheduleCursor:
     """The time up to which a schedule was evaluated, and its next time (Unix milliseconds; infinity for never)."""
 
-    read_ms: int
+    evaluated_ms: int
     next_ms: float
 
 
@@ -83,91 +83,93 @@ class WorkflowStarter:
     state: State
     presence: Presence
     candidates: Candidates
-    due: dict[Occasion, _Due] = field(default_factory=dict[Occasion, _Due])
-    _pages: dict[tuple[str, str, str], _Page] = field(default_factory=dict[tuple[str, str, str], _Page])
-    _passed: BoundedCache[Occasion, None] = field(default_factory=lambda: BoundedCache(PASSED_MAX))
-    _listening: list[Registration] = field(default_factory=list[Registration])
+    due: dict[TriggerKey, _DueTrigger] = field(default_factory=dict[TriggerKey, _DueTrigger])
+    _cursors: dict[tuple[str, str, str], _ScheduleCursor] = field(
+        default_factory=dict[tuple[str, str, str], _ScheduleCursor]
+    )
+    _dismissed: BoundedCache[TriggerKey, None] = field(default_factory=lambda: BoundedCache(DISMISSED_MAX))
+    _listeners: list[Registration] = field(default_factory=list[Registration])
     """The workflows that have a `workflow_run` trigger."""
-    _read_for: Mapping[str, Registration] | None = None
-    _read_ms: int = 0
+    _evaluated_for: Mapping[str, Registration] | None = None
+    _evaluated_ms: int = 0
     _next_ms: float = _NEVER
 
     def decide(self, changed: Iterable[RunId], now: Instant) -> list[StartWorkflow]:
         """Return the workflows that this peer should start now. `changed` lists the runs that have new events."""
-        self._read_registrations(now)
-        self._follow(changed, now)
+        self._evaluate_schedules(now)
+        self._add_workflow_run_triggers(changed, now)
         starts: list[StartWorkflow] = []
         for trigger_key, due in list(self.due.items()):
-            if due.tries >= TRIES_MAX or self._is_settled(due):
-                self._pass(trigger_key)
+            if due.attempts >= ATTEMPTS_MAX or self._is_resolved(due):
+                self._dismiss(trigger_key)
                 continue
-            self._bar(due, now)
-            if self._opens_at(due) <= now.monotonic:
-                due.tries += 1
-                due.opens_at = now.monotonic + RETRY_S * due.tries
+            self._update_block(due, now)
+            if self._get_start_time(due) <= now.monotonic:
+                due.attempts += 1
+                due.opens_at = now.monotonic + RETRY_S * due.attempts
                 starts.append(due.start)
         return starts
 
-    def superseded(self, submit: Submit) -> Iterator[Cancel]:
+    def cancel_superseded(self, submit: Submit) -> Iterator[Cancel]:
         """Yield cancels for the unfinished scheduled runs that a new one replaces, if `overlap` is `cancel`."""
-        registration = self.state.registrations.get(submit.occasion.workflow) if submit.occasion else None
+        registration = self.state.registrations.get(submit.trigger_key.workflow) if submit.trigger_key else None
         if registration is not None and registration.op.overlap == "cancel" and submit.event == SCHEDULE:
-            for run in self._runs_of(registration.op.name):
-                if run.ended_ms(self.state.authority) is None:
+            for run in self._get_scheduled_runs(registration.op.name):
+                if run.get_ended_ms(self.state.authority) is None:
                     yield Cancel(run.id, "superseded by the next scheduled run")
 
-    def refuse(self, trigger_key: Occasion) -> None:
+    def dismiss(self, trigger_key: TriggerKey) -> None:
         """Drop a trigger that the workflow's filters exclude."""
         if trigger_key in self.due:
-            self._pass(trigger_key)
+            self._dismiss(trigger_key)
 
     def deadline(self, now: Instant) -> float:
         """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
-        times = [self._opens_at(due) for due in self.due.values()]
-        if self._pages:
-            times.append(now.monotonic + min(max((self._next_ms - now.wall_ms) / 1000, 0.001), LOOK_S_MAX))
+        times = [self._get_start_time(due) for due in self.due.values()]
+        if self._cursors:
+            times.append(now.monotonic + min(max((self._next_ms - now.wall_ms) / 1000, 0.001), CLOCK_CHECK_S_MAX))
         return min(times, default=_NEVER)
 
-    def _pass(self, trigger_key: Occasion) -> None:
+    def _dismiss(self, trigger_key: TriggerKey) -> None:
         """Drop a trigger and remember it, so that new events of its run do not add it again."""
         del self.due[trigger_key]
-        self._passed.put(trigger_key, None)
+        self._dismissed.put(trigger_key, None)
 
     # -- choosing the starting peer -------------------------------------------------------------------------------
 
-    def _bar(self, due: _Due, now: Instant) -> None:
+    def _update_block(self, due: _DueTrigger, now: Instant) -> None:
         """Block a trigger while it may not start. The rank-based delay restarts when the block is lifted."""
-        unblock_delay_s = 0.0 if self._is_held_back(due) or self._others_know_more(now) else None
-        if self.candidates.alone() and self.candidates.needs_company(careful=False):
-            unblock_delay_s = PATIENCE_S
-        if unblock_delay_s is None and due.bar_s is not None:
-            due.opens_at = max(due.opens_at, now.monotonic + due.bar_s)
-        due.bar_s = unblock_delay_s
+        unblock_delay_s = 0.0 if self._must_wait_for_previous(due) or self._should_defer_to_others(now) else None
+        if self.candidates.is_isolated() and self.candidates.requires_connectivity(careful=False):
+            unblock_delay_s = SYNC_GRACE_PERIOD_S
+        if unblock_delay_s is None and due.unblock_delay_s is not None:
+            due.opens_at = max(due.opens_at, now.monotonic + due.unblock_delay_s)
+        due.unblock_delay_s = unblock_delay_s
 
-    def _others_know_more(self, now: Instant) -> bool:
+    def _should_defer_to_others(self, now: Instant) -> bool:
         """Return whether our partial snapshot is so recent that only other online members know if a trigger has a
         run.
         """
-        is_new = self.state.is_excerpt and now.wall_ms - self.state.forgotten_ms < NEWCOMER_MS
-        return is_new and any(self.presence.alive(peer) for peer in self.state.members if peer != self.me)
+        is_new = self.state.is_partial and now.wall_ms - self.state.horizon_ms < SNAPSHOT_GRACE_PERIOD_MS
+        return is_new and any(self.presence.is_alive(peer) for peer in self.state.members if peer != self.me)
 
-    def _opens_at(self, due: _Due) -> float:
-        if due.bar_s is not None or not self.state.authority.may(self.me, "submit"):
+    def _get_start_time(self, due: _DueTrigger) -> float:
+        if due.unblock_delay_s is not None or not self.state.authority.has_role(self.me, "submit"):
             return _NEVER
         if due.start.register.shared:  # only the author has the workflow file, so only it starts runs
             return due.opens_at if due.start.author == self.me else _NEVER
-        trigger_key = due.start.occasion
-        members = [peer for peer in self.state.members if self.state.authority.may(peer, "submit")]
-        ranking = rank(task_hash({"workflow": trigger_key.workflow, "occasion": trigger_key.key}), members)
+        trigger_key = due.start.trigger_key
+        members = [peer for peer in self.state.members if self.state.authority.has_role(peer, "submit")]
+        ranking = rank(hash_task({"workflow": trigger_key.workflow, "occasion": trigger_key.key}), members)
         nearer = ranking[: ranking.index(self.me)]
-        waiting = sum(1 for peer in nearer if self.presence.alive(peer))
+        waiting = sum(1 for peer in nearer if self.presence.is_alive(peer))
         return due.opens_at + self.candidates.settings.careful_stagger_s * waiting
 
-    def _is_settled(self, due: _Due) -> bool:
+    def _is_resolved(self, due: _DueTrigger) -> bool:
         """Return whether the trigger has a run or needs none, because the workflow changed or `overlap` skips it."""
-        trigger_key, event = due.start.occasion, due.start.event
+        trigger_key, event = due.start.trigger_key, due.start.event
         registration = self.state.registrations.get(trigger_key.workflow)
-        if registration is None or self.state.run_for(trigger_key) is not None:
+        if registration is None or self.state.get_run_for_trigger(trigger_key) is not None:
             return True
         op, author = registration.op, registration.header.author
         if (op, author) != (
@@ -177,115 +179,122 @@ class WorkflowStarter:
             due.start = replace(due.start, register=op, author=author)
         if event != SCHEDULE:
             upstream = self.state.run(RunId(due.start.subject))
-            return event not in registration.op.events or upstream is None or bool(upstream.void)
+            return event not in registration.op.events or upstream is None or bool(upstream.invalidation)
         if due.start.subject not in {cron for cron, _ in registration.op.schedules}:
             return True
-        return registration.op.overlap == "skip" and self._was_busy(due)
+        return registration.op.overlap == "skip" and self._overlaps_earlier_run(due)
 
-    def _was_busy(self, due: _Due) -> bool:
-        for run in self._runs_of(due.start.occasion.workflow):
-            ended_ms = run.ended_ms(self.state.authority)
+    def _overlaps_earlier_run(self, due: _DueTrigger) -> bool:
+        for run in self._get_scheduled_runs(due.start.trigger_key.workflow):
+            ended_ms = run.get_ended_ms(self.state.authority)
             submitted_ms = run.origin.submitted_ms if run.origin else 0
-            if submitted_ms < due.at_ms + ON_TIME_MS and (ended_ms is None or ended_ms > due.at_ms):
+            if submitted_ms < due.at_ms + MISSED_AFTER_MS and (ended_ms is None or ended_ms > due.at_ms):
                 return True
         return False
 
-    def _is_held_back(self, due: _Due) -> bool:
+    def _must_wait_for_previous(self, due: _DueTrigger) -> bool:
         """Return whether a missed run must wait for earlier runs. Only `overlap: allow` without `missed: all` exempts
         it.
         """
         op = due.start.register
-        if not due.late or (op.missed != "all" and op.overlap == "allow"):
+        if not due.is_missed or (op.missed != "all" and op.overlap == "allow"):
             return False
-        missed = (other for other in self.due.values() if other.late and other.start.register.name == op.name)
+        missed = (other for other in self.due.values() if other.is_missed and other.start.register.name == op.name)
         if any(other.at_ms < due.at_ms for other in missed):
             return True
-        return any(run.ended_ms(self.state.authority) is None for run in self._runs_of(op.name))
+        return any(run.get_ended_ms(self.state.authority) is None for run in self._get_scheduled_runs(op.name))
 
-    def _runs_of(self, workflow: str) -> Iterator[Run]:
+    def _get_scheduled_runs(self, workflow: str) -> Iterator[Run]:
         """Return the most recent scheduled runs of a workflow, newest first."""
-        runs = self.state.runs_for(workflow)[-RUNS_LOOKED_AT_MAX:]
+        runs = self.state.get_triggered_runs(workflow)[-RECENT_RUNS_MAX:]
         return (run for run in reversed(runs) if run.origin and run.origin.event == SCHEDULE)
 
     # -- schedules ------------------------------------------------------------------------------------------------
 
-    def _read_registrations(self, now: Instant) -> None:
+    def _evaluate_schedules(self, now: Instant) -> None:
         registrations = self.state.registrations
-        if registrations is self._read_for and self._read_ms <= now.wall_ms < self._next_ms:
+        if registrations is self._evaluated_for and self._evaluated_ms <= now.wall_ms < self._next_ms:
             return
-        cursors, self._pages = self._pages, {}
+        cursors, self._cursors = self._cursors, {}
         for name, registration in registrations.items():
             for cron, zone in registration.op.schedules:
                 key = (name, cron, zone)
                 cursor = cursors.get(key)
-                if cursor is None or not cursor.read_ms <= now.wall_ms < cursor.next_ms:
-                    since = registration.header.time_ms if cursor is None else min(cursor.read_ms, now.wall_ms)
-                    self._read(registration, cron, zone, since, now)
-                    cursor = _Page(now.wall_ms, next_time(cron, zone, now.wall_ms) or _NEVER)
-                self._pages[key] = cursor
-        self._listening = [listener for listener in registrations.values() if WORKFLOW_RUN in listener.op.events]
-        self._read_for, self._read_ms = registrations, now.wall_ms
-        self._next_ms = min((cursor.next_ms for cursor in self._pages.values()), default=_NEVER)
+                if cursor is None or not cursor.evaluated_ms <= now.wall_ms < cursor.next_ms:
+                    since = registration.header.time_ms if cursor is None else min(cursor.evaluated_ms, now.wall_ms)
+                    self._add_scheduled_times(registration, cron, zone, since, now)
+                    cursor = _ScheduleCursor(now.wall_ms, find_next_time(cron, zone, now.wall_ms) or _NEVER)
+                self._cursors[key] = cursor
+        self._listeners = [listener for listener in registrations.values() if WORKFLOW_RUN in listener.op.events]
+        self._evaluated_for, self._evaluated_ms = registrations, now.wall_ms
+        self._next_ms = min((cursor.next_ms for cursor in self._cursors.values()), default=_NEVER)
 
-    def _read(self, registration: Registration, cron: str, zone: str, since_ms: int, now: Instant) -> None:
+    def _add_scheduled_times(
+        self, registration: Registration, cron: str, zone: str, since_ms: int, now: Instant
+    ) -> None:
         """Add the scheduled times in (`since_ms`, now] that need a run, according to the `missed` setting."""
         op = registration.op
-        for at_ms in last_times(cron, zone, since_ms, now.wall_ms, CATCH_UP_MAX if op.missed == "all" else 1):
-            is_missed = now.wall_ms - at_ms > ON_TIME_MS
-            if (is_missed and op.missed == "skip") or at_ms <= self.state.forgotten_ms:
+        for at_ms in find_last_times(cron, zone, since_ms, now.wall_ms, CATCH_UP_MAX if op.missed == "all" else 1):
+            is_missed = now.wall_ms - at_ms > MISSED_AFTER_MS
+            if (is_missed and op.missed == "skip") or at_ms <= self.state.horizon_ms:
                 continue
             if op.missed != "all":
                 self._drop_older(op.name, cron)
-            trigger_key = Occasion(op.name, f"{SCHEDULE}/{cron}/{at_ms}")
+            trigger_key = TriggerKey(op.name, f"{SCHEDULE}/{cron}/{at_ms}")
             self._add(
-                StartWorkflow(op, registration.header.author, trigger_key, SCHEDULE, cron), at_ms, now, late=is_missed
+                StartWorkflow(op, registration.header.author, trigger_key, SCHEDULE, cron),
+                at_ms,
+                now,
+                is_missed=is_missed,
             )
 
     def _drop_older(self, name: str, cron: str) -> None:
         """Drop the earlier times of a schedule for which no peer started a run."""
         for trigger_key, due in list(self.due.items()):
             if trigger_key.workflow == name and due.start.subject == cron:
-                self._pass(trigger_key)
+                self._dismiss(trigger_key)
 
-    def _add(self, start: StartWorkflow, at_ms: int, now: Instant, *, late: bool) -> None:
-        is_tracked = start.occasion in self.due or start.occasion in self._passed
-        if not is_tracked and self.state.run_for(start.occasion) is None:
-            was_offline = now.wall_ms - at_ms > 1000 * PATIENCE_S and len(self.state.members) > 1
-            self.due[start.occasion] = _Due(start, at_ms, late, now.monotonic + (PATIENCE_S if was_offline else 0.0))
+    def _add(self, start: StartWorkflow, at_ms: int, now: Instant, *, is_missed: bool) -> None:
+        is_tracked = start.trigger_key in self.due or start.trigger_key in self._dismissed
+        if not is_tracked and self.state.get_run_for_trigger(start.trigger_key) is None:
+            was_offline = now.wall_ms - at_ms > 1000 * SYNC_GRACE_PERIOD_S and len(self.state.members) > 1
+            self.due[start.trigger_key] = _DueTrigger(
+                start, at_ms, is_missed, now.monotonic + (SYNC_GRACE_PERIOD_S if was_offline else 0.0)
+            )
 
     # -- workflow_run triggers ------------------------------------------------------------------------------------
 
-    def _follow(self, changed: Iterable[RunId], now: Instant) -> None:
-        for id in changed if self._listening else ():
+    def _add_workflow_run_triggers(self, changed: Iterable[RunId], now: Instant) -> None:
+        for id in changed if self._listeners else ():
             run = self.state.run(id)
-            if run is None or run.void or is_for_workers(run) or self._chain(run) >= CHAIN_MAX:
+            if run is None or run.invalidation or is_for_workers(run) or self._get_chain_length(run) >= CHAIN_MAX:
                 continue
-            for action, at_ms in self._life(run):
-                for registration in self._listening:
-                    since_ms = max(registration.header.time_ms, self.state.forgotten_ms)
-                    if at_ms >= since_ms and now.wall_ms - at_ms < NEWS_MS_MAX:
-                        trigger_key = Occasion(registration.op.name, f"{WORKFLOW_RUN}/{id}/{action}")
+            for action, at_ms in self._get_activities(run):
+                for registration in self._listeners:
+                    since_ms = max(registration.header.time_ms, self.state.horizon_ms)
+                    if at_ms >= since_ms and now.wall_ms - at_ms < TRIGGER_AGE_MS_MAX:
+                        trigger_key = TriggerKey(registration.op.name, f"{WORKFLOW_RUN}/{id}/{action}")
                         author = registration.header.author
                         plan = run.submission.op.plan if run.submission else None
                         start = StartWorkflow(registration.op, author, trigger_key, WORKFLOW_RUN, id, action, plan)
-                        self._add(start, at_ms, now, late=False)
+                        self._add(start, at_ms, now, is_missed=False)
 
-    def _life(self, run: Run) -> Iterator[tuple[str, int]]:
+    def _get_activities(self, run: Run) -> Iterator[tuple[str, int]]:
         """Yield the `workflow_run` activity types of a run so far, each with its time."""
         authority = self.state.authority
         assert run.origin is not None, "a known run has a submission"
         submitted_ms = run.origin.submitted_ms
         yield "requested", submitted_ms
-        if run.status(authority) != "queued":
+        if run.get_status(authority) != "queued":
             yield "in_progress", submitted_ms
-        if (ended_ms := run.ended_ms(authority)) is not None:
+        if (ended_ms := run.get_ended_ms(authority)) is not None:
             yield "completed", ended_ms
 
-    def _chain(self, run: Run) -> int:
+    def _get_chain_length(self, run: Run) -> int:
         """Return the number of runs that precede this one in a chain of `workflow_run` triggers."""
         length = 0
         while run.origin is not None and length < CHAIN_MAX:
-            trigger_key = run.origin.occasion
+            trigger_key = run.origin.trigger_key
             if trigger_key is None or not trigger_key.key.startswith(f"{WORKFLOW_RUN}/"):
                 break
             upstream = self.state.run(RunId(trigger_key.key.split("/")[1]))

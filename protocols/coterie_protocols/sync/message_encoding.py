@@ -8,49 +8,49 @@ from coterie_protocols.clock.event import (
     frontier_from_bytes_untrusted,
     frontier_to_bytes,
 )
-from coterie_protocols.clock.excerpt import Excerpt, excerpt_to_value, excerpt_untrusted
 from coterie_protocols.clock.ops import LABELS_MAX, MS_MAX, REASON_CHARS_MAX
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot, parse_snapshot_untrusted, snapshot_to_value
 from coterie_protocols.encoding import (
     Value,
     decode_value_untrusted,
     encode,
+    encode_link,
     event_cid_from_link_untrusted,
-    link,
 )
 from coterie_protocols.errors import BadMessage, UnknownKind
 from coterie_protocols.fields import Fields
 from coterie_protocols.identity import SIGNATURE_BYTES, PeerId, decode_peer_id_untrusted
-from coterie_protocols.policy import EVERYTHING, policy_to_value, policy_untrusted
+from coterie_protocols.policy import ALLOW_ALL, parse_policy_untrusted, policy_to_value
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
-    CHECKPOINTS_SHOWN_MAX,
-    CLAIMS_SHOWN_MAX,
+    ANNOUNCED_CLAIMS_MAX,
+    ANNOUNCED_HEADS_MAX,
+    ANNOUNCED_INTERVAL_S_MAX,
+    ANNOUNCED_QUOTAS_MAX,
+    ANNOUNCED_WORKERS_MAX,
+    CHECKPOINTS_PER_FRAME_MAX,
     EVENTS_PER_FRAME_MAX,
-    EVERY_S_MAX,
     FRAME_BYTES_MAX,
     GOSSIP_BYTES_MAX,
     GROUP_KEY_BYTES,
-    HEADS_SHOWN_MAX,
     MACHINE_CHARS_MAX,
-    REACHED_SHOWN_MAX,
     RECORD_BYTES_MAX,
     RECORDS_PER_FRAME_MAX,
-    WORKERS_SHOWN_MAX,
-    AllWanted,
     Announcement,
-    ClockPart,
-    DrainWanted,
+    ClockChunk,
+    ClockChunkRequest,
+    DrainCommand,
     Events,
-    Forgotten,
+    EventsPruned,
     GroupKey,
-    JoinRefused,
+    JoinRejected,
     MemberUsage,
     Message,
     PeerRecords,
     Probe,
+    ProbeAck,
     SyncDone,
     SyncRequest,
-    Vouch,
 )
 
 
@@ -60,13 +60,13 @@ def encode_message(message: Message) -> bytes:
         case Announcement():
             return encode(_announcement_to_value(message))
         case SyncRequest():
-            snapshot_flag: dict[str, Value] = {"excerpt": True} if message.excerpt else {}
+            snapshot_flag: dict[str, Value] = {"excerpt": True} if message.accepts_snapshot else {}
             return encode(
                 {"kind": "want", "have": frontier_to_bytes(message.have, message.fingerprint), **snapshot_flag}
             )
         case SyncDone():
             have = frontier_to_bytes(message.have, message.fingerprint)
-            return encode({"kind": "done", "reply": message.reply_wanted, "have": have})
+            return encode({"kind": "done", "reply": message.reply_requested, "have": have})
         case Events():
             return encode_events(message.events)
         case PeerRecords():
@@ -76,28 +76,28 @@ def encode_message(message: Message) -> bytes:
             )
         case Probe():
             return encode({"kind": "probe", "about": message.about, "by": message.by, "n": message.number})
-        case Vouch():
+        case ProbeAck():
             signature = None if message.signature is None else message.signature.hex()
             probe_fields: dict[str, Value] = {"about": message.about, "by": message.by, "n": message.number}
             machine: dict[str, Value] = {"machine": message.machine} if message.machine else {}
             return encode({"kind": "vouch", **probe_fields, "signature": signature, **machine})
-        case JoinRefused():
+        case JoinRejected():
             return encode({"kind": "refused", "reason": message.reason})
-        case DrainWanted():
-            return encode({"kind": "drain", "on": message.on, "keep": message.keep})
-        case Forgotten():
+        case DrainCommand():
+            return encode({"kind": "drain", "on": message.on, "keep": message.persistent})
+        case EventsPruned():
             return encode({"kind": "forgotten", "checkpoints": list(message.checkpoints)})
-        case Excerpt():
-            return encode({"kind": "excerpt", **excerpt_to_value(message)})
-        case AllWanted():
+        case PartialSnapshot():
+            return encode({"kind": "excerpt", **snapshot_to_value(message)})
+        case ClockChunkRequest():
             return encode({"kind": "all", "after": message.after})
-        case ClockPart():
+        case ClockChunk():
             return encode({"kind": "part", "events": list(message.events), "next": message.next})
         case GroupKey():
             metadata: dict[str, Value] = {
                 "n": message.number,
-                "made": message.made_ms,
-                "without": message.without.hex(),
+                "made": message.created_ms,
+                "without": message.excluded_hash.hex(),
             }
             return encode({"kind": "key", "secret": message.secret.hex(), **metadata})
 
@@ -116,16 +116,16 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
         "labels": list(message.labels),
         "slots": message.slots,
         "leaving": message.leaving,
-        "claims": [link(cid) for cid in message.claims],
+        "claims": [encode_link(cid) for cid in message.claims],
         "addrs": list(message.addresses),
-        "heads": [link(cid) for cid in message.heads],
+        "heads": [encode_link(cid) for cid in message.heads],
         "set": message.fingerprint.hex(),
         "events": list(message.events),
-        **({"policy": policy_to_value(message.policy)} if message.policy != EVERYTHING else {}),
-        **({"reached": [_reached_to_value(usage) for usage in message.reached]} if message.reached else {}),
+        **({"policy": policy_to_value(message.policy)} if message.policy != ALLOW_ALL else {}),
+        **({"reached": [_usage_to_value(usage) for usage in message.reached_quotas]} if message.reached_quotas else {}),
         **({"workers": [list(tags) for tags in message.workers]} if message.workers else {}),
         **({"version": message.version} if message.version != 1 else {}),
-        **({"company": message.company.hex()} if message.company else {}),
+        **({"company": message.connected_hash.hex()} if message.connected_hash else {}),
         **({"every": message.every_s} if message.every_s else {}),
         **({"draining": True} if message.draining else {}),
         **({"busy": [list(tags) for tags in message.busy_workers]} if message.busy_workers else {}),
@@ -136,42 +136,42 @@ def decode_announcement_untrusted(data: bytes) -> Announcement:
     """Decode an announcement that was received over gossipsub. Raise BadMessage if it is malformed."""
     fields = Fields(decode_value_untrusted(data, GOSSIP_BYTES_MAX), "announcement")
     fields.choice("kind", frozenset({"announce"}))
-    return _announcement(fields)
+    return _parse_announcement(fields)
 
 
-def _announcement(fields: Fields) -> Announcement:
+def _parse_announcement(fields: Fields) -> Announcement:
     return Announcement(
         boot_ms=fields.integer("boot", 0, MS_MAX),
         number=fields.integer("n", 0, SEQ_MAX),
         name=fields.text("name", 64),
-        labels=fields.texts("labels", LABELS_MAX),
+        labels=fields.strings("labels", LABELS_MAX),
         slots=fields.integer("slots", 0, 10_000),
         leaving=fields.flag("leaving"),
-        claims=fields.items("claims", CLAIMS_SHOWN_MAX, event_cid_from_link_untrusted),
-        addresses=fields.texts("addrs", ADDRESSES_MAX),
-        heads=fields.items("heads", HEADS_SHOWN_MAX, event_cid_from_link_untrusted),
+        claims=fields.items("claims", ANNOUNCED_CLAIMS_MAX, event_cid_from_link_untrusted),
+        addresses=fields.strings("addrs", ADDRESSES_MAX),
+        heads=fields.items("heads", ANNOUNCED_HEADS_MAX, event_cid_from_link_untrusted),
         fingerprint=fields.hex("set", 32),
-        events=fields.items("events", EVENTS_PER_FRAME_MAX, _event_bytes),
-        policy=policy_untrusted(fields.raw("policy")) if fields.has("policy") else EVERYTHING,
-        reached=fields.items("reached", REACHED_SHOWN_MAX, _reached) if fields.has("reached") else (),
-        workers=fields.items("workers", WORKERS_SHOWN_MAX, _tags),
-        busy_workers=fields.items("busy", WORKERS_SHOWN_MAX, _tags),
+        events=fields.items("events", EVENTS_PER_FRAME_MAX, _parse_event_bytes),
+        policy=parse_policy_untrusted(fields.raw("policy")) if fields.has("policy") else ALLOW_ALL,
+        reached_quotas=fields.items("reached", ANNOUNCED_QUOTAS_MAX, _parse_usage) if fields.has("reached") else (),
+        workers=fields.items("workers", ANNOUNCED_WORKERS_MAX, _parse_tags),
+        busy_workers=fields.items("busy", ANNOUNCED_WORKERS_MAX, _parse_tags),
         version=fields.integer("version", 1, SEQ_MAX) if fields.has("version") else 1,
-        company=fields.hex("company", 32) if fields.has("company") else b"",
-        every_s=fields.integer("every", 1, EVERY_S_MAX) if fields.has("every") else 0,
+        connected_hash=fields.hex("company", 32) if fields.has("company") else b"",
+        every_s=fields.integer("every", 1, ANNOUNCED_INTERVAL_S_MAX) if fields.has("every") else 0,
         draining=fields.has("draining") and fields.flag("draining"),
     )
 
 
-def _tags(value: object) -> tuple[str, ...]:
-    return Fields({"tags": value}, "workers").texts("tags", LABELS_MAX)
+def _parse_tags(value: object) -> tuple[str, ...]:
+    return Fields({"tags": value}, "workers").strings("tags", LABELS_MAX)
 
 
-def _reached_to_value(usage: MemberUsage) -> Value:
-    return {"member": usage.member, "limit": usage.limit, "used": usage.used, "most": usage.most}
+def _usage_to_value(usage: MemberUsage) -> Value:
+    return {"member": usage.member, "limit": usage.limit, "used": usage.used, "most": usage.quota}
 
 
-def _reached(value: object) -> MemberUsage:
+def _parse_usage(value: object) -> MemberUsage:
     fields = Fields(value, "reached")
     member = decode_peer_id_untrusted(fields.raw("member"))
     return MemberUsage(
@@ -184,9 +184,9 @@ def decode_frame_untrusted(data: bytes) -> Message:
     fields = Fields(decode_value_untrusted(data, FRAME_BYTES_MAX), "frame")
     match fields.text("kind", 16):
         case "events":
-            return Events(fields.items("events", EVENTS_PER_FRAME_MAX, _event_bytes))
+            return Events(fields.items("events", EVENTS_PER_FRAME_MAX, _parse_event_bytes))
         case "announce":
-            return _announcement(fields)
+            return _parse_announcement(fields)
         case "want":
             return SyncRequest(
                 *frontier_from_bytes_untrusted(fields.raw("have")), fields.has("excerpt") and fields.flag("excerpt")
@@ -194,27 +194,27 @@ def decode_frame_untrusted(data: bytes) -> Message:
         case "done":
             return SyncDone(*frontier_from_bytes_untrusted(fields.raw("have")), fields.flag("reply"))
         case "peers":
-            records = fields.items("records", RECORDS_PER_FRAME_MAX, _record_bytes)
+            records = fields.items("records", RECORDS_PER_FRAME_MAX, _parse_record_bytes)
             return PeerRecords(records, None if fields.raw("set") is None else fields.hex("set", 32))
         case "probe":
-            return Probe(*_question(fields))
+            return Probe(*_parse_probe_fields(fields))
         case "vouch":
             signature = None if fields.raw("signature") is None else fields.hex("signature", SIGNATURE_BYTES)
             machine = fields.text("machine", MACHINE_CHARS_MAX) if fields.has("machine") else ""
-            return Vouch(*_question(fields), signature, machine)
+            return ProbeAck(*_parse_probe_fields(fields), signature, machine)
         case "refused":
-            return JoinRefused(fields.text("reason", REASON_CHARS_MAX))
+            return JoinRejected(fields.text("reason", REASON_CHARS_MAX))
         case "drain":
-            return DrainWanted(fields.flag("on"), fields.flag("keep"))
+            return DrainCommand(fields.flag("on"), fields.flag("keep"))
         case "forgotten":
-            return Forgotten(fields.items("checkpoints", CHECKPOINTS_SHOWN_MAX, _event_bytes))
+            return EventsPruned(fields.items("checkpoints", CHECKPOINTS_PER_FRAME_MAX, _parse_event_bytes))
         case "excerpt":
-            return excerpt_untrusted(fields)
+            return parse_snapshot_untrusted(fields)
         case "all":
-            return AllWanted(fields.integer("after", 0, SEQ_MAX))
+            return ClockChunkRequest(fields.integer("after", 0, SEQ_MAX))
         case "part":
             next_position = None if fields.raw("next") is None else fields.integer("next", 0, SEQ_MAX)
-            return ClockPart(fields.items("events", EVENTS_PER_FRAME_MAX, _event_bytes), next_position)
+            return ClockChunk(fields.items("events", EVENTS_PER_FRAME_MAX, _parse_event_bytes), next_position)
         case "key":
             secret, excluded_hash = fields.hex("secret", GROUP_KEY_BYTES), fields.hex("without", 32)
             return GroupKey(secret, fields.integer("n", 1, SEQ_MAX), fields.integer("made", 0, MS_MAX), excluded_hash)
@@ -222,18 +222,18 @@ def decode_frame_untrusted(data: bytes) -> Message:
             raise UnknownKind(f"frame: unknown kind {kind!r}")
 
 
-def _question(fields: Fields) -> tuple[PeerId, PeerId, int]:
+def _parse_probe_fields(fields: Fields) -> tuple[PeerId, PeerId, int]:
     about, by = decode_peer_id_untrusted(fields.raw("about")), decode_peer_id_untrusted(fields.raw("by"))
     return about, by, fields.integer("n", 0, SEQ_MAX)
 
 
-def _event_bytes(value: object) -> bytes:
+def _parse_event_bytes(value: object) -> bytes:
     if not isinstance(value, bytes) or len(value) > EVENT_BYTES_MAX:
         raise BadMessage("an event is not a byte string, or is too large")
     return value
 
 
-def _record_bytes(value: object) -> bytes:
+def _parse_record_bytes(value: object) -> bytes:
     try:
         data = bytes.fromhex(value) if isinstance(value, str) else b""
     except ValueError:

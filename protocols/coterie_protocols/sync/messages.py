@@ -12,12 +12,12 @@ from typing import Final
 from coterie_protocols.clock.event import (
     ShortFrontier,
 )
-from coterie_protocols.clock.excerpt import Excerpt
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.encoding import (
     Cid,
 )
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import EVERYTHING, Policy
+from coterie_protocols.policy import ALLOW_ALL, Policy
 
 FRAME_BYTES_MAX: Final = 128 * 1024
 EVENTS_FRAME_BYTES: Final = 48 * 1024
@@ -27,20 +27,20 @@ INLINE_BYTES_MAX: Final = 8 * 1024
 EVENTS_PER_FRAME_MAX: Final = 1024
 RECORDS_PER_FRAME_MAX: Final = 256
 RECORD_BYTES_MAX: Final = 4096
-HEADS_SHOWN_MAX: Final = 8
-CLAIMS_SHOWN_MAX: Final = 64
+ANNOUNCED_HEADS_MAX: Final = 8
+ANNOUNCED_CLAIMS_MAX: Final = 64
 ADDRESSES_MAX: Final = 16
-REACHED_SHOWN_MAX: Final = 16
-WORKERS_SHOWN_MAX: Final = 32
-EVERY_S_MAX: Final = 24 * 3600
-CHECKPOINTS_SHOWN_MAX: Final = 2
-HEEDS_REMOVALS: Final = 2
+ANNOUNCED_QUOTAS_MAX: Final = 16
+ANNOUNCED_WORKERS_MAX: Final = 32
+ANNOUNCED_INTERVAL_S_MAX: Final = 24 * 3600
+CHECKPOINTS_PER_FRAME_MAX: Final = 2
+REMOVALS_VERSION: Final = 2
 """The first announcement version whose senders apply removals and other admin ops."""
-KNOWS_GROUP_KEYS: Final = 3
+GROUP_KEYS_VERSION: Final = 3
 """The first announcement version whose senders publish and listen under the alias of the group key."""
-HEEDS_CHECKPOINTS: Final = 3
+CHECKPOINTS_VERSION: Final = 3
 """The first announcement version whose senders apply checkpoints. Older peers need the full history."""
-KNOWS_CUT_PARTS: Final = 4
+HORIZON_PARTS_VERSION: Final = 4
 """The first announcement version whose senders apply checkpoints with a horizon that is split into parts."""
 VERSION: Final = 4
 GROUP_KEY_BYTES: Final = 16
@@ -59,7 +59,7 @@ class MemberUsage:
     member: PeerId
     limit: str
     used: int
-    most: int
+    quota: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +82,8 @@ class Announcement:
     heads: tuple[Cid, ...]
     fingerprint: bytes
     events: tuple[bytes, ...]
-    policy: Policy = EVERYTHING
-    reached: tuple[MemberUsage, ...] = ()
+    policy: Policy = ALLOW_ALL
+    reached_quotas: tuple[MemberUsage, ...] = ()
     """The quotas that members have reached on the sender's machine."""
     workers: tuple[tuple[str, ...], ...] = ()
     """The tags of each kind of worker that is waiting for a task on the sender."""
@@ -91,7 +91,7 @@ class Announcement:
     """The tags of each kind of worker that has a task or recently had one."""
     version: int = 1
     """The newest protocol features that the sender supports (see `VERSION`)."""
-    company: bytes = b""
+    connected_hash: bytes = b""
     """The connected-members hash (see `hash_connected_members`). Empty if there are none, or if it is not reported."""
     every_s: int = 0
     """The sender's extended announcement interval in a large coterie, or 0 for the default interval."""
@@ -111,7 +111,7 @@ class SyncRequest:
 
     have: ShortFrontier
     fingerprint: bytes
-    excerpt: bool = False
+    accepts_snapshot: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,25 +127,25 @@ class SyncDone:
 
     have: ShortFrontier
     fingerprint: bytes
-    reply_wanted: bool
+    reply_requested: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Forgotten:
+class EventsPruned:
     """A notice that these checkpoints pruned events that the receiver lacks. The sender's remaining events follow."""
 
     checkpoints: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class AllWanted:
+class ClockChunkRequest:
     """A background request for the next chunk of the full clock. `after` is 0, or the `next` of the previous chunk."""
 
     after: int
 
 
 @dataclass(frozen=True, slots=True)
-class ClockPart:
+class ClockChunk:
     """Events from the full clock; empty at its end. If `next` is None, more frames of this chunk follow unrequested."""
 
     events: tuple[bytes, ...]
@@ -173,7 +173,7 @@ class Probe:
 
 
 @dataclass(frozen=True, slots=True)
-class Vouch:
+class ProbeAck:
     """The response to a probe, sent through the probed member.
 
     `signature` is by `about`, or None if the probed member cannot reach `about` either.
@@ -188,18 +188,18 @@ class Vouch:
 
 
 @dataclass(frozen=True, slots=True)
-class JoinRefused:
+class JoinRejected:
     """The response to a joining peer whose invitation is not accepted. `reason` is human-readable."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class DrainWanted:
+class DrainCommand:
     """An admin's command to stop accepting new work (`on`) or to resume. If `persistent`, it survives a restart."""
 
     on: bool
-    keep: bool
+    persistent: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,8 +212,8 @@ class GroupKey:
 
     secret: bytes
     number: int
-    made_ms: int
-    without: bytes
+    created_ms: int
+    excluded_hash: bytes
 
 
 Message = (
@@ -223,18 +223,18 @@ Message = (
     | SyncDone
     | PeerRecords
     | Probe
-    | Vouch
-    | JoinRefused
-    | DrainWanted
+    | ProbeAck
+    | JoinRejected
+    | DrainCommand
     | GroupKey
-    | Forgotten
-    | Excerpt
-    | AllWanted
-    | ClockPart
+    | EventsPruned
+    | PartialSnapshot
+    | ClockChunkRequest
+    | ClockChunk
 )
 
 
-def company_of(peers: Iterable[PeerId]) -> bytes:
+def hash_connected_members(peers: Iterable[PeerId]) -> bytes:
     """Return the hash of a peer and the members that it is connected to. In a full mesh, it is the same on all
     peers.
     """

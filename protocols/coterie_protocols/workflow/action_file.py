@@ -11,18 +11,25 @@ from coterie_protocols.workflow import availability as scopes
 from coterie_protocols.workflow.checker import check
 from coterie_protocols.workflow.diagnostics import Diagnostics, UnplannableWorkflow
 from coterie_protocols.workflow.model import Step
-from coterie_protocols.workflow.node_values import condition as read_if_condition
-from coterie_protocols.workflow.node_values import fields, literal, optional, template, templates, texts
+from coterie_protocols.workflow.node_values import (
+    get_fields,
+    read_literal,
+    read_optional_template,
+    read_template,
+    read_template_list,
+    read_template_map,
+)
+from coterie_protocols.workflow.node_values import read_condition as read_if_condition
 from coterie_protocols.workflow.shapes import (
     ANYTHING,
     BOOLEAN,
-    FILLED,
+    NON_EMPTY,
     TEXT,
     Shape,
     condition,
-    listed,
+    list_of,
+    map_of,
     record,
-    table,
 )
 from coterie_protocols.workflow.steps import read_steps
 from coterie_protocols.workflow.yaml_nodes import Node
@@ -92,50 +99,50 @@ class ActionFile:
     outputs: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
-_NODES: Final = ("node12", "node16", "node20", "node24")
+_NODE_RUNTIMES: Final = ("node12", "node16", "node20", "node24")
 
-_ANY_STEP: Final = {
-    "id": FILLED,
-    "name": TEXT.within(scopes.ACTION_STEP),
+_COMMON_STEP_KEYS: Final = {
+    "id": NON_EMPTY,
+    "name": TEXT.with_scope(scopes.ACTION_STEP),
     "if": condition(scopes.ACTION_STEP_IF),
-    "env": table(TEXT).within(scopes.ACTION_STEP),
-    "continue-on-error": BOOLEAN.within(scopes.ACTION_STEP),
+    "env": map_of(TEXT).with_scope(scopes.ACTION_STEP),
+    "continue-on-error": BOOLEAN.with_scope(scopes.ACTION_STEP),
 }
-_SCRIPT: Final = {name: TEXT.within(scopes.ACTION_STEP) for name in ("run", "shell", "working-directory")}
-_USE: Final = {"uses": FILLED, "with": table(TEXT).within(scopes.ACTION_STEP)}
-_STEP: Final = record({**_ANY_STEP, **_SCRIPT}, required=["run", "shell"]) | record(
-    {**_ANY_STEP, **_USE}, required=["uses"]
+_RUN_STEP_KEYS: Final = {name: TEXT.with_scope(scopes.ACTION_STEP) for name in ("run", "shell", "working-directory")}
+_USES_STEP_KEYS: Final = {"uses": NON_EMPTY, "with": map_of(TEXT).with_scope(scopes.ACTION_STEP)}
+_STEP: Final = record({**_COMMON_STEP_KEYS, **_RUN_STEP_KEYS}, required=["run", "shell"]) | record(
+    {**_COMMON_STEP_KEYS, **_USES_STEP_KEYS}, required=["uses"]
 )
 
-_AROUND: Final = condition(scopes.ACTION_STEP_IF)
+_PRE_POST_CONDITION: Final = condition(scopes.ACTION_STEP_IF)
 _JAVASCRIPT: Final = {
-    **dict.fromkeys(("using", "main", "pre", "post"), FILLED),
-    "pre-if": _AROUND,
-    "post-if": _AROUND,
+    **dict.fromkeys(("using", "main", "pre", "post"), NON_EMPTY),
+    "pre-if": _PRE_POST_CONDITION,
+    "post-if": _PRE_POST_CONDITION,
 }
 _DOCKER: Final = {
-    **dict.fromkeys(("using", "image", "entrypoint", "pre-entrypoint", "post-entrypoint"), FILLED),
-    "args": listed(TEXT).within(scopes.ACTION_INPUTS),
-    "env": table(TEXT).within(scopes.ACTION_INPUTS),
-    "pre-if": _AROUND,
-    "post-if": _AROUND,
+    **dict.fromkeys(("using", "image", "entrypoint", "pre-entrypoint", "post-entrypoint"), NON_EMPTY),
+    "args": list_of(TEXT).with_scope(scopes.ACTION_INPUTS),
+    "env": map_of(TEXT).with_scope(scopes.ACTION_INPUTS),
+    "pre-if": _PRE_POST_CONDITION,
+    "post-if": _PRE_POST_CONDITION,
 }
 _RUNS: Final = {
-    "composite": record({"using": FILLED, "steps": listed(_STEP)}, required=["steps"]),
+    "composite": record({"using": NON_EMPTY, "steps": list_of(_STEP)}, required=["steps"]),
     "docker": record(_DOCKER, required=["image"]),
-    **{node: record(_JAVASCRIPT, required=["main"]) for node in _NODES},
+    **{node: record(_JAVASCRIPT, required=["main"]) for node in _NODE_RUNTIMES},
 }
-_INPUT: Final = record({"default": TEXT.within(scopes.ACTION_DEFAULT)}, others=ANYTHING)
-_OUTPUT: Final = record({"description": TEXT, "value": TEXT.within(scopes.ACTION_OUTPUT)})
+_INPUT: Final = record({"default": TEXT.with_scope(scopes.ACTION_DEFAULT)}, others=ANYTHING)
+_OUTPUT: Final = record({"description": TEXT, "value": TEXT.with_scope(scopes.ACTION_OUTPUT)})
 
 
-def _action(runs: Shape) -> Shape:
-    keys = {"name": TEXT, "description": TEXT, "inputs": table(_INPUT), "outputs": table(_OUTPUT), "runs": runs}
+def _build_action_shape(runs: Shape) -> Shape:
+    keys = {"name": TEXT, "description": TEXT, "inputs": map_of(_INPUT), "outputs": map_of(_OUTPUT), "runs": runs}
     return record(keys, required=["runs"], others=ANYTHING)
 
 
-_SHAPES: Final = {using: _action(runs) for using, runs in _RUNS.items()}
-_UNKNOWN: Final = _action(record({"using": FILLED}, required=["using"], others=ANYTHING))
+_SHAPES: Final = {using: _build_action_shape(runs) for using, runs in _RUNS.items()}
+_UNKNOWN_RUNTIME_SHAPE: Final = _build_action_shape(record({"using": NON_EMPTY}, required=["using"], others=ANYTHING))
 
 
 def read_action_untrusted(file: str, source: str | bytes) -> ActionFile:
@@ -144,21 +151,21 @@ def read_action_untrusted(file: str, source: str | bytes) -> ActionFile:
     diagnostics = Diagnostics(source if isinstance(source, str) else source.decode("utf-8", "replace"))
     for problem in problems:
         diagnostics.add(problem)
-    using = _using(diagnostics, root) if root is not None else ""
+    using = _read_using(diagnostics, root) if root is not None else ""
     if root is not None:
-        check(diagnostics, root, _SHAPES.get(using, _UNKNOWN))
-    action = None if root is None or diagnostics.failed else _taken(diagnostics, root, using)
+        check(diagnostics, root, _SHAPES.get(using, _UNKNOWN_RUNTIME_SHAPE))
+    action = None if root is None or diagnostics.failed else _build_action(diagnostics, root, using)
     if action is None or diagnostics.failed:
         raise UnplannableWorkflow(file, diagnostics.problems)
     return action
 
 
-def _using(diagnostics: Diagnostics, root: Node) -> str:
+def _read_using(diagnostics: Diagnostics, root: Node) -> str:
     """Return `runs.using` in lower case. Report an error and return an empty string if it is not supported."""
-    node = fields(fields(root).get("runs")).get("using")
+    node = get_fields(get_fields(root).get("runs")).get("using")
     if node is None:
         return ""
-    using = optional(node) or ""
+    using = read_optional_template(node) or ""
     if using.lower() in _RUNS:
         return using.lower()
     supported = ", ".join(f"'{name}'" for name in _RUNS)
@@ -166,21 +173,24 @@ def _using(diagnostics: Diagnostics, root: Node) -> str:
     return ""
 
 
-def _taken(diagnostics: Diagnostics, root: Node, using: str) -> ActionFile:
-    nodes = fields(root)
-    outputs = {name: fields(output).get("value") for name, output in fields(nodes.get("outputs")).items()}
+def _build_action(diagnostics: Diagnostics, root: Node, using: str) -> ActionFile:
+    nodes = get_fields(root)
+    outputs = {name: get_fields(output).get("value") for name, output in get_fields(nodes.get("outputs")).items()}
     return ActionFile(
-        runs=_runs(diagnostics, fields(nodes["runs"]), using),
-        inputs={name: _input(fields(node)) for name, node in fields(nodes.get("inputs")).items()},
-        outputs={name: template(value) for name, value in outputs.items() if value is not None},
+        runs=_read_runs(diagnostics, get_fields(nodes["runs"]), using),
+        inputs={name: _read_input(get_fields(node)) for name, node in get_fields(nodes.get("inputs")).items()},
+        outputs={name: read_template(value) for name, value in outputs.items() if value is not None},
     )
 
 
-def _input(nodes: Mapping[str, Node]) -> ActionInput:
-    return ActionInput(optional(nodes.get("default")) or "", optional(nodes.get("deprecationMessage")) or "")
+def _read_input(nodes: Mapping[str, Node]) -> ActionInput:
+    return ActionInput(
+        read_optional_template(nodes.get("default")) or "",
+        read_optional_template(nodes.get("deprecationMessage")) or "",
+    )
 
 
-def _runs(diagnostics: Diagnostics, nodes: Mapping[str, Node], using: str) -> ActionRuns:
+def _read_runs(diagnostics: Diagnostics, nodes: Mapping[str, Node], using: str) -> ActionRuns:
     pre_if, post_if = (
         (name in nodes and read_if_condition(nodes[name])) or "always()" for name in ("pre-if", "post-if")
     )
@@ -188,19 +198,19 @@ def _runs(diagnostics: Diagnostics, nodes: Mapping[str, Node], using: str) -> Ac
         return Composite(read_steps(diagnostics, nodes["steps"]))
     if using == "docker":
         return Docker(
-            image=literal(nodes["image"]),
-            args=texts(nodes["args"]) if "args" in nodes else (),
-            env=templates(nodes["env"]) if "env" in nodes else {},
-            entrypoint=optional(nodes.get("entrypoint")),
-            pre=optional(nodes.get("pre-entrypoint")),
-            post=optional(nodes.get("post-entrypoint")),
+            image=read_literal(nodes["image"]),
+            args=read_template_list(nodes["args"]) if "args" in nodes else (),
+            env=read_template_map(nodes["env"]) if "env" in nodes else {},
+            entrypoint=read_optional_template(nodes.get("entrypoint")),
+            pre=read_optional_template(nodes.get("pre-entrypoint")),
+            post=read_optional_template(nodes.get("post-entrypoint")),
             pre_if=pre_if,
             post_if=post_if,
         )
     return JavaScript(
-        main=literal(nodes["main"]),
-        pre=optional(nodes.get("pre")),
-        post=optional(nodes.get("post")),
+        main=read_literal(nodes["main"]),
+        pre=read_optional_template(nodes.get("pre")),
+        post=read_optional_template(nodes.get("post")),
         pre_if=pre_if,
         post_if=post_if,
         node=max(NODE_MIN, int(using.removeprefix("node"))),

@@ -81,7 +81,7 @@ def read_reference(uses: str) -> ActionReference | None:
     return RepositoryAction(match["owner"], match["name"], path, match["ref"])
 
 
-def action_names(uses: str | None) -> Iterator[str]:
+def iter_action_names(uses: str | None) -> Iterator[str]:
     """Yield the action or reusable workflow that `uses` refers to, in the format that policies use.
 
     Yield nothing for references into the run's own repository.

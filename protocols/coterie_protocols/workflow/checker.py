@@ -4,28 +4,34 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
-from coterie_protocols.workflow.availability import NOWHERE, ExpressionScope
+from coterie_protocols.workflow.availability import NO_EXPRESSIONS, ExpressionScope
 from coterie_protocols.workflow.diagnostics import Diagnostics
 from coterie_protocols.workflow.expressions.lexer import SOURCE_CHARS_MAX
-from coterie_protocols.workflow.expressions.parser import PARSED_MAX, parse_expression
+from coterie_protocols.workflow.expressions.parser import PARSE_CACHE_SIZE, parse_expression
 from coterie_protocols.workflow.expressions.syntax import Constant, Expression
-from coterie_protocols.workflow.expressions.template import INSERT, OPEN, TemplatePart, format_source, parts_of
+from coterie_protocols.workflow.expressions.template import (
+    INSERT,
+    OPEN,
+    TemplatePart,
+    split_template,
+    to_format_expression,
+)
 from coterie_protocols.workflow.expressions.values import ExpressionError, to_text
 from coterie_protocols.workflow.shapes import ANYTHING, BOOLEAN, NUMBER, Shape
-from coterie_protocols.workflow.yaml_mistakes import NO_MERGE, foreign_blank_in, is_merge
+from coterie_protocols.workflow.yaml_errors import MERGE_KEY_ERROR, describe_unicode_space, is_merge
 from coterie_protocols.workflow.yaml_nodes import Mapping, MappingEntry, Node, Scalar, resolve_plain
 
-_EMBEDDED: Final = (
+_EMBEDDED_INSERT: Final = (
     "The directive 'insert' is not allowed in this context. Directives are not supported for expressions that are "
     "embedded within a string. Directives are only supported when the entire value is an expression."
 )
 _NOT_ALLOWED: Final = "A template expression is not allowed in this context"
 _ALWAYS_TRUE: Final = "text around ${{ }} turns this condition into a string, which is always true"
 
-_KINDS: Final = {NUMBER.scalars: "a number", BOOLEAN.scalars: "true or false"}
+_TYPE_DESCRIPTIONS: Final = {NUMBER.scalars: "a number", BOOLEAN.scalars: "true or false"}
 
 
-def check(diagnostics: Diagnostics, node: Node, shape: Shape, scope: ExpressionScope = NOWHERE) -> None:
+def check(diagnostics: Diagnostics, node: Node, shape: Shape, scope: ExpressionScope = NO_EXPRESSIONS) -> None:
     """Report everything in `node` that does not match `shape`. `scope` is the enclosing expression scope."""
     scope = shape.scope or scope
     if isinstance(node, Scalar):
@@ -33,7 +39,7 @@ def check(diagnostics: Diagnostics, node: Node, shape: Shape, scope: ExpressionS
         if kind not in shape.scalars or (kind is str and OPEN in node.text):
             _check_scalar(diagnostics, node, shape, scope)
     elif isinstance(node, Mapping):
-        if shape.kinds:
+        if shape.variants:
             _check_mapping(diagnostics, node, shape, scope)
         else:
             diagnostics.error(node, "A mapping was not expected")
@@ -49,7 +55,7 @@ def _check_scalar(diagnostics: Diagnostics, node: Scalar, shape: Shape, scope: E
     if isinstance(value, str) and OPEN in value:
         literal = _check_template(diagnostics, node, value, scope)
         if shape.condition:
-            if literal is None and len(parts_of(value)) > 1:
+            if literal is None and len(split_template(value)) > 1:
                 diagnostics.warning(node, _ALWAYS_TRUE)
             return
         if literal is None:
@@ -63,13 +69,13 @@ def _check_scalar(diagnostics: Diagnostics, node: Scalar, shape: Shape, scope: E
     text = to_text(value)
     if shape.text and type(value) is float and node.text.endswith("0") and "." in node.text:
         diagnostics.warning(node, f"{node.text} is parsed as a number and becomes {text}; put it in quotes")
-    if shape.text and (text in shape.words if shape.words is not None else text or not shape.filled):
+    if shape.text and (text in shape.choices if shape.choices is not None else text or not shape.non_empty):
         return
-    if not shape.text and (expected_type := _KINDS.get(shape.scalars)):
+    if not shape.text and (expected_type := _TYPE_DESCRIPTIONS.get(shape.scalars)):
         quote_hint = ", without quotes" if type(resolve_plain(text)) in shape.scalars else ""
         diagnostics.error(node, f"Unexpected value '{text}': it must be {expected_type}{quote_hint}")
     else:
-        _unexpected(diagnostics, node, text, shape.words or (), shape)
+        _report_unexpected(diagnostics, node, text, shape.choices or (), shape)
 
 
 def _check_template(diagnostics: Diagnostics, node: Scalar, text: str, scope: ExpressionScope) -> str | None:
@@ -79,38 +85,38 @@ def _check_template(diagnostics: Diagnostics, node: Scalar, text: str, scope: Ex
     None otherwise.
     """
     try:
-        parts = parts_of(text)
+        parts = split_template(text)
     except ExpressionError as error:
-        diagnostics.fault(node, text, 0, error)
+        diagnostics.add_expression_error(node, text, 0, error)
         return text
     expressions = [part for part in parts if part.is_expression]
     if any(part.text == INSERT for part in expressions):
-        diagnostics.error(node, _EMBEDDED if len(parts) > 1 else f"Unexpected value '{text}'")
+        diagnostics.error(node, _EMBEDDED_INSERT if len(parts) > 1 else f"Unexpected value '{text}'")
         return None
-    trees = [_expression(diagnostics, node, text, part, scope) for part in expressions]
+    trees = [_check_expression(diagnostics, node, text, part, scope) for part in expressions]
     if None in trees:
         return text
     if len(parts) == 1 and (tree := trees[0]) and isinstance(tree.tree, Constant) and isinstance(tree.tree.value, str):
         return tree.tree.value
     if not scope.contexts:
         diagnostics.error(node, _NOT_ALLOWED)
-    elif len(text) > SOURCE_CHARS_MAX / 2 and len(format_source(text)) > SOURCE_CHARS_MAX:
+    elif len(text) > SOURCE_CHARS_MAX / 2 and len(to_format_expression(text)) > SOURCE_CHARS_MAX:
         diagnostics.error(node, f"Exceeded max expression length {SOURCE_CHARS_MAX}")
     return None
 
 
-def _expression(
+def _check_expression(
     diagnostics: Diagnostics, node: Scalar, text: str, part: TemplatePart, scope: ExpressionScope
 ) -> Expression | None:
     try:
-        return expression_in(part.text, scope)
+        return parse_in_scope(part.text, scope)
     except ExpressionError as error:
-        diagnostics.fault(node, text, part.offset, error)
+        diagnostics.add_expression_error(node, text, part.offset, error)
         return None
 
 
-@lru_cache(maxsize=PARSED_MAX)
-def expression_in(source: str, scope: ExpressionScope) -> Expression:
+@lru_cache(maxsize=PARSE_CACHE_SIZE)
+def parse_in_scope(source: str, scope: ExpressionScope) -> Expression:
     """Parse an expression. Raise ExpressionError if it is invalid in `scope`."""
     return parse_expression(source, scope.contexts, scope.functions)
 
@@ -119,19 +125,19 @@ def _check_condition(diagnostics: Diagnostics, node: Scalar, scope: ExpressionSc
     text = to_text(node.value)
     source = text.strip()
     try:
-        expression_in(source, scope)
+        parse_in_scope(source, scope)
     except ExpressionError as error:
-        diagnostics.fault(node, text, text.find(source), error)
+        diagnostics.add_expression_error(node, text, text.find(source), error)
 
 
 def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope: ExpressionScope) -> None:
-    variants = (1 << len(shape.kinds)) - 1
+    variants = (1 << len(shape.variants)) - 1
     seen: set[str] = set()
     computed = False
     for entry in node.entries:
         name = entry.key.value
         if not isinstance(name, str) or OPEN in name:
-            name = _name(diagnostics, entry, scope)
+            name = _check_key(diagnostics, entry, scope)
         if name is None:
             computed = True
             if scope.contexts:
@@ -145,26 +151,26 @@ def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope:
             continue
         seen.add(folded)
         if shape is not ANYTHING and is_merge(entry):
-            diagnostics.error(entry.key, NO_MERGE)
+            diagnostics.error(entry.key, MERGE_KEY_ERROR)
             continue
         bits, value_shape = shape.fields.get(name, (0, None))
         if value_shape is not None and bits & variants:
             variants &= bits
             check(diagnostics, entry.value, value_shape, scope)
-        elif name in shape.foreign:
-            diagnostics.warning(entry.key, shape.foreign[name])
+        elif name in shape.extensions:
+            diagnostics.warning(entry.key, shape.extensions[name])
         elif shape.others is not None and name:
             check(diagnostics, entry.value, shape.others, scope)
         else:
-            _unexpected(diagnostics, entry.key, name, shape.fields, shape)
+            _report_unexpected(diagnostics, entry.key, name, shape.fields, shape)
     if variants & (variants - 1):
-        _undecided(diagnostics, node, shape, variants)
+        _report_ambiguous(diagnostics, node, shape, variants)
     elif not computed:
-        for missing in sorted(shape.kinds[variants.bit_length() - 1].difference(seen)):
+        for missing in sorted(shape.variants[variants.bit_length() - 1].difference(seen)):
             diagnostics.error(node, f"Required property is missing: {missing}")
 
 
-def _name(diagnostics: Diagnostics, entry: MappingEntry, scope: ExpressionScope) -> str | None:
+def _check_key(diagnostics: Diagnostics, entry: MappingEntry, scope: ExpressionScope) -> str | None:
     """Validate a mapping key and return it, or None if it is an expression."""
     name = to_text(entry.key.value)
     if OPEN not in name:
@@ -181,12 +187,14 @@ def is_insert(key: str) -> bool:
     return key.startswith(OPEN) and key.endswith("}}") and key[3:-2].strip() == INSERT
 
 
-def _unexpected(diagnostics: Diagnostics, node: Node, name: str, candidates: Iterable[str], shape: Shape) -> None:
+def _report_unexpected(
+    diagnostics: Diagnostics, node: Node, name: str, candidates: Iterable[str], shape: Shape
+) -> None:
     """Report an unknown key or value, and suggest the closest valid one."""
     from difflib import get_close_matches  # imported lazily, since most files never need it
 
     suggestions = get_close_matches(name.lower(), list(candidates), n=1, cutoff=0.6)
-    if whitespace := foreign_blank_in(name):
+    if whitespace := describe_unicode_space(name):
         diagnostics.error(node, f"Unexpected value '{name}': {whitespace} is not a regular space")
     elif suggestions and suggestions[0] != name:
         diagnostics.error(node, f"Unexpected value '{name}'; did you mean '{suggestions[0]}'?")
@@ -196,7 +204,7 @@ def _unexpected(diagnostics: Diagnostics, node: Node, name: str, candidates: Ite
         diagnostics.error(node, f"Unexpected value '{name}'")
 
 
-def _undecided(diagnostics: Diagnostics, node: Node, shape: Shape, variants: int) -> None:
+def _report_ambiguous(diagnostics: Diagnostics, node: Node, shape: Shape, variants: int) -> None:
     """Report a mapping that matches several alternatives, and list the keys that distinguish them."""
     distinguishing_keys = [key for key, (bits, _) in shape.fields.items() if (bits & variants).bit_count() == 1]
     key_list = ", ".join(sorted(set(distinguishing_keys) - shape.hidden))

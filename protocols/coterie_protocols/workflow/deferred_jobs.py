@@ -6,14 +6,14 @@ from typing import cast
 
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.names import LABELS_MAX
-from coterie_protocols.workflow.calls import resolved, workflow_ref
-from coterie_protocols.workflow.cells import Dependencies, plan_cells
+from coterie_protocols.workflow.calls import format_workflow_ref, resolve_call
 from coterie_protocols.workflow.diagnostics import UnplannableWorkflow
 from coterie_protocols.workflow.expressions.template import evaluate_template
-from coterie_protocols.workflow.inputs import called_inputs
-from coterie_protocols.workflow.known_contexts import known_contexts, strategy_context
+from coterie_protocols.workflow.inputs import resolve_call_inputs
+from coterie_protocols.workflow.matrix_jobs import Dependencies, plan_matrix_jobs
 from coterie_protocols.workflow.model import Call, Json, PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_jobs, read_workflow
+from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 
 
 def expand_job(submission: Submission, job_key: str, needs: Mapping[str, Json]) -> tuple[PlannedJob, ...]:
@@ -26,13 +26,15 @@ def expand_job(submission: Submission, job_key: str, needs: Mapping[str, Json]) 
     workflow, diagnostics, _ = read_workflow(plan.file, submission.files[plan.file])
     job = next(job for job in workflow.jobs if job.key == job_key)
     dependencies = Dependencies(deferred_job.needs, deferred_job.needs_jobs, deferred_job.stage)
-    matrix_jobs = plan_cells(diagnostics, job, dependencies, {**known_contexts(submission), "needs": dict(needs)})
+    matrix_jobs = plan_matrix_jobs(
+        diagnostics, job, dependencies, {**build_static_contexts(submission), "needs": dict(needs)}
+    )
     if diagnostics.failed:
         raise UnplannableWorkflow(plan.file, diagnostics.problems)
-    return tuple(with_called_labels(submission, matrix_job) for matrix_job in matrix_jobs)
+    return tuple(add_called_labels(submission, matrix_job) for matrix_job in matrix_jobs)
 
 
-def call_arguments(call: Call, contexts: Mapping[str, Json]) -> dict[str, Json]:
+def evaluate_call_arguments(call: Call, contexts: Mapping[str, Json]) -> dict[str, Json]:
     """Evaluate the inputs that a job passes to a called workflow, in the job's `contexts`.
 
     Raise ExpressionError if an input cannot be evaluated.
@@ -51,18 +53,18 @@ def plan_call(submission: Submission, job: PlannedJob, arguments: Mapping[str, J
     declared inputs.
     """
     assert job.call is not None
-    name = resolved(job.call.uses, submission.plan.file)
+    name = resolve_call(job.call.uses, submission.plan.file)
     if name not in submission.files:
         raise InvalidWorkflow(f"the reusable workflow {name} was not submitted with the run")
     workflow, diagnostics, needs = read_workflow(name, submission.files[name], submission.files)
-    contexts = known_contexts(submission)
-    inputs = called_inputs(workflow.interface.inputs, arguments, contexts)
+    contexts = build_static_contexts(submission)
+    inputs = resolve_call_inputs(workflow.interface.inputs, arguments, contexts)
     plan = plan_jobs(name, workflow, diagnostics, needs, {**contexts, "inputs": cast(Json, inputs)})
-    caller_metadata = {"workflow": submission.plan.name, "workflow_ref": workflow_ref(submission)}
+    caller_metadata = {"workflow": submission.plan.name, "workflow_ref": format_workflow_ref(submission)}
     return replace(submission, plan=plan, inputs=inputs, git={**caller_metadata, **submission.git})
 
 
-def with_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:
+def add_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:
     """Give a calling job the labels of all jobs in the called workflow, since a single peer runs all of them.
 
     Labels that depend on results that are not available yet are omitted. Raise InvalidWorkflow if there are too many
@@ -70,12 +72,16 @@ def with_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:
     """
     if job.call is None or job.deferred:
         return job
-    contexts = {**known_contexts(submission), "matrix": dict(job.matrix), "strategy": strategy_context(job.strategy)}
+    contexts = {
+        **build_static_contexts(submission),
+        "matrix": dict(job.matrix),
+        "strategy": build_strategy_context(job.strategy),
+    }
     try:
-        called = plan_call(submission, job, call_arguments(job.call, contexts))
+        called = plan_call(submission, job, evaluate_call_arguments(job.call, contexts))
     except UserError:  # the error is reported when the job runs
         return job
-    called_jobs = (with_called_labels(called, called_job) for called_job in called.plan.jobs)
+    called_jobs = (add_called_labels(called, called_job) for called_job in called.plan.jobs)
     labels = tuple(dict.fromkeys(label for called_job in called_jobs for label in called_job.labels))
     if len(labels) > LABELS_MAX:
         message = f"{called.plan.file}: its jobs require {len(labels)} labels in total; the limit for one peer is"

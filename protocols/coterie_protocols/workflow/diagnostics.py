@@ -19,17 +19,17 @@ class Diagnostics:
         self._lines: list[str] | None = None
         self._errors: list[Problem] = []
         self._warnings: list[Problem] = []
-        self._left_out = 0
-        self._warned: set[str] = set()
+        self._omitted_count = 0
+        self._seen_warnings: set[str] = set()
 
     @property
     def problems(self) -> tuple[Problem, ...]:
         """The problems reported so far, in file order."""
         unordered = self._errors + self._warnings
         ordered = sorted(unordered, key=lambda problem: (problem.position.line, problem.position.column))
-        if self._left_out:
+        if self._omitted_count:
             severity: Severity = "error" if self.failed else "warning"
-            ordered.append(Problem(f"… and {self._left_out} more problems", ordered[-1].position, severity))
+            ordered.append(Problem(f"… and {self._omitted_count} more problems", ordered[-1].position, severity))
         return tuple(ordered)
 
     @property
@@ -43,7 +43,7 @@ class Diagnostics:
         if len(same_severity) < PROBLEMS_MAX:
             same_severity.append(problem)
         else:
-            self._left_out += 1
+            self._omitted_count += 1
 
     def error(self, location: Node | Position, message: str) -> None:
         """Record an error."""
@@ -51,11 +51,11 @@ class Diagnostics:
 
     def warning(self, location: Node | Position, message: str) -> None:
         """Record a warning, unless the same message has already been recorded."""
-        if message not in self._warned:
-            self._warned.add(message)
+        if message not in self._seen_warnings:
+            self._seen_warnings.add(message)
             self.add(Problem(message, location if isinstance(location, Position) else location.position, "warning"))
 
-    def fault(self, node: Scalar, text: str, start: int, error: ExpressionError) -> None:
+    def add_expression_error(self, node: Scalar, text: str, start: int, error: ExpressionError) -> None:
         """Record an expression error at its exact position. The expression begins at offset `start` in `text`."""
         position = node.position
         if text == node.text:
@@ -81,14 +81,14 @@ class Diagnostics:
         return node.position
 
 
-def problem_line(file: str, problem: Problem) -> str:
+def format_problem(file: str, problem: Problem) -> str:
     """Format a problem as `file:line:column: message`. The message of a warning is prefixed with `warning:`."""
     location = f"{file}:{problem.position.line}:{problem.position.column}"
-    message = "".join(_shown(character) for character in problem.message)
+    message = "".join(_escape_character(character) for character in problem.message)
     return f"{location}: {'warning: ' if problem.severity == 'warning' else ''}{message}"
 
 
-def _shown(character: str) -> str:
+def _escape_character(character: str) -> str:
     """Escape a character that would break the line or control the terminal."""
     return character if character.isprintable() else repr(character)[1:-1]
 
@@ -98,4 +98,4 @@ class UnplannableWorkflow(InvalidWorkflow):
 
     def __init__(self, file: str, problems: tuple[Problem, ...]) -> None:
         self.problems = tuple(problem for problem in problems if problem.severity == "error")
-        super().__init__("\n".join(problem_line(file, problem) for problem in self.problems))
+        super().__init__("\n".join(format_problem(file, problem) for problem in self.problems))

@@ -11,9 +11,9 @@ from coterie_protocols.clock.ops import LABELS_MAX, PENDING_MAX
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.workflow import document_values as values
-from coterie_protocols.workflow.calls import CALLED_MAX
+from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.document_values import ENTRIES_MAX, TEXT_CHARS_MAX
-from coterie_protocols.workflow.document_writer import TRIGGER_FILTERS, submission_to_value
+from coterie_protocols.workflow.document_writer import TRIGGER_FILTERS, serialize_submission
 from coterie_protocols.workflow.model import (
     JOBS_MAX,
     Call,
@@ -31,22 +31,22 @@ from coterie_protocols.workflow.model import (
     Submission,
     Trigger,
 )
-from coterie_protocols.workflow.sealing import SEALED_CHARS_MAX
+from coterie_protocols.workflow.sealed_secrets import SEALED_CHARS_MAX
 from coterie_protocols.workflow.steps import STEPS_MAX
 from coterie_protocols.workflow.triggers import INPUT_TYPES, InputType
 
-FILES_MAX: Final = CALLED_MAX + 1
+FILES_MAX: Final = CALLED_WORKFLOWS_MAX + 1
 
 SUBMISSION_BYTES_MAX: Final = 16 * 1024 * 1024
 FORMAT: Final = "coterie.submission/1"
 
 
-def submission_to_bytes(submission: Submission) -> bytes:
+def encode_submission(submission: Submission) -> bytes:
     """Encode a submission as compact UTF-8 JSON. Key order is preserved, because it is visible to expressions.
 
     Raise UserError if the submission is too large or cannot be represented in JSON (NaN, a lone surrogate).
     """
-    value = {"format": FORMAT, **submission_to_value(submission)}
+    value = {"format": FORMAT, **serialize_submission(submission)}
     try:
         text = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         data = text.encode()
@@ -63,23 +63,23 @@ def submission_to_bytes(submission: Submission) -> bytes:
 
 def decode_submission_untrusted(data: bytes) -> Submission:
     """Decode a submission. Invalid data raises BadMessage and never any other exception."""
-    return submission_untrusted(_value(data))
+    return parse_submission_untrusted(_load_json(data))
 
 
-def decode_cause_untrusted(data: bytes) -> tuple[Mapping[str, str], Mapping[str, Json]]:
+def decode_trigger_data_untrusted(data: bytes) -> tuple[Mapping[str, str], Mapping[str, Json]]:
     """Decode only `git` and `payload`, which is five times faster than decoding the whole submission.
 
     Raise BadMessage if the data is invalid.
     """
-    fields = Fields(_value(data), "submission")
-    return values.texts(fields, "git"), values.json_object(fields, "payload")
+    fields = Fields(_load_json(data), "submission")
+    return values.parse_string_map(fields, "git"), values.parse_json_object(fields, "payload")
 
 
-def _value(data: bytes) -> object:
+def _load_json(data: bytes) -> object:
     if len(data) > SUBMISSION_BYTES_MAX:
         raise BadMessage(f"submission: {len(data)} bytes; the limit is {SUBMISSION_BYTES_MAX}")
     try:
-        value: object = json.loads(data.decode(), parse_constant=_no_constant)
+        value: object = json.loads(data.decode(), parse_constant=_reject_constant)
     except (ValueError, RecursionError) as error:
         raise BadMessage(f"submission: invalid JSON: {str(error)[:120]}") from None
     if Fields(value, "submission").raw("format") != FORMAT:
@@ -87,44 +87,44 @@ def _value(data: bytes) -> object:
     return value
 
 
-def _no_constant(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not valid JSON")
 
 
-def submission_untrusted(value: object) -> Submission:
+def parse_submission_untrusted(value: object) -> Submission:
     """Parse a submission from a decoded JSON value. Raise BadMessage if it is invalid."""
     fields = Fields(value, "submission")
     return Submission(
-        plan=_plan(fields.raw("plan")),
+        plan=_parse_plan(fields.raw("plan")),
         event=fields.text("event"),
-        payload=values.json_object(fields, "payload"),
-        inputs=values.json_object(fields, "inputs"),
-        git=values.texts(fields, "git"),
-        files=fields.text_map("files", FILES_MAX, TEXT_CHARS_MAX),
-        variables=fields.mapping("variables", ENTRIES_MAX, _variables),
+        payload=values.parse_json_object(fields, "payload"),
+        inputs=values.parse_json_object(fields, "inputs"),
+        git=values.parse_string_map(fields, "git"),
+        files=fields.string_map("files", FILES_MAX, TEXT_CHARS_MAX),
+        variables=fields.mapping("variables", ENTRIES_MAX, _parse_variables),
         secrets=fields.text("secrets", SEALED_CHARS_MAX),
-        environments=fields.text_map("environments", ENTRIES_MAX, TEXT_CHARS_MAX),
+        environments=fields.string_map("environments", ENTRIES_MAX, TEXT_CHARS_MAX),
     )
 
 
-def _plan(value: object) -> Plan:
+def _parse_plan(value: object) -> Plan:
     fields = Fields(value, "plan")
-    bodies = fields.items("bodies", JOBS_MAX, _body)
-    jobs = fields.items("jobs", JOBS_MAX, lambda item: _job(item, bodies))
+    bodies = fields.items("bodies", JOBS_MAX, _parse_body)
+    jobs = fields.items("jobs", JOBS_MAX, lambda item: _parse_job(item, bodies))
     _check_order(jobs)
     return Plan(
         file=fields.text("file", TEXT_CHARS_MAX),
         name=fields.text("name", TEXT_CHARS_MAX),
         run_name=fields.optional_text("run_name", TEXT_CHARS_MAX),
-        events=fields.texts("events", ENTRIES_MAX, TEXT_CHARS_MAX),
-        inputs=dict(fields.items("inputs", ENTRIES_MAX, lambda item: values.pair(item, _input))),
-        env=values.texts(fields, "env"),
-        defaults=_defaults(fields.raw("defaults")),
+        events=fields.strings("events", ENTRIES_MAX, TEXT_CHARS_MAX),
+        inputs=dict(fields.items("inputs", ENTRIES_MAX, lambda item: values.parse_pair(item, _parse_input))),
+        env=values.parse_string_map(fields, "env"),
+        defaults=_parse_defaults(fields.raw("defaults")),
         jobs=jobs,
-        warnings=fields.items("warnings", ENTRIES_MAX, _problem),
-        triggers=fields.items("triggers", ENTRIES_MAX, _trigger),
-        concurrency=_concurrency(fields.raw("concurrency")),
-        interface=_interface(fields.raw("interface")),
+        warnings=fields.items("warnings", ENTRIES_MAX, _parse_problem),
+        triggers=fields.items("triggers", ENTRIES_MAX, _parse_trigger),
+        concurrency=_parse_concurrency(fields.raw("concurrency")),
+        interface=_parse_interface(fields.raw("interface")),
     )
 
 
@@ -136,32 +136,32 @@ def _check_order(jobs: tuple[PlannedJob, ...]) -> None:
         earlier.add(job.id)
 
 
-def _body(value: object) -> PlannedJob:
+def _parse_body(value: object) -> PlannedJob:
     """Parse the fields that all jobs of a matrix share. The per-combination fields of the result are empty."""
     fields = Fields(value, "job body")
     return PlannedJob(
         id="",
         job=fields.text("job"),
         name="",
-        position=values.position(fields.raw("position")),
-        needs=fields.texts("needs", JOBS_MAX),
-        needs_jobs=fields.texts("needs_jobs", JOBS_MAX),
+        position=values.parse_position(fields.raw("position")),
+        needs=fields.strings("needs", JOBS_MAX),
+        needs_jobs=fields.strings("needs_jobs", JOBS_MAX),
         labels=(),
         stage=fields.integer("stage", 0, JOBS_MAX),
-        steps=fields.items("steps", STEPS_MAX, _step),
+        steps=fields.items("steps", STEPS_MAX, _parse_step),
         if_=fields.optional_text("if", TEXT_CHARS_MAX),
-        env=values.texts(fields, "env"),
-        defaults=_defaults(fields.raw("defaults")),
-        outputs=values.texts(fields, "outputs"),
-        call=_call(fields.raw("call")),
-        container=_container(fields.raw("container")),
-        services=dict(fields.items("services", ENTRIES_MAX, lambda item: values.pair(item, _service))),
+        env=values.parse_string_map(fields, "env"),
+        defaults=_parse_defaults(fields.raw("defaults")),
+        outputs=values.parse_string_map(fields, "outputs"),
+        call=_parse_call(fields.raw("call")),
+        container=_parse_optional_container(fields.raw("container")),
+        services=dict(fields.items("services", ENTRIES_MAX, lambda item: values.parse_pair(item, _parse_container))),
     )
 
 
-def _job(value: object, bodies: tuple[PlannedJob, ...]) -> PlannedJob:
+def _parse_job(value: object, bodies: tuple[PlannedJob, ...]) -> PlannedJob:
     fields = Fields(value, "job")
-    body = bodies[_index(fields, len(bodies))]
+    body = bodies[_parse_body_index(fields, len(bodies))]
     return PlannedJob(
         id=fields.text("id"),
         job=body.job,
@@ -169,104 +169,106 @@ def _job(value: object, bodies: tuple[PlannedJob, ...]) -> PlannedJob:
         position=body.position,
         needs=body.needs,
         needs_jobs=body.needs_jobs,
-        labels=fields.texts("labels", LABELS_MAX),
+        labels=fields.strings("labels", LABELS_MAX),
         stage=body.stage,
         steps=body.steps,
         if_=body.if_,
         env=body.env,
         defaults=body.defaults,
         outputs=body.outputs,
-        matrix=dict(fields.items("matrix", ENTRIES_MAX, lambda item: values.pair(item, values.json_value))),
-        strategy=_strategy(fields.raw("strategy")),
-        timeout_minutes=values.number(fields, "timeout_minutes"),
-        continue_on_error=values.flag(fields, "continue_on_error"),
+        matrix=dict(fields.items("matrix", ENTRIES_MAX, lambda item: values.parse_pair(item, values.cast_json))),
+        strategy=_parse_strategy(fields.raw("strategy")),
+        timeout_minutes=values.parse_number_or_expr(fields, "timeout_minutes"),
+        continue_on_error=values.parse_bool_or_expr(fields, "continue_on_error"),
         deferred=fields.flag("deferred"),
         call=body.call,
-        concurrency=_concurrency(fields.raw("concurrency")),
+        concurrency=_parse_concurrency(fields.raw("concurrency")),
         environment=fields.optional_text("environment", TEXT_CHARS_MAX),
         container=body.container,
         services=body.services,
     )
 
 
-def _index(fields: Fields, count: int) -> int:
+def _parse_body_index(fields: Fields, count: int) -> int:
     if not count:
         raise BadMessage("plan: a job has no body")
     return fields.integer("body", 0, count - 1)
 
 
-def _step(value: object) -> Step:
+def _parse_step(value: object) -> Step:
     fields = Fields(value, "step")
     return Step(
         id=fields.text("id"),
-        position=values.position(fields.raw("position")),
+        position=values.parse_position(fields.raw("position")),
         name=fields.optional_text("name", TEXT_CHARS_MAX),
         run=fields.optional_text("run", TEXT_CHARS_MAX),
         uses=fields.optional_text("uses", TEXT_CHARS_MAX),
-        with_=values.texts(fields, "with"),
-        env=values.texts(fields, "env"),
+        with_=values.parse_string_map(fields, "with"),
+        env=values.parse_string_map(fields, "env"),
         if_=fields.optional_text("if", TEXT_CHARS_MAX),
         shell=fields.optional_text("shell", TEXT_CHARS_MAX),
         working_directory=fields.optional_text("working_directory", TEXT_CHARS_MAX),
-        timeout_minutes=values.number(fields, "timeout_minutes"),
-        continue_on_error=values.flag(fields, "continue_on_error"),
+        timeout_minutes=values.parse_number_or_expr(fields, "timeout_minutes"),
+        continue_on_error=values.parse_bool_or_expr(fields, "continue_on_error"),
         background=fields.flag("background"),
-        wait=values.optional_texts(fields, "wait"),
+        wait=values.parse_optional_strings(fields, "wait"),
         cancel=fields.optional_text("cancel"),
     )
 
 
-def _trigger(value: object) -> Trigger:
+def _parse_trigger(value: object) -> Trigger:
     fields = Fields(value, "trigger")
     return Trigger(
         event=fields.text("event"),
-        schedules=fields.items("schedules", ENTRIES_MAX, lambda item: values.pair(item, values.text)),
-        **{name: values.optional_texts(fields, name) for name in TRIGGER_FILTERS},
+        schedules=fields.items("schedules", ENTRIES_MAX, lambda item: values.parse_pair(item, values.parse_string)),
+        **{name: values.parse_optional_strings(fields, name) for name in TRIGGER_FILTERS},
     )
 
 
-def _interface(value: object) -> Interface:
+def _parse_interface(value: object) -> Interface:
     fields = Fields(value, "interface")
     return Interface(
-        inputs=dict(fields.items("inputs", ENTRIES_MAX, lambda item: values.pair(item, _input))),
-        secrets=dict(fields.items("secrets", ENTRIES_MAX, lambda item: values.pair(item, values.truth))),
-        outputs=values.texts(fields, "outputs"),
+        inputs=dict(fields.items("inputs", ENTRIES_MAX, lambda item: values.parse_pair(item, _parse_input))),
+        secrets=dict(fields.items("secrets", ENTRIES_MAX, lambda item: values.parse_pair(item, values.parse_bool))),
+        outputs=values.parse_string_map(fields, "outputs"),
     )
 
 
-def _concurrency(value: object) -> Concurrency | None:
+def _parse_concurrency(value: object) -> Concurrency | None:
     if value is None:
         return None
-    group, cancel, pending = values.list_of(value, 3, "concurrency")
+    group, cancel, pending = values.parse_list(value, 3, "concurrency")
     if type(pending) is not int or not 1 <= pending <= PENDING_MAX:
         raise BadMessage("concurrency: invalid limit for pending entries")
-    return Concurrency(values.text(group), values.truth(cancel), pending)
+    return Concurrency(values.parse_string(group), values.parse_bool(cancel), pending)
 
 
-def _call(value: object) -> Call | None:
+def _parse_call(value: object) -> Call | None:
     if value is None:
         return None
-    uses, with_, secrets = values.list_of(value, 3, "call")
+    uses, with_, secrets = values.parse_list(value, 3, "call")
     fields = Fields({"with": with_, "secrets": secrets}, "call")
-    arguments = dict(fields.items("with", ENTRIES_MAX, lambda item: values.pair(item, _argument)))
-    return Call(values.text(uses), arguments, None if secrets is None else values.texts(fields, "secrets"))
+    arguments = dict(fields.items("with", ENTRIES_MAX, lambda item: values.parse_pair(item, _parse_argument)))
+    return Call(
+        values.parse_string(uses), arguments, None if secrets is None else values.parse_string_map(fields, "secrets")
+    )
 
 
-def _argument(value: object) -> bool | float | str:
-    return cast(float, value) if type(value) in (bool, int, float) else values.text(value)
+def _parse_argument(value: object) -> bool | float | str:
+    return cast(float, value) if type(value) in (bool, int, float) else values.parse_string(value)
 
 
-def _container(value: object) -> Container | None:
-    return None if value is None else _service(value)
+def _parse_optional_container(value: object) -> Container | None:
+    return None if value is None else _parse_container(value)
 
 
-def _service(value: object) -> Container:
+def _parse_container(value: object) -> Container:
     fields = Fields(value, "container")
     return Container(
         image=fields.text("image", TEXT_CHARS_MAX),
-        env=values.texts(fields, "env"),
-        ports=fields.texts("ports", ENTRIES_MAX, TEXT_CHARS_MAX),
-        volumes=fields.texts("volumes", ENTRIES_MAX, TEXT_CHARS_MAX),
+        env=values.parse_string_map(fields, "env"),
+        ports=fields.strings("ports", ENTRIES_MAX, TEXT_CHARS_MAX),
+        volumes=fields.strings("volumes", ENTRIES_MAX, TEXT_CHARS_MAX),
         options=fields.text("options", TEXT_CHARS_MAX),
         username=fields.text("username", TEXT_CHARS_MAX),
         password=fields.text("password", TEXT_CHARS_MAX),
@@ -275,38 +277,40 @@ def _service(value: object) -> Container:
     )
 
 
-def _variables(value: object) -> dict[str, str]:
-    return dict(Fields({"texts": value}, "variables").mapping("texts", ENTRIES_MAX, values.text))
+def _parse_variables(value: object) -> dict[str, str]:
+    return dict(Fields({"texts": value}, "variables").mapping("texts", ENTRIES_MAX, values.parse_string))
 
 
-def _input(value: object) -> InputSpec:
+def _parse_input(value: object) -> InputSpec:
     fields = Fields(value, "input")
     return InputSpec(
         type=cast(InputType, fields.choice("type", INPUT_TYPES)),
         required=fields.flag("required"),
         default=fields.optional_text("default", TEXT_CHARS_MAX),
-        options=fields.texts("options", ENTRIES_MAX, TEXT_CHARS_MAX),
+        options=fields.strings("options", ENTRIES_MAX, TEXT_CHARS_MAX),
         description=fields.text("description", TEXT_CHARS_MAX),
     )
 
 
-def _defaults(value: object) -> Defaults:
-    shell, directory = values.list_of(value, 2, "defaults")
-    return Defaults(values.optional_text(shell), values.optional_text(directory))
+def _parse_defaults(value: object) -> Defaults:
+    shell, directory = values.parse_list(value, 2, "defaults")
+    return Defaults(values.parse_optional_string(shell), values.parse_optional_string(directory))
 
 
-def _strategy(value: object) -> Strategy:
-    fail_fast, index, total, parallel = values.list_of(value, 4, "strategy")
-    return Strategy(values.truth(fail_fast), values.count(index), values.count(total), values.count(parallel))
+def _parse_strategy(value: object) -> Strategy:
+    fail_fast, index, total, parallel = values.parse_list(value, 4, "strategy")
+    return Strategy(
+        values.parse_bool(fail_fast), values.parse_count(index), values.parse_count(total), values.parse_count(parallel)
+    )
 
 
-def _problem(value: object) -> Problem:
-    message, position, severity, value_position = values.list_of(value, 4, "problem")
+def _parse_problem(value: object) -> Problem:
+    message, position, severity, value_position = values.parse_list(value, 4, "problem")
     if severity not in ("error", "warning"):
         raise BadMessage("problem: unknown severity")
     return Problem(
-        values.text(message),
-        values.position(position),
+        values.parse_string(message),
+        values.parse_position(position),
         severity,
-        None if value_position is None else values.position(value_position),
+        None if value_position is None else values.parse_position(value_position),
     )

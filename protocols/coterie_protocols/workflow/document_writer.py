@@ -23,20 +23,20 @@ from coterie_protocols.workflow.model import (
     Trigger,
 )
 
-Object = dict[str, Json]
+JsonObject = dict[str, Json]
 
 TRIGGER_FILTERS: Final = (
     *("branches", "branches_ignore", "tags", "tags_ignore", "paths", "paths_ignore", "types", "workflows"),
 )
 
 
-def submission_to_value(submission: Submission) -> Object:
+def serialize_submission(submission: Submission) -> JsonObject:
     return {
-        "plan": _plan(submission.plan),
+        "plan": _serialize_plan(submission.plan),
         "event": submission.event,
         "payload": dict(submission.payload),
         "inputs": dict(submission.inputs),
-        "git": _texts(submission.git),
+        "git": _serialize_string_map(submission.git),
         "files": dict(submission.files),
         "variables": {environment: dict(variables) for environment, variables in submission.variables.items()},
         "secrets": submission.secrets,
@@ -44,27 +44,27 @@ def submission_to_value(submission: Submission) -> Object:
     }
 
 
-def _plan(plan: Plan) -> Object:
-    bodies = _Bodies()
-    tasks: list[Json] = [{**_task(job), "body": bodies.index(job)} for job in plan.jobs]
+def _serialize_plan(plan: Plan) -> JsonObject:
+    bodies = _BodyTable()
+    tasks: list[Json] = [{**_serialize_task(job), "body": bodies.intern(job)} for job in plan.jobs]
     return {
         "file": plan.file,
         "name": plan.name,
         "run_name": plan.run_name,
         "events": list(plan.events),
-        "inputs": [[name, _input(spec)] for name, spec in plan.inputs.items()],
-        "env": _texts(plan.env),
-        "defaults": _defaults(plan.defaults),
+        "inputs": [[name, _serialize_input(spec)] for name, spec in plan.inputs.items()],
+        "env": _serialize_string_map(plan.env),
+        "defaults": _serialize_defaults(plan.defaults),
         "bodies": list(bodies.values),
         "jobs": tasks,
-        "warnings": [_problem(problem) for problem in plan.warnings],
-        "triggers": [_trigger(trigger) for trigger in plan.triggers],
-        "concurrency": _concurrency(plan.concurrency),
-        "interface": _interface(plan.interface),
+        "warnings": [_serialize_problem(problem) for problem in plan.warnings],
+        "triggers": [_serialize_trigger(trigger) for trigger in plan.triggers],
+        "concurrency": _serialize_concurrency(plan.concurrency),
+        "interface": _serialize_interface(plan.interface),
     }
 
 
-class _Bodies:
+class _BodyTable:
     """The distinct job bodies, in order of first use."""
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class _Bodies:
         self._by_text: dict[str, int] = {}
         self._by_identity: dict[tuple[int, ...], int] = {}
 
-    def index(self, job: PlannedJob) -> int:
+    def intern(self, job: PlannedJob) -> int:
         shared_fields = (
             job.position,
             job.needs,
@@ -86,7 +86,7 @@ class _Bodies:
         optional_fields = (job.call, job.container, job.services)
         identity = (job.stage, hash(job.job), *map(id, shared_fields), *map(id, optional_fields))
         if identity not in self._by_identity:
-            body = _body(job)
+            body = _serialize_body(job)
             text = json.dumps(body)
             if text not in self._by_text:
                 self._by_text[text] = len(self.values)
@@ -95,64 +95,64 @@ class _Bodies:
         return self._by_identity[identity]
 
 
-def _body(job: PlannedJob) -> Object:
+def _serialize_body(job: PlannedJob) -> JsonObject:
     return {
         "job": job.job,
-        "position": _position(job.position),
+        "position": _serialize_position(job.position),
         "needs": list(job.needs),
         "needs_jobs": list(job.needs_jobs),
         "stage": job.stage,
-        "steps": [_step(step) for step in job.steps],
+        "steps": [_serialize_step(step) for step in job.steps],
         "if": job.if_,
-        "env": _texts(job.env),
-        "defaults": _defaults(job.defaults),
-        "outputs": _texts(job.outputs),
-        "call": _call(job.call),
-        "container": _container(job.container),
-        "services": [[name, _container(service)] for name, service in job.services.items()],
+        "env": _serialize_string_map(job.env),
+        "defaults": _serialize_defaults(job.defaults),
+        "outputs": _serialize_string_map(job.outputs),
+        "call": _serialize_call(job.call),
+        "container": _serialize_container(job.container),
+        "services": [[name, _serialize_container(service)] for name, service in job.services.items()],
     }
 
 
-def _task(job: PlannedJob) -> Object:
+def _serialize_task(job: PlannedJob) -> JsonObject:
     return {
         "id": job.id,
         "name": job.name,
         "labels": list(job.labels),
         "matrix": [[key, value] for key, value in job.matrix.items()],
-        "strategy": _strategy(job.strategy),
-        "timeout_minutes": _scalar(job.timeout_minutes),
-        "continue_on_error": _scalar(job.continue_on_error),
+        "strategy": _serialize_strategy(job.strategy),
+        "timeout_minutes": _serialize_scalar(job.timeout_minutes),
+        "continue_on_error": _serialize_scalar(job.continue_on_error),
         "deferred": job.deferred,
-        "concurrency": _concurrency(job.concurrency),
+        "concurrency": _serialize_concurrency(job.concurrency),
         "environment": job.environment,
     }
 
 
-def _strategy(strategy: Strategy) -> Json:
+def _serialize_strategy(strategy: Strategy) -> Json:
     return [strategy.fail_fast, strategy.job_index, strategy.job_total, strategy.max_parallel]
 
 
-def _step(step: Step) -> Object:
+def _serialize_step(step: Step) -> JsonObject:
     return {
         "id": step.id,
-        "position": _position(step.position),
+        "position": _serialize_position(step.position),
         "name": step.name,
         "run": step.run,
         "uses": step.uses,
-        "with": _texts(step.with_),
-        "env": _texts(step.env),
+        "with": _serialize_string_map(step.with_),
+        "env": _serialize_string_map(step.env),
         "if": step.if_,
         "shell": step.shell,
         "working_directory": step.working_directory,
-        "timeout_minutes": _scalar(step.timeout_minutes),
-        "continue_on_error": _scalar(step.continue_on_error),
+        "timeout_minutes": _serialize_scalar(step.timeout_minutes),
+        "continue_on_error": _serialize_scalar(step.continue_on_error),
         "background": step.background,
         "wait": None if step.wait is None else list(step.wait),
         "cancel": step.cancel,
     }
 
 
-def _input(spec: InputSpec) -> Object:
+def _serialize_input(spec: InputSpec) -> JsonObject:
     return {
         "type": spec.type,
         "required": spec.required,
@@ -162,7 +162,7 @@ def _input(spec: InputSpec) -> Object:
     }
 
 
-def _trigger(trigger: Trigger) -> Object:
+def _serialize_trigger(trigger: Trigger) -> JsonObject:
     filters = {name: getattr(trigger, name) for name in TRIGGER_FILTERS}
     return {
         "event": trigger.event,
@@ -171,33 +171,33 @@ def _trigger(trigger: Trigger) -> Object:
     }
 
 
-def _interface(interface: Interface) -> Object:
+def _serialize_interface(interface: Interface) -> JsonObject:
     return {
-        "inputs": [[name, _input(spec)] for name, spec in interface.inputs.items()],
+        "inputs": [[name, _serialize_input(spec)] for name, spec in interface.inputs.items()],
         "secrets": [[name, required] for name, required in interface.secrets.items()],
-        "outputs": _texts(interface.outputs),
+        "outputs": _serialize_string_map(interface.outputs),
     }
 
 
-def _concurrency(concurrency: Concurrency | None) -> Json:
+def _serialize_concurrency(concurrency: Concurrency | None) -> Json:
     if concurrency is None:
         return None
     return [concurrency.group, concurrency.cancel_in_progress, concurrency.pending_max]
 
 
-def _call(call: Call | None) -> Json:
+def _serialize_call(call: Call | None) -> Json:
     if call is None:
         return None
-    secrets = None if call.secrets is None else _texts(call.secrets)
+    secrets = None if call.secrets is None else _serialize_string_map(call.secrets)
     return [call.uses, [[name, value] for name, value in call.with_.items()], secrets]
 
 
-def _container(container: Container | None) -> Json:
+def _serialize_container(container: Container | None) -> Json:
     if container is None:
         return None
     return {
         "image": container.image,
-        "env": _texts(container.env),
+        "env": _serialize_string_map(container.env),
         "ports": list(container.ports),
         "volumes": list(container.volumes),
         "options": container.options,
@@ -208,23 +208,23 @@ def _container(container: Container | None) -> Json:
     }
 
 
-def _texts(mapping: Mapping[str, str]) -> Json:
+def _serialize_string_map(mapping: Mapping[str, str]) -> Json:
     """Serialize a mapping as a list of pairs to preserve its order."""
     return [[key, value] for key, value in mapping.items()]
 
 
-def _scalar(value: bool | float | Expr | None) -> Json:
+def _serialize_scalar(value: bool | float | Expr | None) -> Json:
     return {"expr": value.source} if isinstance(value, Expr) else value
 
 
-def _defaults(defaults: Defaults) -> Json:
+def _serialize_defaults(defaults: Defaults) -> Json:
     return [defaults.shell, defaults.working_directory]
 
 
-def _position(position: Position) -> Json:
+def _serialize_position(position: Position) -> Json:
     return [position.line, position.column]
 
 
-def _problem(problem: Problem) -> Json:
-    value_position = None if problem.holder is None else _position(problem.holder)
-    return [problem.message, _position(problem.position), problem.severity, value_position]
+def _serialize_problem(problem: Problem) -> Json:
+    value_position = None if problem.holder is None else _serialize_position(problem.holder)
+    return [problem.message, _serialize_position(problem.position), problem.severity, value_position]

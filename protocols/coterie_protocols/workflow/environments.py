@@ -10,21 +10,21 @@ from typing import Final, cast
 from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import PeerId
-from coterie_protocols.scheduling.approval import APPROVERS_MAX, GATED_MAX, Gate
-from coterie_protocols.workflow.deferred_jobs import call_arguments, plan_call
+from coterie_protocols.scheduling.approval import APPROVERS_MAX, GATE_ENVIRONMENTS_MAX, Gate
+from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.expressions.parser import parse_expression
-from coterie_protocols.workflow.expressions.syntax import contexts_used
-from coterie_protocols.workflow.expressions.template import OPEN, parts_of
-from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, included, pattern_problem
-from coterie_protocols.workflow.known_contexts import known_contexts, strategy_context
+from coterie_protocols.workflow.expressions.syntax import find_contexts
+from coterie_protocols.workflow.expressions.template import OPEN, split_template
+from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, find_including_pattern, validate_pattern
 from coterie_protocols.workflow.model import Call, PlannedJob, Step, Submission
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.values_used import ALL, Scoped, values_used
+from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage
+from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 
 PATTERNS_MAX: Final = 64
-BRANCH: Final = "refs/heads/"
-TAG: Final = "refs/tags/"
-OF_FORKS: Final = frozenset({"pull_request", "pull_request_review", "pull_request_review_comment"})
+BRANCH_PREFIX: Final = "refs/heads/"
+TAG_PREFIX: Final = "refs/tags/"
+FORK_EVENTS: Final = frozenset({"pull_request", "pull_request_review", "pull_request_review_comment"})
 """The events that can run code from a fork. `pull_request_target` and `workflow_run` run the base repository's code."""
 
 
@@ -39,22 +39,22 @@ class EnvironmentRules:
     tags: tuple[str, ...] = ()
     approvers: tuple[PeerId, ...] = ()
 
-    def admits(self, ref: str) -> bool:
+    def allows(self, ref: str) -> bool:
         """Return whether jobs for this git ref can use the environment.
 
         The ref of a pull request has the form `refs/pull/12/merge`.
         """
         if not (self.branches or self.tags):
             return True
-        patterns, prefix = (self.tags, TAG) if ref.startswith(TAG) else (self.branches, BRANCH)
-        return bool(ref) and included(patterns, ref.removeprefix(prefix)) is not None
+        patterns, prefix = (self.tags, TAG_PREFIX) if ref.startswith(TAG_PREFIX) else (self.branches, BRANCH_PREFIX)
+        return bool(ref) and find_including_pattern(patterns, ref.removeprefix(prefix)) is not None
 
 
 Rules = Mapping[str, EnvironmentRules]
 """Protection rules by lower-case environment name."""
 
 
-def rules_to_value(rules: Rules) -> dict[str, dict[str, list[str]]]:
+def serialize_rules(rules: Rules) -> dict[str, dict[str, list[str]]]:
     """Convert the rules to JSON values."""
     return {
         name: {"branches": list(rule.branches), "tags": list(rule.tags), "approvers": list(rule.approvers)}
@@ -62,95 +62,100 @@ def rules_to_value(rules: Rules) -> dict[str, dict[str, list[str]]]:
     }
 
 
-def rules_untrusted(value: object) -> EnvironmentRules:
+def parse_rules_untrusted(value: object) -> EnvironmentRules:
     """Parse the rules of one environment from a decoded JSON value. Raise BadMessage if they are invalid."""
     fields = Fields(value, "environment")
-    branches, tags = (fields.texts(kind, PATTERNS_MAX, PATTERN_CHARS_MAX) for kind in ("branches", "tags"))
-    for problem in filter(None, map(pattern_problem, (*branches, *tags))):
+    branches, tags = (fields.strings(kind, PATTERNS_MAX, PATTERN_CHARS_MAX) for kind in ("branches", "tags"))
+    for problem in filter(None, map(validate_pattern, (*branches, *tags))):
         raise BadMessage(f"environment: {problem}")
-    return EnvironmentRules(branches, tags, tuple(map(PeerId, fields.texts("approvers", APPROVERS_MAX))))
+    return EnvironmentRules(branches, tags, tuple(map(PeerId, fields.strings("approvers", APPROVERS_MAX))))
 
 
-def is_of_fork(event: str, payload: Mapping[str, object]) -> bool:
+def is_from_fork(event: str, payload: Mapping[str, object]) -> bool:
     """Return whether the event runs code from a pull request that was opened from another repository."""
     pull_request = payload.get("pull_request")
-    if event not in OF_FORKS or not isinstance(pull_request, dict):
+    if event not in FORK_EVENTS or not isinstance(pull_request, dict):
         return False
     head, base = (cast("dict[str, object]", pull_request).get(side) for side in ("head", "base"))
     if not isinstance(head, dict) or "repo" not in head:
         return False
     repository = payload.get("repository")
-    base_name = _full_name(cast("dict[str, object]", base).get("repo")) if isinstance(base, dict) else None
-    return _full_name(cast("dict[str, object]", head)["repo"]) != (base_name or _full_name(repository))
+    base_name = _get_full_name(cast("dict[str, object]", base).get("repo")) if isinstance(base, dict) else None
+    return _get_full_name(cast("dict[str, object]", head)["repo"]) != (base_name or _get_full_name(repository))
 
 
-def _full_name(repository: object) -> str | None:
+def _get_full_name(repository: object) -> str | None:
     """Return the repository's full name in lower case, or None if the repository was deleted."""
     name = cast("dict[str, object]", repository).get("full_name") if isinstance(repository, dict) else None
     return name.lower() if isinstance(name, str) else None
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class EnvironmentAccess:
     """A run's access to environments.
 
     `denied` holds the reason for each environment that the run cannot use. `approvers` holds the approvers of each
     environment that requires approval.
     """
 
-    of_fork: bool = False
-    refused: Mapping[str, str] = field(default_factory=dict[str, str])
-    asking: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
+    from_fork: bool = False
+    denied: Mapping[str, str] = field(default_factory=dict[str, str])
+    approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
 
-    def secrets(self, values: Scoped) -> Scoped:
+    def filter_secrets(self, values: ScopedValues) -> ScopedValues:
         """Return the secrets that the run can read. A run from a fork gets none."""
-        return {} if self.of_fork else self._open(values)
+        return {} if self.from_fork else self._drop_denied(values)
 
-    def variables(self, values: Scoped) -> Scoped:
+    def filter_variables(self, values: ScopedValues) -> ScopedValues:
         """Return the variables that the run can read. A run from a fork gets no environment-specific variables."""
-        return {"": values.get("", {})} if self.of_fork else self._open(values)
+        return {"": values.get("", {})} if self.from_fork else self._drop_denied(values)
 
-    def _open(self, values: Scoped) -> Scoped:
-        return {name: entries for name, entries in values.items() if name not in self.refused}
+    def _drop_denied(self, values: ScopedValues) -> ScopedValues:
+        return {name: entries for name, entries in values.items() if name not in self.denied}
 
-    def told_to(self, submission: Submission) -> Submission:
+    def apply_to(self, submission: Submission) -> Submission:
         """Return the submission with the environment restrictions that its workers must enforce.
 
         Workers on release 0.1.0 ignore these restrictions, so the steps of each denied job are also replaced with a
         step that fails.
         """
-        restricted = {**self.refused, **dict.fromkeys(self.asking, "")}
+        restricted = {**self.denied, **dict.fromkeys(self.approvers, "")}
         if not restricted:
             return submission
         jobs = tuple(
-            replace(job, steps=(_refusing(job),)) if job.steps and restricted.get(_environment(job)) else job
+            replace(job, steps=(_build_failing_step(job),))
+            if job.steps and restricted.get(_get_environment_name(job))
+            else job
             for job in submission.plan.jobs
         )
         return replace(submission, plan=replace(submission.plan, jobs=jobs), environments=restricted)
 
 
-def access_of(rules: Rules, event: str, payload: Mapping[str, object], git: Mapping[str, str]) -> Access:
+def evaluate_access(
+    rules: Rules, event: str, payload: Mapping[str, object], git: Mapping[str, str]
+) -> EnvironmentAccess:
     """Evaluate the environment rules for a run."""
-    from_fork, ref = is_of_fork(event, payload), _ref_of(event, git)
+    from_fork, ref = is_from_fork(event, payload), _get_effective_ref(event, git)
     denied: dict[str, str] = {}
     for name, rule in rules.items():
         if from_fork:
             denied[name] = f"the environment {name} is not available to pull requests from forks"
-        elif not rule.admits(ref):
+        elif not rule.allows(ref):
             denied[name] = (
-                f"the environment {name} is restricted to {_admitted(rule)}, but this run is for {_shown(ref)}"
+                f"the environment {name} is restricted to {_format_allowed_refs(rule)}, but this run is for "
+                f"{_format_ref(ref)}"
             )
     approvers = {name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied}
-    return Access(from_fork, denied, approvers)
+    return EnvironmentAccess(from_fork, denied, approvers)
 
 
-def _ref_of(event: str, git: Mapping[str, str]) -> str:
+def _get_effective_ref(event: str, git: Mapping[str, str]) -> str:
     """Return the ref whose code runs. For `pull_request_target`, this is the base branch."""
     base = git.get("base_ref", "") if event == "pull_request_target" else ""
-    return BRANCH + base if base else git.get("ref", "")
+    return BRANCH_PREFIX + base if base else git.get("ref", "")
 
 
-def _admitted(rule: EnvironmentRules) -> str:
+def _format_allowed_refs(rule: EnvironmentRules) -> str:
     kinds = (("branch", "branches", rule.branches), ("tag", "tags", rule.tags))
     return " and ".join(
         f"the {plural if patterns[1:] else singular} {', '.join(patterns)}"
@@ -159,40 +164,44 @@ def _admitted(rule: EnvironmentRules) -> str:
     )
 
 
-def _shown(ref: str) -> str:
+def _format_ref(ref: str) -> str:
     if not ref:
         return "no branch or tag"
-    return f"the tag {ref.removeprefix(TAG)}" if ref.startswith(TAG) else f"the branch {ref.removeprefix(BRANCH)}"
+    return (
+        f"the tag {ref.removeprefix(TAG_PREFIX)}"
+        if ref.startswith(TAG_PREFIX)
+        else f"the branch {ref.removeprefix(BRANCH_PREFIX)}"
+    )
 
 
-def why_closed(submission: Submission, job: PlannedJob, approved: Iterable[str]) -> str:
+def get_denial_reason(submission: Submission, job: PlannedJob, approved: Iterable[str]) -> str:
     """Return the reason why a job cannot use its environment, or an empty string if it can.
 
     `approved` lists the environments for which the job has been approved.
     """
-    name = _environment(job)
+    name = _get_environment_name(job)
     reason = submission.environments.get(name)
     if reason == "" and name not in approved:
         return f"the environment {name} requires approval, and none of its approvers has approved this job"
     return reason or ""
 
 
-def _refusing(job: PlannedJob) -> Step:
+def _build_failing_step(job: PlannedJob) -> Step:
     return Step("__closed", job.position, name="This run cannot use the job's environment", run="exit 1")
 
 
-def _environment(job: PlannedJob) -> str:
+def _get_environment_name(job: PlannedJob) -> str:
     return (job.environment or "").lower()
 
 
-def gates_of(submission: Submission, approvers_by_environment: Mapping[str, tuple[PeerId, ...]]) -> dict[str, Gate]:
+def build_gates(submission: Submission, approvers_by_environment: Mapping[str, tuple[PeerId, ...]]) -> dict[str, Gate]:
     """Return the approval gates by job id. `approvers_by_environment` lists the environments that need approval.
 
     Raise InvalidWorkflow if no peer can approve all environments of a job.
     """
     gates: dict[str, Gate] = {}
     for job in submission.plan.jobs if approvers_by_environment else ():
-        used = _environments_of(submission, job)
+        used = _find_environments(submission, job)
         names = tuple(name for name in sorted(approvers_by_environment) if name in used or ALL in used)
         if not names:
             continue
@@ -201,7 +210,7 @@ def gates_of(submission: Submission, approvers_by_environment: Mapping[str, tupl
             for peer in approvers_by_environment[names[0]]
             if all(peer in approvers_by_environment[name] for name in names)
         )
-        if not approvers or len(names) > GATED_MAX:
+        if not approvers or len(names) > GATE_ENVIRONMENTS_MAX:
             message = f"{submission.plan.file}: the job {job.job} may use the environments {', '.join(names)}"
             raise InvalidWorkflow(
                 f"{message}, and no single peer can approve all of them", "specify a single environment for the job"
@@ -210,13 +219,13 @@ def gates_of(submission: Submission, approvers_by_environment: Mapping[str, tupl
     return gates
 
 
-def _environments_of(submission: Submission, job: PlannedJob) -> set[str]:
+def _find_environments(submission: Submission, job: PlannedJob) -> set[str]:
     """Return the environments used by a job or by the workflows that it calls.
 
     The result contains ALL if an environment can only be determined at run time.
     """
     if job.call is not None:
-        return _called_environments(submission, job, job.call)
+        return _find_called_environments(submission, job, job.call)
     if not job.deferred:
         return {job.environment.lower()} if job.environment else set()
     workflow, _ = parse_workflow_untrusted(submission.files.get(submission.plan.file, ""))
@@ -224,20 +233,26 @@ def _environments_of(submission: Submission, job: PlannedJob) -> set[str]:
     return {ALL if OPEN in name else name.lower() for name in names if name}
 
 
-def _called_environments(submission: Submission, job: PlannedJob, call: Call) -> set[str]:
-    contexts = {**known_contexts(submission), "matrix": dict(job.matrix), "strategy": strategy_context(job.strategy)}
+def _find_called_environments(submission: Submission, job: PlannedJob, call: Call) -> set[str]:
+    contexts = {
+        **build_static_contexts(submission),
+        "matrix": dict(job.matrix),
+        "strategy": build_strategy_context(job.strategy),
+    }
     try:
         if not job.deferred and not any(map(_reads_needs, call.with_.values())):
-            called = plan_call(submission, job, call_arguments(call, contexts))
-            return set[str]().union(*(_environments_of(called, called_job) for called_job in called.plan.jobs))
+            called = plan_call(submission, job, evaluate_call_arguments(call, contexts))
+            return set[str]().union(*(_find_environments(called, called_job) for called_job in called.plan.jobs))
     except UserError:
         pass  # the error is reported when the job runs; assume that it can use any environment
     other_sources = (text for name, text in submission.files.items() if name != submission.plan.file)
-    return values_used(other_sources).environments - {""}
+    return find_secret_usage(other_sources).environments - {""}
 
 
 def _reads_needs(value: bool | float | str) -> bool:
     """Return whether an argument depends on the `needs` context."""
     if not isinstance(value, str) or OPEN not in value:
         return False
-    return any("needs" in contexts_used(parse_expression(part.text)) for part in parts_of(value) if part.is_expression)
+    return any(
+        "needs" in find_contexts(parse_expression(part.text)) for part in split_template(value) if part.is_expression
+    )

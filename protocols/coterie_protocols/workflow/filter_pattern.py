@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Final
 
 PATTERN_CHARS_MAX: Final = 1024
-_STEPS_KEPT_MAX: Final = 10_000
+_TRANSITION_CACHE_SIZE: Final = 10_000
 
 
 class BadFilterPattern(ValueError):
@@ -22,24 +22,24 @@ class BadFilterPattern(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _Atom:
     """An element of a pattern that matches one of `characters`, or any other character if `negated` is set.
 
     `min_count` is 0 or 1. If `repeats` is set, the element can match any number of times.
     """
 
     characters: frozenset[str]
-    but: bool = False
-    least: int = 1
-    many: bool = False
+    negated: bool = False
+    min_count: int = 1
+    repeats: bool = False
 
-    def takes(self, character: str) -> bool:
-        return (character in self.characters) != self.but
+    def accepts(self, character: str) -> bool:
+        return (character in self.characters) != self.negated
 
 
-_ANYTHING: Final = _Part(frozenset(), but=True, least=0, many=True)
-_NO_SLASH: Final = _Part(frozenset("/"), but=True, least=0, many=True)
-_NOTHING: Final = _Part(frozenset(), least=0)
+_ANYTHING: Final = _Atom(frozenset(), negated=True, min_count=0, repeats=True)
+_NO_SLASH: Final = _Atom(frozenset("/"), negated=True, min_count=0, repeats=True)
+_EPSILON: Final = _Atom(frozenset(), min_count=0)
 
 _States = frozenset[int]
 
@@ -51,46 +51,48 @@ class _Matcher:
     `skips` holds additional transitions that consume no input.
     """
 
-    parts: tuple[_Part, ...]
-    leaps: dict[int, int]
-    _steps: dict[tuple[_States, str], _States] = field(default_factory=dict[tuple[_States, str], _States])
+    atoms: tuple[_Atom, ...]
+    skips: dict[int, int]
+    _transitions: dict[tuple[_States, str], _States] = field(default_factory=dict[tuple[_States, str], _States])
 
     def matches(self, name: str) -> bool:
-        states = self._reach({0})
+        states = self._compute_closure({0})
         for character in name:
             states = self._step(states, character)
             if not states:
                 return False
-        return len(self.parts) in states
+        return len(self.atoms) in states
 
     def _step(self, states: _States, character: str) -> _States:
-        next_states = self._steps.get((states, character))
+        next_states = self._transitions.get((states, character))
         if next_states is None:
-            if len(self._steps) >= _STEPS_KEPT_MAX:
-                self._steps.clear()
-            accepting = [state for state in states if state < len(self.parts) and self.parts[state].takes(character)]
-            successors = {state + 1 for state in accepting} | {state for state in accepting if self.parts[state].many}
-            next_states = self._steps[(states, character)] = self._reach(successors)
+            if len(self._transitions) >= _TRANSITION_CACHE_SIZE:
+                self._transitions.clear()
+            accepting = [state for state in states if state < len(self.atoms) and self.atoms[state].accepts(character)]
+            successors = {state + 1 for state in accepting} | {
+                state for state in accepting if self.atoms[state].repeats
+            }
+            next_states = self._transitions[(states, character)] = self._compute_closure(successors)
         return next_states
 
-    def _reach(self, states: set[int]) -> _States:
+    def _compute_closure(self, states: set[int]) -> _States:
         reached: set[int] = set()
         stack = list(states)
         while stack:
             state = stack.pop()
             if state not in reached:
                 reached.add(state)
-                if state in self.leaps:
-                    stack.append(self.leaps[state])
-                if state < len(self.parts) and self.parts[state].least == 0:
+                if state in self.skips:
+                    stack.append(self.skips[state])
+                if state < len(self.atoms) and self.atoms[state].min_count == 0:
                     stack.append(state + 1)
         return frozenset(reached)
 
 
-def pattern_problem(pattern: str) -> str | None:
+def validate_pattern(pattern: str) -> str | None:
     """Return an error message if the filter pattern is invalid, or None if it is valid."""
     try:
-        _matcher(pattern.removeprefix("!"))
+        _compile_pattern(pattern.removeprefix("!"))
     except BadFilterPattern as error:
         return f"invalid pattern '{pattern}': {error}"
     return None
@@ -98,10 +100,10 @@ def pattern_problem(pattern: str) -> str | None:
 
 def matches(pattern: str, name: str) -> bool:
     """Return whether a pattern without a leading `!` matches the whole name. Raise BadFilterPattern if invalid."""
-    return _matcher(pattern).matches(name)
+    return _compile_pattern(pattern).matches(name)
 
 
-def included(patterns: Sequence[str], name: str) -> str | None:
+def find_including_pattern(patterns: Sequence[str], name: str) -> str | None:
     """Return the pattern of a `branches`, `tags` or `paths` filter that includes `name`, or None.
 
     The last matching pattern wins, and a leading `!` excludes the name. Raise BadFilterPattern for an invalid pattern.
@@ -112,7 +114,7 @@ def included(patterns: Sequence[str], name: str) -> str | None:
     return None
 
 
-def ignored(patterns: Iterable[str], name: str) -> str | None:
+def find_ignoring_pattern(patterns: Iterable[str], name: str) -> str | None:
     """Return the pattern of an `-ignore` filter that excludes `name`, or None.
 
     Each pattern is applied independently, and `!x` matches everything except x.
@@ -124,10 +126,10 @@ def ignored(patterns: Iterable[str], name: str) -> str | None:
 
 
 @lru_cache(maxsize=1024)
-def _matcher(pattern: str) -> _Matcher:
+def _compile_pattern(pattern: str) -> _Matcher:
     if len(pattern) > PATTERN_CHARS_MAX:
         raise BadFilterPattern(f"it is longer than {PATTERN_CHARS_MAX} characters")
-    atoms: list[_Part] = []
+    atoms: list[_Atom] = []
     skips: dict[int, int] = {}
     offset = 0
     while offset < len(pattern):
@@ -136,38 +138,38 @@ def _matcher(pattern: str) -> _Matcher:
             offset += 2
             if pattern.startswith("/", offset) and (offset == 2 or pattern[offset - 3] == "/"):
                 skips[len(atoms)] = len(atoms) + 3  # `**/` also matches zero directories
-                atoms.append(_NOTHING)
+                atoms.append(_EPSILON)
             atoms.append(_ANYTHING)
         elif character == "*":
             atoms.append(_NO_SLASH)
             offset += 1
-        elif character in "?+" and atoms and not atoms[-1].many:
+        elif character in "?+" and atoms and not atoms[-1].repeats:
             previous = atoms[-1]
-            atoms[-1] = _Part(previous.characters, previous.but, least=0 if character == "?" else 1)
+            atoms[-1] = _Atom(previous.characters, previous.negated, min_count=0 if character == "?" else 1)
             if character == "+":
-                atoms.append(_Part(previous.characters, previous.but, least=0, many=True))
+                atoms.append(_Atom(previous.characters, previous.negated, min_count=0, repeats=True))
             offset += 1
         else:
-            atom, offset = _one_character(pattern, offset)
+            atom, offset = _parse_atom(pattern, offset)
             atoms.append(atom)
     return _Matcher(tuple(atoms), skips)
 
 
-def _one_character(pattern: str, offset: int) -> tuple[_Part, int]:
+def _parse_atom(pattern: str, offset: int) -> tuple[_Atom, int]:
     """Parse the single-character atom at `offset`. Return it and the offset that follows it."""
     if pattern[offset] == "[":
         end = pattern.find("]", offset)
         if end < 0:
             raise BadFilterPattern("'[' has no closing ']'")
-        return _Part(_class_of(pattern[offset + 1 : end])), end + 1
+        return _Atom(_parse_character_class(pattern[offset + 1 : end])), end + 1
     if pattern[offset] == "\\":
         if offset + 1 == len(pattern):
             raise BadFilterPattern("it ends with an unescaped '\\'")
         offset += 1
-    return _Part(frozenset(pattern[offset])), offset + 1
+    return _Atom(frozenset(pattern[offset])), offset + 1
 
 
-def _class_of(text: str) -> frozenset[str]:
+def _parse_character_class(text: str) -> frozenset[str]:
     if not text:
         raise BadFilterPattern("'[]' is empty")
     characters: set[str] = set()

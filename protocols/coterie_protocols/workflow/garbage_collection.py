@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def collection_paused() -> Generator[None]:
+def pause_gc() -> Generator[None]:
     """Pause the cyclic garbage collector, which would otherwise repeatedly scan objects that are still in use.
 
     This saves a third of the time needed to parse and plan 100,000 steps. If several threads pause the collector at the

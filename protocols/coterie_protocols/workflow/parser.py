@@ -22,25 +22,25 @@ from coterie_protocols.workflow.model import (
 )
 from coterie_protocols.workflow.node_values import (
     Readers,
-    condition,
-    fields,
-    flag,
+    get_fields,
+    get_items,
     has_expression,
-    items,
-    literal,
-    number,
-    optional,
-    parts,
-    template,
-    templates,
-    texts,
+    read_condition,
+    read_flag,
+    read_literal,
+    read_model_fields,
+    read_number,
+    read_optional_template,
+    read_template,
+    read_template_list,
+    read_template_map,
 )
-from coterie_protocols.workflow.steps import id_problem, read_steps
+from coterie_protocols.workflow.steps import read_steps, validate_id
 from coterie_protocols.workflow.triggers import read_triggers
 from coterie_protocols.workflow.yaml_nodes import Mapping as MappingNode
 from coterie_protocols.workflow.yaml_nodes import MappingEntry, Node, Scalar, Sequence
 from coterie_protocols.workflow.yaml_reader import DEPTH_MAX, read_yaml_untrusted
-from coterie_protocols.workflow.yaml_text import position_at
+from coterie_protocols.workflow.yaml_text import offset_to_position
 
 NO_DEFAULTS: Final = Defaults()
 _NOT_UTF_8: Final = "the file is not valid UTF-8, so this character was lost; save the file as UTF-8"
@@ -50,23 +50,29 @@ CONTAINERS_LABEL: Final = "containers"
 
 Peers with a container engine offer it.
 """
-_CONTAINER_PARTS: Final[Readers] = {
-    "image": ("image", template),
-    "env": ("env", templates),
-    "ports": ("ports", texts),
-    "volumes": ("volumes", texts),
-    "options": ("options", template),
-    "entrypoint": ("entrypoint", template),
-    "command": ("command", template),
+_CONTAINER_READERS: Final[Readers] = {
+    "image": ("image", read_template),
+    "env": ("env", read_template_map),
+    "ports": ("ports", read_template_list),
+    "volumes": ("volumes", read_template_list),
+    "options": ("options", read_template),
+    "entrypoint": ("entrypoint", read_template),
+    "command": ("command", read_template),
 }
-_CREDENTIALS: Final[Readers] = {"username": ("username", template), "password": ("password", template)}
+_CREDENTIALS_READERS: Final[Readers] = {
+    "username": ("username", read_template),
+    "password": ("password", read_template),
+}
 
 _GROUP_OWNERS: Final = frozenset({"org", "organization", "ent", "enterprise"})
 
 Fields = Mapping[str, Node]
 
-_DEFAULTS: Final[Readers] = {"shell": ("shell", template), "working-directory": ("working_directory", template)}
-_CALLED_ELSEWHERE: Final = re.compile(r"[.$]/(?!\.(?:github|gitea|forgejo)/workflows/[^/]+$)")
+_DEFAULTS_READERS: Final[Readers] = {
+    "shell": ("shell", read_template),
+    "working-directory": ("working_directory", read_template),
+}
+_NONSTANDARD_CALL_PATH: Final = re.compile(r"[.$]/(?!\.(?:github|gitea|forgejo)/workflows/[^/]+$)")
 """Matches a local workflow reference that is outside the standard workflow directories."""
 
 
@@ -129,13 +135,13 @@ def parse_workflow_untrusted(
         diagnostics.add(problem)
     if root is not None:
         if "\ufffd" in text:
-            diagnostics.warning(position_at(text, text.index("\ufffd")), _NOT_UTF_8)
+            diagnostics.warning(offset_to_position(text, text.index("\ufffd")), _NOT_UTF_8)
         check(diagnostics, root, WORKFLOW)
-    return (None if root is None or diagnostics.failed else _workflow(diagnostics, root)), diagnostics
+    return (None if root is None or diagnostics.failed else _read_workflow(diagnostics, root)), diagnostics
 
 
-def _workflow(diagnostics: Diagnostics, root: Node) -> WorkflowFile:
-    nodes = fields(root)
+def _read_workflow(diagnostics: Diagnostics, root: Node) -> WorkflowFile:
+    nodes = get_fields(root)
     trigger_config = read_triggers(diagnostics, nodes["on"])
     return WorkflowFile(
         nodes=nodes,
@@ -143,27 +149,27 @@ def _workflow(diagnostics: Diagnostics, root: Node) -> WorkflowFile:
         inputs=trigger_config.inputs,
         interface=trigger_config.interface,
         jobs=read_jobs(diagnostics, nodes["jobs"]),
-        **parts(nodes, _WORKFLOW_PARTS),
+        **read_model_fields(nodes, _WORKFLOW_READERS),
     )
 
 
 def read_jobs(diagnostics: Diagnostics, node: Node) -> tuple[JobFile, ...]:
     """Return the jobs in file order."""
     assert isinstance(node, MappingNode)
-    return tuple(_job(diagnostics, entry) for entry in node.entries)
+    return tuple(_read_job(diagnostics, entry) for entry in node.entries)
 
 
-def _job(diagnostics: Diagnostics, entry: MappingEntry) -> JobFile:
-    key, nodes = literal(entry.key), fields(entry.value)
-    problem = id_problem(key)
+def _read_job(diagnostics: Diagnostics, entry: MappingEntry) -> JobFile:
+    key, nodes = read_literal(entry.key), get_fields(entry.value)
+    problem = validate_id(key)
     if problem:
         diagnostics.error(entry.key, problem)
     if "steps" not in nodes and "uses" not in nodes:
         diagnostics.warning(entry.key, f"job '{key}' has no steps")
     if "strategy" in nodes:
-        _check_vectors(diagnostics, fields(nodes["strategy"]).get("matrix"))
-    _check_group(diagnostics, fields(nodes.get("runs-on")).get("group"))
-    arguments = parts(nodes, _JOB_PARTS)
+        _check_vectors(diagnostics, get_fields(nodes["strategy"]).get("matrix"))
+    _check_group(diagnostics, get_fields(nodes.get("runs-on")).get("group"))
+    arguments = read_model_fields(nodes, _JOB_READERS)
     if "container" in nodes:
         arguments["container"] = read_container(diagnostics, nodes["container"])
     if "services" in nodes:
@@ -171,8 +177,8 @@ def _job(diagnostics: Diagnostics, entry: MappingEntry) -> JobFile:
     if "steps" in nodes:
         arguments["steps"] = read_steps(diagnostics, nodes["steps"])
     if "uses" in nodes:
-        arguments["call"] = _call(nodes)
-        if _CALLED_ELSEWHERE.match(arguments["call"].uses):
+        arguments["call"] = _read_call(nodes)
+        if _NONSTANDARD_CALL_PATH.match(arguments["call"].uses):
             diagnostics.warning(
                 nodes["uses"], "GitHub rejects this call: reusable workflows must be in .github/workflows"
             )
@@ -180,16 +186,16 @@ def _job(diagnostics: Diagnostics, entry: MappingEntry) -> JobFile:
 
 
 def _check_vectors(diagnostics: Diagnostics, matrix: Node | None) -> None:
-    for name, vector in fields(matrix).items():
+    for name, vector in get_fields(matrix).items():
         if isinstance(vector, Sequence) and not vector.items and name not in ("include", "exclude"):
             diagnostics.error(vector, f"Matrix vector '{name}' does not contain any values")
 
 
 def _check_group(diagnostics: Diagnostics, node: Node | None) -> None:
     """Validate a runner group name, which can be prefixed with the type of its owner."""
-    if node is None or OPEN in template(node):
+    if node is None or OPEN in read_template(node):
         return
-    group = template(node)
+    group = read_template(node)
     owner, slash, name = group.partition("/")
     if slash and not name:
         diagnostics.error(node, f"Invalid runs-on group name '{group}'.")
@@ -200,28 +206,28 @@ def _check_group(diagnostics: Diagnostics, node: Node | None) -> None:
 
 def read_defaults(node: Node) -> Defaults:
     """Read the `defaults` of a workflow or job."""
-    return Defaults(**parts(fields(fields(node).get("run")), _DEFAULTS))
+    return Defaults(**read_model_fields(get_fields(get_fields(node).get("run")), _DEFAULTS_READERS))
 
 
-def _environment(node: Node) -> str | None:
-    return optional(fields(node).get("name") if isinstance(node, MappingNode) else node) or None
+def _read_environment(node: Node) -> str | None:
+    return read_optional_template(get_fields(node).get("name") if isinstance(node, MappingNode) else node) or None
 
 
-def _needs(node: Node) -> tuple[Need, ...]:
-    return tuple(Need(literal(need), need.position) for need in items(node))
+def _read_needs(node: Node) -> tuple[Need, ...]:
+    return tuple(Need(read_literal(need), need.position) for need in get_items(node))
 
 
-def _call(nodes: Fields) -> Call:
+def _read_call(nodes: Fields) -> Call:
     secrets = nodes.get("secrets")
     inherits = isinstance(secrets, Scalar) and secrets.value == "inherit"
     return Call(
-        uses=literal(nodes["uses"]),
-        with_={name: _argument(node) for name, node in fields(nodes.get("with")).items()},
-        secrets=None if inherits else templates(secrets) if secrets else {},
+        uses=read_literal(nodes["uses"]),
+        with_={name: _read_argument(node) for name, node in get_fields(nodes.get("with")).items()},
+        secrets=None if inherits else read_template_map(secrets) if secrets else {},
     )
 
 
-def _argument(node: Node) -> bool | float | str:
+def _read_argument(node: Node) -> bool | float | str:
     value = node.value if isinstance(node, Scalar) else None
     return "" if value is None else value
 
@@ -229,39 +235,39 @@ def _argument(node: Node) -> bool | float | str:
 def read_container(diagnostics: Diagnostics, node: Node) -> Container | None:
     """Read a container. Return None if it is specified as an empty string."""
     if not isinstance(node, MappingNode):
-        return Container(template(node)) if template(node) else None
-    nodes = fields(node)
+        return Container(read_template(node)) if read_template(node) else None
+    nodes = get_fields(node)
     if "image" not in nodes and not has_expression(node):
         diagnostics.error(node, "Container image cannot be empty")
-    credentials = parts(fields(nodes.get("credentials")), _CREDENTIALS)
-    arguments: dict[str, Any] = {"image": "", **parts(nodes, _CONTAINER_PARTS), **credentials}
+    credentials = read_model_fields(get_fields(nodes.get("credentials")), _CREDENTIALS_READERS)
+    arguments: dict[str, Any] = {"image": "", **read_model_fields(nodes, _CONTAINER_READERS), **credentials}
     return Container(**arguments)
 
 
 def read_services(diagnostics: Diagnostics, node: Node) -> dict[str, Container]:
     """Read the services by name. An expression that provides all services is stored under `${{ insert }}`."""
     if not isinstance(node, MappingNode):
-        return {INSERT_KEY: Container(template(node))}
-    containers = {name: read_container(diagnostics, service_node) for name, service_node in fields(node).items()}
+        return {INSERT_KEY: Container(read_template(node))}
+    containers = {name: read_container(diagnostics, service_node) for name, service_node in get_fields(node).items()}
     return {name: container for name, container in containers.items() if container is not None}
 
 
-_JOB_PARTS: Final[Readers] = {
-    "needs": ("needs", _needs),
+_JOB_READERS: Final[Readers] = {
+    "needs": ("needs", _read_needs),
     "defaults": ("defaults", read_defaults),
-    "name": ("name", template),
-    "if": ("if_", condition),
-    "env": ("env", templates),
-    "outputs": ("outputs", templates),
-    "timeout-minutes": ("timeout_minutes", number),
-    "continue-on-error": ("continue_on_error", flag),
-    "environment": ("environment", _environment),
+    "name": ("name", read_template),
+    "if": ("if_", read_condition),
+    "env": ("env", read_template_map),
+    "outputs": ("outputs", read_template_map),
+    "timeout-minutes": ("timeout_minutes", read_number),
+    "continue-on-error": ("continue_on_error", read_flag),
+    "environment": ("environment", _read_environment),
 }
 
 
-_WORKFLOW_PARTS: Final[Readers] = {
-    "name": ("name", literal),
-    "run-name": ("run_name", template),
-    "env": ("env", templates),
+_WORKFLOW_READERS: Final[Readers] = {
+    "name": ("name", read_literal),
+    "run-name": ("run_name", read_template),
+    "env": ("env", read_template_map),
     "defaults": ("defaults", read_defaults),
 }

@@ -7,35 +7,35 @@ from typing import Final
 
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow import availability
-from coterie_protocols.workflow.calls import CALLS_DEEP_MAX, check_calls
-from coterie_protocols.workflow.cells import Dependencies, known_concurrency, plan_cells
+from coterie_protocols.workflow.calls import CALL_DEPTH_MAX, check_calls
 from coterie_protocols.workflow.diagnostics import Diagnostics, UnplannableWorkflow
-from coterie_protocols.workflow.expressions.values import fold, to_text
-from coterie_protocols.workflow.garbage_collection import collection_paused
-from coterie_protocols.workflow.inputs import DISPATCH, input_texts, typed_inputs
-from coterie_protocols.workflow.known_contexts import FIRST_RUN
+from coterie_protocols.workflow.expressions.values import fold_case, to_text
+from coterie_protocols.workflow.garbage_collection import pause_gc
+from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs, stringify_inputs
+from coterie_protocols.workflow.matrix_jobs import Dependencies, evaluate_concurrency, plan_matrix_jobs
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, Json, Plan, PlannedJob, Trigger
 from coterie_protocols.workflow.parser import JobFile, WorkflowFile, parse_workflow_untrusted
-from coterie_protocols.workflow.static_values import NotStatic, StaticValues
+from coterie_protocols.workflow.static_contexts import PLACEHOLDER_RUN_NUMBERS
+from coterie_protocols.workflow.static_values import EvaluationFailed, StaticEvaluator
 from coterie_protocols.workflow.triggers import check_filters
 from coterie_protocols.workflow.yaml_reader import DEPTH_MAX
 
-_NOTHING: Final[Mapping[str, Json]] = {}
-_NO_TEXTS: Final[Mapping[str, str]] = {}
+_EMPTY_CONTEXT: Final[Mapping[str, Json]] = {}
+_NO_STRINGS: Final[Mapping[str, str]] = {}
 
 Needs = Mapping[str, tuple[str, ...]]
 
 __all__ = [
     "UnplannableWorkflow",
-    "event_of",
+    "choose_default_event",
+    "parse_triggers",
     "plan_jobs",
     "plan_workflow",
     "read_workflow",
-    "triggers_in",
-    "typed_inputs",
-    "usual_event",
+    "resolve_event",
+    "resolve_inputs",
 ]
-USUAL_EVENTS: Final = ("push", DISPATCH)
+DEFAULT_EVENTS: Final = ("push", DISPATCH)
 
 
 def plan_workflow(
@@ -43,10 +43,10 @@ def plan_workflow(
     text: str | bytes,
     *,
     event: str | None = DISPATCH,
-    inputs: Mapping[str, str] = _NO_TEXTS,
-    github: Mapping[str, Json] = _NOTHING,
+    inputs: Mapping[str, str] = _NO_STRINGS,
+    github: Mapping[str, Json] = _EMPTY_CONTEXT,
     files: Mapping[str, str] | None = None,
-    variables: Mapping[str, str] = _NO_TEXTS,
+    variables: Mapping[str, str] = _NO_STRINGS,
     require_inputs: bool = True,
 ) -> Plan:
     """Plan a run of a workflow file.
@@ -61,18 +61,18 @@ def plan_workflow(
     Raise UnplannableWorkflow (an InvalidWorkflow) with all errors in the file, and UserError if the event or the inputs
     are invalid.
     """
-    with collection_paused():
+    with pause_gc():
         workflow, diagnostics, needs = read_workflow(file_name, text, files)
-        event = event_of(file_name, workflow, event)
-        typed_values = _inputs(workflow, event, inputs, require_inputs)
+        event = resolve_event(file_name, workflow, event)
+        typed_values = _resolve_event_inputs(workflow, event, inputs, require_inputs)
         payload = github.get("event")
         event_payload: dict[str, Json] = {
-            "inputs": input_texts(typed_values),
+            "inputs": stringify_inputs(typed_values),
             **(payload if isinstance(payload, dict) else {}),
         }
         contexts: dict[str, Json] = {
             "github": {
-                **FIRST_RUN,
+                **PLACEHOLDER_RUN_NUMBERS,
                 "event_name": event,
                 "workflow": workflow.name or file_name,
                 **github,
@@ -90,7 +90,7 @@ def read_workflow(
     files: Mapping[str, str] | None = None,
     *,
     depth_max: int = DEPTH_MAX,
-    calls_deep_max: int = CALLS_DEEP_MAX,
+    call_depth_max: int = CALL_DEPTH_MAX,
 ) -> tuple[WorkflowFile, Diagnostics, Needs]:
     """Parse a file and run all static checks. Return the workflow, its diagnostics and the needs of each job.
 
@@ -99,19 +99,19 @@ def read_workflow(
     workflow, diagnostics = parse_workflow_untrusted(text, depth_max)
     if workflow is None:
         raise UnplannableWorkflow(file_name, diagnostics.problems)
-    needs = _needs(diagnostics, workflow)
+    needs = _resolve_needs(diagnostics, workflow)
     if files is not None:
-        check_calls(diagnostics, workflow, files, file_name, calls_deep_max)
-    _stop_on_errors(file_name, diagnostics)
+        check_calls(diagnostics, workflow, files, file_name, call_depth_max)
+    _raise_on_errors(file_name, diagnostics)
     return workflow, diagnostics, needs
 
 
-def triggers_in(file_name: str, text: str | bytes) -> tuple[Trigger, ...]:
+def parse_triggers(file_name: str, text: str | bytes) -> tuple[Trigger, ...]:
     """Return the triggers of a workflow. Raise UnplannableWorkflow if the file has errors."""
-    with collection_paused():
+    with pause_gc():
         workflow, diagnostics, _ = read_workflow(file_name, text)
         check_filters(diagnostics, workflow.nodes["on"])
-        _stop_on_errors(file_name, diagnostics)
+        _raise_on_errors(file_name, diagnostics)
         return workflow.triggers
 
 
@@ -120,9 +120,9 @@ def plan_jobs(
 ) -> Plan:
     """Plan a parsed workflow. `contexts` holds the github, inputs and vars contexts."""
     check_filters(diagnostics, workflow.nodes["on"])
-    jobs = _planned(diagnostics, workflow, needs, contexts)
-    concurrency, run_name = _of_the_run(diagnostics, workflow, contexts)
-    _stop_on_errors(file_name, diagnostics)
+    jobs = _plan_tasks(diagnostics, workflow, needs, contexts)
+    concurrency, run_name = _evaluate_run_settings(diagnostics, workflow, contexts)
+    _raise_on_errors(file_name, diagnostics)
     return Plan(
         file=file_name,
         name=workflow.name or file_name,
@@ -139,12 +139,12 @@ def plan_jobs(
     )
 
 
-def _stop_on_errors(file_name: str, diagnostics: Diagnostics) -> None:
+def _raise_on_errors(file_name: str, diagnostics: Diagnostics) -> None:
     if diagnostics.failed:
         raise UnplannableWorkflow(file_name, diagnostics.problems)
 
 
-def usual_event(events: Sequence[str], has_inputs: bool) -> str:
+def choose_default_event(events: Sequence[str], has_inputs: bool) -> str:
     """Choose the event for a run that does not specify one. `events` must not be empty.
 
     Prefer workflow_dispatch if there are inputs, then the first of DEFAULT_EVENTS that is in `events`, and then the
@@ -152,10 +152,10 @@ def usual_event(events: Sequence[str], has_inputs: bool) -> str:
     """
     if has_inputs and DISPATCH in events:
         return DISPATCH
-    return next((event for event in USUAL_EVENTS if event in events), events[0])
+    return next((event for event in DEFAULT_EVENTS if event in events), events[0])
 
 
-def event_of(file_name: str, workflow: WorkflowFile, event: str | None) -> str:
+def resolve_event(file_name: str, workflow: WorkflowFile, event: str | None) -> str:
     """Return `event`, or if it is None, workflow_dispatch or else the workflow's first event.
 
     Raise UserError if the workflow has no trigger for the event.
@@ -171,22 +171,24 @@ def event_of(file_name: str, workflow: WorkflowFile, event: str | None) -> str:
     raise UserError(f"{file_name} is not triggered by {event}; its triggers are {', '.join(events)}", hint)
 
 
-def _inputs(workflow: WorkflowFile, event: str, supplied: Mapping[str, str], require: bool) -> dict[str, Json]:
+def _resolve_event_inputs(
+    workflow: WorkflowFile, event: str, supplied: Mapping[str, str], require: bool
+) -> dict[str, Json]:
     if event == DISPATCH:
-        return typed_inputs(workflow.inputs, supplied, require=require)
+        return resolve_inputs(workflow.inputs, supplied, require=require)
     if supplied:
         raise UserError(f"the event {event} does not accept inputs", f"only {DISPATCH} accepts inputs")
     return {}
 
 
-def _needs(diagnostics: Diagnostics, workflow: WorkflowFile) -> Needs:
+def _resolve_needs(diagnostics: Diagnostics, workflow: WorkflowFile) -> Needs:
     """Return the dependencies of each job, using the keys as declared in the file. Report unknown jobs and cycles."""
-    keys = {fold(job.key): job.key for job in workflow.jobs}
+    keys = {fold_case(job.key): job.key for job in workflow.jobs}
     needs: dict[str, tuple[str, ...]] = {}
     for job in workflow.jobs:
         dependencies: dict[str, None] = {}
         for need in job.needs:
-            key = keys.get(fold(need.job))
+            key = keys.get(fold_case(need.job))
             if key is None:
                 diagnostics.error(need.position, f"Job '{job.key}' depends on unknown job '{need.job}'.")
             else:
@@ -199,12 +201,12 @@ def _needs(diagnostics: Diagnostics, workflow: WorkflowFile) -> Needs:
 
 
 def _check_cycles(diagnostics: Diagnostics, jobs: tuple[JobFile, ...], needs: Needs) -> None:
-    _, blocked = stages(needs)
+    _, blocked = compute_stages(needs)
     jobs_by_key = {job.key: job for job in jobs}
-    for cycle in cycles(needs, blocked):
+    for cycle in find_cycles(needs, blocked):
         for dependent, dependency in pairwise(cycle):
             position = next(
-                need.position for need in jobs_by_key[dependent].needs if fold(need.job) == fold(dependency)
+                need.position for need in jobs_by_key[dependent].needs if fold_case(need.job) == fold_case(dependency)
             )
             diagnostics.error(
                 position,
@@ -213,16 +215,18 @@ def _check_cycles(diagnostics: Diagnostics, jobs: tuple[JobFile, ...], needs: Ne
             )
 
 
-def _planned(
+def _plan_tasks(
     diagnostics: Diagnostics, workflow: WorkflowFile, needs: Needs, contexts: Mapping[str, Json]
 ) -> tuple[PlannedJob, ...]:
     """Return all tasks in dependency order, each with the ids of the tasks that it waits for."""
-    stage, _ = stages(needs)
+    stage, _ = compute_stages(needs)
     ids: dict[str, tuple[str, ...]] = {}
     tasks: list[PlannedJob] = []
     for job in sorted(workflow.jobs, key=lambda job: stage[job.key]):
         needed_ids = tuple(task for needed in needs[job.key] for task in ids[needed])
-        matrix_jobs = plan_cells(diagnostics, job, Dependencies(needed_ids, needs[job.key], stage[job.key]), contexts)
+        matrix_jobs = plan_matrix_jobs(
+            diagnostics, job, Dependencies(needed_ids, needs[job.key], stage[job.key]), contexts
+        )
         ids[job.key] = tuple(matrix_job.id for matrix_job in matrix_jobs)
         tasks.extend(matrix_jobs)
         if len(tasks) > JOBS_MAX:
@@ -233,23 +237,23 @@ def _planned(
     return tuple(tasks)
 
 
-def _of_the_run(
+def _evaluate_run_settings(
     diagnostics: Diagnostics, workflow: WorkflowFile, contexts: Mapping[str, Json]
 ) -> tuple[Concurrency | None, str | None]:
     """Evaluate the workflow-level `concurrency` and `run-name`."""
-    static, nodes = StaticValues(diagnostics, availability.RUN, contexts), workflow.nodes
+    static, nodes = StaticEvaluator(diagnostics, availability.RUN, contexts), workflow.nodes
     group, name = None, workflow.run_name
     try:
         if "concurrency" in nodes:
-            group = known_concurrency(static, nodes["concurrency"])
+            group = evaluate_concurrency(static, nodes["concurrency"])
         if name is not None:
-            name = to_text(static.template(name, nodes["run-name"])).strip()
-    except NotStatic:
+            name = to_text(static.evaluate_template(name, nodes["run-name"])).strip()
+    except EvaluationFailed:
         return None, None
     return group, name or None
 
 
-def stages(needs: Mapping[str, Sequence[str]]) -> tuple[dict[str, int], tuple[str, ...]]:
+def compute_stages(needs: Mapping[str, Sequence[str]]) -> tuple[dict[str, int], tuple[str, ...]]:
     """Return the stage of each runnable job, and the jobs that are blocked by a dependency cycle.
 
     `needs` maps each job to its dependencies, all of which must also be keys. A job's stage is the length of the
@@ -275,7 +279,7 @@ def stages(needs: Mapping[str, Sequence[str]]) -> tuple[dict[str, int], tuple[st
     return {job: stage[job] for job in needs if not unmet_count[job]}, blocked
 
 
-def cycles(needs: Mapping[str, Sequence[str]], blocked: Sequence[str]) -> tuple[tuple[str, ...], ...]:
+def find_cycles(needs: Mapping[str, Sequence[str]], blocked: Sequence[str]) -> tuple[tuple[str, ...], ...]:
     """Return the cycles that block the `blocked` jobs, each as `(a, b, c, a)`, starting at its first job in the file.
 
     Every blocked job is part of a cycle or depends on one. If several cycles share a job, only one is returned.
@@ -293,11 +297,11 @@ def cycles(needs: Mapping[str, Sequence[str]], blocked: Sequence[str]) -> tuple[
             job = next(dependency for dependency in needs[job] if dependency in blocked_set)
         seen.update(path)
         if job in path_index:
-            job_cycles.append(_from_first(path[path_index[job] :], blocked))
+            job_cycles.append(_rotate_cycle(path[path_index[job] :], blocked))
     return tuple(job_cycles)
 
 
-def _from_first(cycle: list[str], order: Sequence[str]) -> tuple[str, ...]:
+def _rotate_cycle(cycle: list[str], order: Sequence[str]) -> tuple[str, ...]:
     rank = {job: index for index, job in enumerate(order)}
     first = min(range(len(cycle)), key=lambda index: rank[cycle[index]])
     return (*cycle[first:], *cycle[:first], cycle[first])

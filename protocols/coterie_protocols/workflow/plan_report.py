@@ -19,14 +19,14 @@ def plan_to_json(plan: Plan) -> dict[str, Json]:
         "name": plan.name,
         "run_name": plan.run_name,
         "events": list(plan.events),
-        "inputs": {name: _input(spec) for name, spec in plan.inputs.items()},
+        "inputs": {name: _serialize_input(spec) for name, spec in plan.inputs.items()},
         "stages": [list(stage) for stage in stages],
-        "jobs": [_job(job) for job in plan.jobs],
-        "warnings": [_warning(problem) for problem in plan.warnings],
+        "jobs": [_serialize_job(job) for job in plan.jobs],
+        "warnings": [_serialize_warning(problem) for problem in plan.warnings],
     }
 
 
-def _input(spec: InputSpec) -> Json:
+def _serialize_input(spec: InputSpec) -> Json:
     return {
         "type": spec.type,
         "required": spec.required,
@@ -36,7 +36,7 @@ def _input(spec: InputSpec) -> Json:
     }
 
 
-def _job(job: PlannedJob) -> Json:
+def _serialize_job(job: PlannedJob) -> Json:
     return {
         "id": job.id,
         "job": job.job,
@@ -46,21 +46,21 @@ def _job(job: PlannedJob) -> Json:
         "labels": list(job.labels),
         "if": job.if_,
         "matrix": dict(job.matrix),
-        "timeout_minutes": _scalar(job.timeout_minutes),
-        "continue_on_error": _scalar(job.continue_on_error),
+        "timeout_minutes": _serialize_scalar(job.timeout_minutes),
+        "continue_on_error": _serialize_scalar(job.continue_on_error),
         "deferred": job.deferred,
         "calls": job.call.uses if job.call else None,
         "environment": job.environment,
         "concurrency": job.concurrency.group if job.concurrency else None,
-        "steps": [_step(step) for step in job.steps],
+        "steps": [_serialize_step(step) for step in job.steps],
         "line": job.position.line,
     }
 
 
-def _step(step: Step) -> Json:
+def _serialize_step(step: Step) -> Json:
     return {
         "id": step.id,
-        "name": step.name or step.uses or _first_line(step.run or ""),
+        "name": step.name or step.uses or _format_default_name(step.run or ""),
         "kind": "run" if step.uses is None else "uses",
         "uses": step.uses,
         "if": step.if_,
@@ -68,14 +68,14 @@ def _step(step: Step) -> Json:
     }
 
 
-def _first_line(script: str) -> str:
+def _format_default_name(script: str) -> str:
     lines = script.strip().splitlines()
     return f"Run {lines[0]}" if lines else "Run"
 
 
-def _scalar(value: bool | float | Expr | None) -> Json:
+def _serialize_scalar(value: bool | float | Expr | None) -> Json:
     return f"${{{{ {value.source} }}}}" if isinstance(value, Expr) else value
 
 
-def _warning(problem: Problem) -> Json:
+def _serialize_warning(problem: Problem) -> Json:
     return {"message": problem.message, "line": problem.position.line, "column": problem.position.column}

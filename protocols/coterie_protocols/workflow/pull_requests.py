@@ -9,21 +9,21 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from coterie_protocols.workflow.known_contexts import SERVER_URL, person, repository_of
 from coterie_protocols.workflow.model import Json, Trigger
-from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, text_at
+from coterie_protocols.workflow.static_contexts import SERVER_URL, build_repository_payload, build_user_payload
+from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, get_string_at
 
 EVENTS: Final = frozenset({*DEFAULT_TYPES, "pull_request_review", "pull_request_review_comment"})
-MADE_UP_MIN: Final = 1_000_000_000
+SYNTHETIC_NUMBER_MIN: Final = 1_000_000_000
 """The lowest generated pull request number.
 
 No repository has this many pull requests, so a workflow that uses the number cannot modify a real one.
 """
-_MADE_UP: Final = 1_000_000_000
-_NUMBER_CHARS: Final = 12
+_SYNTHETIC_NUMBER_RANGE: Final = 1_000_000_000
+_DIGEST_CHARS: Final = 12
 
 
-def pull_request_payload(
+def build_pull_request_payload(
     event: str, overrides: Mapping[str, Json], git: Mapping[str, str], triggers: Iterable[Trigger] = ()
 ) -> dict[str, Json]:
     """Build a pull request payload from the source tree's git metadata. Values in `overrides` take precedence.
@@ -33,8 +33,8 @@ def pull_request_payload(
     """
     if event not in EVENTS or not git.get("sha"):
         return dict(overrides)
-    name = text_at(overrides, "repository", "full_name") or git.get("repository", "")
-    repository, number = repository_of({**git, "repository": name}), _number(overrides, git)
+    name = get_string_at(overrides, "repository", "full_name") or git.get("repository", "")
+    repository, number = build_repository_payload({**git, "repository": name}), _choose_number(overrides, git)
     branch, base = git.get("ref_name", "") or "HEAD", git.get("default_branch", "") or git.get("ref_name", "")
     pull_request: dict[str, Json] = {
         "number": number,
@@ -45,35 +45,41 @@ def pull_request_payload(
         "merged": False,
         "labels": [],
         "html_url": f"{SERVER_URL}/{name}/pull/{number}",
-        "user": person(git.get("actor", "")),
+        "user": build_user_payload(git.get("actor", "")),
         "merge_commit_sha": None,
-        "head": _side(branch, git["sha"], repository),
-        "base": _side(base, git.get("base_sha", ""), repository),
+        "head": _build_branch_payload(branch, git["sha"], repository),
+        "base": _build_branch_payload(base, git.get("base_sha", ""), repository),
     }
     types = next((trigger.types for trigger in triggers if trigger.event == event and trigger.types), ("opened",))
-    return _filled({"action": types[0], "number": number, "pull_request": pull_request}, overrides)
+    return _deep_merge({"action": types[0], "number": number, "pull_request": pull_request}, overrides)
 
 
-def _number(overrides: Mapping[str, Json], git: Mapping[str, str]) -> int:
+def _choose_number(overrides: Mapping[str, Json], git: Mapping[str, str]) -> int:
     """Return the supplied number, or else one that is stable per branch, since caches are scoped by pull request."""
     pull_request = overrides.get("pull_request")
     number = overrides.get("number") or (pull_request.get("number") if isinstance(pull_request, dict) else None)
     if isinstance(number, int):
         return number
     digest = hashlib.sha256(git.get("ref", "").encode()).hexdigest()
-    return MADE_UP_MIN + int(digest[:_NUMBER_CHARS], 16) % _MADE_UP
+    return SYNTHETIC_NUMBER_MIN + int(digest[:_DIGEST_CHARS], 16) % _SYNTHETIC_NUMBER_RANGE
 
 
-def _side(ref: str, sha: str, repository: Mapping[str, Json]) -> dict[str, Json]:
-    owner = text_at(repository, "owner", "login")
-    return {"label": f"{owner}:{ref}", "ref": ref, "sha": sha, "user": person(owner), "repo": dict(repository)}
+def _build_branch_payload(ref: str, sha: str, repository: Mapping[str, Json]) -> dict[str, Json]:
+    owner = get_string_at(repository, "owner", "login")
+    return {
+        "label": f"{owner}:{ref}",
+        "ref": ref,
+        "sha": sha,
+        "user": build_user_payload(owner),
+        "repo": dict(repository),
+    }
 
 
-def _filled(defaults: Mapping[str, Json], overrides: Mapping[str, Json]) -> dict[str, Json]:
+def _deep_merge(defaults: Mapping[str, Json], overrides: Mapping[str, Json]) -> dict[str, Json]:
     """Merge `overrides` into `defaults`, recursing where both values are mappings."""
     merged = {**defaults, **overrides}
     for name, value in overrides.items():
         default = defaults.get(name)
         if isinstance(default, dict) and isinstance(value, dict):
-            merged[name] = _filled(default, value)
+            merged[name] = _deep_merge(default, value)
     return merged

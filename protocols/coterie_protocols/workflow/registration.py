@@ -5,19 +5,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, cast
 
-from coterie_protocols.clock.ops import CARES, INPUTS_MAX, PLACEMENTS, Care, Placement
+from coterie_protocols.clock.ops import EXECUTION_GUARANTEES, INPUTS_MAX, PLACEMENTS, ExecutionGuarantee, Placement
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
-from coterie_protocols.workflow.environments import EnvironmentRules, Rules, rules_to_value, rules_untrusted
+from coterie_protocols.workflow.environments import EnvironmentRules, Rules, parse_rules_untrusted, serialize_rules
 
 FORMAT: Final = "coterie.registration/1"
-WITH_RULES: Final = "coterie.registration/2"
+FORMAT_WITH_RULES: Final = "coterie.registration/2"
 """The format that adds environment rules. Peers that do not support the rules must not start these runs."""
 REGISTRATION_BYTES_MAX: Final = 16 * 1024 * 1024
 FILES_MAX: Final = 1_000
 TEXT_CHARS_MAX: Final = 1024 * 1024
 SECRETS_CHARS_MAX: Final = 4 * 1024 * 1024
-FACTS_MAX: Final = 64
+GIT_METADATA_MAX: Final = 64
 ENVIRONMENTS_MAX: Final = 256
 VARIABLES_MAX: Final = 1_000
 RETRIES_MAX: Final = 100
@@ -42,18 +42,18 @@ class RegisteredWorkflow:
     secrets: str = ""
     priority: float = 3.0
     placement: Placement = "job"
-    care: Care = "normal"
+    care: ExecutionGuarantee = "normal"
     retries: int = 0
     environments: Rules = field(default_factory=dict[str, EnvironmentRules])
 
 
-def registration_to_bytes(workflow: RegisteredWorkflow) -> bytes:
+def encode_registration(workflow: RegisteredWorkflow) -> bytes:
     """Encode a registration as canonical JSON: compact UTF-8 with sorted keys.
 
     Raise UserError if it is too large or contains invalid Unicode.
     """
     value = {
-        "format": WITH_RULES if workflow.environments else FORMAT,
+        "format": FORMAT_WITH_RULES if workflow.environments else FORMAT,
         "file": workflow.file,
         "text": workflow.text,
         "git": dict(workflow.git),
@@ -65,7 +65,7 @@ def registration_to_bytes(workflow: RegisteredWorkflow) -> bytes:
         "placement": workflow.placement,
         "care": workflow.care,
         "retries": workflow.retries,
-        **({"environments": rules_to_value(workflow.environments)} if workflow.environments else {}),
+        **({"environments": serialize_rules(workflow.environments)} if workflow.environments else {}),
     }
     try:
         data = json.dumps(value, sort_keys=True, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
@@ -89,23 +89,23 @@ def decode_registration_untrusted(data: bytes) -> RegisteredWorkflow:
     except (ValueError, RecursionError) as error:
         raise BadMessage(f"registration: invalid JSON: {str(error)[:120]}") from None
     fields = Fields(value, "registration")
-    if fields.raw("format") not in (FORMAT, WITH_RULES):
+    if fields.raw("format") not in (FORMAT, FORMAT_WITH_RULES):
         raise BadMessage(f"registration: unsupported format; expected {FORMAT}")
     return RegisteredWorkflow(
         file=fields.text("file", TEXT_CHARS_MAX),
         text=fields.text("text", TEXT_CHARS_MAX),
-        git=fields.text_map("git", FACTS_MAX, TEXT_CHARS_MAX),
-        inputs=fields.text_map("inputs", INPUTS_MAX, TEXT_CHARS_MAX),
-        files=fields.text_map("files", FILES_MAX, TEXT_CHARS_MAX),
-        variables=fields.mapping("variables", ENVIRONMENTS_MAX, _variables),
+        git=fields.string_map("git", GIT_METADATA_MAX, TEXT_CHARS_MAX),
+        inputs=fields.string_map("inputs", INPUTS_MAX, TEXT_CHARS_MAX),
+        files=fields.string_map("files", FILES_MAX, TEXT_CHARS_MAX),
+        variables=fields.mapping("variables", ENVIRONMENTS_MAX, _parse_variables),
         secrets=fields.text("secrets", SECRETS_CHARS_MAX),
         priority=fields.number("priority", 0.0, PRIORITY_MAX),
         placement=cast(Placement, fields.choice("placement", PLACEMENTS)),
-        care=cast(Care, fields.choice("care", CARES)),
+        care=cast(ExecutionGuarantee, fields.choice("care", EXECUTION_GUARANTEES)),
         retries=fields.integer("retries", 0, RETRIES_MAX),
-        environments=fields.mapping("environments", ENVIRONMENTS_MAX, rules_untrusted),
+        environments=fields.mapping("environments", ENVIRONMENTS_MAX, parse_rules_untrusted),
     )
 
 
-def _variables(value: object) -> Mapping[str, str]:
-    return Fields({"values": value}, "variables").text_map("values", VARIABLES_MAX, TEXT_CHARS_MAX)
+def _parse_variables(value: object) -> Mapping[str, str]:
+    return Fields({"values": value}, "variables").string_map("values", VARIABLES_MAX, TEXT_CHARS_MAX)

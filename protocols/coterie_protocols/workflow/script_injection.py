@@ -9,46 +9,50 @@ from typing import Final
 
 from coterie_protocols.workflow.expressions.parser import parse_expression
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Filter, Index, Node, walk
-from coterie_protocols.workflow.expressions.template import parts_of
+from coterie_protocols.workflow.expressions.template import split_template
 from coterie_protocols.workflow.expressions.values import ExpressionError
 from coterie_protocols.workflow.model import Plan, Problem, Step
 
-_TEXTS_OF_OTHERS: Final = frozenset(
+_UNTRUSTED_PROPERTIES: Final = frozenset(
     {"body", "default_branch", "email", "head_ref", "label", "message", "name", "page_name", "ref", "title"}
 )
 """The properties of `github.event` that can contain untrusted input."""
-_BRANCHES: Final = frozenset({"github.head_ref", "github.ref_name"})
+_BRANCH_PATHS: Final = frozenset({"github.head_ref", "github.ref_name"})
 
 
-def script_injections(plan: Plan) -> tuple[Problem, ...]:
+def find_script_injections(plan: Plan) -> tuple[Problem, ...]:
     """Return a warning for each untrusted expression in a script. Matrix jobs share one warning."""
     steps = {step.position: step for job in plan.jobs for step in job.steps if step.run is not None}
-    return tuple(_warning(step, path) for _, step in sorted(steps.items()) for path in _open_paths(step.run or ""))
+    return tuple(
+        _build_warning(step, path)
+        for _, step in sorted(steps.items())
+        for path in _find_untrusted_paths(step.run or "")
+    )
 
 
-def _warning(step: Step, path: str) -> Problem:
+def _build_warning(step: Step, path: str) -> Problem:
     variable = path.rsplit(".", 1)[-1].upper()
     advice = f'pass it through `env: {{{variable}: ${{{{ {path} }}}}}}` and use "${variable}"'
     message = f"{path} is untrusted input and can inject commands into this script: {advice}"
     return Problem(message, step.position, "warning")
 
 
-def _open_paths(script: str) -> Iterator[str]:
+def _find_untrusted_paths(script: str) -> Iterator[str]:
     """Yield the distinct untrusted property paths that a script uses."""
     try:
-        trees = [parse_expression(part.text).tree for part in parts_of(script) if part.is_expression]
+        trees = [parse_expression(part.text).tree for part in split_template(script) if part.is_expression]
     except ExpressionError:
         return  # an invalid expression is never evaluated
-    paths = [path for tree in trees for node in walk(tree) if (path := _path_of(node))]
-    yield from (path for path in dict.fromkeys(paths) if _is_open(path.lower()))
+    paths = [path for tree in trees for node in walk(tree) if (path := _format_path(node))]
+    yield from (path for path in dict.fromkeys(paths) if _is_untrusted(path.lower()))
 
 
-def _is_open(path: str) -> bool:
+def _is_untrusted(path: str) -> bool:
     in_event = path.startswith("github.event.") and not path.startswith("github.event.repository.")
-    return path in _BRANCHES or (in_event and path.rsplit(".", 1)[-1] in _TEXTS_OF_OTHERS)
+    return path in _BRANCH_PATHS or (in_event and path.rsplit(".", 1)[-1] in _UNTRUSTED_PROPERTIES)
 
 
-def _path_of(node: Node) -> str:
+def _format_path(node: Node) -> str:
     """Return the property path that a node reads, such as `github.event.issue.title`.
 
     Return an empty string if the node is not a simple path.
@@ -56,11 +60,11 @@ def _path_of(node: Node) -> str:
     match node:
         case Context(name):
             return name
-        case Index(target, Constant(str(key))) if path := _path_of(target):
+        case Index(target, Constant(str(key))) if path := _format_path(target):
             return f"{path}.{key}"
-        case Index(target, Constant(float(index))) if path := _path_of(target):
+        case Index(target, Constant(float(index))) if path := _format_path(target):
             return f"{path}[{index:g}]"
-        case Filter(target) if path := _path_of(target):
+        case Filter(target) if path := _format_path(target):
             return f"{path}.*"
         case _:
             return ""

@@ -26,39 +26,39 @@ class Shape:
 
     scalars: frozenset[type] = frozenset()
     text: bool = False
-    filled: bool = False
-    words: frozenset[str] | None = None
+    non_empty: bool = False
+    choices: frozenset[str] | None = None
     condition: bool = False
     items: "Shape | None" = None
-    kinds: tuple[frozenset[str], ...] = ()
+    variants: tuple[frozenset[str], ...] = ()
     fields: Mapping[str, "tuple[int, Shape]"] = field(default_factory=dict[str, "tuple[int, Shape]"])
     others: "Shape | None" = None
     scope: ExpressionScope | None = None
     hidden: frozenset[str] = frozenset()
     lenient: bool = False
-    foreign: Mapping[str, str] = field(default_factory=dict[str, str])
+    extensions: Mapping[str, str] = field(default_factory=dict[str, str])
 
     def __or__(self, other: "Shape") -> "Shape":
         """Return the union of two shapes. Neither can have a scope or be a condition."""
-        shift = len(self.kinds)
+        shift = len(self.variants)
         fields = dict(self.fields)
         for key, (bits, shape) in other.fields.items():
             fields[key] = (fields.get(key, (0, shape))[0] | bits << shift, shape)
         return Shape(
             scalars=self.scalars | other.scalars,
             text=self.text or other.text,
-            filled=self.filled or other.filled,
-            words=(self.words or frozenset()) | (other.words or frozenset()) or None,
+            non_empty=self.non_empty or other.non_empty,
+            choices=(self.choices or frozenset()) | (other.choices or frozenset()) or None,
             items=self.items or other.items,
-            kinds=self.kinds + other.kinds,
+            variants=self.variants + other.variants,
             fields=fields,
             others=self.others or other.others,
             hidden=self.hidden | other.hidden,
             lenient=self.lenient or other.lenient,
-            foreign={**self.foreign, **other.foreign},
+            extensions={**self.extensions, **other.extensions},
         )
 
-    def within(self, scope: ExpressionScope) -> "Shape":
+    def with_scope(self, scope: ExpressionScope) -> "Shape":
         """Return a copy of this shape that allows expressions in `scope`."""
         return replace(self, scope=scope)
 
@@ -67,14 +67,14 @@ NULL: Final = Shape(frozenset({type(None)}))
 BOOLEAN: Final = Shape(frozenset({bool}))
 NUMBER: Final = Shape(frozenset({int, float}))
 TEXT: Final = Shape(frozenset({str}), text=True)
-FILLED: Final = Shape(text=True, filled=True)
-ANYTHING: Final = TEXT | Shape(kinds=(frozenset(),))
+NON_EMPTY: Final = Shape(text=True, non_empty=True)
+ANYTHING: Final = TEXT | Shape(variants=(frozenset(),))
 ANYTHING.items = ANYTHING.others = ANYTHING
 
 
-def words(*choices: str) -> Shape:
+def one_of(*choices: str) -> Shape:
     """Return the shape of a string that must be one of `choices`."""
-    return Shape(text=True, words=frozenset(choices))
+    return Shape(text=True, choices=frozenset(choices))
 
 
 def lenient(shape: Shape) -> Shape:
@@ -87,20 +87,22 @@ def condition(scope: ExpressionScope) -> Shape:
     return Shape(text=True, condition=True, scope=scope)
 
 
-def listed(items: Shape) -> Shape:
+def list_of(items: Shape) -> Shape:
     return Shape(items=items)
 
 
 def one_or_more(item: Shape) -> Shape:
     """Return the shape of a single item or a list of items."""
-    return item | listed(item)
+    return item | list_of(item)
 
 
-def table(values: Shape) -> Shape:
+def map_of(values: Shape) -> Shape:
     """Return the shape of a mapping with arbitrary non-empty keys."""
-    return Shape(kinds=(frozenset(),), others=values)
+    return Shape(variants=(frozenset(),), others=values)
 
 
 def record(fields: Mapping[str, Shape], required: Iterable[str] = (), others: Shape | None = None) -> Shape:
     """Return the shape of a mapping with a fixed set of keys."""
-    return Shape(kinds=(frozenset(required),), fields={key: (1, shape) for key, shape in fields.items()}, others=others)
+    return Shape(
+        variants=(frozenset(required),), fields={key: (1, shape) for key, shape in fields.items()}, others=others
+    )

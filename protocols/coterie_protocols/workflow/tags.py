@@ -10,7 +10,7 @@ from coterie_protocols.workflow.model import Position, Problem
 from coterie_protocols.workflow.yaml_nodes import Mapping as YamlMapping
 from coterie_protocols.workflow.yaml_nodes import MappingEntry, Node, Scalar, Sequence
 from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
-from coterie_protocols.workflow.yaml_text import comments_untrusted
+from coterie_protocols.workflow.yaml_text import find_comments_untrusted
 
 Route = Literal["p2p", "github", "either"]
 
@@ -30,14 +30,14 @@ TAGS: Final[Mapping[str, Route | None]] = {
 WORDS_MAX: Final = 200
 """The maximum number of candidate tags, valid or not, read from one file. Any more are skipped with a warning."""
 WORD_CHARS_MAX: Final = 64
-LABELS_REFUSED: Final = "GitHub rejects files that have the key 'labels'; use a '# P2P: TAG' comment instead"
-BROKEN: Final = "it has errors and cannot run"
-VARIABLES: Final = ("WORKFLOW_TAGS", "P2P_TAGS")
+LABELS_KEY_WARNING: Final = "GitHub rejects files that have the key 'labels'; use a '# P2P: TAG' comment instead"
+INVALID_WORKFLOW_REASON: Final = "it has errors and cannot run"
+TAG_VARIABLES: Final = ("WORKFLOW_TAGS", "P2P_TAGS")
 _COMMENT: Final = re.compile(r"#+\s*P2P:(?P<tags>[^#]*)", re.IGNORECASE)
 _ANY_TAG: Final = re.compile("|".join(TAGS), re.IGNORECASE)
-_LISTED: Final = re.compile(r"[^\s,;\[\]\"']+")
-_IN_PROSE: Final = re.compile(r"\w+(?:-\w+)*")
-_MEANT: Final = re.compile(r"p2p[-_]", re.IGNORECASE)
+_LIST_WORD: Final = re.compile(r"[^\s,;\[\]\"']+")
+_TEXT_WORD: Final = re.compile(r"\w+(?:-\w+)*")
+_TAG_PREFIX: Final = re.compile(r"p2p[-_]", re.IGNORECASE)
 """The prefix that marks a word in a name or label as an intended tag."""
 
 
@@ -77,12 +77,12 @@ class WorkflowTags:
     why: str = ""
     problems: tuple[Problem, ...] = ()
 
-    def warnings(self) -> tuple[Problem, ...]:
+    def collect_warnings(self) -> tuple[Problem, ...]:
         """Return all problems, including a warning for each unknown tag, in file order."""
-        unknown = (Problem(_no_tag(tag), Position(tag.line, 1), "warning") for tag in self.unknown)
+        unknown = (Problem(_format_unknown_tag(tag), Position(tag.line, 1), "warning") for tag in self.unknown)
         return tuple(sorted((*unknown, *self.problems), key=lambda problem: problem.position))
 
-    def names(self, job: str | None = None) -> tuple[str, ...]:
+    def list_names(self, job: str | None = None) -> tuple[str, ...]:
         """Return the sorted tag names of the whole file, or only those that apply to `job`."""
         return tuple(sorted({tag.name for tag in self.tags if job is None or tag.job in ("", job)}))
 
@@ -93,20 +93,20 @@ def read_tags_untrusted(source: str | bytes) -> WorkflowTags:
     For invalid YAML, the result contains the error and the tags from the comments that precede it.
     """
     root, problems = read_yaml_untrusted(source)
-    collector = _Found(list(problems))
-    workflow = _entries(root)
+    collector = _TagCollector(list(problems))
+    workflow = _get_entries(root)
     if root is not None and "jobs" not in workflow:
         collector.problems.append(Problem("not a workflow file: 'jobs' is missing", root.position))
-    for line, comment in comments_untrusted(source, _COMMENT):
-        collector.listed(comment["tags"], line, "comment")
-    _read_place(collector, workflow, "")
-    for key, job in _entries(workflow["jobs"].value if "jobs" in workflow else None).items():
-        _read_place(collector, _entries(job.value), key)
+    for line, comment in find_comments_untrusted(source, _COMMENT):
+        collector.add_list(comment["tags"], line, "comment")
+    _collect_tags(collector, workflow, "")
+    for key, job in _get_entries(workflow["jobs"].value if "jobs" in workflow else None).items():
+        _collect_tags(collector, _get_entries(job.value), key)
     name = workflow["name"].value if "name" in workflow else None
     tags = tuple(sorted(dict.fromkeys(collector.tags), key=lambda tag: tag.line))
-    route, reason = route_of(tag.name for tag in tags)
+    route, reason = choose_route(tag.name for tag in tags)
     if any(problem.severity == "error" for problem in collector.problems):
-        reason = BROKEN
+        reason = INVALID_WORKFLOW_REASON
     return WorkflowTags(
         name=name.text if isinstance(name, Scalar) else "",
         tags=tags,
@@ -117,7 +117,7 @@ def read_tags_untrusted(source: str | bytes) -> WorkflowTags:
     )
 
 
-def tags_by_job(text: str, placement: Placement) -> dict[str, tuple[str, ...]]:
+def group_tags_by_job(text: str, placement: Placement) -> dict[str, tuple[str, ...]]:
     """Return the tags by job key, in the format of `RunFacts`. The key "" holds the tags that apply to all jobs."""
     if _ANY_TAG.search(text) is None:  # most files have no tags, so avoid parsing them again
         return {}
@@ -127,7 +127,7 @@ def tags_by_job(text: str, placement: Placement) -> dict[str, tuple[str, ...]]:
     return {job: tuple(sorted(tags)) for job, tags in by_job.items()}
 
 
-def route_of(tags: Iterable[str]) -> tuple[Route, str]:
+def choose_route(tags: Iterable[str]) -> tuple[Route, str]:
     """Return the route for a workflow with these tags, and the reason. Unknown tags are ignored.
 
     `p2p-only` and its synonyms take precedence over `github-api` and `unit-test`, which take precedence over
@@ -139,27 +139,30 @@ def route_of(tags: Iterable[str]) -> tuple[Route, str]:
     }
     if tags_by_route["p2p"]:
         precedence = (
-            f", which takes precedence over {_quoted(tags_by_route['github'])}" if tags_by_route["github"] else ""
+            f", which takes precedence over {_format_tags(tags_by_route['github'])}" if tags_by_route["github"] else ""
         )
-        return "p2p", f"it is tagged {_quoted(tags_by_route['p2p'])}{precedence}"
+        return "p2p", f"it is tagged {_format_tags(tags_by_route['p2p'])}{precedence}"
     if tags_by_route["github"]:
-        return "github", f"it is tagged {_quoted(tags_by_route['github'])}"
+        return "github", f"it is tagged {_format_tags(tags_by_route['github'])}"
     if tags_by_route["either"]:
-        return "either", f"it is tagged {_quoted(tags_by_route['either'])}"
+        return "either", f"it is tagged {_format_tags(tags_by_route['either'])}"
     if routes:
         return (
             "github",
-            f"it has only descriptive tags ({_quoted(routes)}); add `p2p-only` or `p2p-eligible` to select a route",
+            (
+                f"it has only descriptive tags ({_format_tags(routes)}); add `p2p-only` or `p2p-eligible` to "
+                f"select a route"
+            ),
         )
     return "github", "it has no tags"
 
 
-def labels_without_route(labels: Iterable[str]) -> tuple[str, ...]:
+def strip_routing_tags(labels: Iterable[str]) -> tuple[str, ...]:
     """Return the labels that a machine must offer. Routing tags in `runs-on` do not select machines."""
     return tuple(label for label in labels if TAGS.get(label) is None)
 
 
-def nearest_tag(word: str) -> str:
+def suggest_tag(word: str) -> str:
     """Return the valid tag that is most similar to `word`, or an empty string if none is close."""
     from difflib import get_close_matches  # imported lazily, since most files never need it
 
@@ -182,80 +185,80 @@ def tags_to_json(workflow_tags: WorkflowTags) -> dict[str, object]:
     }
 
 
-def _no_tag(unknown: UnknownTag) -> str:
+def _format_unknown_tag(unknown: UnknownTag) -> str:
     suggestion = f"; did you mean '{unknown.near}'?" if unknown.near else ""
     return f"'{unknown.word}' is not a valid tag{suggestion}"
 
 
-def _quoted(tags: Iterable[str]) -> str:
+def _format_tags(tags: Iterable[str]) -> str:
     return " and ".join(f"`{tag}`" for tag in tags)
 
 
 @dataclass(slots=True)
-class _Found:
+class _TagCollector:
     """The tags and problems collected from one file."""
 
     problems: list[Problem]
     tags: list[Tag] = field(default_factory=list[Tag])
     unknown: list[UnknownTag] = field(default_factory=list[UnknownTag])
-    _words: int = 0
+    _word_count: int = 0
 
-    def listed(self, text: str, line: int, source: str, job: str = "") -> None:
+    def add_list(self, text: str, line: int, source: str, job: str = "") -> None:
         """Treat every word in `text` as a tag."""
         if "${{" in text:
             self.warn(f"`{source}` contains an expression; only literal tags are supported", line)
             return
-        for word in _LISTED.finditer(text):
-            self._take(word[0], line, source, job, is_meant=True)
+        for word in _LIST_WORD.finditer(text):
+            self._add_word(word[0], line, source, job, is_intended_tag=True)
 
-    def in_prose(self, text: str, line: int, source: str, job: str) -> None:
+    def scan_text(self, text: str, line: int, source: str, job: str) -> None:
         """Add the words in free text that are tags or that start like one."""
-        for word in _IN_PROSE.finditer(text):
-            self._take(word[0], line, source, job, is_meant=_MEANT.match(word[0]) is not None)
+        for word in _TEXT_WORD.finditer(text):
+            self._add_word(word[0], line, source, job, is_intended_tag=_TAG_PREFIX.match(word[0]) is not None)
 
-    def _take(self, word: str, line: int, source: str, job: str, is_meant: bool) -> None:
+    def _add_word(self, word: str, line: int, source: str, job: str, is_intended_tag: bool) -> None:
         name = word.lower()
-        if name not in TAGS and not is_meant:
+        if name not in TAGS and not is_intended_tag:
             return
-        self._words += 1
-        if self._words == WORDS_MAX + 1:
+        self._word_count += 1
+        if self._word_count == WORDS_MAX + 1:
             self.warn(f"only the first {WORDS_MAX} tags are read", line)
-        if self._words > WORDS_MAX:
+        if self._word_count > WORDS_MAX:
             return
         if name in TAGS:
             self.tags.append(Tag(name, line, source, job))
         else:
-            self.unknown.append(UnknownTag(word[:WORD_CHARS_MAX], line, source, nearest_tag(word)))
+            self.unknown.append(UnknownTag(word[:WORD_CHARS_MAX], line, source, suggest_tag(word)))
 
     def warn(self, message: str, line: int) -> None:
         self.problems.append(Problem(message, Position(line, 1), "warning"))
 
 
-def _read_place(collector: _Found, entries: Mapping[str, MappingEntry], job: str) -> None:
+def _collect_tags(collector: _TagCollector, entries: Mapping[str, MappingEntry], job: str) -> None:
     """Collect the tags from the keys of a workflow or of one of its jobs."""
     if "name" in entries:
-        for scalar in _scalars(entries["name"].value):
-            collector.in_prose(scalar.text, scalar.line, "name", job)
+        for scalar in _iter_scalars(entries["name"].value):
+            collector.scan_text(scalar.text, scalar.line, "name", job)
     if "labels" in entries:
-        collector.warn(LABELS_REFUSED, entries["labels"].key.line)
-        for scalar in _scalars(entries["labels"].value):
-            collector.listed(scalar.text, scalar.line, "labels", job)
+        collector.warn(LABELS_KEY_WARNING, entries["labels"].key.line)
+        for scalar in _iter_scalars(entries["labels"].value):
+            collector.add_list(scalar.text, scalar.line, "labels", job)
     if job and "runs-on" in entries:
         runs_on = entries["runs-on"].value
-        labels = _entries(runs_on).get("labels")
-        for scalar in _scalars(labels.value if labels else runs_on):
-            collector.in_prose(scalar.text, scalar.line, "runs-on", job)
-    for name, entry in _entries(entries["env"].value if "env" in entries else None).items():
-        if name in VARIABLES:
-            for scalar in _scalars(entry.value):
-                collector.listed(scalar.text, scalar.line, f"env.{name}", job)
+        labels = _get_entries(runs_on).get("labels")
+        for scalar in _iter_scalars(labels.value if labels else runs_on):
+            collector.scan_text(scalar.text, scalar.line, "runs-on", job)
+    for name, entry in _get_entries(entries["env"].value if "env" in entries else None).items():
+        if name in TAG_VARIABLES:
+            for scalar in _iter_scalars(entry.value):
+                collector.add_list(scalar.text, scalar.line, f"env.{name}", job)
 
 
-def _entries(node: Node | None) -> dict[str, MappingEntry]:
+def _get_entries(node: Node | None) -> dict[str, MappingEntry]:
     return {entry.key.text: entry for entry in node.entries} if isinstance(node, YamlMapping) else {}
 
 
-def _scalars(node: Node) -> Iterator[Scalar]:
+def _iter_scalars(node: Node) -> Iterator[Scalar]:
     """Yield the node if it is a scalar, or its scalar items if it is a sequence."""
     items = node.items if isinstance(node, Sequence) else (node,)
     yield from (item for item in items if isinstance(item, Scalar))

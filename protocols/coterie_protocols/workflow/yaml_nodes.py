@@ -27,8 +27,8 @@ _HEX: Final = re.compile(r"0x[0-9a-fA-F]+")
 _FLOAT: Final = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
 _INFINITY: Final = re.compile(r"[-+]?\.(inf|Inf|INF)")
 _NOT_A_NUMBER: Final = frozenset({".nan", ".NaN", ".NAN"})
-_FIRST_OF_A_NUMBER: Final = frozenset("+-.0123456789")
-_FIRST_OF_A_WORD: Final = frozenset(["", *"~nNtTfF"])
+_NUMBER_START: Final = frozenset("+-.0123456789")
+_KEYWORD_START: Final = frozenset(["", *"~nNtTfF"])
 _DIGITS_MAX: Final = 308
 """The maximum length of an integer. Longer ones are parsed as doubles to avoid quadratic parsing time."""
 
@@ -104,18 +104,18 @@ def descend(node: Node, path: Iterable[str | int]) -> Node:
 def resolve_plain(text: str) -> Value:
     """Return the value of a plain (unquoted) scalar."""
     first = text[:1]
-    if first not in _FIRST_OF_A_NUMBER:
-        if first not in _FIRST_OF_A_WORD:
+    if first not in _NUMBER_START:
+        if first not in _KEYWORD_START:
             return text
         return None if text in _NULLS else _BOOLEANS.get(text, text)
-    integer = _integer(text)
+    integer = _parse_integer(text)
     if integer is not None:
         return integer
-    number = _float(text)
+    number = _parse_float(text)
     return text if number is None else number
 
 
-def _integer(text: str) -> int | float | None:
+def _parse_integer(text: str) -> int | float | None:
     if _INTEGER.fullmatch(text):
         return int(text) if len(text) <= _DIGITS_MAX else float(text)
     if _OCTAL.fullmatch(text):
@@ -123,7 +123,7 @@ def _integer(text: str) -> int | float | None:
     return int(text[2:], 16) if _HEX.fullmatch(text) else None
 
 
-def _float(text: str) -> float | None:
+def _parse_float(text: str) -> float | None:
     if _FLOAT.fullmatch(text):
         return float(text)
     if _INFINITY.fullmatch(text):
@@ -131,35 +131,35 @@ def _float(text: str) -> float | None:
     return math.nan if text in _NOT_A_NUMBER else None
 
 
-def _null(text: str) -> Value:
+def _parse_null(text: str) -> Value:
     if text not in _NULLS:
         raise ValueError(text)
     return None
 
 
-def _boolean(text: str) -> Value:
+def _parse_boolean(text: str) -> Value:
     if text not in _BOOLEANS:
         raise ValueError(text)
     return _BOOLEANS[text]
 
 
-def _tagged_integer(text: str) -> int | float:
-    number = _integer(text)
+def _parse_tagged_integer(text: str) -> int | float:
+    number = _parse_integer(text)
     if number is None:
         raise ValueError(text)
     return number
 
 
-def _tagged_float(text: str) -> float:
-    number = _float(text)
-    return float(_tagged_integer(text)) if number is None else number
+def _parse_tagged_float(text: str) -> float:
+    number = _parse_float(text)
+    return float(_parse_tagged_integer(text)) if number is None else number
 
 
 TAGS: Final[dict[str, Callable[[str], Value]]] = {
-    "tag:yaml.org,2002:null": _null,
-    "tag:yaml.org,2002:bool": _boolean,
-    "tag:yaml.org,2002:int": _tagged_integer,
-    "tag:yaml.org,2002:float": _tagged_float,
+    "tag:yaml.org,2002:null": _parse_null,
+    "tag:yaml.org,2002:bool": _parse_boolean,
+    "tag:yaml.org,2002:int": _parse_tagged_integer,
+    "tag:yaml.org,2002:float": _parse_tagged_float,
     "tag:yaml.org,2002:str": str,
 }
 """The parser for each scalar tag of the core schema. A parser raises ValueError for invalid input."""

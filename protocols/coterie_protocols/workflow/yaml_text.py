@@ -15,9 +15,9 @@ START: Final = Position(1, 1)
 _UNPRINTABLE = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 LINE_BREAK = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 _COMMENT = re.compile(r"(?<!\S)#")
-_Place = tuple[int, int]
+_Mark = tuple[int, int]
 """A zero-based line and column, as used by libyaml."""
-_NEVER: Final = (FILE_BYTES_MAX, 0)
+_PAST_END: Final = (FILE_BYTES_MAX, 0)
 
 
 class YamlProblem(Exception):
@@ -28,16 +28,16 @@ class YamlProblem(Exception):
         self.problem = Problem(message, position)
 
 
-def comments_untrusted(source: str | bytes, pattern: re.Pattern[str]) -> Iterator[tuple[int, re.Match[str]]]:
+def find_comments_untrusted(source: str | bytes, pattern: re.Pattern[str]) -> Iterator[tuple[int, re.Match[str]]]:
     """Yield the line number and match of each comment that matches `pattern`, up to the first syntax error.
 
     The pattern is matched starting at the `#`. A `#` inside a scalar, such as a comment in a script, is ignored.
     """
     try:
-        text = text_of_untrusted(source)
+        text = decode_text_untrusted(source)
     except YamlProblem:
         return
-    scalars = _scalar_spans(text)
+    scalars = _iter_scalar_spans(text)
     start, end = (0, 0), (0, 0)
     for line, content in enumerate(LINE_BREAK.split(text)):
         for hash_sign in _COMMENT.finditer(content):
@@ -50,13 +50,13 @@ def comments_untrusted(source: str | bytes, pattern: re.Pattern[str]) -> Iterato
                 yield line + 1, comment
 
 
-def _scalar_spans(text: str) -> Iterator[tuple[_Place, _Place]]:
+def _iter_scalar_spans(text: str) -> Iterator[tuple[_Mark, _Mark]]:
     """Yield the start and end of each scalar, followed by a sentinel span.
 
     The sentinel starts at the first syntax error, or past the end of the file if there is none.
     """
     next_event = cast(Callable[[], Event], yaml.CSafeLoader(text).get_event)
-    sentinel_start = _NEVER
+    sentinel_start = _PAST_END
     try:
         while not isinstance(event := next_event(), StreamEndEvent):
             start, end = event.start_mark, event.end_mark
@@ -66,34 +66,34 @@ def _scalar_spans(text: str) -> Iterator[tuple[_Place, _Place]]:
         is_scanner_error = isinstance(error, ScannerError)  # for an unclosed quote, the context mark is its start
         mark = (error.context_mark if is_scanner_error else None) or error.problem_mark
         sentinel_start = (mark.line, mark.column) if mark else (0, 0)
-    yield sentinel_start, _NEVER
+    yield sentinel_start, _PAST_END
 
 
-def text_of_untrusted(source: str | bytes) -> str:
+def decode_text_untrusted(source: str | bytes) -> str:
     """Return the text of a file. Raise YamlProblem if it is too large, empty, or not printable UTF-8."""
     data = source.encode("utf-8", "surrogatepass") if isinstance(source, str) else source
     if len(data) > FILE_BYTES_MAX:
         raise YamlProblem(f"the file is {len(data)} bytes; the limit is {FILE_BYTES_MAX}", START)
-    text = (source if isinstance(source, str) else _decoded(source)).removeprefix("\ufeff")
+    text = (source if isinstance(source, str) else _decode_utf8(source)).removeprefix("\ufeff")
     unprintable = _UNPRINTABLE.search(text)
     if unprintable:
         advice = "UTF-16; save it as UTF-8" if unprintable[0] == "\0" and "\0" in text[:4] else "binary"
         message = f"the character U+{ord(unprintable[0]):04X} is not allowed in YAML: the file appears to be {advice}"
-        raise YamlProblem(message, position_at(text, unprintable.start()))
+        raise YamlProblem(message, offset_to_position(text, unprintable.start()))
     if not text.strip():
         raise YamlProblem("the file is empty", START)
     return text
 
 
-def _decoded(data: bytes) -> str:
+def _decode_utf8(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError as error:
         valid_prefix = data[: error.start].decode()
-        raise YamlProblem("the file is not valid UTF-8", position_at(valid_prefix, len(valid_prefix))) from None
+        raise YamlProblem("the file is not valid UTF-8", offset_to_position(valid_prefix, len(valid_prefix))) from None
 
 
-def position_at(text: str, offset: int) -> Position:
+def offset_to_position(text: str, offset: int) -> Position:
     """Return the line and column of the character at `offset`."""
     lines = LINE_BREAK.split(text[:offset])
     return Position(len(lines), len(lines[-1]) + 1)

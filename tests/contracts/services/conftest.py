@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from protocols.building import Pen
-from support.service_house import House
+from support.service_harness import ServiceHarness
 
 
 @pytest.fixture(params=["fake", "real"])
@@ -21,11 +21,11 @@ def history() -> Pen:
 
 
 @pytest.fixture
-async def harness(is_fake: bool, history: Pen, tmp_path: Path) -> AsyncGenerator[House | None]:
+async def harness(is_fake: bool, history: Pen, tmp_path: Path) -> AsyncGenerator[ServiceHarness | None]:
     """A running admin peer without slots, whose runs therefore stay queued. None when the fake is under test."""
     if is_fake:
         yield None
         return
-    harness = House(tmp_path, history, slots=0)
-    async with harness.home.up():
+    harness = ServiceHarness(tmp_path, history, slots=0)
+    async with harness.peer_harness.start():
         yield harness

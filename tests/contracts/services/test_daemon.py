@@ -1,4 +1,4 @@
-"""The contract of `Daemon`, including its secrets, variables and environments, and of `Overviews`."""
+"""The contract of `Daemon`, including its secrets, variables and environments, and of `OverviewQueries`."""
 
 from dataclasses import dataclass
 from typing import Literal
@@ -6,14 +6,14 @@ from typing import Literal
 import pytest
 
 from coterie.cluster.interface import Daemon
-from coterie.cluster.overview.overview import Overview, Overviews
+from coterie.cluster.overview.overview import OverviewQueries, OverviewService
 from coterie.cluster.overview.run_index import RunFilter
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.errors import NotFound
-from support.control_double import RUN, RUN_2, DaemonDouble, job, run
-from support.overview_double import OverviewDouble
-from support.service_house import REQUEST, House
+from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_view
+from support.fake_overview import FakeOverview
+from support.service_harness import REQUEST, ServiceHarness
 
 UNKNOWN_RUN = "0000"
 
@@ -23,43 +23,45 @@ class Subject:
     """The services of a daemon that has two queued runs."""
 
     daemon: Daemon
-    overview: Overviews
+    overview: OverviewQueries
     older: str
     newer: str
 
 
 @pytest.fixture
-async def subject(harness: House | None) -> Subject:
+async def subject(harness: ServiceHarness | None) -> Subject:
     if harness is None:
-        fake = DaemonDouble()
-        fake.held = {run_id: run(run_id, "queued", (job("build", "queued"),)) for run_id in (RUN, RUN_2)}
-        return Subject(fake, OverviewDouble(fake), RUN, RUN_2)
+        fake = FakeDaemon()
+        fake.run_views = {
+            run_id: make_run_view(run_id, "queued", (make_job_view("build", "queued"),)) for run_id in (RUN, RUN_2)
+        }
+        return Subject(fake, FakeOverview(fake), RUN, RUN_2)
     older = await harness.service.submit(REQUEST)
-    harness.home.wall_ms += 1000
+    harness.peer_harness.wall_ms += 1000
     newer = await harness.service.submit(REQUEST)
-    return Subject(harness.service, Overview(harness.service), older.run, newer.run)
+    return Subject(harness.service, OverviewService(harness.service), older.run, newer.run)
 
 
 async def test_runs_are_listed_newest_first_and_found_by_prefix(subject: Subject) -> None:
-    assert [view.run for view in subject.daemon.runs(10)] == [subject.newer, subject.older]
-    assert [view.run for view in subject.daemon.runs(1)] == [subject.newer]
+    assert [view.run for view in subject.daemon.list_runs(10)] == [subject.newer, subject.older]
+    assert [view.run for view in subject.daemon.list_runs(1)] == [subject.newer]
     view = subject.daemon.run(subject.older[:8])
     assert (view.run, view.status, view.ended_at) == (subject.older, "queued", None)
 
 
 async def test_every_operation_rejects_an_unknown_run(subject: Subject) -> None:
     daemon, overview = subject.daemon, subject.overview
-    for query in (daemon.run, daemon.artifacts, overview.explain):
+    for query in (daemon.run, daemon.list_artifacts, overview.explain):
         with pytest.raises(NotFound):
             query(UNKNOWN_RUN)
     for call in (
-        lambda: daemon.steps(UNKNOWN_RUN, False),
+        lambda: daemon.fetch_steps(UNKNOWN_RUN, False),
         lambda: daemon.cancel(UNKNOWN_RUN, ""),
-        lambda: daemon.keep(UNKNOWN_RUN, True),
+        lambda: daemon.set_pinned(UNKNOWN_RUN, True),
         lambda: daemon.rerun(UNKNOWN_RUN, RerunRequest()),
         lambda: daemon.approve(UNKNOWN_RUN, None, False, ""),
-        lambda: overview.row(UNKNOWN_RUN),
-        lambda: overview.rows(RunFilter(), UNKNOWN_RUN, 10),
+        lambda: overview.get_row(UNKNOWN_RUN),
+        lambda: overview.list_rows(RunFilter(), UNKNOWN_RUN, 10),
     ):
         with pytest.raises(NotFound):
             await call()
@@ -67,8 +69,11 @@ async def test_every_operation_rejects_an_unknown_run(subject: Subject) -> None:
 
 async def test_unknown_jobs_and_artifacts_are_not_found(subject: Subject) -> None:
     daemon = subject.daemon
-    assert daemon.artifacts(subject.older) == ()
-    for stream in (daemon.artifact(subject.older, "missing"), daemon.logs(subject.older, "missing", None, 0, False)):
+    assert daemon.list_artifacts(subject.older) == ()
+    for stream in (
+        daemon.open_artifact(subject.older, "missing"),
+        daemon.open_log(subject.older, "missing", None, 0, False),
+    ):
         with pytest.raises(NotFound):
             async with stream:
                 pass
@@ -91,21 +96,21 @@ async def test_rerun_creates_the_next_attempt(subject: Subject) -> None:
 
 
 async def test_keep_resolves_the_prefix(subject: Subject) -> None:
-    assert (await subject.daemon.keep(subject.older[:8], True)).run == subject.older
+    assert (await subject.daemon.set_pinned(subject.older[:8], True)).run == subject.older
 
 
 async def test_the_local_peer_is_the_first_member(subject: Subject) -> None:
-    status, members = subject.daemon.status(), subject.daemon.members()
+    status, members = subject.daemon.get_status(), subject.daemon.list_members()
     assert (members[0].peer, members[0].state) == (status.peer, "self")
     assert len(members) == status.members
-    assert subject.daemon.clock().digest == status.digest
+    assert subject.daemon.get_clock().digest == status.digest
 
 
 @pytest.mark.parametrize(("kind", "visible_value"), [("secrets", None), ("variables", "new")])
 async def test_names_ignore_case_and_secret_values_are_hidden(
     subject: Subject, kind: Literal["secrets", "variables"], visible_value: str | None
 ) -> None:
-    values = subject.daemon.kept(kind)
+    values = subject.daemon.get_value_store(kind)
     values.set("token", "prod", "old")
     values.set("Token", "prod", "new")
     assert [(view.name, view.environment, view.value) for view in values.list()] == [("TOKEN", "prod", visible_value)]
@@ -126,25 +131,25 @@ async def test_environment_names_ignore_case(subject: Subject) -> None:
 
 
 async def test_overview_rows_are_paginated(subject: Subject) -> None:
-    first = await subject.overview.rows(RunFilter(), "", 1)
+    first = await subject.overview.list_rows(RunFilter(), "", 1)
     assert ([row.run for row in first.rows], first.next) == ([subject.newer], subject.newer)
-    second = await subject.overview.rows(RunFilter(), subject.newer, 1)
+    second = await subject.overview.list_rows(RunFilter(), subject.newer, 1)
     assert ([row.run for row in second.rows], second.next) == ([subject.older], None)
-    assert await subject.overview.row(subject.older[:8]) == second.rows[0]
+    assert await subject.overview.get_row(subject.older[:8]) == second.rows[0]
 
 
 async def test_overview_filters_ignore_case_and_match_ids(subject: Subject) -> None:
-    workflow = (await subject.overview.row(subject.older)).workflow
+    workflow = (await subject.overview.get_row(subject.older)).workflow
     for run_filter, expected in (
         (RunFilter(status="failure"), []),
         (RunFilter(status="queued", workflow=workflow.upper()), [subject.newer, subject.older]),
         (RunFilter(text=subject.older[:8].upper()), [subject.older]),
     ):
-        assert [row.run for row in (await subject.overview.rows(run_filter, "", 10)).rows] == expected
+        assert [row.run for row in (await subject.overview.list_rows(run_filter, "", 10)).rows] == expected
 
 
 async def test_overview_reports_queued_jobs(subject: Subject) -> None:
-    now = await subject.overview.now()
+    now = await subject.overview.get_snapshot()
     assert (now.running, now.failed) == ((), ())
     assert {row.run for row in now.waiting} == {subject.older, subject.newer}
     assert set(now.totals) == {"machines", "free", "draining", "away", "running", "failed", "waiting"}

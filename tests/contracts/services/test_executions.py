@@ -7,11 +7,11 @@ import httpx
 import pytest
 
 from coterie.cluster.views import JobView, MemberView, RunView
-from support import execution_double
-from support.execution_double import Document, ExecutionDouble, executions_served
-from support.executions_house import document, served_executions, shell, step
+from support import fake_execution_api
+from support.executions_harness import make_shell_step, make_step, make_workflow_document, serve_executions
+from support.fake_execution_api import Document, FakeExecutionApi, serve_fake_execution_api
 
-WORKFLOW = document(shell("fetch", "echo hello"), step("process", "fetch"), id="etl")
+WORKFLOW = make_workflow_document(make_shell_step("fetch", "echo hello"), make_step("process", "fetch"), id="etl")
 
 
 @dataclass(frozen=True)
@@ -29,8 +29,8 @@ class Server:
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Server]]:
     with (
-        executions_served(ExecutionDouble(), tmp_path_factory.mktemp("fake")) as fake_socket,
-        served_executions(tmp_path_factory.mktemp("real")) as real_socket,
+        serve_fake_execution_api(FakeExecutionApi(), tmp_path_factory.mktemp("fake")) as fake_socket,
+        serve_executions(tmp_path_factory.mktemp("real")) as real_socket,
         connect(str(fake_socket)) as fake_client,
         connect(str(real_socket)) as real_client,
     ):
@@ -66,9 +66,9 @@ def test_the_fake_returns_the_same_fields(servers: dict[str, Server], suffix: st
 @pytest.mark.parametrize(
     ("sample", "view"),
     [
-        (execution_double.run([]), RunView),
-        (execution_double.job("build"), JobView),
-        (execution_double.member("alpha", execution_double.PEER), MemberView),
+        (fake_execution_api.make_run_document([]), RunView),
+        (fake_execution_api.make_job_document("build"), JobView),
+        (fake_execution_api.make_member_document("alpha", fake_execution_api.PEER), MemberView),
     ],
     ids=["run", "job", "member"],
 )

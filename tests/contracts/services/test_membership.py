@@ -1,19 +1,19 @@
-"""The contract of `Membership`."""
+"""The contract of `MembershipService`."""
 
 from pathlib import Path
 
 import pytest
 from trio.testing import MockClock
 
-from coterie.cluster.members.membership import Membership
-from coterie.cluster.members.older_releases import OlderReleases
+from coterie.cluster.members.membership import MembershipService
+from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie_protocols.errors import NotFound
 from protocols.building import Pen
 from protocols.removal_vectors import coterie
-from support.membership_double import MembershipDouble
-from support.service_house import House
+from support.fake_membership import FakeMembership
+from support.service_harness import ServiceHarness
 
-Service = Membership | MembershipDouble
+Service = MembershipService | FakeMembership
 
 
 @pytest.fixture
@@ -22,12 +22,12 @@ def history() -> Pen:
 
 
 @pytest.fixture
-async def membership(harness: House | None, tmp_path: Path) -> Service:
+async def membership(harness: ServiceHarness | None, tmp_path: Path) -> Service:
     if harness is None:
-        return MembershipDouble()
-    home = harness.home
-    older_releases = OlderReleases(home.peer, home.store)
-    return Membership(home.peer, harness.blobs, home.key, tmp_path, harness.service.invite, older_releases)
+        return FakeMembership()
+    home = harness.peer_harness
+    older_releases = OldReleaseTracker(home.peer, home.store)
+    return MembershipService(home.peer, harness.blobs, home.key, tmp_path, harness.service.invite, older_releases)
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ async def test_roles_are_sorted_and_only_admins_invite(
 
 async def test_an_admin_can_be_named_successor(autojump_clock: MockClock, membership: Service, member: str) -> None:
     admin = await membership.set_roles(member, ("admin",))
-    successor = await membership.name_heir(member)
+    successor = await membership.name_successor(member)
     assert (successor.peer, successor.name) == (admin.peer, member)
 
 
@@ -68,24 +68,24 @@ async def test_draining_can_be_turned_on_and_off(autojump_clock: MockClock, memb
     for draining in (True, False):
         view = await membership.drain("", draining, False)
         assert view.draining is draining
-        assert membership.held_by("") == view
+        assert membership.get_drain_status("") == view
 
 
 async def test_a_healthy_admin_creates_a_recovery_key_without_a_warning(
     autojump_clock: MockClock, membership: Service
 ) -> None:
-    assert membership.warning() == ""
+    assert membership.get_warning() == ""
     assert (await membership.make_recovery_key()).token.startswith("coterie2")
 
 
 async def test_every_operation_rejects_an_unknown_member(autojump_clock: MockClock, membership: Service) -> None:
     with pytest.raises(NotFound):
-        membership.held_by("unknown")
+        membership.get_drain_status("unknown")
     for call in (
         lambda: membership.remove("unknown", "", ""),
         lambda: membership.replace("unknown", "", ""),
         lambda: membership.set_roles("unknown", ("work",)),
-        lambda: membership.name_heir("unknown"),
+        lambda: membership.name_successor("unknown"),
         lambda: membership.drain("unknown", True, False),
     ):
         with pytest.raises(NotFound):

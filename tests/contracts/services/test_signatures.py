@@ -5,35 +5,35 @@ from collections.abc import Callable
 
 import pytest
 
-from coterie.api.routes.network import Reporting
+from coterie.api.routes.network import NetworkReporter
 from coterie.cluster.interface import Daemon, Environments, Values
-from coterie.cluster.members.membership import Membership
-from coterie.cluster.overview.overview import Overviews
-from coterie.cluster.tasks.tasks import Tasks
-from coterie.cluster.triggers.polling_views import Discovering
-from coterie.cluster.triggers.views import Registering, Watching
-from coterie.monitoring.notifications.views import Notifying
-from coterie.retention.disk import Disk
-from support.control_double import DaemonDouble, DiskDouble, EnvironmentsDouble, NetworkDouble, ValuesDouble
-from support.membership_double import MembershipDouble
-from support.notify_double import NotifyDouble
-from support.overview_double import OverviewDouble
-from support.task_double import TaskDouble
-from support.trigger_double import TriggerDouble
+from coterie.cluster.members.membership import MembershipService
+from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.tasks.tasks import TaskService
+from coterie.cluster.triggers.polling_views import ForgeStatusProvider
+from coterie.cluster.triggers.views import RegistrationService, RepositoryWatchService
+from coterie.monitoring.notifications.views import NotificationsApi
+from coterie.retention.disk import DiskService
+from support.fake_daemon import FakeDaemon, FakeDisk, FakeEnvironments, FakeNetworkReporter, FakeValueStore
+from support.fake_membership import FakeMembership
+from support.fake_notifier import FakeNotifier
+from support.fake_overview import FakeOverview
+from support.fake_tasks import FakeTasks
+from support.fake_triggers import FakeTriggers
 
 FAKES = {
-    Daemon: DaemonDouble(),
-    Values: ValuesDouble(shown=True),
-    Environments: EnvironmentsDouble(),
-    Disk: DiskDouble(),
-    Reporting: NetworkDouble(),
-    Membership: MembershipDouble(),
-    Notifying: NotifyDouble(),
-    Overviews: OverviewDouble(DaemonDouble()),
-    Tasks: TaskDouble(),
-    Registering: TriggerDouble(),
-    Watching: TriggerDouble(),
-    Discovering: TriggerDouble(),
+    Daemon: FakeDaemon(),
+    Values: FakeValueStore(reveal_values=True),
+    Environments: FakeEnvironments(),
+    DiskService: FakeDisk(),
+    NetworkReporter: FakeNetworkReporter(),
+    MembershipService: FakeMembership(),
+    NotificationsApi: FakeNotifier(),
+    OverviewQueries: FakeOverview(FakeDaemon()),
+    TaskService: FakeTasks(),
+    RegistrationService: FakeTriggers(),
+    RepositoryWatchService: FakeTriggers(),
+    ForgeStatusProvider: FakeTriggers(),
 }
 
 

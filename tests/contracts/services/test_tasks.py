@@ -1,22 +1,26 @@
-"""The contract of `Tasks`."""
+"""The contract of `TaskService`."""
 
 import os
 
 import pytest
 from trio.testing import MockClock
 
-from coterie.cluster.tasks.tasks import NotTheWorkers, Tasks
+from coterie.cluster.tasks.tasks import TaskNotHeld, TaskService
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskView
 from coterie_protocols.errors import NotFound
-from support.service_house import House
-from support.task_double import TaskDouble
+from support.fake_tasks import FakeTasks
+from support.service_harness import ServiceHarness
 
-Service = Tasks | TaskDouble
+Service = TaskService | FakeTasks
 
 
 @pytest.fixture
-async def tasks(harness: House | None) -> Service:
-    return TaskDouble() if harness is None else Tasks(harness.home.peer, harness.blobs, harness.home.copies)
+async def tasks(harness: ServiceHarness | None) -> Service:
+    return (
+        FakeTasks()
+        if harness is None
+        else TaskService(harness.peer_harness.peer, harness.blobs, harness.peer_harness.blob_fetcher)
+    )
 
 
 @pytest.fixture
@@ -25,7 +29,7 @@ async def task_id(tasks: Service) -> str:
 
 
 async def claim(tasks: Service, tag: str = "MATH", wait_s: float = 0.0) -> TaskView | None:
-    async with tasks.next(NextRequest((tag,), wait_s=wait_s, lease_s=600.0), os.getpid()) as task:
+    async with tasks.claim_next(NextRequest((tag,), wait_s=wait_s, lease_s=600.0), os.getpid()) as task:
         return task
 
 
@@ -34,7 +38,7 @@ async def test_a_submitted_task_is_queued_and_found_by_id_prefix_or_key(tasks: S
         task = await tasks.show(name)
         assert (task.task, task.name, task.status, task.worker) == (task_id, "add", "queued", None)
         assert (task.input, task.tags, task.priority, task.key) == ([1, 2], ("math",), 2.0, "sum")
-    assert [(task.task, task.input) for task in tasks.newest(10)] == [(task_id, None)]
+    assert [(task.task, task.input) for task in tasks.list_recent(10)] == [(task_id, None)]
 
 
 async def test_only_one_worker_with_matching_tags_gets_the_task(tasks: Service, task_id: str) -> None:
@@ -50,7 +54,7 @@ async def test_a_completed_task_keeps_its_result(tasks: Service, task_id: str) -
     await claim(tasks)
     assert tasks.heartbeat(task_id).status == "running"
     assert (await tasks.complete(task_id, 3)).status == "success"
-    with pytest.raises(NotTheWorkers):
+    with pytest.raises(TaskNotHeld):
         await tasks.fail(task_id, "too late", False)
     for task in (await tasks.cancel(task_id, "too late"), await tasks.show(task_id, 1.0)):
         assert (task.status, task.output) == ("success", 3)
@@ -74,7 +78,7 @@ async def test_a_cancelled_task_is_not_assigned(tasks: Service, task_id: str) ->
 
 
 async def test_an_unclaimed_task_cannot_be_completed(tasks: Service, task_id: str) -> None:
-    with pytest.raises(NotTheWorkers):
+    with pytest.raises(TaskNotHeld):
         await tasks.complete(task_id, 3)
 
 

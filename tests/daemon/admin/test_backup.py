@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from coterie.admin.backup.contents import REMADE, put_settings, require_own
-from coterie.admin.backup.restoring import BadArchive, read_manifest, restore_backup
-from coterie.admin.backup.writing import write_backup
+from coterie.admin.backup.contents import EXCLUDED_NAMES, require_user_daemon, restore_settings
+from coterie.admin.backup.create import write_backup
+from coterie.admin.backup.restore import BadArchive, read_manifest, restore_backup
 from coterie.app.data_directory import instance_lock
-from coterie.app.founding import found
-from coterie.cluster.secrets.value_store import KeptValues
+from coterie.app.init_and_join import init_coterie
+from coterie.cluster.secrets.value_store import ValueStores
 from coterie.settings.settings_file import SettingsFile, read_settings_file
-from coterie.store.blobs import KeptBlobs
+from coterie.store.blobs import BlobStore
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.errors import UserError
 
@@ -29,11 +29,11 @@ BLOB = "blobs/aa/bafkreib2knv4sxi4vzzpbfy5mldehucip34rryj743yrrs4r6j2w7rvnde"
 
 def machine(folder: Path, name: str = "office") -> Path:
     """The data directory of a daemon that has run."""
-    founding = found(folder, name)
+    founding = init_coterie(folder, name)
     with closing(SqliteStore(folder / "coterie.db")) as store:
         store.append(founding.events)
-        store.note("name", name)
-    KeptValues.below(folder, lambda: 0).secrets.set("TOKEN", "", "hunter2")
+        store.set_metadata("name", name)
+    ValueStores.in_directory(folder, lambda: 0).secrets.set("TOKEN", "", "hunter2")
     for path in (BLOB, "logs/run/a-1.log", "executions/logs/ex/step.1.log"):
         (folder / path).parent.mkdir(parents=True)
         (folder / path).write_text(path)
@@ -56,13 +56,13 @@ def content(folder: Path) -> dict[str, bytes]:
 def test_all_that_cannot_be_made_again_comes_back_for_its_owner_alone(tmp_path: Path) -> None:
     here, there = machine(tmp_path / "here"), tmp_path / "there"
     before = content(here)
-    for name in REMADE:
+    for name in EXCLUDED_NAMES:
         if "/" not in name and name != "lock":
             (here / name).write_text("of this moment")
     archive = back_up(here, tmp_path / "a.tar.gz")
     assert archive.stat().st_mode & 0o777 == 0o600
     restored = restore_backup(archive, there, replace=False)
-    assert (restored.manifest.coterie_name, restored.has_moved) == ("office", True)
+    assert (restored.manifest.coterie_name, restored.is_new_machine) == ("office", True)
     after = content(there)
     databases = {name for name in before if name.endswith(".db")}
     assert set(after) == set(before)
@@ -70,7 +70,7 @@ def test_all_that_cannot_be_made_again_comes_back_for_its_owner_alone(tmp_path: 
         name: before[name] for name in set(before) - databases
     }
     with closing(SqliteStore(there / "coterie.db")) as store:
-        assert (store.count(), store.noted("name"), store.quick_check()) == (1, "office", ())
+        assert (store.count(), store.get_metadata("name"), store.quick_check()) == (1, "office", ())
     assert {path.stat().st_mode & 0o077 for path in there.rglob("*")} == {0}
     assert sorted(path.name for path in tmp_path.iterdir()) == ["a.tar.gz", "here", "there"]
 
@@ -78,23 +78,23 @@ def test_all_that_cannot_be_made_again_comes_back_for_its_owner_alone(tmp_path: 
 def test_a_backup_has_what_was_committed_while_the_daemon_runs(tmp_path: Path) -> None:
     here = machine(tmp_path / "here")
     with closing(SqliteStore(here / "coterie.db")) as store, instance_lock(here):
-        store.note("late", "in the write-ahead log alone")
+        store.set_metadata("late", "in the write-ahead log alone")
         archive = back_up(here, tmp_path / "a.tar.gz")
-        store.note("later", "too late")
+        store.set_metadata("later", "too late")
     restore_backup(archive, tmp_path / "there", replace=False)
     with closing(SqliteStore(tmp_path / "there/coterie.db")) as store:
-        assert (store.noted("late"), store.noted("later")) == ("in the write-ahead log alone", None)
+        assert (store.get_metadata("late"), store.get_metadata("later")) == ("in the write-ahead log alone", None)
 
 
 def test_packed_files_come_back_too(tmp_path: Path) -> None:
     here = machine(tmp_path / "here")
-    with closing(KeptBlobs(here / "blobs", 10**6)) as blobs:
+    with closing(BlobStore(here / "blobs", 10**6)) as blobs:
         cid = blobs.put(b"a line of a log\n" * 1000)
-        assert blobs.pack(next(blob for blob in blobs.kept() if blob.cid == cid))
+        assert blobs.compress(next(blob for blob in blobs.list_blobs() if blob.cid == cid))
         archive = back_up(here, tmp_path / "a.tar.gz")
     restore_backup(archive, tmp_path / "there", replace=False)
-    with closing(KeptBlobs(tmp_path / "there/blobs", 10**6)) as blobs:
-        assert blobs.content(cid) == b"a line of a log\n" * 1000
+    with closing(BlobStore(tmp_path / "there/blobs", 10**6)) as blobs:
+        assert blobs.read_bytes(cid) == b"a line of a log\n" * 1000
 
 
 def test_a_backup_without_files_leaves_those_that_are_there(tmp_path: Path) -> None:
@@ -104,9 +104,9 @@ def test_a_backup_without_files_leaves_those_that_are_there(tmp_path: Path) -> N
         assert not [name for name in tar.getnames() if name.count("/") > 1]
     (here / "secrets.json").unlink()
     (here / "variables.json").write_text("newer than the backup")
-    assert not restore_backup(archive, here, replace=True).has_moved
+    assert not restore_backup(archive, here, replace=True).is_new_machine
     assert (here / BLOB).read_text() == BLOB
-    assert KeptValues.below(here, lambda: 0).secrets.scoped() == {"": {"TOKEN": "hunter2"}}
+    assert ValueStores.in_directory(here, lambda: 0).secrets.get_values() == {"": {"TOKEN": "hunter2"}}
     assert not (here / "variables.json").exists()
 
 
@@ -225,19 +225,19 @@ def test_a_backup_needs_a_place_outside_and_something_to_keep(tmp_path: Path) ->
 
 def test_settings_come_back_and_others_are_kept_beside_them(tmp_path: Path) -> None:
     path = tmp_path / "etc" / "coterie.yaml"
-    assert put_settings(b"slots: 3\n", path) == f"wrote {path}"
-    assert put_settings(b"slots: 3\n", path) == ""
-    assert put_settings(b"slots: 4\n", path).endswith(f"{path}.old now")
+    assert restore_settings(b"slots: 3\n", path) == f"wrote {path}"
+    assert restore_settings(b"slots: 3\n", path) == ""
+    assert restore_settings(b"slots: 4\n", path).endswith(f"{path}.old now")
     assert (path.read_text(), Path(f"{path}.old").read_text()) == ("slots: 4\n", "slots: 3\n")
     here = machine(tmp_path / "here")
-    write_backup(here, read_settings_file(path), tmp_path / "a.tar.gz", with_files=False, made=NOW)
+    write_backup(here, read_settings_file(path), tmp_path / "a.tar.gz", with_files=False, created_at=NOW)
     assert restore_backup(tmp_path / "a.tar.gz", tmp_path / "there", replace=False).settings == b"slots: 4\n"
 
 
 def test_who_has_no_daemon_is_told_of_the_machines(tmp_path: Path) -> None:
     machines, own = machine(tmp_path / "machines"), tmp_path / "own"
     with pytest.raises(UserError, match="own belongs to no coterie") as caught:
-        require_own(own, machines)
+        require_user_daemon(own, machines)
     assert "sudo" in caught.value.hint
-    require_own(machines, machines)
-    require_own(machine(own), machines)
+    require_user_daemon(machines, machines)
+    require_user_daemon(machine(own), machines)

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from coterie.admin.install import install, program
-from coterie.admin.install import place as place_module
+from coterie.admin.install import paths as place_module
 from coterie.admin.install.install import InstallOptions, uninstall
-from coterie.admin.install.place import ACCOUNT, ServicePlace, own_place
-from coterie.admin.install.systemd import next_steps, report_on
+from coterie.admin.install.paths import ACCOUNT, ServicePaths, get_user_service_paths
+from coterie.admin.install.systemd import describe_service, list_next_steps
 from coterie.admin.install.unit_files import PACKAGED_UNITS_DIR
 from coterie.app.data_directory import instance_lock
-from coterie.app.founding import IDENTITY_FILE, found
+from coterie.app.init_and_join import IDENTITY_FILE, init_coterie
 from coterie.network.identity_file import load_identity
 from coterie.settings.settings import load_settings
-from coterie_protocols.clock.entering import LongToken, issue_certificate, token_to_text
+from coterie_protocols.clock.genesis_and_join import LongToken, issue_certificate, token_to_text
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import SigningKey
 
@@ -30,14 +30,14 @@ class SystemdDouble:
     def __init__(self, user: bool) -> None:
         assert user
 
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         return True
 
     def call(self, *arguments: str) -> str:
         self.calls.append(" ".join(arguments))
         return ""
 
-    def properties(self, *names: str) -> dict[str, str]:
+    def get_properties(self, *names: str) -> dict[str, str]:
         running = "start" in self.calls
         known = {"ActiveState": "active" if running else "inactive", "MainPID": "1" if running else "0"}
         return {name: known.get(name, "") for name in names}
@@ -45,8 +45,8 @@ class SystemdDouble:
     def is_active(self) -> bool:
         return "start" in self.calls
 
-    def start(self, again: bool) -> None:
-        self.calls.append("restart" if again else "start")
+    def start(self, restart: bool) -> None:
+        self.calls.append("restart" if restart else "start")
 
 
 @pytest.fixture
@@ -55,27 +55,27 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     for name in ("install", "systemd"):
         monkeypatch.setattr(f"coterie.admin.install.{name}.Systemd", SystemdDouble)
     monkeypatch.setattr(SystemdDouble, "calls", [], raising=False)
-    monkeypatch.setattr(install, "_started_at", lambda _: float("inf"))
+    monkeypatch.setattr(install, "_get_start_time", lambda _: float("inf"))
     return SystemdDouble.calls
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> ServicePlace:
+def place(tmp_path: Path) -> ServicePaths:
     """A user's own."""
-    return ServicePlace(tmp_path / "units", tmp_path / "config" / "coterie.yaml", tmp_path / "data", None)
+    return ServicePaths(tmp_path / "units", tmp_path / "config" / "coterie.yaml", tmp_path / "data", None)
 
 
-def test_one_command_installs_founds_and_starts(place: ServicePlace, calls: list[str]) -> None:
+def test_one_command_installs_founds_and_starts(place: ServicePaths, calls: list[str]) -> None:
     said: list[str] = []
     assert install.install(place, InstallOptions(name="office"), said.append)
     assert "founded the coterie office" in said
     assert calls == ["daemon-reload", "enable --quiet coterie.service", "start"]
-    assert f"ExecStart={program.this_program()} up" in place.unit.read_text(encoding="utf-8").splitlines()
+    assert f"ExecStart={program.find_current_program()} up" in place.unit.read_text(encoding="utf-8").splitlines()
     assert load_settings(place.settings).isolation == "walled"
-    assert report_on(place)["state"] == "active"
+    assert describe_service(place)["state"] == "active"
 
 
-def test_a_second_time_changes_nothing(place: ServicePlace, calls: list[str]) -> None:
+def test_a_second_time_changes_nothing(place: ServicePaths, calls: list[str]) -> None:
     install.install(place, InstallOptions(), lambda _: None)
     said: list[str] = []
     install.install(place, InstallOptions(), said.append)
@@ -84,35 +84,35 @@ def test_a_second_time_changes_nothing(place: ServicePlace, calls: list[str]) ->
 
 
 def test_a_daemon_older_than_its_files_is_restarted(
-    place: ServicePlace, calls: list[str], monkeypatch: pytest.MonkeyPatch
+    place: ServicePaths, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     install.install(place, InstallOptions(), lambda _: None)
-    monkeypatch.setattr(install, "_started_at", lambda _: 0.0)
+    monkeypatch.setattr(install, "_get_start_time", lambda _: 0.0)
     install.install(place, InstallOptions(), lambda _: None)
     assert calls[-1] == "restart"
 
 
-def test_a_daemon_that_was_started_by_hand_is_named(place: ServicePlace, calls: list[str]) -> None:
-    found(place.data_dir, "home")
+def test_a_daemon_that_was_started_by_hand_is_named(place: ServicePaths, calls: list[str]) -> None:
+    init_coterie(place.data_dir, "home")
     with instance_lock(place.data_dir), pytest.raises(UserError, match=r"another daemon uses .* \(pid \d+\)"):
         install.install(place, InstallOptions(), lambda _: None)
     assert not place.unit.exists()
 
 
-def test_a_package_leaves_founding_to_people(place: ServicePlace, calls: list[str]) -> None:
+def test_a_package_leaves_founding_to_people(place: ServicePaths, calls: list[str]) -> None:
     assert not install.install(place, InstallOptions(later=True), lambda _: None)
     assert "start" not in calls
-    assert "--join TOKEN" in next_steps(place, None)[1][0]
+    assert "--join TOKEN" in list_next_steps(place, None)[1][0]
 
 
-def test_a_unit_written_by_hand_is_kept_beside(place: ServicePlace, calls: list[str]) -> None:
+def test_a_unit_written_by_hand_is_kept_beside(place: ServicePaths, calls: list[str]) -> None:
     place.units.mkdir()
     place.unit.write_text("[Service]\nExecStart=/mine\n", encoding="utf-8")
     install.install(place, InstallOptions(later=True), lambda _: None)
     assert (place.units / "coterie.service.old").read_text(encoding="utf-8") == "[Service]\nExecStart=/mine\n"
 
 
-def test_settings_that_are_there_stay(place: ServicePlace, calls: list[str]) -> None:
+def test_settings_that_are_there_stay(place: ServicePaths, calls: list[str]) -> None:
     place.settings.parent.mkdir()
     place.settings.write_text("slots: 3\n", encoding="utf-8")
     install.install(place, InstallOptions(later=True), lambda _: None)
@@ -120,31 +120,31 @@ def test_settings_that_are_there_stay(place: ServicePlace, calls: list[str]) -> 
 
 
 def test_settings_that_put_the_data_elsewhere_are_followed_or_refused(
-    place: ServicePlace, calls: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    place: ServicePaths, calls: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = tmp_path / "coterie" / "coterie.yaml"
     settings.parent.mkdir()
     settings.write_text("data_dir: /srv/coterie\n", encoding="utf-8")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    assert own_place().data_dir == Path("/srv/coterie")
+    assert get_user_service_paths().data_dir == Path("/srv/coterie")
     with pytest.raises(UserError, match="the service has its data in"):
         install.install(replace(place, settings=settings), InstallOptions(), lambda _: None)
 
 
-def test_data_stays_unless_told_otherwise(place: ServicePlace, calls: list[str]) -> None:
+def test_data_stays_unless_told_otherwise(place: ServicePaths, calls: list[str]) -> None:
     install.install(place, InstallOptions(), lambda _: None)
-    uninstall(place, purge=False, tell=lambda _: None)
+    uninstall(place, purge=False, report=lambda _: None)
     assert not place.unit.exists()
     assert place.data_dir.exists()
     with pytest.raises(NotFound, match="no service is installed"):
-        uninstall(place, purge=False, tell=lambda _: None)
-    uninstall(place, purge=True, tell=lambda _: None)
+        uninstall(place, purge=False, report=lambda _: None)
+    uninstall(place, purge=True, report=lambda _: None)
     assert not place.data_dir.exists()
 
 
 def invitation(data_dir: Path, name: str) -> str:
     """A token to a coterie that is founded for it."""
-    founding, invite = found(data_dir, name), SigningKey(bytes(32))
+    founding, invite = init_coterie(data_dir, name), SigningKey(bytes(32))
     certificate = issue_certificate(
         load_identity(data_dir / IDENTITY_FILE),
         coterie=founding.coterie,
@@ -158,7 +158,7 @@ def invitation(data_dir: Path, name: str) -> str:
 
 
 def test_a_machine_joins_by_an_invitation_and_keeps_to_it(
-    place: ServicePlace, calls: list[str], tmp_path: Path
+    place: ServicePaths, calls: list[str], tmp_path: Path
 ) -> None:
     said: list[str] = []
     token = invitation(tmp_path / "founder", "office")
@@ -171,15 +171,17 @@ def test_a_machine_joins_by_an_invitation_and_keeps_to_it(
 
 
 def test_the_machines_settings_let_its_group_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    machines = ServicePlace(tmp_path, tmp_path / "coterie.yaml", tmp_path, ACCOUNT)
+    machines = ServicePaths(tmp_path, tmp_path / "coterie.yaml", tmp_path, ACCOUNT)
     install._write_settings(machines, lambda _: None)
     settings = load_settings(machines.settings)
     assert (settings.isolation, settings.socket_group) == ("walled", ACCOUNT)
 
 
 def test_the_copy_of_a_program_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(program, "_UNSEEN", ())
-    monkeypatch.setattr(program, "_needed", lambda: [distribution("coterie"), distribution("click")])
+    monkeypatch.setattr(program, "_HIDDEN_DIRS", ())
+    monkeypatch.setattr(
+        program, "_list_required_distributions", lambda: [distribution("coterie"), distribution("click")]
+    )
     home, link = tmp_path / "opt", tmp_path / "bin" / "coterie"
     assert program.copy_program(home)
     assert program.link_program(home / "bin" / "coterie", link)
@@ -205,7 +207,7 @@ def test_an_archive_with_its_own_python_is_copied_whole(tmp_path: Path, monkeypa
 
 
 def test_the_copy_has_what_the_daemon_needs_and_no_more() -> None:
-    names = {each.name for each in program._needed()}
+    names = {each.name for each in program._list_required_distributions()}
     assert {"coterie", "trio", "libp2p", "pydantic_core"} <= names
     assert not names & {"pytest", "mypy", "ruff"}
 
@@ -232,7 +234,7 @@ def test_subordinate_ids_are_those_that_nobody_has(tmp_path: Path, monkeypatch: 
     commands: list[list[str]] = []
     monkeypatch.setattr(place_module, "SUBORDINATE_FILES", (tmp_path / "subuid", tmp_path / "subgid"))
     monkeypatch.setattr(place_module, "_run", commands.append)
-    assert place_module.give_subordinates()
+    assert place_module.allocate_subordinate_ids()
     assert commands == [["usermod", *("--add-subuids", "231072-296607", "--add-subgids", "231072-296607"), ACCOUNT]]
     (tmp_path / "subuid").write_text(f"{ACCOUNT}:100000:65536\n", encoding="utf-8")
-    assert not place_module.give_subordinates()
+    assert not place_module.allocate_subordinate_ids()

@@ -14,7 +14,7 @@ from mcp import Client
 from mcp.client.streamable_http import streamable_http_client
 
 from support.cli_runner import run_command
-from support.control_double import RUN, DaemonDouble, served
+from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
 
 TOKEN = "0123456789abcdef0123456789abcdef"
 ANSWER_S_MAX = 30.0
@@ -33,7 +33,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     """The command, which speaks to a daemon that is made of lists."""
     folder = tmp_path_factory.mktemp("http")
     (folder / "token").write_text(f"{TOKEN}\n")
-    with served(DaemonDouble(), folder) as path:
+    with serve_fake_daemon(FakeDaemon(), folder) as path:
         command = [sys.executable, "-m", "coterie.cli", "--socket", str(path), "mcp", "--http", "0"]
         command += ["--token-file", str(folder / "token")]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from coterie.api import connections, server
-from coterie.api.routes.executions import plan_of_run
-from coterie.client.calls.client import Client, Refused
+from coterie.api.routes.executions import build_run_plan
+from coterie.client.calls.client import Client, RequestRejected
 from coterie.engine.service import views
 from coterie.source.tree import pack_source
-from support.control_double import RUN, DaemonDouble, job, run
-from support.executions_house import document, served_executions, shell, step
+from support.executions_harness import make_shell_step, make_step, make_workflow_document, serve_executions
+from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view
 
 TIMEOUT_S = 60.0
 JSON = "Content-Type: application/json"
@@ -25,7 +25,7 @@ JSON = "Content-Type: application/json"
 
 @pytest.fixture
 def path(tmp_path: Path) -> Generator[Path]:
-    with served_executions(tmp_path) as path:
+    with serve_executions(tmp_path) as path:
         yield path
 
 
@@ -51,7 +51,7 @@ def until(client: Client, id_: str, holds: Callable[[dict[str, Any]], bool]) -> 
 
 
 def execute(client: Client, *steps: dict[str, Any], **head: Any) -> dict[str, Any]:
-    return client.execute({"document": document(*steps, **head)})
+    return client.execute({"document": make_workflow_document(*steps, **head)})
 
 
 def exchange(connection: socket.socket, *headers: str, body: bytes, line: str = "POST /v1/executions HTTP/1.1") -> Any:
@@ -82,7 +82,9 @@ def test_who_has_left_takes_no_place(client: Client, monkeypatch: pytest.MonkeyP
 
 
 def test_an_execution_from_its_submission_to_its_results(client: Client) -> None:
-    begun = execute(client, step("a"), shell("b", "echo hello; echo ${{ steps.a.result }}", "a"), name="A flow")
+    begun = execute(
+        client, make_step("a"), make_shell_step("b", "echo hello; echo ${{ steps.a.result }}", "a"), name="A flow"
+    )
     assert (begun["schema"], begun["status"], begun["name"]) == ("coterie.execution/1", "running", "A flow")
     assert begun["submitter"] == f"{os.getuid()}:{getpass.getuser()}"
     over = ended(client, begun["id"])
@@ -102,7 +104,7 @@ def test_an_execution_from_its_submission_to_its_results(client: Client) -> None
 
 
 def test_what_happens_is_streamed(client: Client) -> None:
-    begun = execute(client, step("w", type="wait", config={"signal": "go"}), step("b", "w"))
+    begun = execute(client, make_step("w", type="wait", config={"signal": "go"}), make_step("b", "w"))
     events: list[tuple[str, str]] = []
     for event, told in client.execution_events(begun["id"], TIMEOUT_S):
         events.append((event, told["status" if event == "execution" else "state"]))
@@ -115,7 +117,7 @@ def test_what_happens_is_streamed(client: Client) -> None:
 
 def test_children_of_maps_are_steps_too(client: Client) -> None:
     child = {"type": "process", "config": {"expression": "item"}}
-    begun = execute(client, step("m", type="map", config={"items": [5, 6, 7], "step": child}))
+    begun = execute(client, make_step("m", type="map", config={"items": [5, 6, 7], "step": child}))
     ended(client, begun["id"])
     page = client.steps(begun["id"], 1, 2)
     assert ([each["id"] for each in page["steps"]], page["next"]) == (["m[0]", "m[1]"], 3)
@@ -126,7 +128,10 @@ def test_children_of_maps_are_steps_too(client: Client) -> None:
 def test_every_command(client: Client, tmp_path: Path) -> None:
     flag = tmp_path / "flag"
     held = execute(
-        client, step("w", type="wait", config={"signal": "go"}), shell("b", f"test -e {flag}", "w"), step("c", "b")
+        client,
+        make_step("w", type="wait", config={"signal": "go"}),
+        make_shell_step("b", f"test -e {flag}", "w"),
+        make_step("c", "b"),
     )
     id_ = held["id"]
     assert client.command(id_, "pause")["status"] == "paused"
@@ -141,10 +146,12 @@ def test_every_command(client: Client, tmp_path: Path) -> None:
     assert client.command(id_, "retry")["id"] == id_
     assert ended(client, id_)["status"] == "completed"
     form = {"fields": [{"name": "ok", "type": "boolean", "required": True}]}
-    asking = execute(client, step("q", type="input", config=form), shell("s", "sleep 60"), step("z", "s"))["id"]
+    asking = execute(
+        client, make_step("q", type="input", config=form), make_shell_step("s", "sleep 60"), make_step("z", "s")
+    )["id"]
     seen = until(client, asking, lambda told: bool(told["asks"]))
     assert seen["asks"][0]["step"] == "q"
-    with pytest.raises(Refused, match="does not fit") as refused:
+    with pytest.raises(RequestRejected, match="does not fit") as refused:
         client.command(asking, "answer", {"step": "q", "value": {"ok": "maybe"}})
     assert refused.value.exit_code == 65
     client.command(asking, "answer", {"step": "q", "value": {"ok": True}})
@@ -154,7 +161,7 @@ def test_every_command(client: Client, tmp_path: Path) -> None:
 
 
 def test_explanations_metrics_and_pictures(client: Client) -> None:
-    begun = execute(client, step("a"), shell("b", "exit 3", "a"), step("c", "b"))
+    begun = execute(client, make_step("a"), make_shell_step("b", "exit 3", "a"), make_step("c", "b"))
     ended(client, begun["id"])
     explained = {each["step"]: each for each in client.explain("flow")["steps"]}
     assert set(explained) == {"b", "c"}
@@ -168,25 +175,29 @@ def test_explanations_metrics_and_pictures(client: Client) -> None:
 
 
 def test_plans(client: Client) -> None:
-    begun = execute(client, step("a"), step("b", "a"))
+    begun = execute(client, make_step("a"), make_step("b", "a"))
     for name in ("flow", begun["id"], "@last"):
         assert client.execution_plan(name)["batches"] == [["a"], ["b"]]
     assert client.execution_plan(RUN)["batches"] == [["build"]]
     sound = client._post("/v1/workflows/flow/validate-dependencies", {})
     assert (sound["valid"], sound["batches"]) == (True, [["a"], ["b"]])
-    circle = {"document": document(step("a", "b"), step("b", "a"))}
+    circle = {"document": make_workflow_document(make_step("a", "b"), make_step("b", "a"))}
     told = client._post("/v1/workflows/any/validate-dependencies", circle)
     assert (told["valid"], told["cycles"]) == (False, [["a", "b", "a"]])
     of_run = client._post(f"/v1/workflows/{RUN}/validate-dependencies", {})
     assert of_run["batches"] == [["build"]]
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         client.execution_plan("nothing")
     assert refused.value.problem["status"] == 404
 
 
 def test_a_run_of_github_actions_has_a_plan_too() -> None:
-    jobs = (job("build"), job("test (a)", job="test", needs=("build",)), job("test (b)", job="test", needs=("build",)))
-    plan = plan_of_run(run(jobs=(*jobs, job("ship", needs=("test",)))))
+    jobs = (
+        make_job_view("build"),
+        make_job_view("test (a)", job="test", needs=("build",)),
+        make_job_view("test (b)", job="test", needs=("build",)),
+    )
+    plan = build_run_plan(make_run_view(jobs=(*jobs, make_job_view("ship", needs=("test",)))))
     assert plan["batches"] == [["build"], ["test (a)", "test (b)"], ["ship"]]
     assert plan["needs"]["ship"] == ["test (a)", "test (b)"]
 
@@ -197,12 +208,12 @@ def test_a_source_tree_comes_along(client: Client, tmp_path: Path) -> None:
     (tree / "greeting").write_text("hello")
     pack_source(tree, tmp_path / "tree.tar")
     name = client.upload(tmp_path / "tree.tar")
-    begun = client.execute({"document": document(shell("a", "cat greeting")), "source": name})
+    begun = client.execute({"document": make_workflow_document(make_shell_step("a", "cat greeting")), "source": name})
     assert ended(client, begun["id"])["status"] == "completed"
     assert client.result(begun["id"], "a") == "hello"
     assert list((tmp_path / "incoming").iterdir()) == []
-    with pytest.raises(Refused, match="no uploaded source"):
-        client.execute({"document": document(step("a")), "source": name})
+    with pytest.raises(RequestRejected, match="no uploaded source"):
+        client.execute({"document": make_workflow_document(make_step("a")), "source": name})
 
 
 @pytest.mark.parametrize(
@@ -212,7 +223,13 @@ def test_a_source_tree_comes_along(client: Client, tmp_path: Path) -> None:
         ("GET", "/v1/executions/x", None, 400, "usage"),
         ("GET", "/v1/executions?limit=0", None, 422, "bad-request"),
         ("POST", "/v1/executions", {"document": {}}, 422, "invalid-workflow"),
-        ("POST", "/v1/executions", {"document": document(step("a")), "surprise": 1}, 422, "bad-request"),
+        (
+            "POST",
+            "/v1/executions",
+            {"document": make_workflow_document(make_step("a")), "surprise": 1},
+            422,
+            "bad-request",
+        ),
         ("POST", "/v1/executions", {"document": []}, 422, "bad-request"),
         ("POST", "/v1/executions/ex-nothing/cancel", {"reason": ""}, 404, "not-found"),
         ("POST", "/v1/executions/ex-nothing/skip", {}, 422, "bad-request"),
@@ -228,7 +245,7 @@ def test_a_source_tree_comes_along(client: Client, tmp_path: Path) -> None:
 def test_errors_are_problem_documents(
     client: Client, connection: socket.socket, method: str, target: str, body: Any, status: int, code: str
 ) -> None:
-    execute(client, step("w", type="wait", config={"signal": "go"}))
+    execute(client, make_step("w", type="wait", config={"signal": "go"}))
     raw = b"" if body is None else json.dumps(body).encode()
     got, problem = exchange(connection, body=raw, line=f"{method} {target} HTTP/1.1")
     assert (got, problem["status"], problem["code"]) == (status, status, code), problem
@@ -236,7 +253,7 @@ def test_errors_are_problem_documents(
 
 
 def test_a_kept_connection_submits_and_then_asks_anything(connection: socket.socket) -> None:
-    body = json.dumps({"document": document(step("a")), "inputs": {"x": 1}}).encode()
+    body = json.dumps({"document": make_workflow_document(make_step("a")), "inputs": {"x": 1}}).encode()
     quick = [exchange(connection, body=body) for _ in range(3)]
     wrong = exchange(connection, body=b"{}")
     status, listed = exchange(connection, body=b"", line="GET /v1/executions HTTP/1.1")
@@ -251,14 +268,14 @@ def test_a_kept_connection_submits_and_then_asks_anything(connection: socket.soc
 
 
 def test_a_large_document_comes_in_pieces(client: Client) -> None:
-    begun = execute(client, *(step(f"s{number}") for number in range(5000)))
+    begun = execute(client, *(make_step(f"s{number}") for number in range(5000)))
     assert sum(begun["counts"].values()) == 5000
     assert client.command(begun["id"], "cancel", {"reason": ""})["status"] == "cancelled"
 
 
 def test_silence_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "IDLE_TIMEOUT_S", 0.05)
-    with served_executions(tmp_path) as path, socket.socket(socket.AF_UNIX) as connection:
+    with serve_executions(tmp_path) as path, socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.connect(str(path))
         assert connection.recv(1) == b""
@@ -284,6 +301,6 @@ def test_every_document_names_its_schema() -> None:
 
 
 def test_runs_are_served_as_before(tmp_path: Path) -> None:
-    with served_executions(tmp_path, DaemonDouble()) as path:
+    with serve_executions(tmp_path, FakeDaemon()) as path:
         assert Client(path).run(RUN)["run"] == RUN
         assert Client(path).runs(5)["runs"][0]["run"] == RUN

@@ -12,9 +12,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from coterie.api import connections, guard, server, streams
-from coterie.client.calls.client import Client, Refused, StreamEnded
+from coterie.client.calls.client import Client, RequestRejected, StreamEnded
 from coterie.cluster.requests import RerunRequest
-from support.control_double import OTHER, PEER, RUN, RUN_2, DaemonDouble, job, run, served
+from support.fake_daemon import OTHER, PEER, RUN, RUN_2, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon
 
 TIMEOUT_S = 60.0
 
@@ -28,8 +28,8 @@ def logged(caplog: pytest.LogCaptureFixture) -> Generator[list[MutableMapping[st
 
 
 @pytest.fixture
-def path(double: DaemonDouble, tmp_path: Path) -> Generator[Path]:
-    with served(double, tmp_path) as path:
+def path(double: FakeDaemon, tmp_path: Path) -> Generator[Path]:
+    with serve_fake_daemon(double, tmp_path) as path:
         yield path
 
 
@@ -58,41 +58,41 @@ def ask(path: Path, method: str, target: str, body: bytes = b"", *headers: str) 
     return int(first.split()[1]), {k.lower(): v for k, v in (line.split(": ", 1) for line in rest)}, content
 
 
-def test_the_socket_is_private_and_gone_afterwards(double: DaemonDouble, tmp_path: Path) -> None:
-    with served(double, tmp_path) as path:
+def test_the_socket_is_private_and_gone_afterwards(double: FakeDaemon, tmp_path: Path) -> None:
+    with serve_fake_daemon(double, tmp_path) as path:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert not path.exists()
 
 
 def test_other_users_are_refused_unless_a_group_is_let_in(
-    double: DaemonDouble, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server.Connection, "client", lambda _: (os.getpid(), os.geteuid() + 1))
-    with served(double, tmp_path) as path, pytest.raises(Refused, match="for its own user and root"):
+    monkeypatch.setattr(server.HttpConnection, "get_credentials", lambda _: (os.getpid(), os.geteuid() + 1))
+    with serve_fake_daemon(double, tmp_path) as path, pytest.raises(RequestRejected, match="for its own user and root"):
         Client(path).status()
-    with served(double, tmp_path, has_group=True) as path:
+    with serve_fake_daemon(double, tmp_path, has_group=True) as path:
         assert Client(path).status()["peer"] == PEER
 
 
 def test_who_may_be_a_job_that_proc_hides_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "origin_of", lambda _: "unknown")
+    monkeypatch.setattr(server, "find_process_origin", lambda _: "unknown")
     monkeypatch.setattr(server.os, "geteuid", lambda: 4711)
-    monkeypatch.setattr(server.Connection, "client", lambda _: (1, 4711))
-    with pytest.raises(Refused, match="/proc hides your processes"):
+    monkeypatch.setattr(server.HttpConnection, "get_credentials", lambda _: (1, 4711))
+    with pytest.raises(RequestRejected, match="/proc hides your processes"):
         Client(path).status()
 
 
 def test_a_refused_client_that_has_left_is_no_error(
-    double: DaemonDouble, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, logged: list[MutableMapping[str, object]]
+    double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, logged: list[MutableMapping[str, object]]
 ) -> None:
     left = Event()
-    monkeypatch.setattr(server, "origin_of", lambda _: "job" if left.wait(TIMEOUT_S) else "elsewhere")
-    with served(double, tmp_path) as path:
+    monkeypatch.setattr(server, "find_process_origin", lambda _: "job" if left.wait(TIMEOUT_S) else "elsewhere")
+    with serve_fake_daemon(double, tmp_path) as path:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(path))
             connection.sendall(b"GET /v1/status HTTP/1.1\r\n\r\n")
         left.set()
-        with pytest.raises(Refused, match="a step of a job"):
+        with pytest.raises(RequestRejected, match="a step of a job"):
             Client(path).status()
     assert sorted(str(entry["log_level"]) for entry in logged) == ["debug", "warning", "warning"]
 
@@ -107,22 +107,22 @@ def test_every_view_names_its_schema(client: Client) -> None:
     assert documents[3]["runs"][0]["jobs"][0]["id"] == "build"
 
 
-def test_actions_reach_the_daemon(client: Client, double: DaemonDouble) -> None:
-    double.held[RUN] = run(status="running")
+def test_actions_reach_the_daemon(client: Client, double: FakeDaemon) -> None:
+    double.run_views[RUN] = make_run_view(status="running")
     assert client.cancel("abc", "why not")["status"] == "cancelled"
     assert double.cancelled == [(RUN, "why not")]
     assert client.rerun("abc", {"job": "build", "secrets": {"A": "b"}})["rerun_of"] == RUN
-    assert double.repeated == [(RUN, RerunRequest(job="build", secrets={"A": "b"}))]
+    assert double.reruns == [(RUN, RerunRequest(job="build", secrets={"A": "b"}))]
     assert client.invite({"roles": ["work"], "uses": 3, "valid_s": 60.0})["token"] == "coterie-token"
-    assert double.invited == [(("work",), (), 3, 60.0)]
+    assert double.invitations == [(("work",), (), 3, 60.0)]
     assert client.verify()["problems"] == []
     assert client.stop() == {"schema": "coterie.stopping/1", "pid": os.getpid()}
     client.health()
-    assert double.stopped == 1
+    assert double.stop_count == 1
 
 
 def test_a_submission_brings_its_source_tree_and_leaves_no_copy(
-    client: Client, double: DaemonDouble, tmp_path: Path
+    client: Client, double: FakeDaemon, tmp_path: Path
 ) -> None:
     tar = tmp_path / "tree.tar"
     tar.write_bytes(os.urandom(300_000))
@@ -132,23 +132,23 @@ def test_a_submission_brings_its_source_tree_and_leaves_no_copy(
     assert double.sources == [tar.read_bytes()]
     assert (double.submitted[0].inputs, double.submitted[0].priority) == ({"a": "b"}, 1.0)
     assert list((tmp_path / "incoming").iterdir()) == []
-    with pytest.raises(Refused, match="no uploaded source"):
+    with pytest.raises(RequestRejected, match="no uploaded source"):
         client.submit({"file": "ci.yml", "text": "on: push", "source": name})
 
 
-def test_a_source_tree_that_is_too_large_is_refused_and_removed(double: DaemonDouble, tmp_path: Path) -> None:
-    with served(double, tmp_path, source_bytes_max=100_000) as path:
+def test_a_source_tree_that_is_too_large_is_refused_and_removed(double: FakeDaemon, tmp_path: Path) -> None:
+    with serve_fake_daemon(double, tmp_path, source_bytes_max=100_000) as path:
         tar = tmp_path / "tree.tar"
         tar.write_bytes(bytes(5_000_000))
-        with pytest.raises(Refused, match="more than 100000 bytes") as refused:
+        with pytest.raises(RequestRejected, match="more than 100000 bytes") as refused:
             Client(path).upload(tar)
         assert refused.value.problem["status"] == 413
         assert Client(path).health()["status"] == "ok"
     assert list((tmp_path / "incoming").iterdir()) == []
 
 
-def test_errors_are_problem_documents(path: Path, double: DaemonDouble) -> None:
-    double.held[RUN_2] = run(RUN_2)
+def test_errors_are_problem_documents(path: Path, double: FakeDaemon) -> None:
+    double.run_views[RUN_2] = make_run_view(RUN_2)
     double.admin = False
     for method, target, body, status, code, exit_code in (
         ("GET", "/v1/workflows/zz", b"", 404, "not-found", 5),
@@ -173,10 +173,10 @@ def test_errors_are_problem_documents(path: Path, double: DaemonDouble) -> None:
 
 
 def test_our_own_bug_is_logged_in_full_and_told_without_secrets(
-    client: Client, double: DaemonDouble, logged: list[MutableMapping[str, object]]
+    client: Client, double: FakeDaemon, logged: list[MutableMapping[str, object]]
 ) -> None:
     double.broken = True
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(RequestRejected) as refused:
         client.status()
     assert refused.value.problem["status"] == 500
     assert refused.value.exit_code == 70
@@ -240,9 +240,9 @@ def test_a_body_that_never_ends_is_refused(path: Path, monkeypatch: pytest.Monke
     assert b"408" in exchange(path, request).split(b"\r\n")[0]
 
 
-def test_an_idle_connection_is_closed(double: DaemonDouble, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_connection_is_closed(double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "IDLE_TIMEOUT_S", 0.05)
-    with served(double, tmp_path) as path:
+    with serve_fake_daemon(double, tmp_path) as path:
         assert exchange(path, b"GET /v1/sta") == b""
 
 
@@ -259,9 +259,9 @@ def test_more_connections_than_allowed_are_closed(path: Path, monkeypatch: pytes
             assert second.recv(100) == b""
 
 
-def test_a_client_that_stops_reading_does_not_hold_up_the_exit(double: DaemonDouble, tmp_path: Path) -> None:
-    double.texts["big"] = bytes(8_000_000)
-    with served(double, tmp_path) as path:
+def test_a_client_that_stops_reading_does_not_hold_up_the_exit(double: FakeDaemon, tmp_path: Path) -> None:
+    double.job_logs["big"] = bytes(8_000_000)
+    with serve_fake_daemon(double, tmp_path) as path:
         stuck = socket.socket(socket.AF_UNIX)
         stuck.settimeout(TIMEOUT_S)
         stuck.connect(str(path))
@@ -272,43 +272,43 @@ def test_a_client_that_stops_reading_does_not_hold_up_the_exit(double: DaemonDou
 
 
 def test_a_client_that_stops_reading_is_dropped(
-    double: DaemonDouble, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "SEND_TIMEOUT_S", 0.05)
-    double.texts["big"] = bytes(8_000_000)
-    with served(double, tmp_path) as path:
+    double.job_logs["big"] = bytes(8_000_000)
+    with serve_fake_daemon(double, tmp_path) as path:
         chunks = Client(path).log(RUN, "big", None, False)
         next(chunks)
-        while double.reading_logs:  # nothing is read meanwhile
+        while double.log_reader_count:  # nothing is read meanwhile
             Client(path).health()
         with pytest.raises(StreamEnded):
             b"".join(chunks)
 
 
-def test_events_begin_with_the_present_and_go_on(client: Client, double: DaemonDouble) -> None:
+def test_events_begin_with_the_present_and_go_on(client: Client, double: FakeDaemon) -> None:
     events = client.events()
     assert next(events) == ("coterie", client.status())
-    double.put(run(status="running"))
+    double.update_run(make_run_view(status="running"))
     name, document = next(events)
     assert (name, document["run"], document["status"]) == ("run", RUN, "running")
-    double.tell(None)
+    double.notify(None)
     assert next(events)[0] == "coterie"
     events.close()
 
 
-def test_events_of_one_run(client: Client, double: DaemonDouble) -> None:
+def test_events_of_one_run(client: Client, double: FakeDaemon) -> None:
     events = client.events("abc")
     assert next(events)[1]["status"] == "success"
-    double.put(run(RUN_2, "running"))
-    double.tell(None)
-    double.put(run(RUN, "failure"))
+    double.update_run(make_run_view(RUN_2, "running"))
+    double.notify(None)
+    double.update_run(make_run_view(RUN, "failure"))
     assert next(events)[1]["status"] == "failure"
-    with pytest.raises(Refused, match="no run begins"):
+    with pytest.raises(RequestRejected, match="no run begins"):
         next(client.events("zz"))
 
 
-def test_a_stream_that_the_daemon_ends_is_told(double: DaemonDouble, tmp_path: Path) -> None:
-    with served(double, tmp_path) as path:
+def test_a_stream_that_the_daemon_ends_is_told(double: FakeDaemon, tmp_path: Path) -> None:
+    with serve_fake_daemon(double, tmp_path) as path:
         events = Client(path).events()
         next(events)
     with pytest.raises(StreamEnded):
@@ -327,40 +327,40 @@ def test_a_heartbeat_when_nothing_happens(path: Path, monkeypatch: pytest.Monkey
     assert b"content-type: text/event-stream" in seen
 
 
-def test_who_leaves_an_event_stream_is_forgotten(client: Client, double: DaemonDouble) -> None:
+def test_who_leaves_an_event_stream_is_forgotten(client: Client, double: FakeDaemon) -> None:
     events = client.events()
     next(events)
-    assert double.listeners == 1
+    assert double.listener_count == 1
     events.close()
-    while double.listeners:  # the daemon notices in its own time
+    while double.listener_count:  # the daemon notices in its own time
         client.health()
 
 
 def test_logs_from_an_offset(client: Client) -> None:
     assert b"".join(client.log(RUN, "build", None, False)).endswith(b"hello\n")
     assert b"".join(client.log(RUN, "build", None, False, offset=25)) == b"hello\n"
-    with pytest.raises(Refused, match="no job"):
+    with pytest.raises(RequestRejected, match="no job"):
         list(client.log(RUN, "other", None, False))
 
 
-def test_names_of_jobs_may_hold_anything(client: Client, double: DaemonDouble) -> None:
+def test_names_of_jobs_may_hold_anything(client: Client, double: FakeDaemon) -> None:
     name = "test (a/b, 100%, ünï?&#)"
-    double.texts[name] = b"found\n"
+    double.job_logs[name] = b"found\n"
     assert list(client.log(RUN, name, None, False)) == [b"found\n"]
 
 
-def test_logs_are_followed_to_their_end(client: Client, double: DaemonDouble) -> None:
+def test_logs_are_followed_to_their_end(client: Client, double: FakeDaemon) -> None:
     chunks = client.log(RUN, "build", None, True)
     assert next(chunks).endswith(b"hello\n")
-    double.grow_log("build", b"more\n")
+    double.append_log("build", b"more\n")
     assert next(chunks) == b"more\n"
-    double.grow_log("build", b"last\n", ended=True)
+    double.append_log("build", b"last\n", finished=True)
     assert list(chunks) == [b"last\n"]
 
 
-def test_a_log_whose_peer_goes_away_breaks_off(client: Client, double: DaemonDouble) -> None:
+def test_a_log_whose_peer_goes_away_breaks_off(client: Client, double: FakeDaemon) -> None:
     double.logs_fail_after = 0
-    with pytest.raises(Refused, match="can't be reached") as refused:
+    with pytest.raises(RequestRejected, match="can't be reached") as refused:
         list(client.log(RUN, "build", None, True))
     assert (refused.value.exit_code, refused.value.problem["status"]) == (75, 503)
     double.logs_fail_after = 1
@@ -368,25 +368,25 @@ def test_a_log_whose_peer_goes_away_breaks_off(client: Client, double: DaemonDou
         list(client.log(RUN, "build", None, True))
 
 
-def test_an_empty_log_is_an_empty_answer(path: Path, double: DaemonDouble) -> None:
-    double.texts["silent"] = b""
+def test_an_empty_log_is_an_empty_answer(path: Path, double: FakeDaemon) -> None:
+    double.job_logs["silent"] = b""
     status, headers, _ = ask(path, "GET", f"/v1/workflows/{RUN}/logs/silent")
     assert (status, headers["content-type"]) == (200, "text/plain; charset=utf-8")
 
 
-def test_who_leaves_a_followed_log_frees_it(client: Client, double: DaemonDouble) -> None:
+def test_who_leaves_a_followed_log_frees_it(client: Client, double: FakeDaemon) -> None:
     chunks = client.log(RUN, "build", None, True)
     next(chunks)
     chunks.close()
-    while double.reading_logs:
+    while double.log_reader_count:
         client.health()
 
 
-def test_a_run_with_many_jobs_passes_whole(client: Client, double: DaemonDouble) -> None:
-    double.held[RUN] = run(jobs=tuple(job(f"test ({number})") for number in range(512)))
+def test_a_run_with_many_jobs_passes_whole(client: Client, double: FakeDaemon) -> None:
+    double.run_views[RUN] = make_run_view(jobs=tuple(make_job_view(f"test ({number})") for number in range(512)))
     assert len(client.run(RUN)["jobs"]) == 512
 
 
 def test_the_stream_answers_carry_no_length() -> None:
-    response = streams.StreamResponse(lambda: DaemonDouble().logs(RUN, "x", None, 0, False), "text/plain")
+    response = streams.StreamResponse(lambda: FakeDaemon().open_log(RUN, "x", None, 0, False), "text/plain")
     assert "content-length" not in response.headers

@@ -10,12 +10,12 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from coterie.api.events import event_stream
-from coterie.api.feed import BEGINNING, feed
+from coterie.api.events import open_event_stream
+from coterie.api.feed import PREAMBLE, open_feed
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.client.calls.connection import STREAM_TIMEOUT_S
-from coterie.peer.serving import closing
-from support.control_double import RUN, RUN_2, DaemonDouble
+from coterie.peer.fetch_server import closing
+from support.fake_daemon import RUN, RUN_2, FakeDaemon
 
 WATCHED_S = 4 * STREAM_TIMEOUT_S
 
@@ -49,16 +49,16 @@ async def silences(response: StreamResponse) -> list[float]:
 
 
 async def test_a_quiet_run_is_followed_while_others_are_busy(autojump_clock: MockClock) -> None:
-    daemon = DaemonDouble()
+    daemon = FakeDaemon()
 
     async def be_busy() -> None:
         while True:
             await trio.sleep(1)
-            daemon.news.tell(RUN_2)
+            daemon.change_feed.notify(RUN_2)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(be_busy)
-        found = await silences(StreamResponse(lambda: event_stream(daemon, RUN), EVENT_STREAM))
+        found = await silences(StreamResponse(lambda: open_event_stream(daemon, RUN), EVENT_STREAM))
         nursery.cancel_scope.cancel()
     assert max(found) < STREAM_TIMEOUT_S / 2
 
@@ -91,11 +91,11 @@ async def test_an_error_of_a_slow_source_can_still_be_answered(autojump_clock: M
 
 
 async def test_the_feed_tells_the_first_change_at_once_and_joins_what_follows(autojump_clock: MockClock) -> None:
-    daemon, told = DaemonDouble(), list[tuple[float, dict[str, object]]]()
-    async with feed(daemon, None) as events, closing(events) as stream:
-        assert await anext(stream) == BEGINNING
+    daemon, told = FakeDaemon(), list[tuple[float, dict[str, object]]]()
+    async with open_feed(daemon, None) as events, closing(events) as stream:
+        assert await anext(stream) == PREAMBLE
         for change in (RUN, RUN_2, None, RUN_2):
-            daemon.news.tell(change)
+            daemon.change_feed.notify(change)
             await trio.testing.wait_all_tasks_blocked()
             if change == RUN:
                 told.append((trio.current_time(), changes_in(await anext(stream))))

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.admin.doctor_checks import name_server_check
-from coterie.cli.admin.doctor_machine import data_checks
+from coterie.cli.admin.doctor_checks import check_name_server
+from coterie.cli.admin.doctor_machine import check_data_dir
 from coterie.local.store import directories
-from coterie.settings.settings import Settings, hidden_settings, load_settings
+from coterie.settings.settings import Settings, find_inaccessible_settings, load_settings
 from coterie_protocols.errors import UserError
 from support.cli_runner import run_command
 
@@ -83,11 +83,11 @@ def test_a_name_that_is_too_long_is_no_bug_of_ours(capsys: pytest.CaptureFixture
 def test_settings_that_cannot_be_seen_are_none(closed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(closed))
     assert load_settings().isolation == "auto"
-    assert hidden_settings() == closed / "coterie" / "coterie.yaml"
+    assert find_inaccessible_settings() == closed / "coterie" / "coterie.yaml"
 
 
 def test_doctor_tells_where_else_data_can_be(closed: Path) -> None:
-    [check] = data_checks(closed / "data", running=False)
+    [check] = check_data_dir(closed / "data", running=False)
     assert (check.level, "XDG_STATE_HOME" in check.fix) == ("fail", True)
 
 
@@ -105,7 +105,7 @@ def test_runs_are_not_kept_where_others_could_read_them(tmp_path: Path) -> None:
     (tmp_path / f"coterie-{os.geteuid()}").mkdir()
     (tmp_path / f"coterie-{os.geteuid()}").chmod(0o755)
     with pytest.raises(UserError, match="not this user's alone"):
-        directories.runs_dir()
+        directories.get_runs_dir()
 
 
 @pytest.mark.usefixtures("no_home")
@@ -113,12 +113,12 @@ def test_a_machine_where_nothing_can_be_written_names_what_to_set(monkeypatch: p
     monkeypatch.setattr(tempfile, "tempdir", None)
     monkeypatch.setattr(tempfile, "_get_default_tempdir", lambda: Path("/nowhere").iterdir().__next__())
     with pytest.raises(UserError, match="no place to keep the run") as told:
-        directories.runs_dir()
+        directories.get_runs_dir()
     assert "XDG_STATE_HOME" in told.value.hint
 
 
 @pytest.mark.parametrize(("text", "levels"), [("# Generated\n", ["warn"]), ("nameserver 192.0.2.53\n", [])])
 def test_doctor_says_that_a_machine_has_no_name_server(tmp_path: Path, text: str, levels: list[str]) -> None:
     (tmp_path / "resolv.conf").write_text(text)
-    assert [check.level for check in name_server_check(Settings(), tmp_path / "resolv.conf")] == levels
-    assert not list(name_server_check(Settings(dns_server="192.0.2.53"), tmp_path / "missing"))
+    assert [check.level for check in check_name_server(Settings(), tmp_path / "resolv.conf")] == levels
+    assert not list(check_name_server(Settings(dns_server="192.0.2.53"), tmp_path / "missing"))

@@ -10,17 +10,17 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from coterie.app import event_loop
-from coterie.app.event_loop import BootClock, LoopWatch
+from coterie.app.event_loop import BlockedLoopWatchdog, BootClock
 
 
 def test_the_task_that_holds_up_the_others_is_named_once_with_its_stack(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(event_loop, "HELD_S_MAX", 0.01)
+    monkeypatch.setattr(event_loop, "BLOCKED_S_MAX", 0.01)
 
     async def greedy() -> None:
         while not logs:
             pass
 
-    with capture_logs() as logs, LoopWatch() as watch:
+    with capture_logs() as logs, BlockedLoopWatchdog() as watch:
         trio.run(greedy, instruments=[watch])
     told = [entry for entry in logs if "greedy" in entry["task"]]
     assert len(told) == 1

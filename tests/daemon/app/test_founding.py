@@ -9,18 +9,23 @@ from pathlib import Path
 import pytest
 
 from coterie.app.data_directory import instance_lock
-from coterie.app.founding import (
-    FOUNDING_FILE,
+from coterie.app.init_and_join import (
     IDENTITY_FILE,
-    Founding,
-    found,
-    found_with_recovery_key,
+    MEMBERSHIP_FILE,
+    MembershipRecord,
+    init_coterie,
+    init_coterie_with_recovery_key,
     join,
-    read_founding,
+    read_membership,
 )
 from coterie.network.identity_file import load_identity
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.clock.entering import LongToken, issue_certificate, token_from_text_untrusted, token_to_text
+from coterie_protocols.clock.genesis_and_join import (
+    LongToken,
+    issue_certificate,
+    token_from_text_untrusted,
+    token_to_text,
+)
 from coterie_protocols.clock.ops import ROLES, Role
 from coterie_protocols.encoding import Value, decode_value_untrusted, encode
 from coterie_protocols.errors import UserError
@@ -30,9 +35,9 @@ from coterie_protocols.membership.invitation import (
     Invitation,
     IssuerEntry,
     MemberContact,
+    derive_invite_key,
     invitation_from_text_untrusted,
     invitation_to_text,
-    invite_key,
 )
 from coterie_protocols.merkle_clock import MerkleClock
 
@@ -40,12 +45,12 @@ DAY_MS = 24 * 3600 * 1000
 ADDRESSES = ("/ip4/127.0.0.1/tcp/4001",)
 
 
-def read(data_dir: Path) -> Founding:
-    return read_founding(data_dir, load_identity(data_dir / IDENTITY_FILE))
+def read(data_dir: Path) -> MembershipRecord:
+    return read_membership(data_dir, load_identity(data_dir / IDENTITY_FILE))
 
 
 def token_of(
-    data_dir: Path, founding: Founding, roles: tuple[Role, ...] = ("work",), expires_ms: int | None = None
+    data_dir: Path, founding: MembershipRecord, roles: tuple[Role, ...] = ("work",), expires_ms: int | None = None
 ) -> LongToken:
     """An invitation by the peer whose directory that is."""
     invite = SigningKey(secrets.token_bytes(32))
@@ -62,12 +67,12 @@ def token_of(
 
 
 @pytest.fixture
-def office(tmp_path: Path) -> Founding:
-    return found(tmp_path / "founder", "office")
+def office(tmp_path: Path) -> MembershipRecord:
+    return init_coterie(tmp_path / "founder", "office")
 
 
 @pytest.fixture
-def token(tmp_path: Path, office: Founding) -> LongToken:
+def token(tmp_path: Path, office: MembershipRecord) -> LongToken:
     return token_of(tmp_path / "founder", office)
 
 
@@ -77,39 +82,39 @@ def refused(tmp_path: Path, token: LongToken | str, mention: str) -> UserError:
     with pytest.raises(UserError, match=mention) as caught:
         join(tmp_path / "new", text, "new", (), 1)
     assert caught.value.hint
-    assert not (tmp_path / "new" / FOUNDING_FILE).exists()
+    assert not (tmp_path / "new" / MEMBERSHIP_FILE).exists()
     return caught.value
 
 
-def test_the_founder_is_everything(tmp_path: Path, office: Founding) -> None:
+def test_the_founder_is_everything(tmp_path: Path, office: MembershipRecord) -> None:
     assert office.coterie_name == "office"
     assert frozenset[str](office.roles) == ROLES
     assert read(tmp_path / "founder") == office
-    for name in (FOUNDING_FILE, IDENTITY_FILE):
+    for name in (MEMBERSHIP_FILE, IDENTITY_FILE):
         assert stat.S_IMODE((tmp_path / "founder" / name).stat().st_mode) == 0o600
 
 
-def test_a_directory_belongs_to_one_coterie(tmp_path: Path, office: Founding, token: LongToken) -> None:
-    before = (tmp_path / "founder" / FOUNDING_FILE).read_bytes()
+def test_a_directory_belongs_to_one_coterie(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
+    before = (tmp_path / "founder" / MEMBERSHIP_FILE).read_bytes()
     with pytest.raises(UserError, match="belongs to a coterie already"):
-        found(tmp_path / "founder", "other")
+        init_coterie(tmp_path / "founder", "other")
     with pytest.raises(UserError, match="belongs to office already"):
         join(tmp_path / "founder", token_to_text(token), None, (), 1)
-    foreign = found(tmp_path / "foreign", "foreign")
+    foreign = init_coterie(tmp_path / "foreign", "foreign")
     with pytest.raises(UserError, match="belongs to a coterie already"):
         join(tmp_path / "founder", token_to_text(token_of(tmp_path / "foreign", foreign)), None, (), 1)
-    assert (tmp_path / "founder" / FOUNDING_FILE).read_bytes() == before
+    assert (tmp_path / "founder" / MEMBERSHIP_FILE).read_bytes() == before
 
 
-def test_a_store_without_its_founding_is_not_founded_again(tmp_path: Path, office: Founding) -> None:
+def test_a_store_without_its_founding_is_not_founded_again(tmp_path: Path, office: MembershipRecord) -> None:
     """The same key would write a second history beside the one in the store."""
-    (tmp_path / "founder" / FOUNDING_FILE).unlink()
+    (tmp_path / "founder" / MEMBERSHIP_FILE).unlink()
     (tmp_path / "founder" / "coterie.db").write_bytes(b"")
     with pytest.raises(UserError, match="belongs to a coterie already"):
-        found(tmp_path / "founder", "office")
+        init_coterie(tmp_path / "founder", "office")
 
 
-def test_a_newcomer_enters(tmp_path: Path, office: Founding, token: LongToken) -> None:
+def test_a_newcomer_enters(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
     joined = join(tmp_path / "new", token_to_text(token), "workshop", ("fast",), 3)
     assert read(tmp_path / "new") == joined
     assert (joined.coterie, joined.coterie_name, joined.roles) == (office.coterie, "office", ("work",))
@@ -119,7 +124,7 @@ def test_a_newcomer_enters(tmp_path: Path, office: Founding, token: LongToken) -
     assert all(clock.insert(event) for event in joined.events)
 
 
-def test_a_second_admin_invites_a_third(tmp_path: Path, office: Founding) -> None:
+def test_a_second_admin_invites_a_third(tmp_path: Path, office: MembershipRecord) -> None:
     token = token_of(tmp_path / "founder", office, ("admin", "work"))
     second = join(tmp_path / "second", token_to_text(token), "second", (), 1)
     third = join(tmp_path / "third", token_to_text(token_of(tmp_path / "second", second)), "third", (), 1)
@@ -128,19 +133,19 @@ def test_a_second_admin_invites_a_third(tmp_path: Path, office: Founding) -> Non
     assert len(third.events) == 3
 
 
-def test_the_invitation_of_one_who_is_no_admin_is_refused(tmp_path: Path, office: Founding) -> None:
+def test_the_invitation_of_one_who_is_no_admin_is_refused(tmp_path: Path, office: MembershipRecord) -> None:
     token = token_of(tmp_path / "founder", office, ("submit", "work"))
     second = join(tmp_path / "second", token_to_text(token), "second", (), 1)
     refused(tmp_path, token_of(tmp_path / "second", second), "not valid")
 
 
-def test_an_expired_invitation_is_refused(tmp_path: Path, office: Founding) -> None:
+def test_an_expired_invitation_is_refused(tmp_path: Path, office: MembershipRecord) -> None:
     told = refused(tmp_path, token_of(tmp_path / "founder", office, expires_ms=unix_ms() - 1), "expired")
     assert "clock" in told.hint  # who is two days ahead would ask for new ones in vain
 
 
 def test_an_invitation_with_a_certificate_of_another_coterie_is_refused(tmp_path: Path, token: LongToken) -> None:
-    foreign = found(tmp_path / "foreign", "foreign")
+    foreign = init_coterie(tmp_path / "foreign", "foreign")
     other = token_of(tmp_path / "foreign", foreign)
     refused(tmp_path, replace(token, certificate=other.certificate, invite_seed=other.invite_seed), "incomplete")
     refused(tmp_path, replace(token, events=foreign.events), "incomplete")
@@ -196,11 +201,11 @@ def test_line_breaks_in_a_pasted_invitation_do_no_harm(tmp_path: Path, token: Lo
 @pytest.mark.parametrize("name", ["x" * 65, "\ud800"])
 def test_a_name_that_others_could_not_read_is_refused(tmp_path: Path, token: LongToken, name: str) -> None:
     with pytest.raises(UserError):
-        found(tmp_path / "other", name)
+        init_coterie(tmp_path / "other", name)
     with pytest.raises(UserError):
         join(tmp_path / "new", token_to_text(token), name, (), 1)
-    assert not (tmp_path / "other" / FOUNDING_FILE).exists()
-    assert not (tmp_path / "new" / FOUNDING_FILE).exists()
+    assert not (tmp_path / "other" / MEMBERSHIP_FILE).exists()
+    assert not (tmp_path / "new" / MEMBERSHIP_FILE).exists()
 
 
 def test_labels_that_others_could_not_read_are_refused(tmp_path: Path, token: LongToken) -> None:
@@ -212,13 +217,13 @@ def test_labels_that_others_could_not_read_are_refused(tmp_path: Path, token: Lo
 # -- short tokens: a member must still let the newcomer in -------------------------------------------------------------
 
 
-def short_token(data_dir: Path, founding: Founding, expires_ms: int | None = None) -> str:
+def short_token(data_dir: Path, founding: MembershipRecord, expires_ms: int | None = None) -> str:
     """An invitation by the founder whose directory that is."""
     secret = secrets.token_bytes(SECRET_BYTES)
     certificate = issue_certificate(
         load_identity(data_dir / IDENTITY_FILE),
         coterie=founding.coterie,
-        invite=invite_key(secret).peer_id,
+        invite=derive_invite_key(secret).peer_id,
         roles=("observe",),
         labels=(),
         expires_ms=(unix_ms() // 1000 + 60) * 1000 if expires_ms is None else expires_ms,
@@ -228,18 +233,18 @@ def short_token(data_dir: Path, founding: Founding, expires_ms: int | None = Non
     return invitation_to_text(Invitation(certificate, secret, IssuerEntry(founding.coterie, 1), "office", contacts))
 
 
-def test_who_is_invited_knows_its_own_entry_alone(tmp_path: Path, office: Founding) -> None:
+def test_who_is_invited_knows_its_own_entry_alone(tmp_path: Path, office: MembershipRecord) -> None:
     invited = join(tmp_path / "new", short_token(tmp_path / "founder", office), "workshop", ("fast",), 3)
     assert read(tmp_path / "new") == invited
     assert (invited.coterie, invited.coterie_name, invited.roles) == (office.coterie, "office", ("observe",))
-    assert (invited.is_let_in, len(invited.events)) == (False, 1)
+    assert (invited.is_admitted, len(invited.events)) == (False, 1)
     assert invited.contacts == {office.peer: ADDRESSES}
     clock = MerkleClock(office.coterie)
     assert clock.insert(office.events[0])
     assert clock.insert(invited.events[0])
 
 
-def test_who_was_not_let_in_yet_may_try_another_token_as_another_peer(tmp_path: Path, office: Founding) -> None:
+def test_who_was_not_let_in_yet_may_try_another_token_as_another_peer(tmp_path: Path, office: MembershipRecord) -> None:
     first = short_token(tmp_path / "founder", office)
     invited = join(tmp_path / "new", first, "new", (), 1)
     with pytest.raises(UserError, match="has this invitation already") as caught:
@@ -248,17 +253,17 @@ def test_who_was_not_let_in_yet_may_try_another_token_as_another_peer(tmp_path: 
     again = join(tmp_path / "new", short_token(tmp_path / "founder", office), "new", (), 1)
     assert again.peer != invited.peer  # members may hold an entry of the first, and one key has one history
     assert read(tmp_path / "new") == again
-    assert found(tmp_path / "new", "home").is_let_in
+    assert init_coterie(tmp_path / "new", "home").is_admitted
 
 
-def test_another_token_waits_until_the_daemon_has_stopped(tmp_path: Path, office: Founding) -> None:
+def test_another_token_waits_until_the_daemon_has_stopped(tmp_path: Path, office: MembershipRecord) -> None:
     invited = join(tmp_path / "new", short_token(tmp_path / "founder", office), "new", (), 1)
     with instance_lock(tmp_path / "new"), pytest.raises(UserError, match="another daemon uses"):
         join(tmp_path / "new", short_token(tmp_path / "founder", office), "new", (), 1)
     assert read(tmp_path / "new") == invited
 
 
-def test_short_tokens_that_are_no_good_leave_nothing(tmp_path: Path, office: Founding) -> None:
+def test_short_tokens_that_are_no_good_leave_nothing(tmp_path: Path, office: MembershipRecord) -> None:
     refused(tmp_path, short_token(tmp_path / "founder", office, expires_ms=1_000), "has expired, at 1970-01-01")
     refused(tmp_path, short_token(tmp_path / "founder", office)[:-3], "a part of the token is missing")
     refused(tmp_path, "ghp_0123456789abcdef", "a token begins with coterie2")
@@ -269,17 +274,17 @@ def test_short_tokens_that_are_no_good_leave_nothing(tmp_path: Path, office: Fou
 
 def test_an_empty_directory_is_told(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="belongs to no coterie") as caught:
-        read_founding(tmp_path, SigningKey(bytes(32)))
+        read_membership(tmp_path, SigningKey(bytes(32)))
     assert "coterie init" in caught.value.hint
 
 
-def test_the_founding_of_another_key_is_refused(tmp_path: Path, office: Founding) -> None:
+def test_the_founding_of_another_key_is_refused(tmp_path: Path, office: MembershipRecord) -> None:
     with pytest.raises(UserError, match=IDENTITY_FILE):
-        read_founding(tmp_path / "founder", SigningKey(b"\1" * 32))
+        read_membership(tmp_path / "founder", SigningKey(b"\1" * 32))
 
 
-def test_a_damaged_founding_is_told(tmp_path: Path, office: Founding) -> None:
-    path, chance = tmp_path / "founder" / FOUNDING_FILE, random.Random(2)
+def test_a_damaged_founding_is_told(tmp_path: Path, office: MembershipRecord) -> None:
+    path, chance = tmp_path / "founder" / MEMBERSHIP_FILE, random.Random(2)
     sound = path.read_bytes()
     damaged = [sound[:length] for length in range(0, len(sound), 11)]
     for _ in range(300):
@@ -300,8 +305,8 @@ def test_a_damaged_founding_is_told(tmp_path: Path, office: Founding) -> None:
 
 
 @pytest.mark.parametrize("events", [[], [1], ["text"], [None], [b""], [[b""]], {}, 7])
-def test_a_founding_with_strange_events_is_told(tmp_path: Path, office: Founding, events: Value) -> None:
-    path = tmp_path / "founder" / FOUNDING_FILE
+def test_a_founding_with_strange_events_is_told(tmp_path: Path, office: MembershipRecord, events: Value) -> None:
+    path = tmp_path / "founder" / MEMBERSHIP_FILE
     value = decode_value_untrusted(path.read_bytes(), 65536)
     assert isinstance(value, dict)
     path.write_bytes(encode({**value, "events": events}))
@@ -309,15 +314,15 @@ def test_a_founding_with_strange_events_is_told(tmp_path: Path, office: Founding
         read(tmp_path / "founder")
 
 
-def test_a_founding_that_cannot_be_read_is_told(tmp_path: Path, office: Founding) -> None:
-    path = tmp_path / "founder" / FOUNDING_FILE
+def test_a_founding_that_cannot_be_read_is_told(tmp_path: Path, office: MembershipRecord) -> None:
+    path = tmp_path / "founder" / MEMBERSHIP_FILE
     path.unlink()
     path.mkdir()
     with pytest.raises(UserError, match="can't be read"):
         read(tmp_path / "founder")
 
 
-def test_a_key_that_others_can_read_is_refused(tmp_path: Path, office: Founding, token: LongToken) -> None:
+def test_a_key_that_others_can_read_is_refused(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
     (tmp_path / "new").mkdir()
     (tmp_path / "founder" / IDENTITY_FILE).rename(tmp_path / "new" / IDENTITY_FILE)
     (tmp_path / "new" / IDENTITY_FILE).chmod(0o644)
@@ -326,14 +331,14 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path, office: Founding,
 
 
 def test_who_takes_the_place_of_another_machine_gets_its_name(tmp_path: Path) -> None:
-    _, token = found_with_recovery_key(tmp_path / "founder", "office")
-    named = invitation_to_text(replace(invitation_from_text_untrusted(token), newcomer="laptop"))
+    _, token = init_coterie_with_recovery_key(tmp_path / "founder", "office")
+    named = invitation_to_text(replace(invitation_from_text_untrusted(token), peer_name="laptop"))
     assert join(tmp_path / "new", named, None, (), 1).name == "laptop"
     assert join(tmp_path / "other", named, "desk", (), 1).name == "desk"
 
 
 def test_the_group_key_of_an_invitation_is_kept_until_a_member_answers(tmp_path: Path) -> None:
-    _, token = found_with_recovery_key(tmp_path / "founder", "office")
+    _, token = init_coterie_with_recovery_key(tmp_path / "founder", "office")
     said = replace(invitation_from_text_untrusted(token), group_secret=bytes(range(16)))
     joined = join(tmp_path / "new", invitation_to_text(said), "new", (), 1)
     assert read(tmp_path / "new") == joined

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import structlog
 
-from coterie.app.log import HIDDEN, VALUE_CHARS_MAX, Format, Level, configure_log
+from coterie.app.log import REDACTED, VALUE_CHARS_MAX, Format, Level, configure_log
 
 
 @pytest.fixture(autouse=True)
@@ -57,8 +57,8 @@ def test_below_the_level_nothing_is_written() -> None:
 def test_secrets_are_hidden_by_name_and_by_look() -> None:
     written = _written(token="abc", api_password="abc", private_key=b"abc", note="join coterie1.AbC-_9 now")
     document = json.loads(written)
-    assert document["token"] == document["api_password"] == document["private_key"] == HIDDEN
-    assert document["note"] == f"join {HIDDEN} now"
+    assert document["token"] == document["api_password"] == document["private_key"] == REDACTED
+    assert document["note"] == f"join {REDACTED} now"
     assert "abc" not in written
 
 

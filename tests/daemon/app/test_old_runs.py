@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from contracts.event_pen import history
-from coterie.app.peer_settings import remembered_days
-from coterie.retention.inventory import FOUND_RUNS_NOTE, GO
+from contracts.event_factory import make_history
+from coterie.app.peer_settings import resolve_retention_days
+from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE
 from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
 
@@ -17,7 +17,7 @@ FOUNDING_EVENTS = 2
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[SqliteStore]:
     opened = SqliteStore(tmp_path / "coterie.db")
-    opened.append(history(FOUNDING_EVENTS))
+    opened.append(make_history(FOUNDING_EVENTS))
     yield opened
     opened.close()
 
@@ -27,21 +27,21 @@ def settings(folder: Path, **said: object) -> Settings:
 
 
 def test_a_new_coterie_forgets_by_the_setting(store: SqliteStore, tmp_path: Path) -> None:
-    assert remembered_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
-    store.append(history(40))
-    assert remembered_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+    store.append(make_history(40))
+    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
 
 
 def test_an_old_one_keeps_all_until_somebody_decides(store: SqliteStore, tmp_path: Path) -> None:
-    store.append(history(40))
+    store.append(make_history(40))
     for _ in range(2):
-        assert remembered_days(settings(tmp_path), store, FOUNDING_EVENTS) is None
-    store.note(FOUND_RUNS_NOTE, GO)  # as `coterie disk free` does
-    assert remembered_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+        assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) is None
+    store.set_metadata(LEGACY_RUNS_KEY, PRUNE)  # as `coterie disk free` does
+    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
 
 
 def test_the_setting_decides(store: SqliteStore, tmp_path: Path) -> None:
-    store.append(history(40))
-    assert remembered_days(settings(tmp_path, keep={"days": 7}), store, FOUNDING_EVENTS) == 7
-    assert remembered_days(settings(tmp_path, keep="all"), store, FOUNDING_EVENTS) is None
-    assert remembered_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+    store.append(make_history(40))
+    assert resolve_retention_days(settings(tmp_path, keep={"days": 7}), store, FOUNDING_EVENTS) == 7
+    assert resolve_retention_days(settings(tmp_path, keep="all"), store, FOUNDING_EVENTS) is None
+    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import trio
 
-from coterie.app.letting_in import serve_removed
-from coterie.client.calls.client import Client, Refused
+from coterie.app.pending_join import serve_removed
+from coterie.client.calls.client import Client, RequestRejected
 from coterie.settings.settings import Settings
 
 
@@ -35,7 +35,7 @@ async def test_it_ends_properly_when_its_terminal_is_closed(tmp_path: Path) -> N
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(serve_removed, settings, "desk removed this machine", notify)
                 await told.is_ready.wait()
-                with pytest.raises(Refused, match="desk removed this machine") as refused:
+                with pytest.raises(RequestRejected, match="desk removed this machine") as refused:
                     await trio.to_thread.run_sync(Client(tmp_path / "s").status)
                 assert refused.value.problem["data_dir"] == str(tmp_path)
                 signal.raise_signal(signal.SIGHUP)

@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.app.service_notify import ServiceNotify
+from coterie.app.service_notify import SystemdNotifier
 
 
 class Manager:
@@ -42,7 +42,7 @@ def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Manager]
 
 
 def test_systemd_hears_the_states_of_a_service(manager: Manager) -> None:
-    notify = ServiceNotify.from_environment({"NOTIFY_SOCKET": manager.address})
+    notify = SystemdNotifier.from_environment({"NOTIFY_SOCKET": manager.address})
     notify.ready("3 peers\nREADY=0")
     notify.status("running 2 tasks")
     notify.stopping("told to")
@@ -57,7 +57,7 @@ def test_systemd_hears_the_states_of_a_service(manager: Manager) -> None:
 
 def test_no_child_inherits_the_way_to_systemd(manager: Manager) -> None:
     environ = {"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "1", "WATCHDOG_PID": str(os.getpid()), "HOME": "/"}
-    ServiceNotify.from_environment(environ).close()
+    SystemdNotifier.from_environment(environ).close()
     assert environ == {"HOME": "/"}
 
 
@@ -73,26 +73,26 @@ def test_no_child_inherits_the_way_to_systemd(manager: Manager) -> None:
     ],
 )
 def test_who_is_watched(environ: dict[str, str], watchdog_s: float | None) -> None:
-    notify = ServiceNotify.from_environment({"NOTIFY_SOCKET": "/nowhere", **environ})
+    notify = SystemdNotifier.from_environment({"NOTIFY_SOCKET": "/nowhere", **environ})
     assert notify.watchdog_s == watchdog_s
     notify.close()
 
 
 def test_a_service_manager_that_is_gone_does_no_harm(tmp_path: Path) -> None:
-    notify = ServiceNotify(str(tmp_path / "gone"))
+    notify = SystemdNotifier(str(tmp_path / "gone"))
     notify.ready("nobody hears this")
     notify.close()
 
 
 async def test_without_a_watchdog_there_is_nothing_to_do() -> None:
-    notify = ServiceNotify.from_environment({})
+    notify = SystemdNotifier.from_environment({})
     notify.ready("nobody is there")
     with trio.fail_after(1):
         await notify.watchdog(lambda: True)
 
 
 async def test_only_a_healthy_peer_gives_signs_of_life(manager: Manager, autojump_clock: MockClock) -> None:
-    notify = ServiceNotify(manager.address, watchdog_s=10.0)
+    notify = SystemdNotifier(manager.address, watchdog_s=10.0)
     healthy = True
 
     def is_healthy() -> bool:

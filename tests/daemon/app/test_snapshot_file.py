@@ -43,18 +43,18 @@ class Daemon:
         for event in events:
             self.replica.clock.restore(event)
             self.replica.state.apply(event)
-            self.replica._credentials.take(event)
+            self.replica._credentials.add_event(event)
 
     def look(self) -> dict[str, object]:
         """Lists all that the replica knows, for comparison."""
         clock, state = self.replica.clock, self.replica.state
         return {
             "digest": state.digest(),
-            "clock": (clock.count, clock.fingerprint, clock.heads, dict(clock.frontier), dict(clock.bytes_of)),
-            "runs": {run.id: {task: run.view(task, state.authority) for task in run.specs} for run in state.runs},
-            "statuses": {run.id: run.status(state.authority) for run in state.runs},
+            "clock": (clock.count, clock.fingerprint, clock.heads, dict(clock.frontier), dict(clock.bytes_by_author)),
+            "runs": {run.id: {task: run.get_view(task, state.authority) for task in run.specs} for run in state.runs},
+            "statuses": {run.id: run.get_status(state.authority) for run in state.runs},
             "caches": state.caches,
-            "lineage": self.replica.lineage(),
+            "lineage": self.replica.get_lineage(),
         }
 
     def stop(self, *, clean: bool = True) -> None:
@@ -192,8 +192,8 @@ def test_it_still_knows_why_somebody_was_removed(tmp_path: Path) -> None:
     second = Daemon(tmp_path, pen.coterie)
     assert second.taken == []
     former = second.replica.state.authority.former[key(CARL).peer_id]
-    assert second.replica._credentials.ending(former.event) == removal
+    assert second.replica._credentials.get_revocation(former.event) == removal
     void = pen.write(CARL, parents=[pen.genesis])
     second.learn([void])
-    assert second.replica.clock.is_void(void.header)
+    assert second.replica.clock.is_after_removal(void.header)
     second.stop()

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from click.shell_completion import ShellComplete
 
-from coterie.cli.act.options import FLAGS, options_document, rc_files, rc_options, written_out
-from coterie.cli.act.run import changes
-from coterie.cli.act.workflows import find_workflows, usual_event
+from coterie.cli.act.options import FLAGS, build_options_document, list_rc_files, normalize_arguments, read_rc_options
+from coterie.cli.act.run import watch_changes
+from coterie.cli.act.workflows import choose_default_event, find_workflows
 from coterie.cli.main import coterie
 from support.cli_runner import Cli, run_command
 
@@ -162,30 +162,33 @@ def test_the_token_of_githubs_program_is_taken_along(act: Cli, tmp_path: Path, m
     ],
 )
 def test_options_are_written_in_many_ways(typed: str, read: str) -> None:
-    assert list(written_out(typed.split())) == read.split()
+    assert list(normalize_arguments(typed.split())) == read.split()
 
 
 def test_options_are_kept_in_three_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    places = rc_files({"XDG_CONFIG_HOME": "/settings", "HOME": "/me"})
+    places = list_rc_files({"XDG_CONFIG_HOME": "/settings", "HOME": "/me"})
     assert places == (Path("/settings/act/actrc"), Path("/me/.actrc"), tmp_path / ".actrc")
-    assert len(rc_files({"HOME": str(tmp_path)})) == 2, "the home directory counts once"
+    assert len(list_rc_files({"HOME": str(tmp_path)})) == 2, "the home directory counts once"
     (tmp_path / ".actrc").write_bytes(b"\xef\xbb\xbf-j  $JOB \r\n\r\nno option\r\n--env A=${B}$C$\r\n-l\r\n")
-    assert rc_options(tmp_path / ".actrc", {"JOB": "test", "B": "b c"}) == ["-j", "test", "--env", "A=b c$", "-l"]
+    assert read_rc_options(tmp_path / ".actrc", {"JOB": "test", "B": "b c"}) == ["-j", "test", "--env", "A=b c$", "-l"]
 
 
 def test_the_usual_event_is_push_or_the_only_one(act: Cli) -> None:
     found, _ = find_workflows(Path(".github"), recurse=True)
     assert [each.name for each in found] == ["CI", "release.yml"]
-    assert (usual_event(found, detect=False), usual_event(found, detect=True)) == ("push", "pull_request")
-    assert usual_event(found[1:], detect=False) == "workflow_dispatch"
-    assert usual_event([], detect=True) == "push"
+    assert (choose_default_event(found, detect=False), choose_default_event(found, detect=True)) == (
+        "push",
+        "pull_request",
+    )
+    assert choose_default_event(found[1:], detect=False) == "workflow_dispatch"
+    assert choose_default_event([], detect=True) == "push"
     assert find_workflows(Path(".github"), recurse=False) == ([], True)
 
 
 def test_a_change_of_the_source_tree_is_noticed(tmp_path: Path) -> None:
     (tmp_path / "a").write_text("1")
-    watched = changes(tmp_path, tmp_path / "out")
+    watched = watch_changes(tmp_path, tmp_path / "out")
     next(watched)
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "b").write_text("what the run gave")
@@ -194,8 +197,8 @@ def test_a_change_of_the_source_tree_is_noticed(tmp_path: Path) -> None:
 
 
 def test_what_editors_ask_for(act: Cli) -> None:
-    assert json.loads(act("--list-options").out) == options_document()
-    assert len({each["name"] for each in options_document()}) == len(FLAGS) + 1
+    assert json.loads(act("--list-options").out) == build_options_document()
+    assert len({each["name"] for each in build_options_document()}) == len(FLAGS) + 1
     assert act("--version").out.startswith("act version 0.2.")
     assert act("--man-page").out.startswith(".TH ACT 1\n")
     assert "CI" in act("-g").out

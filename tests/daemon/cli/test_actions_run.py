@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.local.standalone_settings import Labels
+from coterie.local.standalone_settings import LocalLabels
 from coterie.local.store import directories
-from coterie.system.given_file import text_in
-from support.cli_runner import Result, run_command
-from support.runner_tasks import alive
+from coterie.system.input_files import read_workflow_in_tree
+from support.cli_runner import CliResult, run_command
+from support.runner_harness import is_alive
 
 WAIT_S = 60.0
 CI = """
@@ -50,10 +50,10 @@ class Here:
         self.log = folder / "log"
         self._capsys = capsys
 
-    def run(self, *arguments: str) -> Result:
+    def run(self, *arguments: str) -> CliResult:
         return run_command(self._capsys, "workflow", "run", *arguments)
 
-    def start(self, *arguments: str) -> Result:
+    def start(self, *arguments: str) -> CliResult:
         """Runs the file on the host itself, so that its steps can tell us what they do."""
         given = ("--isolation", "host", "--env", f"LOG={self.log}", "--secret", "KEY=hush-hush")
         return self.run(str(self.file), *given, *arguments)
@@ -86,8 +86,8 @@ def test_a_label_that_names_a_processor_needs_it(
 ) -> None:
     for machine, served in (("x86_64", on_x86), ("aarch64", on_arm)):
         monkeypatch.setattr("platform.machine", lambda name=machine: name)
-        assert bool(Labels((), "none").why(label)) == served
-        assert Labels((label,), "none").why(label) == "--label" or served
+        assert bool(LocalLabels((), "none").explain_match(label)) == served
+        assert LocalLabels((label,), "none").explain_match(label) == "--label" or served
 
 
 def test_a_run_and_what_is_left_of_it(here: Here) -> None:
@@ -96,7 +96,7 @@ def test_a_run_and_what_is_left_of_it(here: Here) -> None:
     assert here.done() == ["1", "2", "prepared"]
     assert "build (1)   |   me built 1 with ***" in failed.lines
     assert "hush" not in failed.out + failed.err
-    assert directories.runs_dir().parent.stat().st_mode & 0o777 == 0o700, "the daemon's data will be there too"
+    assert directories.get_runs_dir().parent.stat().st_mode & 0o777 == 0o700, "the daemon's data will be there too"
     assert any("elsewhere" in line and "does not serve windows-latest" in line for line in failed.lines)
     assert any(line.split()[:4] == ["✗", "failure", "build", "(2)"] and "judge" in line for line in failed.lines)
     assert "resume" in failed.err
@@ -183,7 +183,7 @@ def test_a_dry_run_runs_nothing_and_says_why(here: Here) -> None:
         "build": True,
         "last": True,
     }
-    assert not directories.runs_dir().exists()
+    assert not directories.get_runs_dir().exists()
 
 
 def test_the_source_tree_is_in_place_if_asked_for(here: Here) -> None:
@@ -244,7 +244,7 @@ def test_ctrl_c_once_cancels_and_twice_kills(tmp_path: Path, times: int) -> None
             process.kill()
     assert process.returncode == 130, err
     assert ("■ cancelled" in out) == (times == 1)
-    assert not alive(pid)
+    assert not is_alive(pid)
     assert "resume" in err
     assert not any((tmp_path / "state").glob("coterie/local/*/work/*"))
     kept = next((tmp_path / "state").glob("coterie/local/*/run.jsonl")).read_text().splitlines()
@@ -329,6 +329,6 @@ def test_a_workflow_calls_no_file_outside_of_its_repository(tmp_path: Path) -> N
     (tmp_path / "tree" / "sub").mkdir(parents=True)
     for path in (tmp_path / "mine.yml", tmp_path / "tree" / "called.yml"):
         path.write_text("on: workflow_call")
-    assert text_in(tmp_path / "tree", "./called.yml") == "on: workflow_call"
+    assert read_workflow_in_tree(tmp_path / "tree", "./called.yml") == "on: workflow_call"
     for name in ("./../mine.yml", "./sub/../../mine.yml", str(tmp_path / "mine.yml")):
-        assert text_in(tmp_path / "tree", name) is None
+        assert read_workflow_in_tree(tmp_path / "tree", name) is None

@@ -8,17 +8,17 @@ from pathlib import Path
 import libipld
 import pytest
 
-from coterie.cluster.shared_blobs import SharedBlobs, cid_of_user
+from coterie.cluster.shared_blobs import SharedBlobs, parse_user_cid
 from coterie.ports.network import Download, Unreachable
-from coterie.store.blobs import KeptBlobs
-from coterie_protocols.encoding import Cid, cid_of_event, link
+from coterie.store.blobs import BlobStore
+from coterie_protocols.encoding import Cid, compute_event_cid, encode_link
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.formats.unixfs import cid_of_file
+from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.requests import BlobRequest, encode_request
-from support.cli_runner import Cli, cli_for
-from support.control_double import DaemonDouble, served
-from support.shell_doubles import NetworkDouble
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
+from support.peer_harness import FakeNetwork
 
 ME, MEMBER, NODE = PeerId("me"), PeerId("member"), PeerId("node")
 NODE_ADDRESS = "/ip4/127.0.0.1/tcp/4001/p2p/node"
@@ -29,10 +29,10 @@ class World:
     """Serves what a member and an IPFS node have."""
 
     def __init__(self, folder: Path) -> None:
-        self.blobs = KeptBlobs(folder / "blobs", 2_000_000)
-        self.network = NetworkDouble(ME)
-        self.network.reached = {MEMBER}
-        self.network.answer = self._of_member
+        self.blobs = BlobStore(folder / "blobs", 2_000_000)
+        self.network = FakeNetwork(ME)
+        self.network.connected_peers = {MEMBER}
+        self.network.responder = self._of_member
         self.of_member: dict[Cid, bytes] = {}
         self.of_node: dict[Cid, bytes] = {}
         self.breaks_off = False
@@ -73,7 +73,7 @@ def world(tmp_path: Path) -> World:
 def cli(
     world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(served(DaemonDouble(), tmp_path, blobs=world.shared), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, blobs=world.shared), capsys, monkeypatch) as call:
         monkeypatch.chdir(tmp_path)
         yield call
 
@@ -81,7 +81,7 @@ def cli(
 def test_what_is_put_can_be_had_again(cli: Cli, tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(LARGE)
     put = cli("blob", "put", "large")
-    assert (put.code, put.out) == (0, f"{cid_of_file(LARGE)}\n")
+    assert (put.code, put.out) == (0, f"{compute_file_cid(LARGE)}\n")
     got = cli("blob", "get", put.out.strip(), "-o", "got")
     assert (got.code, got.err) == (0, f"got: {len(LARGE):,} bytes\n")
     assert (tmp_path / "got").read_bytes() == LARGE
@@ -90,7 +90,7 @@ def test_what_is_put_can_be_had_again(cli: Cli, tmp_path: Path) -> None:
 
 def test_a_member_or_a_node_of_ours_may_have_it(cli: Cli, world: World, tmp_path: Path) -> None:
     for held, data in ((world.of_member, b"of a member"), (world.of_node, b"of our node")):
-        cid = cid_of_file(data)
+        cid = compute_file_cid(data)
         held[cid] = data
         assert cli("blob", "get", f"ipfs://{cid}", "-o", "got").code == 0
         assert (tmp_path / "got").read_bytes() == data
@@ -98,7 +98,7 @@ def test_a_member_or_a_node_of_ours_may_have_it(cli: Cli, world: World, tmp_path
 
 
 def test_a_named_node_is_asked_alone(cli: Cli, world: World, tmp_path: Path) -> None:
-    cid = cid_of_file(b"data")
+    cid = compute_file_cid(b"data")
     world.of_node[cid] = b"data"
     document = cli("blob", "get", cid, "--from", NODE_ADDRESS, "-o", "got", "--json").json()
     assert (document["size_bytes"], document["file"]) == (4, str(tmp_path / "got"))
@@ -108,7 +108,7 @@ def test_a_named_node_is_asked_alone(cli: Cli, world: World, tmp_path: Path) -> 
 
 
 def test_whole_or_not_at_all(cli: Cli, world: World, tmp_path: Path) -> None:
-    cid = cid_of_file(LARGE)
+    cid = compute_file_cid(LARGE)
     for member, node, breaks_off in (({}, {cid: LARGE}, True), ({cid: LARGE}, {}, True), ({cid: b"other"}, {}, False)):
         world.of_member, world.of_node, world.breaks_off = member, node, breaks_off
         result = cli("blob", "get", cid, "-o", "got")
@@ -118,14 +118,14 @@ def test_whole_or_not_at_all(cli: Cli, world: World, tmp_path: Path) -> None:
 
 
 def test_nobody_has_it(cli: Cli, tmp_path: Path) -> None:
-    result = cli("blob", "get", cid_of_file(b"nowhere"), "-o", "got")
+    result = cli("blob", "get", compute_file_cid(b"nowhere"), "-o", "got")
     assert (result.code, "nobody in reach has the blob" in result.err, "--from" in result.err) == (5, True, True)
     assert not (tmp_path / "got").exists()
 
 
 def test_a_file_that_is_not_sound(cli: Cli, world: World) -> None:
-    world.of_node[cid_of_file(b"x")] = b"unsound"
-    result = cli("blob", "get", cid_of_file(b"x"), "--from", NODE, "-o", "got")
+    world.of_node[compute_file_cid(b"x")] = b"unsound"
+    result = cli("blob", "get", compute_file_cid(b"x"), "--from", NODE, "-o", "got")
     assert (result.code, "is no file that could be read" in result.err) == (2, True)
 
 
@@ -139,10 +139,10 @@ def test_too_large_and_nowhere_to_write(cli: Cli, world: World, tmp_path: Path) 
 
 
 def test_every_way_to_write_a_cid() -> None:
-    cid = cid_of_file(LARGE)
-    raw = link(cid)
+    cid = compute_file_cid(LARGE)
+    raw = encode_link(cid)
     for text in (cid, cid.upper(), f"/ipfs/{cid}", f"ipfs://{cid}", libipld.encode_cid(raw[2:])):
-        assert cid_of_user(text) == cid
+        assert parse_user_cid(text) == cid
 
 
 @pytest.mark.parametrize(
@@ -150,20 +150,20 @@ def test_every_way_to_write_a_cid() -> None:
     [
         ("nonsense", "is no CID"),
         ("", "is no CID"),
-        (cid_of_event(b""), "names an event"),
+        (compute_event_cid(b""), "names an event"),
         (libipld.encode_cid(b"\x01\x72\x12\x20" + hashlib.sha256(b"").digest()), "names no file"),
-        (f"{cid_of_file(b'')}/a/path", "is no CID"),
+        (f"{compute_file_cid(b'')}/a/path", "is no CID"),
     ],
 )
 def test_what_is_no_files_cid(text: str, said: str) -> None:
     with pytest.raises(UserError, match=said):
-        cid_of_user(text)
+        parse_user_cid(text)
 
 
 def test_what_was_put_here_stays_until_it_is_removed(cli: Cli, world: World, tmp_path: Path) -> None:
     (tmp_path / "model").write_bytes(b"a model")
     cid = cli("blob", "put", str(tmp_path / "model")).out.strip()
-    assert world.blobs.given() == {cid}
+    assert world.blobs.get_pinned() == {cid}
     assert "removed 7 bytes" in cli("blob", "remove", cid).err
     assert not world.blobs.has(Cid(cid))
     again = cli("blob", "remove", cid)

@@ -7,27 +7,29 @@ from pathlib import Path
 
 import pytest
 
-from coterie.network.bootstrap.search import Try
-from support.cli_runner import Cli, cli_for
-from support.control_double import DaemonDouble, served
+from coterie.network.bootstrap.search import BootstrapAttempt
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
 
 AT_MS = 1_797_498_764_983
-REFUSED = Try(AT_MS, "custom", "12D3KooWabcdefgh", "/ip4/192.0.2.1/tcp/1", "failed", "Connection refused", 0.1)
-REACHED = Try(AT_MS + 7, "ipfs", "QmNnooDu7bfjPF", "/ip4/192.0.2.2/tcp/1", "connected", "", 0.2)
+REFUSED = BootstrapAttempt(
+    AT_MS, "custom", "12D3KooWabcdefgh", "/ip4/192.0.2.1/tcp/1", "failed", "Connection refused", 0.1
+)
+REACHED = BootstrapAttempt(AT_MS + 7, "ipfs", "QmNnooDu7bfjPF", "/ip4/192.0.2.2/tcp/1", "connected", "", 0.2)
 
 
 class Searcher:
     """Has tried some peers before, and finds these now."""
 
     def __init__(self) -> None:
-        self.before: Sequence[Try] = ()
-        self.now: Sequence[Try] = ()
+        self.before: Sequence[BootstrapAttempt] = ()
+        self.now: Sequence[BootstrapAttempt] = ()
 
-    def tries(self) -> Sequence[Try]:
+    def tries(self) -> Sequence[BootstrapAttempt]:
         """The attempts before the search."""
         return self.before
 
-    async def look_for_peers(self) -> Sequence[Try]:
+    async def look_for_peers(self) -> Sequence[BootstrapAttempt]:
         """The attempts of the search."""
         return self.now
 
@@ -41,7 +43,7 @@ def searcher() -> Searcher:
 def cli(
     searcher: Searcher, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(served(DaemonDouble(), tmp_path, searching=searcher), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, searcher=searcher), capsys, monkeypatch) as call:
         yield call
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from support.cli_runner import Cli
-from support.control_double import OTHER, PEER, RUN, RUN_2, DaemonDouble, job, run
+from support.fake_daemon import OTHER, PEER, RUN, RUN_2, FakeDaemon, make_job_view, make_run_view
 
 WORKFLOW = "on: [push, workflow_dispatch]\njobs:\n  build:\n    runs-on: ubuntu-latest\n    steps:\n      - run: make\n"
 CHECKOUT = WORKFLOW.replace("- run: make", "- uses: actions/checkout@v4")
@@ -74,11 +74,11 @@ def test_peers_as_a_table(cli: Cli) -> None:
     assert lines[3:] == ["an invitation for 1 machine let in 2, while the network was split: alpha, beta"]
 
 
-def test_the_token_is_the_data_and_the_rest_is_talk(cli: Cli, double: DaemonDouble) -> None:
+def test_the_token_is_the_data_and_the_rest_is_talk(cli: Cli, double: FakeDaemon) -> None:
     result = cli("invite", "--role", "work", "--label", "gpu", "--valid", "1h30m")
     assert result.out == "coterie-token\n"
     assert "coterie join" in result.err
-    assert double.invited == [(("work",), ("gpu",), 1, 5400.0)]
+    assert double.invitations == [(("work",), ("gpu",), 1, 5400.0)]
     assert cli("invite", "--long").out == "coterie-token\n"  # of a daemon that knows no other
 
 
@@ -106,9 +106,9 @@ def test_the_token_is_the_data_and_the_rest_is_talk(cli: Cli, double: DaemonDoub
     ],
 )
 def test_exit_codes_of_what_goes_wrong(
-    cli: Cli, double: DaemonDouble, arguments: list[str], code: int, words: str
+    cli: Cli, double: FakeDaemon, arguments: list[str], code: int, words: str
 ) -> None:
-    double.held[RUN_2] = run(RUN_2)
+    double.run_views[RUN_2] = make_run_view(RUN_2)
     plain = cli(*arguments)
     assert (plain.code, plain.out) == (code, "")
     assert plain.err.startswith("error: ") or not words
@@ -133,14 +133,14 @@ def test_with_json_an_error_is_json_too(cli: Cli, arguments: list[str], code: st
     assert result.out == ""
 
 
-def test_not_allowed_is_4(cli: Cli, double: DaemonDouble) -> None:
+def test_not_allowed_is_4(cli: Cli, double: FakeDaemon) -> None:
     double.admin = False
     result = cli("invite")
     assert result.code == 4
     assert result.err == "error: only an admin can invite\nhint: ask an admin\n"
 
 
-def test_our_own_bug_in_the_daemon_is_70(cli: Cli, double: DaemonDouble, caplog: pytest.LogCaptureFixture) -> None:
+def test_our_own_bug_in_the_daemon_is_70(cli: Cli, double: FakeDaemon, caplog: pytest.LogCaptureFixture) -> None:
     from structlog.testing import capture_logs
 
     double.broken = True
@@ -148,7 +148,7 @@ def test_our_own_bug_in_the_daemon_is_70(cli: Cli, double: DaemonDouble, caplog:
         assert cli("status").code == 70
 
 
-def test_a_damaged_store_is_1(cli: Cli, double: DaemonDouble) -> None:
+def test_a_damaged_store_is_1(cli: Cli, double: FakeDaemon) -> None:
     double.problems = ("event 7: bad signature",)
     result = cli("store", "verify")
     assert result.code == 1
@@ -174,7 +174,7 @@ def test_an_invalid_workflow_is_65_with_every_problem_and_its_place(cli: Cli, wo
         assert {(problem["line"], problem["column"]) for problem in told["problems"]} >= {(3, 14), (4, 14)}
 
 
-def test_submit_sends_what_was_asked_for(cli: Cli, double: DaemonDouble, workflow: Path, tmp_path: Path) -> None:
+def test_submit_sends_what_was_asked_for(cli: Cli, double: FakeDaemon, workflow: Path, tmp_path: Path) -> None:
     payload = tmp_path / "payload.json"
     payload.write_text('{"number": 7}')
     result = cli(
@@ -188,7 +188,7 @@ def test_submit_sends_what_was_asked_for(cli: Cli, double: DaemonDouble, workflo
     assert double.sources == []
 
 
-def test_submit_sends_the_tree_only_where_a_step_checks_it_out(cli: Cli, double: DaemonDouble, workflow: Path) -> None:
+def test_submit_sends_the_tree_only_where_a_step_checks_it_out(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     workflow.write_text(CHECKOUT)
     assert cli("workflow", "submit", str(workflow), "--no-source", "--json").json()["run"] == RUN
     assert double.sources == []
@@ -197,7 +197,7 @@ def test_submit_sends_the_tree_only_where_a_step_checks_it_out(cli: Cli, double:
 
 
 def test_submit_takes_all_workflows_of_a_folder_that_the_event_starts(
-    cli: Cli, double: DaemonDouble, workflow: Path
+    cli: Cli, double: FakeDaemon, workflow: Path
 ) -> None:
     (workflow.parent / "broken.yml").write_text("on: push\njobs: 1\n")
     (workflow.parent / "hourly.yml").write_text(WORKFLOW.replace("push", "workflow_call"))
@@ -207,7 +207,7 @@ def test_submit_takes_all_workflows_of_a_folder_that_the_event_starts(
     assert "hourly.yml does not run: it does not listen to push" in result.err
 
 
-def test_submit_warns_of_a_workflow_that_is_tagged_for_github(cli: Cli, double: DaemonDouble, workflow: Path) -> None:
+def test_submit_warns_of_a_workflow_that_is_tagged_for_github(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     workflow.write_text(f"# P2P: unit-test, p2p-eligible\n{WORKFLOW}")
     told = cli("workflow", "submit", str(workflow))
     assert f"warning: {workflow}:1: it is tagged `unit-test`, which belongs on GitHub" in told.err
@@ -215,7 +215,7 @@ def test_submit_warns_of_a_workflow_that_is_tagged_for_github(cli: Cli, double: 
     assert (told.code, len(double.submitted)) == (0, 1)
 
 
-def test_submit_tells_what_git_knows(cli: Cli, double: DaemonDouble, workflow: Path) -> None:
+def test_submit_tells_what_git_knows(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     def git(*arguments: str) -> str:
         done = subprocess.run(["git", *arguments], cwd=workflow.parent, capture_output=True, text=True, check=True)
         return done.stdout.strip()
@@ -250,7 +250,7 @@ def test_submit_tells_what_git_knows(cli: Cli, double: DaemonDouble, workflow: P
     ],
 )
 def test_submit_refuses_what_cannot_be(
-    cli: Cli, double: DaemonDouble, workflow: Path, arguments: list[str], words: str
+    cli: Cli, double: FakeDaemon, workflow: Path, arguments: list[str], words: str
 ) -> None:
     result = cli("workflow", "submit", str(workflow), *arguments)
     assert result.code == 2
@@ -258,9 +258,10 @@ def test_submit_refuses_what_cannot_be(
     assert double.submitted == []
 
 
-def test_a_run_with_its_jobs(cli: Cli, double: DaemonDouble) -> None:
-    double.held[RUN] = run(
-        status="failure", jobs=(job("build", peer=OTHER, attempt=2), job("test", "failure", reason="exit code 3"))
+def test_a_run_with_its_jobs(cli: Cli, double: FakeDaemon) -> None:
+    double.run_views[RUN] = make_run_view(
+        status="failure",
+        jobs=(make_job_view("build", peer=OTHER, attempt=2), make_job_view("test", "failure", reason="exit code 3")),
     )
     lines = cli("workflow", "status", "abc").out.splitlines()
     assert lines[0].startswith("✗ failure  ci.yml")
@@ -268,9 +269,11 @@ def test_a_run_with_its_jobs(cli: Cli, double: DaemonDouble) -> None:
     assert lines[5].endswith("exit code 3")
 
 
-def test_watch_ends_with_the_result_of_the_run(cli: Cli, double: DaemonDouble) -> None:
+def test_watch_ends_with_the_result_of_the_run(cli: Cli, double: FakeDaemon) -> None:
     assert cli("workflow", "watch", "abc").code == 0
-    double.held[RUN] = run(status="failure", jobs=(job("build", "failure", reason="exit code 3"),))
+    double.run_views[RUN] = make_run_view(
+        status="failure", jobs=(make_job_view("build", "failure", reason="exit code 3"),)
+    )
     result = cli("workflow", "watch", "abc")
     assert result.code == 1
     assert result.out.splitlines() == [
@@ -280,17 +283,19 @@ def test_watch_ends_with_the_result_of_the_run(cli: Cli, double: DaemonDouble) -
     assert "coterie workflow logs" in result.err
 
 
-def test_submit_and_watch_answers_one_document(cli: Cli, double: DaemonDouble, workflow: Path) -> None:
+def test_submit_and_watch_answers_one_document(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     result = cli("workflow", "submit", str(workflow), "--watch", "--json")
     assert (result.code, result.json()["status"]) == (0, "success")
-    double.held[RUN] = run(status="cancelled")
+    double.run_views[RUN] = make_run_view(status="cancelled")
     assert cli("workflow", "submit", str(workflow), "--watch", "--json").code == 1
 
 
-def test_logs_of_one_job_and_of_all(cli: Cli, double: DaemonDouble) -> None:
+def test_logs_of_one_job_and_of_all(cli: Cli, double: FakeDaemon) -> None:
     stamp = "2026-11-21T12:00:01.000Z"
-    double.held[RUN] = run(jobs=(job("build"), job("test (3.12)"), job("never", "skipped", attempt=0)))
-    double.texts["test (3.12)"] = f"{stamp} ##[group]Run x\n{stamp} ##[endgroup]\n{stamp} ##[error]no".encode()
+    double.run_views[RUN] = make_run_view(
+        jobs=(make_job_view("build"), make_job_view("test (3.12)"), make_job_view("never", "skipped", attempt=0))
+    )
+    double.job_logs["test (3.12)"] = f"{stamp} ##[group]Run x\n{stamp} ##[endgroup]\n{stamp} ##[error]no".encode()
     assert cli("workflow", "logs", "abc", "bui").out == "hello\n"
     assert cli("workflow", "logs", "abc", "build", "-t").out == f"{stamp} hello\n"
     assert cli("workflow", "logs", "abc").out.splitlines() == [
@@ -305,10 +310,12 @@ def test_logs_of_one_job_and_of_all(cli: Cli, double: DaemonDouble) -> None:
     ]
 
 
-def test_logs_of_all_jobs_are_followed_to_their_end(cli: Cli, double: DaemonDouble) -> None:
-    double.held[RUN] = run(jobs=(job("build"), job("test"), job("never", "skipped", attempt=0)))
-    double.texts["test"] = b"2026-11-21T12:00:01.000Z one\n2026-11-21T12:00:02.000Z two\n"
-    double.log_ended = True
+def test_logs_of_all_jobs_are_followed_to_their_end(cli: Cli, double: FakeDaemon) -> None:
+    double.run_views[RUN] = make_run_view(
+        jobs=(make_job_view("build"), make_job_view("test"), make_job_view("never", "skipped", attempt=0))
+    )
+    double.job_logs["test"] = b"2026-11-21T12:00:01.000Z one\n2026-11-21T12:00:02.000Z two\n"
+    double.log_finished = True
     assert sorted(cli("workflow", "logs", "abc", "-f").lines) == ["build | hello", "test  | one", "test  | two"]
 
 
@@ -344,10 +351,10 @@ def test_init_founds_and_does_not_found_twice(cli: Cli, tmp_path: Path) -> None:
 
 
 def test_the_heads_of_the_clock_stand_below_each_other(
-    cli: Cli, double: DaemonDouble, monkeypatch: pytest.MonkeyPatch
+    cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    view = replace(double.clock(), heads=("bafyhead1", "bafyhead2"))
-    monkeypatch.setattr(double, "clock", lambda: view)
+    view = replace(double.get_clock(), heads=("bafyhead1", "bafyhead2"))
+    monkeypatch.setattr(double, "get_clock", lambda: view)
     lines = cli("clock").lines
     first, second = (line for line in lines if "bafyhead1" in line or "bafyhead2" in line)
     assert first.index("bafyhead1") == second.index("bafyhead2")

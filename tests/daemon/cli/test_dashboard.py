@@ -9,12 +9,12 @@ from urllib.request import url2pathname
 
 import pytest
 
-from coterie.cli.cluster.dashboard import has_display, ssh_tunnel
+from coterie.cli.cluster.dashboard import format_ssh_tunnel, has_display
 from coterie.dashboard import dashboard
 from coterie.dashboard.dashboard import Dashboard
-from support.cli_runner import cli_for
-from support.control_double import DaemonDouble, served
-from support.pages import Visitor
+from support.cli_runner import open_cli
+from support.dashboard_harness import DashboardClient
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
 
 ADDRESS = re.compile(r"http://127\.0\.0\.1:\d+/#[\w-]{43}")
 
@@ -42,11 +42,13 @@ def test_no_command_line_of_a_browser_holds_the_token(
         way = Path(url2pathname(urlsplit(url).path))
         assert way.stat().st_mode & 0o077 == 0
         [address] = ADDRESS.findall(way.read_text())
-        Visitor(address).enter()
+        DashboardClient(address).log_in()
         return True
 
     monkeypatch.setattr(webbrowser, "open", open_browser)
-    with cli_for(served(DaemonDouble(), tmp_path, page=Dashboard("127.0.0.1:0", False)), capsys, monkeypatch) as cli:
+    with open_cli(
+        serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=Dashboard("127.0.0.1:0", False)), capsys, monkeypatch
+    ) as cli:
         result = cli("dashboard")
     assert result.code == 0
     [printed] = ADDRESS.findall(result.out)
@@ -61,7 +63,9 @@ def test_over_ssh_the_tunnel_is_told(
     monkeypatch.setattr(webbrowser, "open", lambda _: pytest.fail("nobody sees it"))
     monkeypatch.setenv("SSH_CONNECTION", "192.0.2.1 50000 192.0.2.7 2222")
     monkeypatch.setenv("USER", "mia")
-    with cli_for(served(DaemonDouble(), tmp_path, page=Dashboard("127.0.0.1:0", False)), capsys, monkeypatch) as cli:
+    with open_cli(
+        serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=Dashboard("127.0.0.1:0", False)), capsys, monkeypatch
+    ) as cli:
         result = cli("dashboard")
     port = port_in(result.out)
     assert result.err.strip().endswith(f"ssh -N -L {port}:127.0.0.1:{port} -p 2222 mia@192.0.2.7")
@@ -73,11 +77,11 @@ def test_a_port_that_is_taken_is_replaced(
     ports: list[int | None] = []
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
-    with served(DaemonDouble(), tmp_path / "one", page=Dashboard("127.0.0.1:0", False)) as first:
-        with cli_for(nullcontext(first), capsys, monkeypatch) as cli:
+    with serve_fake_daemon(FakeDaemon(), tmp_path / "one", dashboard=Dashboard("127.0.0.1:0", False)) as first:
+        with open_cli(nullcontext(first), capsys, monkeypatch) as cli:
             ports.append(port_in(cli("dashboard", "--no-browser").out))
         page = Dashboard(f"127.0.0.1:{ports[0]}", False)
-        with cli_for(served(DaemonDouble(), tmp_path / "two", page=page), capsys, monkeypatch) as cli:
+        with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path / "two", dashboard=page), capsys, monkeypatch) as cli:
             ports.append(port_in(cli("dashboard", "--no-browser").out))
     assert None not in ports
     assert ports[0] != ports[1]
@@ -86,7 +90,7 @@ def test_a_port_that_is_taken_is_replaced(
 def test_the_usual_port_of_ssh_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SSH_CONNECTION", "192.0.2.1 50000 192.0.2.7 22")
     monkeypatch.setenv("USER", "mia")
-    assert ssh_tunnel("http://127.0.0.1:7412/") == "ssh -N -L 7412:127.0.0.1:7412 mia@192.0.2.7"
+    assert format_ssh_tunnel("http://127.0.0.1:7412/") == "ssh -N -L 7412:127.0.0.1:7412 mia@192.0.2.7"
 
 
 def test_without_a_display_no_browser_is_opened(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -99,7 +103,7 @@ def test_without_a_display_no_browser_is_opened(monkeypatch: pytest.MonkeyPatch)
 def test_an_older_daemon_has_no_page(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with cli_for(served(DaemonDouble(), tmp_path), capsys, monkeypatch) as cli:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path), capsys, monkeypatch) as cli:
         result = cli("dashboard")
     assert "the daemon is of an earlier version" in result.err
     assert "restart it" in result.err
@@ -109,7 +113,9 @@ def test_without_a_browser_the_address_is_left(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(webbrowser, "open", lambda _: False)
-    with cli_for(served(DaemonDouble(), tmp_path, page=Dashboard("127.0.0.1:0", False)), capsys, monkeypatch) as cli:
+    with open_cli(
+        serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=Dashboard("127.0.0.1:0", False)), capsys, monkeypatch
+    ) as cli:
         result = cli("dashboard")
     assert len(ADDRESS.findall(result.out)) == 1
     assert "do so yourself" in result.err
@@ -120,7 +126,7 @@ def test_after_an_upgrade_the_page_stays_that_of_the_daemon(
 ) -> None:
     pages = [Dashboard("127.0.0.1:0", False) for _ in range(2)]
     for page, was_open in zip(pages, (True, False), strict=True):
-        with cli_for(served(DaemonDouble(), tmp_path, page=page), capsys, monkeypatch) as cli:
+        with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=page), capsys, monkeypatch) as cli:
             if was_open:
                 assert cli("dashboard", "--no-browser").code == 0
             with monkeypatch.context() as upgraded:

@@ -15,19 +15,37 @@ import click
 import pytest
 
 from coterie.cli.main import coterie
-from coterie.cli.workflow.typed_values import ask_person
+from coterie.cli.workflow.typed_values import prompt_form
 from coterie.client.calls import connection
-from coterie.cluster.audit_log import ServedJob, ServedJobs
+from coterie.cluster.audit_log import JobAuditLog, ServedJob
 from coterie.cluster.views import EnvironmentView, FormerMemberView, JobStepsView, StepView
 from coterie.dashboard.dashboard import Dashboard
 from coterie_protocols.scheduling.step_records import Annotation
-from support.cli_runner import Result, cli_for, run_command
-from support.control_double import OTHER, PEER, RUN, T0, T1, DaemonDouble, DiskDouble, job, run, served
-from support.execution_double import EX, FORM, ExecutionDouble, execution, executions_served, step
-from support.membership_double import MembershipDouble
-from support.notify_double import NotifyDouble
-from support.task_double import RESIZE, TaskDouble
-from support.trigger_double import TriggerDouble
+from support.cli_runner import CliResult, open_cli, run_command
+from support.fake_daemon import (
+    OTHER,
+    PEER,
+    RUN,
+    T0,
+    T1,
+    FakeDaemon,
+    FakeDisk,
+    make_job_view,
+    make_run_view,
+    serve_fake_daemon,
+)
+from support.fake_execution_api import (
+    EX,
+    FORM,
+    FakeExecutionApi,
+    make_execution_document,
+    make_step_document,
+    serve_fake_execution_api,
+)
+from support.fake_membership import FakeMembership
+from support.fake_notifier import FakeNotifier
+from support.fake_tasks import RESIZE, FakeTasks
+from support.fake_triggers import FakeTriggers
 
 CODES = "\x1b]0;mine\x07\x1b[2J\x1b[35m\x9b5n"
 COMMANDS = re.compile("\x1b(?!\\[[0-9;]*m)|[\x07\x9b]")
@@ -221,7 +239,7 @@ def with_codes(told: Any, key: str = "") -> Any:
 @pytest.fixture
 def terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A terminal with colours, and a daemon whose answers have codes in all texts."""
-    document, events, exchange = connection._document, connection._server_sent_events, connection._exchange
+    document, events, exchange = connection._read_document, connection._iter_server_sent_events, connection._exchange
 
     def asked(channel: Any, method: str, target: str, *rest: Any) -> Any:
         return exchange(
@@ -229,9 +247,11 @@ def terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         )
 
     monkeypatch.setattr(connection, "_exchange", asked)
-    monkeypatch.setattr(connection, "_document", lambda response: with_codes(document(response)))
+    monkeypatch.setattr(connection, "_read_document", lambda response: with_codes(document(response)))
     monkeypatch.setattr(
-        connection, "_server_sent_events", lambda *given: ((name, with_codes(told)) for name, told in events(*given))
+        connection,
+        "_iter_server_sent_events",
+        lambda *given: ((name, with_codes(told)) for name, told in events(*given)),
     )
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("CLICOLOR_FORCE", "1")
@@ -242,7 +262,7 @@ def terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "value").write_text("x")
 
 
-def no_codes(result: Result) -> None:
+def no_codes(result: CliResult) -> None:
     assert result.code in (0, 1), result.err  # 1: the run failed
     assert COMMANDS.findall(result.out + result.err) == [], ascii(result.out + result.err)
 
@@ -256,37 +276,40 @@ def test_every_command_is_asked() -> None:
 def test_what_a_daemon_tells_has_no_say_over_a_terminal(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double = DaemonDouble()
+    double = FakeDaemon()
     note = Annotation("warning", "too long", "title", "src/a.py", 7, None, None, None)
     failed = StepView(1, "Test", "failure", "failure", T0, T1, "exit code 1", (note,), "# Summary\n")
-    jobs = (job("build", "failure", reason="exit code 1", outputs={"a": "b"}), job("lint", "skipped", reason="if"))
-    double.held = {RUN: run(RUN, "failure", jobs)}
-    double.steps_held = (JobStepsView("build", (failed,), ""), JobStepsView("lint", (), "nobody has it"))
-    double.texts = {name: f"{T0} {CODES}\n{T0} ##[error]{CODES}\n".encode() for name in ("build", "lint")}
-    double.artifacts_held = {"built": zipped("a")}
-    double.former_held = (FormerMemberView(PEER, "laptop", OTHER, T0, "stolen"),)
+    jobs = (
+        make_job_view("build", "failure", reason="exit code 1", outputs={"a": "b"}),
+        make_job_view("lint", "skipped", reason="if"),
+    )
+    double.run_views = {RUN: make_run_view(RUN, "failure", jobs)}
+    double.job_steps = (JobStepsView("build", (failed,), ""), JobStepsView("lint", (), "nobody has it"))
+    double.job_logs = {name: f"{T0} {CODES}\n{T0} ##[error]{CODES}\n".encode() for name in ("build", "lint")}
+    double.artifact_contents = {"built": zipped("a")}
+    double.former_member_views = (FormerMemberView(PEER, "laptop", OTHER, T0, "stolen"),)
     double.problems = ("an event is missing",)
     double.environments.set(EnvironmentView("prod", "", ("main",), (), (PEER,)))
-    double.secrets.held = double.variables.held = {("prod", "TOKEN"): "x", ("", "REGION"): "y"}
-    tasks = TaskDouble()
-    tasks.held[RUNNING] = replace(RESIZE, task=RUNNING, status="running", worker=PEER, worker_name="here")
+    double.secrets.entries = double.variables.entries = {("prod", "TOKEN"): "x", ("", "REGION"): "y"}
+    tasks = FakeTasks()
+    tasks.tasks[RUNNING] = replace(RESIZE, task=RUNNING, status="running", worker=PEER, worker_name="here")
     ran = ServedJob(T0, RUN, "build", 1, (PEER,), "CI", "push", "github.com/a/b", "refs/x", ("TOKEN",))
-    monkeypatch.setattr(ServedJobs, "newest", lambda *_: (ran,))
-    jobs_here = ServedJobs(tmp_path / "jobs", lambda: 0)
+    monkeypatch.setattr(JobAuditLog, "list_recent", lambda *_: (ran,))
+    jobs_here = JobAuditLog(tmp_path / "jobs", lambda: 0)
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     page = Dashboard("127.0.0.1:0", enabled=False)
-    serving = served(
+    serving = serve_fake_daemon(
         double,
         tmp_path,
-        TriggerDouble(),
-        served_jobs=jobs_here,
+        FakeTriggers(),
+        audit_log=jobs_here,
         tasks=tasks,
-        page=page,
-        notifying=NotifyDouble(),
-        membership=MembershipDouble(),
-        disk=DiskDouble(),
+        dashboard=page,
+        notifier=FakeNotifier(),
+        membership=FakeMembership(),
+        disk=FakeDisk(),
     )
-    with cli_for(serving, capsys, monkeypatch) as cli:
+    with open_cli(serving, capsys, monkeypatch) as cli:
         no_codes(cli(*command.split(), *ASKED[command].split()))
 
 
@@ -295,15 +318,20 @@ def test_what_a_daemon_tells_has_no_say_over_a_terminal(
 def test_what_a_daemon_tells_of_executions_has_no_say_over_a_terminal(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double = ExecutionDouble()
+    double = FakeExecutionApi()
     ask = {"step": "approve", "form": FORM, "deadline_at": None}
-    double.executions[EX] = execution("failed", reason="no such table", asks=[ask], outputs={"a": "b"}, inputs={"c": 1})
-    double.steps = [step("fetch", 0), step("process", 1, "failed", reason="no such table", needs=["fetch"])]
-    double.explained = [{"step": "fetch", "state": "failed", "attempt": 1, "why": "it failed", "history": []}]
+    double.executions[EX] = make_execution_document(
+        "failed", reason="no such table", asks=[ask], outputs={"a": "b"}, inputs={"c": 1}
+    )
+    double.steps = [
+        make_step_document("fetch", 0),
+        make_step_document("process", 1, "failed", reason="no such table", needs=["fetch"]),
+    ]
+    double.explanations = [{"step": "fetch", "state": "failed", "attempt": 1, "why": "it failed", "history": []}]
     double.metrics = METRICS
     double.logs = {"fetch": f"{T0} {CODES}\n".encode(), "process": b""}
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    with cli_for(executions_served(double, tmp_path), capsys, monkeypatch) as cli:
+    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as cli:
         no_codes(cli(*command.split(), *OF_EXECUTIONS[command].split()))
 
 
@@ -325,7 +353,7 @@ def test_the_form_of_a_step_has_no_say_over_the_terminal_where_it_is_asked(
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO("yes\n\n\n\n"))
     note = {"title": "note", "type": "string", "default": "fine"}
-    answer = ask_person(with_codes({**FORM, "properties": {**FORM["properties"], "note": note}}), "approve")
+    answer = prompt_form(with_codes({**FORM, "properties": {**FORM["properties"], "note": note}}), "approve")
     assert answer == {"ok": True, "count": 2, "note": f"fine{CODES}"}
     asked = capsys.readouterr()
     assert "  note5n (text) [fine5n]: " in asked.err

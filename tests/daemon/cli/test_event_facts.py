@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from support.cli_runner import Cli
-from support.control_double import DaemonDouble
+from support.fake_daemon import FakeDaemon
 
 SHOWN = "github.base_ref github.head_ref github.event.pull_request.base.repo.full_name github.event.number github.ref"
 PULL_REQUEST = f"""
@@ -106,7 +106,7 @@ def test_it_is_told_where_no_changed_path_would_start_the_workflow(
 def test_a_file_runs_for_the_same_event_here_and_in_a_coterie(
     tree: Path,
     cli: Cli,
-    double: DaemonDouble,
+    double: FakeDaemon,
     listens: str,
     options: tuple[str, ...],
     event: str,
@@ -119,7 +119,7 @@ def test_a_file_runs_for_the_same_event_here_and_in_a_coterie(
     assert double.submitted[0].event == event
 
 
-def test_a_submitted_pull_request_has_its_own_ref(tree: Path, cli: Cli, double: DaemonDouble) -> None:
+def test_a_submitted_pull_request_has_its_own_ref(tree: Path, cli: Cli, double: FakeDaemon) -> None:
     cli("workflow", "submit", str(tree / "pr.yml"))
     [request] = double.submitted
     assert (request.git["head_ref"], request.git["base_ref"]) == ("topic", "main")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.workflow.secret_options import given_values, read_dotenv
+from coterie.cli.workflow.secret_options import read_dotenv, read_value_options
 from coterie_protocols.errors import UserError
 
 
@@ -13,7 +13,7 @@ def test_single_values_come_before_those_of_files(tmp_path: Path, monkeypatch: p
     first, second = tmp_path / "1", tmp_path / "2"
     first.write_text("a=1\nb=1\nc=1")
     second.write_text("b=2\nc=2")
-    given = given_values(["c=3", "FROM_HERE"], [first, second], ["x=y=z"], [])
+    given = read_value_options(["c=3", "FROM_HERE"], [first, second], ["x=y=z"], [])
     assert given.secrets == {"A": "1", "B": "2", "C": "3", "FROM_HERE": "outside"}
     assert given.variables == {"X": "y=z"}
     assert "outside" not in repr(given)
@@ -31,13 +31,13 @@ def test_single_values_come_before_those_of_files(tmp_path: Path, monkeypatch: p
 )
 def test_what_cannot_be_a_secret(secret: str, told: str) -> None:
     with pytest.raises(UserError) as raised:
-        given_values([secret], [], [], [])
+        read_value_options([secret], [], [], [])
     assert told in raised.value.message
     assert "hunter2" not in raised.value.message
 
 
 def test_the_token_for_github_is_the_users_to_give() -> None:
-    assert given_values(["github_token=x"], [], [], []).secrets == {"GITHUB_TOKEN": "x"}
+    assert read_value_options(["github_token=x"], [], [], []).secrets == {"GITHUB_TOKEN": "x"}
 
 
 TEXT = r"""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie_protocols.membership.invitation import holds_token, pasted_token_untrusted
+from coterie_protocols.membership.invitation import contains_token, extract_token_untrusted
 from support.cli_runner import Cli, run_command
 
 
@@ -93,12 +93,12 @@ def test_the_recovery_key_is_shown_to_people_and_programs_and_in_no_log_file(
     assert "coterie2" not in init().err
     shutil.rmtree(tmp_path / "data")
     founded = init("--json").json()
-    token = pasted_token_untrusted(founded["recovery_key"])
+    token = extract_token_untrusted(founded["recovery_key"])
     assert (token.certificate.coterie, token.certificate.uses) == (founded["coterie"], 1)
     shutil.rmtree(tmp_path / "data")
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     told = init()
-    assert (holds_token(told.err), "keep it on paper" in told.err, holds_token(told.out)) == (True, True, False)
+    assert (contains_token(told.err), "keep it on paper" in told.err, contains_token(told.out)) == (True, True, False)
 
 
 def test_who_joins_with_a_recovery_key_is_told_to_make_the_next_one(

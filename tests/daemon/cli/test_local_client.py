@@ -10,9 +10,16 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.local.local_client import LocalClient
-from coterie.local.store.directories import LocalRun, local_runs, mark, new_folder
-from support.cli_runner import Cli, cli_for, run_command
-from support.execution_double import EX, RUN, ExecutionDouble, executions_served, job, run
+from coterie.local.store.directories import LocalRun, create_run_dir, iter_local_runs, write_run_metadata
+from support.cli_runner import Cli, open_cli, run_command
+from support.fake_execution_api import (
+    EX,
+    RUN,
+    FakeExecutionApi,
+    make_job_document,
+    make_run_document,
+    serve_fake_execution_api,
+)
 
 CI = """
 name: CI
@@ -108,11 +115,11 @@ def test_without_a_daemon_and_without_runs_there_is_nothing_to_list(alone: Cli) 
 def interrupted(alone: Cli, tmp_path: Path) -> Path:
     """The folder of a run whose first job has begun."""
     alone("run", written(tmp_path, "ci.yml", CI), "-q")
-    kept = next(local_runs())
-    lines = (kept.folder / "run.jsonl").read_text().splitlines(keepends=True)
-    (kept.folder / "run.jsonl").write_text("".join(lines[:2]) + lines[2][:9])
-    mark(kept.folder, kept.id, ended=False)
-    return kept.folder
+    kept = next(iter_local_runs())
+    lines = (kept.directory / "run.jsonl").read_text().splitlines(keepends=True)
+    (kept.directory / "run.jsonl").write_text("".join(lines[:2]) + lines[2][:9])
+    write_run_metadata(kept.directory, kept.id, ended=False)
+    return kept.directory
 
 
 def test_a_run_that_was_killed_is_no_running_one(alone: Cli, tmp_path: Path) -> None:
@@ -137,19 +144,19 @@ def test_a_damaged_run_does_not_hide_the_others(alone: Cli, tmp_path: Path) -> N
     (interrupted(alone, tmp_path) / "run.jsonl").write_text("{\n")
     alone("run", written(tmp_path, "ci.yml", CI), "-q")
     assert [line.split()[3] for line in alone("list").lines[1:]] == ["failure", "unreadable"]
-    assert "cannot be read" in alone("status", list(local_runs())[1].id).err
+    assert "cannot be read" in alone("status", list(iter_local_runs())[1].id).err
 
 
 def test_of_runs_that_begin_in_one_second_the_last_is_the_last(alone: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     for moment in range(5):
         monkeypatch.setattr("coterie.local.store.directories.unix_ms", lambda moment=moment: 1_797_951_683_008 + moment)
-        mark(new_folder(), str(moment), ended=True)
-    assert [run.id for run in local_runs()] == ["4", "3", "2", "1", "0"]
+        write_run_metadata(create_run_dir(), str(moment), ended=True)
+    assert [run.id for run in iter_local_runs()] == ["4", "3", "2", "1", "0"]
 
 
 def test_an_unclear_beginning_names_what_it_may_be(alone: Cli) -> None:
     for name in ("1797951683456", "1797952371400"):
-        mark(new_folder(), name, ended=True)
+        write_run_metadata(create_run_dir(), name, ended=True)
     result = alone("status", "1797")
     assert result.code == 5
     assert "1797951683456" in result.err
@@ -157,17 +164,17 @@ def test_an_unclear_beginning_names_what_it_may_be(alone: Cli) -> None:
 
 
 def test_a_folder_of_an_earlier_version_is_still_found(alone: Cli) -> None:
-    folder = new_folder()
+    folder = create_run_dir()
     (folder / "execution").write_text("1797951683456\nended\n")
-    assert list(local_runs()) == [LocalRun(folder, "1797951683456", True, {})]
+    assert list(iter_local_runs()) == [LocalRun(folder, "1797951683456", True, {})]
 
 
 def test_runs_of_both_kinds_are_listed_together(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double = ExecutionDouble()
-    double.runs = [run([job("build")])]
-    with cli_for(executions_served(double, tmp_path), capsys, monkeypatch) as cli:
+    double = FakeExecutionApi()
+    double.runs = [make_run_document([make_job_document("build")])]
+    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as cli:
         cli("run", written(tmp_path, "ci.yml", CI), "-q")
         assert {line.split()[1] for line in cli("list").lines[1:]} == {"local", "run", "execution"}
         document = cli("list", "--json").json()
@@ -208,8 +215,8 @@ def test_a_bare_name_is_also_a_workflow_of_the_repository(
 def test_the_beginning_of_an_execution_means_the_daemons(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double = ExecutionDouble()
-    with cli_for(executions_served(double, tmp_path), capsys, monkeypatch) as cli:
-        mark(new_folder(), f"{EX[:8]}zzzzzzzzzzzzzz", ended=True)
+    double = FakeExecutionApi()
+    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as cli:
+        write_run_metadata(create_run_dir(), f"{EX[:8]}zzzzzzzzzzzzzz", ended=True)
         assert EX in cli("status", EX[:8]).out
         assert cli("pause", EX[:8]).out == f"{EX}\n"

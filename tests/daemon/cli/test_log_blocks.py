@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.cli.render.log_blocks import LINE_BYTES_MAX, blocks_of, lines_of, printer
+from coterie.cli.render.log_blocks import LINE_BYTES_MAX, make_log_printer, split_blocks, split_lines
 
 TIME = "2026-11-21T12:00:01.000Z"
 LOG = f"{TIME} ##[group]Run make\n{TIME} make\n{TIME} ##[endgroup]\n{TIME} \n{TIME} ##[error]no rule\nno time"
@@ -17,7 +17,7 @@ LOG = f"{TIME} ##[group]Run make\n{TIME} make\n{TIME} ##[endgroup]\n{TIME} \n{TI
 
 def printed(capsys: pytest.CaptureFixture[str], lines: str, **how: bool | int) -> list[str]:
     options = {"as_json": False, "timestamps": False, "width": 0} | how
-    printer("r", bool(options["as_json"]), bool(options["timestamps"]), int(options["width"]))("it", lines)
+    make_log_printer("r", bool(options["as_json"]), bool(options["timestamps"]), int(options["width"]))("it", lines)
     return capsys.readouterr().out.splitlines()
 
 
@@ -47,7 +47,7 @@ def test_a_block_is_written_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
     out = Counting()
     monkeypatch.setattr(sys, "stdout", out)
-    printer("r", False, False, 5)("it", "\n".join([f"{TIME} line"] * 1000))
+    make_log_printer("r", False, False, 5)("it", "\n".join([f"{TIME} line"] * 1000))
     assert (out.flushed, out.getvalue()) == (1, "it    | line\n" * 1000)
 
 
@@ -56,12 +56,12 @@ def test_however_a_log_is_cut_its_lines_are_the_same(log: bytes, cuts: list[int]
     log = log.replace(b"a", b"\n")
     places = [0, *sorted(cuts), len(log)]
     chunks = [log[begin:end] for begin, end in itertools.pairwise(places)]
-    assert "\n".join(lines_of(chunks)) == log.removesuffix(b"\n").decode(errors="replace")
-    for offset, block in blocks_of(chunks):
+    assert "\n".join(split_lines(chunks)) == log.removesuffix(b"\n").decode(errors="replace")
+    for offset, block in split_blocks(chunks):
         assert log[:offset].removesuffix(b"\n").decode(errors="replace").endswith(block)
 
 
 def test_a_line_without_end_takes_up_no_more_memory() -> None:
-    blocks = list(blocks_of([b"x" * 1000] * 1000))
+    blocks = list(split_blocks([b"x" * 1000] * 1000))
     assert sum(len(block) for _, block in blocks) == blocks[-1][0] == 1_000_000
     assert max(len(block) for _, block in blocks) <= LINE_BYTES_MAX + 1000

@@ -9,11 +9,11 @@ from pathlib import Path
 import click
 import pytest
 
-from coterie.cli.command_aliases import meant_command
+from coterie.cli.command_aliases import resolve_alias
 from coterie.cli.lazy import LazyGroup
 from coterie.cli.main import coterie, main, run_command
 from coterie.cli.workflow.group import workflow
-from support.control_double import DaemonDouble, served
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
 
 
 def test_our_own_bug_is_told_with_its_traceback(capsys: pytest.CaptureFixture[str]) -> None:
@@ -57,9 +57,9 @@ def test_a_command_is_called_by_the_words_that_were_typed(
 
 def test_short_words_take_every_option_of_the_long_form() -> None:
     context = click.Context(coterie, info_name="coterie")
-    for word in " ".join(coterie.short).replace(",", "").split():
+    for word in " ".join(coterie.shortcuts).replace(",", "").split():
         name, short, _ = coterie.resolve_command(context, [word])
-        path = meant_command([word]).command
+        path = resolve_alias([word]).command
         long: click.Command | None = coterie
         for part in path:
             assert isinstance(long, click.Group)
@@ -90,9 +90,9 @@ def test_words_without_a_command_are_answered_with_what_to_type(
 
 def test_a_folder_called_list_can_be_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    assert meant_command(["run", "list"]).typed == "run list"
+    assert resolve_alias(["run", "list"]).typed == "run list"
     (tmp_path / "list").mkdir()
-    assert meant_command(["run", "list"]) == (["workflow", "run"], "run", ["list"], "")
+    assert resolve_alias(["run", "list"]) == (["workflow", "run"], "run", ["list"], "")
 
 
 @pytest.mark.parametrize(
@@ -147,19 +147,19 @@ def test_every_command_has_help_with_an_example(path: tuple[str, ...], capsys: p
 @pytest.mark.parametrize("group", [coterie, workflow])
 def test_a_list_of_commands_says_what_the_commands_say(group: LazyGroup) -> None:
     context = click.Context(group)
-    said = {name: str(getattr(group.get_command(context, name), "help", "")) for name in group.where}
-    assert {name: line for name, (_, line) in group.where.items() if not said[name].startswith(line[:-1])} == {}
+    said = {name: str(getattr(group.get_command(context, name), "help", "")) for name in group.entries}
+    assert {name: line for name, (_, line) in group.entries.items() if not said[name].startswith(line[:-1])} == {}
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["--version"], ["status"], ["workflow", "--help"]])
-def test_nothing_heavy_is_imported(double: DaemonDouble, tmp_path: Path, arguments: list[str]) -> None:
+def test_nothing_heavy_is_imported(double: FakeDaemon, tmp_path: Path, arguments: list[str]) -> None:
     heavy = ("trio", "pydantic", "fastapi", "libp2p", "rich", "httpx", "asyncio", "structlog", "nacl", "psutil")
     code = (
         "import sys, atexit; from coterie.cli.main import main\n"
         f"atexit.register(lambda: print([m for m in {heavy!r} if m in sys.modules], file=sys.stderr))\n"
         f"main({arguments!r})"
     )
-    with served(double, tmp_path) as path:
+    with serve_fake_daemon(double, tmp_path) as path:
         environment = {**os.environ, "COTERIE_SOCKET": str(path)}
         done = subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False
@@ -182,9 +182,9 @@ def test_a_run_of_one_echo_imports_nothing_of_the_daemon(tmp_path: Path) -> None
     assert (done.returncode, done.stderr.strip()) == (0, "[]")
 
 
-def test_a_reader_that_leaves_is_no_error(double: DaemonDouble, tmp_path: Path) -> None:
-    double.texts["build"] = b"line\n" * 100_000
-    with served(double, tmp_path) as path:
+def test_a_reader_that_leaves_is_no_error(double: FakeDaemon, tmp_path: Path) -> None:
+    double.job_logs["build"] = b"line\n" * 100_000
+    with serve_fake_daemon(double, tmp_path) as path:
         command = f"{sys.executable} -m coterie.cli --socket {path} workflow logs abc build | head -1"
         done = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False)
     assert (done.stdout, done.stderr) == ("line\n", "")

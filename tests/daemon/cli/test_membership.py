@@ -10,31 +10,31 @@ import pytest
 from coterie.cli import options
 from coterie.cli.cluster import drain
 from coterie.cluster.members.views import HeldTaskView
-from support.cli_runner import Cli, cli_for
-from support.control_double import DaemonDouble, served
-from support.membership_double import MembershipDouble
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
+from support.fake_membership import FakeMembership
 
 
 @pytest.fixture
-def membership() -> MembershipDouble:
-    return MembershipDouble()
+def membership() -> FakeMembership:
+    return FakeMembership()
 
 
 @pytest.fixture
 def cli(
-    membership: MembershipDouble,
+    membership: FakeMembership,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[Cli]:
-    with cli_for(served(DaemonDouble(), tmp_path, membership=membership), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, membership=membership), capsys, monkeypatch) as call:
         yield call
 
 
-def test_a_removal_ends_with_what_to_change(cli: Cli, membership: MembershipDouble) -> None:
+def test_a_removal_ends_with_what_to_change(cli: Cli, membership: FakeMembership) -> None:
     result = cli("peer", "remove", "laptop", "--since", "abc", "--reason", "stolen", "--yes")
     assert result.code == 0, result.err
-    assert membership.asked == [("remove", "laptop", "abc", "stolen")]
+    assert membership.calls == [("remove", "laptop", "abc", "stolen")]
     assert result.out.splitlines() == ["DEPLOY_KEY (environment prod), set on alpha", "TOKEN, set on alpha, beta"]
     assert "laptop is no member any more" in result.err
     assert "change these" in result.err
@@ -42,35 +42,35 @@ def test_a_removal_ends_with_what_to_change(cli: Cli, membership: MembershipDoub
     assert "those of 2 runs that this machine cannot open" in result.err
 
 
-def test_a_replacement_prints_a_token_and_what_to_change(cli: Cli, membership: MembershipDouble) -> None:
+def test_a_replacement_prints_a_token_and_what_to_change(cli: Cli, membership: FakeMembership) -> None:
     result = cli("peer", "replace", "laptop", "--yes")
     assert result.out == "coterie2Word\n"
     assert ("coterie join TOKEN" in result.err, "DEPLOY_KEY (environment prod)" in result.err) == (True, True)
-    assert membership.asked == [("remove", "laptop", "", "")]
+    assert membership.calls == [("remove", "laptop", "", "")]
 
 
-def test_nobody_is_removed_unasked(cli: Cli, membership: MembershipDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nobody_is_removed_unasked(cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO(""))
     for command in (("peer", "remove", "laptop"), ("leave",)):
         result = cli(*command)
         assert (result.code, "--yes" in result.err) == (2, True)
-    assert membership.asked == []
+    assert membership.calls == []
 
 
-def test_roles_and_heirs(cli: Cli, membership: MembershipDouble) -> None:
+def test_roles_and_heirs(cli: Cli, membership: FakeMembership) -> None:
     result = cli("peer", "role", "laptop", "admin", "work")
     assert "laptop has the roles admin, work now" in result.err
     assert "could not let it invite others" in result.err
     assert "comes right behind this machine" in cli("peer", "heir", "laptop").err
     assert cli("peer", "role", "laptop", "king").code == 2
-    assert [each[0] for each in membership.asked] == ["role", "heir"]
+    assert [each[0] for each in membership.calls] == ["role", "heir"]
 
 
-def test_the_daemon_goes_once_the_answer_is_out(cli: Cli, membership: MembershipDouble) -> None:
+def test_the_daemon_goes_once_the_answer_is_out(cli: Cli, membership: FakeMembership) -> None:
     result = cli("leave", "--reason", "sold", "--yes")
     assert "this machine has left home; its data is still in /var/lib/coterie" in result.err
-    assert membership.asked == [("leave", "sold")]
-    assert membership.gone.wait(10)
+    assert membership.calls == [("leave", "sold")]
+    assert membership.has_left.wait(10)
 
 
 @pytest.mark.parametrize(
@@ -88,10 +88,10 @@ def test_json(cli: Cli, command: str, schema: str) -> None:
 
 
 def test_a_drain_shows_what_still_runs_and_ends_with_the_last_of_it(
-    cli: Cli, membership: MembershipDouble, monkeypatch: pytest.MonkeyPatch
+    cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(drain, "LOOK_S", 0.0)
-    membership.held = [HeldTaskView("47qrdlgfe6putx4solk72pycww", "ci.yml", "test")]
+    monkeypatch.setattr(drain, "POLL_INTERVAL_S", 0.0)
+    membership.held_tasks = [HeldTaskView("47qrdlgfe6putx4solk72pycww", "ci.yml", "test")]
     result = cli("peer", "drain", "--keep")
     assert result.err.splitlines() == [
         "laptop takes nothing new",
@@ -100,12 +100,12 @@ def test_a_drain_shows_what_still_runs_and_ends_with_the_last_of_it(
         "nothing runs on laptop any more",
     ]
     assert "takes work again" in cli("peer", "drain", "desk", "--end").err
-    assert membership.asked == [("drain", "", True, True), ("drain", "desk", False, False)]
+    assert membership.calls == [("drain", "", True, True), ("drain", "desk", False, False)]
     assert cli("peer", "drain", "--end", "--keep").code == 2
 
 
-def test_every_command_passes_on_what_the_daemon_warns_of(cli: Cli, membership: MembershipDouble) -> None:
-    membership.said = "another machine has the key of this one: kopie \x1b[2J im Büro"
+def test_every_command_passes_on_what_the_daemon_warns_of(cli: Cli, membership: FakeMembership) -> None:
+    membership.warning_text = "another machine has the key of this one: kopie \x1b[2J im Büro"
     options._warn.cache_clear()
     result = cli("peer", "role", "laptop", "work")
     assert "warning: another machine has the key of this one: kopie" in result.err
@@ -114,8 +114,8 @@ def test_every_command_passes_on_what_the_daemon_warns_of(cli: Cli, membership: 
     assert "warning" not in cli("peer", "role", "laptop", "work", "--json").err
 
 
-def test_a_drain_need_not_wait(cli: Cli, membership: MembershipDouble) -> None:
-    membership.held = [HeldTaskView("47qrdlgfe6putx4solk72pycww", "ci.yml", "test")]
+def test_a_drain_need_not_wait(cli: Cli, membership: FakeMembership) -> None:
+    membership.held_tasks = [HeldTaskView("47qrdlgfe6putx4solk72pycww", "ci.yml", "test")]
     document = cli("peer", "drain", "desk", "--no-wait", "--json").json()
     assert [task["workflow"] for task in document["running"]] == ["ci.yml"]
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from coterie.cli.render.live import run_tree
+from coterie.cli.render.live import render_run
 from coterie.cli.workflow.targets import find_job
 from coterie_protocols.errors import NotFound
-from support.cli_runner import Cli, Result, cli_for
-from support.control_double import RUN, DaemonDouble, job, run, served
+from support.cli_runner import Cli, CliResult, open_cli
+from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon
 
 NAME = "a\x1b[2J\x1b]0;mine\x07\x1b[35mb"
 COMMANDS = (NAME[1:5], "\x1b]0", "\x07", "\x1b[35m")
@@ -20,14 +20,14 @@ COMMANDS = (NAME[1:5], "\x1b]0", "\x07", "\x1b[35m")
 
 @pytest.fixture
 def cli(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Generator[Cli]:
-    double = DaemonDouble()
-    view = run(RUN, "failure", (replace(job(NAME, "failure"), reason=NAME),))
-    double.held[RUN] = replace(view, workflow=NAME, event=NAME)
-    double.texts = {NAME: f"2026-11-21T12:00:01.000Z {NAME}\n".encode()}
+    double = FakeDaemon()
+    view = make_run_view(RUN, "failure", (replace(make_job_view(NAME, "failure"), reason=NAME),))
+    double.run_views[RUN] = replace(view, workflow=NAME, event=NAME)
+    double.job_logs = {NAME: f"2026-11-21T12:00:01.000Z {NAME}\n".encode()}
     monkeypatch.delenv("NO_COLOR", raising=False)
-    with cli_for(served(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(double, tmp_path), capsys, monkeypatch) as call:
 
-        def at_terminal(*arguments: str, kind: str = "xterm") -> Result:
+        def at_terminal(*arguments: str, kind: str = "xterm") -> CliResult:
             monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
             monkeypatch.setenv("TERM", kind)
             return call(*arguments)
@@ -61,7 +61,7 @@ def test_names_have_no_say_over_a_live_picture() -> None:
     }  # fmt: skip
     console = Console(width=100, force_terminal=True)
     with console.capture() as captured:
-        console.print(run_tree(told, {"p": NAME}, {NAME: NAME}, None))
+        console.print(render_run(told, {"p": NAME}, {NAME: NAME}, None))
     assert [sign for sign in COMMANDS if sign in captured.get()] == []
 
 

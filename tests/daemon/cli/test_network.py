@@ -17,8 +17,8 @@ from coterie.network.report import (
     PublicIpReport,
     RelayReport,
 )
-from support.cli_runner import Cli, cli_for
-from support.control_double import OTHER, DaemonDouble, NetworkDouble, served
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import OTHER, FakeDaemon, FakeNetworkReporter, serve_fake_daemon
 
 GOOD = NetworkReport(
     addresses=(
@@ -50,20 +50,20 @@ BAD = NetworkReport(
 
 
 @pytest.fixture
-def network() -> NetworkDouble:
-    return NetworkDouble()
+def network() -> FakeNetworkReporter:
+    return FakeNetworkReporter()
 
 
 @pytest.fixture
 def cli(
-    network: NetworkDouble, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    network: FakeNetworkReporter, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(served(DaemonDouble(), tmp_path, reporting=network), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, reporter=network), capsys, monkeypatch) as call:
         yield call
 
 
-def test_a_peer_that_all_can_reach(cli: Cli, network: NetworkDouble) -> None:
-    network.told = GOOD
+def test_a_peer_that_all_can_reach(cli: Cli, network: FakeNetworkReporter) -> None:
+    network.current_report = GOOD
     lines = cli("network", "status").out.splitlines()
     assert lines[0] == "● Reachable from anywhere: the router forwards a port to it"
     assert lines[1].split() == ["addresses", "9.9.9.9:7411", "forwarded", "by", "the", "router,", "by", "PCP"]
@@ -74,17 +74,17 @@ def test_a_peer_that_all_can_reach(cli: Cli, network: NetworkDouble) -> None:
     assert "fix:" not in text
 
 
-def test_an_invitation_that_is_of_no_use_elsewhere_says_so(cli: Cli, network: NetworkDouble) -> None:
-    network.told = GOOD
+def test_an_invitation_that_is_of_no_use_elsewhere_says_so(cli: Cli, network: FakeNetworkReporter) -> None:
+    network.current_report = GOOD
     assert "network status" not in cli("invite").err
-    network.told = BAD
+    network.current_report = BAD
     result = cli("invite")
     assert (result.code, result.out) == (0, "coterie-token\n")
     assert "only machines near this one can find it now" in result.err
 
 
-def test_a_peer_that_nobody_outside_can_reach(cli: Cli, network: NetworkDouble) -> None:
-    network.told = BAD
+def test_a_peer_that_nobody_outside_can_reach(cli: Cli, network: FakeNetworkReporter) -> None:
+    network.current_report = BAD
     lines = cli("network", "status").out.splitlines()
     assert lines[0] == "● Reachable from its own network alone"
     assert lines[-4:] == [
@@ -96,22 +96,22 @@ def test_a_peer_that_nobody_outside_can_reach(cli: Cli, network: NetworkDouble) 
     assert "  search     reached nobody, too few members; again in 21 s" in lines
 
 
-def test_one_screen_of_eighty_columns(cli: Cli, network: NetworkDouble) -> None:
+def test_one_screen_of_eighty_columns(cli: Cli, network: FakeNetworkReporter) -> None:
     for told in (GOOD, BAD):
-        network.told = told
+        network.current_report = told
         lines = cli("network", "status").out.splitlines()
         assert len(lines) <= 24
         assert max(map(len, lines)) <= 85  # the longest are folded where there is a terminal
 
 
-def test_machines_read_the_same(cli: Cli, network: NetworkDouble) -> None:
-    network.told = GOOD
+def test_machines_read_the_same(cli: Cli, network: FakeNetworkReporter) -> None:
+    network.current_report = GOOD
     document = json.loads(cli("network", "status", "--json").out)
     assert (document["schema"], document["verdict"]["reach"]) == ("coterie.network/1", "anywhere")
     assert document["report"]["mapping"]["protocol"] == "PCP"
     assert document["report"]["addresses"][0]["address"] == "/ip4/9.9.9.9/tcp/7411"
 
 
-def test_other_commands_refer_to_it(cli: Cli, network: NetworkDouble) -> None:
-    network.told = GOOD
+def test_other_commands_refer_to_it(cli: Cli, network: FakeNetworkReporter) -> None:
+    network.current_report = GOOD
     assert "reachable from anywhere" in cli("status").out

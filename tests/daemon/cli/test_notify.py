@@ -4,19 +4,19 @@ from pathlib import Path
 
 import pytest
 
-from support.cli_runner import Cli, cli_for
-from support.control_double import DaemonDouble, served
-from support.notify_double import NotifyDouble
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
+from support.fake_notifier import FakeNotifier
 
 
 @pytest.fixture
-def notifying() -> NotifyDouble:
-    return NotifyDouble()
+def notifying() -> FakeNotifier:
+    return FakeNotifier()
 
 
 @pytest.fixture
-def cli(notifying: NotifyDouble, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch):
-    with cli_for(served(DaemonDouble(), tmp_path, notifying=notifying), capsys, monkeypatch) as cli:
+def cli(notifying: FakeNotifier, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch):
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, notifier=notifying), capsys, monkeypatch) as cli:
         yield cli
 
 
@@ -34,7 +34,7 @@ def test_the_short_command_has_the_options_of_the_long_one(cli: Cli) -> None:
     assert cli("notify", "--json").json() == cli("notify", "list", "--json").json()
 
 
-def test_a_test_shows_each_answer_and_fails_if_one_message_did_not_arrive(cli: Cli, notifying: NotifyDouble) -> None:
+def test_a_test_shows_each_answer_and_fails_if_one_message_did_not_arrive(cli: Cli, notifying: FakeNotifier) -> None:
     told = cli("notify", "test")
     assert told.code == 1
     assert [line.split(maxsplit=2) for line in told.lines[:2]] == [
@@ -42,13 +42,13 @@ def test_a_test_shows_each_answer_and_fails_if_one_message_did_not_arrive(cli: C
         ["✗", "slack://…", "not installed"],
     ]
     assert told.lines[2].strip() == "fix: pip install it"
-    notifying.answers = notifying.answers[:1]
+    notifying.test_results = notifying.test_results[:1]
     assert cli("notify", "test", "--json").json()["answers"][0]["answer"] == "200 OK"
     assert cli("notify", "test").code == 0
 
 
-def test_without_a_target_the_setting_is_named(cli: Cli, notifying: NotifyDouble) -> None:
-    notifying.targets = notifying.answers = notifying.pings = ()
+def test_without_a_target_the_setting_is_named(cli: Cli, notifying: FakeNotifier) -> None:
+    notifying.targets = notifying.test_results = notifying.pings = ()
     for command in ("list", "test"):
         told = cli("notify", command)
         assert (told.code, told.out, "coterie config notify" in told.err) == (0, "", True)

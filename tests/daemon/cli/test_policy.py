@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.admin.doctor_checks import policy_check
-from coterie.cluster.audit_log import ServedJob, ServedJobs
-from coterie.settings.policy_setting import PolicyKeys
-from support.cli_runner import Cli, cli_for, run_command
-from support.control_double import OTHER, PEER, DaemonDouble, served
+from coterie.cli.admin.doctor_checks import check_policy
+from coterie.cluster.audit_log import JobAuditLog, ServedJob
+from coterie.settings.policy_setting import PolicyConfig
+from support.cli_runner import Cli, open_cli, run_command
+from support.fake_daemon import OTHER, PEER, FakeDaemon, serve_fake_daemon
 
 FLOW = """on: [push, workflow_dispatch]
 jobs:
@@ -95,9 +95,9 @@ def test_check_says_whether_a_tagged_file_is_registered_where_it_is_found(
 
 @pytest.fixture
 def cli(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Generator[Cli]:
-    jobs = ServedJobs(tmp_path / "jobs", lambda: 1_763_722_800_000)
-    monkeypatch.setattr(ServedJobs, "newest", lambda _, since, __: (JOB,) if JOB.at >= since else ())
-    with cli_for(served(DaemonDouble(), tmp_path, served_jobs=jobs), capsys, monkeypatch) as call:
+    jobs = JobAuditLog(tmp_path / "jobs", lambda: 1_763_722_800_000)
+    monkeypatch.setattr(JobAuditLog, "list_recent", lambda _, since, __: (JOB,) if JOB.at >= since else ())
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, audit_log=jobs), capsys, monkeypatch) as call:
         yield call
 
 
@@ -123,9 +123,9 @@ def test_check_knows_a_member_by_its_name_and_its_id(cli: Cli, tmp_path: Path) -
 
 def test_doctor_names_submitters_that_are_no_members() -> None:
     members = [{"name": "a", "peer": "12D1"}, {"name": "b", "peer": "12D2"}, {"name": "b", "peer": "12D3"}]
-    assert list(policy_check(PolicyKeys(), members)) == []
-    (check,) = policy_check(PolicyKeys(submitters=("a", "12D2"), pinned=True), members)
+    assert list(check_policy(PolicyConfig(), members)) == []
+    (check,) = check_policy(PolicyConfig(submitters=("a", "12D2"), pinned=True), members)
     assert (check.level, check.value) == ("ok", "the owner set submitters, pinned")
-    (check,) = policy_check(PolicyKeys(submitters=("a", "b", "c")), members)
+    (check,) = check_policy(PolicyConfig(submitters=("a", "b", "c")), members)
     assert (check.level, check.value) == ("warn", "several members are called b; no member is called c")
-    assert [each.level for each in policy_check(PolicyKeys(submitters=("c",)), [])] == ["ok"]
+    assert [each.level for each in check_policy(PolicyConfig(submitters=("c",)), [])] == ["ok"]

@@ -15,7 +15,7 @@ jobs:
 NOT_FOR_SCRIPTS = (
     "coterie.app.app",
     "coterie.runner.actions.action_step",
-    "coterie.runner.containers.creation",
+    "coterie.runner.containers.factory",
     "coterie.runner.service",
     "coterie.settings.settings",
     "coterie.source.tree",

@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from coterie.cli.render.output import paint, print_fields, print_table
-from coterie.cli.render.terminal_text import cut, one_line, visible_width, wrapped
+from coterie.cli.render.output import colorize, print_fields, print_table
+from coterie.cli.render.terminal_text import flatten_line, truncate_middle, visible_width, wrap_words
 
 HEADINGS = ["run", "workflow", "event", "done", "took"]
 ROWS = [
@@ -106,8 +106,8 @@ def test_a_row_without_a_reason_has_no_line_for_it(screen: Screen, capsys: pytes
 def test_names_are_text_and_nothing_else(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
     screen(80)
     name = "\x1b[2J\x1b[31mred\x1b]0;mine\x07\r\nnext\tline\u202e!\x9b"
-    print_table(["name", "status"], [[name, paint(name, "green")]])
-    print_fields({"name": paint(name, "bold")})
+    print_table(["name", "status"], [[name, colorize(name, "green")]])
+    print_fields({"name": colorize(name, "bold")})
     out = capsys.readouterr().out
     assert out.splitlines()[1].startswith("red next line!  \x1b[32mred next line!\x1b[0m")
     assert not any(sign in out for sign in ("\x1b[2J", "\x1b[31m", "\x1b]", "\r", "\x07", "\x9b"))
@@ -123,18 +123,18 @@ def test_names_are_text_and_nothing_else(screen: Screen, capsys: pytest.CaptureF
     ],
 )
 def test_a_long_name_keeps_both_ends(text: str, width: int, shown: str) -> None:
-    assert cut(text, width) == shown
+    assert truncate_middle(text, width) == shown
     assert visible_width(shown) <= width
 
 
 def test_lines_break_between_words_and_between_signs_that_have_no_words() -> None:
-    assert wrapped("one  two three", 8) == ["one  two", "three"]
-    assert wrapped("see bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", 20)[1].endswith("fbzdi")
-    assert wrapped("夜間ビルド", 6) == ["夜間ビ", "ルド"]
+    assert wrap_words("one  two three", 8) == ["one  two", "three"]
+    assert wrap_words("see bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", 20)[1].endswith("fbzdi")
+    assert wrap_words("夜間ビルド", 6) == ["夜間ビ", "ルド"]
 
 
 def test_a_plain_name_is_not_changed() -> None:
-    assert one_line("build (ubuntu-latest, 3.12) – ✓ 夜間") == "build (ubuntu-latest, 3.12) – ✓ 夜間"
+    assert flatten_line("build (ubuntu-latest, 3.12) – ✓ 夜間") == "build (ubuntu-latest, 3.12) – ✓ 夜間"
 
 
 @pytest.mark.parametrize(
@@ -155,4 +155,4 @@ def test_variables_say_whether_there_is_colour(
         monkeypatch.delenv(name, raising=False)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    assert paint("word", "red").startswith("\x1b") == coloured
+    assert colorize("word", "red").startswith("\x1b") == coloured

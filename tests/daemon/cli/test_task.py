@@ -9,31 +9,31 @@ from pathlib import Path
 import pytest
 
 from coterie.cluster.tasks.views import NextRequest, TaskRequest
-from support.cli_runner import Cli, cli_for
-from support.control_double import DaemonDouble, served
-from support.task_double import TASK, TaskDouble
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
+from support.fake_tasks import TASK, FakeTasks
 
 
 @pytest.fixture
-def tasks() -> TaskDouble:
-    return TaskDouble()
+def tasks() -> FakeTasks:
+    return FakeTasks()
 
 
 @pytest.fixture
 def cli(
-    tasks: TaskDouble, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tasks: FakeTasks, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(served(DaemonDouble(), tmp_path, tasks=tasks), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, tasks=tasks), capsys, monkeypatch) as call:
         yield call
 
 
-def test_submit_prints_the_id_alone(cli: Cli, tasks: TaskDouble) -> None:
+def test_submit_prints_the_id_alone(cli: Cli, tasks: FakeTasks) -> None:
     words = ("--name", "resize", "--tag", "a", "--tag", "b", "--priority", "1", "--retries", "2", "--key", "k")
     assert cli("task", "submit", *words, "--input", '{"x": [1]}').out == f"{TASK}\n"
     assert tasks.requests == [TaskRequest("resize", {"x": [1]}, ("a", "b"), 1.0, 2, key="k")]
 
 
-def test_who_waits_gets_the_output_or_a_failure(cli: Cli, tasks: TaskDouble) -> None:
+def test_who_waits_gets_the_output_or_a_failure(cli: Cli, tasks: FakeTasks) -> None:
     assert cli("task", "submit", "--name", "n", "--wait").out == '[1,"ä"]\n'
     tasks.outcome = replace(tasks.outcome, status="failure", reason="no such file")
     failed = cli("task", "submit", "--name", "n", "--wait")
@@ -41,19 +41,19 @@ def test_who_waits_gets_the_output_or_a_failure(cli: Cli, tasks: TaskDouble) -> 
     assert "no such file" in failed.err
 
 
-def test_input_may_come_from_stdin(cli: Cli, tasks: TaskDouble, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_input_may_come_from_stdin(cli: Cli, tasks: FakeTasks, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO("[1, 2]\n"))
     cli("task", "submit", "--name", "n", "--input", "-")
-    assert tasks.held[TASK].input == [1, 2]
+    assert tasks.tasks[TASK].input == [1, 2]
 
 
-def test_what_is_no_json_is_refused_with_a_hint(cli: Cli, tasks: TaskDouble) -> None:
+def test_what_is_no_json_is_refused_with_a_hint(cli: Cli, tasks: FakeTasks) -> None:
     refused = cli("task", "submit", "--name", "n", "--input", "text")
     assert (refused.code, tasks.requests) == (2, [])
     assert """--input '"text"'""" in refused.err
 
 
-def test_next_prints_id_and_input_for_a_shell_to_read(cli: Cli, tasks: TaskDouble) -> None:
+def test_next_prints_id_and_input_for_a_shell_to_read(cli: Cli, tasks: FakeTasks) -> None:
     assert cli("task", "next", "--tag", "images", "--lease", "30").out == f'{TASK} {{"file":"a.png"}}\n'
     assert tasks.requests == [NextRequest(("images",), 0.0, 30.0, for_parent=True)]
     none = cli("task", "next", "--wait", "0.01")
@@ -61,26 +61,26 @@ def test_next_prints_id_and_input_for_a_shell_to_read(cli: Cli, tasks: TaskDoubl
     assert cli("task", "next", "--json").json()["task"] is None
 
 
-def test_a_wait_without_a_number_has_no_end(cli: Cli, tasks: TaskDouble) -> None:
+def test_a_wait_without_a_number_has_no_end(cli: Cli, tasks: FakeTasks) -> None:
     assert cli("task", "next", "--wait", "--tag", "images").code == 0
     (request,) = tasks.requests
     assert isinstance(request, NextRequest)
     assert request.wait_s == 86_400.0
 
 
-def test_a_worker_ends_its_task_and_is_told_when_it_is_no_longer_its_own(cli: Cli, tasks: TaskDouble) -> None:
+def test_a_worker_ends_its_task_and_is_told_when_it_is_no_longer_its_own(cli: Cli, tasks: FakeTasks) -> None:
     cli("task", "next", "--tag", "images")
     assert cli("task", "heartbeat", TASK).code == 0
     assert cli("task", "complete", TASK, "--output", "7").code == 0
-    assert tasks.held[TASK].output == 7
+    assert tasks.tasks[TASK].output == 7
     assert cli("task", "heartbeat", TASK).code == 4
     assert cli("task", "fail", TASK, "--reason", "late").code == 4
 
 
-def test_tasks_are_listed_shown_and_cancelled(cli: Cli, tasks: TaskDouble) -> None:
+def test_tasks_are_listed_shown_and_cancelled(cli: Cli, tasks: FakeTasks) -> None:
     assert "resize" in cli("task", "list").out
     assert '{"file":"a.png"}' in cli("task", "show", TASK).out
     assert cli("task", "status", TASK, "--json").json()["schema"] == "coterie.task/1"
     assert cli("task", "cancel", TASK, "--reason", "enough").code == 0
-    assert tasks.held[TASK].reason == "enough"
+    assert tasks.tasks[TASK].reason == "enough"
     assert cli("task", "show", "nothing").code == 5

@@ -19,28 +19,28 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from coterie.cli.cluster.top_document import overview
-from coterie.cli.cluster.top_live import screen, shares
+from coterie.cli.cluster.top_document import build_overview
+from coterie.cli.cluster.top_live import allocate_lines, render_screen
 from coterie.client.calls.client import Client
 from support.cli_runner import Cli
-from support.control_double import OTHER, PEER, RUN, RUN_2, DaemonDouble, job, run, served
+from support.fake_daemon import OTHER, PEER, RUN, RUN_2, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon
 
 WAIT_S = 20.0
 
 
-def busy(double: DaemonDouble) -> None:
+def busy(double: FakeDaemon) -> None:
     """Puts a run that goes on, and one that has ended."""
     jobs = (
-        job("build", "running", peer=OTHER),
-        job("here", "running", step="Run make"),
-        job("lint", "queued", peer=None, reason="all slots are taken"),
-        job("deploy", "waiting", peer=None),
-        job("ship", "waiting", peer=None, approvers=(PEER,), reason="needs approval by alpha"),
+        make_job_view("build", "running", peer=OTHER),
+        make_job_view("here", "running", step="Run make"),
+        make_job_view("lint", "queued", peer=None, reason="all slots are taken"),
+        make_job_view("deploy", "waiting", peer=None),
+        make_job_view("ship", "waiting", peer=None, approvers=(PEER,), reason="needs approval by alpha"),
     )
-    double.held = {RUN: run(RUN, "running", jobs), RUN_2: run(RUN_2)}
+    double.run_views = {RUN: make_run_view(RUN, "running", jobs), RUN_2: make_run_view(RUN_2)}
 
 
-def test_json_has_machines_running_jobs_and_the_queue(cli: Cli, double: DaemonDouble) -> None:
+def test_json_has_machines_running_jobs_and_the_queue(cli: Cli, double: FakeDaemon) -> None:
     busy(double)
     told = cli("top", "--json").json()
     assert (told["schema"], told["coterie"], told["slots"], told["free"]) == ("coterie.top/1", "office", 4, 2)
@@ -51,9 +51,10 @@ def test_json_has_machines_running_jobs_and_the_queue(cli: Cli, double: DaemonDo
     assert told["waiting"] == 1
 
 
-def test_a_pipe_gets_it_once_and_whole(cli: Cli, double: DaemonDouble) -> None:
-    double.held = {
-        f"{number:026}": run(f"{number:026}", "queued", (job("a", "queued", peer=None),)) for number in range(300)
+def test_a_pipe_gets_it_once_and_whole(cli: Cli, double: FakeDaemon) -> None:
+    double.run_views = {
+        f"{number:026}": make_run_view(f"{number:026}", "queued", (make_job_view("a", "queued", peer=None),))
+        for number in range(300)
     }
     result = cli("top")
     assert result.lines[0] == "office: 2 machines, 2 of 4 slots free, 0 running, 300 queued"
@@ -63,26 +64,26 @@ def test_a_pipe_gets_it_once_and_whole(cli: Cli, double: DaemonDouble) -> None:
 
 @given(st.lists(st.integers(0, 50), max_size=5), st.integers(0, 100))
 def test_shares_use_the_whole_room_and_no_more(wanted: list[int], room: int) -> None:
-    given_ = shares(wanted, room)
+    given_ = allocate_lines(wanted, room)
     assert sum(given_) == min(sum(wanted), room)
     assert all(part <= want for part, want in zip(given_, wanted, strict=True))
 
 
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (200, 50), (40, 10), (20, 3)])
 def test_sixty_machines_and_a_thousand_runs_fit_every_terminal(width: int, height: int, tmp_path: Path) -> None:
-    double = DaemonDouble()
-    double.held = {
-        f"{number:026}": run(
-            f"{number:026}", "running", (job("test (a long matrix)", "running" if number < 90 else "queued"),)
+    double = FakeDaemon()
+    double.run_views = {
+        f"{number:026}": make_run_view(
+            f"{number:026}", "running", (make_job_view("test (a long matrix)", "running" if number < 90 else "queued"),)
         )
         for number in range(1000)
     }
-    alpha, beta = double.members()
+    alpha, beta = double.list_members()
     others = tuple(replace(beta, peer=f"{OTHER[:-2]}{number:02}", name=f"worker-{number}") for number in range(59))
-    double.members = lambda: (alpha, *others)  # type: ignore[method-assign]
-    with served(double, tmp_path) as socket:
+    double.list_members = lambda: (alpha, *others)  # type: ignore[method-assign]
+    with serve_fake_daemon(double, tmp_path) as socket:
         client = Client(socket)
-        picture = overview(client, client.runs(1000)["runs"])
+        picture = build_overview(client, client.runs(1000)["runs"])
     lines = drawn(picture, width, height)
     assert len(lines) <= height
     assert all(len(line) <= width for line in lines)
@@ -111,13 +112,13 @@ def test_machines_stay_in_their_places_and_busy_ones_come_first_where_room_is_sh
 
 def drawn(picture: dict[str, Any], width: int, height: int) -> list[str]:
     text = io.StringIO()
-    Console(file=text, width=width, height=height).print(screen(picture, width, height))
+    Console(file=text, width=width, height=height).print(render_screen(picture, width, height))
     return [line.rstrip() for line in text.getvalue().splitlines()]
 
 
 def test_the_live_screen_shows_what_changes_and_ends_with_q(tmp_path: Path) -> None:
-    double = DaemonDouble()
-    with served(double, tmp_path) as socket:
+    double = FakeDaemon()
+    with serve_fake_daemon(double, tmp_path) as socket:
         ours, theirs = pty.openpty()
         ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 100, 0, 0))
         before = termios.tcgetattr(theirs)
@@ -127,7 +128,7 @@ def test_the_live_screen_shows_what_changes_and_ends_with_q(tmp_path: Path) -> N
             try:
                 read_until(ours, lambda text: "0 running" in text)
                 busy(double)
-                double.tell(RUN)
+                double.notify(RUN)
                 read_until(ours, lambda text: "Run make" in text and "needs approval by alpha" in text)
                 os.write(ours, b"q")
                 read_until(ours, lambda text: "\x1b[?1049l" in text)  # the terminal has its old screen again

@@ -6,43 +6,43 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cli.workflow.registrations import local_time, occasion_in_words
-from support.cli_runner import Cli, cli_for
-from support.control_double import RUN, DaemonDouble, served
-from support.git_repository import Work
-from support.trigger_double import TriggerDouble
+from coterie.cli.workflow.registrations import format_local_time, format_trigger
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
+from support.fake_triggers import FakeTriggers
+from support.git_repository import WorkTree
 
 CI = "on: {push: {branches: [main], paths: [src/**]}}\njobs: {a: {runs-on: x, steps: [{run: make}]}}\n"
 ISSUES = "on: issues\njobs: {a: {runs-on: x, steps: [{run: make}]}}\n"
 
 
 @pytest.fixture
-def triggers() -> TriggerDouble:
-    return TriggerDouble()
+def triggers() -> FakeTriggers:
+    return FakeTriggers()
 
 
 @pytest.fixture
 def cli(
-    double: DaemonDouble,
-    triggers: TriggerDouble,
+    double: FakeDaemon,
+    triggers: FakeTriggers,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> Generator[Cli]:
-    with cli_for(served(double, tmp_path, triggers), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(double, tmp_path, triggers), capsys, monkeypatch) as call:
         yield call
 
 
 @pytest.fixture
-def work(tmp_path: Path) -> Work:
-    work = Work.new(tmp_path / "app")
+def work(tmp_path: Path) -> WorkTree:
+    work = WorkTree.create(tmp_path / "app")
     work.commit({".github/workflows/ci.yml": CI, ".github/workflows/issues.yml": ISSUES, "src/a": "1"})
     work.commit({"README.md": "1"})
     return work
 
 
-def test_a_workflow_is_registered_with_its_rules(cli: Cli, triggers: TriggerDouble, work: Work) -> None:
-    file = str(work.folder / ".github/workflows/ci.yml")
+def test_a_workflow_is_registered_with_its_rules(cli: Cli, triggers: FakeTriggers, work: WorkTree) -> None:
+    file = str(work.directory / ".github/workflows/ci.yml")
     said = cli("workflow", "register", file, "--name", "mine", "--missed", "all", "--overlap", "skip", "--retries", "2")
     assert (said.code, said.out) == (0, "mine\n")
     assert "starts next 2099-11-21" in said.err
@@ -52,7 +52,7 @@ def test_a_workflow_is_registered_with_its_rules(cli: Cli, triggers: TriggerDoub
     assert request.submit.git["repository"] == "app"
 
 
-def test_a_file_of_the_engine_is_registered_with_times(cli: Cli, triggers: TriggerDouble, tmp_path: Path) -> None:
+def test_a_file_of_the_engine_is_registered_with_times(cli: Cli, triggers: FakeTriggers, tmp_path: Path) -> None:
     file = tmp_path / "words.yml"
     file.write_text("coterie: 1\nid: words\ninputs: {day: {}}\nsteps:\n  say: {type: output, values: {a: 1}}\n")
     missing = cli("workflow", "register", str(file), "--input", "day=monday")
@@ -89,7 +89,7 @@ def test_registered_workflows_are_listed_and_taken_off(cli: Cli) -> None:
     assert "no workflow is registered yet" in cli("workflow", "registered").err
 
 
-def test_an_event_is_told_to_the_registered_workflows(cli: Cli, triggers: TriggerDouble, tmp_path: Path) -> None:
+def test_an_event_is_told_to_the_registered_workflows(cli: Cli, triggers: FakeTriggers, tmp_path: Path) -> None:
     payload = tmp_path / "event.json"
     payload.write_text(json.dumps({"after": "1" * 40}))
     said = cli("workflow", "trigger", "push", "--ref", "main", "--payload", str(payload))
@@ -104,8 +104,10 @@ def test_an_event_is_told_to_the_registered_workflows(cli: Cli, triggers: Trigge
     assert cli("workflow", "trigger", "no event!").code != 0
 
 
-def test_a_directory_is_looked_at_as_if_its_last_commit_was_pushed(cli: Cli, double: DaemonDouble, work: Work) -> None:
-    folder = str(work.folder)
+def test_a_directory_is_looked_at_as_if_its_last_commit_was_pushed(
+    cli: Cli, double: FakeDaemon, work: WorkTree
+) -> None:
+    folder = str(work.directory)
     first = cli("workflow", "trigger", "push", "--directory", folder)
     assert first.lines == [
         "– ci.yml: not started, no changed path is among src/**",
@@ -118,7 +120,7 @@ def test_a_directory_is_looked_at_as_if_its_last_commit_was_pushed(cli: Cli, dou
     assert (request.event, request.payload) == ("push", {"ref": "refs/heads/main", "after": after})
 
 
-def test_a_git_directory_is_watched_and_forgotten(cli: Cli, triggers: TriggerDouble) -> None:
+def test_a_git_directory_is_watched_and_forgotten(cli: Cli, triggers: FakeTriggers) -> None:
     said = cli("repository", "watch", "/srv/hub.git", "--branch", "main", "--branch", "v*", "--name", "acme/hub")
     assert (said.code, said.out) == (0, "acme/hub\n")
     assert triggers.directories["/srv/hub.git"].branches == ("main", "v*")
@@ -137,9 +139,9 @@ def test_a_git_directory_is_watched_and_forgotten(cli: Cli, triggers: TriggerDou
     ],
 )
 def test_what_a_run_was_started_for(occasion: str | None, words: str) -> None:
-    assert occasion_in_words(occasion) == words
+    assert format_trigger(occasion) == words
 
 
 def test_a_schedule_has_slashes_of_its_own() -> None:
-    due = local_time("2026-12-18T05:10:00+00:00")
-    assert occasion_in_words("schedule/*/10 5 * * */1797570600000") == f"schedule */10 5 * * *, due {due}"
+    due = format_local_time("2026-12-18T05:10:00+00:00")
+    assert format_trigger("schedule/*/10 5 * * */1797570600000") == f"schedule */10 5 * * *, due {due}"

@@ -8,11 +8,19 @@ from time import sleep
 import click
 import pytest
 
-from coterie.cli.render.formatting import age, count, duration, peer_names, seconds_between, short_digest, short_peer
+from coterie.cli.render.formatting import (
+    format_age,
+    format_count,
+    format_duration,
+    map_peer_names,
+    seconds_between,
+    shorten_digest,
+    shorten_peer_id,
+)
 from coterie.cli.render.terminal_text import visible_width
-from coterie.cli.workflow.file import repository_of
+from coterie.cli.workflow.file import derive_repository_name
 from support.cli_runner import Cli
-from support.control_double import OTHER, RUN, RUN_2, T1, DaemonDouble, job, run
+from support.fake_daemon import OTHER, RUN, RUN_2, T1, FakeDaemon, make_job_view, make_run_view
 
 
 @pytest.mark.parametrize(
@@ -30,25 +38,29 @@ from support.control_double import OTHER, RUN, RUN_2, T1, DaemonDouble, job, run
     ],
 )
 def test_durations(seconds: float, words: str) -> None:
-    assert duration(seconds) == words
+    assert format_duration(seconds) == words
 
 
 def test_ages() -> None:
     now = datetime(2026, 11, 21, 12, 0, 30, tzinfo=UTC)
-    assert age("2026-11-21T12:00:00.000Z", now) == "30 s ago"
-    assert age(None) == ""
+    assert format_age("2026-11-21T12:00:00.000Z", now) == "30 s ago"
+    assert format_age(None) == ""
     assert seconds_between("2026-11-21T12:00:00.000Z", "2026-11-21T12:00:01.500Z") == 1.5
 
 
 def test_counts_and_ids() -> None:
-    assert (count(1, "event"), count(1204, "event"), count(0, "event")) == ("1 event", "1,204 events", "0 events")
-    assert short_peer("12D3KooWabcdefgh") == "…abcdefgh"
-    assert (short_peer(None), short_digest("abc"), short_digest("a" * 64)) == ("", "abc", "a" * 12 + "…")
+    assert (format_count(1, "event"), format_count(1204, "event"), format_count(0, "event")) == (
+        "1 event",
+        "1,204 events",
+        "0 events",
+    )
+    assert shorten_peer_id("12D3KooWabcdefgh") == "…abcdefgh"
+    assert (shorten_peer_id(None), shorten_digest("abc"), shorten_digest("a" * 64)) == ("", "abc", "a" * 12 + "…")
 
 
 def test_peers_that_share_a_name_are_told_apart() -> None:
     members = [{"peer": "xx11111111", "name": "box"}, {"peer": "xx22222222", "name": "box"}, {"peer": "c", "name": "d"}]
-    names = peer_names({"members": members})
+    names = map_peer_names({"members": members})
     assert names == {"xx11111111": "box …11111111", "xx22222222": "box …22222222", "c": "d"}
 
 
@@ -62,32 +74,35 @@ def test_peers_that_share_a_name_are_told_apart() -> None:
     ],
 )
 def test_the_repository_of_an_origin(url: str, repository: str) -> None:
-    assert repository_of(url, "/") == repository
+    assert derive_repository_name(url, "/") == repository
 
 
 def test_colours_take_no_room() -> None:
     assert visible_width("\x1b[31mred\x1b[0m ✓") == 5
 
 
-RUNNING = (job("build", "running"),)
+RUNNING = (make_job_view("build", "running"),)
 
 
-def test_last_is_the_newest_run_that_this_machine_began(cli: Cli, double: DaemonDouble) -> None:
-    double.held = {RUN: run(RUN, "running", RUNNING), RUN_2: replace(run(RUN_2), submitter=OTHER, submitted_at=T1)}
+def test_last_is_the_newest_run_that_this_machine_began(cli: Cli, double: FakeDaemon) -> None:
+    double.run_views = {
+        RUN: make_run_view(RUN, "running", RUNNING),
+        RUN_2: replace(make_run_view(RUN_2), submitter=OTHER, submitted_at=T1),
+    }
     assert RUN in cli("status", "last").out
     assert cli("cancel", "last").code == 0
     assert double.cancelled == [(RUN, "")]
-    del double.held[RUN]
+    del double.run_views[RUN]
     assert cli("cancel", "last").code == 5
 
 
-def test_watch_takes_the_one_that_runs(cli: Cli, double: DaemonDouble) -> None:
-    double.held[RUN_2] = run(RUN_2, "running", RUNNING)
+def test_watch_takes_the_one_that_runs(cli: Cli, double: FakeDaemon) -> None:
+    double.run_views[RUN_2] = make_run_view(RUN_2, "running", RUNNING)
 
     def end_it_when_somebody_watches() -> None:
-        while not double.listeners:
+        while not double.listener_count:
             sleep(0.01)
-        double.put(run(RUN_2, "failure"))
+        double.update_run(make_run_view(RUN_2, "failure"))
 
     ending = threading.Thread(target=end_it_when_somebody_watches, daemon=True)
     ending.start()
@@ -95,22 +110,22 @@ def test_watch_takes_the_one_that_runs(cli: Cli, double: DaemonDouble) -> None:
     assert (result.code, f"{RUN_2}: failure" in result.out) == (1, True)
 
 
-def test_watch_names_what_runs_where_nobody_can_be_asked(cli: Cli, double: DaemonDouble) -> None:
+def test_watch_names_what_runs_where_nobody_can_be_asked(cli: Cli, double: FakeDaemon) -> None:
     assert cli("watch").code == 5
-    double.held = {name: run(name, "running", RUNNING) for name in (RUN, RUN_2)}
+    double.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
     result = cli("watch")
     assert result.code == 2
     assert f"2 runs are under way: {RUN_2[:12]} (ci.yml), {RUN[:12]} (ci.yml)" in result.err
 
 
-def test_watch_asks_a_person_which_one(cli: Cli, double: DaemonDouble, monkeypatch: pytest.MonkeyPatch) -> None:
-    double.held = {name: run(name, "running", RUNNING) for name in (RUN, RUN_2)}
+def test_watch_asks_a_person_which_one(cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    double.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
 
     def choose(*_: object, **__: object) -> int:
-        double.put(run(RUN, "success"))
+        double.update_run(make_run_view(RUN, "success"))
         return 2
 
-    monkeypatch.setattr("coterie.cli.workflow.watch.somebody_sits_here", lambda: True)
+    monkeypatch.setattr("coterie.cli.workflow.watch.is_interactive", lambda: True)
     monkeypatch.setattr(click, "prompt", choose)
     result = cli("watch")
     assert (result.code, f"{RUN}: success" in result.out) == (0, True)

@@ -8,24 +8,34 @@ from typing import Any
 import click
 import pytest
 
-from coterie.cli.workflow.typed_values import ask_person, filled
-from support.cli_runner import Cli, cli_for
-from support.execution_double import EX, EX_2, FORM, RUN, ExecutionDouble, execution, executions_served, job, run
+from coterie.cli.workflow.typed_values import parse_form_answers, prompt_form
+from support.cli_runner import Cli, open_cli
+from support.fake_execution_api import (
+    EX,
+    EX_2,
+    FORM,
+    RUN,
+    FakeExecutionApi,
+    make_execution_document,
+    make_job_document,
+    make_run_document,
+    serve_fake_execution_api,
+)
 
 SHORT = EX[:16]
 ASK = {"step": "approve", "form": FORM, "deadline_at": None}
 
 
 @pytest.fixture
-def double() -> ExecutionDouble:
-    return ExecutionDouble()
+def double() -> FakeExecutionApi:
+    return FakeExecutionApi()
 
 
 @pytest.fixture
 def cli(
-    double: ExecutionDouble, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    double: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(executions_served(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
@@ -45,7 +55,7 @@ def cli(
     ],
 )
 def test_each_command_sends_itself(
-    cli: Cli, double: ExecutionDouble, arguments: list[str], verb: str, body: object
+    cli: Cli, double: FakeExecutionApi, arguments: list[str], verb: str, body: object
 ) -> None:
     result = cli("workflow", *arguments)
     assert (result.code, result.out) == (0, f"{EX_2 if verb == 'rerun' else EX}\n")
@@ -55,8 +65,8 @@ def test_each_command_sends_itself(
 
 
 @pytest.mark.parametrize("verb", ["retry", "resume", "pause", "timeline", "metrics"])
-def test_what_is_for_executions_says_so_of_runs(cli: Cli, double: ExecutionDouble, verb: str) -> None:
-    double.runs = [run([job("build")])]
+def test_what_is_for_executions_says_so_of_runs(cli: Cli, double: FakeExecutionApi, verb: str) -> None:
+    double.runs = [make_run_document([make_job_document("build")])]
     result = cli("workflow", verb, RUN)
     assert result.code == 2
     assert f"{verb} is for executions" in result.err
@@ -76,7 +86,7 @@ def test_what_is_for_executions_says_so_of_runs(cli: Cli, double: ExecutionDoubl
         (["retry", "ex-zzzz"], 5, "there is no execution"),
     ],
 )
-def test_what_cannot_be(cli: Cli, double: ExecutionDouble, arguments: list[str], code: int, words: str) -> None:
+def test_what_cannot_be(cli: Cli, double: FakeExecutionApi, arguments: list[str], code: int, words: str) -> None:
     result = cli("workflow", *arguments)
     assert (result.code, words in result.err) == (code, True)
     assert double.commands == []
@@ -85,8 +95,8 @@ def test_what_cannot_be(cli: Cli, double: ExecutionDouble, arguments: list[str],
 # --- answers ---
 
 
-def test_an_answer_is_typed_by_its_form(cli: Cli, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running", asks=[ASK])
+def test_an_answer_is_typed_by_its_form(cli: Cli, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("running", asks=[ASK])
     result = cli("workflow", "answer", EX, "approve", "ok=yes", "count=3", "where=prod")
     assert result.code == 0
     assert double.commands[0][1] == {"step": "approve", "value": {"ok": True, "count": 3, "where": "prod"}}
@@ -108,22 +118,22 @@ def test_an_answer_is_typed_by_its_form(cli: Cli, double: ExecutionDouble) -> No
     ],
 )
 def test_answers_that_do_not_fit(
-    cli: Cli, double: ExecutionDouble, values: list[str], code: int, words: str, monkeypatch: pytest.MonkeyPatch
+    cli: Cli, double: FakeExecutionApi, values: list[str], code: int, words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double.executions[EX] = execution("running", asks=[ASK])
+    double.executions[EX] = make_execution_document("running", asks=[ASK])
     monkeypatch.setattr("sys.stdin.isatty", lambda: False, raising=False)
     result = cli("workflow", "answer", EX, "approve", *values)
     assert (result.code, words in result.err) == (code, True)
     assert double.commands == []
 
 
-def test_another_step_is_asked(cli: Cli, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running", asks=[ASK])
+def test_another_step_is_asked(cli: Cli, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("running", asks=[ASK])
     assert f"coterie workflow answer {SHORT} approve" in cli("workflow", "answer", EX, "fetch").err
 
 
-def test_an_answer_from_a_file(cli: Cli, double: ExecutionDouble, tmp_path: Path) -> None:
-    double.executions[EX] = execution("running", asks=[ASK])
+def test_an_answer_from_a_file(cli: Cli, double: FakeExecutionApi, tmp_path: Path) -> None:
+    double.executions[EX] = make_execution_document("running", asks=[ASK])
     (tmp_path / "answer.json").write_text(json.dumps({"ok": False}))
     assert cli("workflow", "answer", EX, "approve", "--json-file", str(tmp_path / "answer.json")).code == 0
     assert double.commands[0][1]["value"] == {"ok": False}
@@ -140,7 +150,7 @@ def test_a_person_is_asked_until_it_fits(monkeypatch: pytest.MonkeyPatch, capsys
         return next(typed)
 
     monkeypatch.setattr(click, "prompt", prompt)
-    assert ask_person(FORM, "approve") == {"ok": True, "count": 7}
+    assert prompt_form(FORM, "approve") == {"ok": True, "count": 7}
     assert labels[0] == "  Go ahead (yes | no)"
     assert labels[-1] == "  where (test | prod)"
     said = capsys.readouterr().err
@@ -163,7 +173,7 @@ def test_a_person_is_asked_until_it_fits(monkeypatch: pytest.MonkeyPatch, capsys
     ],
 )
 def test_texts_become_values(schema: dict[str, Any], text: str, value: object) -> None:
-    assert filled({"properties": {"a": schema}}, {"a": text}) == {"a": value}
+    assert parse_form_answers({"properties": {"a": schema}}, {"a": text}) == {"a": value}
 
 
 @pytest.mark.parametrize(
@@ -173,4 +183,4 @@ def test_texts_that_are_no_such_value(type_: str, text: str) -> None:
     from coterie.cli.workflow.typed_values import WrongType
 
     with pytest.raises(WrongType, match="a must be"):
-        filled({"properties": {"a": {"type": type_}}}, {"a": text})
+        parse_form_answers({"properties": {"a": {"type": type_}}}, {"a": text})

@@ -11,19 +11,19 @@ from typing import Any
 
 import pytest
 
-from support.cli_runner import Cli, cli_for
-from support.execution_double import (
+from support.cli_runner import Cli, open_cli
+from support.fake_execution_api import (
     EX,
     EX_2,
     FORM,
     RUN,
     T1,
-    ExecutionDouble,
-    execution,
-    executions_served,
-    job,
-    run,
-    step,
+    FakeExecutionApi,
+    make_execution_document,
+    make_job_document,
+    make_run_document,
+    make_step_document,
+    serve_fake_execution_api,
 )
 
 WAIT_S = 10.0
@@ -32,21 +32,23 @@ ASK = {"step": "approve", "form": FORM, "deadline_at": None}
 
 
 @pytest.fixture
-def double() -> ExecutionDouble:
-    return ExecutionDouble()
+def double() -> FakeExecutionApi:
+    return FakeExecutionApi()
 
 
 @pytest.fixture
 def cli(
-    double: ExecutionDouble, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    double: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(executions_served(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
-def test_a_list_has_runs_and_executions_the_newest_first(cli: Cli, double: ExecutionDouble) -> None:
-    double.runs = [run([job("build", "running")])]
-    double.executions[EX_2] = execution("running", EX_2, counts={"completed": 1, "pending": 2}, asks=[ASK])
+def test_a_list_has_runs_and_executions_the_newest_first(cli: Cli, double: FakeExecutionApi) -> None:
+    double.runs = [make_run_document([make_job_document("build", "running")])]
+    double.executions[EX_2] = make_execution_document(
+        "running", EX_2, counts={"completed": 1, "pending": 2}, asks=[ASK]
+    )
     lines = cli("workflow", "list").lines
     assert lines[0].split()[:4] == ["RUN", "KIND", "STATUS", "WORKFLOW"]
     assert [line.split()[:4] for line in lines[1:]] == [
@@ -65,15 +67,17 @@ def test_a_list_as_json_is_what_it_was_with_executions_beside(cli: Cli) -> None:
     assert [each["id"] for each in document["executions"]] == [EX]
 
 
-def test_nothing_to_list(cli: Cli, double: ExecutionDouble) -> None:
+def test_nothing_to_list(cli: Cli, double: FakeExecutionApi) -> None:
     double.executions.clear()
     assert "no runs yet" in cli("workflow", "list").err
 
 
 @pytest.mark.parametrize("name", [EX, SHORT, "@last", "@last-failed", "etl"])
-def test_an_execution_with_its_steps(cli: Cli, double: ExecutionDouble, name: str) -> None:
-    double.executions[EX] = execution("failed", reason="process failed: no such table", counts={"failed": 1})
-    double.steps[1] = step("process", 1, "failed", attempt=3, reason="no such table\nmore", type="shell")
+def test_an_execution_with_its_steps(cli: Cli, double: FakeExecutionApi, name: str) -> None:
+    double.executions[EX] = make_execution_document(
+        "failed", reason="process failed: no such table", counts={"failed": 1}
+    )
+    double.steps[1] = make_step_document("process", 1, "failed", attempt=3, reason="no such table\nmore", type="shell")
     result = cli("workflow", "status", name)
     lines = result.lines
     assert result.code == 0
@@ -87,14 +91,16 @@ def test_an_execution_with_its_steps(cli: Cli, double: ExecutionDouble, name: st
     assert f"coterie workflow retry {SHORT}" in result.err
 
 
-def test_status_tells_what_is_asked_and_how_to_answer(cli: Cli, double: ExecutionDouble) -> None:
+def test_status_tells_what_is_asked_and_how_to_answer(cli: Cli, double: FakeExecutionApi) -> None:
     changes: dict[str, Any] = {
         "outputs": {"total": 3, "where": "s3"},
         "code_changed": ["etl:fetch"],
         "key": "nightly",
         "origin": EX_2,
     }
-    double.executions[EX] = execution("running", asks=[{**ASK, "deadline_at": T1}], submitter="ada", **changes)
+    double.executions[EX] = make_execution_document(
+        "running", asks=[{**ASK, "deadline_at": T1}], submitter="ada", **changes
+    )
     result = cli("workflow", "status", EX)
     assert "? approve asks: Release? (ok, count, where), until" in result.out
     assert f"answer it: coterie workflow answer {SHORT} approve" in result.out
@@ -104,10 +110,10 @@ def test_status_tells_what_is_asked_and_how_to_answer(cli: Cli, double: Executio
     assert "the code of etl:fetch has changed" in result.err
 
 
-def test_status_shows_fifty_steps_or_all(cli: Cli, double: ExecutionDouble) -> None:
-    double.steps = [step(f"s{number}", number) for number in range(120)]
-    double.executions[EX] = execution(counts={"completed": 120})
-    double.page = 30
+def test_status_shows_fifty_steps_or_all(cli: Cli, double: FakeExecutionApi) -> None:
+    double.steps = [make_step_document(f"s{number}", number) for number in range(120)]
+    double.executions[EX] = make_execution_document(counts={"completed": 120})
+    double.page_size = 30
     shown = cli("workflow", "status", EX).lines
     assert shown[-1] == "... and 70 more; all of them: --all"
     assert sum(line.startswith("s") for line in shown) == 50
@@ -116,8 +122,8 @@ def test_status_shows_fifty_steps_or_all(cli: Cli, double: ExecutionDouble) -> N
     assert len(cli("workflow", "status", EX, "--all", "--json").json()["steps"]) == 120
 
 
-def test_a_run_of_the_coterie_comes_first_and_neither_is_told_as_before(cli: Cli, double: ExecutionDouble) -> None:
-    double.runs = [run([job("build")])]
+def test_a_run_of_the_coterie_comes_first_and_neither_is_told_as_before(cli: Cli, double: FakeExecutionApi) -> None:
+    double.runs = [make_run_document([make_job_document("build")])]
     assert cli("workflow", "status", RUN[:4], "--json").json()["schema"] == "coterie.run/1"
     missing = cli("workflow", "status", "zz")
     assert (missing.code, missing.err) == (5, "error: no run begins with 'zz'\n")
@@ -126,39 +132,39 @@ def test_a_run_of_the_coterie_comes_first_and_neither_is_told_as_before(cli: Cli
 @pytest.mark.parametrize(
     ("status", "verb"), [("paused", "resume"), ("cancelled", "retry"), ("running", "watch"), ("failed", "explain")]
 )
-def test_status_names_the_next_command(cli: Cli, double: ExecutionDouble, status: str, verb: str) -> None:
-    double.executions[EX] = execution(status)
+def test_status_names_the_next_command(cli: Cli, double: FakeExecutionApi, status: str, verb: str) -> None:
+    double.executions[EX] = make_execution_document(status)
     assert f"coterie workflow {verb} {SHORT}" in cli("workflow", "status", EX).err
 
 
-def test_cancel_waits_for_the_end_and_tells_the_way_back(cli: Cli, double: ExecutionDouble) -> None:
+def test_cancel_waits_for_the_end_and_tells_the_way_back(cli: Cli, double: FakeExecutionApi) -> None:
     assert "nothing to cancel: it ended" in cli("workflow", "cancel", "@last").err
-    double.executions[EX] = execution("running")
+    double.executions[EX] = make_execution_document("running")
     result = cli("workflow", "cancel", "@last", "--reason", "wrong input")
     assert (result.code, result.out) == (0, f"{EX}\n")
     assert f"coterie workflow retry {SHORT}" in result.err
     assert double.commands == [(f"/v1/executions/{EX}/cancel", {"reason": "wrong input"})]
-    double.runs = [run([job("build")])]
+    double.runs = [make_run_document([make_job_document("build")])]
     assert cli("workflow", "cancel", RUN, "--json").json()["status"] == "cancelled"
 
 
 # --- watch ---
 
 
-def test_watch_tells_each_transition_and_ends_with_the_result(cli: Cli, double: ExecutionDouble) -> None:
-    going = execution("running", counts={"running": 1, "pending": 1})
-    double.steps = [step("fetch", 0, "running"), step("process", 1, "pending")]
+def test_watch_tells_each_transition_and_ends_with_the_result(cli: Cli, double: FakeExecutionApi) -> None:
+    going = make_execution_document("running", counts={"running": 1, "pending": 1})
+    double.steps = [make_step_document("fetch", 0, "running"), make_step_document("process", 1, "pending")]
     double.events = [
         ("execution", going),
-        ("step", step("fetch", 0)),
-        ("step", step("process", 1, "ready")),
-        ("step", step("process", 1, "running")),
-        ("step", step("process", 1, "pending", attempt=1, due_at=T1, reason="connection refused")),
-        ("step", step("process", 1, "running", attempt=2)),
+        ("step", make_step_document("fetch", 0)),
+        ("step", make_step_document("process", 1, "ready")),
+        ("step", make_step_document("process", 1, "running")),
+        ("step", make_step_document("process", 1, "pending", attempt=1, due_at=T1, reason="connection refused")),
+        ("step", make_step_document("process", 1, "running", attempt=2)),
         ("execution", {**going, "asks": [ASK]}),
         ("execution", {**going, "asks": [ASK], "counts": {"completed": 1, "running": 1}}),
-        ("step", step("process", 1, "failed", attempt=2, reason="gone\ntrace")),
-        ("execution", execution("failed", reason="process failed", counts={"completed": 1, "failed": 1})),
+        ("step", make_step_document("process", 1, "failed", attempt=2, reason="gone\ntrace")),
+        ("execution", make_execution_document("failed", reason="process failed", counts={"completed": 1, "failed": 1})),
     ]
     result = cli("workflow", "watch", EX)
     lines = result.lines
@@ -174,35 +180,39 @@ def test_watch_tells_each_transition_and_ends_with_the_result(cli: Cli, double: 
     ]
 
 
-def test_watching_what_has_ended_shows_some_of_it(cli: Cli, double: ExecutionDouble) -> None:
-    double.steps = [step(f"s{number}", number) for number in range(60)]
+def test_watching_what_has_ended_shows_some_of_it(cli: Cli, double: FakeExecutionApi) -> None:
+    double.steps = [make_step_document(f"s{number}", number) for number in range(60)]
     lines = cli("workflow", "watch", EX).lines
     assert (lines[0], lines[50]) == ("s0: completed after 3.2 s", "... and 10 more that have begun")
     assert lines[-1] == f"{EX}: completed after 3.2 s, 2 steps"
 
 
-def test_watch_as_json_is_a_line_for_each_change(cli: Cli, double: ExecutionDouble) -> None:
-    double.events = [("execution", execution("running")), ("execution", execution("running")), ("step", step("a", 0))]
-    double.events += [("execution", execution("failed"))]
+def test_watch_as_json_is_a_line_for_each_change(cli: Cli, double: FakeExecutionApi) -> None:
+    double.events = [
+        ("execution", make_execution_document("running")),
+        ("execution", make_execution_document("running")),
+        ("step", make_step_document("a", 0)),
+    ]
+    double.events += [("execution", make_execution_document("failed"))]
     result = cli("workflow", "watch", EX, "--json")
     assert (result.code, [json.loads(line)["status"] for line in result.lines]) == (1, ["running", "failed"])
 
 
-def test_a_daemon_that_goes_away_is_try_later(cli: Cli, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running")
+def test_a_daemon_that_goes_away_is_try_later(cli: Cli, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("running")
     result = cli("workflow", "watch", EX)
     assert (result.code, "the daemon has stopped" in result.err) == (75, True)
-    double.breaks_off = True
+    double.drops_connection = True
     assert cli("workflow", "watch", EX).code == 75
     double.events = []
     assert cli("workflow", "watch", EX).code == 75
 
 
-def test_ctrl_c_leaves_the_execution_alone(double: ExecutionDouble, tmp_path: Path) -> None:
-    double.executions[EX] = execution("running")
-    double.steps = [step("fetch", 0, "running")]
-    double.hangs.clear()
-    with executions_served(double, tmp_path) as path:
+def test_ctrl_c_leaves_the_execution_alone(double: FakeExecutionApi, tmp_path: Path) -> None:
+    double.executions[EX] = make_execution_document("running")
+    double.steps = [make_step_document("fetch", 0, "running")]
+    double.stream_released.clear()
+    with serve_fake_execution_api(double, tmp_path) as path:
         with subprocess.Popen(
             [sys.executable, "-m", "coterie.cli", "--socket", str(path), "workflow", "watch", EX],
             stdout=subprocess.PIPE,
@@ -227,19 +237,19 @@ def test_ctrl_c_leaves_the_execution_alone(double: ExecutionDouble, tmp_path: Pa
 # --- logs ---
 
 
-def test_logs_of_a_step_and_of_all(cli: Cli, double: ExecutionDouble) -> None:
+def test_logs_of_a_step_and_of_all(cli: Cli, double: FakeExecutionApi) -> None:
     double.logs["process"] = b"one\ntwo"
     assert cli("workflow", "logs", EX, "process").out == "one\ntwo\n"
     assert cli("workflow", "logs", EX, "process", "-f").out == "one\ntwo\n"
     assert cli("workflow", "logs", EX, "process", "--attempt", "1").out == "one\ntwo\n"
-    assert ("GET", f"/v1/executions/{EX}/logs/process?offset=0&follow=false&attempt=1", None) in double.asked
+    assert ("GET", f"/v1/executions/{EX}/logs/process?offset=0&follow=false&attempt=1", None) in double.requests
     assert cli("workflow", "logs", EX).lines == ["fetch   | hello", "process | one", "process | two"]
     told = [json.loads(line) for line in cli("workflow", "logs", EX, "--json").lines]
     assert (told[0]["run"], told[0]["job"], told[0]["line"]) == (EX, "fetch", "hello")
     assert sorted(cli("workflow", "logs", EX, "-f").lines) == ["fetch   | hello", "process | one", "process | two"]
 
 
-def test_steps_without_output_are_no_error_unless_asked_for(cli: Cli, double: ExecutionDouble) -> None:
+def test_steps_without_output_are_no_error_unless_asked_for(cli: Cli, double: FakeExecutionApi) -> None:
     both = cli("workflow", "logs", EX)
     assert (both.code, both.err) == (0, "")
     for follow in ((), ("-f",)):

@@ -7,20 +7,32 @@ from typing import Any
 import pytest
 
 from coterie.cli.workflow.explain import explain_run
-from support.cli_runner import Cli, cli_for
-from support.execution_double import EX, OTHER, PEER, RUN, T0, T1, ExecutionDouble, executions_served, job, member, run
+from support.cli_runner import Cli, open_cli
+from support.fake_execution_api import (
+    EX,
+    OTHER,
+    PEER,
+    RUN,
+    T0,
+    T1,
+    FakeExecutionApi,
+    make_job_document,
+    make_member_document,
+    make_run_document,
+    serve_fake_execution_api,
+)
 
 
 @pytest.fixture
-def double() -> ExecutionDouble:
-    return ExecutionDouble()
+def double() -> FakeExecutionApi:
+    return FakeExecutionApi()
 
 
 @pytest.fixture
 def cli(
-    double: ExecutionDouble, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    double: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(executions_served(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
@@ -28,14 +40,14 @@ def explained(step: str, state: str, why: str, attempt: int = 1, history: list[d
     return {"step": step, "state": state, "attempt": attempt, "why": why, "history": history or []}
 
 
-def test_an_execution_is_explained_step_by_step(cli: Cli, double: ExecutionDouble) -> None:
+def test_an_execution_is_explained_step_by_step(cli: Cli, double: FakeExecutionApi) -> None:
     history: list[dict[str, Any]] = [
         {"kind": "failed", "at": T0, "attempt": 1, "class": "connection", "message": "refused\nmore", "retry_at": T1},
         {"kind": "failed", "at": T1, "attempt": 2, "class": "failure", "message": "bad", "detail": "line 1\nline 2"},
         {"kind": "reset", "at": T1},
         {"kind": "something-new", "at": T1},
     ]
-    double.explained = [
+    double.explanations = [
         explained("fetch", "failed", "the last of 2 tries failed", 2, history),
         explained("process", "skipped", "fetch failed"),
     ]
@@ -48,7 +60,7 @@ def test_an_execution_is_explained_step_by_step(cli: Cli, double: ExecutionDoubl
     assert lines[7].endswith("something-new")
     assert lines[8:] == ["– skipped  process", "    fetch failed"]
     assert cli("workflow", "explain", EX, "process").lines == lines[8:]
-    assert cli("workflow", "explain", EX, "--json").json()["steps"] == double.explained
+    assert cli("workflow", "explain", EX, "--json").json()["steps"] == double.explanations
 
 
 def test_nothing_to_explain(cli: Cli) -> None:
@@ -61,37 +73,50 @@ NO_GPU = {"why": "does not offer gpu", "peers": [PEER, OTHER, "x", "y", "z"], "c
 @pytest.mark.parametrize(
     ("jobs", "why"),
     [
-        ([job("a", "running"), job("b", "waiting", needs=["a"])], "waits for a (running)"),
-        ([job("a (1)", job="a"), job("b", "waiting", needs=["a"], reason="soon")], "soon"),
-        ([job("a", "failure"), job("b", "skipped", needs=["a"])], "its needs did not succeed: a (failure)"),
-        ([job("b", "skipped")], "its `if` was false"),
+        ([make_job_document("a", "running"), make_job_document("b", "waiting", needs=["a"])], "waits for a (running)"),
+        ([make_job_document("a (1)", job="a"), make_job_document("b", "waiting", needs=["a"], reason="soon")], "soon"),
         (
-            [job("b", "queued", reason="no", refused_by=[{"why": "policy: no", "peers": [PEER], "count": 1}, NO_GPU])],
+            [make_job_document("a", "failure"), make_job_document("b", "skipped", needs=["a"])],
+            "its needs did not succeed: a (failure)",
+        ),
+        ([make_job_document("b", "skipped")], "its `if` was false"),
+        (
+            [
+                make_job_document(
+                    "b", "queued", reason="no", refused_by=[{"why": "policy: no", "peers": [PEER], "count": 1}, NO_GPU]
+                )
+            ],
             "no member may run it:\nalpha: policy: no\nalpha, beta, x, y, z and 995 more: does not offer gpu",
         ),
-        ([job("b", "queued")], "is about to be claimed"),
-        ([job("b", "queued", reason="no company")], "no company"),
-        ([job("b", "failure", reason="exit code 3")], "ended on alpha: exit code 3"),
+        ([make_job_document("b", "queued")], "is about to be claimed"),
+        ([make_job_document("b", "queued", reason="no company")], "no company"),
+        ([make_job_document("b", "failure", reason="exit code 3")], "ended on alpha: exit code 3"),
     ],
 )
 def test_why_a_job_of_a_run_stands_where_it_does(jobs: list[Any], why: str) -> None:
-    members = {"members": [member("alpha", PEER), member("beta", OTHER)]}
-    document = explain_run(run(jobs), members, jobs[-1]["id"])
+    members = {"members": [make_member_document("alpha", PEER), make_member_document("beta", OTHER)]}
+    document = explain_run(make_run_document(jobs), members, jobs[-1]["id"])
     assert [step["why"] for step in document["steps"]] == [why]
 
 
 def test_a_waiting_job_tells_how_its_priority_has_risen() -> None:
-    waiting = run([job("a", "queued", labels=[], priority_now=2.0), job("b", "queued", labels=[])])
-    document = explain_run({**waiting, "priority": 3.0}, {"members": [member("alpha", PEER)]}, None)
+    waiting = make_run_document(
+        [make_job_document("a", "queued", labels=[], priority_now=2.0), make_job_document("b", "queued", labels=[])]
+    )
+    document = explain_run({**waiting, "priority": 3.0}, {"members": [make_member_document("alpha", PEER)]}, None)
     assert [step["why"] for step in document["steps"]] == [
         "is about to be claimed\nits priority has risen from 3 to 2 by waiting",
         "is about to be claimed",
     ]
 
 
-def test_a_run_is_explained_with_the_same_words(cli: Cli, double: ExecutionDouble) -> None:
-    jobs = [job("a"), job("b", "running", step="Compile", attempt=2), job("c", "waiting", needs=["b"])]
-    double.runs = [run(jobs)]
+def test_a_run_is_explained_with_the_same_words(cli: Cli, double: FakeExecutionApi) -> None:
+    jobs = [
+        make_job_document("a"),
+        make_job_document("b", "running", step="Compile", attempt=2),
+        make_job_document("c", "waiting", needs=["b"]),
+    ]
+    double.runs = [make_run_document(jobs)]
     lines = cli("workflow", "explain", RUN).lines
     assert lines[0] == "● running  b  try 2"
     assert lines[1].startswith("    runs on alpha since ")
@@ -110,7 +135,7 @@ def test_a_timeline_as_text_svg_and_json(cli: Cli, tmp_path: Path) -> None:
     assert cli("workflow", "timeline", EX, "-o", str(tmp_path / "none" / "run.svg")).code == 2
 
 
-def test_metrics_as_a_table(cli: Cli, double: ExecutionDouble) -> None:
+def test_metrics_as_a_table(cli: Cli, double: FakeExecutionApi) -> None:
     double.metrics = {
         "schema": "coterie.execution-metrics/1",
         "execution": EX,

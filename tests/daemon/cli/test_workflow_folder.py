@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.main import run_command
-from coterie.cli.workflow.file import workflows_beside
+from coterie.cli.workflow.file import read_called_workflows
 from coterie.cli.workflow.group import workflow
 from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.values_used import secrets_asked_for
+from coterie_protocols.workflow.secret_usage import find_job_secrets
 
 GOOD = "on: push\njobs:\n  {job}: {{runs-on: ubuntu-latest, steps: [{{run: 'echo it is {job}'}}]}}\n"
 BROKEN = "on: push\njobs:\n  {job}: {{runs-on: ubuntu-latest, stepz: []}}\n"
@@ -97,14 +97,14 @@ def test_called_workflows_go_along_from_wherever_they_lie(repository: Repository
     (tmp_path / "ci" / "called.yml").write_text(called)
     for uses in ("./ci/called.yml", "$/ci/called.yml"):
         text = f"on: push\njobs:\n  a: {{uses: {uses}}}\n"
-        assert workflows_beside(tmp_path, text) == {"./ci/called.yml": called}
+        assert read_called_workflows(tmp_path, text) == {"./ci/called.yml": called}
 
 
 @pytest.mark.parametrize(("secrets", "asked"), [("{KEY: '${{ secrets.MINE }}'}", {"MINE"}), ("inherit", {"*", "KEY"})])
 def test_a_secret_under_another_name_is_asked_for_by_the_callers(secrets: str, asked: set[str]) -> None:
     caller = f"on: push\njobs:\n  a: {{uses: ./.github/workflows/called.yml, secrets: {secrets}}}\n"
     called = "on: workflow_call\njobs:\n  a: {runs-on: x, steps: [{run: 'echo ${{ secrets.KEY }}'}]}\n"
-    assert secrets_asked_for("ci.yml", {"ci.yml": caller, "./.github/workflows/called.yml": called}, {"a"}) == asked
+    assert find_job_secrets("ci.yml", {"ci.yml": caller, "./.github/workflows/called.yml": called}, {"a"}) == asked
 
 
 def test_secrets_of_jobs_that_do_not_run_are_not_asked_for() -> None:
@@ -115,5 +115,5 @@ jobs:
   test: {runs-on: x, steps: [{run: "echo ${{ secrets.TEST }}"}]}
   release: {runs-on: x, steps: [{run: "echo ${{ secrets.PUBLISH }}"}]}
 """
-    assert secrets_asked_for("ci.yml", {"ci.yml": text}, {"test"}) == {"ALL", "TEST"}
-    assert secrets_asked_for("ci.yml", {"ci.yml": text}, {"test", "release"}) == {"ALL", "TEST", "PUBLISH"}
+    assert find_job_secrets("ci.yml", {"ci.yml": text}, {"test"}) == {"ALL", "TEST"}
+    assert find_job_secrets("ci.yml", {"ci.yml": text}, {"test", "release"}) == {"ALL", "TEST", "PUBLISH"}

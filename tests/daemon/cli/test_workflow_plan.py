@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from support.cli_runner import Result, run_command
+from support.cli_runner import CliResult, run_command
 
 ACTIONS = """\
 on: push
@@ -33,7 +33,7 @@ steps:
 """
 
 
-Plan = Callable[..., Result]
+Plan = Callable[..., CliResult]
 
 
 @pytest.fixture
@@ -137,5 +137,5 @@ def test_problems_of_an_engine_file_have_their_place_and_exit_code_65(plan: Plan
 
 
 def test_a_terminal_without_unicode_gets_ascii(plan: Plan, engine: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.cli.workflow.plan._stdout_encoding", lambda: "ascii")
+    monkeypatch.setattr("coterie.cli.workflow.plan._get_stdout_encoding", lambda: "ascii")
     assert plan(engine, "--graph", "text").out.isascii()

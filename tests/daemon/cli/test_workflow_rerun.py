@@ -6,7 +6,7 @@ import pytest
 
 from coterie.cluster.requests import RerunRequest
 from support.cli_runner import Cli
-from support.control_double import RUN, RUN_2, DaemonDouble, job, run
+from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_view
 
 
 @pytest.mark.parametrize(
@@ -19,21 +19,23 @@ from support.control_double import RUN, RUN_2, DaemonDouble, job, run
         (["--secret", "token=new"], RerunRequest(secrets={"TOKEN": "new"})),
     ],
 )
-def test_a_run_is_run_again(cli: Cli, double: DaemonDouble, options: list[str], request_: RerunRequest) -> None:
+def test_a_run_is_run_again(cli: Cli, double: FakeDaemon, options: list[str], request_: RerunRequest) -> None:
     result = cli("workflow", "rerun", "abc", *options)
     assert (result.code, result.out) == (0, f"{RUN_2}\n")
     assert f"attempt 2; follow it with: coterie workflow watch {RUN_2[:12]}" in result.err
-    assert double.repeated == [(RUN, request_)]
+    assert double.reruns == [(RUN, request_)]
 
 
-def test_the_new_run_is_followed_or_given_as_json(cli: Cli, double: DaemonDouble) -> None:
+def test_the_new_run_is_followed_or_given_as_json(cli: Cli, double: FakeDaemon) -> None:
     assert cli("workflow", "rerun", RUN, "--json").json()["rerun_of"] == RUN
     result = cli("workflow", "rerun", RUN, "--watch")
     assert (result.code, f"{RUN_2}: success" in result.out) == (0, True)
 
 
-def test_what_a_rerun_keeps_is_told(cli: Cli, double: DaemonDouble) -> None:
-    double.held[RUN_2] = replace(run(RUN_2, jobs=(job("build", kept_from=RUN),)), rerun_of=RUN, run_attempt=3)
+def test_what_a_rerun_keeps_is_told(cli: Cli, double: FakeDaemon) -> None:
+    double.run_views[RUN_2] = replace(
+        make_run_view(RUN_2, jobs=(make_job_view("build", kept_from=RUN),)), rerun_of=RUN, run_attempt=3
+    )
     shown = cli("workflow", "status", RUN_2).out
     assert f"attempt 3: runs {RUN[:12]} again" in shown
     assert f"kept from {RUN[:12]}" in shown
@@ -41,12 +43,12 @@ def test_what_a_rerun_keeps_is_told(cli: Cli, double: DaemonDouble) -> None:
 
 
 @pytest.mark.parametrize("status", ["success", "failure", "cancelled"])
-def test_cancel_says_that_a_run_has_ended_and_how(cli: Cli, double: DaemonDouble, status: str) -> None:
-    double.held[RUN] = run(status=status)
+def test_cancel_says_that_a_run_has_ended_and_how(cli: Cli, double: FakeDaemon, status: str) -> None:
+    double.run_views[RUN] = make_run_view(status=status)
     result = cli("workflow", "cancel", "abc")
     assert (result.code, result.out, double.cancelled) == (0, f"{RUN}\n", [])
     assert "nothing to cancel: it ended" in result.err
     assert f"({status}); run it again: coterie workflow rerun {RUN[:12]}" in result.err
-    double.held[RUN] = run(status="running")
+    double.run_views[RUN] = make_run_view(status="running")
     assert "cancelled; follow its end" in cli("workflow", "cancel", "abc").err
     assert double.cancelled == [(RUN, "")]

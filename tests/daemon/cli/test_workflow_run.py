@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from coterie.local.store import directories
-from support.cli_runner import Cli, cli_for
-from support.execution_double import ExecutionDouble, executions_served
+from support.cli_runner import Cli, open_cli
+from support.fake_execution_api import FakeExecutionApi, serve_fake_execution_api
 
 WAIT_S = 20.0
 FILE = """
@@ -44,7 +44,7 @@ steps:
 def cli(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Generator[Cli]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr("sys.stdin.isatty", lambda: False, raising=False)
-    with cli_for(executions_served(ExecutionDouble(), tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(FakeExecutionApi(), tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
@@ -99,7 +99,7 @@ def test_a_store_can_be_named(cli: Cli, flow: Path, tmp_path: Path) -> None:
     store = tmp_path / "mine"
     assert cli("workflow", "run", str(flow), "--input", "count=3", "--store", str(store)).code == 1
     assert (store / "engine.db").exists()
-    assert not directories.runs_dir().exists()
+    assert not directories.get_runs_dir().exists()
     assert cli("workflow", "run", "--resume", "last", "--store", str(store)).code == 1
 
 
@@ -139,7 +139,7 @@ def test_what_cannot_be_run(cli: Cli, flow: Path, arguments: list[str], code: in
         given.append(str(flow.parent / name) if argument.isupper() else argument)
     result = cli("workflow", "run", *given)
     assert (result.code, words in result.err.replace("'", "").replace("`", "") or words in result.err) == (code, True)
-    assert not any(directories.runs_dir().glob("*")) or code == 5
+    assert not any(directories.get_runs_dir().glob("*")) or code == 5
 
 
 def test_ctrl_c_stops_what_runs_and_tells_how_to_go_on(tmp_path: Path) -> None:
@@ -188,16 +188,16 @@ def test_a_killed_run_goes_on_where_it_was(tmp_path: Path) -> None:
 
 def test_old_runs_make_room(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr(directories, "ENDED_KEPT_MAX", 3)
-    top = directories.runs_dir()
+    monkeypatch.setattr(directories, "FINISHED_RUNS_MAX", 3)
+    top = directories.get_runs_dir()
     for number in range(5):
         (top / f"2026010{number}T000000-abcdef").mkdir(parents=True)
-        directories.mark(top / f"2026010{number}T000000-abcdef", f"ex-000{number}", ended=number != 1)
+        directories.write_run_metadata(top / f"2026010{number}T000000-abcdef", f"ex-000{number}", ended=number != 1)
     (top / "rubbish").mkdir()
-    new = directories.new_folder()
-    with directories.making_room():
+    new = directories.create_run_dir()
+    with directories.prune_in_background():
         pass
-    assert directories.find_local("ex-0001").id == "ex-0001"
-    assert directories.find_local("last").id == "ex-0004"
+    assert directories.find_local_run("ex-0001").id == "ex-0001"
+    assert directories.find_local_run("last").id == "ex-0004"
     left = {folder.name[:8] for folder in top.iterdir()} - {new.name[:8], "rubbish"}
     assert left == {"20260101", "20260102", "20260103", "20260104"}

@@ -2,12 +2,12 @@
 
 import pytest
 
-from coterie.cli.render.log_text import plain_markdown
+from coterie.cli.render.log_text import convert_html_blocks
 from coterie.cluster.views import JobStepsView, StepView
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.scheduling.step_records import Annotation
 from support.cli_runner import Cli
-from support.control_double import RUN, T0, T1, DaemonDouble, job, run
+from support.fake_daemon import RUN, T0, T1, FakeDaemon, make_job_view, make_run_view
 
 
 def step(name: str, status: Status = "success", *annotations: Annotation, reason: str = "") -> StepView:
@@ -19,11 +19,15 @@ def note(message: str, line: int | None = None) -> Annotation:
 
 
 @pytest.fixture
-def double() -> DaemonDouble:
-    double = DaemonDouble()
-    jobs = (job("build", "failure", reason="step 'Test': exit code 1"), job("lint"), job("far"))
-    double.held = {RUN: run(status="failure", jobs=jobs)}
-    double.steps_held = (
+def double() -> FakeDaemon:
+    double = FakeDaemon()
+    jobs = (
+        make_job_view("build", "failure", reason="step 'Test': exit code 1"),
+        make_job_view("lint"),
+        make_job_view("far"),
+    )
+    double.run_views = {RUN: make_run_view(status="failure", jobs=jobs)}
+    double.job_steps = (
         JobStepsView("build", (step("Test", "failure", reason="exit code 1"), step("Publish", "skipped")), ""),
         JobStepsView("lint", (step("Check", "success", note("too long", 7), note("one\ntwo")),), ""),
         JobStepsView("far", (), "no peer in reach has it"),
@@ -45,9 +49,9 @@ def test_the_steps_of_failed_jobs_and_the_annotations_of_all(cli: Cli) -> None:
     assert [[each["summary"] for each in job["steps"]] for job in steps] == [[None, ""], [""], []]
 
 
-def test_only_a_run_that_has_ended_took_some_time(cli: Cli, double: DaemonDouble) -> None:
+def test_only_a_run_that_has_ended_took_some_time(cli: Cli, double: FakeDaemon) -> None:
     assert ", took " in cli("workflow", "status", RUN).lines[1]
-    double.held = {RUN: run(status="running")}
+    double.run_views = {RUN: make_run_view(status="running")}
     assert " by " in (line := cli("workflow", "status", RUN).lines[1])
     assert "took" not in line
 
@@ -63,20 +67,20 @@ def test_summaries_are_printed_as_they_are_where_no_terminal_is(cli: Cli) -> Non
 
 def test_html_in_markdown_becomes_markdown_and_control_characters_go() -> None:
     table = "<table><tr><th>A</th></tr><tr><td>1</td></tr></table>"
-    text = plain_markdown(f"# x\n\n{table}\n\n- *b*\x1b]0;title\x07\n")
+    text = convert_html_blocks(f"# x\n\n{table}\n\n- *b*\x1b]0;title\x07\n")
     assert text.startswith("# x\n")
     assert "| A |\n| --- |\n| 1 |\n" in text
     assert text.endswith("- *b*]0;title\n")
 
 
-def test_a_watched_run_that_fails_ends_with_what_the_failed_step_printed(cli: Cli, double: DaemonDouble) -> None:
+def test_a_watched_run_that_fails_ends_with_what_the_failed_step_printed(cli: Cli, double: FakeDaemon) -> None:
     before, during, later = (f"2026-11-21T{time}.000Z" for time in ("11:59:59", "12:00:01", "12:00:04"))
     heading = f"{during} ##[group]Run make\n{during} make\n{during} ##[endgroup]\n"
     printed = "".join(f"{during} test {number}\n" for number in range(30))
     log = f"{before} earlier\n{heading}{printed}{during} ##[error]exit code 1\n{later} tidied up\n"
-    double.texts = {"build": log.encode()}
+    double.job_logs = {"build": log.encode()}
     lines = cli("workflow", "watch", RUN).out.splitlines()
     begin = lines.index("✗ build: Test")
     assert lines[begin + 1 :] == [*(f"  test {number}" for number in range(11, 30)), "  error: exit code 1"]
-    double.texts = {}
+    double.job_logs = {}
     assert "✗ build: Test" not in cli("workflow", "watch", RUN).out

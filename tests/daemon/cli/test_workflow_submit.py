@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from support.cli_runner import Cli, cli_for
-from support.execution_double import EX, ExecutionDouble, execution, executions_served
+from support.cli_runner import Cli, open_cli
+from support.fake_execution_api import EX, FakeExecutionApi, make_execution_document, serve_fake_execution_api
 
 HEAVY = ("trio", "anyio", "pydantic", "fastapi", "libp2p", "httpx", "asyncio", "structlog", "jsonschema", "sqlite3")
 FILE = """
@@ -35,15 +35,15 @@ steps:
 
 
 @pytest.fixture
-def double() -> ExecutionDouble:
-    return ExecutionDouble()
+def double() -> FakeExecutionApi:
+    return FakeExecutionApi()
 
 
 @pytest.fixture
 def cli(
-    double: ExecutionDouble, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    double: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with cli_for(executions_served(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
@@ -55,14 +55,14 @@ def etl(tmp_path: Path) -> Path:
     return path
 
 
-def sent(double: ExecutionDouble) -> Any:
+def sent(double: FakeExecutionApi) -> Any:
     """The one submission."""
     [(target, body)] = double.commands
     assert target == "/v1/executions"
     return body
 
 
-def test_inputs_are_typed_by_the_file_and_the_tree_goes_along(cli: Cli, double: ExecutionDouble, etl: Path) -> None:
+def test_inputs_are_typed_by_the_file_and_the_tree_goes_along(cli: Cli, double: FakeExecutionApi, etl: Path) -> None:
     given = ["day=2026-11-21", "count=2", "fast=yes", 'tags=["a"]']
     options = [word for text in given for word in ("--input", text)]
     result = cli("workflow", "submit", str(etl), *options, "--key", "nightly", "--priority", "high")
@@ -76,23 +76,23 @@ def test_inputs_are_typed_by_the_file_and_the_tree_goes_along(cli: Cli, double: 
         assert tar.getnames() == ["etl.yaml"]
 
 
-def test_a_key_that_came_to_a_failure_is_told_with_the_way_on(cli: Cli, double: ExecutionDouble, etl: Path) -> None:
-    double.executions[EX] = execution("failed")
+def test_a_key_that_came_to_a_failure_is_told_with_the_way_on(cli: Cli, double: FakeExecutionApi, etl: Path) -> None:
+    double.executions[EX] = make_execution_document("failed")
     told = cli("workflow", "submit", str(etl), "--input", "day=x", "--key", "nightly").err
     assert "the execution of this key has failed, and nothing has run now" in told
     assert "add --retry" in told
-    double.asked.clear()
+    double.requests.clear()
     assert cli("workflow", "submit", str(etl), "--input", "day=x", "--key", "nightly", "--retry").code == 0
     assert sent(double)["retry"] is True
 
 
-def test_the_files_own_priority_holds_where_none_is_said(cli: Cli, double: ExecutionDouble, tmp_path: Path) -> None:
+def test_the_files_own_priority_holds_where_none_is_said(cli: Cli, double: FakeExecutionApi, tmp_path: Path) -> None:
     (tmp_path / "pause.yaml").write_text(NO_FILES)
     assert cli("workflow", "submit", str(tmp_path / "pause.yaml")).code == 0
     assert set(sent(double)) == {"document", "inputs"}
 
 
-def test_no_source_means_none(cli: Cli, double: ExecutionDouble, etl: Path) -> None:
+def test_no_source_means_none(cli: Cli, double: FakeExecutionApi, etl: Path) -> None:
     assert cli("workflow", "submit", str(etl), "--input", "day=x", "--no-source", "--json").json()["id"] == EX
     assert "source" not in sent(double)
     assert double.uploads == []
@@ -100,9 +100,9 @@ def test_no_source_means_none(cli: Cli, double: ExecutionDouble, etl: Path) -> N
 
 @pytest.mark.parametrize(("status", "code"), [("completed", 0), ("failed", 1), ("cancelled", 1)])
 def test_submit_and_watch_end_with_the_result(
-    cli: Cli, double: ExecutionDouble, etl: Path, status: str, code: int
+    cli: Cli, double: FakeExecutionApi, etl: Path, status: str, code: int
 ) -> None:
-    double.executions[EX] = execution(status)
+    double.executions[EX] = make_execution_document(status)
     result = cli("workflow", "submit", str(etl), "--input", "day=x", "--watch", "--json")
     assert (result.code, result.json()["status"]) == (code, status)
     assert cli("workflow", "submit", str(etl), "--input", "day=x", "--watch").code == code
@@ -120,7 +120,7 @@ def test_submit_and_watch_end_with_the_result(
     ],
 )
 def test_what_does_not_fit(
-    cli: Cli, double: ExecutionDouble, etl: Path, options: list[str], code: int, words: str
+    cli: Cli, double: FakeExecutionApi, etl: Path, options: list[str], code: int, words: str
 ) -> None:
     result = cli("workflow", "submit", str(etl), *options)
     assert (result.code, words in result.err) == (code, True)
@@ -167,7 +167,7 @@ def test_commands_for_the_daemon_import_no_engine(tmp_path: Path, arguments: str
         "atexit.register(lambda: print(heavy(), file=sys.stderr))\n"
         f"main(['workflow', *{arguments.split()!r}])"
     )
-    with executions_served(ExecutionDouble(), tmp_path) as path:
+    with serve_fake_execution_api(FakeExecutionApi(), tmp_path) as path:
         environment = {**os.environ, "COTERIE_SOCKET": str(path)}
         done = subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False
@@ -175,8 +175,8 @@ def test_commands_for_the_daemon_import_no_engine(tmp_path: Path, arguments: str
     assert (done.returncode, done.stderr.splitlines()[-1]) == (0, "[]")
 
 
-def test_names_are_completed(double: ExecutionDouble, tmp_path: Path) -> None:
-    with executions_served(double, tmp_path) as path:
+def test_names_are_completed(double: FakeExecutionApi, tmp_path: Path) -> None:
+    with serve_fake_execution_api(double, tmp_path) as path:
         environment = {
             **os.environ,
             "COTERIE_SOCKET": str(path),

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from support.cli_runner import Result, run_command
+from support.cli_runner import CliResult, run_command
 
-Tags = Callable[..., Result]
+Tags = Callable[..., CliResult]
 JOBS = "on: push\njobs: {a: {runs-on: any, steps: [{run: x}]}}\n"
 
 

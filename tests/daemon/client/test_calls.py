@@ -13,8 +13,14 @@ from pathlib import Path
 import pytest
 
 from coterie.client.calls import connection
-from coterie.client.calls.client import Client, DaemonNotRunning, Refused, StreamEnded, find_client
-from coterie.system.locations import SYSTEM_SOCKET, client_sockets, default_data_dir, default_socket, user_socket
+from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, StreamEnded, find_client
+from coterie.system.locations import (
+    SYSTEM_SOCKET,
+    get_default_data_dir,
+    get_default_socket,
+    get_user_socket,
+    list_client_sockets,
+)
 from coterie_protocols.errors import TryLater
 
 
@@ -36,10 +42,10 @@ def answer_once(path: Path, answer: bytes) -> threading.Thread:
 
 def test_where_a_client_looks() -> None:
     environ = {"XDG_RUNTIME_DIR": "/run/user/7", "COTERIE_SOCKET": "/tmp/mine.sock"}
-    assert client_sockets(Path("/told"), environ) == (Path("/told"),)
-    assert client_sockets(None, environ) == (Path("/tmp/mine.sock"),)
+    assert list_client_sockets(Path("/told"), environ) == (Path("/told"),)
+    assert list_client_sockets(None, environ) == (Path("/tmp/mine.sock"),)
     del environ["COTERIE_SOCKET"]
-    assert {Path("/run/user/7/coterie/control.sock"), SYSTEM_SOCKET} == set(client_sockets(None, environ))
+    assert {Path("/run/user/7/coterie/control.sock"), SYSTEM_SOCKET} == set(list_client_sockets(None, environ))
 
 
 @pytest.mark.parametrize(
@@ -54,19 +60,19 @@ def test_where_a_client_looks() -> None:
 def test_clients_look_where_the_settings_put_the_socket(tmp_path: Path, written: str, socket: str | None) -> None:
     (tmp_path / "c.yaml").write_text(written)
     environ = {"HOME": str(tmp_path), "XDG_RUNTIME_DIR": "/run/user/7"}
-    looked = client_sockets(None, {**environ, "COTERIE_CONFIG": str(tmp_path / "c.yaml")})
-    assert looked == ((Path(socket),) if socket else ()) + client_sockets(None, environ)
+    looked = list_client_sockets(None, {**environ, "COTERIE_CONFIG": str(tmp_path / "c.yaml")})
+    assert looked == ((Path(socket),) if socket else ()) + list_client_sockets(None, environ)
 
 
 def test_where_a_unit_of_systemd_has_its_places() -> None:
     environ = {"STATE_DIRECTORY": "/var/lib/coterie:/other", "RUNTIME_DIRECTORY": "/run/coterie"}
-    assert default_data_dir(environ) == Path("/var/lib/coterie")
-    assert default_socket(environ) == Path("/run/coterie/control.sock")
+    assert get_default_data_dir(environ) == Path("/var/lib/coterie")
+    assert get_default_socket(environ) == Path("/run/coterie/control.sock")
 
 
 def test_without_a_runtime_directory_the_socket_lies_beside_the_data() -> None:
-    assert user_socket({"XDG_STATE_HOME": "/home/a/state"}) == Path("/home/a/state/coterie/control.sock")
-    assert user_socket({"XDG_RUNTIME_DIR": "relative"}) == Path.home() / ".local/state/coterie/control.sock"
+    assert get_user_socket({"XDG_STATE_HOME": "/home/a/state"}) == Path("/home/a/state/coterie/control.sock")
+    assert get_user_socket({"XDG_RUNTIME_DIR": "relative"}) == Path.home() / ".local/state/coterie/control.sock"
 
 
 def test_no_daemon_is_told_with_the_paths_tried(tmp_path: Path) -> None:
@@ -114,7 +120,7 @@ def test_a_folder_that_cannot_be_looked_into_may_have_the_socket(monkeypatch: py
     [
         (b"", StreamEnded),
         (b"SSH-2.0-OpenSSH_9.2\r\n", StreamEnded),
-        (b"HTTP/1.1 500 Oops\r\nContent-Length: 4\r\n\r\noops", Refused),
+        (b"HTTP/1.1 500 Oops\r\nContent-Length: 4\r\n\r\noops", RequestRejected),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 400\r\n\r\n{}", StreamEnded),
     ],
 )

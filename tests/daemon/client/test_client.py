@@ -15,12 +15,23 @@ from typing import Any
 import pytest
 
 from coterie import Client, Execution, Result, Task, Workflow, WorkflowFailed, task, workflow
-from coterie.client.calls.connection import DaemonNotRunning, Refused, StreamEnded
-from coterie.client.request import needs_source, prepare, root_of
+from coterie.client.calls.connection import DaemonNotRunning, RequestRejected, StreamEnded
+from coterie.client.request import find_import_root, needs_source, prepare
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie_protocols.errors import UserError
-from support.execution_double import EX, EX_2, FORM, PEER, RUN, ExecutionDouble, execution, executions_served, job, step
-from support.execution_double import run as coterie_run
+from support.fake_execution_api import (
+    EX,
+    EX_2,
+    FORM,
+    PEER,
+    RUN,
+    FakeExecutionApi,
+    make_execution_document,
+    make_job_document,
+    make_step_document,
+    serve_fake_execution_api,
+)
+from support.fake_execution_api import make_run_document as coterie_run
 
 MODULE = """
 def fetch(day):
@@ -38,13 +49,13 @@ steps:
 
 
 @pytest.fixture
-def double() -> ExecutionDouble:
-    return ExecutionDouble()
+def double() -> FakeExecutionApi:
+    return FakeExecutionApi()
 
 
 @pytest.fixture
-def client(double: ExecutionDouble, tmp_path: Path) -> Generator[Client]:
-    with executions_served(double, tmp_path) as path:
+def client(double: FakeExecutionApi, tmp_path: Path) -> Generator[Client]:
+    with serve_fake_execution_api(double, tmp_path) as path:
         yield Client(path)
 
 
@@ -66,7 +77,7 @@ def built(jobs: ModuleType) -> Workflow:
     return etl
 
 
-def sent(double: ExecutionDouble) -> Any:
+def sent(double: FakeExecutionApi) -> Any:
     """The one submission."""
     [(target, body)] = double.commands
     assert target == "/v1/executions"
@@ -82,7 +93,7 @@ def names_in(tar: bytes) -> list[str]:
 
 
 def test_a_workflow_is_sent_with_import_paths_and_its_tree(
-    client: Client, double: ExecutionDouble, jobs: ModuleType
+    client: Client, double: FakeExecutionApi, jobs: ModuleType
 ) -> None:
     run = client.submit(built(jobs), {"day": 1}, key="nightly", priority=2.0)
     assert isinstance(run, Execution)
@@ -97,7 +108,7 @@ def test_a_workflow_is_sent_with_import_paths_and_its_tree(
 
 
 def test_a_decorated_workflow_is_sent_with_what_its_maps_run(
-    client: Client, double: ExecutionDouble, jobs: ModuleType
+    client: Client, double: FakeExecutionApi, jobs: ModuleType
 ) -> None:
     fetch, total = task(jobs.fetch), task(name="sum-up")(jobs.total)
 
@@ -117,7 +128,7 @@ def test_a_decorated_workflow_is_sent_with_what_its_maps_run(
 
 
 def test_a_workflow_is_registered_for_this_machine_and_this_interpreter(
-    client: Client, double: ExecutionDouble, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
+    client: Client, double: FakeExecutionApi, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COTERIE_SOCKET", str(client.calls.path))
 
@@ -143,10 +154,10 @@ def test_what_the_daemon_refuses_is_told_without_the_file_that_was_made_of_it(
     def refuse(request: dict[str, Any]) -> None:
         lines = request["submit"]["text"].splitlines()
         (line,) = (number for number, text in enumerate(lines, 1) if "secret.X" in text)
-        raise Refused({"detail": f"etl.yml:{line}:17: Unrecognized named-value: 'secret'", "exit_code": 65})
+        raise RequestRejected({"detail": f"etl.yml:{line}:17: Unrecognized named-value: 'secret'", "exit_code": 65})
 
     monkeypatch.setattr(client.calls, "register", refuse)
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(RequestRejected) as caught:
         client.register("nightly", built(jobs), cron="0 3 * * *", env={"PASSWORD": "${{ secret.X }}"})
     assert caught.value.message == """register: "PASSWORD": "${{ secret.X }}": Unrecognized named-value: 'secret'"""
     assert caught.value.exit_code == 65
@@ -162,12 +173,12 @@ def test_a_workflow_that_needs_arguments_does_not_start_by_itself() -> None:
     assert "etl.build(...), cron=" in caught.value.hint
 
 
-def test_a_spec_without_files_needs_no_tree(client: Client, double: ExecutionDouble) -> None:
+def test_a_spec_without_files_needs_no_tree(client: Client, double: FakeExecutionApi) -> None:
     client.submit(WorkflowSpec("pause", steps=(StepSpec("nap", "wait", config={"seconds": 1}),)))
     assert "source" not in sent(double)
 
 
-def test_a_file_is_sent_with_the_tree_around_it(client: Client, double: ExecutionDouble, tmp_path: Path) -> None:
+def test_a_file_is_sent_with_the_tree_around_it(client: Client, double: FakeExecutionApi, tmp_path: Path) -> None:
     file = tmp_path / "flow" / "nightly.yaml"
     file.parent.mkdir()
     file.write_text(FILE)
@@ -177,7 +188,7 @@ def test_a_file_is_sent_with_the_tree_around_it(client: Client, double: Executio
     assert names_in(double.uploads[0]) == ["jobs.py", "nightly.yaml"]
 
 
-def test_a_tree_can_be_named(client: Client, double: ExecutionDouble, jobs: ModuleType, tmp_path: Path) -> None:
+def test_a_tree_can_be_named(client: Client, double: FakeExecutionApi, jobs: ModuleType, tmp_path: Path) -> None:
     other = tmp_path / "other"
     other.mkdir()
     (other / "data.txt").write_text("x")
@@ -200,9 +211,9 @@ def test_modules_in_src_and_in_packages_belong_to_the_work_tree(
     (package / "flows.py").write_text("def fetch(): ...\n")
     monkeypatch.setattr(sys, "path", [str(tmp_path / "src"), *sys.path])
     flows = importlib.import_module("shop_of_a_test.flows")
-    assert root_of([flows.fetch]) == tmp_path / "src"
+    assert find_import_root([flows.fetch]) == tmp_path / "src"
     subprocess.run(["git", "init", "-q", str(tmp_path)], check=True)
-    assert root_of([flows.fetch, sys.modules["shop_of_a_test"].here]) == tmp_path
+    assert find_import_root([flows.fetch, sys.modules["shop_of_a_test"].here]) == tmp_path
     for name in ("shop_of_a_test", "shop_of_a_test.flows"):
         del sys.modules[name]
 
@@ -303,36 +314,41 @@ def test_results_and_plain_values_stay_what_they_are(jobs: ModuleType) -> None:
 # --- handles ---
 
 
-def test_a_handle_tells_what_was_known_and_asks_again(client: Client, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running", counts={"running": 1}, asks=[{"step": "a", "form": FORM}])
+def test_a_handle_tells_what_was_known_and_asks_again(client: Client, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document(
+        "running", counts={"running": 1}, asks=[{"step": "a", "form": FORM}]
+    )
     run = client.execution("@last")
     assert (run.status, run.done, run.counts, run.reason) == ("running", False, {"running": 1}, "")
     assert [ask["step"] for ask in run.asks] == ["a"]
     assert repr(run) == f"<Execution {EX} of etl: running>"
-    double.executions[EX] = execution("completed", outputs={"total": 3})
+    double.executions[EX] = make_execution_document("completed", outputs={"total": 3})
     assert run.status == "running"
     assert run.refresh().status == "completed"
     assert run.outputs == {"total": 3}
     assert [each.id for each in client.executions()] == [EX]
 
 
-def test_waiting_for_the_end(client: Client, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running")
+def test_waiting_for_the_end(client: Client, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("running")
     run = client.execution(EX)
-    double.events = [("execution", execution("running")), ("execution", execution(outputs={"total": 3}))]
+    double.events = [
+        ("execution", make_execution_document("running")),
+        ("execution", make_execution_document(outputs={"total": 3})),
+    ]
     result = run.wait()
     assert (result.ok, result.outputs, result.execution_time) == (True, {"total": 3}, 3.25)
     assert dict(result.results) == {"fetch": [1, 2], "process": {"sum": 3}}
     assert len(result.results) == 2
     with pytest.raises(KeyError):
         result.results["nope"]
-    asked = len(double.asked)
+    asked = len(double.requests)
     assert run.wait(0).ok
-    assert len(double.asked) == asked
+    assert len(double.requests) == asked
 
 
 def test_what_a_workflow_function_returned(
-    client: Client, double: ExecutionDouble, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
+    client: Client, double: FakeExecutionApi, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fetch, process = task(jobs.fetch), task(name="process")(jobs.total)
 
@@ -347,42 +363,42 @@ def test_what_a_workflow_function_returned(
         client.execution(EX).result()
 
 
-def test_what_did_not_complete_is_raised(client: Client, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("failed", counts={"completed": 1, "failed": 1})
-    double.steps[1] = step("process", 1, "failed", reason="no such table")
+def test_what_did_not_complete_is_raised(client: Client, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("failed", counts={"completed": 1, "failed": 1})
+    double.steps[1] = make_step_document("process", 1, "failed", reason="no such table")
     failed = {"kind": "failed", "detail": 'File "etl.py", line 3, in process'}
-    double.explained = [{"step": "process", "state": "failed", "why": "", "history": [failed]}]
+    double.explanations = [{"step": "process", "state": "failed", "why": "", "history": [failed]}]
     with pytest.raises(WorkflowFailed, match="process: no such table") as error:
         client.execution(EX).wait()
     assert "line 3, in process" in error.value.__notes__[0]
     assert error.value.result.errors == {"process": "no such table"}
 
 
-def test_waiting_has_an_end(client: Client, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running")
-    double.hangs.clear()
+def test_waiting_has_an_end(client: Client, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("running")
+    double.stream_released.clear()
     with pytest.raises(TimeoutError, match=r"is running after 0\.05 s"):
         client.execution(EX).wait(0.05)
     with pytest.raises(TimeoutError):
         client.execution(EX).wait(0)
 
 
-def test_a_daemon_that_goes_away_while_one_waits(client: Client, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running")
+def test_a_daemon_that_goes_away_while_one_waits(client: Client, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("running")
     with pytest.raises(StreamEnded):
         client.execution(EX).wait(5)
 
 
-def test_steps_results_and_logs(client: Client, double: ExecutionDouble) -> None:
-    double.page = 1
+def test_steps_results_and_logs(client: Client, double: FakeExecutionApi) -> None:
+    double.page_size = 1
     double.logs["fetch"] = b"one\ntwo"
     run = client.execution(EX)
     assert [each["id"] for each in run.steps()] == ["fetch", "process"]
     assert run.result("process") == {"sum": 3}
-    with pytest.raises(Refused):
+    with pytest.raises(RequestRejected):
         run.result("nope")
     assert list(run.logs("fetch", follow=True)) == ["one", "two"]
-    double.explained = [{"step": "fetch", "state": "failed", "why": "x", "attempt": 1, "history": []}]
+    double.explanations = [{"step": "fetch", "state": "failed", "why": "x", "attempt": 1, "history": []}]
     assert run.explain("fetch")[0]["why"] == "x"
     assert run.explain("process") == []
     double.metrics = {"steps": 2}
@@ -390,8 +406,8 @@ def test_steps_results_and_logs(client: Client, double: ExecutionDouble) -> None
     assert [event for event, _ in run.events()] == ["execution"]
 
 
-def test_every_command_is_sent(client: Client, double: ExecutionDouble) -> None:
-    double.executions[EX] = execution("running")
+def test_every_command_is_sent(client: Client, double: FakeExecutionApi) -> None:
+    double.executions[EX] = make_execution_document("running")
     run = client.execution(EX)
     assert run.pause().status == "paused"
     assert run.status == "paused"
@@ -415,8 +431,8 @@ def test_every_command_is_sent(client: Client, double: ExecutionDouble) -> None:
     ]
 
 
-def test_a_run_of_the_coterie_is_run_again(client: Client, double: ExecutionDouble) -> None:
-    double.runs = [coterie_run([job("build") | {"outputs": {"made": "app"}}], "failure")]
+def test_a_run_of_the_coterie_is_run_again(client: Client, double: FakeExecutionApi) -> None:
+    double.runs = [coterie_run([make_job_document("build") | {"outputs": {"made": "app"}}], "failure")]
     again = client.rerun(RUN[:5], failed=True, secrets={"A": "b"})
     assert (again.id, again.outputs) == (RUN, {"build": {"made": "app"}})
     assert repr(again) == f"<Run {RUN} of ci.yml: failure>"

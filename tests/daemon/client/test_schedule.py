@@ -6,23 +6,23 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from coterie.client.schedule import schedule_of
+from coterie.client.schedule import parse_schedule
 from coterie_protocols.errors import UserError
 
 NIGHTLY = "0 3 * * *"
 
 
 def test_texts_and_lists_are_taken() -> None:
-    schedule = schedule_of({"cron": [NIGHTLY, "30 12 * * MON-FRI"], "timezone": "Europe/Berlin", "runs_on": "gpu"})
+    schedule = parse_schedule({"cron": [NIGHTLY, "30 12 * * MON-FRI"], "timezone": "Europe/Berlin", "runs_on": "gpu"})
     assert schedule.crons == (NIGHTLY, "30 12 * * MON-FRI")
     assert (schedule.timezone, schedule.labels) == ("Europe/Berlin", ("gpu",))
-    plain = schedule_of({"cron": NIGHTLY, "env": {"COUNT": 3}, "python": Path("/bin/sh")})  # type: ignore[typeddict-item]
+    plain = parse_schedule({"cron": NIGHTLY, "env": {"COUNT": 3}, "python": Path("/bin/sh")})  # type: ignore[typeddict-item]
     assert (plain.python, plain.env, plain.missed, plain.overlap) == ("/bin/sh", {"COUNT": 3}, "latest", "allow")
 
 
 @pytest.mark.parametrize("typed", [" 0 3 * * *", "0 3 * * * ", "0  3 * * *", "0\t3 * * *\n"])
 def test_blanks_around_the_fields_of_a_schedule(typed: str) -> None:
-    assert schedule_of({"cron": typed}).crons == ("0 3 * * *",)
+    assert parse_schedule({"cron": typed}).crons == ("0 3 * * *",)
 
 
 @pytest.mark.parametrize(
@@ -52,11 +52,11 @@ def test_blanks_around_the_fields_of_a_schedule(typed: str) -> None:
 )
 def test_what_is_wrong_is_told_with_what_to_write(wrong: Any, message: str, remedy: str) -> None:
     with pytest.raises(UserError) as caught:
-        schedule_of({"cron": NIGHTLY, **wrong})
+        parse_schedule({"cron": NIGHTLY, **wrong})
     assert caught.value.message.startswith("register: ")
     assert message in caught.value.message
     assert remedy in caught.value.hint
 
 
 def test_an_interpreter_of_another_machine_is_not_looked_for_here() -> None:
-    assert schedule_of({"cron": NIGHTLY, "runs_on": "gpu", "python": "/no/such/python"}).python == "/no/such/python"
+    assert parse_schedule({"cron": NIGHTLY, "runs_on": "gpu", "python": "/no/such/python"}).python == "/no/such/python"

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from coterie.client import worker_task
-from coterie.client.calls.connection import DaemonNotRunning, Refused, StreamEnded
-from coterie.client.worker_task import NOT_YOURS, RETURN_S, TaskFailed, WorkerTask, next_task
+from coterie.client.calls.connection import DaemonNotRunning, RequestRejected, StreamEnded
+from coterie.client.worker_task import RECONNECT_TIMEOUT_S, TASK_LOST_CODE, TaskFailed, WorkerTask, next_task
 
-LOST = Refused({"detail": "another worker has the task, on box", "code": NOT_YOURS, "exit_code": 4})
+LOST = RequestRejected({"detail": "another worker has the task, on box", "code": TASK_LOST_CODE, "exit_code": 4})
 
 
 class Calls:
@@ -101,7 +101,7 @@ def test_who_finds_no_daemon_is_told_at_once_and_who_lost_it_after_a_while(monke
 
     def sleep(_: float) -> None:
         nonlocal now
-        now += RETURN_S / 2
+        now += RECONNECT_TIMEOUT_S / 2
 
     monkeypatch.setattr(worker_task, "monotonic", lambda: now)
     monkeypatch.setattr(worker_task, "sleep", sleep)

@@ -13,7 +13,7 @@ from coterie.cluster.diagnosis.waiting import (
     find_blocked_jobs,
     is_waiting_for_approval,
 )
-from coterie.cluster.view_parsing import parse_run, parse_steps
+from coterie.cluster.view_parsers import parse_run, parse_steps
 from coterie.cluster.views import JobStepsView, JobView, ObstacleView, RunView, StepView
 from coterie_protocols.scheduling.step_records import Annotation
 

@@ -20,89 +20,89 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
 from protocols.building import Pen, claim, done, run_of, spec, submit
-from support.service_house import OTHER, REQUEST, House, shared
-from support.shell_doubles import Home, WatchedStore
+from support.peer_harness import PeerHarness, RecordingStore
+from support.service_harness import OTHER, REQUEST, ServiceHarness, make_two_member_harness
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> House:
-    return House(tmp_path)
+def house(tmp_path: Path) -> ServiceHarness:
+    return ServiceHarness(tmp_path)
 
 
 # -- logs -----------------------------------------------------------------------------------------------------------
 
 
-async def test_the_log_of_a_job_that_runs_here(house: House, autojump_clock: MockClock) -> None:
-    async with house.home.up():
+async def test_the_log_of_a_job_that_runs_here(house: ServiceHarness, autojump_clock: MockClock) -> None:
+    async with house.peer_harness.start():
         run = (await house.service.submit(REQUEST)).run
-        await house.home.runner.begun(1)
-        assert (await house.log(run, "build")).endswith(b"build begins\n")
+        await house.peer_harness.runner.wait_until_started(1)
+        assert (await house.read_log(run, "build")).endswith(b"build begins\n")
         got: list[bytes] = []
 
         async def follow() -> None:
-            got.append(await house.log(run[:6], "bui", follow=True))
+            got.append(await house.read_log(run[:6], "bui", follow=True))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(follow)
             await wait_all_tasks_blocked()
             assert not got
-            house.home.runner.end("build", TaskResult("success"))
+            house.peer_harness.runner.finish("build", TaskResult("success"))
     assert got[0].endswith(b"build begins\n")
 
 
 async def test_the_log_of_a_job_that_ran_here_is_its_blob(
-    house: House, tmp_path: Path, autojump_clock: MockClock
+    house: ServiceHarness, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     for job in ("build", "test (a)", "test (b)"):
-        house.home.runner.end(job, TaskResult("success"))
-    async with house.home.up():
+        house.peer_harness.runner.finish(job, TaskResult("success"))
+    async with house.peer_harness.start():
         run = (await house.service.submit(REQUEST)).run
-        view = await house.until(run, "success")
+        view = await house.wait_for_status(run, "success")
     for file in (tmp_path / "logs").rglob("*.log"):
         file.unlink()
     assert view.jobs[0].log is not None
-    log = await house.log(run, "build")
+    log = await house.read_log(run, "build")
     assert log.endswith(b"build begins\n")
-    assert await house.log(run, "build", offset=len(log) - 3) == b"ns\n"
+    assert await house.read_log(run, "build", offset=len(log) - 3) == b"ns\n"
     with pytest.raises(NotFound, match="several jobs match"):
-        await house.log(run, "test")
-    assert await house.log(run, "test (b)")
+        await house.read_log(run, "test")
+    assert await house.read_log(run, "test (b)")
 
 
-async def test_the_log_of_an_earlier_attempt(house: House, autojump_clock: MockClock) -> None:
-    house.home.runner.end("build", TaskResult("failure"))
-    async with house.home.up():
+async def test_the_log_of_an_earlier_attempt(house: ServiceHarness, autojump_clock: MockClock) -> None:
+    house.peer_harness.runner.finish("build", TaskResult("failure"))
+    async with house.peer_harness.start():
         run = (await house.service.submit(replace(REQUEST, retries=1))).run
-        view = await house.until(run, "failure")
+        view = await house.wait_for_status(run, "failure")
     assert view.jobs[0].attempt == 2
-    assert await house.log(run, "build", attempt=1)
-    assert await house.log(run, "build", attempt=2) == await house.log(run, "build")
+    assert await house.read_log(run, "build", attempt=1)
+    assert await house.read_log(run, "build", attempt=2) == await house.read_log(run, "build")
     with pytest.raises(NotFound, match="attempt 3 of build"):
-        await house.log(run, "build", attempt=3)
+        await house.read_log(run, "build", attempt=3)
 
 
 async def test_there_is_no_log_of_what_nobody_ran(tmp_path: Path) -> None:
-    pen, house = shared(tmp_path)
+    pen, house = make_two_member_harness(tmp_path)
     pen.write(1, submit(spec("build"), spec("test", "build")))
-    house = House(tmp_path, pen, slots=0)
-    (run,) = house.home.replica.state.runs
+    house = ServiceHarness(tmp_path, pen, slots=0)
+    (run,) = house.peer_harness.replica.state.runs
     with pytest.raises(NotFound, match="nobody has run it"):
-        await house.log(run.id, "build")
+        await house.read_log(run.id, "build")
     with pytest.raises(NotFound, match="no job 'deploy'"):
-        await house.log(run.id, "deploy")
+        await house.read_log(run.id, "deploy")
 
 
-def ran_elsewhere(tmp_path: Path, log: bytes | None, ended: bool) -> tuple[House, RunId]:
+def ran_elsewhere(tmp_path: Path, log: bytes | None, ended: bool) -> tuple[ServiceHarness, RunId]:
     """A run whose one task peer 2 claimed; its log is a blob, or nothing yet."""
-    pen, house = shared(tmp_path)
+    pen, house = make_two_member_harness(tmp_path)
     submission = pen.write(1, submit())
     run = run_of(submission)
     claimed = pen.write(2, claim(run))
     if ended:
         cid = None if log is None else FileBlobs(tmp_path / "theirs", 1000).put(log)
         pen.write(2, replace(done(run, claimed), log=cid))
-    house = House(tmp_path, pen, slots=0)
-    house.home.network.reached = {OTHER}
+    house = ServiceHarness(tmp_path, pen, slots=0)
+    house.peer_harness.network.connected_peers = {OTHER}
     return house, run
 
 
@@ -114,10 +114,10 @@ async def test_the_log_of_a_job_that_ran_elsewhere_is_fetched_once(tmp_path: Pat
         assert isinstance(decode_request_untrusted(request), BlobRequest)
         yield _once(b"their log\n")
 
-    house.home.network.answer = answer
-    assert await house.log(run, "t") == b"their log\n"
-    assert await house.log(run, "t", offset=6) == b"log\n"
-    assert house.home.network.fetches == [OTHER]
+    house.peer_harness.network.responder = answer
+    assert await house.read_log(run, "t") == b"their log\n"
+    assert await house.read_log(run, "t", offset=6) == b"log\n"
+    assert house.peer_harness.network.fetches == [OTHER]
 
 
 async def test_the_log_of_a_job_that_runs_elsewhere_is_streamed(tmp_path: Path) -> None:
@@ -129,8 +129,8 @@ async def test_the_log_of_a_job_that_runs_elsewhere_is_streamed(tmp_path: Path) 
         asked.append(cast(LogRequest, decode_request_untrusted(request)))
         yield _once(b"so far\n")
 
-    house.home.network.answer = answer
-    assert await house.log(run, "t", offset=5, follow=True) == b"so far\n"
+    house.peer_harness.network.responder = answer
+    assert await house.read_log(run, "t", offset=5, follow=True) == b"so far\n"
     assert asked == [LogRequest(run, "t", 1, 5, True)]
 
 
@@ -138,7 +138,7 @@ async def test_the_log_of_a_job_that_runs_elsewhere_is_streamed(tmp_path: Path) 
 async def test_a_log_that_cannot_be_had_now_is_no_bug_of_ours(tmp_path: Path, ended: bool) -> None:
     house, run = ran_elsewhere(tmp_path, b"lost", ended)
     with pytest.raises(TryLater):
-        await house.log(run, "t")
+        await house.read_log(run, "t")
 
 
 async def test_a_log_that_breaks_off_is_no_bug_of_ours_even_in_a_nursery(tmp_path: Path) -> None:
@@ -148,10 +148,10 @@ async def test_a_log_that_breaks_off_is_no_bug_of_ours_even_in_a_nursery(tmp_pat
     async def answer(peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
         yield _break_off()
 
-    house.home.network.answer = answer
+    house.peer_harness.network.responder = answer
 
     async def read() -> None:
-        async with house.service.logs(run, "t", None, 0, False) as chunks, trio.open_nursery():
+        async with house.service.open_log(run, "t", None, 0, False) as chunks, trio.open_nursery():
             async for _ in chunks:
                 pass
 
@@ -184,9 +184,9 @@ def written(path: Path) -> Pen:
     return pen
 
 
-async def test_a_sound_store_is_verified(house: House) -> None:
-    house.home.pen.write(1, submit())
-    fresh = Home(house.home.pen)
+async def test_a_sound_store_is_verified(house: ServiceHarness) -> None:
+    house.peer_harness.author.write(1, submit())
+    fresh = PeerHarness(house.peer_harness.author)
     house.service.peer, house.service.store = fresh.peer, fresh.store
     view = await house.service.verify()
     assert (view.problems, view.events) == ((), 2)
@@ -208,7 +208,7 @@ async def test_every_damaged_event_is_found(tmp_path: Path) -> None:
                 database.execute("UPDATE event SET data = ? WHERE position = ?", (bytes(damaged), position))
             database.close()
             store = SqliteStore(path)
-            house = House(tmp_path, pen, slots=0)
+            house = ServiceHarness(tmp_path, pen, slots=0)
             house.service.store = store
             assert (await house.service.verify()).problems, (position, place)
             store.close()
@@ -216,7 +216,7 @@ async def test_every_damaged_event_is_found(tmp_path: Path) -> None:
             database.execute("UPDATE event SET data = ? WHERE position = ?", (sound[position], position))
         database.close()
     store = SqliteStore(path)
-    house = House(tmp_path, pen, slots=0)
+    house = ServiceHarness(tmp_path, pen, slots=0)
     house.service.store = store
     assert (await house.service.verify()).problems == ()
     store.close()
@@ -225,16 +225,16 @@ async def test_every_damaged_event_is_found(tmp_path: Path) -> None:
 async def test_a_missing_event_is_found(tmp_path: Path) -> None:
     pen = Pen()
     pen.write(1, submit())
-    house = House(tmp_path, pen, slots=0)
-    lacking = WatchedStore()
+    house = ServiceHarness(tmp_path, pen, slots=0)
+    lacking = RecordingStore()
     lacking.append(pen.events[:1])
     house.service.store = lacking
     assert (await house.service.verify()).problems
 
 
 async def test_problems_are_bounded(tmp_path: Path) -> None:
-    house = House(tmp_path)
-    store = WatchedStore()
+    house = ServiceHarness(tmp_path)
+    store = RecordingStore()
     house.service.store = store
     store.replay = lambda: iter([b"garbage %d" % number for number in range(1000)])
     assert len((await house.service.verify()).problems) == 100
@@ -242,6 +242,6 @@ async def test_problems_are_bounded(tmp_path: Path) -> None:
 
 async def test_a_log_that_nobody_has_any_more_may_come_with_who_is_away(tmp_path: Path) -> None:
     house, run = ran_elsewhere(tmp_path, b"their log\n", ended=True)
-    house.home.network.reached = set()
+    house.peer_harness.network.connected_peers = set()
     with pytest.raises(TryLater, match="no machine in reach has the log of t; peer 2, away now, may still have it"):
-        await house.log(run, "t")
+        await house.read_log(run, "t")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.cluster.runs.submitting import LimitReached, require_takers
+from coterie.cluster.runs.submission import LimitReached, require_capacity
 from coterie_protocols.policy import Policy
 from coterie_protocols.sync.messages import MemberUsage
 from protocols.building import Pen, key, spec, submit
@@ -26,7 +26,7 @@ def test_a_run_is_refused_when_every_machine_that_fits_has_reached_its_limit() -
     here.announce(2, labels=("linux",), reached=[DISK])
     here.announce(3, labels=("linux",), reached=[QUEUED])
     with pytest.raises(LimitReached) as caught:
-        require_takers(RUN, here.replica)
+        require_capacity(RUN, here.replica)
     assert caught.value.message == (
         "no machine takes t now: you have reached your limits "
         "(peer 2: 3 MiB of the 3 MiB that it keeps for one member are used; "
@@ -40,7 +40,7 @@ def test_one_machine_that_takes_it_is_enough() -> None:
     here = stage()
     here.announce(2, labels=("linux",), reached=[DISK])
     here.announce(3, labels=("linux",), reached=[MemberUsage(key(2).peer_id, "disk", 9, 9)])  # another's limit
-    require_takers(RUN, here.replica)
+    require_capacity(RUN, here.replica)
 
 
 @pytest.mark.parametrize("unfit", [{"slots": 0}, {"labels": ("mac",)}, {"policy": Policy(events=("schedule",))}])
@@ -49,11 +49,11 @@ def test_a_machine_that_would_not_run_it_anyway_does_not_count(unfit: dict[str, 
     here.announce(2, labels=("linux",), reached=[DISK])
     here.announce(3, **{"labels": ("linux",), **unfit})
     with pytest.raises(LimitReached):
-        require_takers(RUN, here.replica)
+        require_capacity(RUN, here.replica)
 
 
 def test_ones_own_machine_always_takes_it() -> None:
     here = stage(slots=1)
     for other in (2, 3):
         here.announce(other, labels=("linux",), reached=[DISK])
-    require_takers(RUN, here.replica)
+    require_capacity(RUN, here.replica)

@@ -10,7 +10,7 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.runs.rerunning import NothingToRepeat, RunNotEnded, SecretsMissing
+from coterie.cluster.runs.reruns import NothingToRerun, RunNotFinished, SecretsMissing
 from coterie.cluster.views import RunView
 from coterie_protocols.clock.ops import Artifact, Status
 from coterie_protocols.errors import NotFound
@@ -18,114 +18,123 @@ from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environments import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.sealing import open_sealed_untrusted
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from protocols.building import Pen, key
-from support.peer_house import decoded
-from support.service_house import FLOW, REQUEST, House
+from support.peer_helpers import decode_stored_event
+from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness
 
 ENDS: dict[str, Status] = {"build": "success", "test (a)": "success", "test (b)": "failure"}
-NAMED = FLOW.replace("needs: build\n", "needs: build\n    name: Test on ${{ matrix.os }}\n")
-WITH_SECRETS = FLOW.replace("run: make test", "run: 'make test ${{ secrets.TOKEN }} ${{ github.token }}'")
+NAMED = WORKFLOW_TEXT.replace("needs: build\n", "needs: build\n    name: Test on ${{ matrix.os }}\n")
+WITH_SECRETS = WORKFLOW_TEXT.replace("run: make test", "run: 'make test ${{ secrets.TOKEN }} ${{ github.token }}'")
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> House:
-    return House(tmp_path, slots=3)
+def house(tmp_path: Path) -> ServiceHarness:
+    return ServiceHarness(tmp_path, slots=3)
 
 
 async def ended_run(
-    house: House, request: SubmitRequest = REQUEST, ends: Mapping[str, Status] = ENDS, status: str = "failure"
+    house: ServiceHarness, request: SubmitRequest = REQUEST, ends: Mapping[str, Status] = ENDS, status: str = "failure"
 ) -> RunView:
     """A run of this machine, once its jobs have ended so."""
     for job, end in ends.items():
-        house.home.runner.end(job, TaskResult(end, {"made": end}))
-    return await house.until((await house.service.submit(request)).run, status)
+        house.peer_harness.runner.finish(job, TaskResult(end, {"made": end}))
+    return await house.wait_for_status((await house.service.submit(request)).run, status)
 
 
-def plan_of(house: House, run: str) -> Submission:
+def plan_of(house: ServiceHarness, run: str) -> Submission:
     """Reads the plan of a run."""
-    found = next(each for each in house.home.replica.state.runs if each.id == run)
+    found = next(each for each in house.peer_harness.replica.state.runs if each.id == run)
     assert found.submission is not None
-    return decode_submission_untrusted(house.blobs.path(found.submission.op.plan).read_bytes())
+    return decode_submission_untrusted(house.blobs.get_path(found.submission.op.plan).read_bytes())
 
 
-async def test_only_what_failed_runs_again_with_the_same_plan(house: House, autojump_clock: MockClock) -> None:
-    async with house.home.up():
+async def test_only_what_failed_runs_again_with_the_same_plan(house: ServiceHarness, autojump_clock: MockClock) -> None:
+    async with house.peer_harness.start():
         first = await ended_run(house, replace(REQUEST, git={"sha": "1" * 40}, variables={"V": "1"}))
-        house.home.runner.end("test (b)", TaskResult("success"))
+        house.peer_harness.runner.finish("test (b)", TaskResult("success"))
         second = await house.service.rerun(first.run[:9], RerunRequest(failed=True))
         assert (second.rerun_of, second.run_attempt, second.status) == (first.run, 2, "running")
-        view = await house.until(second.run, "success")
-    assert sorted(task.task for task in house.home.runner.started) == ["build", "test (a)", "test (b)", "test (b)"]
+        view = await house.wait_for_status(second.run, "success")
+    assert sorted(task.task for task in house.peer_harness.runner.started) == [
+        "build",
+        "test (a)",
+        "test (b)",
+        "test (b)",
+    ]
     assert [job.kept_from for job in view.jobs] == [first.run, first.run, None]
     assert view.jobs[0].outputs == {"made": "success"}
-    assert (await house.log(view.run, "build")).endswith(b"build begins\n")
-    assert [task.run_attempt for task in house.home.runner.started] == [1, 1, 1, 2]
-    assert len({task.plan for task in house.home.runner.started}) == 1, "others have it already"
+    assert (await house.read_log(view.run, "build")).endswith(b"build begins\n")
+    assert [task.run_attempt for task in house.peer_harness.runner.started] == [1, 1, 1, 2]
+    assert len({task.plan for task in house.peer_harness.runner.started}) == 1, "others have it already"
 
 
-async def test_without_more_all_jobs_run_again(house: House, autojump_clock: MockClock) -> None:
-    async with house.home.up():
+async def test_without_more_all_jobs_run_again(house: ServiceHarness, autojump_clock: MockClock) -> None:
+    async with house.peer_harness.start():
         first = await ended_run(house, ends=dict.fromkeys(ENDS, "success"), status="success")
         second = await house.service.rerun(first.run, RerunRequest())
-        view = await house.until(second.run, "success")
-    assert len(house.home.runner.started) == 6
+        view = await house.wait_for_status(second.run, "success")
+    assert len(house.peer_harness.runner.started) == 6
     assert {job.kept_from for job in view.jobs} == {None}
 
 
 @pytest.mark.parametrize("name", ["test (b)", "Test on b", "test (b"])
-async def test_a_job_is_named_by_its_name_or_its_id(house: House, name: str, autojump_clock: MockClock) -> None:
-    async with house.home.up():
+async def test_a_job_is_named_by_its_name_or_its_id(
+    house: ServiceHarness, name: str, autojump_clock: MockClock
+) -> None:
+    async with house.peer_harness.start():
         first = await ended_run(house, replace(REQUEST, text=NAMED))
         await house.service.rerun(first.run, RerunRequest(job=name))
-        await house.home.runner.begun(4)
-        assert house.home.runner.started[3].task == "test (b)"
+        await house.peer_harness.runner.wait_until_started(4)
+        assert house.peer_harness.runner.started[3].task == "test (b)"
         for wrong in ("tes", "deploy"):
             with pytest.raises(NotFound) as caught:
                 await house.service.rerun(first.run, RerunRequest(job=wrong))
             assert "test (a), test (b)" in caught.value.hint
 
 
-async def test_artifacts_of_kept_jobs_belong_to_the_new_run(house: House, autojump_clock: MockClock) -> None:
-    blob = house.home.blobs.put(b"zip")
-    async with house.home.up():
-        house.home.runner.end("build", TaskResult("success", artifacts=(Artifact("app", blob, 3),)))
+async def test_artifacts_of_kept_jobs_belong_to_the_new_run(house: ServiceHarness, autojump_clock: MockClock) -> None:
+    blob = house.peer_harness.blobs.put(b"zip")
+    async with house.peer_harness.start():
+        house.peer_harness.runner.finish("build", TaskResult("success", artifacts=(Artifact("app", blob, 3),)))
         first = await ended_run(house, ends={"test (a)": "success", "test (b)": "failure"})
         second = await house.service.rerun(first.run, RerunRequest(failed=True))
-        assert house.service.artifacts(second.run) == house.service.artifacts(first.run)
+        assert house.service.list_artifacts(second.run) == house.service.list_artifacts(first.run)
 
 
-async def test_what_cannot_run_again_says_why_and_what_to_do(house: House, autojump_clock: MockClock) -> None:
-    async with house.home.up():
+async def test_what_cannot_run_again_says_why_and_what_to_do(house: ServiceHarness, autojump_clock: MockClock) -> None:
+    async with house.peer_harness.start():
         run = await house.service.submit(REQUEST)
-        with pytest.raises(RunNotEnded) as still:
+        with pytest.raises(RunNotFinished) as still:
             await house.service.rerun(run.run, RerunRequest())
         assert f"coterie workflow watch {run.run}" in still.value.hint
         good = await ended_run(house, ends=dict.fromkeys(ENDS, "success"), status="success")
-        with pytest.raises(NothingToRepeat, match="nothing of the run"):
+        with pytest.raises(NothingToRerun, match="nothing of the run"):
             await house.service.rerun(good.run, RerunRequest(failed=True))
         bad = await ended_run(house, ends={"build": "failure"})
-        with pytest.raises(NothingToRepeat, match="needs build, which did not succeed"):
+        with pytest.raises(NothingToRerun, match="needs build, which did not succeed"):
             await house.service.rerun(bad.run, RerunRequest(job="test"))
         whole = await ended_run(house, replace(REQUEST, placement="run"), ends={"run": "failure"})
-        with pytest.raises(NothingToRepeat, match="together"):
+        with pytest.raises(NothingToRerun, match="together"):
             await house.service.rerun(whole.run, RerunRequest(failed=True))
         assert (await house.service.rerun(whole.run, RerunRequest())).run_attempt == 2
 
 
-async def test_cancel_changes_nothing_of_what_has_ended(house: House, autojump_clock: MockClock) -> None:
-    async with house.home.up():
+async def test_cancel_changes_nothing_of_what_has_ended(house: ServiceHarness, autojump_clock: MockClock) -> None:
+    async with house.peer_harness.start():
         run = await ended_run(house)
-        count = house.home.store.count()
+        count = house.peer_harness.store.count()
         assert await house.service.cancel(run.run, "too late") == run
-        assert house.home.store.count() == count
+        assert house.peer_harness.store.count() == count
 
 
 # -- secrets --------------------------------------------------------------------------------------------------------
 
 
-async def test_secrets_are_sealed_anew_by_whoever_runs_it_again(house: House, autojump_clock: MockClock) -> None:
-    async with house.home.up():
+async def test_secrets_are_sealed_anew_by_whoever_runs_it_again(
+    house: ServiceHarness, autojump_clock: MockClock
+) -> None:
+    async with house.peer_harness.start():
         first = await ended_run(house, replace(REQUEST, text=WITH_SECRETS, secrets={"TOKEN": "old"}))
         for given, expected in (({}, "old"), ({"token": "new"}, "new")):
             again = await house.service.rerun(first.run, RerunRequest(failed=True, secrets=given))
@@ -134,17 +143,17 @@ async def test_secrets_are_sealed_anew_by_whoever_runs_it_again(house: House, au
 
 
 @asynccontextmanager
-async def after_a_run(tmp_path: Path) -> AsyncGenerator[tuple[House, RunView]]:
+async def after_a_run(tmp_path: Path) -> AsyncGenerator[tuple[ServiceHarness, RunView]]:
     """The house of a member that may only submit, after a run of the founder with a secret."""
     pen = Pen()
     pen.join(2, "submit")
-    first = House(tmp_path / "1", pen, slots=3)
-    async with first.home.up():
+    first = ServiceHarness(tmp_path / "1", pen, slots=3)
+    async with first.peer_harness.start():
         run = await ended_run(first, replace(REQUEST, text=WITH_SECRETS, secrets={"TOKEN": "old"}))
-    pen.events = list(map(decoded, first.home.stored()))
+    pen.events = list(map(decode_stored_event, first.peer_harness.read_stored_events()))
     shutil.copytree(tmp_path / "1" / "blobs", tmp_path / "2" / "blobs")
-    second = House(tmp_path / "2", pen, 2)
-    async with second.home.up():
+    second = ServiceHarness(tmp_path / "2", pen, 2)
+    async with second.peer_harness.start():
         yield second, run
 
 
@@ -164,8 +173,8 @@ async def test_a_value_of_another_repository_never_stands_in_for_a_secret_of_the
 ) -> None:
     pen = Pen()
     pen.join(2, "submit")
-    house = House(tmp_path, pen, 2)
-    async with house.home.up():
+    house = ServiceHarness(tmp_path, pen, 2)
+    async with house.peer_harness.start():
         kept, text = house.service.values.secrets, WITH_SECRETS.replace("secrets.TOKEN", reads)
         assert reads in text
         kept.set("TOKEN", "", "open")
@@ -186,8 +195,8 @@ async def test_a_secret_behind_rules_never_stands_in_for_one_of_the_run(
 ) -> None:
     pen = Pen()
     pen.join(2, "submit")
-    house = House(tmp_path, pen, 2)
-    async with house.home.up():
+    house = ServiceHarness(tmp_path, pen, 2)
+    async with house.peer_harness.start():
         values = house.service.values
         values.secrets.set("TOKEN", "prod", "x")
         text = WITH_SECRETS.replace("    strategy:", "    environment: prod\n    strategy:")

@@ -14,23 +14,23 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, steps_to_bytes
+from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, encode_steps
 from protocols.building import claim, done, run_of, submit
-from support.service_house import OTHER, House, shared
+from support.service_harness import OTHER, ServiceHarness, make_two_member_harness
 
 RECORD = StepRecord(1, "Test", "failure", "success", 0, 1500, "why", (Annotation("error", "x", line=3),), "# s")
-DOCUMENT = steps_to_bytes([JobSteps("t", (RECORD,))])
+DOCUMENT = encode_steps([JobSteps("t", (RECORD,))])
 
 
-def ran_elsewhere(folder: Path, document: bytes) -> tuple[House, RunId, Cid]:
+def ran_elsewhere(folder: Path, document: bytes) -> tuple[ServiceHarness, RunId, Cid]:
     """A run whose one task peer 2 ended."""
-    pen, house = shared(folder)
+    pen, house = make_two_member_harness(folder)
     run = run_of(submission := pen.write(1, submit()))
     claimed = pen.write(2, claim(run), parents=[submission])
     blob = FileBlobs(folder / "theirs", 10_000).put(document)
     pen.write(2, replace(done(run, claimed), steps=blob))
-    house = House(folder, pen, slots=0)
-    house.home.network.reached = {OTHER}
+    house = ServiceHarness(folder, pen, slots=0)
+    house.peer_harness.network.connected_peers = {OTHER}
     return house, run, blob
 
 
@@ -47,8 +47,8 @@ async def test_steps_that_another_peer_ran(tmp_path: Path, summaries: bool) -> N
     async def answer(peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
         yield _once(DOCUMENT)
 
-    house.home.network.answer = answer
-    [job] = await house.service.steps(run[:6], summaries)
+    house.peer_harness.network.responder = answer
+    [job] = await house.service.fetch_steps(run[:6], summaries)
     [step] = job.steps
     assert (job.id, job.missing, step.name, step.ended_at) == ("t", "", "Test", "1970-01-01T00:00:01.500Z")
     assert step.annotations[0].line == 3
@@ -57,7 +57,7 @@ async def test_steps_that_another_peer_ran(tmp_path: Path, summaries: bool) -> N
 
 async def test_a_record_that_cannot_be_had_is_told_and_hides_nothing_else(tmp_path: Path) -> None:
     house, run, blob = ran_elsewhere(tmp_path, DOCUMENT)
-    [job] = await house.service.steps(run, False)
+    [job] = await house.service.fetch_steps(run, False)
     assert (job.id, job.steps) == ("t", ())
     assert blob in job.missing
 
@@ -70,8 +70,8 @@ async def test_a_peer_that_does_not_answer_is_not_waited_for(tmp_path: Path, aut
         await trio.sleep_forever()
         yield _once(b"")
 
-    house.home.network.answer = answer
-    [job] = await house.service.steps(run, False)
+    house.peer_harness.network.responder = answer
+    [job] = await house.service.fetch_steps(run, False)
     assert "did not answer in time" in job.missing
     assert trio.current_time() < 10
 
@@ -79,7 +79,7 @@ async def test_a_peer_that_does_not_answer_is_not_waited_for(tmp_path: Path, aut
 async def test_garbage_from_a_peer_is_no_bug_of_ours(tmp_path: Path) -> None:
     house, run, _ = ran_elsewhere(tmp_path, b"garbage")
     house.blobs.put(b"garbage")
-    [job] = await house.service.steps(run, False)
+    [job] = await house.service.fetch_steps(run, False)
     assert "not JSON" in job.missing
     with pytest.raises(NotFound):
-        await house.service.steps("none", False)
+        await house.service.fetch_steps("none", False)

@@ -10,34 +10,36 @@ import trio
 from trio.testing import MockClock
 
 from coterie.cluster.requests import RerunRequest
-from coterie.cluster.tasks.tasks import INLINE_CHARS_MAX, NotTheWorkers, Tasks
+from coterie.cluster.tasks.tasks import INLINE_CHARS_MAX, TaskNotHeld, TaskService
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskView
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX
 from coterie_protocols.errors import NotFound, UserError
-from support.service_house import House
+from support.service_harness import ServiceHarness
 
 LEASE = NextRequest(wait_s=60.0, lease_s=10.0)
 NO_WAIT = NextRequest(lease_s=10.0)
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> House:
-    return House(tmp_path, slots=0)
+def house(tmp_path: Path) -> ServiceHarness:
+    return ServiceHarness(tmp_path, slots=0)
 
 
 @pytest.fixture
-async def tasks(house: House) -> AsyncGenerator[Tasks]:
-    async with house.home.up():
-        yield Tasks(house.home.peer, house.blobs, house.home.copies)
+async def tasks(house: ServiceHarness) -> AsyncGenerator[TaskService]:
+    async with house.peer_harness.start():
+        yield TaskService(house.peer_harness.peer, house.blobs, house.peer_harness.blob_fetcher)
 
 
-async def take(tasks: Tasks, request: NextRequest = LEASE, client: int = os.getpid()) -> TaskView | None:
+async def take(tasks: TaskService, request: NextRequest = LEASE, client: int = os.getpid()) -> TaskView | None:
     """The next task."""
-    async with tasks.next(request, client) as task:
+    async with tasks.claim_next(request, client) as task:
         return task
 
 
-async def test_a_task_reaches_a_worker_and_its_output_the_submitter(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_a_task_reaches_a_worker_and_its_output_the_submitter(
+    autojump_clock: MockClock, tasks: TaskService
+) -> None:
     submitted = await tasks.submit(TaskRequest("add", [1, 2], ("Maths",)))
     assert (submitted.status, submitted.worker, submitted.tags) == ("queued", None, ("maths",))
     task = await take(tasks, NextRequest(("MATHS",), lease_s=1.0))
@@ -47,10 +49,10 @@ async def test_a_task_reaches_a_worker_and_its_output_the_submitter(autojump_clo
     assert done.status == "success"
     shown = await tasks.show(task.task[:8])
     assert (shown.input, shown.output, shown.attempt) == ([1, 2], 3, 1)
-    assert [each.task for each in tasks.newest(5)] == [task.task]
+    assert [each.task for each in tasks.list_recent(5)] == [task.task]
 
 
-async def test_large_inputs_and_outputs_arrive_whole(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_large_inputs_and_outputs_arrive_whole(autojump_clock: MockClock, tasks: TaskService) -> None:
     given, made = "ä" * (INLINE_CHARS_MAX + 1), {"text": "ö" * (OUTPUT_CHARS_MAX + 1)}
     task = (await tasks.submit(TaskRequest("large", given))).task
     taken = await take(tasks)
@@ -61,7 +63,7 @@ async def test_large_inputs_and_outputs_arrive_whole(autojump_clock: MockClock, 
     assert (shown.input, shown.output) == (given, made)
 
 
-async def test_who_does_not_wait_gets_what_is_there(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_who_does_not_wait_gets_what_is_there(autojump_clock: MockClock, tasks: TaskService) -> None:
     began = trio.current_time()
     assert await take(tasks, NO_WAIT) is None
     assert trio.current_time() == began
@@ -69,7 +71,7 @@ async def test_who_does_not_wait_gets_what_is_there(autojump_clock: MockClock, t
     assert await take(tasks, NextRequest(("gpu",), lease_s=1.0)) is not None
 
 
-async def test_a_worker_that_waits_is_woken(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_a_worker_that_waits_is_woken(autojump_clock: MockClock, tasks: TaskService) -> None:
     taken: list[TaskView | None] = []
 
     async def wait() -> None:
@@ -83,21 +85,23 @@ async def test_a_worker_that_waits_is_woken(autojump_clock: MockClock, tasks: Ta
     assert await take(tasks, NextRequest(wait_s=0.5, lease_s=1.0)) is None
 
 
-async def test_heartbeats_keep_a_leased_task_and_silence_gives_it_away(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_heartbeats_keep_a_leased_task_and_silence_gives_it_away(
+    autojump_clock: MockClock, tasks: TaskService
+) -> None:
     task = (await tasks.submit(TaskRequest("slow"))).task
     await take(tasks)
     for _ in range(3):
         await trio.sleep(9)
         assert tasks.heartbeat(task).status == "running"
     await trio.sleep(11)
-    with pytest.raises(NotTheWorkers, match="it waits for one"):
+    with pytest.raises(TaskNotHeld, match="it waits for one"):
         tasks.heartbeat(task)
     again = await take(tasks)
     assert again is not None
     assert (again.task, again.attempt) == (task, 2)
 
 
-async def test_a_task_goes_to_others_when_the_process_that_has_it_ends(tasks: Tasks) -> None:
+async def test_a_task_goes_to_others_when_the_process_that_has_it_ends(tasks: TaskService) -> None:
     task = (await tasks.submit(TaskRequest("fatal"))).task
     worker = await trio.lowlevel.open_process(["sleep", "1000"])
     await take(tasks, NextRequest(), worker.pid)
@@ -109,12 +113,12 @@ async def test_a_task_goes_to_others_when_the_process_that_has_it_ends(tasks: Ta
     assert again.attempt == 2
 
 
-async def test_who_leaves_before_the_answer_has_no_task(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_who_leaves_before_the_answer_has_no_task(autojump_clock: MockClock, tasks: TaskService) -> None:
     task = (await tasks.submit(TaskRequest("unheard"))).task
 
     @asynccontextmanager
     async def gone() -> AsyncGenerator[None]:
-        async with tasks.next(LEASE, os.getpid()):
+        async with tasks.claim_next(LEASE, os.getpid()):
             raise BrokenPipeError
         yield
 
@@ -126,7 +130,7 @@ async def test_who_leaves_before_the_answer_has_no_task(autojump_clock: MockCloc
     assert (again.task, again.attempt) == (task, 2)
 
 
-async def test_failures_count_once_the_retries_are_used_up(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_failures_count_once_the_retries_are_used_up(autojump_clock: MockClock, tasks: TaskService) -> None:
     task = (await tasks.submit(TaskRequest("flaky", retries=1))).task
     await take(tasks)
     assert (await tasks.fail(task, "no luck", retry=False)).status == "queued"
@@ -135,7 +139,7 @@ async def test_failures_count_once_the_retries_are_used_up(autojump_clock: MockC
     assert (failed.status, failed.reason) == ("failure", "no luck again")
 
 
-async def test_a_task_that_is_given_back_is_no_failure(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_a_task_that_is_given_back_is_no_failure(autojump_clock: MockClock, tasks: TaskService) -> None:
     task = (await tasks.submit(TaskRequest("heavy"))).task
     await take(tasks)
     await tasks.fail(task, "too heavy for me", retry=True)
@@ -146,24 +150,24 @@ async def test_a_task_that_is_given_back_is_no_failure(autojump_clock: MockClock
     assert again.task == task
 
 
-async def test_the_worker_of_a_cancelled_task_is_told_why(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_the_worker_of_a_cancelled_task_is_told_why(autojump_clock: MockClock, tasks: TaskService) -> None:
     task = (await tasks.submit(TaskRequest("needless"))).task
     await take(tasks)
     assert (await tasks.cancel(task, "changed my mind")).status == "cancelled"
     await trio.testing.wait_all_tasks_blocked()
-    with pytest.raises(NotTheWorkers, match="cancelled: changed my mind"):
+    with pytest.raises(TaskNotHeld, match="cancelled: changed my mind"):
         await tasks.complete(task, None)
     assert await take(tasks, NO_WAIT) is None
 
 
-async def test_the_same_key_gives_the_same_task(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_the_same_key_gives_the_same_task(autojump_clock: MockClock, tasks: TaskService) -> None:
     first = await tasks.submit(TaskRequest("once", 1, key="invoice 7"))
     again = await tasks.submit(TaskRequest("once", 2, key="invoice 7"))
     assert (again.task, again.input) == (first.task, 1)
     assert (await tasks.show("invoice 7")).task == first.task
 
 
-async def test_the_end_of_a_task_can_be_waited_for(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_the_end_of_a_task_can_be_waited_for(autojump_clock: MockClock, tasks: TaskService) -> None:
     task = (await tasks.submit(TaskRequest("slow"))).task
     assert (await tasks.show(task, wait_s=5.0)).status == "queued"
     await take(tasks)
@@ -178,7 +182,7 @@ async def test_the_end_of_a_task_can_be_waited_for(autojump_clock: MockClock, ta
 
 
 async def test_a_waiting_task_tells_whom_it_waits_for_and_how_urgent_it_has_become(
-    autojump_clock: MockClock, house: House, tasks: Tasks
+    autojump_clock: MockClock, house: ServiceHarness, tasks: TaskService
 ) -> None:
     task = (await tasks.submit(TaskRequest("late", tags=("gpu", "linux"), priority=5.0))).task
     await trio.sleep(130)
@@ -189,25 +193,27 @@ async def test_a_waiting_task_tells_whom_it_waits_for_and_how_urgent_it_has_beco
     assert (job.reason, job.priority_now, job.labels) == (shown.reason, 3.0, ())
 
 
-async def test_tasks_are_no_runs_of_workflows(autojump_clock: MockClock, house: House, tasks: Tasks) -> None:
+async def test_tasks_are_no_runs_of_workflows(
+    autojump_clock: MockClock, house: ServiceHarness, tasks: TaskService
+) -> None:
     task = (await tasks.submit(TaskRequest("one"))).task
     await take(tasks)
-    status = house.service.status()
-    assert (house.service.runs(9), status.runs, status.running) == ((), {}, ())
+    status = house.service.get_status()
+    assert (house.service.list_runs(9), status.runs, status.running) == ((), {}, ())
     assert (status.tasks, status.workers) == ({"running": 1}, 1)
     await tasks.complete(task, None)
     with pytest.raises(UserError, match="cannot be run again"):
         await house.service.rerun(task, RerunRequest())
 
 
-async def test_what_there_is_not_is_not_found(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_what_there_is_not_is_not_found(autojump_clock: MockClock, tasks: TaskService) -> None:
     with pytest.raises(NotFound):
         await tasks.show("nothing")
     with pytest.raises(NotFound):
         await tasks.complete("", None)
 
 
-async def test_a_process_that_cannot_be_watched_names_a_lease(autojump_clock: MockClock, tasks: Tasks) -> None:
+async def test_a_process_that_cannot_be_watched_names_a_lease(autojump_clock: MockClock, tasks: TaskService) -> None:
     with pytest.raises(UserError) as error:
         await take(tasks, NextRequest(), 0)
     assert "--lease" in error.value.hint

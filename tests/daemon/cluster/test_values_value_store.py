@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cluster.secrets.value_store import VALUES_MAX, KeptValues, ValueStore
+from coterie.cluster.secrets.value_store import VALUES_MAX, ValueStore, ValueStores
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.workflow.sealing import open_sealed_untrusted
-from coterie_protocols.workflow.values_used import values_used
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.secret_usage import find_secret_usage
 from protocols.building import key
 
 
@@ -22,13 +22,13 @@ def test_values_outlive_the_daemon_and_names_ignore_case(tmp_path: Path) -> None
     first.set("TOKEN", "Prod", "pr0d")
     first.set("Token", "", "hunter3")
     again = store(tmp_path)
-    assert again.scoped() == {"": {"TOKEN": "hunter3"}, "prod": {"TOKEN": "pr0d"}}
+    assert again.get_values() == {"": {"TOKEN": "hunter3"}, "prod": {"TOKEN": "pr0d"}}
     assert [(view.name, view.environment, view.value) for view in again.list()] == [
         ("TOKEN", "", None),
         ("TOKEN", "prod", None),
     ]
     again.remove("token", "PROD")
-    assert store(tmp_path).scoped() == {"": {"TOKEN": "hunter3"}}
+    assert store(tmp_path).get_values() == {"": {"TOKEN": "hunter3"}}
     assert (tmp_path / "secrets.json").stat().st_mode & 0o777 == 0o600
 
 
@@ -65,22 +65,22 @@ def test_a_change_that_the_disk_refuses_changes_nothing(tmp_path: Path) -> None:
     (tmp_path / "secrets.json").mkdir()
     with pytest.raises(OSError, match="Is a directory"):
         kept.set("A", "", "2")
-    assert kept.scoped() == {"": {"A": "1"}}
+    assert kept.get_values() == {"": {"A": "1"}}
 
 
 def test_a_run_takes_what_it_can_read_and_what_was_given_wins(tmp_path: Path) -> None:
-    kept = KeptValues.below(tmp_path, lambda: 0)
+    kept = ValueStores.in_directory(tmp_path, lambda: 0)
     for name, environment in (("A", ""), ("A", "prod"), ("B", ""), ("C", "prod")):
         kept.secrets.set(name, environment, f"{name}-{environment}")
     text = "jobs: {x: {environment: prod, env: {A: '${{ secrets.a }}', C: '${{ secrets.c }}'}}}"
     worker, submitter = key(1), key(2).peer_id
-    sealed = kept.sealed_secrets(values_used([text]), {}, submitter, [worker.peer_id])
+    sealed = kept.seal_secrets(find_secret_usage([text]), {}, submitter, [worker.peer_id])
     assert open_sealed_untrusted(sealed, submitter, worker) == {"": {"A": "A-"}, "prod": {"A": "A-prod", "C": "C-prod"}}
-    sealed = kept.sealed_secrets(values_used([text]), {"a": "given"}, submitter, [worker.peer_id])
+    sealed = kept.seal_secrets(find_secret_usage([text]), {"a": "given"}, submitter, [worker.peer_id])
     assert open_sealed_untrusted(sealed, submitter, worker) == {"": {"A": "given"}, "prod": {"C": "C-prod"}}
-    assert kept.sealed_secrets(values_used(["jobs: {}"]), {"a": "given"}, submitter, [worker.peer_id]) == ""
+    assert kept.seal_secrets(find_secret_usage(["jobs: {}"]), {"a": "given"}, submitter, [worker.peer_id]) == ""
     with pytest.raises(UserError, match="no member may work yet"):
-        kept.sealed_secrets(values_used([text]), {}, submitter, [])
+        kept.seal_secrets(find_secret_usage([text]), {}, submitter, [])
 
 
 def test_the_file_is_json_that_people_can_repair(tmp_path: Path) -> None:
@@ -100,21 +100,21 @@ def test_a_repository_has_its_own_values_over_those_that_are_open_to_all(tmp_pat
     kept.set("A", "", "app", "https://github.com/Acme/App.git")
     kept.set("C", "prod", "web", WEB)
     again = store(tmp_path)
-    assert again.scoped([APP]) == {"": {"A": "app", "B": "open"}, "prod": {"A": "open in prod"}}
-    assert again.scoped([WEB]) == {"": {"A": "open", "B": "open"}, "prod": {"A": "open in prod", "C": "web"}}
-    assert again.scoped() == {"": {"A": "open", "B": "open"}, "prod": {"A": "open in prod"}}
+    assert again.get_values([APP]) == {"": {"A": "app", "B": "open"}, "prod": {"A": "open in prod"}}
+    assert again.get_values([WEB]) == {"": {"A": "open", "B": "open"}, "prod": {"A": "open in prod", "C": "web"}}
+    assert again.get_values() == {"": {"A": "open", "B": "open"}, "prod": {"A": "open in prod"}}
     assert [view.repository for view in again.list()] == ["", "", "", APP, WEB]
     again.remove("A", "", "git@github.com:acme/app")
     with pytest.raises(NotFound, match="no secret A of the repository github"):
         again.remove("A", "", APP)
-    assert store(tmp_path).scoped([APP]) == again.scoped()
+    assert store(tmp_path).get_values([APP]) == again.get_values()
 
 
 def test_the_narrowest_name_of_a_repository_counts_most(tmp_path: Path) -> None:
     kept = store(tmp_path)
     kept.set("A", "", "clone", "/srv/app")
     kept.set("A", "", "origin", APP)
-    assert kept.scoped([APP, "/srv/app"]) == {"": {"A": "clone"}}
+    assert kept.get_values([APP, "/srv/app"]) == {"": {"A": "clone"}}
 
 
 def test_only_a_file_with_values_of_one_repository_keeps_older_programs_out(tmp_path: Path) -> None:

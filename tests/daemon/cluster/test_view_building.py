@@ -4,18 +4,24 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.cluster.view_building import clock_view, member_view, run_view, spec_of, with_peer_book
+from coterie.cluster.view_builders import (
+    add_address_book_data,
+    build_clock_view,
+    build_member_view,
+    build_run_view,
+    find_task_specs,
+)
 from coterie.cluster.views import JobView, ObstacleView, RunView
 from coterie.ports.network import KnownAddress, KnownPeer
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Done, Group, JobReport, RunId, Submit
+from coterie_protocols.clock.ops import ConcurrencyGroup, Done, JobReport, RunId, Submit
 from coterie_protocols.policy import Policy
 from coterie_protocols.scheduling.approval import Gate
 from coterie_protocols.scheduling.claimer import Claimer
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import Announcement
 from protocols.building import Pen, cancel, claim, done, key, release, run_of, spec, submit
-from support.shell_doubles import Home
+from support.peer_harness import PeerHarness
 
 ME, OTHER = key(1).peer_id, key(2).peer_id
 
@@ -38,14 +44,14 @@ class Story:
         op = done(self.run, claimed, status, task=task, attempt=attempt)
         return self.pen.write(2, replace(op, started_ms=61_000, ended_ms=62_500, **more))
 
-    def home(self) -> Home:
-        return Home(self.pen, slots=self._slots, labels=self._labels)
+    def home(self) -> PeerHarness:
+        return PeerHarness(self.pen, slots=self._slots, labels=self._labels)
 
     def view(self) -> RunView:
         home = self.home()
         run = home.replica.state.run(self.run)
         assert run is not None
-        return run_view(home.replica, run, self.steps)
+        return build_run_view(home.replica, run, self.steps)
 
     def job(self, id: str = "t") -> JobView:
         return next(job for job in self.view().jobs if job.id == id)
@@ -73,30 +79,34 @@ def test_a_job_that_nobody_can_run_says_which_labels_are_wanting() -> None:
 def test_a_job_that_no_member_may_run_has_the_reason_of_each() -> None:
     story = Story(submit(spec("t", labels=("linux",))))
     settings = SchedulerSettings(frozenset({"linux"}), 2, policy=Policy(events=("schedule",)))
-    home = Home(story.pen, scheduler=settings)
+    home = PeerHarness(story.pen, scheduler=settings)
     run = home.replica.state.run(story.run)
     assert run is not None
-    (job,) = run_view(home.replica, run, {}).jobs
+    (job,) = build_run_view(home.replica, run, {}).jobs
     assert job.refused_by == (
         ObstacleView("policy: the event push is not among `events`", (ME,), 1),
         ObstacleView("is away, and joined without linux", (OTHER,), 1),
     )
     announcement = Announcement(1, 1, "box", ("linux",), 2, False, (), (), (), bytes(32), ())
-    home.replica.presence.hear(OTHER, announcement, 1.0)
-    (job,) = run_view(home.replica, run, {}).jobs
+    home.replica.presence.record_announcement(OTHER, announcement, 1.0)
+    (job,) = build_run_view(home.replica, run, {}).jobs
     assert (job.refused_by, job.reason) == ((), "")
-    home.replica.presence.hear(OTHER, replace(announcement, number=2, leaving=True), 2.0)
-    (job,) = run_view(home.replica, run, {}).jobs
+    home.replica.presence.record_announcement(OTHER, replace(announcement, number=2, leaving=True), 2.0)
+    (job,) = build_run_view(home.replica, run, {}).jobs
     assert (job.refused_by, job.reason) == ((), "the members that may run it are away: box")
 
 
 def test_a_member_without_slots_is_no_way_out_where_all_others_refuse() -> None:
     story = Story(submit(spec("t", labels=("linux",))))
-    home = Home(story.pen, scheduler=SchedulerSettings(frozenset({"linux"}), 2, policy=Policy(events=("schedule",))))
-    home.replica.presence.hear(OTHER, Announcement(1, 1, "box", ("linux",), 0, False, (), (), (), bytes(32), ()), 1.0)
+    home = PeerHarness(
+        story.pen, scheduler=SchedulerSettings(frozenset({"linux"}), 2, policy=Policy(events=("schedule",)))
+    )
+    home.replica.presence.record_announcement(
+        OTHER, Announcement(1, 1, "box", ("linux",), 0, False, (), (), (), bytes(32), ()), 1.0
+    )
     run = home.replica.state.run(story.run)
     assert run is not None
-    (job,) = run_view(home.replica, run, {}).jobs
+    (job,) = build_run_view(home.replica, run, {}).jobs
     assert job.refused_by == (
         ObstacleView("policy: the event push is not among `events`", (ME,), 1),
         ObstacleView("takes no jobs: see `coterie status` there", (OTHER,), 1),
@@ -106,55 +116,59 @@ def test_a_member_without_slots_is_no_way_out_where_all_others_refuse() -> None:
 
 def test_a_job_that_nobody_may_run_says_so_before_anybody_approves_it() -> None:
     gate = Gate(("prod",), (ME,))
-    story = Story(submit(spec("t (...)", job="t", labels=gate.labels(), deferred=True)))
+    story = Story(submit(spec("t (...)", job="t", labels=gate.to_labels(), deferred=True)))
     policy = Policy(events=("schedule",))
-    home = Home(story.pen, scheduler=SchedulerSettings(frozenset({"linux"}), 2, policy=policy))
+    home = PeerHarness(story.pen, scheduler=SchedulerSettings(frozenset({"linux"}), 2, policy=policy))
     announcement = Announcement(1, 1, "box", ("linux",), 2, False, (), (), (), bytes(32), (), policy=policy)
     run = home.replica.state.run(story.run)
     assert run is not None
-    (job,) = run_view(home.replica, run, {}).jobs
+    (job,) = build_run_view(home.replica, run, {}).jobs
     assert (job.refused_by, job.approvers) == ((), (ME,))
-    home.replica.presence.hear(OTHER, announcement, 1.0)
-    (job,) = run_view(home.replica, run, {}).jobs
+    home.replica.presence.record_announcement(OTHER, announcement, 1.0)
+    (job,) = build_run_view(home.replica, run, {}).jobs
     why = "policy: the event push is not among `events`"
     assert (job.refused_by, job.approvers) == ((ObstacleView(why, (ME, OTHER), 2),), (ME,))
 
 
 def test_a_member_without_slots_does_not_stand_in_for_one_that_is_away() -> None:
     story = Story(submit(spec("t", labels=("linux",))))
-    home = Home(story.pen, scheduler=SchedulerSettings(frozenset({"linux"}), 0))
-    home.replica.presence.hear(OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), ()), 1.0)
+    home = PeerHarness(story.pen, scheduler=SchedulerSettings(frozenset({"linux"}), 0))
+    home.replica.presence.record_announcement(
+        OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), ()), 1.0
+    )
     run = home.replica.state.run(story.run)
     assert run is not None
-    (job,) = run_view(home.replica, run, {}).jobs
+    (job,) = build_run_view(home.replica, run, {}).jobs
     assert job.reason == "the members that may run it are away: box"
 
 
 def test_a_job_that_waits_for_a_slot_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Claimer, "free_slots", lambda _: {ME: 0, OTHER: 0})
+    monkeypatch.setattr(Claimer, "count_free_slots", lambda _: {ME: 0, OTHER: 0})
     story = Story(submit())
     home = story.home()
     announced(home)
     run = home.replica.state.run(story.run)
     assert run is not None
-    (job,) = run_view(home.replica, run, {}).jobs
+    (job,) = build_run_view(home.replica, run, {}).jobs
     assert (job.status, job.reason) == ("queued", "all slots of the 2 fitting members are taken")
 
 
 def test_free_slots_of_a_machine_that_is_away_are_no_help(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Claimer, "free_slots", lambda _: {ME: 0, OTHER: 2})
+    monkeypatch.setattr(Claimer, "count_free_slots", lambda _: {ME: 0, OTHER: 2})
     assert Story(submit()).job().reason == "all slots of home are taken; away: peer 2"
 
 
 def test_a_job_that_only_one_machine_may_run_names_that(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Claimer, "free_slots", lambda _: {ME: 0, OTHER: 0})
+    monkeypatch.setattr(Claimer, "count_free_slots", lambda _: {ME: 0, OTHER: 0})
     story = Story(submit(spec("t", labels=("gpu",))))
-    home = Home(story.pen, scheduler=SchedulerSettings(frozenset({"gpu"}), 1))
-    home.replica.presence.hear(OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), ()), 1.0)
+    home = PeerHarness(story.pen, scheduler=SchedulerSettings(frozenset({"gpu"}), 1))
+    home.replica.presence.record_announcement(
+        OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), ()), 1.0
+    )
     run = home.replica.state.run(story.run)
     assert run is not None
-    (job,) = run_view(home.replica, run, {}).jobs
-    assert job.reason == f"all slots of {home.replica.scheduler.name_of(ME)} are taken"
+    (job,) = build_run_view(home.replica, run, {}).jobs
+    assert job.reason == f"all slots of {home.replica.scheduler.get_name(ME)} are taken"
 
 
 def test_a_job_for_members_that_take_none_says_where_to_look() -> None:
@@ -288,15 +302,15 @@ def test_the_times_of_a_liar_can_be_shown() -> None:
 # -- members and clock ----------------------------------------------------------------------------------------------
 
 
-def announced(home: Home, leaving: bool = False) -> None:
+def announced(home: PeerHarness, leaving: bool = False) -> None:
     addresses = ("/ip4/127.0.0.1/tcp/9",)
     announcement = Announcement(1, 1, "box", ("gpu",), 5, leaving, (), addresses, (), bytes(32), ())
-    home.replica.presence.hear(OTHER, announcement, 100.0)
+    home.replica.presence.record_announcement(OTHER, announcement, 100.0)
 
 
 def test_a_member_that_was_never_seen() -> None:
     home = Story(submit()).home()
-    view = member_view(home.replica, OTHER, 100.0, frozenset(), "home", 2)
+    view = build_member_view(home.replica, OTHER, 100.0, frozenset(), "home", 2)
     assert (view.name, view.state, view.connected, view.seen_s, view.addresses) == (
         "peer 2",
         "unknown",
@@ -310,44 +324,48 @@ def test_a_member_that_was_never_seen() -> None:
 def test_a_member_that_was_heard() -> None:
     home = Story(submit()).home()
     announced(home)
-    view = member_view(home.replica, OTHER, 103.5, frozenset({OTHER}), "home", 2)
+    view = build_member_view(home.replica, OTHER, 103.5, frozenset({OTHER}), "home", 2)
     assert (view.name, view.state, view.connected, view.seen_s) == ("box", "alive", True, 3.5)
     assert (view.labels, view.slots, view.addresses) == (("gpu",), 5, ("/ip4/127.0.0.1/tcp/9",))
     home.replica.presence.refresh([OTHER], 1e6)
-    assert member_view(home.replica, OTHER, 1e6, frozenset(), "home", 2).state == "suspect"
+    assert build_member_view(home.replica, OTHER, 1e6, frozenset(), "home", 2).state == "suspect"
     home.replica.presence.refresh([OTHER], 2e6)
-    assert member_view(home.replica, OTHER, 2e6, frozenset(), "home", 2).state == "gone"
+    assert build_member_view(home.replica, OTHER, 2e6, frozenset(), "home", 2).state == "gone"
 
 
 def test_a_member_of_earlier_days() -> None:
     home = Story(submit()).home()
     addresses = KnownAddress("/dns4/a/tcp/1", worked_ms=5), KnownAddress("/dns4/b/tcp/1", worked_ms=7, failures=3)
     known = KnownPeer(OTHER, seen_ms=10_000, addresses=addresses)
-    view = with_peer_book(member_view(home.replica, OTHER, 100.0, frozenset(), "home", 2), known, lambda: 15_000)
+    view = add_address_book_data(
+        build_member_view(home.replica, OTHER, 100.0, frozenset(), "home", 2), known, lambda: 15_000
+    )
     assert (view.seen_s, view.reached_at) == (5.0, "/dns4/b/tcp/1")
     announced(home)
-    heard = with_peer_book(member_view(home.replica, OTHER, 103.5, frozenset(), "home", 2), KnownPeer(OTHER, seen_ms=1))
+    heard = add_address_book_data(
+        build_member_view(home.replica, OTHER, 103.5, frozenset(), "home", 2), KnownPeer(OTHER, seen_ms=1)
+    )
     assert (heard.seen_s, heard.reached_at) == (3.5, None)
 
 
 def test_a_member_that_said_goodbye() -> None:
     home = Story(submit()).home()
     announced(home, leaving=True)
-    assert member_view(home.replica, OTHER, 100.0, frozenset(), "home", 2).state == "gone"
+    assert build_member_view(home.replica, OTHER, 100.0, frozenset(), "home", 2).state == "gone"
 
 
 def test_ourselves() -> None:
     home = Story(submit()).home()
-    view = member_view(home.replica, ME, 100.0, frozenset(), "my name", 2)
+    view = build_member_view(home.replica, ME, 100.0, frozenset(), "my name", 2)
     assert (view.name, view.state, view.connected, view.seen_s) == ("my name", "self", True, None)
 
 
 def test_the_clock() -> None:
     home = Story(submit()).home()
-    view = clock_view(home.replica)
-    assert (view.coterie, view.events, view.pending) == (home.pen.coterie, 3, 0)
-    assert view.heads == (home.pen.events[-1].cid,)
-    assert view.frontier == {ME: (2, home.pen.events[-1].cid), OTHER: (1, home.pen.events[1].cid)}
+    view = build_clock_view(home.replica)
+    assert (view.coterie, view.events, view.pending) == (home.author.coterie, 3, 0)
+    assert view.heads == (home.author.events[-1].cid,)
+    assert view.frontier == {ME: (2, home.author.events[-1].cid), OTHER: (1, home.author.events[1].cid)}
 
 
 def test_jobs_are_found_by_id_then_by_key_then_by_the_beginning() -> None:
@@ -355,7 +373,9 @@ def test_jobs_are_found_by_id_then_by_key_then_by_the_beginning() -> None:
     story = Story(submit(*cells))
     run = story.home().replica.state.run(RunId(story.run))
     assert run is not None
-    found = {text: [each.id for each in spec_of(run, text)] for text in ("test (a)", "test", "teste", "b", "x", "")}
+    found = {
+        text: [each.id for each in find_task_specs(run, text)] for text in ("test (a)", "test", "teste", "b", "x", "")
+    }
     assert found == {
         "test (a)": ["test (a)"],
         "test": ["test (a)", "test (b)"],
@@ -367,8 +387,8 @@ def test_jobs_are_found_by_id_then_by_key_then_by_the_beginning() -> None:
 
 
 def test_a_run_that_waits_for_its_group_says_for_whom() -> None:
-    story = Story(submit(group=Group("deploy")))
-    later = run_of(story.pen.write(1, submit(group=Group("deploy"))))
+    story = Story(submit(group=ConcurrencyGroup("deploy")))
+    later = run_of(story.pen.write(1, submit(group=ConcurrencyGroup("deploy"))))
     first, story.run = story.run, later
     job = story.job()
     assert (job.status, job.reason) == ("waiting", f"waits for run {first} in the concurrency group deploy")

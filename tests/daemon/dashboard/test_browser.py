@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from support.browser import Browser
-from support.control_double import RUN, DaemonDouble, job, run
-from support.pages import Visitor, page_served
+from support.dashboard_harness import DashboardClient, serve_dashboard
+from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view
 
 Address = Callable[[], str]
 
 
 @pytest.fixture
 def address(tmp_path: Path) -> Generator[Address]:
-    with page_served(DaemonDouble(), tmp_path) as address:
+    with serve_dashboard(FakeDaemon(), tmp_path) as address:
         yield address
 
 
@@ -42,7 +42,7 @@ def test_a_page_without_its_daemon_names_the_command_that_opens_it_again(chromiu
         await page.click('nav a[href="/runs"]');
         return page.locator(".notice", { hasText: "does not answer" }).innerText();
     """
-    assert "coterie dashboard" in chromium.visit(address(), script, complaints=("ERR_FAILED",))
+    assert "coterie dashboard" in chromium.visit(address(), script, allowed_errors=("ERR_FAILED",))
 
 
 def test_another_tab_needs_no_token(chromium: Browser, address: Address) -> None:
@@ -57,12 +57,12 @@ def test_another_tab_needs_no_token(chromium: Browser, address: Address) -> None
 
 
 def test_three_pages_tell_who_drains_and_whose_key_is_used_twice(chromium: Browser, tmp_path: Path) -> None:
-    double = DaemonDouble()
-    alpha, beta = double.members()
-    status = replace(double.status(), draining=True, twin="copy <b>at</b> /ip4/192.0.2.7/tcp/7411")
-    double.status = lambda: status
-    double.members = lambda: (replace(alpha, draining=True, slots=0, free=0), replace(beta, draining=True))
-    double.held = {RUN: run(RUN, "running", (job("build", "running"),))}
+    double = FakeDaemon()
+    alpha, beta = double.list_members()
+    status = replace(double.get_status(), draining=True, twin="copy <b>at</b> /ip4/192.0.2.7/tcp/7411")
+    double.get_status = lambda: status
+    double.list_members = lambda: (replace(alpha, draining=True, slots=0, free=0), replace(beta, draining=True))
+    double.run_views = {RUN: make_run_view(RUN, "running", (make_job_view("build", "running"),))}
     script = """
         await page.waitForFunction(() => !location.hash);
         const told = [];
@@ -73,7 +73,7 @@ def test_three_pages_tell_who_drains_and_whose_key_is_used_twice(chromium: Brows
         }
         return told;
     """
-    with page_served(double, tmp_path) as address:
+    with serve_dashboard(double, tmp_path) as address:
         now, machines, health = chromium.visit(address(), script)
     assert "alpha draining build" in now
     assert "draining: beta" in now
@@ -85,10 +85,10 @@ def test_three_pages_tell_who_drains_and_whose_key_is_used_twice(chromium: Brows
 
 
 def test_of_a_thousand_machines_the_first_are_drawn_and_each_is_found(chromium: Browser, tmp_path: Path) -> None:
-    double = DaemonDouble()
-    alpha, beta = double.members()
+    double = FakeDaemon()
+    alpha, beta = double.list_members()
     crowd = [replace(beta, peer=f"peer-{number}", name=f"node-{number}") for number in range(1000)]
-    double.members = lambda: (alpha, replace(crowd[0], state="gone"), *reversed(crowd[1:]))
+    double.list_members = lambda: (alpha, replace(crowd[0], state="gone"), *reversed(crowd[1:]))
     script = """
         const rows = page.locator("tbody tr");
         await rows.first().waitFor();
@@ -99,14 +99,14 @@ def test_of_a_thousand_machines_the_first_are_drawn_and_each_is_found(chromium: 
         await page.waitForFunction(() => document.querySelectorAll("tbody tr").length < 50);
         return [...told, await rows.count()];
     """
-    with page_served(double, tmp_path) as address:
+    with serve_dashboard(double, tmp_path) as address:
         told = chromium.visit(address(), script, path="/machines")
     assert told == [100, ["alpha", "node-1", "node-2"], 11]
 
 
 def test_an_artifact_is_a_download_and_no_page(chromium: Browser, tmp_path: Path) -> None:
-    double = DaemonDouble()
-    double.artifacts_held = {"report": b"<script>alert(1)</script>"}
+    double = FakeDaemon()
+    double.artifact_contents = {"report": b"<script>alert(1)</script>"}
     script = """
         await page.waitForFunction(() => !location.hash);
         const [download] = await Promise.all([page.waitForEvent("download"), page.evaluate((path) => {
@@ -118,7 +118,7 @@ def test_an_artifact_is_a_download_and_no_page(chromium: Browser, tmp_path: Path
         for await (const chunk of await download.createReadStream()) chunks.push(chunk);
         return Buffer.concat(chunks).toString();
     """
-    with page_served(double, tmp_path) as address:
+    with serve_dashboard(double, tmp_path) as address:
         told = chromium.visit(address(), script, f"/v1/workflows/{RUN}/artifacts/report")
     assert told == "<script>alert(1)</script>"
 
@@ -146,13 +146,13 @@ def test_a_program_at_another_port_gets_the_cookie_and_nothing_for_it(
         }, argument[1]);
     """
     home = url.partition("#")[0]
-    told = chromium.visit(url, script, [stranger.address, home], complaints=("CORS", "frame", "403", "ERR_"))
+    told = chromium.visit(url, script, [stranger.address, home], allowed_errors=("CORS", "frame", "403", "ERR_"))
     assert told == ["rejected", "rejected"]
     [cookie] = {each for each in stranger.cookies if "coterie-page" in each}
-    visitor = Visitor(url)
+    visitor = DashboardClient(url)
     visitor.cookie = cookie
-    assert visitor.ask("/v1/status").status == 401
-    assert visitor.ask("/session").status == 401
+    assert visitor.request("/v1/status").status == 401
+    assert visitor.request("/session").status == 401
 
 
 class Stranger(ThreadingHTTPServer):

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from support.browser import browser
-from support.control_double import DaemonDouble
-from support.pages import page_served
+from support.browser import get_browser
+from support.dashboard_harness import serve_dashboard
+from support.fake_daemon import FakeDaemon
 
 QUESTIONS: list[tuple[str, str, object]] = []
 """The questions of all tests: a module, the body of a function in which `it` is the module, and its argument."""
@@ -20,7 +20,7 @@ def ask(module: str, body: str, argument: object = None) -> int:
 
 @pytest.fixture(scope="module")
 def answers(tmp_path_factory: pytest.TempPathFactory) -> list[Any]:
-    chromium = browser()
+    chromium = get_browser()
     # The page itself turns no text into code.
     parts = [f"async (it, argument) => {{ {body} }}" for _, body, _ in QUESTIONS]
     script = """
@@ -31,7 +31,7 @@ def answers(tmp_path_factory: pytest.TempPathFactory) -> list[Any]:
                 bodies[number](await import(new URL(module, src)), argument)));
         }, argument);
     """.replace("BODIES", ",\n".join(parts))
-    with page_served(DaemonDouble(), tmp_path_factory.mktemp("page")) as address:
+    with serve_dashboard(FakeDaemon(), tmp_path_factory.mktemp("page")) as address:
         answered: list[Any] = chromium.visit(address(), script, QUESTIONS)
     return answered
 

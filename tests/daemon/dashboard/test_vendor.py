@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from coterie.dashboard.files import FOLDER
-from support.node_packages import node_packages
+from coterie.dashboard.files import STATIC_DIR
+from support.node_packages import install_node_packages
 
-VENDOR = FOLDER / "vendor"
+VENDOR = STATIC_DIR / "vendor"
 LISTED: list[dict[str, Any]] = json.loads((VENDOR / "packages.json").read_text())
 
 
@@ -24,6 +24,6 @@ def test_every_module_is_listed_with_its_licence() -> None:
 def test_a_module_is_what_npm_has_in_that_version(listed: dict[str, Any]) -> None:
     data = (VENDOR / listed["file"]).read_bytes()
     assert hashlib.sha256(data).hexdigest() == listed["sha256"]
-    package = node_packages(f"{listed['package']}@{listed['version']}") / "node_modules" / listed["package"]
+    package = install_node_packages(f"{listed['package']}@{listed['version']}") / "node_modules" / listed["package"]
     assert (package / listed["path"]).read_bytes() == data
     assert json.loads((package / "package.json").read_text())["license"] == listed["license"]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from coterie.engine.admission.admission import RESERVE_AFTER_S, NeverFits, StepAdmission, StepRequest
-from coterie.engine.admission.limits import ASKS_MAX, IDLE_MAX
+from coterie.engine.admission.limits import EXACT_POOLS_MAX, IDLE_MAX
 from coterie_protocols.errors import UserError
 
 AGEING_S = 60.0
@@ -45,7 +45,7 @@ def end(admission: StepAdmission, name: str, now_s: float = 0.0) -> list[str]:
 
 
 def why(admission: StepAdmission, name: str) -> str:
-    return admission.why((name[0], int(name[1:])))
+    return admission.explain_wait((name[0], int(name[1:])))
 
 
 # --- room ---
@@ -252,14 +252,14 @@ def test_what_is_paused_waits() -> None:
     offer(admission, "b2", "b3")
     assert admit(admission) == ["a1"]
     assert end(admission, "b1") == []
-    admission.forget("b")
+    admission.clear_limits("b")
     assert admit(admission) == ["b2", "b3"]
 
 
 def test_a_limit_goes_with_its_execution() -> None:
     admission = StepAdmission(10)
     admission.set_limit("a", 1)
-    admission.forget("a")
+    admission.clear_limits("a")
     offer(admission, "a1", "a2")
     assert admit(admission) == ["a1", "a2"]
 
@@ -384,7 +384,7 @@ def test_of_two_that_wait_long_the_longer_one_is_kept_for() -> None:
 
 def test_many_different_asks_share_lines() -> None:
     admission = StepAdmission(10_000, {"cpu": 1000.0})
-    asks = 4 * ASKS_MAX
+    asks = 4 * EXACT_POOLS_MAX
     for n in range(asks):
         offer(admission, f"a{n}", cpu=1000.0 - n)
     started = admit(admission)

@@ -129,7 +129,7 @@ class House:
             or any(self.limits.get(name) and self.count(name) >= self.limits[name] for name in names)
             or any(request.key and other.key == request.key for other in self.running)
             or any(amount and self.used(name) + amount > TOTAL[name] + 1e-6 for name, amount in asked)
-            or any(words in self.admission.why(request.ticket) for words in ("goes first", "kept for"))
+            or any(words in self.admission.explain_wait(request.ticket) for words in ("goes first", "kept for"))
         )
 
     def perform(self, operation: Operation) -> None:

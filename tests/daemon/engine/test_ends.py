@@ -18,9 +18,9 @@ import pytest
 
 from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
+from coterie.engine.executor import loop_watchdog
 from coterie.engine.functions import threads
 from coterie.engine.outcome import WorkflowResult
-from coterie.engine.performing import loop_watch
 from coterie.engine.retry import RetryConfig
 
 LIMIT_S = 20.0
@@ -93,7 +93,7 @@ def test_a_step_that_exits_shows_where(execute: Execute) -> None:
 def test_an_async_step_that_blocks_past_its_timeout_is_told_of(
     execute: Execute, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(loop_watch.LoopWatch, "look", lambda _: None)  # a busy machine would have it ended before
+    monkeypatch.setattr(loop_watchdog.LoopWatchdog, "poll", lambda _: None)  # a busy machine would have it ended before
 
     async def blocks() -> str:
         time.sleep(0.05)  # noqa: ASYNC251 - the fault that is meant
@@ -135,7 +135,7 @@ class Warned(logging.Handler):
 def test_a_step_that_blocks_for_long_is_told_of_though_it_may(
     execute: Execute, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(loop_watch, "PATIENCE_LOOKS", 1)
+    monkeypatch.setattr(loop_watchdog, "WARNING_POLLS", 1)
     warned, log = Warned(), logging.getLogger("coterie.engine")
 
     async def blocks() -> None:
@@ -152,10 +152,10 @@ def test_a_step_that_blocks_for_long_is_told_of_though_it_may(
 def test_a_loop_is_never_interrupted_in_its_own_code() -> None:
     frames: list[FrameType | None] = []
 
-    assert loop_watch.may_end(sys._getframe())
+    assert loop_watchdog.is_interruptible(sys._getframe())
     exec("def of_a_loop(call): call()", names := {"__name__": "trio._core"})
     names["of_a_loop"](lambda: frames.append(sys._getframe()))
-    assert not loop_watch.may_end(frames[0])
+    assert not loop_watchdog.is_interruptible(frames[0])
 
 
 HANGS_IN_TO_THREAD = """
@@ -227,8 +227,8 @@ def test_one_ctrl_c_ends_a_script_whose_async_step_blocks(tmp_path: Path, then: 
 def test_a_function_in_a_thread_may_call_back_into_the_loop(
     execute: Execute, monkeypatch: pytest.MonkeyPatch, own_threads: bool
 ) -> None:
-    assert threads.OWN_THREADS
-    monkeypatch.setattr(threads, "OWN_THREADS", own_threads)  # as with an anyio that has other names inside
+    assert threads.CAN_USE_DAEMON_THREADS
+    monkeypatch.setattr(threads, "CAN_USE_DAEMON_THREADS", own_threads)  # as with an anyio that has other names inside
 
     def ask() -> list[str]:
         anyio.from_thread.check_cancelled()

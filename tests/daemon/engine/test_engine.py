@@ -16,11 +16,11 @@ from trio.testing import MockClock
 from coterie.engine.context import current_context, heartbeat
 from coterie.engine.definition import Result, Task
 from coterie.engine.engine import WorkflowEngine
+from coterie.engine.executor.state import ExecutionState
+from coterie.engine.executor.submissions import ExecutionQueueFull
 from coterie.engine.failures import StepFailed
-from coterie.engine.journal.port import ExecutionChange, KeptNote, StepRow
+from coterie.engine.journal.port import ExecutionChange, JournalNote, StepRow
 from coterie.engine.outcome import WorkflowFailed
-from coterie.engine.performing.state import ExecutionState
-from coterie.engine.performing.submissions import ExecutionsFull
 from coterie.engine.retry import RetryConfig
 from coterie_protocols.errors import InvalidWorkflow, NotFound, UserError
 
@@ -145,7 +145,11 @@ class Failed:
         self.seen = anyio.Event()
 
     def committed(
-        self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
+        self,
+        live: ExecutionState,
+        rows: Sequence[StepRow],
+        notes: Sequence[JournalNote],
+        change: ExecutionChange | None,
     ) -> None:
         if any(row.state == "failed" for row in rows):
             self.seen.set()
@@ -542,7 +546,7 @@ def test_a_full_queue_answers(run: Run) -> None:
             tasks.start_soon(engine.execute_workflow, "w")
             while not engine.submissions.live:
                 await anyio.lowlevel.checkpoint()
-            with pytest.raises(ExecutionsFull):
+            with pytest.raises(ExecutionQueueFull):
                 await engine.execute_workflow("w")
             await engine.cancel_workflow("w")
 
@@ -904,7 +908,7 @@ def test_a_sign_of_life_in_time_keeps_a_step_going() -> None:
 
 
 def test_more_ready_steps_than_the_admission_is_told_of(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.engine.performing.ready_steps.OFFERED_MAX", 3)
+    monkeypatch.setattr("coterie.engine.executor.ready_steps.OFFERED_MAX", 3)
     order: list[str] = []
 
     async def note() -> None:

@@ -13,10 +13,10 @@ from coterie.engine.error_classes import (
     StepFailed,
     TemporaryFailure,
     ValidationFailure,
-    class_of_exit,
-    class_of_status,
+    classify_exit_code,
+    classify_http_status,
     parse_retry_after,
-    shortened,
+    truncate_middle,
 )
 
 NOW_S = 1_795_284_000.0  # Sat, 21 Nov 2026 18:00:00 GMT
@@ -38,7 +38,7 @@ NOW_S = 1_795_284_000.0  # Sat, 21 Nov 2026 18:00:00 GMT
     ],
 )
 def test_exit_codes(code: int, error_class: ErrorClass) -> None:
-    assert class_of_exit(code) == error_class
+    assert classify_exit_code(code) == error_class
     assert ExitFailed("it ended", code).error_class == error_class
 
 
@@ -60,7 +60,7 @@ def test_exit_codes(code: int, error_class: ErrorClass) -> None:
     ],
 )
 def test_http_statuses(status: int, error_class: ErrorClass) -> None:
-    assert class_of_status(status) == error_class
+    assert classify_http_status(status) == error_class
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_any_header_is_a_bounded_wait_or_none(text: str) -> None:
 
 @given(st.text(st.characters()), st.integers(100, 200))
 def test_a_shortened_text_is_utf8_and_keeps_both_ends(text: str, limit: int) -> None:
-    result = shortened(text, limit)
+    result = truncate_middle(text, limit)
     result.encode()
     if text.isascii():
         assert len(result) <= max(limit, len(text) if len(text) <= limit else 0)
@@ -108,7 +108,7 @@ def test_a_shortened_text_is_utf8_and_keeps_both_ends(text: str, limit: int) -> 
 
 
 def test_what_is_left_out_is_said() -> None:
-    assert shortened("a" * 50 + "b" * 1000 + "c" * 50, 100) == (
+    assert truncate_middle("a" * 50 + "b" * 1000 + "c" * 50, 100) == (
         "a" * 25 + "\n... 1000 characters left out ...\n" + "c" * (100 - 25 - 34)
     )
 

@@ -3,22 +3,22 @@
 import pytest
 
 from coterie.engine.journal.port import StepRow
-from coterie.engine.machine.step_graph import Children, StepGroup
+from coterie.engine.machine.step_graph import ChildSettings, StepGroup
 from coterie_protocols.errors import UserError
-from support.run_play import NOW_MS, graph_of, play_of
+from support.machine_driver import NOW_MS, make_driver, parse_graph
 
 
 def test_failed_and_cancelled_steps_are_tried_again() -> None:
-    play = play_of("a b c:a d:c e:a,b f", {"e": "ended"})
+    play = make_driver("a b c:a d:c e:a,b f", {"e": "ended"})
     play.begin()
     play.complete("b")
     play.fail("a")
     play.complete("e")
     play.start("f")
-    assert play.stopped("f") == ["Ended failed"]
-    assert play.states() == "fckkcx"
+    assert play.confirm_cancelled("f") == ["Ended failed"]
+    assert play.format_states() == "fckkcx"
     assert play.retry() == ["Ready a", "Ready f"]
-    assert play.states() == "RcppcR"
+    assert play.format_states() == "RcppcR"
     assert play.rows[2] == StepRow(2, "pending")
     assert play.machine.run_state == "running"
     play.complete("f")
@@ -29,13 +29,13 @@ def test_failed_and_cancelled_steps_are_tried_again() -> None:
 
 
 def test_one_step_is_tried_again() -> None:
-    play = play_of("a b c:a d:b")
+    play = make_driver("a b c:a d:b")
     play.begin()
     play.fail("a")
     play.fail("b", tolerated=True)
     play.fail("d")
     assert play.retry("a") == ["Ready a"]
-    assert play.states() == "Rfpf"
+    assert play.format_states() == "Rfpf"
     assert play.retry("b") == ["Ready b"]  # tolerated, but asked for
     play.complete("a")
     play.complete("c")
@@ -43,11 +43,11 @@ def test_one_step_is_tried_again() -> None:
 
 
 def test_a_retry_does_not_wait_for_the_time_of_the_next_try() -> None:
-    play = play_of("a")
+    play = make_driver("a")
     play.begin()
     play.start("a")
     play.machine.retry_at(0, 99_000, NOW_MS)
-    play.keep()
+    play.save_rows()
     assert play.rows[0].due_ms == 99_000
     assert play.retry("a") == ["Ready a"]
     assert play.rows[0].due_ms is None
@@ -55,66 +55,66 @@ def test_a_retry_does_not_wait_for_the_time_of_the_next_try() -> None:
 
 
 def test_what_waits_is_taken_back_when_a_need_runs_again() -> None:
-    graph = graph_of("a b end:a,b free@g:a any:a,b", {"end": "ended", "any": "first"}, groups={"g": StepGroup(1)})
-    play = play_of(graph)
+    graph = parse_graph("a b end:a,b free@g:a any:a,b", {"end": "ended", "any": "first"}, groups={"g": StepGroup(1)})
+    play = make_driver(graph)
     play.begin()
     play.fail("a", tolerated=True)
     assert play.complete("b") == ["Ready end"]
-    assert play.states() == "fcRRR"
+    assert play.format_states() == "fcRRR"
     assert play.retry("a") == ["Withdraw end", "Withdraw free", "Ready a"]
-    assert play.states() == "RcppR"
-    assert play.why("end") == "waits for a"
+    assert play.format_states() == "RcppR"
+    assert play.explain("end") == "waits for a"
     assert play.complete("a") == ["Ready end", "Ready free"]
 
 
 def test_what_has_begun_is_not_taken_back() -> None:
-    play = play_of("a b:a c:a d:a,x x", {"b": "ended", "c": "ended"})
+    play = make_driver("a b:a c:a d:a,x x", {"b": "ended", "c": "ended"})
     play.begin()
     play.fail("a")
     play.start("b", "c")
-    play.machine.retry_at(play.at("b"), 5_000, NOW_MS)
+    play.machine.retry_at(play.get_position("b"), 5_000, NOW_MS)
     play.machine.wake(5_000)
-    assert play.effects() == ["Ready b"]
+    assert play.take_effects() == ["Ready b"]
     assert play.retry("a") == ["Ready a"]
-    assert play.states() == "RRrpR"
+    assert play.format_states() == "RRrpR"
     play.complete("x")
     assert play.complete("a") == ["Ready d"]
 
 
 def test_a_retry_frees_what_fail_fast_cancelled_for_it() -> None:
-    play = play_of(graph_of("a@g b@g c@g", groups={"g": StepGroup(1, True)}))
+    play = make_driver(parse_graph("a@g b@g c@g", groups={"g": StepGroup(1, True)}))
     play.begin()
     assert play.fail("a") == ["Ended failed"]
     assert play.retry("a") == ["Ready a"]
-    assert play.states() == "Rpp"
+    assert play.format_states() == "Rpp"
     assert play.complete("a") == ["Ready b"]
     assert play.fail("b") == ["Ended failed"]
-    assert play.states() == "cfx"
+    assert play.format_states() == "cfx"
 
 
 def test_a_retry_of_a_cancelled_step_frees_nothing_else() -> None:
-    play = play_of("a b c", fail_fast=True)
+    play = make_driver("a b c", fail_fast=True)
     play.begin()
     assert play.fail("a") == ["Withdraw b", "Withdraw c", "Ended failed"]
     assert play.retry("b") == ["Ready b"]
-    assert play.states() == "fRx"
+    assert play.format_states() == "fRx"
 
 
 def test_a_cancelled_execution_goes_on() -> None:
-    play = play_of("a b:a")
+    play = make_driver("a b:a")
     play.begin()
     play.start("a")
     play.cancel()
     with pytest.raises(UserError, match="a is still being stopped"):
         play.retry()
-    assert play.stopped("a") == ["Ended cancelled"]
+    assert play.confirm_cancelled("a") == ["Ended cancelled"]
     assert play.retry() == ["Ready a"]
     play.complete("a")
     assert play.complete("b") == ["Ended completed"]
 
 
 def test_a_failed_map_step_tries_its_failed_children_again_and_keeps_the_others() -> None:
-    play = play_of(graph_of("m x:m", children={"m": Children(StepGroup(1))}))
+    play = make_driver(parse_graph("m x:m", children={"m": ChildSettings(StepGroup(1))}))
     play.begin()
     play.expand("m", 3)
     play.fail("m[0]")
@@ -122,7 +122,7 @@ def test_a_failed_map_step_tries_its_failed_children_again_and_keeps_the_others(
     play.fail("m[2]")
     assert play.fail("m") == ["Ended failed"]
     assert play.retry() == ["Ready m[0]"]
-    assert play.states() == "rpRcp"
+    assert play.format_states() == "rpRcp"
     assert play.complete("m[0]") == ["Ready m[2]"]
     assert play.fail("m[2]") == ["Gather m"]
     play.fail("m")
@@ -133,7 +133,7 @@ def test_a_failed_map_step_tries_its_failed_children_again_and_keeps_the_others(
 
 
 def test_failed_children_can_be_tried_again_while_others_run() -> None:
-    play = play_of("m")
+    play = make_driver("m")
     play.begin()
     play.expand("m", 2)
     play.fail("m[0]")
@@ -143,7 +143,7 @@ def test_failed_children_can_be_tried_again_while_others_run() -> None:
 
 
 def test_nested_children_are_tried_again_with_their_map_steps() -> None:
-    play = play_of("m")
+    play = make_driver("m")
     play.begin()
     play.expand("m", 2)
     play.expand("m[0]", 2)
@@ -153,12 +153,12 @@ def test_nested_children_are_tried_again_with_their_map_steps() -> None:
     play.fail("m[0]")
     assert play.fail("m") == ["Ended failed"]
     assert play.retry("m[0][0]") == ["Ready m[0][0]"]
-    assert play.states() == "rrcRc"
+    assert play.format_states() == "rrcRc"
     assert play.complete("m[0][0]") == ["Gather m[0]"]
 
 
 def test_a_map_step_waits_for_its_place_before_its_children_go_on() -> None:
-    play = play_of(graph_of("m", children={"m": Children(StepGroup(1), inner=Children())}))
+    play = make_driver(parse_graph("m", children={"m": ChildSettings(StepGroup(1), inner=ChildSettings())}))
     play.begin()
     play.expand("m", 2)
     for child in ("m[0]", "m[1]"):
@@ -167,14 +167,14 @@ def test_a_map_step_waits_for_its_place_before_its_children_go_on() -> None:
         play.fail(child)
     assert play.fail("m") == ["Ended failed"]
     assert play.retry() == ["Ready m[0][0]"]
-    assert play.states() == "rrpRp"
-    assert play.why("m[1][0]") == "waits for m[1] to go on"
+    assert play.format_states() == "rrpRp"
+    assert play.explain("m[1][0]") == "waits for m[1] to go on"
     assert play.complete("m[0][0]") == ["Gather m[0]"]
     assert play.complete("m[0]") == ["Ready m[1][0]"]
 
 
 def test_children_that_wait_for_their_map_step_can_be_skipped_or_cancelled() -> None:
-    play = play_of(graph_of("m@g n@g", groups={"g": StepGroup(1)}))
+    play = make_driver(parse_graph("m@g n@g", groups={"g": StepGroup(1)}))
     play.begin()
     for name in ("m", "n"):
         play.expand(name, 1)
@@ -187,7 +187,7 @@ def test_children_that_wait_for_their_map_step_can_be_skipped_or_cancelled() -> 
     assert play.fail("n") == ["Ended failed"]
     assert play.retry() == ["Gather n"]
     play.complete("n")
-    play = play_of(graph_of("m@g n@g", groups={"g": StepGroup(1)}))
+    play = make_driver(parse_graph("m@g n@g", groups={"g": StepGroup(1)}))
     play.begin()
     for name in ("m", "n"):
         play.expand(name, 1)
@@ -195,18 +195,18 @@ def test_children_that_wait_for_their_map_step_can_be_skipped_or_cancelled() -> 
         play.fail(name)
     play.retry()
     assert play.skip("n") == []
-    assert play.states() == "rkRx"
+    assert play.format_states() == "rkRx"
     assert play.reason("n[0]") == "n has ended"
 
 
 def test_what_cannot_be_tried_again() -> None:
-    play = play_of("a b:a c:b d e")
+    play = make_driver("a b:a c:b d e")
     play.begin()
     with pytest.raises(UserError, match="no step has failed"):
         play.retry()
     play.complete("a")
     play.start("b")
-    play.machine.skipped(play.at("d"), "no", NOW_MS)
+    play.machine.mark_skipped(play.get_position("d"), "no", NOW_MS)
     for name, words in (
         ("a", "a has completed"),
         ("b", "b runs"),
@@ -219,7 +219,7 @@ def test_what_cannot_be_tried_again() -> None:
 
 
 def test_children_of_a_map_step_that_went_well_run_no_more() -> None:
-    play = play_of("m")
+    play = make_driver("m")
     play.begin()
     play.expand("m", 1)
     assert play.fail("m[0]") == ["Gather m"]
@@ -235,7 +235,7 @@ def test_children_of_a_map_step_that_went_well_run_no_more() -> None:
 
 
 def test_a_child_does_not_come_back_while_its_map_step_is_being_stopped() -> None:
-    play = play_of("m")
+    play = make_driver("m")
     play.begin()
     play.expand("m", 2)
     play.start("m[0]")

@@ -3,7 +3,7 @@
 import pytest
 
 from coterie.engine.model import Merge, StepState
-from support.run_play import NOW_MS, play_of
+from support.machine_driver import NOW_MS, make_driver
 
 # --- merge rules ---
 
@@ -32,7 +32,7 @@ from support.run_play import NOW_MS, play_of
     ],
 )
 def test_merge_rules(merge: Merge, ends: str, expected: StepState, reason: str) -> None:
-    play = play_of("a b join:a,b", {"join": merge})
+    play = make_driver("a b join:a,b", {"join": merge})
     play.begin()
     for name, end in zip("ab", ends, strict=True):
         match end:
@@ -44,9 +44,9 @@ def test_merge_rules(merge: Merge, ends: str, expected: StepState, reason: str) 
                 play.fail(name)
             case "x":
                 play.start(name)
-                play.stopped(name)
+                play.confirm_cancelled(name)
             case _:
-                play.machine.skipped(play.at(name), "no", NOW_MS)
+                play.machine.mark_skipped(play.get_position(name), "no", NOW_MS)
     assert play.state("join") == expected
     assert play.reason("join") == reason
 
@@ -54,7 +54,7 @@ def test_merge_rules(merge: Merge, ends: str, expected: StepState, reason: str) 
 def test_only_first_starts_before_all_needs_have_ended() -> None:
     rules: tuple[Merge, ...] = ("none-failed", "all", "any", "ended", "first")
     merge: dict[str, Merge] = {f"m{place}": rule for place, rule in enumerate(rules)}
-    play = play_of("a b " + " ".join(f"{id_}:a,b" for id_ in merge), merge)
+    play = make_driver("a b " + " ".join(f"{id_}:a,b" for id_ in merge), merge)
     assert play.begin() == ["Ready a", "Ready b"]
     assert play.complete("a") == ["Ready m4"]
     play.start("m4")
@@ -62,7 +62,7 @@ def test_only_first_starts_before_all_needs_have_ended() -> None:
 
 
 def test_a_single_need_of_an_any_is_named() -> None:
-    play = play_of("a b:a", {"b": "any"})
+    play = make_driver("a b:a", {"b": "any"})
     play.begin()
     play.fail("a")
     assert play.reason("b") == "a failed"
@@ -75,7 +75,7 @@ ARMS = {"small": {"size": "small"}, "large": {"size": "large"}}
 
 
 def test_a_join_after_a_branch_runs_when_one_arm_did() -> None:
-    play = play_of(BRANCHES, arms=ARMS)
+    play = make_driver(BRANCHES, arms=ARMS)
     play.begin()
     assert play.complete("size", arm="small") == ["Ready small"]
     assert play.machine.row(0).arm == "small"
@@ -86,7 +86,7 @@ def test_a_join_after_a_branch_runs_when_one_arm_did() -> None:
 
 @pytest.mark.parametrize("merge", ["none-failed", "all", "any", "first", "ended"])
 def test_an_arm_must_have_been_chosen_whatever_the_merge_rule(merge: Merge) -> None:
-    play = play_of("size x both:size,x", {"both": merge}, {"both": {"size": "small"}})
+    play = make_driver("size x both:size,x", {"both": merge}, {"both": {"size": "small"}})
     play.begin()
     play.complete("x")
     assert play.state("both") == "pending"
@@ -95,14 +95,14 @@ def test_an_arm_must_have_been_chosen_whatever_the_merge_rule(merge: Merge) -> N
 
 
 def test_first_waits_for_its_arms_and_for_nothing_else() -> None:
-    play = play_of("size x y j:size,x,y", {"j": "first"}, {"j": {"size": "small"}})
+    play = make_driver("size x y j:size,x,y", {"j": "first"}, {"j": {"size": "small"}})
     play.begin()
     assert play.complete("x") == []
     assert play.complete("size", arm="small") == ["Ready j"]
 
 
 def test_a_conditional_that_failed_chose_no_arm() -> None:
-    play = play_of(BRANCHES, arms=ARMS)
+    play = make_driver(BRANCHES, arms=ARMS)
     play.begin()
     assert play.fail("size", tolerated=True) == ["Ended completed"]
-    assert play.states() == "fkkk"
+    assert play.format_states() == "fkkk"

@@ -10,11 +10,17 @@ import trio
 from structlog.testing import capture_logs
 
 from coterie.engine.journal.port import ExecutionRecord, StepRow
-from coterie.engine.service.following import StepLogs, Watchers
 from coterie.engine.service.service import ExecutionSubmission
-from coterie.formats.log_file import GATHERED_BYTES_MAX
+from coterie.engine.service.streams import ExecutionWatchers, StepLogs
+from coterie.formats.log_file import BUFFER_BYTES_MAX
 from coterie_protocols.errors import NotFound
-from support.executions_house import document, ended, executions_in, shell, step
+from support.executions_harness import (
+    make_executions,
+    make_shell_step,
+    make_step,
+    make_workflow_document,
+    wait_until_finished,
+)
 
 RECORD = ExecutionRecord("ex-1", "flow", "flow", b"", "hash", 0)
 NOW_MS = 1_700_000_000_123
@@ -27,7 +33,7 @@ def logs_in(directory: Path, bytes_max: int = 10_000) -> tuple[StepLogs, list[st
 
 
 def read(logs: StepLogs, step: str, attempt: int = 1, offset: int = 0) -> bytes:
-    return logs.read(logs.path("ex-1", step, attempt), offset)
+    return logs.read(logs.get_path("ex-1", step, attempt), offset)
 
 
 async def test_lines_have_their_time_and_attempts_their_files(tmp_path: Path) -> None:
@@ -41,7 +47,7 @@ async def test_lines_have_their_time_and_attempts_their_files(tmp_path: Path) ->
     assert opened == ["ex-1", "ex-1"]
     logs.ended(RECORD, "a", 1)
     logs.ended(RECORD, "never", 1)
-    assert not logs.is_open(logs.path("ex-1", "a", 1))
+    assert not logs.is_open(logs.get_path("ex-1", "a", 1))
     logs.close()
     assert (tmp_path / "logs/ex-1/a.2.log").read_bytes().endswith(b"again\n")
 
@@ -49,10 +55,10 @@ async def test_lines_have_their_time_and_attempts_their_files(tmp_path: Path) ->
 async def test_lines_reach_the_file_with_the_next_turn(tmp_path: Path) -> None:
     logs, _ = logs_in(tmp_path)
     logs.line(RECORD, "a", 1, "one")
-    path = logs.path("ex-1", "a", 1)
+    path = logs.get_path("ex-1", "a", 1)
     assert path.read_bytes() == b""
     with trio.fail_after(5):
-        await logs.more(path)
+        await logs.wait_for_output(path)
     assert path.read_bytes() == STAMP + b"one\n"
     logs.close()
 
@@ -60,7 +66,7 @@ async def test_lines_reach_the_file_with_the_next_turn(tmp_path: Path) -> None:
 async def test_much_at_once_does_not_wait_for_the_turn(tmp_path: Path) -> None:
     logs, _ = logs_in(tmp_path, 10_000_000)
     logs.line(RECORD, "a", 1, "x" * 300_000)
-    assert logs.path("ex-1", "a", 1).stat().st_size > 300_000 - GATHERED_BYTES_MAX
+    assert logs.get_path("ex-1", "a", 1).stat().st_size > 300_000 - BUFFER_BYTES_MAX
     logs.close()
 
 
@@ -93,55 +99,60 @@ async def test_logs_of_forgotten_executions_go(tmp_path: Path) -> None:
 
 
 async def test_following_ends_with_the_attempt(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path)
+    executions = make_executions(tmp_path)
     go = tmp_path / "go"
-    async with executions.opened():
+    async with executions.open():
         begun = await executions.submit(
-            ExecutionSubmission(document(step("w", type="wait", config={"signal": "go"}),
-                                shell("a", f"echo one; while ! test -e {go}; do sleep 0.01; done; echo two", "w")))
+            ExecutionSubmission(make_workflow_document(make_step("w", type="wait", config={"signal": "go"}),
+                                make_shell_step("a", (f"echo one; while ! test -e {go}; do sleep 0.01; done; "
+f"echo two"), "w")))
         )  # fmt: skip
         seen = b""
         with pytest.raises(NotFound, match="has put out nothing"):
-            await anext(executions.following.log(begun.id, "a", None, 0, follow=False))
+            await anext(executions.streams.stream_log(begun.id, "a", None, 0, follow=False))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(executions.signal, begun.id, "go", None)
             with trio.fail_after(20):
-                async for chunk in executions.following.log(begun.id, "a", None, 0, follow=True):
+                async for chunk in executions.streams.stream_log(begun.id, "a", None, 0, follow=True):
                     seen += chunk
                     go.touch()
         assert re.sub(rb"(?m)^\S+Z ", b"", seen) == b"one\ntwo\n"
-        over = await ended(executions, begun.id)
-        quiet = [chunk async for chunk in executions.following.log(over.id, "w", None, 0, follow=True)]
+        over = await wait_until_finished(executions, begun.id)
+        quiet = [chunk async for chunk in executions.streams.stream_log(over.id, "w", None, 0, follow=True)]
         assert quiet == []
         with pytest.raises(NotFound, match="no step 'x'"):
-            await anext(executions.following.log(begun.id, "x", None, 0, follow=False))
+            await anext(executions.streams.stream_log(begun.id, "x", None, 0, follow=False))
 
 
 async def test_following_what_never_begins_ends_with_the_execution(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path)
-    async with executions.opened():
-        begun = await executions.submit(ExecutionSubmission(document(shell("a", "exit 1"), shell("b", "echo", "a"))))
+    executions = make_executions(tmp_path)
+    async with executions.open():
+        begun = await executions.submit(
+            ExecutionSubmission(
+                make_workflow_document(make_shell_step("a", "exit 1"), make_shell_step("b", "echo", "a"))
+            )
+        )
         with trio.fail_after(20), pytest.raises(NotFound, match="b has put out nothing: it is"):
-            await anext(executions.following.log(begun.id, "b", None, 0, follow=True))
-        assert [_ async for _ in executions.following.log(begun.id, "b", 3, 0, follow=True)] == []
+            await anext(executions.streams.stream_log(begun.id, "b", None, 0, follow=True))
+        assert [_ async for _ in executions.streams.stream_log(begun.id, "b", 3, 0, follow=True)] == []
 
 
 async def test_the_watcher_of_an_execution_is_told(autojump_clock: trio.testing.MockClock) -> None:
-    watchers = Watchers()
-    with watchers.watching("ex-1") as watcher, watchers.watching("ex-1") as other:
-        watchers.tell("ex-2")
+    watchers = ExecutionWatchers()
+    with watchers.watch("ex-1") as watcher, watchers.watch("ex-1") as other:
+        watchers.notify("ex-2")
         with trio.move_on_after(1) as waited:
             await watcher.wait()
         assert waited.cancelled_caught
-        watchers.tell("ex-1")
+        watchers.notify("ex-1")
         await watcher.wait()
         await other.wait()
-    watchers.tell("ex-1")
+    watchers.notify("ex-1")
 
 
 async def test_steps_are_told_once_however_often_they_changed() -> None:
-    watchers, live = Watchers(), SimpleNamespace(record=SimpleNamespace(id="ex-1"))
-    with watchers.watching("ex-1") as watcher:
+    watchers, live = ExecutionWatchers(), SimpleNamespace(record=SimpleNamespace(id="ex-1"))
+    with watchers.watch("ex-1") as watcher:
         watchers.committed(live, [StepRow(3, "running"), StepRow(1, "running")], [], None)
         watchers.committed(live, [StepRow(3, "completed"), StepRow(2, "running")], [], None)
         assert watcher.take(2) == [3, 1]

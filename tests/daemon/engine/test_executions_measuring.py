@@ -6,13 +6,20 @@ from typing import Any
 
 import pytest
 
-from coterie.engine.journal.port import ExecutionRecord, KeptNote, StepRow
+from coterie.engine.journal.port import ExecutionRecord, JournalNote, StepRow
 from coterie.engine.planning.spec_document import spec_from_json
-from coterie.engine.service import measuring
-from coterie.engine.service.service import Executions, ExecutionSubmission
+from coterie.engine.service import measurements
+from coterie.engine.service.service import ExecutionService, ExecutionSubmission
 from coterie.engine.service.views import CriticalStep, MetricsView
 from coterie_protocols.errors import NotFound
-from support.executions_house import document, ended, executions_in, shell, step, until
+from support.executions_harness import (
+    make_executions,
+    make_shell_step,
+    make_step,
+    make_workflow_document,
+    wait_for_execution,
+    wait_until_finished,
+)
 
 T0 = 1_700_000_000_000
 
@@ -22,9 +29,11 @@ def row(position: int, ready: int, started: int, over: int, attempt: int = 1, lo
     return StepRow(position, "completed", attempt, lost, T0 + ready, T0 + started, T0 + over)
 
 
-def keep(executions: Executions, flow: dict[str, Any], rows: Iterable[StepRow], over: int, *notes: KeptNote) -> str:
+def keep(
+    executions: ExecutionService, flow: dict[str, Any], rows: Iterable[StepRow], over: int, *notes: JournalNote
+) -> str:
     """An execution that ended after so many milliseconds."""
-    planned = executions.engine.submissions.plans.make(spec_from_json(flow))
+    planned = executions.engine.submissions.plans.plan_spec(spec_from_json(flow))
     kept = list(rows)
     record = ExecutionRecord(
         id="ex-1",
@@ -43,13 +52,18 @@ def keep(executions: Executions, flow: dict[str, Any], rows: Iterable[StepRow], 
     return record.id
 
 
-async def metrics(executions: Executions, id_: str, start: int = 0, limit: int = 100) -> MetricsView:
-    return await executions.measuring.metrics(id_, start, limit)
+async def metrics(executions: ExecutionService, id_: str, start: int = 0, limit: int = 100) -> MetricsView:
+    return await executions.measurer.get_metrics(id_, start, limit)
 
 
 async def test_what_ran_together_and_what_determined_the_end(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path)
-    flow = document(shell("short", "x"), shell("long", "x"), shell("beside", "x"), step("last", "short", "long"))
+    executions = make_executions(tmp_path)
+    flow = make_workflow_document(
+        make_shell_step("short", "x"),
+        make_shell_step("long", "x"),
+        make_shell_step("beside", "x"),
+        make_step("last", "short", "long"),
+    )
     rows = [row(0, 0, 0, 100), row(1, 0, 0, 400), row(2, 0, 50, 450), row(3, 400, 420, 500)]
     id_ = keep(executions, flow, rows, 500)
     seen = await metrics(executions, id_)
@@ -70,11 +84,11 @@ async def test_what_ran_together_and_what_determined_the_end(tmp_path: Path) -> 
 
 
 async def test_maps_are_told_by_their_children(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path)
+    executions = make_executions(tmp_path)
     child = {"type": "shell", "config": {"run": "x"}}
-    flow = document(step("m", type="map", config={"items": [1, 2, 3], "step": child}))
+    flow = make_workflow_document(make_step("m", type="map", config={"items": [1, 2, 3], "step": child}))
     rows = [row(0, 0, 0, 170), row(1, 1, 1, 11), row(2, 1, 11, 61), row(3, 1, 61, 161)]
-    expanded = KeptNote(T0, "expanded", 0, {"first": 1, "items": [1, 2, 3]})
+    expanded = JournalNote(T0, "expanded", 0, {"first": 1, "items": [1, 2, 3]})
     seen = await metrics(executions, keep(executions, flow, rows, 170, expanded))
     only = seen.by_step[0]
     assert (only.step, only.items, seen.steps) == ("m", 3, 4)
@@ -85,13 +99,13 @@ async def test_maps_are_told_by_their_children(tmp_path: Path) -> None:
 
 
 async def test_who_waits_does_no_work_and_tries_count(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path)
-    flow = document(step("w", type="wait", config={"seconds": 1}), shell("a", "x"))
+    executions = make_executions(tmp_path)
+    flow = make_workflow_document(make_step("w", type="wait", config={"seconds": 1}), make_shell_step("a", "x"))
     rows = [row(0, 0, 0, 1000), row(1, 500, 500, 700, attempt=3, lost=1)]
     tried = {"started_ms": T0, "ended_ms": T0 + 150}
     notes = (
-        KeptNote(T0 + 150, "failed", 1, {"attempt": 1, **tried}),
-        KeptNote(T0 + 400, "lost", 1, {"attempt": 2, "started_ms": T0 + 300}),
+        JournalNote(T0 + 150, "failed", 1, {"attempt": 1, **tried}),
+        JournalNote(T0 + 400, "lost", 1, {"attempt": 2, "started_ms": T0 + 300}),
     )
     seen = await metrics(executions, keep(executions, flow, rows, 1000, *notes))
     assert (seen.retries, seen.lost, seen.by_step[1].retries) == (1, 1, 2)
@@ -100,8 +114,8 @@ async def test_who_waits_does_no_work_and_tries_count(tmp_path: Path) -> None:
 
 
 async def test_steps_that_never_were_leave_gaps(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path)
-    flow = document(step("a"), step("b"), step("c", "a"), step("d", "b"))
+    executions = make_executions(tmp_path)
+    flow = make_workflow_document(make_step("a"), make_step("b"), make_step("c", "a"), make_step("d", "b"))
     seen = await metrics(executions, keep(executions, flow, [row(1, 0, 0, 20)], 20))
     assert [each.duration_p50_s for each in seen.by_step] == [None, 0.02, None, None]
     assert [each.step for each in seen.critical_path] == ["b"]
@@ -109,46 +123,50 @@ async def test_steps_that_never_were_leave_gaps(tmp_path: Path) -> None:
 
 
 async def test_one_under_way_is_measured_again_after_a_moment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    executions = executions_in(tmp_path)
-    async with executions.opened():
+    executions = make_executions(tmp_path)
+    async with executions.open():
         begun = await executions.submit(
-            ExecutionSubmission(document(step("a"), step("w", "a", type="wait", config={"signal": "go"})))
+            ExecutionSubmission(
+                make_workflow_document(make_step("a"), make_step("w", "a", type="wait", config={"signal": "go"}))
+            )
         )
-        await until(executions, begun.id, lambda view: view.running == ("w",))
+        await wait_for_execution(executions, begun.id, lambda view: view.running == ("w",))
         seen = await metrics(executions, begun.id)
         assert (seen.status, seen.by_step[1].duration_max_s) == ("running", None)
         assert seen.critical_path[-1].step == "a"
         await executions.signal(begun.id, "go", None)
-        await ended(executions, begun.id)
+        await wait_until_finished(executions, begun.id)
         last = await metrics(executions, begun.id)
         assert last.critical_path[-1].step == "w"
-        monkeypatch.setattr(measuring, "FRESH_MS", 0)
+        monkeypatch.setattr(measurements, "CACHE_TTL_MS", 0)
         assert await metrics(executions, begun.id) == last
         with pytest.raises(NotFound):
             await metrics(executions, "ex-nothing")
 
 
 async def test_one_that_was_tried_again_is_measured_again(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path)
-    async with executions.opened():
-        flow = document(shell("a", f"test -e {tmp_path}/there"), step("w", "a", type="wait", config={"signal": "go"}))
+    executions = make_executions(tmp_path)
+    async with executions.open():
+        flow = make_workflow_document(
+            make_shell_step("a", f"test -e {tmp_path}/there"), make_step("w", "a", type="wait", config={"signal": "go"})
+        )
         begun = await executions.submit(ExecutionSubmission(flow))
-        await ended(executions, begun.id)
+        await wait_until_finished(executions, begun.id)
         assert (await metrics(executions, begun.id)).by_step[0].retries == 0
         (tmp_path / "there").touch()
         await executions.retry(begun.id, None)
-        again = await until(executions, begun.id, lambda view: view.running == ("w",))
+        again = await wait_for_execution(executions, begun.id, lambda view: view.running == ("w",))
         assert again.ended_at is None
         assert (await metrics(executions, begun.id)).by_step[0].retries == 1
         await executions.signal(begun.id, "go", None)
-        await ended(executions, begun.id)
+        await wait_until_finished(executions, begun.id)
         assert [each.step for each in (await metrics(executions, begun.id)).critical_path] == ["a", "w"]
 
 
 async def test_nothing_has_been_done_yet(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path, steps=1)
-    async with executions.opened():
-        await executions.submit(ExecutionSubmission(document(shell("a", "sleep 30"))))
-        waiting = await executions.submit(ExecutionSubmission(document(step("b"), id="other")))
+    executions = make_executions(tmp_path, steps=1)
+    async with executions.open():
+        await executions.submit(ExecutionSubmission(make_workflow_document(make_shell_step("a", "sleep 30"))))
+        waiting = await executions.submit(ExecutionSubmission(make_workflow_document(make_step("b"), id="other")))
         seen = await metrics(executions, waiting.id)
     assert (seen.wall_s, seen.parallel_efficiency, seen.critical_path) == (0.0, None, ())

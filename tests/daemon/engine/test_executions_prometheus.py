@@ -9,7 +9,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from coterie.engine.service import prometheus
 from coterie.engine.service.prometheus import EngineMetrics
 from coterie.engine.service.service import ExecutionSubmission
-from support.executions_house import document, done, executions_in, shell, step
+from support.executions_harness import (
+    make_executions,
+    make_shell_step,
+    make_step,
+    make_workflow_document,
+    run_to_completion,
+)
 
 
 def samples(metrics: EngineMetrics) -> dict[str, float]:
@@ -25,14 +31,14 @@ def samples(metrics: EngineMetrics) -> dict[str, float]:
 
 async def test_what_happens_is_counted(tmp_path: Path) -> None:
     metrics = EngineMetrics()
-    executions = executions_in(tmp_path, metrics)
+    executions = make_executions(tmp_path, metrics)
     metrics.watch(executions.engine.submissions.live)
     retry = {"max_attempts": 2, "base_delay": 0.001}
-    async with executions.opened():
-        await done(executions, step("a"), step("b", "a"))
-        await done(executions, shell("c", "exit 75", retry=retry), id="bad")
+    async with executions.open():
+        await run_to_completion(executions, make_step("a"), make_step("b", "a"))
+        await run_to_completion(executions, make_shell_step("c", "exit 75", retry=retry), id="bad")
         await executions.submit(
-            ExecutionSubmission(document(step("w", type="wait", config={"signal": "go"}), id="held"))
+            ExecutionSubmission(make_workflow_document(make_step("w", type="wait", config={"signal": "go"}), id="held"))
         )
         seen = samples(metrics)
     expected = {
@@ -55,11 +61,11 @@ async def test_what_happens_is_counted(tmp_path: Path) -> None:
 
 async def test_only_some_workflows_have_series_of_their_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     metrics = EngineMetrics()
-    executions = executions_in(tmp_path, metrics)
+    executions = make_executions(tmp_path, metrics)
     monkeypatch.setattr(prometheus, "WORKFLOWS_MAX", 2)
-    async with executions.opened():
+    async with executions.open():
         for name in ("one", "two", "three", "four", "one"):
-            await done(executions, step("a"), id=name)
+            await run_to_completion(executions, make_step("a"), id=name)
     seen = samples(metrics)
     counted = {name: value for name, value in seen.items() if name.startswith("executions_total")}
     assert counted == {

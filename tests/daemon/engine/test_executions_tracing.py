@@ -14,8 +14,16 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from coterie.engine.service.service import ExecutionSubmission
-from coterie.engine.service.tracing import Tracing, TracingNotInstalled, open_tracing, trace_id
-from support.executions_house import document, done, ended, executions_in, shell, step, until
+from coterie.engine.service.tracing import ExecutionTracer, TracingNotInstalled, derive_trace_id, open_tracing
+from support.executions_harness import (
+    make_executions,
+    make_shell_step,
+    make_step,
+    make_workflow_document,
+    run_to_completion,
+    wait_for_execution,
+    wait_until_finished,
+)
 
 RESOURCE = {"service.name": "coterie"}
 
@@ -25,7 +33,7 @@ class Collected:
 
     def __init__(self) -> None:
         self.exporter = InMemorySpanExporter()
-        self.tracing = Tracing(SimpleSpanProcessor(self.exporter), RESOURCE)
+        self.tracing = ExecutionTracer(SimpleSpanProcessor(self.exporter), RESOURCE)
 
     def spans(self) -> dict[str, ReadableSpan]:
         return {span.name: span for span in self.exporter.get_finished_spans()}
@@ -38,15 +46,17 @@ def attributes(span: ReadableSpan) -> Mapping[str, Any]:
 
 async def test_runs_steps_and_attempts_are_spans_of_one_trace(tmp_path: Path) -> None:
     collected = Collected()
-    executions = executions_in(tmp_path, collected.tracing)
+    executions = make_executions(tmp_path, collected.tracing)
     retry = {"max_attempts": 2, "base_delay": 0.001}
-    async with executions.opened():
-        over = await done(executions, step("a"), shell("b", 'test "$COTERIE_ATTEMPT" = 2 || exit 75', "a", retry=retry))
+    async with executions.open():
+        over = await run_to_completion(
+            executions, make_step("a"), make_shell_step("b", 'test "$COTERIE_ATTEMPT" = 2 || exit 75', "a", retry=retry)
+        )
     assert over.status == "completed"
     spans = collected.spans()
     assert set(spans) == {"run flow", "step a", "a attempt 1", "step b", "b attempt 1", "b attempt 2"}
     run, attempt = spans["run flow"], spans["b attempt 1"]
-    assert {span.context.trace_id for span in spans.values() if span.context} == {trace_id(over.id)}
+    assert {span.context.trace_id for span in spans.values() if span.context} == {derive_trace_id(over.id)}
     assert run.parent is None
     for name, parent in (("step b", "run flow"), ("b attempt 1", "step b"), ("b attempt 2", "step b")):
         above = spans[name].parent
@@ -73,9 +83,9 @@ def _id(span: ReadableSpan) -> int:
 
 async def test_failures_are_told_once(tmp_path: Path) -> None:
     collected = Collected()
-    executions = executions_in(tmp_path, collected.tracing)
-    async with executions.opened():
-        await done(executions, shell("a", "exit 3"), step("b", "a"))
+    executions = make_executions(tmp_path, collected.tracing)
+    async with executions.open():
+        await run_to_completion(executions, make_shell_step("a", "exit 3"), make_step("b", "a"))
     spans = collected.spans()
     assert set(spans) == {"run flow", "step a", "a attempt 1"}
     assert len(collected.exporter.get_finished_spans()) == 3
@@ -85,20 +95,22 @@ async def test_failures_are_told_once(tmp_path: Path) -> None:
 
 async def test_a_resumed_run_goes_on_in_its_trace(tmp_path: Path) -> None:
     first, second = Collected(), Collected()
-    executions = executions_in(tmp_path, first.tracing)
-    async with executions.opened():
-        flow = document(step("a"), shell("b", 'test "$COTERIE_ATTEMPT" = 2 || sleep 60', "a"))
+    executions = make_executions(tmp_path, first.tracing)
+    async with executions.open():
+        flow = make_workflow_document(
+            make_step("a"), make_shell_step("b", 'test "$COTERIE_ATTEMPT" = 2 || sleep 60', "a")
+        )
         left = await executions.submit(ExecutionSubmission(flow))
-        await until(executions, left.id, lambda view: view.running == ("b",))
+        await wait_for_execution(executions, left.id, lambda view: view.running == ("b",))
     assert set(first.spans()) == {"step a", "a attempt 1"}
-    again = executions_in(tmp_path, second.tracing)
-    async with again.opened():
-        await ended(again, left.id)
+    again = make_executions(tmp_path, second.tracing)
+    async with again.open():
+        await wait_until_finished(again, left.id)
     spans = second.spans()
     assert set(spans) == {"run flow", "step b", "b attempt 1", "b attempt 2"}
     assert attributes(spans["b attempt 1"])["coterie.state"] == "lost"
     both = [*first.spans().values(), *spans.values()]
-    assert {span.context.trace_id for span in both if span.context} == {trace_id(left.id)}
+    assert {span.context.trace_id for span in both if span.context} == {derive_trace_id(left.id)}
 
 
 class Collector:
@@ -137,9 +149,9 @@ def collector(request: pytest.FixtureRequest) -> Generator[Collector]:
 
 async def test_a_collector_gets_them_by_otlp(tmp_path: Path, collector: Collector) -> None:
     tracing = open_tracing(collector.endpoint, RESOURCE)
-    executions = executions_in(tmp_path, tracing)
-    async with executions.opened():
-        assert (await done(executions, step("a"))).status == "completed"
+    executions = make_executions(tmp_path, tracing)
+    async with executions.open():
+        assert (await run_to_completion(executions, make_step("a"))).status == "completed"
     tracing.close()
     request = ExportTraceServiceRequest.FromString(collector.bodies[0])
     names = {span.name for each in request.resource_spans for scope in each.scope_spans for span in scope.spans}
@@ -148,9 +160,9 @@ async def test_a_collector_gets_them_by_otlp(tmp_path: Path, collector: Collecto
 
 async def test_a_collector_that_is_gone_costs_nothing_but_spans(tmp_path: Path) -> None:
     tracing = open_tracing("http://127.0.0.1:9", RESOURCE)
-    executions = executions_in(tmp_path, tracing)
-    async with executions.opened():
-        assert (await done(executions, step("a"))).status == "completed"
+    executions = make_executions(tmp_path, tracing)
+    async with executions.open():
+        assert (await run_to_completion(executions, make_step("a"))).status == "completed"
     tracing.close()
 
 

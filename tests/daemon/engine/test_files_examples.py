@@ -10,26 +10,26 @@ from coterie.engine.engine import WorkflowEngine
 from coterie.engine.files.reader import read_workflow_file
 from coterie.engine.model import Json
 from coterie.engine.outcome import WorkflowResult
-from support.step_doubles import BACKENDS, run
-from support.web_double import Asked, Reply, web_double
+from support.fake_web_server import HttpRequest, Reply, serve_fake_web
+from support.step_harness import BACKENDS, run_with_timeout
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "config" / "examples"
 JSON = {"Content-Type": "application/json"}
 
 
 def execute(
-    name: str, answer: Callable[[Asked], Json], inputs: Callable[[str], Mapping[str, Json]], backend: str
+    name: str, answer: Callable[[HttpRequest], Json], inputs: Callable[[str], Mapping[str, Json]], backend: str
 ) -> WorkflowResult:
     """Runs an example; `inputs` are made of the URL of a server that answers so."""
 
     async def main() -> WorkflowResult:
-        async with web_double(lambda asked: Reply(200, JSON, (json.dumps(answer(asked)).encode(),))) as web:
+        async with serve_fake_web(lambda asked: Reply(200, JSON, (json.dumps(answer(asked)).encode(),))) as web:
             engine = WorkflowEngine(env={"PATH": "/usr/bin:/bin"})
             engine.add_spec(read_workflow_file(EXAMPLES / f"{name}.yml"))
             async with engine:
                 return await engine.execute_workflow(name, inputs(web.url))
 
-    return run(main, backend)
+    return run_with_timeout(main, backend)
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -54,7 +54,7 @@ def test_orders_that_are_none_stop_it() -> None:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_messages_are_sorted(backend: str) -> None:
-    def answer(asked: Asked) -> Json:
+    def answer(asked: HttpRequest) -> Json:
         prompt = json.loads(asked.body)["messages"][-1]["content"]
         kind = {"kind": "bug" if "not" in prompt else "praise", "urgent": False}
         return {"choices": [{"message": {"content": json.dumps(kind)}}]}

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from coterie.engine.files.reader import UnreadableFile, id_of_name, read_workflow_file, read_workflow_text
+from coterie.engine.files.reader import UnreadableFile, derive_workflow_id, read_workflow_file, read_workflow_text
 from coterie.engine.model import InputSpec, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import spec_from_json, spec_to_json
 from coterie.engine.planning.spec_values import InvalidSpec
@@ -172,7 +172,7 @@ def test_tries_that_cannot_be_meant_are_told_of_the_step_of_a_map_too() -> None:
     ],
 )
 def test_the_id_comes_from_the_name_of_the_file(name: str, id_: str) -> None:
-    assert id_of_name(name) == id_
+    assert derive_workflow_id(name) == id_
 
 
 def test_all_problems_are_told_at_once_each_at_its_place() -> None:

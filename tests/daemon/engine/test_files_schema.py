@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
-from coterie.engine.files.file_model import SCHEMA_FILE, file_schema, schema_text
+from coterie.engine.files.file_model import SCHEMA_FILE, build_file_schema, render_schema
 from coterie.engine.files.file_text import FileText
 from coterie.engine.files.reader import read_workflow_file
 from coterie.engine.steps.factory import BUILT_IN
-from coterie.system.given_file import is_engine_file
+from coterie.system.input_files import is_engine_file
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "config" / "examples"
 FILES = sorted(path for path in EXAMPLES.glob("*.yml") if is_engine_file(path.read_text()))
-VALIDATOR: Any = Draft202012Validator(file_schema())
+VALIDATOR: Any = Draft202012Validator(build_file_schema())
 
 
 def fits(steps: Any, **head: Any) -> bool:
@@ -25,8 +25,8 @@ def fits(steps: Any, **head: Any) -> bool:
 
 
 def test_the_schema_beside_the_code_is_that_of_the_code() -> None:
-    assert SCHEMA_FILE.read_text(encoding="utf-8") == schema_text(), "run: python -m coterie.engine.files.file_model"
-    Draft202012Validator.check_schema(json.loads(schema_text()))
+    assert SCHEMA_FILE.read_text(encoding="utf-8") == render_schema(), "run: python -m coterie.engine.files.file_model"
+    Draft202012Validator.check_schema(json.loads(render_schema()))
 
 
 def test_there_are_examples() -> None:

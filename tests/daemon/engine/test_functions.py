@@ -24,24 +24,32 @@ from coterie.engine.functions import worker_pool as workers_module
 from coterie.engine.functions.binding import (
     NO_ITEM,
     bind_arguments,
-    given_arguments,
-    parameters_of,
-    references,
+    find_references,
+    get_parameters,
     resolve,
+    resolve_arguments,
 )
-from coterie.engine.functions.location import fingerprint, import_path_of, load_function
-from coterie.engine.functions.worker_pool import FunctionWorkers, WorkerCall
+from coterie.engine.functions.location import fingerprint_function, get_import_path, load_function
+from coterie.engine.functions.worker_pool import FunctionWorkerPool, WorkerCall
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Resources
 from coterie.sandbox.spawner import Spawner
 from coterie_protocols.errors import UserError
-from support.engine_processes import PATH, alive, backends, context, gone, number_in, run
+from support.engine_processes import (
+    PATH,
+    backends,
+    is_alive,
+    make_execution_context,
+    run_on_backend,
+    wait_for_exit,
+    wait_for_number,
+)
 
 # --- binding ---
 
 
 def called(function: Callable[..., Any], results: dict[str, Any], item: Any = NO_ITEM) -> Any:
-    args, kwargs = bind_arguments(parameters_of(function), results, item)
+    args, kwargs = bind_arguments(get_parameters(function), results, item)
     return function(*args, **kwargs)
 
 
@@ -142,7 +150,7 @@ def test_an_object_that_can_be_called_and_has_no_hash() -> None:
             return a
 
     assert called(Callable_(), {"x": 1}) == 1
-    assert parameters_of(int.from_bytes) is not None
+    assert get_parameters(int.from_bytes) is not None
 
 
 def test_references_are_resolved_at_any_depth() -> None:
@@ -152,7 +160,7 @@ def test_references_are_resolved_at_any_depth() -> None:
     literal = {"$value": {"$result": "a", "deep": {"$result": "a"}}}
     assert resolve(literal, results.__getitem__) == {"$result": "a", "deep": 1}
     assert resolve({"$value": 3}, results.__getitem__) == 3
-    assert references([value, literal]) == ["a", "b", "a"]
+    assert find_references([value, literal]) == ["a", "b", "a"]
     assert resolve({"$result": "a", "more": 1}, results.__getitem__) == {"$result": "a", "more": 1}
     with pytest.raises(ConfigurationFailure, match="no item outside of a map"):
         resolve({"$item": True}, results.__getitem__)
@@ -162,11 +170,11 @@ def test_given_arguments_must_fit() -> None:
     def function(a: int, b: int = 0) -> None: ...
 
     nothing: dict[str, Any] = {}
-    parameters = parameters_of(function)
-    assert given_arguments(parameters, [1], {"b": {"$result": "x"}}, {"x": 2}.__getitem__) == ((1,), {"b": 2})
+    parameters = get_parameters(function)
+    assert resolve_arguments(parameters, [1], {"b": {"$result": "x"}}, {"x": 2}.__getitem__) == ((1,), {"b": 2})
     with pytest.raises(ConfigurationFailure, match=r"cannot be called with .* arguments: too many"):
-        given_arguments(parameters, [1, 2, 3], None, nothing.__getitem__)
-    assert given_arguments(None, [1], None, nothing.__getitem__) == ((1,), {})
+        resolve_arguments(parameters, [1, 2, 3], None, nothing.__getitem__)
+    assert resolve_arguments(None, [1], None, nothing.__getitem__) == ((1,), {})
 
 
 # --- location ---
@@ -203,10 +211,10 @@ def decorated(x: int) -> int:
 
 def test_import_paths() -> None:
     here = top_level.__module__
-    assert import_path_of(top_level) == f"{here}:top_level"
-    assert import_path_of(Holder.made) == f"{here}:Holder.made"
-    assert import_path_of(decorated) == f"{here}:decorated"
-    assert import_path_of(math.sqrt) == "math:sqrt"
+    assert get_import_path(top_level) == f"{here}:top_level"
+    assert get_import_path(Holder.made) == f"{here}:Holder.made"
+    assert get_import_path(decorated) == f"{here}:decorated"
+    assert get_import_path(math.sqrt) == "math:sqrt"
 
 
 def test_what_cannot_be_imported_is_refused() -> None:
@@ -222,7 +230,7 @@ def test_what_cannot_be_imported_is_refused() -> None:
     ]
     for function, why in refused:
         with pytest.raises(UserError, match=why) as raised:
-            import_path_of(function)
+            get_import_path(function)
         assert "top level of a module" in raised.value.hint
 
 
@@ -233,19 +241,19 @@ def test_functions_of_the_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     exec("def fetch(): pass", vars(main))
     monkeypatch.setitem(sys.modules, "__main__", main)
     fetch = vars(main)["fetch"]
-    assert import_path_of(fetch) == "etl:fetch"
-    assert import_path_of(fetch, tmp_path / "src") == "pkg.etl:fetch"
-    assert import_path_of(fetch, tmp_path) == "pkg.etl:fetch"
+    assert get_import_path(fetch) == "etl:fetch"
+    assert get_import_path(fetch, tmp_path / "src") == "pkg.etl:fetch"
+    assert get_import_path(fetch, tmp_path) == "pkg.etl:fetch"
     with pytest.raises(UserError, match="outside of the source tree"):
-        import_path_of(fetch, tmp_path / "src" / "other")
+        get_import_path(fetch, tmp_path / "src" / "other")
     vars(main)["__file__"] = str(tmp_path / "my.etl.py")
     with pytest.raises(UserError, match="there is a dot in its name"):
-        import_path_of(fetch)
+        get_import_path(fetch)
     del vars(main)["__file__"]
     with pytest.raises(UserError, match="typed into an interpreter"):
-        import_path_of(fetch)
+        get_import_path(fetch)
     main.__spec__ = importlib_spec("pkg.etl.__main__")
-    assert import_path_of(fetch) == "pkg.etl:fetch"
+    assert get_import_path(fetch) == "pkg.etl:fetch"
 
 
 def importlib_spec(name: str) -> Any:
@@ -280,12 +288,12 @@ def test_functions_are_found_in_the_source_tree(tmp_path: Path, monkeypatch: pyt
 def test_a_fingerprint_changes_with_the_code() -> None:
     scope: dict[str, Any] = {}
     exec("def a(x):\n    return [y for y in x]\ndef b(x):\n    return [y for y in x]\ndef c(x):\n    return 2", scope)
-    assert fingerprint(scope["a"]) == fingerprint(scope["b"])
-    assert fingerprint(scope["a"]) != fingerprint(scope["c"])
-    assert fingerprint(top_level) != fingerprint(Holder.made)
-    assert fingerprint(decorated) == fingerprint(decorated.fn)
-    assert fingerprint(functools.cache(top_level)) == fingerprint(top_level)
-    assert len(fingerprint(len)) == 64
+    assert fingerprint_function(scope["a"]) == fingerprint_function(scope["b"])
+    assert fingerprint_function(scope["a"]) != fingerprint_function(scope["c"])
+    assert fingerprint_function(top_level) != fingerprint_function(Holder.made)
+    assert fingerprint_function(decorated) == fingerprint_function(decorated.fn)
+    assert fingerprint_function(functools.cache(top_level)) == fingerprint_function(top_level)
+    assert len(fingerprint_function(len)) == 64
 
 
 # --- workers ---
@@ -363,7 +371,7 @@ MODULE = textwrap.dedent(
 class Pool:
     """Workers on a source tree of its own."""
 
-    def __init__(self, folder: Path, spawner: Spawner, workers: FunctionWorkers) -> None:
+    def __init__(self, folder: Path, spawner: Spawner, workers: FunctionWorkerPool) -> None:
         self.folder = folder
         self._spawner = spawner
         self.workers = workers
@@ -379,7 +387,7 @@ class Pool:
         module: str = "jobs",
         **given: Any,
     ) -> Any:
-        here = here or context(results, source_dir=self.folder)
+        here = here or make_execution_context(results, source_dir=self.folder)
         call = WorkerCall(f"{module}:{function}", results or {}, here, python=python, **given)
         return await self.workers.call(self._spawner, call, self.lines.append)
 
@@ -394,10 +402,10 @@ def with_pool(
     async def main() -> None:
         async with anyio.create_task_group() as tasks:
             resources = Resources(tasks, settings)
-            await test(Pool(folder, await resources.get(Spawner), await resources.get(FunctionWorkers)))
+            await test(Pool(folder, await resources.get(Spawner), await resources.get(FunctionWorkerPool)))
             tasks.cancel_scope.cancel()
 
-    run(backend, main, seconds)
+    run_on_backend(backend, main, seconds)
 
 
 @backends
@@ -411,7 +419,7 @@ def test_a_function_in_a_process_of_its_own(backend: str, tmp_path: Path) -> Non
         assert await pool.call("pid") == first
         assert await pool.call("gather", {"a": [1], "b": None}) == [[1], None]
         assert (await pool.call("model"))["json"] == {"name": "Ada"}
-        child = context(source_dir=tmp_path, item=21, index=0)
+        child = make_execution_context(source_dir=tmp_path, item=21, index=0)
         assert await pool.call("twice", here=child) == 42
 
     with_pool(backend, tmp_path, test)
@@ -431,7 +439,9 @@ def test_async_functions(backend: str, tmp_path: Path) -> None:
 @backends
 def test_the_context_reaches_the_function(backend: str, tmp_path: Path) -> None:
     async def test(pool: Pool) -> None:
-        here = context({"before": {"rows": 2}, "many": [1, 2]}, source_dir=tmp_path, work_dir=tmp_path, attempt=2)
+        here = make_execution_context(
+            {"before": {"rows": 2}, "many": [1, 2]}, source_dir=tmp_path, work_dir=tmp_path, attempt=2
+        )
         assert await pool.call("known", here=here) == {
             "ids": ["flow", "run-1", "one", 2],
             "inputs": {"name": "Ada"},
@@ -492,7 +502,7 @@ def test_a_worker_that_dies_fails_that_attempt_alone(backend: str, tmp_path: Pat
             await pool.call("vanish")
         killed = await pool.call("pid")
         os.kill(killed, signal.SIGKILL)
-        await anyio.to_thread.run_sync(gone, killed)
+        await anyio.to_thread.run_sync(wait_for_exit, killed)
         assert await pool.call("twice", {"x": 2}) == 4
 
     with_pool(backend, tmp_path, test)
@@ -505,9 +515,9 @@ def test_cancelled_the_worker_ends_with_all_that_it_started(backend: str, tmp_pa
         pids: list[int] = []
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(pool.call, "wait", {"folder": str(tmp_path)})
-            pids = [await anyio.to_thread.run_sync(number_in, tmp_path / name) for name in ("child", "pid")]
+            pids = [await anyio.to_thread.run_sync(wait_for_number, tmp_path / name) for name in ("child", "pid")]
             tasks.cancel_scope.cancel()
-        assert not any(alive(pid) for pid in pids)
+        assert not any(is_alive(pid) for pid in pids)
         assert (tmp_path / "finally").read_text() == "done"
         assert time.monotonic() - begun < 60
         assert pool.workers.idle == 0
@@ -532,9 +542,9 @@ def test_calls_at_a_time_are_bounded_and_idle_workers_make_room(tmp_path: Path) 
                 tasks.start_soon(one)
         assert len(found) <= 2
         assert pool.workers.idle == len(found)
-        await pool.call("pid", here=context(source_dir=other))
+        await pool.call("pid", here=make_execution_context(source_dir=other))
         assert pool.workers.idle == 2
-        assert sum(alive(pid) for pid in found) == 1
+        assert sum(is_alive(pid) for pid in found) == 1
 
     settings = EngineSettings(grace_s=0.5, env={"PATH": PATH}, max_concurrent_tasks=2)
     with_pool("trio", tmp_path, test, settings)
@@ -546,7 +556,7 @@ def test_idle_workers_end(backend: str, tmp_path: Path, monkeypatch: pytest.Monk
 
     async def test(pool: Pool) -> None:
         pid = await pool.call("pid")
-        await anyio.to_thread.run_sync(gone, pid)
+        await anyio.to_thread.run_sync(wait_for_exit, pid)
         assert pool.workers.idle == 0
         assert await pool.call("pid") != pid
 
@@ -635,9 +645,9 @@ ENGINE = textwrap.dedent(
 def test_workers_die_with_an_engine_that_is_killed(tmp_path: Path) -> None:
     (tmp_path / "jobs.py").write_text(MODULE)
     engine = subprocess.Popen([sys.executable, "-c", ENGINE, str(tmp_path), str(Path(__file__).parents[2])])
-    pids = [number_in(tmp_path / name) for name in ("child", "pid")]
+    pids = [wait_for_number(tmp_path / name) for name in ("child", "pid")]
     pids.append(psutil.Process(pids[1]).ppid())
     engine.kill()
     engine.wait()
     for pid in pids:
-        gone(pid)
+        wait_for_exit(pid)

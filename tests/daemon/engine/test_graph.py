@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.engine.machine.step_graph import BadGraph, Children, StepGraph, StepGroup, listed
+from coterie.engine.machine.step_graph import ChildSettings, InvalidStepGraph, StepGraph, StepGroup, format_names
 from coterie.engine.model import StepSpec, WorkflowSpec
 
 DIAMOND = StepGraph("abcd", ((), "a", "a", ("b", "c")))
@@ -18,7 +18,7 @@ def test_steps_are_positions() -> None:
     assert DIAMOND.needs == [(), (0,), (0,), (1, 2)]
     assert [list(found) for found in DIAMOND.dependents] == [[1, 2], [3], [3], []]
     assert DIAMOND.merge == ["none-failed"] * 4
-    assert DIAMOND.order() == [0, 1, 2, 3]
+    assert DIAMOND.sort_topologically() == [0, 1, 2, 3]
 
 
 def test_a_need_that_is_named_twice_is_one_need() -> None:
@@ -35,11 +35,11 @@ def test_many_dependents_of_one_step() -> None:
 def test_steps_may_stand_before_their_needs() -> None:
     graph = StepGraph("cba", ("b", "a", ()))
     assert graph.needs == [(1,), (2,), ()]
-    assert graph.order() == [2, 1, 0]
+    assert graph.sort_topologically() == [2, 1, 0]
 
 
 def test_nothing_is_a_graph_too() -> None:
-    assert StepGraph((), ()).order() == []
+    assert StepGraph((), ()).sort_topologically() == []
 
 
 def test_a_graph_of_a_workflow() -> None:
@@ -52,11 +52,11 @@ def test_a_graph_of_a_workflow() -> None:
             StepSpec("join", "process", ("small", "large"), merge="first"),
         ),
     )
-    graph = StepGraph.of_spec(spec)
+    graph = StepGraph.from_spec(spec)
     assert graph.ids == ["size", "small", "large", "join"]
     assert graph.arms == {1: ((0, "small"),), 2: ((0, "large"),)}
     assert graph.merge[3] == "first"
-    assert graph.firsts == {3}
+    assert graph.merge_first_steps == {3}
     assert graph.children == {}
     assert graph.group_of is None
 
@@ -72,10 +72,10 @@ def test_what_map_steps_say_of_their_children() -> None:
             StepSpec("shell", "map", config={"max_parallel": 1, "step": {"type": "shell"}}),
         ),
     )
-    assert StepGraph.of_spec(spec).children == {
-        1: Children(),
-        2: Children(StepGroup(5, True), inner=Children(StepGroup(2), compensable=True)),
-        3: Children(StepGroup(1)),
+    assert StepGraph.from_spec(spec).children == {
+        1: ChildSettings(),
+        2: ChildSettings(StepGroup(5, True), inner=ChildSettings(StepGroup(2), compensable=True)),
+        3: ChildSettings(StepGroup(1)),
     }
 
 
@@ -85,7 +85,7 @@ def test_the_first_failure_of_a_workflow_stops_siblings_unless_their_map_is_tole
         StepSpec("strict", "map", config={"step": inner}),
         StepSpec("lenient", "map", tolerated=True),
     )
-    children = StepGraph.of_spec(WorkflowSpec("w", steps=steps, fail_fast=True)).children
+    children = StepGraph.from_spec(WorkflowSpec("w", steps=steps, fail_fast=True)).children
     assert children[0].group.fail_fast
     assert children[0].inner is not None
     assert not children[0].inner.group.fail_fast
@@ -93,23 +93,23 @@ def test_the_first_failure_of_a_workflow_stops_siblings_unless_their_map_is_tole
 
 
 def test_bad_graphs_name_the_steps() -> None:
-    with pytest.raises(BadGraph, match=r"^a needs b, which does not exist$"):
+    with pytest.raises(InvalidStepGraph, match=r"^a needs b, which does not exist$"):
         StepGraph("a", ("b",))
-    with pytest.raises(BadGraph, match=r"^c needs x, which does not exist$"):
+    with pytest.raises(InvalidStepGraph, match=r"^c needs x, which does not exist$"):
         StepGraph("abc", ((), (), ("a", "x")))
-    with pytest.raises(BadGraph, match=r"^more than one step has the id a and b$"):
+    with pytest.raises(InvalidStepGraph, match=r"^more than one step has the id a and b$"):
         StepGraph("abcab", ("",) * 5)
-    with pytest.raises(BadGraph, match=r"^a wants an arm of b, which it does not need$"):
+    with pytest.raises(InvalidStepGraph, match=r"^a wants an arm of b, which it does not need$"):
         StepGraph("ab", ("", ""), arms={0: {"b": "yes"}})
-    with pytest.raises(BadGraph, match=r"^a wants an arm of x, which it does not need$"):
+    with pytest.raises(InvalidStepGraph, match=r"^a wants an arm of x, which it does not need$"):
         StepGraph("ab", ("b", ""), arms={0: {"x": "yes"}})
-    with pytest.raises(BadGraph, match=r"^b is of the unknown group 1$"):
+    with pytest.raises(InvalidStepGraph, match=r"^b is of the unknown group 1$"):
         StepGraph("ab", ("", ""), group_of=(0, 1), groups=(StepGroup(),))
-    with pytest.raises(BadGraph, match=r"^b has the unknown merge rule maybe$"):
+    with pytest.raises(InvalidStepGraph, match=r"^b has the unknown merge rule maybe$"):
         StepGraph("ab", ("", ""), ["all", "maybe"])
-    with pytest.raises(BadGraph, match="2 steps, but 1 lists of needs"):
+    with pytest.raises(InvalidStepGraph, match="2 steps, but 1 lists of needs"):
         StepGraph("ab", ("",))
-    with pytest.raises(BadGraph, match="2 steps, but 1 groups"):
+    with pytest.raises(InvalidStepGraph, match="2 steps, but 1 groups"):
         StepGraph("ab", ("", ""), group_of=(-1,))
 
 
@@ -123,7 +123,7 @@ def test_bad_graphs_name_the_steps() -> None:
     ],
 )
 def test_a_circle_is_told_as_its_path(ids: str, needs: str, path: str) -> None:
-    with pytest.raises(BadGraph, match=f"each needs the next: {path}$"):
+    with pytest.raises(InvalidStepGraph, match=f"each needs the next: {path}$"):
         StepGraph(ids, needs)
 
 
@@ -136,20 +136,20 @@ def test_a_graph_is_refused_exactly_where_there_is_a_circle(needs: list[set[int]
         left -= free
     try:
         graph = StepGraph(map(str, range(count)), named)
-    except BadGraph as error:
+    except InvalidStepGraph as error:
         assert left
         path = str(error).partition("next: ")[2].split(" -> ")
         assert path[0] == path[-1]
         assert all(follower in named[int(node)] for node, follower in pairwise(path))
     else:
         assert not left
-        place = {position: index for index, position in enumerate(graph.order())}
+        place = {position: index for index, position in enumerate(graph.sort_topologically())}
         assert len(place) == count
         assert all(place[need] < place[node] for node in range(count) for need in graph.needs[node])
 
 
 def test_long_lists_are_cut() -> None:
-    assert listed([]) == ""
-    assert listed(["a"]) == "a"
-    assert listed(["a", "b", "c"]) == "a, b and c"
-    assert listed(list("abcdefg")) == "a, b, c, d, e and 2 more"
+    assert format_names([]) == ""
+    assert format_names(["a"]) == "a"
+    assert format_names(["a", "b", "c"]) == "a, b and c"
+    assert format_names(list("abcdefg")) == "a, b, c, d, e and 2 more"

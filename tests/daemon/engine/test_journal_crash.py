@@ -16,7 +16,15 @@ import pytest
 from coterie.engine.journal.file import Durability
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from support import power_cut
-from support.journal_model import INLINE_BYTES_MAX, NOW_MS, Call, Model, assert_whole, perform, workload
+from support.journal_model import (
+    INLINE_BYTES_MAX,
+    NOW_MS,
+    Call,
+    JournalModel,
+    apply_to_journal,
+    assert_execution_matches,
+    generate_workload,
+)
 
 KILLS = 25
 CALLS = 400  # of a workload, which several writers in a row go through
@@ -53,11 +61,11 @@ def _assert_holds(path: Path, calls: list[Call], acknowledged: int, lost_max: in
 
 def _holds(journal: SqliteJournal, calls: list[Call], last: bool) -> bool:
     """Is the journal as after those calls? Fails with the difference where it is the last that it may be."""
-    model = Model()
+    model = JournalModel()
     for call in calls:
         model.apply(call)
     try:
-        model.assert_kept_in(journal)
+        model.assert_matches(journal)
     except AssertionError:
         if last:
             raise
@@ -70,23 +78,25 @@ def test_a_writer_that_is_killed_loses_nothing_that_it_acknowledged(tmp_path: Pa
     assert (done.returncode, done.stdout) == (0, f"{KILLS} kills, nothing lost\n"), done.stdout + done.stderr
 
 
-def _recorded(tmp_path: Path, *arguments: str) -> tuple[power_cut.Disk, list[power_cut.Record]]:
+def _recorded(tmp_path: Path, *arguments: str) -> tuple[power_cut.SimulatedDisk, list[power_cut.Record]]:
     folder, log = tmp_path / "live", tmp_path / "log"
     folder.mkdir()
-    library = power_cut.recorder(tmp_path)
-    done = _run(*arguments, str(folder / "journal.db"), preload=power_cut.environment(library, folder, log))
+    library = power_cut.compile_recorder(tmp_path)
+    done = _run(*arguments, str(folder / "journal.db"), preload=power_cut.make_recorder_env(library, folder, log))
     assert (done.returncode, done.stderr) == (0, ""), done.stderr
-    return power_cut.Disk(folder), list(power_cut.read(log))
+    return power_cut.SimulatedDisk(folder), list(power_cut.read_records(log))
 
 
-def _cuts(records: Iterable[power_cut.Record], disk: power_cut.Disk, random: Random, target: Path) -> Iterable[int]:
+def _cuts(
+    records: Iterable[power_cut.Record], disk: power_cut.SimulatedDisk, random: Random, target: Path
+) -> Iterable[int]:
     """Cuts the power at random instants, and gives the number of marks that were made before each."""
     listed = list(records)
     instants = set(random.sample(range(len(listed)), min(CUTS, len(listed))))
     for at, record in enumerate(listed):
         disk.apply(record)
         if at in instants:
-            disk.image(target, random if random.random() < 0.6 else None)
+            disk.write_image(target, random if random.random() < 0.6 else None)
             yield len(disk.marks)
 
 
@@ -94,7 +104,7 @@ def _cuts(records: Iterable[power_cut.Record], disk: power_cut.Disk, random: Ran
 def test_a_power_cut_takes_nothing_that_was_acknowledged(tmp_path: Path, durability: Durability) -> None:
     """Relaxed may lose the last commits, in order; strict none."""
     disk, records = _recorded(tmp_path, "write", durability)
-    calls = workload(CUT_SEED, CUT_CALLS)
+    calls = generate_workload(CUT_SEED, CUT_CALLS)
     assert sum(record.kind == "m" for record in records) == CUT_CALLS
     assert any(record.kind == "r" for record in records), "large results were written as files"
     cut = tmp_path / "cut"
@@ -110,8 +120,8 @@ def test_a_power_cut_takes_nothing_that_was_acknowledged(tmp_path: Path, durabil
 
 def test_a_power_cut_in_the_middle_of_pruning_leaves_executions_whole_or_gone(tmp_path: Path) -> None:
     disk, records = _recorded(tmp_path, "prune")
-    model = Model()
-    for call in workload(CUT_SEED, CUT_CALLS):
+    model = JournalModel()
+    for call in generate_workload(CUT_SEED, CUT_CALLS):
         model.apply(call)
     written = next(at for at, record in enumerate(records) if record.data == b"written")
     for record in records[: written + 1]:
@@ -123,7 +133,7 @@ def test_a_power_cut_in_the_middle_of_pruning_leaves_executions_whole_or_gone(tm
             assert journal.quick_check() == ()
             left = [record.id for record in journal.executions(1_000)]
             for id_ in left:
-                assert_whole(journal, model.executions[id_])
+                assert_execution_matches(journal, model.executions[id_])
             assert {record.id for record in journal.unfinished()} == _unfinished(model)
             found.add(len(left))
             journal.prune(0, 0, NOW_MS * 2)
@@ -139,12 +149,12 @@ def _needed_files(path: Path) -> set[str]:
         return {row[0] for row in database.execute("SELECT cid FROM result_file")}
 
 
-def _unfinished(model: Model) -> set[str]:
+def _unfinished(model: JournalModel) -> set[str]:
     return {id_ for id_, kept in model.executions.items() if kept.record.state in ("pending", "running", "paused")}
 
 
 def _main_kill(path: Path) -> None:
-    random, calls, count = Random(KILL_SEED), workload(KILL_SEED, CALLS), 0
+    random, calls, count = Random(KILL_SEED), generate_workload(KILL_SEED, CALLS), 0
     for _ in range(KILLS):
         count = _assert_holds(path, calls, _kill_a_writer(path, calls, count, random))
     assert count > 2 * KILLS
@@ -174,7 +184,7 @@ def _write_until_killed(path: Path, calls: list[Call], report: int) -> NoReturn:
     try:
         journal = _open(path)
         for call in calls:
-            perform(journal, call)
+            apply_to_journal(journal, call)
             os.write(report, b"done\n")
         signal.pause()
     finally:
@@ -183,17 +193,17 @@ def _write_until_killed(path: Path, calls: list[Call], report: int) -> NoReturn:
 
 def _main_write(durability: Durability, path: Path) -> None:
     with closing(_open(path, durability)) as journal:
-        for count, call in enumerate(workload(CUT_SEED, CUT_CALLS)):
-            perform(journal, call)
+        for count, call in enumerate(generate_workload(CUT_SEED, CUT_CALLS)):
+            apply_to_journal(journal, call)
             power_cut.mark(f"{count + 1}")
             if count % 20 == 19:
-                journal.tidy()
+                journal.compact()
 
 
 def _main_prune(path: Path) -> None:
     with closing(_open(path)) as journal:
-        for call in workload(CUT_SEED, CUT_CALLS):
-            perform(journal, call)
+        for call in generate_workload(CUT_SEED, CUT_CALLS):
+            apply_to_journal(journal, call)
         power_cut.mark("written")
         journal.prune(0, 0, NOW_MS * 2)
 

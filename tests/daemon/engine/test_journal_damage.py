@@ -15,16 +15,22 @@ from coterie.engine.journal.errors import (
     JournalDamaged,
     JournalFailed,
     JournalInUse,
-    failure_of,
-    journal_errors,
+    convert_sqlite_error,
+    translate_journal_errors,
 )
 from coterie.engine.journal.file import MIGRATIONS
-from coterie.engine.journal.port import ExecutionChange, KeptNote
+from coterie.engine.journal.port import ExecutionChange, JournalNote
 from coterie.engine.journal.sqlite_journal import SqliteJournal
-from coterie.store.opening import shipped
+from coterie.store.database import load_migrations
 from coterie.system.disk import DiskFailed
 from coterie_protocols.errors import UserError
-from support.journal_model import INLINE_BYTES_MAX, NOW_MS, accepted, completed, open_fast
+from support.journal_model import (
+    INLINE_BYTES_MAX,
+    NOW_MS,
+    make_completed_row,
+    make_execution_record,
+    open_journal_without_fsync,
+)
 
 
 @pytest.fixture
@@ -34,7 +40,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def journal(path: Path) -> Iterator[SqliteJournal]:
-    with closing(open_fast(path)) as opened:
+    with closing(open_journal_without_fsync(path)) as opened:
         yield opened
 
 
@@ -43,7 +49,7 @@ def test_two_engines_do_not_share_a_file(journal: SqliteJournal, path: Path) -> 
         SqliteJournal(path)
     assert isinstance(caught.value, UserError)
     assert caught.value.hint
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     journal.close()
     code = (
         "import sys, pathlib; from coterie.engine.journal.sqlite_journal import SqliteJournal\n"
@@ -58,7 +64,7 @@ def test_two_engines_do_not_share_a_file(journal: SqliteJournal, path: Path) -> 
         with pytest.raises(JournalInUse, match=f"process {other.pid}"):
             SqliteJournal(path)
         other.kill()
-    with closing(open_fast(path)) as again:
+    with closing(open_journal_without_fsync(path)) as again:
         assert again.execution("ex-00000001").id == "ex-00000001"
 
 
@@ -78,9 +84,11 @@ def test_a_file_that_is_no_database_is_refused_and_left_alone(path: Path, conten
 
 
 def _filled(path: Path) -> None:
-    with closing(open_fast(path)) as journal:
+    with closing(open_journal_without_fsync(path)) as journal:
         for number in range(40):
-            journal.create(accepted(number), [completed(position, b"x" * 150) for position in range(50)])
+            journal.create(
+                make_execution_record(number), [make_completed_row(position, b"x" * 150) for position in range(50)]
+            )
 
 
 @pytest.mark.parametrize("keep", [0.9, 0.5, 0.1])
@@ -109,7 +117,7 @@ def test_pages_that_rotted_in_a_large_file_are_found_when_they_are_read(
     _filled(path)
     _rot(path)
     monkeypatch.setattr(journal_file, "QUICK_CHECK_BYTES_MAX", 0)
-    with closing(open_fast(path)) as journal:
+    with closing(open_journal_without_fsync(path)) as journal:
         assert journal.quick_check()
         for use in (_read_all, _overwrite_all, _forget_all):
             with pytest.raises(JournalDamaged, match=str(path)):
@@ -123,7 +131,7 @@ def _read_all(journal: SqliteJournal) -> None:
 
 def _overwrite_all(journal: SqliteJournal) -> None:
     for number in range(40):
-        journal.commit(f"ex-{number:08d}", [completed(position) for position in range(50)])
+        journal.commit(f"ex-{number:08d}", [make_completed_row(position) for position in range(50)])
 
 
 def _forget_all(journal: SqliteJournal) -> None:
@@ -145,14 +153,14 @@ def _forget_all(journal: SqliteJournal) -> None:
     ],
 )
 def test_rows_that_rotted_are_the_files_fault(path: Path, rotten: str) -> None:
-    with closing(open_fast(path)) as journal:
-        journal.create(accepted(1), [completed(0)])
+    with closing(open_journal_without_fsync(path)) as journal:
+        journal.create(make_execution_record(1), [make_completed_row(0)])
         journal.commit(
-            "ex-00000001", notes=[KeptNote(NOW_MS, "failed", 0, {"name": "go"})], change=ExecutionChange("failed")
+            "ex-00000001", notes=[JournalNote(NOW_MS, "failed", 0, {"name": "go"})], change=ExecutionChange("failed")
         )
     with closing(sqlite3.connect(path)) as database, database:
         database.execute(rotten)
-    with closing(open_fast(path)) as journal, pytest.raises(JournalDamaged, match=str(path)):
+    with closing(open_journal_without_fsync(path)) as journal, pytest.raises(JournalDamaged, match=str(path)):
         _read_one(journal)
 
 
@@ -164,15 +172,15 @@ def _read_one(journal: SqliteJournal) -> None:
 
 @pytest.mark.parametrize("method", ["attempts", "signals"])
 def test_timelines_of_rotten_notes_too(path: Path, method: str) -> None:
-    with closing(open_fast(path)) as journal:
-        journal.create(accepted(1), [completed(0)])
+    with closing(open_journal_without_fsync(path)) as journal:
+        journal.create(make_execution_record(1), [make_completed_row(0)])
         journal.commit(
-            "ex-00000001", notes=[KeptNote(NOW_MS, kind, 0, {"name": "go"}) for kind in ("failed", "signalled")]
+            "ex-00000001", notes=[JournalNote(NOW_MS, kind, 0, {"name": "go"}) for kind in ("failed", "signalled")]
         )
     with closing(sqlite3.connect(path)) as database, database:
         database.execute("UPDATE note SET body = '[\"go\"]'")
         database.execute("UPDATE note SET body = '{\"name\":\"go\",}' WHERE kind = 'signalled'")
-    with closing(open_fast(path)) as journal, pytest.raises(DiskFailed, match=str(path)):
+    with closing(open_journal_without_fsync(path)) as journal, pytest.raises(DiskFailed, match=str(path)):
         list(journal.attempts("ex-00000001") if method == "attempts" else journal.signals("ex-00000001", "go"))
 
 
@@ -187,7 +195,7 @@ def test_a_database_of_another_program_is_refused_and_left_alone(path: Path) -> 
 def test_a_journal_of_a_newer_version_is_refused(path: Path) -> None:
     _filled(path)
     with closing(sqlite3.connect(path)) as database:
-        database.execute(f"PRAGMA user_version = {len(shipped(MIGRATIONS)) + 1}")
+        database.execute(f"PRAGMA user_version = {len(load_migrations(MIGRATIONS)) + 1}")
     assert "newer coterie" in _refusal(path).message
 
 
@@ -215,26 +223,26 @@ def test_a_file_system_without_logs_or_locks(path: Path, monkeypatch: pytest.Mon
 
 
 def test_a_second_program_that_writes_is_named_as_the_cause(journal: SqliteJournal, path: Path) -> None:
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     with closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
         with pytest.raises(JournalFailed, match="another program keeps") as caught:
-            journal.commit("ex-00000001", [completed(0)])
+            journal.commit("ex-00000001", [make_completed_row(0)])
         assert "fuser" in caught.value.hint
         with pytest.raises(JournalFailed, match="another program keeps"):
-            journal.create(accepted(2))
+            journal.create(make_execution_record(2))
         other.execute("ROLLBACK")
-    journal.commit("ex-00000001", [completed(0)])
+    journal.commit("ex-00000001", [make_completed_row(0)])
     assert [row.position for row in journal.rows("ex-00000001")] == [0]
 
 
 def test_our_own_mistakes_are_not_blamed_on_the_disk(journal: SqliteJournal) -> None:
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     with pytest.raises(sqlite3.IntegrityError):
-        journal.create(accepted(1))
+        journal.create(make_execution_record(1))
     with pytest.raises(sqlite3.IntegrityError):
-        journal.commit("ex-00000001", [completed(0, state=None)])
-    with pytest.raises(sqlite3.OperationalError), journal_errors("journal.db"):
+        journal.commit("ex-00000001", [make_completed_row(0, state=None)])
+    with pytest.raises(sqlite3.OperationalError), translate_journal_errors("journal.db"):
         raise sqlite3.OperationalError("no such table: nonsense")
     journal.close()
     assert len(journal.executions(1)) == 1  # what was kept in memory can still be read
@@ -251,7 +259,7 @@ def test_our_own_mistakes_are_not_blamed_on_the_disk(journal: SqliteJournal) -> 
 def test_what_the_disk_refuses_is_said_in_a_sentence(code: int, said: str) -> None:
     error = sqlite3.OperationalError("as SQLite says it")
     error.sqlite_errorcode, error.sqlite_errorname = code, "SQLITE_SOMETHING"
-    failure = failure_of("/data/journal.db", error)
+    failure = convert_sqlite_error("/data/journal.db", error)
     assert failure is not None
     assert said in failure.message
     assert "/data/journal.db" in failure.message
@@ -259,7 +267,7 @@ def test_what_the_disk_refuses_is_said_in_a_sentence(code: int, said: str) -> No
 
 
 def test_a_full_disk_loses_nothing_and_the_journal_goes_on(journal: SqliteJournal) -> None:
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     connection = journal._file.connection
     pages = connection.execute("PRAGMA page_count").fetchone()[0]
     connection.execute(f"PRAGMA max_page_count = {pages + 4}")
@@ -268,11 +276,11 @@ def test_a_full_disk_loses_nothing_and_the_journal_goes_on(journal: SqliteJourna
     kept = [row.position for row in journal.rows("ex-00000001")]
     assert kept == list(range(len(kept)))
     connection.execute("PRAGMA max_page_count = 100000")
-    journal.commit("ex-00000001", [completed(len(kept))])
+    journal.commit("ex-00000001", [make_completed_row(len(kept))])
     assert len(list(journal.rows("ex-00000001"))) == len(kept) + 1
     assert journal.quick_check() == ()
 
 
 def _write_many(journal: SqliteJournal) -> None:
     for position in range(1_000):
-        journal.commit("ex-00000001", [completed(position, b"x" * INLINE_BYTES_MAX)])
+        journal.commit("ex-00000001", [make_completed_row(position, b"x" * INLINE_BYTES_MAX)])

@@ -11,40 +11,46 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coterie.engine.model import StepSpec, WorkflowSpec
-from coterie.engine.pictures.drawing import (
-    BATCHES_MAX,
-    Drawing,
-    DrawnNode,
-    collapsed,
-    dot,
-    drawing_of_actions_plan,
-    drawing_of_plan,
-)
-from coterie.engine.pictures.labels import cells, cut, duration, padded, printable
-from coterie.engine.pictures.svg import layout, svg
-from coterie.engine.pictures.text import rail_lines, text
 from coterie.engine.planning.plan import make_plan
+from coterie.engine.rendering.diagram import (
+    BATCHES_MAX,
+    Diagram,
+    DiagramNode,
+    build_actions_diagram,
+    build_plan_diagram,
+    collapse_diagram,
+    render_dot,
+)
+from coterie.engine.rendering.labels import (
+    format_duration,
+    measure_width,
+    pad_to_width,
+    sanitize_label,
+    truncate_to_width,
+)
+from coterie.engine.rendering.svg import compute_layout, render_svg
+from coterie.engine.rendering.text import build_graph_lines, render_text
 from coterie_protocols.workflow.plan import plan_workflow
 
 SVG = "{http://www.w3.org/2000/svg}"
 HOSTILE = 'a"b\\\n<script>&amp;\x1b[31m\u202e]]>'
 
 
-def drawing(needs: Mapping[str, str], states: Mapping[str, str] | None = None) -> Drawing:
+def drawing(needs: Mapping[str, str], states: Mapping[str, str] | None = None) -> Diagram:
     steps = tuple(StepSpec(id_, "shell", tuple(each.split())) for id_, each in needs.items())
     plan = make_plan(WorkflowSpec("w", name="W", steps=steps))
-    return drawing_of_plan(plan.spec, plan.order, states)
+    return build_plan_diagram(plan.spec, plan.order, states)
 
 
 DIAMOND = {"fetch": "", "left": "fetch", "right": "fetch", "join": "left right"}
 
 
-def wide(count: int) -> Drawing:
+def wide(count: int) -> Diagram:
     parts = [f"part{number}" for number in range(count)]
     return drawing({"start": "", **dict.fromkeys(parts, "start"), "join": " ".join(parts)})
 
 
-def deep(count: int) -> Drawing:
+def deep(count: int) -> Diagram:
     return drawing({f"s{number}": f"s{number - 1}" if number else "" for number in range(count)})
 
 
@@ -53,8 +59,8 @@ def deep(count: int) -> Drawing:
 
 def test_a_drawing_has_the_nodes_and_edges_of_the_plan() -> None:
     drawn = drawing({"b": "a", "a": ""}, {"a": "running"})
-    assert drawn == Drawing(
-        "W", [DrawnNode("a", "a", "shell", "running", 0), DrawnNode("b", "b", "shell", None, 1)], [(0, 1)]
+    assert drawn == Diagram(
+        "W", [DiagramNode("a", "a", "shell", "running", 0), DiagramNode("b", "b", "shell", None, 1)], [(0, 1)]
     )
 
 
@@ -63,7 +69,7 @@ def test_a_drawing_of_an_actions_plan_has_its_cells() -> None:
         "on: push\njobs:\n  a: {runs-on: x, strategy: {matrix: {n: [1, 2]}}, steps: [{run: y}]}\n"
         "  b: {needs: a, runs-on: [x, y], steps: [{run: y}]}\n"
     )
-    drawn = drawing_of_actions_plan(plan_workflow("ci.yml", file, event="push"), {"b": "queued"})
+    drawn = build_actions_diagram(plan_workflow("ci.yml", file, event="push"), {"b": "queued"})
     assert [(node.id, node.batch, node.detail, node.state) for node in drawn.nodes] == [
         ("a (1)", 0, "x", None),
         ("a (2)", 0, "x", None),
@@ -74,15 +80,15 @@ def test_a_drawing_of_an_actions_plan_has_its_cells() -> None:
 
 def test_a_small_drawing_is_not_collapsed() -> None:
     small = drawing(DIAMOND)
-    assert collapsed(small, 4) is small
+    assert collapse_diagram(small, 4) is small
 
 
 @pytest.mark.parametrize("large", [wide(1000), deep(1000), drawing({f"s{n}": "" for n in range(500)})])
-def test_a_collapsed_drawing_accounts_for_every_node_and_every_edge(large: Drawing) -> None:
-    small = collapsed(large, 200)
+def test_a_collapsed_drawing_accounts_for_every_node_and_every_edge(large: Diagram) -> None:
+    small = collapse_diagram(large, 200)
     assert len(small.nodes) <= 200 + BATCHES_MAX
-    shown = sum(not node.stands_for for node in small.nodes)
-    assert shown + sum(node.stands_for for node in small.nodes) == len(large.nodes)
+    shown = sum(not node.hidden_count for node in small.nodes)
+    assert shown + sum(node.hidden_count for node in small.nodes) == len(large.nodes)
     assert all(small.nodes[need].batch < small.nodes[node].batch for need, node in small.edges)
     assert [node.batch for node in small.nodes] == sorted(node.batch for node in small.nodes)
     named = {node.id: place for place, node in enumerate(small.nodes)}
@@ -127,13 +133,13 @@ def graphs(draw: st.DrawFn) -> dict[str, str]:
 @given(graphs())
 def test_the_edges_can_be_read_off_the_rails(needs: dict[str, str]) -> None:
     drawn = drawing(needs)
-    lines = rail_lines(drawn, 40)
+    lines = build_graph_lines(drawn, 40)
     assert lines is not None
-    assert edges_on_rails([line.rails.replace("*", "○") for line in lines]) == set(drawn.edges)
+    assert edges_on_rails([line.lanes.replace("*", "○") for line in lines]) == set(drawn.edges)
 
 
 def test_a_diamond_on_rails() -> None:
-    assert text(drawing(DIAMOND)) == (
+    assert render_text(drawing(DIAMOND)) == (
         "○    fetch  shell\n"
         "├─╮\n"
         "│ ○  left   shell\n"
@@ -145,10 +151,10 @@ def test_a_diamond_on_rails() -> None:
 
 def test_states_are_signs_and_words() -> None:
     states = {"fetch": "completed", "left": "failed", "right": "skipped", "join": "pending"}
-    drawn = text(drawing(DIAMOND, states))
+    drawn = render_text(drawing(DIAMOND, states))
     assert "✓    fetch  shell  completed" in drawn
     assert "✗  left   shell  failed" in drawn
-    assert text(drawing(DIAMOND, states), ascii_only=True) == (
+    assert render_text(drawing(DIAMOND, states), ascii_only=True) == (
         "+    fetch  shell  completed\n"
         "+-.\n"
         "| x  left   shell  failed\n"
@@ -159,12 +165,12 @@ def test_states_are_signs_and_words() -> None:
 
 
 def test_unrelated_steps_do_not_stand_below_each_other() -> None:
-    lines = text(drawing({"a": "", "b": "", "c": "", "d": ""})).splitlines()
+    lines = render_text(drawing({"a": "", "b": "", "c": "", "d": ""})).splitlines()
     assert all(upper.index("○") != lower.index("○") for upper, lower in pairwise(lines))
 
 
 def test_a_wide_plan_is_told_by_batches_with_needs_in_words() -> None:
-    lines = text(wide(60)).splitlines()
+    lines = render_text(wide(60)).splitlines()
     assert lines[:3] == ["batch 1", "  ○ start", "batch 2"]
     assert lines[3] == "  ○ part0   needs start"
     assert lines[-1].startswith("  ○ join    needs part0, part1, ")
@@ -174,45 +180,45 @@ def test_a_wide_plan_is_told_by_batches_with_needs_in_words() -> None:
 @pytest.mark.parametrize("columns", [40, 80, 200])
 @pytest.mark.parametrize("ascii_only", [False, True])
 def test_text_keeps_to_its_columns(columns: int, ascii_only: bool) -> None:
-    named = [DrawnNode(f"n{n}", "名" * 60 + HOSTILE, "detail " * 20, "running", n % 7) for n in range(14)]
+    named = [DiagramNode(f"n{n}", "名" * 60 + HOSTILE, "detail " * 20, "running", n % 7) for n in range(14)]
     steps = sorted(named, key=lambda node: node.batch)
-    dense = Drawing("t", steps, [(a, b) for a in range(14) for b in range(14) if steps[a].batch < steps[b].batch])
-    for drawn in (dense, wide(50), deep(30), Drawing("t", steps[:2], [])):
-        shown = text(drawn, columns, ascii_only)
-        assert all(cells(line) <= columns for line in shown.splitlines())
+    dense = Diagram("t", steps, [(a, b) for a in range(14) for b in range(14) if steps[a].batch < steps[b].batch])
+    for drawn in (dense, wide(50), deep(30), Diagram("t", steps[:2], [])):
+        shown = render_text(drawn, columns, ascii_only)
+        assert all(measure_width(line) <= columns for line in shown.splitlines())
         assert "\x1b" not in shown
         assert not ascii_only or shown.isascii()
 
 
 def test_a_drawing_of_nothing() -> None:
-    nothing = Drawing("nothing", [], [])
-    assert text(nothing) == "\n"
-    assert ElementTree.fromstring(svg(nothing)).tag == f"{SVG}svg"
-    assert dot(nothing).startswith('digraph "nothing" {')
+    nothing = Diagram("nothing", [], [])
+    assert render_text(nothing) == "\n"
+    assert ElementTree.fromstring(render_svg(nothing)).tag == f"{SVG}svg"
+    assert render_dot(nothing).startswith('digraph "nothing" {')
 
 
 def test_large_drawings_say_what_they_leave_out_and_are_quick() -> None:
     for large in (wide(9_998), deep(10_000)):
         begin = time.process_time()
-        shown, picture = text(large), svg(large)
+        shown, picture = render_text(large), render_svg(large)
         assert time.process_time() - begin < 2
         assert "of 10,000 are not shown" in shown
         assert len(shown.splitlines()) < 300
         assert "steps are not shown" in picture
-    assert "  ⋮ … and 9,933 more" in text(wide(9_998))
+    assert "  ⋮ … and 9,933 more" in render_text(wide(9_998))
 
 
 # --- dot ---
 
 
 def test_dot_names_nodes_by_their_ids_and_leaves_nothing_out() -> None:
-    drawn = dot(wide(500))
+    drawn = render_dot(wide(500))
     assert drawn.count("->") == 1000
     assert '  "start" -> "part0";' in drawn
 
 
 def test_dot_escapes_what_graphviz_reads() -> None:
-    drawn = dot(Drawing('t"\\', [DrawnNode(HOSTILE, HOSTILE, "x", "skipped")], []))
+    drawn = render_dot(Diagram('t"\\', [DiagramNode(HOSTILE, HOSTILE, "x", "skipped")], []))
     assert drawn.startswith('digraph "t\\"\\\\" {')
     assert r'label="a\"b\\ <script>&amp;amp; [31m' in drawn
     assert 'style="rounded,dashed"' in drawn
@@ -221,8 +227,8 @@ def test_dot_escapes_what_graphviz_reads() -> None:
 
 @pytest.mark.needs_tool("dot")
 def test_graphviz_accepts_it() -> None:
-    nodes = [DrawnNode(HOSTILE, HOSTILE, "x", "running"), DrawnNode("b\\", "b\\"), DrawnNode("digraph", "")]
-    drawn = dot(Drawing(HOSTILE, nodes, [(0, 1), (1, 2)]))
+    nodes = [DiagramNode(HOSTILE, HOSTILE, "x", "running"), DiagramNode("b\\", "b\\"), DiagramNode("digraph", "")]
+    drawn = render_dot(Diagram(HOSTILE, nodes, [(0, 1), (1, 2)]))
     done = subprocess.run(["dot", "-Tplain"], input=drawn.encode(), capture_output=True, check=True, timeout=20)
     assert done.stdout.count(b"\nedge ") == 2
     assert done.stderr == b""
@@ -232,7 +238,7 @@ def test_graphviz_accepts_it() -> None:
 
 
 def test_svg_is_self_contained_and_told_to_screen_readers() -> None:
-    root = ElementTree.fromstring(svg(drawing(DIAMOND, {"fetch": "failed"})))
+    root = ElementTree.fromstring(render_svg(drawing(DIAMOND, {"fetch": "failed"})))
     assert root.get("role") == "img"
     assert root.get("aria-labelledby") == "title desc"
     assert [root.find(f"{SVG}{name}") is not None for name in ("title", "desc", "style")] == [True] * 3
@@ -245,46 +251,46 @@ def test_svg_is_self_contained_and_told_to_screen_readers() -> None:
 
 
 def test_svg_has_a_box_for_each_node_and_a_line_for_each_edge() -> None:
-    root = ElementTree.fromstring(svg(drawing({**DIAMOND, "late": "join fetch"})))
+    root = ElementTree.fromstring(render_svg(drawing({**DIAMOND, "late": "join fetch"})))
     assert len([each for each in root.iter(f"{SVG}g") if "node" in (each.get("class") or "")]) == 5
     edges = next(each for each in root.iter(f"{SVG}g") if each.get("class") == "edges")
     assert len(edges) == 6
 
 
 def test_svg_escapes_names() -> None:
-    drawn = svg(Drawing(HOSTILE, [DrawnNode(HOSTILE, HOSTILE, HOSTILE, HOSTILE)], []))
+    drawn = render_svg(Diagram(HOSTILE, [DiagramNode(HOSTILE, HOSTILE, HOSTILE, HOSTILE)], []))
     root = ElementTree.fromstring(drawn)
     assert not list(root.iter(f"{SVG}script"))
     assert "\x1b" not in drawn
-    assert root.findtext(f"{SVG}title") == printable(HOSTILE)
+    assert root.findtext(f"{SVG}title") == sanitize_label(HOSTILE)
 
 
 @settings(max_examples=60)
 @given(graphs())
 def test_nodes_of_a_layer_never_overlap(needs: dict[str, str]) -> None:
     drawn = drawing(needs)
-    found = layout(drawn)
+    found = compute_layout(drawn)
     for layer in range(found.layers):
-        places = sorted(found.places[n] for n, node in enumerate(drawn.nodes) if node.batch == layer)
+        places = sorted(found.rows[n] for n, node in enumerate(drawn.nodes) if node.batch == layer)
         assert all(after - before >= 1 - 1e-9 for before, after in pairwise(places))
-    assert min(found.places) >= -1e-9
+    assert min(found.rows) >= -1e-9
     assert all(path[0][0] == drawn.nodes[need].batch for path, (need, _) in zip(found.paths, drawn.edges, strict=True))
 
 
 def test_the_order_in_a_layer_avoids_crossings() -> None:
     drawn = drawing({"a": "", "b": "", "c": "", "x": "c", "y": "b", "z": "a"})
-    found = layout(drawn)
-    place = {node.id: found.places[n] for n, node in enumerate(drawn.nodes)}
+    found = compute_layout(drawn)
+    place = {node.id: found.rows[n] for n, node in enumerate(drawn.nodes)}
     needed = {"x": "c", "y": "b", "z": "a"}
     assert sorted("abc", key=place.__getitem__) == [needed[n] for n in sorted("xyz", key=place.__getitem__)]
 
 
 def test_very_dense_graphs_are_drawn_with_straight_edges_in_time() -> None:
     count = 150
-    nodes = [DrawnNode(f"n{n}", f"n{n}", batch=n) for n in range(count)]
-    dense = Drawing("dense", nodes, [(a, b) for b in range(count) for a in range(b)])
+    nodes = [DiagramNode(f"n{n}", f"n{n}", batch=n) for n in range(count)]
+    dense = Diagram("dense", nodes, [(a, b) for b in range(count) for a in range(b)])
     begin = time.process_time()
-    assert svg(dense).count("<path d=") == len(dense.edges)
+    assert render_svg(dense).count("<path d=") == len(dense.edges)
     assert time.process_time() - begin < 2
 
 
@@ -299,14 +305,14 @@ def test_very_dense_graphs_are_drawn_with_straight_edges_in_time() -> None:
     ],
 )  # fmt: skip
 def test_durations_in_words(ms: float, words: str) -> None:
-    assert duration(ms) == words
+    assert format_duration(ms) == words
 
 
 def test_names_are_cut_by_the_columns_that_they_take() -> None:
-    assert cut("abcdef", 6) == "abcdef"
-    assert cut("abcdef", 5) == "abcd…"
-    assert cut("名前名前", 5) == "名前…"
-    assert cut("abc", 0) == ""
-    assert cells("e\u0301") == 1
-    assert padded("名", 4) == "名  "
-    assert printable("a\tb\x00") == "a b�"
+    assert truncate_to_width("abcdef", 6) == "abcdef"
+    assert truncate_to_width("abcdef", 5) == "abcd…"
+    assert truncate_to_width("名前名前", 5) == "名前…"
+    assert truncate_to_width("abc", 0) == ""
+    assert measure_width("e\u0301") == 1
+    assert pad_to_width("名", 4) == "名  "
+    assert sanitize_label("a\tb\x00") == "a b�"

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from coterie.engine.model import InputSpec, StepSpec, WorkflowSpec, plan_hash
+from coterie.engine.model import InputSpec, StepSpec, WorkflowSpec, compute_plan_hash
 from coterie.engine.planning.plan import Estimate, ExecutionPlan, WidestBatch, make_plan
 from coterie.engine.planning.plan_checks import CYCLE_NAMES_MAX, CYCLES_MAX
 from coterie.engine.planning.spec_document import spec_from_json, spec_to_json
@@ -70,7 +70,7 @@ def test_an_estimate_says_what_more_workers_are_good_for() -> None:
 
 def test_the_plan_is_named_after_the_document() -> None:
     plan = make_plan(DIAMOND)
-    assert plan.plan_hash == plan_hash(spec_to_json(DIAMOND))
+    assert plan.plan_hash == compute_plan_hash(spec_to_json(DIAMOND))
     assert plan.plan_hash != make_plan(workflow({"a": ""})).plan_hash
 
 

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coterie.engine.model import StepSpec, WorkflowSpec
-from coterie.engine.planning.cycles import components, cycles
+from coterie.engine.planning.cycles import find_cycles, find_cyclic_components
 from coterie.engine.planning.plan import make_plan
 from coterie.engine.planning.spec_values import InvalidSpec
 
@@ -108,8 +108,8 @@ def shortest_length(graph: Graph, component: frozenset[int]) -> int:
 @given(graphs())
 def test_each_component_yields_one_cycle_and_it_is_a_shortest(graph: Graph) -> None:
     expected = independent_cycles(graph)
-    assert {frozenset(each) for each in components(graph)} == set(expected)
-    found = cycles(graph)
+    assert {frozenset(each) for each in find_cyclic_components(graph)} == set(expected)
+    found = find_cycles(graph)
     assert len(found) == len(expected)
     for cycle in found:
         assert cycle[0] == cycle[-1] == min(cycle)

@@ -16,7 +16,7 @@ from coterie.engine.journal.sqlite_journal import SqliteJournal
 from kills.child import KEY, expected, needs_of
 from kills.loop import kill_until
 from support import power_cut
-from support.nightly import nightly
+from support.nightly import mark_nightly
 
 CHILD = Path(__file__).parent.parent.parent / "kills" / "child.py"
 CUTS = 40
@@ -57,12 +57,12 @@ def _assert_holds(store: Path, started: list[str]) -> None:
 def test_a_power_cut_takes_nothing_that_a_step_was_built_on(tmp_path: Path) -> None:
     folder, log = tmp_path / "live", tmp_path / "log"
     folder.mkdir()
-    preload = power_cut.environment(power_cut.recorder(tmp_path), folder, log)
+    preload = power_cut.make_recorder_env(power_cut.compile_recorder(tmp_path), folder, log)
     told = _run(folder / "engine.db", tmp_path / "ledger", preload)
     assert told.split()[0] == "completed"
 
-    random, disk = Random(SEED), power_cut.Disk(folder)
-    records = list(power_cut.read(log))
+    random, disk = Random(SEED), power_cut.SimulatedDisk(folder)
+    records = list(power_cut.read_records(log))
     cuts = sorted(random.sample(range(len(records)), CUTS))
     resumed = set(random.sample(cuts, RESUMED))
     seen = 0
@@ -72,14 +72,14 @@ def test_a_power_cut_takes_nothing_that_a_step_was_built_on(tmp_path: Path) -> N
             continue
         seen += 1
         image = tmp_path / f"cut-{place}"
-        disk.image(image, random if place % 2 else None)
+        disk.write_image(image, random if place % 2 else None)
         _assert_holds(image / "engine.db", list(disk.marks))
         if place in resumed:
             assert _run(image / "engine.db", tmp_path / f"ledger-{place}", {}) == told
     assert seen > CUTS // 2
 
 
-@pytest.mark.parametrize("kills", [4, *nightly([12])])
+@pytest.mark.parametrize("kills", [4, *mark_nightly([12])])
 def test_an_engine_killed_again_and_again_ends_its_run_right(kills: int) -> None:
     tally = kill_until(kills, seed=20)
     assert tally.kills == kills

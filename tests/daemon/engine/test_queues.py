@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.engine.admission.fair_turns import FairTurns
+from coterie.engine.admission.fair_share import FairShareQueue
 from coterie.engine.admission.queues import GARBAGE_MAX, RequestQueue, StepRequest
 
 
@@ -25,37 +25,37 @@ class Player:
 def test_the_one_with_the_fewest_goes_first() -> None:
     a, b, c = Player("a"), Player("b"), Player("c")
     a.running, b.running, c.running = 2, 1, 3
-    turns = FairTurns[Player]()
+    turns = FairShareQueue[Player]()
     for player in (a, b, c):
         turns.join(player)
-    assert turns.first() is b
+    assert turns.peek() is b
     b.running = 2
-    turns.moved(b)
-    assert turns.first() is a  # as many as b, but b has moved since
+    turns.mark_changed(b)
+    assert turns.peek() is a  # as many as b, but b has moved since
     turns.leave(a)
-    assert turns.first() is b
+    assert turns.peek() is b
 
 
 def test_what_happened_while_it_was_alone_counts() -> None:
     a, b = Player("a"), Player("b")
-    turns = FairTurns[Player]()
+    turns = FairShareQueue[Player]()
     turns.join(a)
     turns.join(b)
-    assert turns.first() is a
+    assert turns.peek() is a
     turns.leave(b)
     a.running = 3
-    assert turns.first() is a
+    assert turns.peek() is a
     b.running = 1
     turns.join(b)
-    assert turns.first() is b
+    assert turns.peek() is b
 
 
 def test_nobody_there() -> None:
-    turns = FairTurns[Player]()
+    turns = FairShareQueue[Player]()
     with pytest.raises(IndexError):
-        turns.first()
+        turns.peek()
     turns.leave(Player("a"))
-    turns.moved(Player("a"))
+    turns.mark_changed(Player("a"))
     assert turns.size == 0
 
 
@@ -63,7 +63,7 @@ def test_nobody_there() -> None:
 def test_it_is_always_one_of_those_with_the_fewest(what: list[tuple[str, int]]) -> None:
     players = [Player(name) for name in "abcde"]
     there: set[Player] = set()
-    turns = FairTurns[Player]()
+    turns = FairShareQueue[Player]()
     for verb, number in what:
         player = players[number]
         match verb:
@@ -75,25 +75,25 @@ def test_it_is_always_one_of_those_with_the_fewest(what: list[tuple[str, int]]) 
                 there.discard(player)
             case "ask":
                 if there:
-                    first = turns.first()
+                    first = turns.peek()
                     assert first in there
                     assert first.running == min(each.running for each in there)
             case _:
                 player.running += 1 if verb == "more" else -min(player.running, 1)
-                turns.moved(player)
+                turns.mark_changed(player)
         assert turns.size == len(there)
 
 
 def test_equals_go_round() -> None:
     players = [Player(name) for name in "abcd"]
-    turns = FairTurns[Player]()
+    turns = FairShareQueue[Player]()
     for player in players:
         turns.join(player)
     order: list[str] = []
     for _ in range(8):
-        first = turns.first()
+        first = turns.peek()
         order.append(first.name)
-        turns.moved(first)
+        turns.mark_changed(first)
     assert "".join(order) == "abcdabcd"
 
 
@@ -106,7 +106,7 @@ def request(order: float, number: int) -> StepRequest:
 def drained(queue: RequestQueue) -> list[tuple[float, int]]:
     order: list[tuple[float, int]] = []
     while queue.waiting:
-        first = queue.first()
+        first = queue.peek()
         queue.take(first)
         order.append((first.order, first.number))
     return order
@@ -122,7 +122,7 @@ def test_they_come_out_in_order_whatever_was_withdrawn(what: list[tuple[str, int
         elif there and verb == "withdraw":
             queue.withdraw(there.pop(drawn % len(there)))
         elif there:
-            first = queue.first()
+            first = queue.peek()
             assert first is min(there, key=lambda each: (each.order, each.number))
             queue.take(first)
             there.remove(first)
@@ -139,7 +139,7 @@ def test_garbage_is_bounded(descending: bool) -> None:
         queue.push(each)
     for left, each in zip(range(4999, -1, -1), requests[1::2] + requests[::2], strict=True):
         queue.withdraw(each)
-        assert len(inside._steady) + len(inside._early) <= 2 * left + GARBAGE_MAX
+        assert len(inside._in_order) + len(inside._out_of_order) <= 2 * left + GARBAGE_MAX
         if left == 1000:
             break
     assert drained(queue) == sorted((each.order, each.number) for each in requests[::2][-1000:])
@@ -148,11 +148,11 @@ def test_garbage_is_bounded(descending: bool) -> None:
 def test_an_empty_line_has_no_first() -> None:
     queue = RequestQueue()
     with pytest.raises(IndexError):
-        queue.first()
+        queue.peek()
     for order in (2.0, 1.0):  # one in each half
         only = request(order, int(order))
         queue.push(only)
-        assert queue.first() is only
+        assert queue.peek() is only
         queue.withdraw(only)
         with pytest.raises(IndexError):
-            queue.first()
+            queue.peek()

@@ -15,13 +15,13 @@ from unittest.mock import patch
 
 import pytest
 
+from coterie.engine.distributed.document import Placement, plan_distribution
+from coterie.engine.distributed.job import RESULT_BYTES_MAX, StepReport
+from coterie.engine.distributed.payload import COMMAND
 from coterie.engine.files.reader import read_workflow_text
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.remote_step import main
-from coterie.engine.spread.document import Placement, spread
-from coterie.engine.spread.payload import COMMAND
-from coterie.engine.spread.work import RESULT_BYTES_MAX, StepReport
-from coterie.runner.steps.environment_files import key_values
+from coterie.runner.steps.environment_files import parse_key_values
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX
 
 STEP_S_MAX = 90.0
@@ -104,7 +104,9 @@ class Job:
         self.checkout.mkdir()
         (self.checkout / "etl.py").write_text(FUNCTIONS)
         (self.checkout / "coterie.py").write_text("raise RuntimeError('not the module that was meant')")
-        (folder / "event.json").write_text(json.dumps(spread(spec, {}, placement=placement, source=True).payload))
+        (folder / "event.json").write_text(
+            json.dumps(plan_distribution(spec, {}, placement=placement, source=True).payload)
+        )
 
     def environment(self, step: str, needs: Mapping[str, Any], attempt: int = 1) -> dict[str, str]:
         (self.folder / "needs.json").write_text(json.dumps(needs))
@@ -142,12 +144,12 @@ class Job:
         with patch.dict(os.environ, environment, clear=True), chdir(self.checkout), redirect_stdout(out):
             code = main()
         out.seek(0)
-        return Done(code, out.read().splitlines(), dict(key_values((self.folder / "output").read_text())))
+        return Done(code, out.read().splitlines(), dict(parse_key_values((self.folder / "output").read_text())))
 
     def ended(self, process: "subprocess.Popen[str]") -> Done:
         out, _ = process.communicate(timeout=STEP_S_MAX)
         assert "remote_step.py" not in out, out  # no traceback of ours
-        return Done(process.returncode, out.splitlines(), dict(key_values((self.folder / "output").read_text())))
+        return Done(process.returncode, out.splitlines(), dict(parse_key_values((self.folder / "output").read_text())))
 
 
 @pytest.fixture
@@ -287,5 +289,5 @@ def test_outside_of_a_job_there_is_nothing_to_do(etl: Job) -> None:
 def test_outputs_are_read_as_they_were_written(tmp_path: Path) -> None:
     ended = StepReport("failed", "a=b<<c", '"x"', "one\ntwo\nend-\n" + "é" * 2000)
     ended.write(tmp_path / "output")
-    read = dict(key_values((tmp_path / "output").read_text()))
+    read = dict(parse_key_values((tmp_path / "output").read_text()))
     assert read == {"state": "failed", "arm": "a=b<<c", "result": '"x"', "error": ended.error[:1000]}

@@ -5,10 +5,10 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from coterie.engine.distributed.document import WORKFLOW_JOB_ID
+from coterie.engine.distributed.payload import read_payload
+from coterie.engine.distributed.scheduled import build_scheduled_workflow
 from coterie.engine.model import StepSpec, WorkflowSpec
-from coterie.engine.spread.document import WHOLE
-from coterie.engine.spread.payload import read_payload
-from coterie.engine.spread.scheduled import scheduled
 from coterie_protocols.workflow.plan import plan_workflow
 
 ODD = 'it\'s ${{ inputs.day }} $(true) `true` "ü"\n\\n END_OF_WORKFLOW'
@@ -25,11 +25,11 @@ def text_of(**changed: Any) -> str:
         "source": False,
         **changed,
     }
-    return scheduled(SPEC, {"day": "monday"}, **given)
+    return build_scheduled_workflow(SPEC, {"day": "monday"}, **given)
 
 
 def script_of(text: str) -> str:
-    script: str = json.loads(text)["jobs"][WHOLE]["steps"][-1]["run"]
+    script: str = json.loads(text)["jobs"][WORKFLOW_JOB_ID]["steps"][-1]["run"]
     return script
 
 

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie.engine.model import InputSpec, StepSpec, WorkflowSpec, canonical_json, plan_hash
+from coterie.engine.model import InputSpec, StepSpec, WorkflowSpec, canonical_json, compute_plan_hash
 from coterie.engine.planning.spec_document import spec_from_json, spec_to_bytes, spec_to_json
 from coterie.engine.planning.spec_values import DEPTH_MAX, PROBLEMS_MAX, InvalidSpec
 from coterie.engine.retry import RetryConfig
@@ -144,7 +144,7 @@ def test_equal_numbers_make_the_same_document() -> None:
 def test_the_bytes_are_the_canonical_json_that_the_hash_is_of() -> None:
     spec = WorkflowSpec("w", steps=(StepSpec("a", "shell", config={"b": "é", "a": 1}),))
     assert spec_to_bytes(spec) == canonical_json(spec_to_json(spec))
-    assert plan_hash(spec_to_json(spec)) == hashlib.sha256(spec_to_bytes(spec)).hexdigest()
+    assert compute_plan_hash(spec_to_json(spec)) == hashlib.sha256(spec_to_bytes(spec)).hexdigest()
 
 
 def test_a_retry_says_only_what_is_unusual() -> None:

@@ -8,6 +8,21 @@ from typing import Any, get_args
 
 import pytest
 
+from coterie.engine.distributed.document import (
+    CONDITION_NEEDS_MAX,
+    EVENT,
+    JOB_TIMEOUT_MINUTES,
+    CannotDistribute,
+    DistributedPlan,
+    Placement,
+    add_outputs_step,
+    build_job_condition,
+    plan_distribution,
+    read_outputs,
+    read_results,
+)
+from coterie.engine.distributed.job import NeededJob, build_initial_rows, extract_step_workflow
+from coterie.engine.distributed.payload import find_required_steps, read_payload
 from coterie.engine.files.reader import read_workflow_text
 from coterie.engine.journal.port import StepRow
 from coterie.engine.machine.execution_machine import ExecutionMachine
@@ -15,29 +30,14 @@ from coterie.engine.machine.execution_table import Ready
 from coterie.engine.machine.step_graph import StepGraph
 from coterie.engine.model import InputSpec, Merge, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_values import InvalidSpec
-from coterie.engine.spread.document import (
-    EVENT,
-    JOB_MINUTES,
-    NEEDS_SPELLED_MAX,
-    CannotSpread,
-    Placement,
-    Spread,
-    job_condition,
-    outputs_of,
-    results_of,
-    spread,
-    with_outputs,
-)
-from coterie.engine.spread.payload import read_payload, steps_read
-from coterie.engine.spread.work import NeededJob, part_of, rows_of
-from coterie.runner.jobs.contexts import needs_context
-from coterie.runner.steps.conditions import decide, needs_functions
+from coterie.runner.jobs.contexts import build_needs_context
+from coterie.runner.steps.conditions import build_needs_functions, decide_step
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.effects import NeedResult
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Plan, PlannedJob
 from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.task_specs import task_specs
+from coterie_protocols.workflow.task_specs import build_task_specs
 
 ETL = """coterie: 1
 name: The "ETL" of ${{ nobody }}
@@ -72,7 +72,7 @@ def etl() -> WorkflowSpec:
     return read_workflow_text(ETL, "etl.yml")
 
 
-def planned(sheet: Spread) -> Plan:
+def planned(sheet: DistributedPlan) -> Plan:
     """Plans a workflow as a daemon does."""
     plan = plan_workflow("etl.yml", sheet.text, event=EVENT)
     assert plan.warnings == ()
@@ -80,7 +80,7 @@ def planned(sheet: Spread) -> Plan:
 
 
 def jobs_of(spec: WorkflowSpec, placement: Placement = "job", *, source: bool = False) -> dict[str, PlannedJob]:
-    return {job.id: job for job in planned(spread(spec, {}, placement=placement, source=source)).jobs}
+    return {job.id: job for job in planned(plan_distribution(spec, {}, placement=placement, source=source)).jobs}
 
 
 def flow(*steps: StepSpec, **changed: Any) -> WorkflowSpec:
@@ -109,13 +109,13 @@ def test_each_step_is_a_job_that_waits_for_what_it_reads() -> None:
         assert checkout.uses == "actions/checkout@v4"
         assert step.env == {"COTERIE_STEP": id_}
         assert set(job.outputs) == {"state", "arm", "result", "value", "error"}
-        assert (job.labels, job.timeout_minutes) == (("self-hosted",), JOB_MINUTES)
+        assert (job.labels, job.timeout_minutes) == (("self-hosted",), JOB_TIMEOUT_MINUTES)
     assert len({job.steps[1].run for job in jobs.values()}) == 1
 
 
 def test_nothing_of_the_users_is_read_by_a_shell_or_as_an_expression() -> None:
     spec = etl()
-    sheet = spread(spec, {"count": 7}, placement="job", source=False)
+    sheet = plan_distribution(spec, {"count": 7}, placement="job", source=False)
     for text in ("quote '", "$HOME", "${{ nobody", "etl:fetch", "$result"):
         assert text not in sheet.text
     assert planned(sheet).name == 'The "ETL" of $ {{ nobody }}'
@@ -137,19 +137,19 @@ def test_options_of_a_job() -> None:
     jobs = jobs_of(spec)
     assert [job.continue_on_error for job in jobs.values()] == [True, False]
     assert {job.timeout_minutes for job in jobs.values()} == {1.5}
-    assert task_specs(planned(spread(spec, {}, placement="job", source=False)), "job")[1].conditional
+    assert build_task_specs(planned(plan_distribution(spec, {}, placement="job", source=False)), "job")[1].conditional
 
 
 def test_the_outputs_of_the_workflow_are_its_last_step() -> None:
     spec = flow(value("a"), value("Outputs", "a"), outputs={"x": "${{ steps.a.result }}"})
-    last = with_outputs(spec).steps[-1]
+    last = add_outputs_step(spec).steps[-1]
     assert (last.id, last.needs, last.merge, dict(last.config)) == (
         "outputs-2",
         ("a",),
         "ended",
         {"values": spec.outputs},
     )
-    assert with_outputs(flow(value("a"))) == flow(value("a"))
+    assert add_outputs_step(flow(value("a"))) == flow(value("a"))
 
 
 def test_steps_read_in_every_way() -> None:
@@ -167,7 +167,7 @@ def test_steps_read_in_every_way() -> None:
     }
     for how, step in steps.items():
         spec = flow(value("m"), value("n", "m"), step)
-        assert (how, steps_read(step, spec)) == (how, ("n", "m"))
+        assert (how, find_required_steps(step, spec)) == (how, ("n", "m"))
 
 
 # --- one peer for all of it ---
@@ -175,7 +175,7 @@ def test_steps_read_in_every_way() -> None:
 
 def test_placement_run_is_one_job() -> None:
     spec = replace(etl(), max_parallel=3, fail_fast=True, timeout_s=60.0)
-    sheet = spread(spec, {}, placement="run", source=True)
+    sheet = plan_distribution(spec, {}, placement="run", source=True)
     (job,) = planned(sheet).jobs
     assert (job.id, job.needs, job.steps[1].env, sheet.notes) == ("workflow", (), {}, ())
     handed, _ = read_payload(sheet.payload)
@@ -195,12 +195,12 @@ def test_a_run_tells_what_the_workflow_came_to() -> None:
         {"id": "c", "outputs": {}},
         {"id": "outputs", "outputs": {"state": "completed", "result": '{"y":[1]}'}},
     ]
-    assert results_of({"jobs": jobs}) == {"a": [1], "out": {"x": 1}, "outputs": {"y": [1]}}
-    assert outputs_of({"jobs": jobs}, spec, "job") == {"x": 1, "y": [1]}
-    assert outputs_of({"jobs": jobs[:1]}, spec, "job") == {}
+    assert read_results({"jobs": jobs}) == {"a": [1], "out": {"x": 1}, "outputs": {"y": [1]}}
+    assert read_outputs({"jobs": jobs}, spec, "job") == {"x": 1, "y": [1]}
+    assert read_outputs({"jobs": jobs[:1]}, spec, "job") == {}
     whole = {"id": "workflow", "outputs": {"state": "completed", "result": '{"y":[1]}'}}
-    assert outputs_of({"jobs": [whole]}, spec, "run") == {"y": [1]}
-    assert outputs_of({"jobs": [{"id": "workflow", "outputs": {"state": "failed"}}]}, spec, "run") == {}
+    assert read_outputs({"jobs": [whole]}, spec, "run") == {"y": [1]}
+    assert read_outputs({"jobs": [{"id": "workflow", "outputs": {"state": "failed"}}]}, spec, "run") == {}
 
 
 # --- merge rules ---
@@ -219,13 +219,13 @@ CAME_TO: Mapping[str, tuple[NeededJob, StepRow]] = {
 def starts(condition: str, needs: Mapping[str, NeededJob]) -> bool:
     """Does a peer start a job with that `if`?"""
     results = {id_: NeedResult(need.result, need.outputs) for id_, need in needs.items()}
-    functions = needs_functions({id_: need.result for id_, need in needs.items()})
-    return decide(condition, {"needs": needs_context(results)}, functions).holds
+    functions = build_needs_functions({id_: need.result for id_, need in needs.items()})
+    return decide_step(condition, {"needs": build_needs_context(results)}, functions).holds
 
 
 def runs(spec: WorkflowSpec, rows: list[StepRow]) -> bool:
     """Does the engine run the last step, where the others ended so?"""
-    machine = ExecutionMachine.restore(StepGraph.of_spec(spec), rows, 0)
+    machine = ExecutionMachine.restore(StepGraph.from_spec(spec), rows, 0)
     machine.begin(0)
     return Ready(len(spec.steps) - 1) in machine.take_effects()
 
@@ -242,9 +242,9 @@ def test_a_job_starts_where_the_engine_would_run_the_step(merge: Merge, count: i
         needs = {id_: CAME_TO[end][0] for id_, end in zip(ids, ends, strict=True)}
         rows = [replace(CAME_TO[end][1], position=position, ended_ms=1) for position, end in enumerate(ends)]
         expected = runs(spec, rows)
-        assert (ends, starts(job_condition(last, spec), needs)) == (ends, expected)
-        part = part_of(spec, last)
-        assert (ends, runs(part, rows_of(part, "last", needs, 1))) == (ends, expected)
+        assert (ends, starts(build_job_condition(last, spec), needs)) == (ends, expected)
+        part = extract_step_workflow(spec, last)
+        assert (ends, runs(part, build_initial_rows(part, "last", needs, 1))) == (ends, expected)
 
 
 @pytest.mark.parametrize(("arm", "expected"), [("it's", True), ("other", False), ("", False), (None, False)])
@@ -252,24 +252,24 @@ def test_an_arm_must_have_been_chosen(arm: str | None, expected: bool) -> None:
     step = value("step", "chooser", arms={"chooser": "it's"})
     outputs = {"state": "completed"} if arm is None else {"state": "completed", "arm": arm}
     assert (
-        starts(job_condition(step, flow(value("chooser"), step)), {"chooser": NeededJob("success", outputs)})
+        starts(build_job_condition(step, flow(value("chooser"), step)), {"chooser": NeededJob("success", outputs)})
         is expected
     )
 
 
 def test_a_rule_that_no_expression_can_hold_is_left_to_the_job() -> None:
     ids = [f"{'x' * 90}-{number}" for number in range(400)]
-    few = value("few", *ids[:NEEDS_SPELLED_MAX])
+    few = value("few", *ids[:CONDITION_NEEDS_MAX])
     spec = flow(*(value(id_, if_="true") for id_ in ids), value("last", *ids), few, value("after", "last"))
     jobs = jobs_of(spec)
     assert jobs["last"].if_ == "always()"
     assert jobs["few"].if_ is not None
     assert len(jobs["few"].if_) > 10_000
     assert jobs["after"].if_ == "always() && (needs.last.result == 'success' && needs.last.outputs.state != 'skipped')"
-    part = part_of(spec, spec.steps[-3])
+    part = extract_step_workflow(spec, spec.steps[-3])
     needs = dict.fromkeys(ids, NeededJob("success", {"state": "completed"}))
-    assert runs(part, rows_of(part, "last", needs, 1))
-    assert not runs(part, rows_of(part, "last", {**needs, ids[7]: NeededJob("failure", {})}, 1))
+    assert runs(part, build_initial_rows(part, "last", needs, 1))
+    assert not runs(part, build_initial_rows(part, "last", {**needs, ids[7]: NeededJob("failure", {})}, 1))
 
 
 def test_an_ordinary_condition_can_be_read() -> None:
@@ -288,7 +288,7 @@ def test_an_ordinary_condition_can_be_read() -> None:
 
 def test_a_part_has_the_step_and_what_it_reads() -> None:
     spec = etl()
-    part = part_of(spec, spec.steps[-1])
+    part = extract_step_workflow(spec, spec.steps[-1])
     assert [step.id for step in part.steps] == ["fetch", "square", "nothing", "report"]
     assert [step.type for step in part.steps] == ["process"] * 4
     assert part.steps[1].needs == ("fetch",)
@@ -297,21 +297,21 @@ def test_a_part_has_the_step_and_what_it_reads() -> None:
 
 def test_earlier_attempts_of_other_peers_count_as_lost() -> None:
     part = flow(value("a"))
-    assert rows_of(part, "a", {}, 1) == []
-    (row,) = rows_of(part, "a", {}, 3)
+    assert build_initial_rows(part, "a", {}, 1) == []
+    (row,) = build_initial_rows(part, "a", {}, 3)
     assert (row.state, row.attempt, row.lost) == ("running", 2, 1)
-    machine = ExecutionMachine.restore(StepGraph.of_spec(part), [row], 0)
+    machine = ExecutionMachine.restore(StepGraph.from_spec(part), [row], 0)
     machine.begin(0)
     machine.wake(0)
-    machine.started(0, 0)
+    machine.mark_started(0, 0)
     assert (machine.row(0).attempt, machine.row(0).lost) == (3, 2)
-    (row,) = rows_of(part, "a", {}, 900)
+    (row,) = build_initial_rows(part, "a", {}, 900)
     assert row.attempt < 10
 
 
 def test_a_need_of_which_nothing_is_known_is_told() -> None:
     with pytest.raises(UserError, match="does not tell"):
-        rows_of(flow(value("a"), value("b", "a")), "b", {}, 1)
+        build_initial_rows(flow(value("a"), value("b", "a")), "b", {}, 1)
 
 
 # --- what cannot be ---
@@ -338,8 +338,8 @@ REFUSED: list[tuple[StepSpec, str]] = [
 
 @pytest.mark.parametrize(("step", "told"), REFUSED, ids=[told for _, told in REFUSED])
 def test_what_peers_cannot_do_together_is_refused(step: StepSpec, told: str) -> None:
-    with pytest.raises(CannotSpread) as caught:
-        spread(flow(value("a"), value("b"), step), {}, placement="job", source=False)
+    with pytest.raises(CannotDistribute) as caught:
+        plan_distribution(flow(value("a"), value("b"), step), {}, placement="job", source=False)
     assert told in caught.value.message
     assert "placement local" in caught.value.hint
 
@@ -347,33 +347,33 @@ def test_what_peers_cannot_do_together_is_refused(step: StepSpec, told: str) -> 
 def test_one_peer_alone_can_do_more() -> None:
     able = [step for step, told in REFUSED if told.split()[0] not in ("asks", "waits", "for", "runs", "takes")]
     for step in able:
-        spread(flow(value("a"), value("b"), step), {}, placement="run", source=False)
+        plan_distribution(flow(value("a"), value("b"), step), {}, placement="run", source=False)
     inner: dict[str, Any] = {"schema": "coterie.workflow/1", "id": "inner", "steps": []}
     below = StepSpec("s", "workflow", config={"document": inner})
-    spread(flow(below), {}, placement="run", source=False)
+    plan_distribution(flow(below), {}, placement="run", source=False)
     for step, told in REFUSED[:3]:
-        with pytest.raises(CannotSpread, match=told):
-            spread(flow(step), {}, placement="run", source=False)
-    with pytest.raises(CannotSpread, match="give its document"):
-        spread(flow(REFUSED[3][0]), {}, placement="run", source=False)
+        with pytest.raises(CannotDistribute, match=told):
+            plan_distribution(flow(step), {}, placement="run", source=False)
+    with pytest.raises(CannotDistribute, match="give its document"):
+        plan_distribution(flow(REFUSED[3][0]), {}, placement="run", source=False)
 
 
 @pytest.mark.parametrize("placement", get_args(Placement))
 def test_a_workflow_without_steps_is_refused(placement: Placement) -> None:
-    with pytest.raises(CannotSpread, match="no steps"):
-        spread(flow(), {}, placement=placement, source=False)
+    with pytest.raises(CannotDistribute, match="no steps"):
+        plan_distribution(flow(), {}, placement=placement, source=False)
 
 
 def test_more_steps_than_jobs_are_refused() -> None:
     steps = [value(f"s{number}") for number in range(TASKS_MAX)]
-    spread(flow(*steps), {}, placement="job", source=False)
-    with pytest.raises(CannotSpread, match=f"{TASKS_MAX} jobs"):
-        spread(flow(*steps, outputs={"x": "1"}), {}, placement="job", source=False)
+    plan_distribution(flow(*steps), {}, placement="job", source=False)
+    with pytest.raises(CannotDistribute, match=f"{TASKS_MAX} jobs"):
+        plan_distribution(flow(*steps, outputs={"x": "1"}), {}, placement="job", source=False)
 
 
 def test_all_reasons_are_told_at_once() -> None:
-    with pytest.raises(CannotSpread) as caught:
-        spread(
+    with pytest.raises(CannotDistribute) as caught:
+        plan_distribution(
             flow(value("a", key="k"), StepSpec("b", "wait", config={"signal": "x"})), {}, placement="job", source=False
         )
     assert "step 'a'" in caught.value.message
@@ -384,21 +384,21 @@ def test_what_is_done_differently_is_told() -> None:
     many = [value(f"s{number}", priority=1.0) for number in range(7)]
     queued = value("q", queue_timeout_s=1.0, resources={"cpu": 1.0})
     spec = flow(*many, queued, max_parallel=2, fail_fast=True, timeout_s=60.0)
-    sheet = spread(spec, {}, placement="job", source=False)
+    sheet = plan_distribution(spec, {}, placement="job", source=False)
     told = " ".join(sheet.notes)
     for text in ("max_parallel", "fail_fast", "60 s", "(of s0, s1, s2, s3, s4, …)", "queue_timeout", "resources"):
         assert text in told
-    assert spread(spec, {}, placement="run", source=False).notes == ()
-    assert spread(flow(value("a")), {}, placement="job", source=False).notes == ()
+    assert plan_distribution(spec, {}, placement="run", source=False).notes == ()
+    assert plan_distribution(flow(value("a")), {}, placement="job", source=False).notes == ()
 
 
 def test_what_is_wrong_is_told_before_it_is_submitted() -> None:
     with pytest.raises(InvalidSpec, match="type 'unheard'"):
-        spread(flow(StepSpec("a", "unheard")), {}, placement="job", source=False)
+        plan_distribution(flow(StepSpec("a", "unheard")), {}, placement="job", source=False)
     with pytest.raises(InvalidSpec, match="does not wait for it"):
-        spread(flow(value("a"), value("b", if_="steps.a.result")), {}, placement="job", source=False)
+        plan_distribution(flow(value("a"), value("b", if_="steps.a.result")), {}, placement="job", source=False)
     with pytest.raises(UserError, match="'n' is required"):
-        spread(flow(value("a"), inputs=(InputSpec("n", required=True),)), {}, placement="job", source=False)
+        plan_distribution(flow(value("a"), inputs=(InputSpec("n", required=True),)), {}, placement="job", source=False)
 
 
 @pytest.mark.parametrize(

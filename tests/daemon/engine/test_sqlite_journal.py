@@ -10,13 +10,22 @@ import pytest
 from coterie.engine.journal import executions as journal_executions
 from coterie.engine.journal import file as journal_file
 from coterie.engine.journal.errors import JournalDamaged, KeyTaken
-from coterie.engine.journal.port import ExecutionChange, Journal, KeptNote, NoteKind
+from coterie.engine.journal.port import ExecutionChange, Journal, JournalNote, NoteKind
 from coterie.engine.journal.sqlite_journal import RESULT_ROWS, SqliteJournal
 from coterie.engine.journal.timeline import AttemptRecord, Totals
 from coterie.engine.model import RUN_ENDED, RunState
 from coterie.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.errors import NotFound, UserError
-from support.journal_model import INLINE_BYTES_MAX, NOW_MS, Model, accepted, completed, open_fast, perform, workload
+from support.journal_model import (
+    INLINE_BYTES_MAX,
+    NOW_MS,
+    JournalModel,
+    apply_to_journal,
+    generate_workload,
+    make_completed_row,
+    make_execution_record,
+    open_journal_without_fsync,
+)
 
 LARGE = b'"' + b"x" * 100_000 + b'"'
 
@@ -28,7 +37,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def journal(path: Path) -> Iterator[SqliteJournal]:
-    with closing(open_fast(path)) as opened:
+    with closing(open_journal_without_fsync(path)) as opened:
         yield opened
 
 
@@ -39,26 +48,26 @@ def test_it_is_a_journal(journal: SqliteJournal) -> None:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_it_holds_what_dictionaries_hold(path: Path, seed: int) -> None:
-    model, random = Model(), Random(seed)
-    journal = open_fast(path)
-    for call in workload(seed, 60):
-        perform(journal, call)
+    model, random = JournalModel(), Random(seed)
+    journal = open_journal_without_fsync(path)
+    for call in generate_workload(seed, 60):
+        apply_to_journal(journal, call)
         model.apply(call)
         if random.random() < 0.1:
             journal.close()
-            journal = open_fast(path)
+            journal = open_journal_without_fsync(path)
         if random.random() < 0.1:
-            journal.tidy()
+            journal.compact()
         if random.random() < 0.05:
             _prune_alike(journal, model)
         if random.random() < 0.2:
-            model.assert_kept_in(journal)
-    model.assert_kept_in(journal)
+            model.assert_matches(journal)
+    model.assert_matches(journal)
     assert journal.quick_check() == ()
     journal.close()
 
 
-def _prune_alike(journal: SqliteJournal, model: Model) -> None:
+def _prune_alike(journal: SqliteJournal, model: JournalModel) -> None:
     """Prunes some, and drops the same from the model: the oldest that have ended."""
     ended = [kept.record for kept in model.executions.values() if kept.record.state in RUN_ENDED]
     ended.sort(key=lambda record: record.ended_ms or 0)
@@ -71,22 +80,22 @@ def _prune_alike(journal: SqliteJournal, model: Model) -> None:
 
 
 def test_in_memory_it_is_the_same_without_files() -> None:
-    model = Model()
+    model = JournalModel()
     with closing(SqliteJournal(None, result_inline_bytes_max=2**40)) as journal:
-        for call in workload(99, 80):
-            perform(journal, call)
+        for call in generate_workload(99, 80):
+            apply_to_journal(journal, call)
             model.apply(call)
         for id_, kept in model.executions.items():
             assert journal.execution(id_) == kept.record
             assert {row.position: journal.result(id_, row.position) for row in journal.rows(id_)} == {
                 position: row.result for position, row in kept.rows.items()
             }
-        assert not journal.tidy()
+        assert not journal.compact()
         assert journal.prune(0, 0, NOW_MS * 2) > 0
 
 
 def test_the_file_is_private(journal: SqliteJournal, path: Path) -> None:
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     modes = {file.name: file.stat().st_mode & 0o777 for file in path.parent.iterdir()}
     assert set(modes) == {"journal.db", "journal.db-wal", "journal.db-shm", "journal.db.lock"}
     assert set(modes.values()) == {0o600}
@@ -97,51 +106,51 @@ def test_durability_is_how_often_sqlite_syncs(
     path: Path, durability: journal_file.Durability, synchronous: int
 ) -> None:
     file = journal_file.JournalFile(path, durability)
-    assert file.integer("PRAGMA synchronous") == synchronous
-    assert file.one("PRAGMA journal_mode") == ("wal",)
-    assert file.integer("PRAGMA auto_vacuum") == 2
+    assert file.fetch_int("PRAGMA synchronous") == synchronous
+    assert file.fetch_one("PRAGMA journal_mode") == ("wal",)
+    assert file.fetch_int("PRAGMA auto_vacuum") == 2
     file.close()
 
 
 def test_commits_that_are_synced_use_the_log_again_and_do_not_lengthen_it(path: Path) -> None:
     sizes: list[int] = []
     with closing(SqliteJournal(path)) as journal:
-        journal.create(accepted(1), sync=False)
-        for _ in range(4 * journal_file.LOG_COMMITS):
-            journal.commit("ex-00000001", [completed(0, str(len(sizes)).encode())])
+        journal.create(make_execution_record(1), sync=False)
+        for _ in range(4 * journal_file.CHECKPOINT_COMMITS):
+            journal.commit("ex-00000001", [make_completed_row(0, str(len(sizes)).encode())])
             sizes.append(path.with_name("journal.db-wal").stat().st_size)
         assert journal.result("ex-00000001", 0) == str(len(sizes) - 1).encode()
-    assert sizes[0] < sizes[journal_file.LOG_COMMITS] == sizes[-1]
+    assert sizes[0] < sizes[journal_file.CHECKPOINT_COMMITS] == sizes[-1]
 
 
 def test_closing_puts_the_log_into_the_database_and_lets_go(path: Path) -> None:
-    journal = open_fast(path)
-    journal.create(accepted(1))
+    journal = open_journal_without_fsync(path)
+    journal.create(make_execution_record(1))
     journal.close()
     journal.close()
     assert not path.with_name("journal.db-wal").exists()
-    with closing(open_fast(path)) as again:
+    with closing(open_journal_without_fsync(path)) as again:
         assert again.execution("ex-00000001").workflow == "build"
 
 
 def test_a_key_is_taken_once(journal: SqliteJournal) -> None:
-    journal.create(accepted(1, key="release-42"))
+    journal.create(make_execution_record(1, key="release-42"))
     with pytest.raises(KeyTaken, match="ex-00000001") as caught:
-        journal.create(accepted(2, key="release-42"), [completed(0)])
+        journal.create(make_execution_record(2, key="release-42"), [make_completed_row(0)])
     assert (caught.value.execution, caught.value.key, caught.value.code) == ("ex-00000001", "release-42", "key-taken")
     assert [record.id for record in journal.executions(5)] == ["ex-00000001"]
     found = journal.by_key("release-42")
     assert found is not None
     assert found.id == "ex-00000001"
     assert journal.by_key("release-43") is None
-    journal.create(accepted(3))
-    journal.create(accepted(4))  # no key is taken by none
+    journal.create(make_execution_record(3))
+    journal.create(make_execution_record(4))  # no key is taken by none
 
 
 def test_an_id_is_found_by_what_it_begins_with(journal: SqliteJournal) -> None:
     for number in (11, 12, 20, *range(30, 37)):
-        journal.create(accepted(number))
-    journal.create(accepted(21, id="ex-00000020-2"))
+        journal.create(make_execution_record(number))
+    journal.create(make_execution_record(21, id="ex-00000020-2"))
     assert journal.find("ex-00000011").id == "ex-00000011"
     assert journal.find("ex-00000020").id == "ex-00000020", "the whole id, though another begins with it"
     assert journal.find("ex-00000020-").id == "ex-00000020-2"
@@ -163,14 +172,14 @@ def test_the_last_and_the_last_that_failed(journal: SqliteJournal) -> None:
             journal.find(name)
     states: list[RunState] = ["completed", "failed", "failed", "completed", "running"]
     for number, state in enumerate(states):
-        journal.create(accepted(number, state=state))
+        journal.create(make_execution_record(number, state=state))
     assert journal.find("@last").id == "ex-00000004"
     assert journal.find("@last-failed").id == "ex-00000002"
 
 
 def test_the_newest_come_first_and_without_documents(journal: SqliteJournal) -> None:
     for number in range(6):
-        journal.create(accepted(number, "test" if number % 2 else "build"))
+        journal.create(make_execution_record(number, "test" if number % 2 else "build"))
     assert [record.id[-1] for record in journal.executions(4)] == ["5", "4", "3", "2"]
     assert [record.id[-1] for record in journal.executions(2, "build")] == ["4", "2"]
     assert {record.document for record in journal.executions(9)} == {b""}
@@ -182,18 +191,18 @@ def test_what_is_not_there_is_not_found(journal: SqliteJournal, method: str) -> 
     with pytest.raises(NotFound, match="ex-nothing"):
         getattr(journal, method)("ex-nothing")
     with pytest.raises(NotFound):
-        journal.commit("ex-nothing", [completed(0)])
+        journal.commit("ex-nothing", [make_completed_row(0)])
 
 
 def test_documents_are_kept_once_and_only_under_their_own_hash(journal: SqliteJournal, path: Path) -> None:
     document = b"x" * 100_000
     for number in range(20):
-        journal.create(accepted(number, document=document, plan_hash="large"))
-    assert journal.used_bytes() < 300_000
+        journal.create(make_execution_record(number, document=document, plan_hash="large"))
+    assert journal.get_used_bytes() < 300_000
     with pytest.raises(ValueError, match="names another document"):
-        journal.create(accepted(90, document=b"other", plan_hash="large"))
+        journal.create(make_execution_record(90, document=b"other", plan_hash="large"))
     journal.close()
-    with closing(open_fast(path)) as again:
+    with closing(open_journal_without_fsync(path)) as again:
         assert {record.document for record in again.unfinished()} == {document}
 
 
@@ -206,25 +215,25 @@ def small_caches(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("small_caches")  # set up before `journal`, which reads the limits
 def test_documents_are_remembered_within_a_limit(journal: SqliteJournal, path: Path) -> None:
     for number in range(10):
-        journal.create(accepted(number, document=bytes([number]) * 300, plan_hash=f"hash {number}"))
+        journal.create(make_execution_record(number, document=bytes([number]) * 300, plan_hash=f"hash {number}"))
     for number in range(10):
         assert journal.execution(f"ex-{number:08d}").document == bytes([number]) * 300
-        journal.commit(f"ex-{number:08d}", [completed(0)])
+        journal.commit(f"ex-{number:08d}", [make_completed_row(0)])
 
 
 def test_rows_come_in_order_from_any_position(journal: SqliteJournal) -> None:
-    journal.create(accepted(1), [completed(position) for position in range(2_500)])
+    journal.create(make_execution_record(1), [make_completed_row(position) for position in range(2_500)])
     assert [row.position for row in journal.rows("ex-00000001")] == list(range(2_500))
     assert [row.position for row in journal.rows("ex-00000001", 2_400)] == list(range(2_400, 2_500))
     assert [row.position for row in journal.rows("ex-00000001", 990, 1_020)] == list(range(990, 2_010))
     assert [row.position for row in journal.rows("ex-00000001", 7, 2)] == [7, 8]
     assert list(journal.rows("ex-00000001", 0, 0)) == []
-    assert journal.row("ex-00000001", 7) == completed(7, None)
+    assert journal.row("ex-00000001", 7) == make_completed_row(7, None)
     assert journal.row("ex-00000001", 2_500) is None
 
 
 def test_rows_may_be_written_while_they_are_read(journal: SqliteJournal) -> None:
-    journal.create(accepted(1), [completed(position) for position in range(1_500)])
+    journal.create(make_execution_record(1), [make_completed_row(position) for position in range(1_500)])
     for row in journal.rows("ex-00000001"):
         row.compensation = "done"
         journal.commit("ex-00000001", [row])
@@ -233,18 +242,26 @@ def test_rows_may_be_written_while_they_are_read(journal: SqliteJournal) -> None
 
 
 def test_a_completed_row_that_comes_without_its_result_keeps_it(journal: SqliteJournal) -> None:
-    journal.create(accepted(1), [completed(0, b"1"), completed(1, LARGE), completed(2, b"3")])
-    journal.commit("ex-00000001", [completed(position, None, compensation="done") for position in range(3)])
+    journal.create(
+        make_execution_record(1),
+        [make_completed_row(0, b"1"), make_completed_row(1, LARGE), make_completed_row(2, b"3")],
+    )
+    journal.commit("ex-00000001", [make_completed_row(position, None, compensation="done") for position in range(3)])
     assert [journal.result("ex-00000001", position) for position in range(3)] == [b"1", LARGE, b"3"]
     journal.commit(
-        "ex-00000001", [completed(0, None, attempt=2), completed(1, None, state="failed"), completed(2, b"4")]
+        "ex-00000001",
+        [
+            make_completed_row(0, None, attempt=2),
+            make_completed_row(1, None, state="failed"),
+            make_completed_row(2, b"4"),
+        ],
     )
     assert [journal.result("ex-00000001", position) for position in range(3)] == [None, None, b"4"]
-    assert journal.row("ex-00000001", 1) == completed(1, None, state="failed")
+    assert journal.row("ex-00000001", 1) == make_completed_row(1, None, state="failed")
 
 
 def test_text_that_is_no_text_is_kept_as_escapes(journal: SqliteJournal) -> None:
-    journal.create(accepted(1), [completed(0, reason="no file \udcff", compensation="\udcfe")])
+    journal.create(make_execution_record(1), [make_completed_row(0, reason="no file \udcff", compensation="\udcfe")])
     journal.commit("ex-00000001", change=ExecutionChange(reason="größer \udcff"))
     row = journal.row("ex-00000001", 0)
     assert row is not None
@@ -253,19 +270,19 @@ def test_text_that_is_no_text_is_kept_as_escapes(journal: SqliteJournal) -> None
 
 
 def test_a_commit_that_cannot_be_written_leaves_nothing(journal: SqliteJournal) -> None:
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     with pytest.raises(TypeError):
-        journal.commit("ex-00000001", [completed(0)], [KeptNote(1, "failed", 0, {"what": object()})])
+        journal.commit("ex-00000001", [make_completed_row(0)], [JournalNote(1, "failed", 0, {"what": object()})])
     with pytest.raises(OverflowError):
-        journal.commit("ex-00000001", [completed(0), completed(1, attempt=2**80)])
+        journal.commit("ex-00000001", [make_completed_row(0), make_completed_row(1, attempt=2**80)])
     assert list(journal.rows("ex-00000001")) == []
     journal.commit("ex-00000001", change=ExecutionChange())
-    assert journal.execution("ex-00000001") == accepted(1)
+    assert journal.execution("ex-00000001") == make_execution_record(1)
 
 
 def test_large_results_are_files_in_a_folder_of_the_journal(journal: SqliteJournal, path: Path) -> None:
-    journal.create(accepted(1))
-    journal.commit("ex-00000001", [completed(0, LARGE), completed(1, b"x" * INLINE_BYTES_MAX)])
+    journal.create(make_execution_record(1))
+    journal.commit("ex-00000001", [make_completed_row(0, LARGE), make_completed_row(1, b"x" * INLINE_BYTES_MAX)])
     found = list(journal.rows("ex-00000001"))
     assert found[1].result_blob is None
     cid = found[0].result_blob
@@ -280,13 +297,13 @@ def test_large_results_are_files_in_a_folder_of_the_journal(journal: SqliteJourn
     with pytest.raises(JournalDamaged, match=f"gone: {cid}"):
         journal.result("ex-00000001", 0)
     with pytest.raises(JournalDamaged, match="gone: bafynowhere"):
-        journal.commit("ex-00000001", [completed(2, None, result_blob="bafynowhere")])
+        journal.commit("ex-00000001", [make_completed_row(2, None, result_blob="bafynowhere")])
 
 
 def test_large_results_go_among_the_blobs_that_are_given_and_stay_there(path: Path, tmp_path: Path) -> None:
     blobs = FileBlobs(tmp_path / "blobs", 2**20)
     with closing(SqliteJournal(path, durability="none", result_inline_bytes_max=10, blobs=blobs)) as journal:
-        journal.create(accepted(1, state="completed", ended_ms=NOW_MS), [completed(0, LARGE)])
+        journal.create(make_execution_record(1, state="completed", ended_ms=NOW_MS), [make_completed_row(0, LARGE)])
         row = journal.row("ex-00000001", 0)
         assert row is not None
         assert row.result_blob is not None
@@ -295,7 +312,7 @@ def test_large_results_go_among_the_blobs_that_are_given_and_stay_there(path: Pa
         assert journal.prune(0, 0, NOW_MS * 2) == 1
         assert place.exists(), "they are not the journal's own"
     with closing(SqliteJournal(None, result_inline_bytes_max=10, blobs=blobs)) as journal:
-        journal.create(accepted(1), [completed(0, LARGE)])
+        journal.create(make_execution_record(1), [make_completed_row(0, LARGE)])
         assert journal.result("ex-00000001", 0) == LARGE
         row = journal.row("ex-00000001", 0)
         assert row is not None
@@ -304,7 +321,7 @@ def test_large_results_go_among_the_blobs_that_are_given_and_stay_there(path: Pa
 
 def test_results_come_in_order_and_without_those_that_are_none(journal: SqliteJournal) -> None:
     results = {at: LARGE if at == 7 else b"%d" % at for at in range(3 * RESULT_ROWS) if at % 3}
-    journal.create(accepted(1), [completed(at, results.get(at)) for at in range(3 * RESULT_ROWS)])
+    journal.create(make_execution_record(1), [make_completed_row(at, results.get(at)) for at in range(3 * RESULT_ROWS)])
     assert dict(journal.results("ex-00000001", 0, 10**6)) == results
     assert [at for at, _ in journal.results("ex-00000001", 5, 6)] == [5, 7, 8, 10]
     assert list(journal.results("ex-00000001", 10**6, 5)) == []
@@ -313,11 +330,11 @@ def test_results_come_in_order_and_without_those_that_are_none(journal: SqliteJo
 def test_notes_are_numbered_in_each_execution(journal: SqliteJournal) -> None:
     kinds: list[NoteKind] = ["failed", "signalled", "paused", "signalled"]
     notes = [
-        KeptNote(NOW_MS + at, kind, [3, None, 4, 3][at], {"name": "go" if at == 1 else "stop"})
+        JournalNote(NOW_MS + at, kind, [3, None, 4, 3][at], {"name": "go" if at == 1 else "stop"})
         for at, kind in enumerate(kinds)
     ]
     for number in (1, 2):
-        journal.create(accepted(number))
+        journal.create(make_execution_record(number))
         journal.commit(f"ex-0000000{number}", notes=notes[:3])
         journal.commit(f"ex-0000000{number}", notes=notes[3:])
         assert journal.notes(f"ex-0000000{number}") == list(enumerate(notes, 1))
@@ -332,20 +349,20 @@ def test_attempts_are_told_by_notes_and_by_therow(journal: SqliteJournal) -> Non
     failed = {"attempt": 1, "started_ms": NOW_MS, "ended_ms": NOW_MS + 5, "message": "no"}
     lost = {"attempt": 2, "started_ms": NOW_MS + 7}
     last = {"attempt": 1, "started_ms": NOW_MS + 1, "ended_ms": NOW_MS + 2}
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     journal.commit(
         "ex-00000001",
         [
-            completed(0, attempt=3, lost=1),
-            completed(1, None, state="failed", started_ms=NOW_MS + 1, ended_ms=NOW_MS + 2),
-            completed(2, None, state="pending", attempt=0, started_ms=None, ended_ms=None),
-            completed(4, None, state="running", ended_ms=None),
+            make_completed_row(0, attempt=3, lost=1),
+            make_completed_row(1, None, state="failed", started_ms=NOW_MS + 1, ended_ms=NOW_MS + 2),
+            make_completed_row(2, None, state="pending", attempt=0, started_ms=None, ended_ms=None),
+            make_completed_row(4, None, state="running", ended_ms=None),
         ],
         [
-            KeptNote(NOW_MS + 6, "failed", 0, failed),
-            KeptNote(NOW_MS + 9, "lost", 0, lost),
-            KeptNote(NOW_MS + 2, "failed", 1, last),
-            KeptNote(NOW_MS + 3, "failed", None, {"of": "the execution"}),
+            JournalNote(NOW_MS + 6, "failed", 0, failed),
+            JournalNote(NOW_MS + 9, "lost", 0, lost),
+            JournalNote(NOW_MS + 2, "failed", 1, last),
+            JournalNote(NOW_MS + 3, "failed", None, {"of": "the execution"}),
         ],
     )
     first = [
@@ -366,17 +383,17 @@ def test_attempts_are_told_by_notes_and_by_therow(journal: SqliteJournal) -> Non
 
 
 def test_sums_over_steps_and_over_executions_of_a_plan(journal: SqliteJournal) -> None:
-    journal.create(accepted(1))
+    journal.create(make_execution_record(1))
     assert journal.totals("ex-00000001") == Totals(0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
     assert journal.repeated_ms("ex-00000001") == 0
     for number in (2, 3, 4):
         rows = [
-            completed(0, attempt=3, lost=1),
-            completed(1, None, state="failed", ended_ms=NOW_MS + 10 + number),
-            completed(2, None, state="skipped", attempt=0, ready_ms=None, started_ms=None),
-            completed(3, None, state="cancelled", started_ms=NOW_MS, ended_ms=None),
+            make_completed_row(0, attempt=3, lost=1),
+            make_completed_row(1, None, state="failed", ended_ms=NOW_MS + 10 + number),
+            make_completed_row(2, None, state="skipped", attempt=0, ready_ms=None, started_ms=None),
+            make_completed_row(3, None, state="cancelled", started_ms=NOW_MS, ended_ms=None),
         ]
-        journal.create(accepted(number), rows)
+        journal.create(make_execution_record(number), rows)
     assert journal.totals("ex-00000002") == Totals(4, 1, 1, 1, 1, 22, 20, 10, 1, 1)
     by_step = journal.step_totals("hash", 2)
     assert list(by_step) == [0, 1, 2, 3]

@@ -9,10 +9,10 @@ import pytest
 from coterie.engine.failures import Classifier, StepFailed, ValidationFailure
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.settings import EngineSettings
-from coterie.engine.steps.ai_answer import EVENT_CHARS_MAX, BudgetUsedUp, EventStream, EventTooLarge
+from coterie.engine.steps.ai_response import EVENT_CHARS_MAX, BudgetUsedUp, EventStream, EventTooLarge
 from coterie.engine.steps.factory import StepExecutorFactory
-from support.step_doubles import BACKENDS, Stage, on_stage
-from support.web_double import Asked, Reply, WebDouble, web_double
+from support.fake_web_server import FakeWebServer, HttpRequest, Reply, serve_fake_web
+from support.step_harness import BACKENDS, StepHarness, run_with_step_harness
 
 USAGE = {"prompt_tokens": 10, "completion_tokens": 5, "total_tokens": 15}
 STREAM = {"Content-Type": "text/event-stream; charset=utf-8"}
@@ -46,15 +46,15 @@ def whole(text: str, usage: Json = USAGE) -> Reply:
 
 def ask(
     config: Mapping[str, Json], *replies: Reply, backend: str = "asyncio", env: Mapping[str, str] | None = None
-) -> tuple[Any, WebDouble, Stage]:
+) -> tuple[Any, FakeWebServer, StepHarness]:
     left = list(replies)
 
-    async def play(stage: Stage) -> tuple[Any, WebDouble, Stage]:
-        async with web_double(lambda _: left.pop(0)) as web:
+    async def play(stage: StepHarness) -> tuple[Any, FakeWebServer, StepHarness]:
+        async with serve_fake_web(lambda _: left.pop(0)) as web:
             result = await stage.execute("ai", {"base_url": web.url + "/v1", **ASK, **config})
         return result, web, stage
 
-    return on_stage(play, backend, EngineSettings(env=env or {}))
+    return run_with_step_harness(play, backend, EngineSettings(env=env or {}))
 
 
 def failure(*replies: Reply, **config: Json) -> StepFailed:
@@ -63,7 +63,7 @@ def failure(*replies: Reply, **config: Json) -> StepFailed:
     return caught.value
 
 
-def body_of(asked: Asked) -> dict[str, Any]:
+def body_of(asked: HttpRequest) -> dict[str, Any]:
     body: dict[str, Any] = json.loads(asked.body)
     return body
 
@@ -77,8 +77,8 @@ def test_an_answer_streams_in_and_each_piece_is_a_sign_of_life(backend: str) -> 
         "finish_reason": "stop",
         "usage": {**USAGE, "requests": 1, "estimated": False},
     }
-    assert stage.told.progress == ["Hel", "lo"]
-    asked = web.asked[0]
+    assert stage.reports.progress == ["Hel", "lo"]
+    asked = web.requests[0]
     assert asked.target == "/v1/chat/completions"
     assert body_of(asked) == {
         "model": "tiny",
@@ -89,7 +89,7 @@ def test_an_answer_streams_in_and_each_piece_is_a_sign_of_life(backend: str) -> 
 
 
 def test_a_stream_may_be_cut_anywhere() -> None:
-    joined = b"".join(streamed("grün", "e\nWiese").pieces).replace(b"\n\n", b"\r\n\r\n")
+    joined = b"".join(streamed("grün", "e\nWiese").chunks).replace(b"\n\n", b"\r\n\r\n")
     cut = Reply(200, STREAM, tuple(joined[at : at + 1] for at in range(len(joined))))
     assert ask({}, cut)[0]["text"] == "grüne\nWiese"
 
@@ -103,7 +103,7 @@ def test_servers_that_do_not_stream_are_understood_too() -> None:
     assert ask({}, whole("Hello"))[0]["text"] == "Hello"
     result, web, _ = ask({"stream": False, "temperature": 0, "max_tokens": 7, "extra": {"seed": 1}}, whole("Hello"))
     assert result["usage"]["total_tokens"] == 15
-    assert body_of(web.asked[0]) == {
+    assert body_of(web.requests[0]) == {
         "model": "tiny",
         "messages": [{"role": "user", "content": "Say hello"}],
         "stream": False,
@@ -116,16 +116,16 @@ def test_servers_that_do_not_stream_are_understood_too() -> None:
 def test_a_conversation_can_be_given_whole_and_a_system_prompt_with_a_prompt() -> None:
     messages = [{"role": "system", "content": "s"}, {"role": "user", "content": [{"type": "text", "text": "t"}]}]
     _, web, _ = ask({"prompt": None, "messages": messages}, streamed("x"))
-    assert body_of(web.asked[0])["messages"] == messages
+    assert body_of(web.requests[0])["messages"] == messages
     _, web, _ = ask({"system": "be kind", "extra": {"stream_options": None}}, streamed("x"))
-    assert body_of(web.asked[0])["messages"][0] == {"role": "system", "content": "be kind"}
-    assert "stream_options" not in body_of(web.asked[0])
+    assert body_of(web.requests[0])["messages"][0] == {"role": "system", "content": "be kind"}
+    assert "stream_options" not in body_of(web.requests[0])
 
 
 def test_the_key_comes_from_the_environment_of_the_engine() -> None:
     _, web, _ = ask({"api_key_env": "MY_KEY"}, streamed("x"), env={"MY_KEY": "s3cret\n"})
-    assert web.asked[0].headers["authorization"] == "Bearer s3cret"
-    assert "authorization" not in ask({}, streamed("x"))[1].asked[0].headers
+    assert web.requests[0].headers["authorization"] == "Bearer s3cret"
+    assert "authorization" not in ask({}, streamed("x"))[1].requests[0].headers
     error = failure(api_key_env="MY_KEY")
     assert error.error_class == "configuration"
     assert "MY_KEY" in str(error)
@@ -135,7 +135,7 @@ def test_an_answer_that_fits_its_schema_comes_as_data() -> None:
     result, web, _ = ask({"json_schema": COLOUR}, streamed('{"name": "rust",', ' "red": 183}'))
     assert result["data"] == {"name": "rust", "red": 183}
     assert "text" not in result
-    sent = body_of(web.asked[0])["response_format"]
+    sent = body_of(web.requests[0])["response_format"]
     assert sent == {"type": "json_schema", "json_schema": {"name": "answer", "schema": COLOUR}}
 
 
@@ -149,11 +149,11 @@ def test_an_answer_that_does_not_fit_is_asked_for_again_with_what_is_wrong() -> 
     assert result["data"] == {"name": "a", "red": 1}
     assert result["usage"]["requests"] == 3
     assert result["usage"]["total_tokens"] == 45
-    last = body_of(web.asked[2])["messages"]
+    last = body_of(web.requests[2])["messages"]
     assert [message["role"] for message in last] == ["user", "assistant", "user", "assistant", "user"]
     assert "red: 300 is greater than the maximum of 255" in last[-1]["content"]
-    assert "it is not JSON" in stage.told.lines[0]
-    keys = [asked.headers["idempotency-key"] for asked in web.asked]
+    assert "it is not JSON" in stage.reports.lines[0]
+    keys = [asked.headers["idempotency-key"] for asked in web.requests]
     assert keys == ["ex-1/it/1", "ex-1/it/3", "ex-1/it/5"]
 
 
@@ -167,7 +167,7 @@ def test_after_so_many_answers_that_do_not_fit_the_step_fails_for_good() -> None
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_a_stream_that_breaks_off_is_a_lost_connection(backend: str) -> None:
     with pytest.raises(Exception) as torn:
-        ask({}, Reply(200, STREAM, (piece("Hel"),), breaks_off=True), backend=backend)
+        ask({}, Reply(200, STREAM, (piece("Hel"),), is_truncated=True), backend=backend)
     assert Classifier().classify(torn.value, 0.0).error_class == "connection"
     error = failure(Reply(200, STREAM, (piece("Hel"),)))
     assert error.error_class == "connection"
@@ -191,10 +191,10 @@ def test_garbage_is_the_fault_of_the_server(reply: Reply, told: str) -> None:
 
 
 def test_an_answer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.engine.steps.ai.ANSWER_CHARS_MAX", 100)
+    monkeypatch.setattr("coterie.engine.steps.ai.RESPONSE_CHARS_MAX", 100)
     assert "more than 100 characters" in str(failure(streamed("x" * 60, "x" * 60)))
     assert "more than 100 bytes" in str(failure(whole("x" * 60)))
-    monkeypatch.setattr("coterie.engine.steps.ai_answer.EVENT_CHARS_MAX", 50)
+    monkeypatch.setattr("coterie.engine.steps.ai_response.EVENT_CHARS_MAX", 50)
     assert "an event has more than 50 characters" in str(failure(Reply(200, STREAM, (b"data: " + b"x" * 60,))))
 
 
@@ -236,7 +236,7 @@ def test_a_budget_that_is_used_up_ends_the_step_for_good(budget: Json, told: str
 def test_a_budget_bounds_the_length_of_an_answer_and_is_told_with_the_result() -> None:
     budget = {"max_tokens_total": 100, "max_cost": 1, "price_per_1k_input": 2, "price_per_1k_output": 4}
     result, web, _ = ask({"budget": budget, "max_tokens": 1000}, streamed("x"))
-    assert 70 < body_of(web.asked[0])["max_tokens"] < 100
+    assert 70 < body_of(web.requests[0])["max_tokens"] < 100
     assert result["usage"]["cost"] == 0.04
 
 
@@ -247,7 +247,7 @@ def test_a_model_that_wants_another_name_for_the_limit_gets_it() -> None:
     result, web, _ = ask({"max_tokens": 7, "json_schema": COLOUR, "budget": {"max_requests": 2}}, *replies)
     assert result["data"]["red"] == 255
     names = ("max_tokens", "max_completion_tokens")
-    limits = [[body_of(asked).get(name) for name in names] for asked in web.asked]
+    limits = [[body_of(asked).get(name) for name in names] for asked in web.requests]
     assert limits == [[7, None], [None, 7], [None, 7]]
     assert "max_completion_tokens" in (failure(refused, refused, max_tokens=7).detail or "")
 
@@ -260,9 +260,9 @@ def test_what_the_server_does_not_count_is_counted_by_length() -> None:
 
 
 def test_tries_of_one_step_share_its_budget() -> None:
-    async def play(stage: Stage) -> list[str]:
+    async def play(stage: StepHarness) -> list[str]:
         told: list[str] = []
-        async with web_double(lambda _: Reply(200, STREAM, (piece("He"),))) as web:
+        async with serve_fake_web(lambda _: Reply(200, STREAM, (piece("He"),))) as web:
             for _ in range(3):
                 try:
                     config = {"base_url": web.url, **ASK, "budget": {"max_requests": 2}}
@@ -271,7 +271,7 @@ def test_tries_of_one_step_share_its_budget() -> None:
                     told.append(type(error).__name__)
         return told
 
-    assert on_stage(play, "trio") == ["StepFailed", "StepFailed", "BudgetUsedUp"]
+    assert run_with_step_harness(play, "trio") == ["StepFailed", "StepFailed", "BudgetUsedUp"]
 
 
 @pytest.mark.parametrize(

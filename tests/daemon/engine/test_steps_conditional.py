@@ -9,12 +9,12 @@ from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.executor import Chosen
 from coterie.engine.steps.factory import StepExecutorFactory
-from support.step_doubles import BACKENDS, on_stage
+from support.step_harness import BACKENDS, run_with_step_harness
 
 
 def choose(branches: list[Json], backend: str = "trio", **context: Any) -> Any:
     config = {"branches": branches}
-    return on_stage(
+    return run_with_step_harness(
         lambda stage: stage.execute("conditional", config, **context), backend, results={"count": 5, "none": None}
     )
 

@@ -10,10 +10,10 @@ from pydantic import BaseModel, Field
 from coterie.engine.failures import ConfigurationFailure, ValidationFailure
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.settings import EngineSettings
-from coterie.engine.steps.data_validation import check_by_model
+from coterie.engine.steps.data_validation import validate_with_model
 from coterie.engine.steps.factory import StepExecutorFactory
 from coterie.engine.steps.schema_errors import ERRORS_MAX
-from support.step_doubles import BACKENDS, on_stage
+from support.step_harness import BACKENDS, run_with_step_harness
 
 ROWS = {
     "type": "array",
@@ -38,7 +38,9 @@ class Point:
 def check(config: Mapping[str, Json], data: Json, backend: str = "trio", isolated: bool = False) -> Any:
     settings = EngineSettings(isolate_functions=isolated)
     whole = {"data": "${{ steps.before.result }}", **config}
-    return on_stage(lambda stage: stage.execute("data_validation", whole), backend, settings, {"before": data})
+    return run_with_step_harness(
+        lambda stage: stage.execute("data_validation", whole), backend, settings, {"before": data}
+    )
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -90,16 +92,16 @@ def test_a_schema_can_come_from_another_step() -> None:
 
 
 def test_a_model_gives_the_data_its_types_and_defaults() -> None:
-    assert check_by_model(f"{__name__}:Order", {"id": "7"}) == ({"id": 7, "lines": []}, [])
-    _, errors = check_by_model(f"{__name__}:Order", {"lines": [1, "x"]})
+    assert validate_with_model(f"{__name__}:Order", {"id": "7"}) == ({"id": 7, "lines": []}, [])
+    _, errors = validate_with_model(f"{__name__}:Order", {"lines": [1, "x"]})
     assert [error["path"] for error in errors] == ["id", "lines[1]"]
-    assert check_by_model(f"{__name__}:Point", {"x": 1}) == ({"x": 1}, [])
+    assert validate_with_model(f"{__name__}:Point", {"x": 1}) == ({"x": 1}, [])
 
 
 @pytest.mark.parametrize("model", ["no_such_module:X", "json:NoSuchName", "json:dumps.nothing"])
 def test_a_model_that_there_is_not(model: str) -> None:
     with pytest.raises(ConfigurationFailure, match="cannot be used"):
-        check_by_model(model, 1)
+        validate_with_model(model, 1)
 
 
 def test_a_model_is_asked_where_functions_run_here_and_refused_where_they_do_not() -> None:

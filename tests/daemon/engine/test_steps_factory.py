@@ -14,7 +14,7 @@ from coterie.engine.failures import ConfigurationFailure, ValidationFailure
 from coterie.engine.files.file_model import StepFile
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps import factory
-from coterie.engine.steps.config_problems import field_names
+from coterie.engine.steps.config_problems import list_field_names
 from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.engine.steps.factory import BUILT_IN, StepExecutorFactory, UnknownStepType
 from coterie_protocols.errors import UserError
@@ -62,10 +62,10 @@ class OtherExecutor(SqlExecutor):
 @pytest.fixture(autouse=True)
 def sql(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(StepExecutorFactory, "_classes", {})
-    monkeypatch.setattr(StepExecutorFactory, "_good", set[object]())
+    monkeypatch.setattr(StepExecutorFactory, "_valid_configs", set[object]())
     StepExecutorFactory.register("sql", SqlExecutor)
     yield
-    factory.installed.cache_clear()
+    factory.find_installed_types.cache_clear()
 
 
 def step(config: Mapping[str, Json], type_: str = "sql", needs: tuple[str, ...] = ("a",)) -> StepSpec:
@@ -110,8 +110,8 @@ def test_every_built_in_type_can_be_loaded(type_: str) -> None:
     executor = StepExecutorFactory.executor_class(type_)
     assert issubclass(executor, StepExecutor)
     assert executor.config_model.model_config.get("extra") == "forbid"
-    assert executor.raw_fields <= set(field_names(executor.config_model))
-    taken = set(field_names(executor.config_model)) & set(field_names(StepFile))
+    assert executor.raw_fields <= set(list_field_names(executor.config_model))
+    taken = set(list_field_names(executor.config_model)) & set(list_field_names(StepFile))
     assert not taken, "in a file they stand beside those that all steps have"
     for name, field in executor.config_model.model_fields.items():
         assert field.description, f"{type_}.{name} has no description"
@@ -123,7 +123,7 @@ def test_installed_packages_bring_types(monkeypatch: pytest.MonkeyPatch) -> None
         EntryPoint("broken", "no_such_module_at_all:X", factory.ENTRY_POINTS),
         EntryPoint("wrong", f"{__name__}:SqlConfig", factory.ENTRY_POINTS),
     ]
-    factory.installed.cache_clear()
+    factory.find_installed_types.cache_clear()
 
     def entry_points(group: str) -> list[EntryPoint]:
         return entries if group == factory.ENTRY_POINTS else []

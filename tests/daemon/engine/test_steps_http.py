@@ -12,24 +12,24 @@ from coterie.engine.failures import Classifier, ConfigurationFailure, StepFailed
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.factory import StepExecutorFactory
-from coterie.engine.steps.proxies import goes_direct
-from support.step_doubles import BACKENDS, Stage, on_stage
-from support.web_double import Asked, Reply, WebDouble, web_double
+from coterie.engine.steps.proxies import should_bypass_proxy
+from support.fake_web_server import FakeWebServer, HttpRequest, Reply, serve_fake_web
+from support.step_harness import BACKENDS, StepHarness, run_with_step_harness
 
 JSON = {"Content-Type": "application/json; charset=utf-8"}
 
 
 def ask(
     config: Mapping[str, Json], *replies: Reply, backend: str = "asyncio", path: str = "/"
-) -> tuple[Any, WebDouble]:
+) -> tuple[Any, FakeWebServer]:
     """Runs a step with that config; returns its result, and the server with what it was asked."""
     left = list(replies)
 
-    async def play(stage: Stage) -> tuple[Any, WebDouble]:
-        async with web_double(lambda _: left.pop(0)) as web:
+    async def play(stage: StepHarness) -> tuple[Any, FakeWebServer]:
+        async with serve_fake_web(lambda _: left.pop(0)) as web:
             return await stage.execute("http", {"url": web.url + path, **config}), web
 
-    return on_stage(play, backend)
+    return run_with_step_harness(play, backend)
 
 
 def failure(*replies: Reply, **config: Json) -> StepFailed:
@@ -68,7 +68,7 @@ def test_a_request_says_what_the_step_says() -> None:
         "json": {"é": [1.5, None]},
     }
     _, web = ask(config, Reply(), path="/p?fixed=1")
-    asked = web.asked[0]
+    asked = web.requests[0]
     assert asked.method == "PUT"
     assert asked.target == "/p?fixed=1&q=a+b&n=3&on=true&many=1&many=2"
     assert asked.headers["x-number"] == "5"
@@ -78,18 +78,18 @@ def test_a_request_says_what_the_step_says() -> None:
 
 def test_bodies_of_other_kinds() -> None:
     _, web = ask({"method": "POST", "form": {"a": "x y", "b": False}}, Reply())
-    assert web.asked[0].body == b"a=x+y&b=false"
-    assert web.asked[0].headers["content-type"] == "application/x-www-form-urlencoded"
+    assert web.requests[0].body == b"a=x+y&b=false"
+    assert web.requests[0].headers["content-type"] == "application/x-www-form-urlencoded"
     _, web = ask({"method": "POST", "body": "häh", "headers": {"content-type": "text/x"}}, Reply())
-    assert web.asked[0].body == "häh".encode()
-    assert web.asked[0].headers["content-type"] == "text/x"
+    assert web.requests[0].body == "häh".encode()
+    assert web.requests[0].headers["content-type"] == "text/x"
 
 
 def test_what_changes_something_carries_the_idempotency_key() -> None:
-    assert ask({"method": "POST"}, Reply())[1].asked[0].headers["idempotency-key"] == "ex-1/it"
+    assert ask({"method": "POST"}, Reply())[1].requests[0].headers["idempotency-key"] == "ex-1/it"
     own = ask({"method": "DELETE", "headers": {"Idempotency-Key": "mine"}}, Reply())[1]
-    assert own.asked[0].headers["idempotency-key"] == "mine"
-    assert "idempotency-key" not in ask({}, Reply())[1].asked[0].headers
+    assert own.requests[0].headers["idempotency-key"] == "mine"
+    assert "idempotency-key" not in ask({}, Reply())[1].requests[0].headers
 
 
 @pytest.mark.parametrize(
@@ -112,13 +112,13 @@ def test_the_status_says_whether_another_try_helps(status: int, error_class: str
 
 
 def test_a_refusal_tells_neither_query_nor_password() -> None:
-    async def play(stage: Stage) -> None:
-        async with web_double(lambda _: Reply(500)) as web:
+    async def play(stage: StepHarness) -> None:
+        async with serve_fake_web(lambda _: Reply(500)) as web:
             url = web.url.replace("http://", "http://ada:secret@") + "/x?token=secret"
             await stage.execute("http", {"url": url})
 
     with pytest.raises(StepFailed) as caught:
-        on_stage(play, "trio")
+        run_with_step_harness(play, "trio")
     assert "secret" not in str(caught.value)
 
 
@@ -142,12 +142,12 @@ def test_a_body_is_bounded_while_it_comes() -> None:
 
 
 def test_every_piece_is_a_sign_of_life() -> None:
-    async def play(stage: Stage) -> list[str]:
-        async with web_double(lambda _: Reply(200, {}, (b"ab", b"cd"))) as web:
+    async def play(stage: StepHarness) -> list[str]:
+        async with serve_fake_web(lambda _: Reply(200, {}, (b"ab", b"cd"))) as web:
             await stage.execute("http", {"url": web.url})
-        return stage.told.progress
+        return stage.reports.progress
 
-    assert on_stage(play, "trio")[-1] == "4 bytes"
+    assert run_with_step_harness(play, "trio")[-1] == "4 bytes"
 
 
 def test_garbage_for_json_is_told_with_its_beginning() -> None:
@@ -165,39 +165,39 @@ def test_redirects_are_followed_a_few_times() -> None:
 
 def test_a_broken_connection_may_be_tried_again() -> None:
     with pytest.raises(Exception) as caught:
-        ask({}, Reply(200, {}, (b"half",), breaks_off=True))
+        ask({}, Reply(200, {}, (b"half",), is_truncated=True))
     assert Classifier().classify(caught.value, 0.0).error_class == "connection"
 
 
 def test_no_cookies_are_kept_between_steps() -> None:
-    async def play(stage: Stage) -> list[Asked]:
-        async with web_double(lambda _: Reply(200, {"Set-Cookie": "session=1"})) as web:
+    async def play(stage: StepHarness) -> list[HttpRequest]:
+        async with serve_fake_web(lambda _: Reply(200, {"Set-Cookie": "session=1"})) as web:
             await stage.execute("http", {"url": web.url})
             await stage.execute("http", {"url": web.url})
-            return web.asked
+            return web.requests
 
-    assert all("cookie" not in asked.headers for asked in on_stage(play, "asyncio"))
+    assert all("cookie" not in asked.headers for asked in run_with_step_harness(play, "asyncio"))
 
 
 def test_proxies_are_those_of_the_engine() -> None:
-    async def play(stage: Stage) -> str:
-        async with web_double(lambda _: Reply(200, JSON, (b"1",))) as proxy:
+    async def play(stage: StepHarness) -> str:
+        async with serve_fake_web(lambda _: Reply(200, JSON, (b"1",))) as proxy:
             stage.services.resources.settings = EngineSettings(env={"http_proxy": proxy.url, "NO_PROXY": "inside.test"})
             await stage.execute("http", {"url": "http://outside.test/x"})
-            return proxy.asked[0].target
+            return proxy.requests[0].target
 
-    assert on_stage(play, "trio") == "http://outside.test/x"
+    assert run_with_step_harness(play, "trio") == "http://outside.test/x"
 
 
 def test_servers_that_no_proxy_names_are_asked_without_one() -> None:
-    async def play(stage: Stage) -> tuple[int, int]:
-        async with web_double(lambda _: Reply(200)) as proxy, web_double(lambda _: Reply(200)) as web:
+    async def play(stage: StepHarness) -> tuple[int, int]:
+        async with serve_fake_web(lambda _: Reply(200)) as proxy, serve_fake_web(lambda _: Reply(200)) as web:
             env = {"HTTP_PROXY": proxy.url.removeprefix("http://"), "no_proxy": "::1, 127.0.0.0/8"}
             stage.services.resources.settings = EngineSettings(env=env)
             await stage.execute("http", {"url": web.url})
-            return len(proxy.asked), len(web.asked)
+            return len(proxy.requests), len(web.requests)
 
-    assert on_stage(play, "asyncio") == (0, 1)
+    assert run_with_step_harness(play, "asyncio") == (0, 1)
 
 
 @pytest.mark.parametrize(
@@ -221,16 +221,16 @@ def test_servers_that_no_proxy_names_are_asked_without_one() -> None:
     ],
 )
 def test_no_proxy_is_read_as_other_programs_read_it(no_proxy: str, url: str, direct: bool) -> None:
-    assert goes_direct(httpx.URL(url), no_proxy) == direct
+    assert should_bypass_proxy(httpx.URL(url), no_proxy) == direct
 
 
 def test_what_is_no_proxy_fails_the_step_and_names_the_variable() -> None:
-    async def play(stage: Stage) -> None:
+    async def play(stage: StepHarness) -> None:
         stage.services.resources.settings = EngineSettings(env={"ALL_PROXY": "ftp://proxy.test"})
         await stage.execute("http", {"url": "http://outside.test"})
 
     with pytest.raises(ConfigurationFailure, match="ALL_PROXY names no proxy that can be used"):
-        on_stage(play, "trio")
+        run_with_step_harness(play, "trio")
 
 
 @pytest.mark.parametrize(

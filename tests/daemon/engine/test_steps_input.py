@@ -8,8 +8,8 @@ import pytest
 from coterie.engine.failures import Classifier, ValidationFailure
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.factory import StepExecutorFactory
-from coterie.engine.steps.schema_errors import schema_errors
-from support.step_doubles import BACKENDS, Stage, on_stage
+from coterie.engine.steps.schema_errors import find_schema_errors
+from support.step_harness import BACKENDS, StepHarness, run_with_step_harness
 
 FIELDS: list[Json] = [
     {"name": "who", "label": "Your name", "required": True, "min": 1, "max": 20},
@@ -24,12 +24,12 @@ FIELDS: list[Json] = [
 def ask(config: Mapping[str, Json], *answers: Json | Exception, backend: str = "trio") -> tuple[Any, Any]:
     """Runs the step; returns its result, and the last form and deadline that it asked with."""
 
-    async def play(stage: Stage) -> tuple[Any, Any]:
+    async def play(stage: StepHarness) -> tuple[Any, Any]:
         stage.services.answers = list(answers)
         result = await stage.execute("input", {"fields": FIELDS, **config})
         return result, stage.services.forms[-1]
 
-    return on_stage(play, backend, results={"fetch": {"names": ["a", "b"]}})
+    return run_with_step_harness(play, backend, results={"fetch": {"names": ["a", "b"]}})
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -46,10 +46,10 @@ def test_the_form_is_a_json_schema() -> None:
     assert form["properties"]["who"] == {"title": "Your name", "type": "string", "minLength": 1, "maxLength": 20}
     assert form["properties"]["why"] == {"title": "why", "type": "string", "format": "multiline"}
     assert form["properties"]["env"] == {"title": "env", "default": "test", "enum": ["test", "live"]}
-    assert schema_errors(form, {"who": "Ada", "how_many": 9, "ratio": 0.5, "sure": True}) == []
-    paths = {error["path"] for error in schema_errors(form, {"who": "", "how_many": 10, "env": "x"})}
+    assert find_schema_errors(form, {"who": "Ada", "how_many": 9, "ratio": 0.5, "sure": True}) == []
+    paths = {error["path"] for error in find_schema_errors(form, {"who": "", "how_many": 10, "env": "x"})}
     assert paths == {"who", "how_many", "env"}
-    assert schema_errors(form, {"who": "Ada", "more": 1})
+    assert find_schema_errors(form, {"who": "Ada", "more": 1})
 
 
 def test_options_can_come_from_other_steps() -> None:

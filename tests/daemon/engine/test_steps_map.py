@@ -7,16 +7,18 @@ import pytest
 
 from coterie.engine.failures import ValidationFailure
 from coterie.engine.model import Json, StepSpec
-from coterie.engine.planning.spec_document import nested_step
+from coterie.engine.planning.spec_document import parse_nested_step
 from coterie.engine.steps.executor import Expand
 from coterie.engine.steps.factory import StepExecutorFactory
-from support.step_doubles import BACKENDS, on_stage
+from support.step_harness import BACKENDS, run_with_step_harness
 
 CHILD: Mapping[str, Json] = {"type": "output", "config": {"values": {"n": "${{ item }}"}}}
 
 
 def expand(config: Mapping[str, Json], backend: str = "trio", results: Mapping[str, Json] | None = None) -> Any:
-    return on_stage(lambda stage: stage.execute("map", {"step": CHILD, **config}), backend, results=results)
+    return run_with_step_harness(
+        lambda stage: stage.execute("map", {"step": CHILD, **config}), backend, results=results
+    )
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -33,7 +35,7 @@ def test_items_are_bounded_and_a_list() -> None:
 
 
 def test_the_step_is_a_document() -> None:
-    step = nested_step({**CHILD, "retry": {"max_attempts": 3}})
+    step = parse_nested_step({**CHILD, "retry": {"max_attempts": 3}})
     assert (step.id, step.type, step.retry.max_attempts) == ("child", "output", 3)
 
 

@@ -14,7 +14,7 @@ from coterie.engine.failures import Classifier, ConfigurationFailure, StepFailed
 from coterie.engine.model import StepSpec
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.process import ProcessConfig, ProcessExecutor
-from support.engine_processes import PATH, backends, open_bench, run
+from support.engine_processes import PATH, backends, open_executor_harness, run_on_backend
 
 ISOLATED = EngineSettings(grace_s=0.5, env={"PATH": PATH}, isolate_functions=True)
 
@@ -37,7 +37,7 @@ FUNCTIONS: dict[str, Callable[..., Any]] = {"total": total, "name": name, "lambd
 @backends
 def test_functions_in_this_process(backend: str) -> None:
     async def main() -> None:
-        async with open_bench(ProcessExecutor, functions=FUNCTIONS) as bench:
+        async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as bench:
             assert await bench.execute({"function": "total"}, {"fetch": [1, 2]}) == 3
             assert await bench.execute({"function": "total"}, {"factor": 10, "fetch": [1, 2]}) == 30
             config: dict[str, Any] = {"function": "total", "args": [{"$result": "a"}], "kwargs": {"factor": 2}}
@@ -48,7 +48,7 @@ def test_functions_in_this_process(backend: str) -> None:
             assert await bench.execute(item, item=4, index=0) == 5
             assert await bench.execute({"function": "total"}, item=[4], index=0) == 4
 
-    run(backend, main)
+    run_on_backend(backend, main)
 
 
 @backends
@@ -61,11 +61,11 @@ def test_a_script_does_not_start_itself_again_in_its_steps(backend: str, tmp_pat
     )
 
     async def main() -> None:
-        async with open_bench(ProcessExecutor, ISOLATED) as bench:
+        async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
             with pytest.raises(StepFailed, match="script starts a workflow whenever a step imports it: put that below"):
                 await bench.execute({"function": "script:fetch"}, source_dir=tmp_path)
 
-    run(backend, main)
+    run_on_backend(backend, main)
 
 
 @backends
@@ -78,15 +78,15 @@ def test_functions_in_processes_of_their_own(backend: str, tmp_path: Path) -> No
     )
 
     async def main() -> None:
-        async with open_bench(ProcessExecutor, ISOLATED) as bench:
+        async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
             here: Any = {"source_dir": tmp_path}
             assert await bench.execute({"function": "etl:total"}, {"fetch": [1, 2]}, **here) == 3
             config: dict[str, Any] = {"function": "etl:total", "args": [{"$result": "a"}]}
             assert await bench.execute(config, {"a": [5], "b": 1}, **here) == 5
-            assert bench.beats == []
+            assert bench.heartbeats == []
             heard = StepSpec("one", "process", heartbeat_timeout_s=5)
             assert await bench.execute({"function": "etl:said"}, step=heard, **here) is None
-            assert (bench.lines, bench.beats) == (["said"], [""])
+            assert (bench.lines, bench.heartbeats) == (["said"], [""])
             step, pid = await bench.execute({"function": "etl:other"}, **here)
             assert step == "one"
             assert pid != os.getpid()
@@ -99,7 +99,7 @@ def test_functions_in_processes_of_their_own(backend: str, tmp_path: Path) -> No
                 await bench.execute({"function": "etl:total"}, {"a": None}, **here)
             assert Classifier().classify(raised.value).type_name == "TypeError"
 
-    run(backend, main)
+    run_on_backend(backend, main)
 
 
 def test_registered_functions_are_sent_by_their_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,12 +111,12 @@ def test_registered_functions_are_sent_by_their_name(tmp_path: Path, monkeypatch
 
     async def main() -> None:
         functions: dict[str, Callable[..., Any]] = {"process_id": function, "lambda": lambda: 1}
-        async with open_bench(ProcessExecutor, ISOLATED, functions) as bench:
+        async with open_executor_harness(ProcessExecutor, ISOLATED, functions) as bench:
             assert await bench.execute({"function": "process_id"}) != os.getpid()
             with pytest.raises(ConfigurationFailure, match="it is a lambda; define it with `def`"):
                 await bench.execute({"function": "lambda"})
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_functions_by_import_path_in_this_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -124,7 +124,7 @@ def test_functions_by_import_path_in_this_process(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(sys, "path", [*sys.path])
 
     async def main() -> None:
-        async with open_bench(ProcessExecutor) as bench:
+        async with open_executor_harness(ProcessExecutor) as bench:
             assert await bench.execute({"function": "by_path_e1:one"}, source_dir=tmp_path) == 1
             assert await bench.execute({"function": "by_path_e1:two"}, source_dir=tmp_path) == 2
             with pytest.raises(ConfigurationFailure, match="there is no function 'fetch': register it, or write"):
@@ -132,17 +132,17 @@ def test_functions_by_import_path_in_this_process(tmp_path: Path, monkeypatch: p
             with pytest.raises(ConfigurationFailure, match="in its own process"):
                 await bench.execute({"function": "by_path_e1:two", "python": "/usr/bin/python3"})
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_references_to_other_steps(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ProcessExecutor, functions=FUNCTIONS) as bench:
+        async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as bench:
             with pytest.raises(ConfigurationFailure, match="an argument names the step 'zzz', which there is not"):
                 await bench.execute({"function": "total", "args": [{"$result": "zzz"}]})
             with pytest.raises(ConfigurationFailure, match="nothing is passed for the function's 'rows'"):
                 await bench.execute({"function": "total"})
-        async with open_bench(ProcessExecutor, ISOLATED) as bench:
+        async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
             (tmp_path / "etl.py").write_text("def same(*args, **kwargs): return [list(args), kwargs]\n")
             config: dict[str, Any] = {
                 "function": "etl:same",
@@ -152,21 +152,21 @@ def test_references_to_other_steps(tmp_path: Path) -> None:
             result = await bench.execute(config, {"a": 1}, source_dir=tmp_path)
             assert result == [[[1], {"$result": "b"}], {"k": {"deep": 1}}]
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 @backends
 def test_expressions(backend: str) -> None:
     async def main() -> None:
         results = {"fetch": {"rows": [1, 2, 3]}}
-        async with open_bench(ProcessExecutor) as bench:
+        async with open_executor_harness(ProcessExecutor) as bench:
             assert await bench.execute({"expression": "steps.fetch.result.rows"}, results) == [1, 2, 3]
             assert await bench.execute({"expression": "steps.fetch.result.rows[1] >= vars.level"}, results) is False
             assert await bench.execute({"expression": "${{ inputs.name }} and ${{ item }}"}, item="x") == "Ada and x"
             with pytest.raises(ConfigurationFailure, match="the expression: "):
                 await bench.execute({"expression": "fromJSON('{')"})
 
-    run(backend, main)
+    run_on_backend(backend, main)
 
 
 def test_expressions_that_cannot_be_read_are_problems() -> None:

@@ -14,18 +14,26 @@ from coterie.engine.failures import ConfigurationFailure, ExitFailed, TemporaryF
 from coterie.engine.model import StepSpec
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.shell import RESULT_VARIABLE_BYTES_MAX, ShellConfig, ShellExecutor
-from support.engine_processes import PATH, Bench, alive, backends, number_in, open_bench, run
+from support.engine_processes import (
+    PATH,
+    ExecutorHarness,
+    backends,
+    is_alive,
+    open_executor_harness,
+    run_on_backend,
+    wait_for_number,
+)
 
 
 @backends
 def test_the_result_is_the_text_of_stdout(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             result = await bench.execute({"run": "echo ' a'; echo; echo b >&2; echo"}, work_dir=tmp_path)
         assert result == " a\n\n"
         assert sorted(bench.lines) == ["", "", " a", "b"]
 
-    run(backend, main)
+    run_on_backend(backend, main)
 
 
 @pytest.mark.parametrize(
@@ -41,25 +49,25 @@ def test_the_result_is_the_text_of_stdout(backend: str, tmp_path: Path) -> None:
 )
 def test_kinds_of_results(kind: str, script: str, result: Any, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             assert await bench.execute({"run": script, "result": kind}, work_dir=tmp_path) == result
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_what_is_no_json_is_said(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             with pytest.raises(ValidationFailure, match="stdout is no JSON: expected"):
                 await bench.execute({"run": "echo hello", "result": "json"}, work_dir=tmp_path)
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 @backends
 def test_a_failure_has_the_end_of_stderr(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             script = "for i in $(seq 100); do echo line $i >&2; done; echo out; cd /nowhere; echo never"
             with pytest.raises(ExitFailed) as raised:
                 await bench.execute({"run": script}, work_dir=tmp_path)
@@ -71,7 +79,7 @@ def test_a_failure_has_the_end_of_stderr(backend: str, tmp_path: Path) -> None:
         assert "line 50\n" not in raised.value.detail
         assert "never" not in bench.lines
 
-    run(backend, main)
+    run_on_backend(backend, main)
 
 
 @pytest.mark.parametrize(
@@ -87,26 +95,26 @@ def test_a_failure_has_the_end_of_stderr(backend: str, tmp_path: Path) -> None:
 )
 def test_classes_of_failures(script: str, error_class: str, message: str, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             with pytest.raises(ExitFailed, match=message) as raised:
                 await bench.execute({"run": script}, work_dir=tmp_path)
             assert raised.value.error_class == error_class
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_other_exit_codes_can_be_a_success(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             config = {"run": "echo two; exit 2", "ok_codes": [0, 2]}
             assert await bench.execute(config, work_dir=tmp_path) == "two"
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_shells(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             assert await bench.execute({"run": "echo ${BASH:+yes}", "shell": "bash"}, work_dir=tmp_path) == "yes"
             with pytest.raises(ExitFailed):
                 await bench.execute({"run": "false | cat", "shell": "bash"}, work_dir=tmp_path)
@@ -115,7 +123,7 @@ def test_shells(tmp_path: Path) -> None:
             with pytest.raises(ConfigurationFailure, match="'no-shell' is not installed here"):
                 await bench.execute({"run": "x", "shell": ["no-shell"]}, work_dir=tmp_path)
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_the_environment_is_the_engines_and_the_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,7 +131,7 @@ def test_the_environment_is_the_engines_and_the_steps(tmp_path: Path, monkeypatc
 
     async def main() -> None:
         settings = EngineSettings(env={"PATH": PATH, "FROM_ENGINE": "e", "BOTH": "engine"})
-        async with open_bench(ShellExecutor, settings) as bench:
+        async with open_executor_harness(ShellExecutor, settings) as bench:
             config = {"run": "env -0 | tr '\\0' '\\n'", "result": "lines", "env": {"BOTH": "step", "N": 3, "YES": True}}
             lines = await bench.execute(config, work_dir=tmp_path, attempt=2, retry_count=1)
         found = dict(line.split("=", 1) for line in lines)
@@ -136,7 +144,7 @@ def test_the_environment_is_the_engines_and_the_steps(tmp_path: Path, monkeypatc
         assert "NOT_PASSED_ON" not in found
         assert "COTERIE_RESULTS" not in found
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 @backends
@@ -152,38 +160,38 @@ def test_results_of_needs(backend: str, tmp_path: Path) -> None:
             'echo "$COTERIE_RESULT_FETCH_ROWS"; echo "$COTERIE_RESULT_NAME"; echo "${COTERIE_RESULT_BIG-unset}"; '
             'echo "${COTERIE_RESULT_NO-unset}"; cat "$COTERIE_RESULTS"'
         )
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             lines = await bench.execute({"run": script, "result": "lines"}, results, work_dir=tmp_path)
         assert lines[:4] == ['{"rows":[1]}', "Ada L", "unset", ""]
         assert json.loads(lines[4]) == results
 
-    run(backend, main)
+    run_on_backend(backend, main)
     assert list(tmp_path.iterdir()) == []
 
 
 def test_the_item_of_a_map(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             config = {"run": 'echo "$COTERIE_ITEM_INDEX $COTERIE_ITEM"'}
             assert await bench.execute(config, work_dir=tmp_path, item={"a": 1}, index=4) == '4 {"a":1}'
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_a_result_that_is_no_json_is_said(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             with pytest.raises(ConfigurationFailure, match="a result that this step needs is no JSON"):
                 await bench.execute({"run": "true"}, {"need": object()}, work_dir=tmp_path)
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_folders(tmp_path: Path) -> None:
     (tmp_path / "tree" / "sub").mkdir(parents=True)
 
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             here: Any = {"source_dir": tmp_path / "tree", "work_dir": tmp_path}
             assert await bench.execute({"run": "pwd"}, **here) == str(tmp_path / "tree")
             assert await bench.execute({"run": "pwd", "cwd": "sub"}, **here) == str(tmp_path / "tree" / "sub")
@@ -192,32 +200,32 @@ def test_folders(tmp_path: Path) -> None:
             with pytest.raises(ConfigurationFailure, match=r"there is no folder .*/tree/none to run in"):
                 await bench.execute({"run": "pwd", "cwd": "none"}, **here)
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_a_script_that_is_too_long_is_said(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             with pytest.raises(ConfigurationFailure, match=r"cannot be started: argument 3 has 200001 bytes"):
                 await bench.execute({"run": "#" * 200_000}, work_dir=tmp_path)
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_stdin(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             assert await bench.execute({"run": "cat", "stdin": "ä\n"}, work_dir=tmp_path) == "ä"
             assert await bench.execute({"run": "cat", "stdin": {"a": [1]}}, work_dir=tmp_path) == '{"a":[1]}'
             assert await bench.execute({"run": "cat"}, work_dir=tmp_path) == ""
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_output_is_bounded(tmp_path: Path) -> None:
     async def main() -> None:
         settings = EngineSettings(env={"PATH": PATH}, output_bytes_max=100)
-        async with open_bench(ShellExecutor, settings) as bench:
+        async with open_executor_harness(ShellExecutor, settings) as bench:
             result = await bench.execute({"run": "seq 1000"}, work_dir=tmp_path)
             assert result.startswith("1\n2\n")
             assert result.endswith("999\n1000")
@@ -226,50 +234,50 @@ def test_output_is_bounded(tmp_path: Path) -> None:
             with pytest.raises(ValidationFailure, match="bytes longer than output_bytes_max"):
                 await bench.execute({"run": "echo '['; seq 1000", "result": "json"}, work_dir=tmp_path)
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 def test_output_is_a_sign_of_life(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             await bench.execute({"run": "echo a"}, work_dir=tmp_path)
-            assert bench.beats == []
+            assert bench.heartbeats == []
             step = StepSpec("one", "shell", heartbeat_timeout_s=5)
             await bench.execute({"run": "echo a"}, step=step, work_dir=tmp_path)
-            assert bench.beats != []
+            assert bench.heartbeats != []
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 @backends
 def test_cancelled_it_ends_with_all_that_it_started(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         pids: list[int] = []
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             begun = time.monotonic()
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(start, bench)
-                pids = [await anyio.to_thread.run_sync(number_in, tmp_path / name) for name in ("child", "pid")]
+                pids = [await anyio.to_thread.run_sync(wait_for_number, tmp_path / name) for name in ("child", "pid")]
                 tasks.cancel_scope.cancel()
             assert time.monotonic() - begun < 60
-            assert not any(alive(pid) for pid in pids)
+            assert not any(is_alive(pid) for pid in pids)
         assert "up" in bench.lines
 
-    async def start(bench: Bench) -> None:
+    async def start(bench: ExecutorHarness) -> None:
         script = "sleep 1000 & echo up; echo $! >child; echo $$ >pid; wait"
         await bench.execute({"run": script}, work_dir=tmp_path)
 
-    run(backend, main)
+    run_on_backend(backend, main)
 
 
 def test_a_lost_supervisor_is_worth_another_try(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_bench(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as bench:
             with pytest.raises(TemporaryFailure, match="supervises"):
                 await bench.execute({"run": "kill -9 $PPID; sleep 1000"}, work_dir=tmp_path)
             assert await bench.execute({"run": "echo on"}, work_dir=tmp_path) == "on"
 
-    run("trio", main)
+    run_on_backend("trio", main)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from coterie.engine.failures import ValidationFailure
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.factory import StepExecutorFactory
-from support.step_doubles import BACKENDS, Stage, on_stage
+from support.step_harness import BACKENDS, StepHarness, run_with_step_harness
 
 
 def wait(
@@ -16,13 +16,13 @@ def wait(
 ) -> tuple[Any, list[float]]:
     """Runs the step; returns its result, and how long it asked to wait."""
 
-    async def play(stage: Stage) -> tuple[Any, list[float]]:
+    async def play(stage: StepHarness) -> tuple[Any, list[float]]:
         stage.services.signals = signals
-        stage.services.waits_end = ends
+        stage.services.waits_finish = ends
         stage.services.executions = {"ex-9": {"id": "ex-9", "state": "failed", "outputs": {}}}
         return await stage.execute("wait", config), stage.services.waits
 
-    return on_stage(play, backend)
+    return run_with_step_harness(play, backend)
 
 
 def test_for_a_time() -> None:
@@ -33,7 +33,7 @@ def test_for_a_time() -> None:
 
 def test_until_a_time_by_a_clock_that_is_set_right_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     hours = iter([0, 0, 8])  # as it is looked at
-    monkeypatch.setattr("coterie.engine.steps.wait.LOOK_S", 0.001)
+    monkeypatch.setattr("coterie.engine.steps.wait.CLOCK_POLL_INTERVAL_S", 0.001)
     monkeypatch.setattr("coterie.engine.steps.wait.unix_ms", lambda: next(hours) * 3_600_000)
     assert wait({"until": "1970-01-01T08:00:00Z"}) == (None, [])
     assert next(hours, None) is None

@@ -8,17 +8,17 @@ import pytest
 from coterie.engine.failures import Classifier, StepFailed
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.factory import StepExecutorFactory
-from support.step_doubles import BACKENDS, Stage, on_stage
+from support.step_harness import BACKENDS, StepHarness, run_with_step_harness
 
 DOCUMENT: Mapping[str, Json] = {"schema": "coterie.workflow/1", "id": "sub", "steps": [{"x": "${{ item }}"}]}
 
 
 def run(config: Mapping[str, Json], state: str = "completed", backend: str = "trio") -> tuple[Any, Any]:
-    async def play(stage: Stage) -> tuple[Any, Any]:
+    async def play(stage: StepHarness) -> tuple[Any, Any]:
         stage.services.sub_run = {"id": "ex-2", "state": state, "outputs": {"n": 1}}
-        return await stage.execute("workflow", config), stage.services.ran
+        return await stage.execute("workflow", config), stage.services.workflow_calls
 
-    return on_stage(play, backend, results={"before": 5})
+    return run_with_step_harness(play, backend, results={"before": 5})
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -55,5 +55,7 @@ def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: s
 
 def test_outputs_are_values_as_evaluated() -> None:
     values = {"all": "${{ steps.before.result }}", "text": "n=${{ steps.before.result }}", "fixed": [1]}
-    found = on_stage(lambda stage: stage.execute("output", {"values": values}), "asyncio", results={"before": {"n": 5}})
+    found = run_with_step_harness(
+        lambda stage: stage.execute("output", {"values": values}), "asyncio", results={"before": {"n": 5}}
+    )
     assert found == {"all": {"n": 5}, "text": 'n={"n": 5}', "fixed": [1]}

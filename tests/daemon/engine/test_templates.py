@@ -7,32 +7,32 @@ import pytest
 
 from coterie.engine.model import InputSpec, Json, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import spec_to_bytes
-from coterie.engine.template_checks import may_name_steps, reference_problems
+from coterie.engine.template_checks import find_reference_problems, may_contain_references
 from coterie.engine.templates import (
     References,
-    condition_problem,
-    condition_references,
-    contexts,
+    build_contexts,
     evaluate,
     evaluate_condition,
     evaluate_deep,
+    find_condition_problem,
+    find_condition_references,
+    find_template_problems,
+    find_template_references,
     has_template,
     is_fixed,
-    references,
-    template_problems,
 )
 from coterie_protocols.workflow.expressions import ExpressionError
-from support.step_doubles import RunDouble, context_of
+from support.step_harness import FakeRun, make_step_context
 
-RUN = RunDouble(
+RUN = FakeRun(
     results={"a": {"rows": [{"n": 1}, {"n": 2}]}, "b": "text", "none": None},
     states={"late": "running", "gone": "skipped"},
-    needed={"it": ("a", "b")},
+    needs_by_step={"it": ("a", "b")},
 )
 
 
 def known(**changes: Json) -> Mapping[str, Json]:
-    return contexts(context_of(RUN, **changes), {"a": RUN.results["a"], "b": "text"})
+    return build_contexts(make_step_context(RUN, **changes), {"a": RUN.results["a"], "b": "text"})
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_conditions_may_leave_the_braces_out() -> None:
 
 
 def test_what_is_no_step_of_the_plan_has_the_needs_that_it_is_given() -> None:
-    found = contexts(context_of(RUN, "a-undo"), {"a": 1})
+    found = build_contexts(make_step_context(RUN, "a-undo"), {"a": 1})
     assert evaluate("${{ needs.a.result }}", found) == 1
 
 
@@ -98,7 +98,7 @@ def test_what_is_no_step_of_the_plan_has_the_needs_that_it_is_given() -> None:
 def test_what_cannot_be_read_is_an_error(template: str) -> None:
     with pytest.raises(ExpressionError):
         evaluate(template, known())
-    assert [problem.path for problem in template_problems({"a": [0, template]})] == [("a", 1)]
+    assert [problem.path for problem in find_template_problems({"a": [0, template]})] == [("a", 1)]
 
 
 def test_references_name_what_a_value_depends_on() -> None:
@@ -107,28 +107,28 @@ def test_references_name_what_a_value_depends_on() -> None:
         "b": ["${{ inputs.url || vars.URL }}", "${{ format('{0}', steps.three) }}"],
         "c": "${{ broken",
     }
-    assert references(value) == References(
+    assert find_template_references(value) == References(
         frozenset({"one", "three"}), frozenset({"two"}), frozenset({"url"}), frozenset({"URL"})
     )
-    assert condition_references("steps.one.state == 'failed'").steps == {"one"}
-    assert references("none") == References()
-    assert condition_references("") == References()
+    assert find_condition_references("steps.one.state == 'failed'").steps == {"one"}
+    assert find_template_references("none") == References()
+    assert find_condition_references("") == References()
 
 
 @pytest.mark.parametrize("template", ["${{ steps.*.result }}", "${{ toJSON(steps) }}", "${{ steps[inputs.x].result }}"])
 def test_a_template_must_say_which_step_it_means(template: str) -> None:
-    assert "does not say which step it means" in template_problems(template)[0].message
+    assert "does not say which step it means" in find_template_problems(template)[0].message
 
 
 def test_all_needs_together_may_be_meant() -> None:
-    assert template_problems("${{ toJSON(needs) }} ${{ needs.*.result }}") == []
+    assert find_template_problems("${{ toJSON(needs) }} ${{ needs.*.result }}") == []
 
 
 def test_conditions_that_cannot_be_read_are_told() -> None:
-    assert condition_problem("inputs.x == 1") is None
-    assert condition_problem("") is None
-    assert "Unrecognized function" in (condition_problem("failure()") or "")
-    assert "not closed" in (condition_problem("${{ a") or "")
+    assert find_condition_problem("inputs.x == 1") is None
+    assert find_condition_problem("") is None
+    assert "Unrecognized function" in (find_condition_problem("failure()") or "")
+    assert "not closed" in (find_condition_problem("${{ a") or "")
 
 
 def step(id_: str, needs: tuple[str, ...] = (), value: Json = None, **changes: Json) -> StepSpec:
@@ -137,7 +137,7 @@ def step(id_: str, needs: tuple[str, ...] = (), value: Json = None, **changes: J
 
 
 def told(*steps: StepSpec, **head: Json) -> list[str]:
-    return [problem.message for problem in reference_problems(replace(WorkflowSpec("w", steps=steps), **head))]
+    return [problem.message for problem in find_reference_problems(replace(WorkflowSpec("w", steps=steps), **head))]
 
 
 def early(step: str, named: str) -> str:
@@ -206,7 +206,7 @@ def test_outputs_may_name_every_step_that_there_is() -> None:
 
 def test_most_workflows_need_not_be_looked_at() -> None:
     def asks(*steps: StepSpec) -> bool:
-        return may_name_steps(spec_to_bytes(WorkflowSpec("w", steps=steps)))
+        return may_contain_references(spec_to_bytes(WorkflowSpec("w", steps=steps)))
 
     assert not asks(A, B)
     assert asks(A, step("c", value="${{ 1 }}"))

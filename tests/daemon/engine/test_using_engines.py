@@ -19,12 +19,12 @@ from coterie.engine.context import current_context
 from coterie.engine.decorators import task, workflow
 from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
+from coterie.engine.executor.results import CACHED_BYTES_MAX, ResultStore
+from coterie.engine.executor.submissions import CACHED_RESULTS_MAX
 from coterie.engine.functions.worker_pool import WorkerCall
 from coterie.engine.journal.port import ExecutionRecord, StepRow
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.outcome import WorkflowFailed
-from coterie.engine.performing.results import CACHED_BYTES_MAX, Results
-from coterie.engine.performing.submissions import OBJECTS_MAX
 from coterie.engine.retry import RetryConfig
 from coterie.engine.settings import EngineSettings
 from coterie_protocols.errors import UserError
@@ -215,7 +215,7 @@ def test_threads_that_wait_for_an_engine_get_the_results_of_their_own_arguments(
     @task
     async def charge(customer: int) -> int:
         with anyio.fail_after(20):
-            while customer == 0 and len(engine._turns._waiting) < requests - 1:
+            while customer == 0 and len(engine._thread_lock._waiting) < requests - 1:
                 begun.set()
                 await anyio.lowlevel.checkpoint()
         return customer
@@ -231,7 +231,7 @@ def test_threads_that_wait_for_an_engine_get_the_results_of_their_own_arguments(
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_many_executions_that_end_together_return_their_objects(backend: str) -> None:
-    made: list[list[int]] = [[] for _ in range(4 * OBJECTS_MAX)]
+    made: list[list[int]] = [[] for _ in range(4 * CACHED_RESULTS_MAX)]
 
     @task
     async def make(number: int) -> list[int]:
@@ -281,11 +281,11 @@ def test_a_map_ends_when_its_results_are_too_large_and_not_after_all(tmp_path: P
 def test_only_some_bytes_of_results_are_remembered(tmp_path: Path) -> None:
     journal = SqliteJournal(tmp_path / "engine.db")
     journal.create(ExecutionRecord("ex-1", "w", "w", b"{}", "hash", 0))
-    results = Results(journal, "ex-1", "values", 2**30)
+    results = ResultStore(journal, "ex-1", "values", 2**30)
     for position in range(40):
         data = results.put(position, [position, "x" * 2**20])
         journal.commit("ex-1", [StepRow(position, "completed", result=data)])
-        results.saved()
+        results.mark_saved()
         assert results.get(position)[0] == position
     assert results.cache.weight <= CACHED_BYTES_MAX
     assert [results.get(position)[0] for position in range(40)] == [*range(40)]
@@ -327,7 +327,7 @@ def test_the_threads_of_steps_read_a_store_side_by_side(tmp_path: Path) -> None:
 
 
 def test_a_large_result_is_read_once_for_all_calls_of_a_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.engine.performing.results.CACHED_BYTES_MAX", 50_000)
+    monkeypatch.setattr("coterie.engine.executor.results.CACHED_BYTES_MAX", 50_000)
     read: list[int] = []
     result = SqliteJournal.result
     monkeypatch.setattr(SqliteJournal, "result", lambda *args: read.append(args[2]) or result(*args))
@@ -346,8 +346,8 @@ def test_a_process_is_sent_the_item_of_a_map_and_not_all_of_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[str] = []
-    message = WorkerCall.message
-    monkeypatch.setattr(WorkerCall, "message", lambda *args: sent.append(repr(made := message(*args))) or made)
+    message = WorkerCall.to_message
+    monkeypatch.setattr(WorkerCall, "to_message", lambda *args: sent.append(repr(made := message(*args))) or made)
 
     @workflow
     def measures() -> list[int]:

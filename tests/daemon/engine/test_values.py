@@ -27,10 +27,10 @@ from coterie.engine.decorators import task, workflow
 from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.failures import ConfigurationFailure
-from coterie.engine.functions.iterators import without_iterators
-from coterie.engine.functions.objects import ObjectsHere, pickled, pickled_and_readable
-from coterie.engine.functions.readable import readable
-from coterie.engine.functions.values import as_json, kept, portable, restored
+from coterie.engine.functions.iterators import materialize_iterators
+from coterie.engine.functions.objects import LocalObjects, pickle_value, pickle_with_json
+from coterie.engine.functions.readable import to_readable_json
+from coterie.engine.functions.values import as_json, decode_value, encode_value, make_portable
 from coterie.engine.settings import EngineSettings
 from coterie_protocols.errors import UserError
 
@@ -98,14 +98,14 @@ def types_of(value: Any) -> Any:
 
 @given(anything)
 def test_any_value_comes_back_equal(value: Any) -> None:
-    for leaf in (pickled, pickled_and_readable):
-        back = restored(json.loads(json.dumps(kept(value, leaf))))
+    for leaf in (pickle_value, pickle_with_json):
+        back = decode_value(json.loads(json.dumps(encode_value(value, leaf))))
         assert back == value
         assert types_of(back) == types_of(value)
-    here = ObjectsHere()
-    document = kept(value, here.hold)
-    assert restored(json.loads(json.dumps(document))) == value
-    assert restored(portable(document)) == value
+    here = LocalObjects()
+    document = encode_value(value, here.hold)
+    assert decode_value(json.loads(json.dumps(document))) == value
+    assert decode_value(make_portable(document)) == value
 
 
 @given(anything)
@@ -116,7 +116,9 @@ def test_what_others_see_is_json(value: Any) -> None:
         seen = as_json(value)
     except ConfigurationFailure:
         return  # of complex numbers, for instance, there is none
-    assert len(json.dumps(seen)) == len(json.dumps(as_json(kept(value, pickled_and_readable))))  # sets have no order
+    assert len(json.dumps(seen)) == len(
+        json.dumps(as_json(encode_value(value, pickle_with_json)))
+    )  # sets have no order
 
 
 @task
@@ -160,8 +162,8 @@ def test_processes_hand_on_what_was_returned(values: list[Any]) -> None:
 
 def test_json_stays_as_it_is() -> None:
     value = {"rows": [1, 2.5, None, True, "é"], "deep": {"a": [{}]}}
-    assert kept(value, pickled) is value
-    assert kept((1, b"\x89"), pickled) == {"$python:tuple": [1, {"$python:bytes": "iQ=="}]}
+    assert encode_value(value, pickle_value) is value
+    assert encode_value((1, b"\x89"), pickle_value) == {"$python:tuple": [1, {"$python:bytes": "iQ=="}]}
 
 
 def test_others_see_dates_as_texts_and_models_as_objects() -> None:
@@ -169,7 +171,7 @@ def test_others_see_dates_as_texts_and_models_as_objects() -> None:
     value = {"orders": [Order(day, (decimal.Decimal("1.5"),))], "tags": {"x"}, 1: Colour.RED}
     seen = {"orders": [{"day": "2026-01-02", "prices": ["1.5"]}], "tags": ["x"], "1": "red"}
     assert as_json(value) == seen
-    assert as_json(kept(value, pickled_and_readable)) == seen
+    assert as_json(encode_value(value, pickle_with_json)) == seen
 
 
 def test_where_there_is_no_pydantic(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,16 +184,16 @@ def test_where_there_is_no_pydantic(monkeypatch: pytest.MonkeyPatch) -> None:
         Path("/a"),
         uuid.UUID(int=1),
     ]
-    assert readable(value)[:5] == [{"day": "2026-01-02", "prices": []}, [1], "red", "1.5", "/a"]
+    assert to_readable_json(value)[:5] == [{"day": "2026-01-02", "prices": []}, [1], "red", "1.5", "/a"]
     with pytest.raises(ConfigurationFailure, match="there is no JSON of a list"):
-        readable([object()])
+        to_readable_json([object()])
 
 
 def test_what_cannot_be_kept_is_named_with_a_way_out() -> None:
     with pytest.raises(
         ConfigurationFailure, match=r"a lock cannot be kept, or handed to another process .*: pass on what it is"
     ):
-        kept({"rows": [1, threading.Lock()]}, pickled)
+        encode_value({"rows": [1, threading.Lock()]}, pickle_value)
 
 
 class Refused(Exception):
@@ -203,15 +205,15 @@ class Refused(Exception):
 
 def test_what_could_not_be_read_again_is_not_kept() -> None:
     with pytest.raises(ConfigurationFailure, match=r"a Refused cannot be kept, .*missing 1 required .*: pass on what"):
-        kept([Refused(403, "no")], pickled)
+        encode_value([Refused(403, "no")], pickle_value)
 
 
 def test_a_list_that_holds_itself() -> None:
     endless: list[Any] = [1]
     endless.append(endless)
-    back = restored(kept(endless, pickled))
+    back = decode_value(encode_value(endless, pickle_value))
     assert back[0] == back[1][0] == back[1][1][0] == 1
-    assert without_iterators(endless) is endless
+    assert materialize_iterators(endless) is endless
 
 
 # --- from process to process ---
@@ -275,7 +277,7 @@ def queue(): return __import__("collections").deque([datetime.date(2026, 1, 5)])
 
     async def main() -> Any:
         engine = WorkflowEngine(settings=settings, store=tmp_path / "engine.db" if store else None)
-        engine.submissions.folders = Here(tmp_path)
+        engine.submissions.directories = Here(tmp_path)
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("days", "orders_apart:days"))
         step = {"type": "process", "config": {"function": "orders_apart:next_day"}}
@@ -350,7 +352,7 @@ def test_what_can_be_read_once_becomes_a_list(tmp_path: Path) -> None:
 
 def test_an_iterator_without_an_end_is_a_failure() -> None:
     with pytest.raises(ConfigurationFailure, match="a count has more than"):
-        without_iterators(itertools.count())
+        materialize_iterators(itertools.count())
 
 
 def test_objects_pass_as_they_are_where_nothing_is_stored(tmp_path: Path) -> None:
@@ -387,7 +389,7 @@ class Shop:
 
     @workflow
     def nightly(self, count: int) -> list[str]:
-        return self.loud.map(self.orders(count=count), mark="?")
+        return self.loud.map(self.orders(count=count), version="?")
 
 
 def test_methods_are_tasks_and_workflows(tmp_path: Path) -> None:

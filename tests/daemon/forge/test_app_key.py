@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from coterie.forge.app_key import read_app_key
-from coterie.forge.hosts import read_host
+from coterie.forge.hosts import parse_host
 from coterie_protocols.errors import UserError
 
 KEY = rsa.generate_private_key(65537, 2048)
@@ -93,7 +93,7 @@ async def test_requests_carry_a_valid_rs256_jwt(tmp_path):
         return httpx.Response(200, json={"id": 1, "token": "token", "expires_at": "2030-01-01T00:00:00Z"})
 
     async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as http:
-        await load_app(tmp_path, PKCS1).token_for("acme/app", read_host("github.com", {}), http)
+        await load_app(tmp_path, PKCS1).get_token("acme/app", parse_host("github.com", {}), http)
 
     header, claims, signature = jwts[0].split(".")
     KEY.public_key().verify(decode_base64url(signature), f"{header}.{claims}".encode(), padding.PKCS1v15(), SHA256())

@@ -5,21 +5,21 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cluster.triggers.registered import RegisteredWorkflows
-from coterie.forge.hosts import read_host
+from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.git import open_repository
-from coterie.forge.sync.looking_after import LookingAfter
-from coterie.forge.sync.mirrors import RepositoryPlace
+from coterie.forge.sync.mirrors import RemoteRepository
+from coterie.forge.sync.repository_sync import RepositorySync
 from coterie_protocols.clock.ops import Submit
-from support.git_repository import Work
-from support.service_house import House
+from support.git_repository import WorkTree
+from support.service_harness import ServiceHarness
 
 JOBS = "jobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
 SCRAPE = f"# P2P: p2p-only\non: push\n{JOBS}"
 NIGHTLY = f"# P2P: p2p-eligible\non: {{schedule: [{{cron: '0 5 * * *'}}]}}\n{JOBS}"
 CI = f"on: push\n{JOBS}"
 FOLDER = ".github/workflows"
-PLACE = RepositoryPlace(read_host("github.com", {}), "Acme", "app", "main")
+PLACE = RemoteRepository(parse_host("github.com", {}), "Acme", "app", "main")
 NAME = "Acme/app:.github/workflows/nightly.yml"
 
 
@@ -27,33 +27,39 @@ class Scene:
     """A member that looks at a repository whenever it is asked to."""
 
     def __init__(self, tmp_path: Path) -> None:
-        self.house = House(tmp_path / "house")
+        self.house = ServiceHarness(tmp_path / "house")
         self.folder = tmp_path / "commits"
         self.folder.mkdir()
-        self.work = Work.new(tmp_path / "app")
+        self.work = WorkTree.create(tmp_path / "app")
         self.commit({"ci": CI, "scrape": SCRAPE}, a="1")
-        home = self.house.home
-        self.registered = RegisteredWorkflows(home.peer, self.house.blobs, home.copies, home.key, self.house.submitter)
+        home = self.house.peer_harness
+        self.registered = WorkflowRegistry(
+            home.peer, self.house.blobs, home.blob_fetcher, home.key, self.house.submitter
+        )
         self.successor()
 
     def successor(self, *allow: str) -> None:
         """Somebody who knows what stands in the clock, and no more."""
         patterns = allow or ("github.com/acme/app",)
-        self.looking = LookingAfter(self.house.home.peer, self.registered, self.house.blobs, self.folder, patterns)
+        self.looking = RepositorySync(
+            self.house.peer_harness.peer, self.registered, self.house.blobs, self.folder, patterns
+        )
 
     def commit(self, workflows: dict[str, str], **files: str) -> str:
         return self.work.commit({**{f"{FOLDER}/{name}.yml": text for name, text in workflows.items()}, **files})
 
     async def look(self) -> None:
-        await self.looking.look(PLACE, await open_repository(self.work.folder))
+        await self.looking.sync(PLACE, await open_repository(self.work.directory))
 
     def runs(self) -> list[tuple[str, str]]:
         """The workflow and the key of each occasion that has a run."""
-        submits = [run.submission.op for run in self.house.home.replica.state.runs if run.submission]
-        return [(each.occasion.workflow.rpartition("/")[2], each.occasion.key) for each in submits if each.occasion]
+        submits = [run.submission.op for run in self.house.peer_harness.replica.state.runs if run.submission]
+        return [
+            (each.trigger_key.workflow.rpartition("/")[2], each.trigger_key.key) for each in submits if each.trigger_key
+        ]
 
     def last(self) -> Submit:
-        submission = self.house.home.replica.state.runs[-1].submission
+        submission = self.house.peer_harness.replica.state.runs[-1].submission
         assert submission is not None
         return submission.op
 
@@ -61,7 +67,7 @@ class Scene:
 @pytest.fixture
 async def scene(tmp_path: Path) -> AsyncGenerator[Scene]:
     scene = Scene(tmp_path)
-    async with scene.house.home.up():
+    async with scene.house.peer_harness.start():
         yield scene
 
 
@@ -108,7 +114,7 @@ async def test_only_allowed_refs_start_anything(scene: Scene) -> None:
 
 def registered(scene: Scene) -> dict[str, tuple[tuple[str, str], ...]]:
     """The schedules of what the members look after in turn."""
-    known = scene.house.home.replica.state.registrations.items()
+    known = scene.house.peer_harness.replica.state.registrations.items()
     return {name: each.op.schedules for name, each in known if each.op.shared}
 
 
@@ -136,5 +142,5 @@ async def test_workflows_of_a_default_branch_that_is_no_longer_allowed_are_taken
 
 async def test_who_only_had_a_delivery_registers_nothing(scene: Scene) -> None:
     scene.commit({"nightly": NIGHTLY})
-    await scene.looking.look(PLACE, await open_repository(scene.work.folder), has_duty=False)
+    await scene.looking.sync(PLACE, await open_repository(scene.work.directory), is_leader=False)
     assert registered(scene) == {}

@@ -14,6 +14,6 @@ def test_copies_that_nobody_fetches_into_go(tmp_path: Path) -> None:
         (folder / "objects").mkdir(parents=True)
         (folder / "HEAD").write_text("ref: refs/heads/main\n")
         os.utime(folder, (100 * DAY_S, (100 - days) * DAY_S))
-    Mirrors(tmp_path).forget_unused(90 * DAY_S)
+    Mirrors(tmp_path).prune_unused(90 * DAY_S)
     assert [path.name for path in (tmp_path / "github.com" / "acme").iterdir()] == ["app.git"]
-    Mirrors(tmp_path / "none").forget_unused(90 * DAY_S)
+    Mirrors(tmp_path / "none").prune_unused(90 * DAY_S)

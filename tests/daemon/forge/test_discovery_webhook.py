@@ -11,8 +11,13 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.forge.sync.webhook import Webhook, is_signed
-from coterie.runner.service.http import STRANGER_S_MAX, STRANGERS_MAX, HttpRequest, RequestRefused
+from coterie.forge.sync.webhook import WebhookServer, is_signed
+from coterie.runner.service.http import (
+    UNTRUSTED_CONNECTION_S_MAX,
+    UNTRUSTED_CONNECTIONS_MAX,
+    HttpRequest,
+    ToolkitHttpError,
+)
 
 SECRET = b"It's a Secret to Everybody"
 PUSH = {"ref": "refs/heads/main", "repository": {"full_name": "acme/app"}}
@@ -63,10 +68,10 @@ def test_the_signature_is_that_of_githubs_own_example() -> None:
 async def test_what_is_not_signed_or_no_push_is_refused(
     payload: object, headers: dict[str, str], method: str, status: int
 ) -> None:
-    hook = Webhook(SECRET, forget, lambda: 1)
+    hook = WebhookServer(SECRET, forget, lambda: 1)
     body, told = delivery(payload, **headers)
-    with pytest.raises(RequestRefused) as refused:
-        await hook.answer(request(body, told, method))
+    with pytest.raises(ToolkitHttpError) as refused:
+        await hook.handle_request(request(body, told, method))
     assert refused.value.status == status
 
 
@@ -78,7 +83,7 @@ async def test_each_push_is_handed_on_once_over_the_network() -> None:
         pushed.append(payload)
         arrived.set()
 
-    hook = Webhook(SECRET, note, lambda: 7)
+    hook = WebhookServer(SECRET, note, lambda: 7)
     async with trio.open_nursery() as nursery:
         port = await nursery.start(hook.run, "127.0.0.1", 0)
         async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as http:
@@ -91,7 +96,7 @@ async def test_each_push_is_handed_on_once_over_the_network() -> None:
             await arrived.wait()
         nursery.cancel_scope.cancel()
     assert pushed == [PUSH]
-    assert (hook.taken, hook.refused, hook.last_ms) == (3, 1, 7)
+    assert (hook.accepted, hook.rejected, hook.last_ms) == (3, 1, 7)
 
 
 async def is_hung_up(stream: trio.SocketStream) -> bool:
@@ -114,7 +119,7 @@ async def is_hung_up(stream: trio.SocketStream) -> bool:
     ],
 )
 async def test_nonsense_costs_a_stranger_the_connection_and_nobody_else(said: bytes) -> None:
-    hook = Webhook(SECRET, forget, lambda: 1)
+    hook = WebhookServer(SECRET, forget, lambda: 1)
     async with trio.open_nursery() as nursery:
         port = await nursery.start(hook.run, "127.0.0.1", 0)
         async with await trio.open_tcp_stream("127.0.0.1", port) as stranger:
@@ -129,12 +134,12 @@ async def test_nonsense_costs_a_stranger_the_connection_and_nobody_else(said: by
 
 
 async def test_strangers_that_say_nothing_are_shown_the_door(mock_clock: trio.testing.MockClock) -> None:
-    hook = Webhook(SECRET, forget, lambda: 1)
+    hook = WebhookServer(SECRET, forget, lambda: 1)
     async with trio.open_nursery() as nursery:
         port = await nursery.start(hook.run, "127.0.0.1", 0)
-        strangers = [await trio.open_tcp_stream("127.0.0.1", port) for _ in range(STRANGERS_MAX)]
+        strangers = [await trio.open_tcp_stream("127.0.0.1", port) for _ in range(UNTRUSTED_CONNECTIONS_MAX)]
         await trio.testing.wait_all_tasks_blocked(0.05)
         assert await is_hung_up(await trio.open_tcp_stream("127.0.0.1", port)), "there is no place left"
-        mock_clock.jump(STRANGER_S_MAX + 1)
-        assert [await is_hung_up(stranger) for stranger in strangers] == [True] * STRANGERS_MAX
+        mock_clock.jump(UNTRUSTED_CONNECTION_S_MAX + 1)
+        assert [await is_hung_up(stranger) for stranger in strangers] == [True] * UNTRUSTED_CONNECTIONS_MAX
         nursery.cancel_scope.cancel()

@@ -6,25 +6,25 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.forge.runners.places import LentRunners
 from coterie.forge.runners.runner_queues import RunnerQueues
-from coterie.runner.inside.runner_program import label_of
-from support.github_double.scale_set import ScaleSetDouble
-from support.github_double.scale_set_server import scale_set_double
-from support.lone_duties import LoneDuties
-from support.service_house import House
+from coterie.forge.runners.scopes import RunnerConfig
+from coterie.runner.job_helpers.runner_program import format_runner_label
+from support.fake_forge.scale_set import FakeScaleSet
+from support.fake_forge.scale_set_server import serve_fake_scale_set
+from support.local_singleton_tasks import LocalSingletonTasks
+from support.service_harness import ServiceHarness
 
 
 @pytest.fixture
-def double() -> Generator[ScaleSetDouble]:
-    with scale_set_double(poll_s=0.05) as it:
+def double() -> Generator[FakeScaleSet]:
+    with serve_fake_scale_set(poll_s=0.05) as it:
         yield it
 
 
-def queues_of(house: House, double: ScaleSetDouble, token: str = "secret-token", **lent: bool) -> RunnerQueues:
+def queues_of(house: ServiceHarness, double: FakeScaleSet, token: str = "secret-token", **lent: bool) -> RunnerQueues:
     environment = {"GITHUB_API_URL": double.url, "GH_TOKEN": token, "PATH": ""}
-    lent = [LentRunners("acme", "coterie", 10, **lent)]
-    return RunnerQueues(lent, house.home.peer, house.submitter, LoneDuties(), "here", environment)
+    lent = [RunnerConfig("acme", "coterie", 10, **lent)]
+    return RunnerQueues(lent, house.peer_harness.peer, house.submitter, LocalSingletonTasks(), "here", environment)
 
 
 async def until(holds: Callable[[], object]) -> None:
@@ -33,56 +33,56 @@ async def until(holds: Callable[[], object]) -> None:
             await trio.sleep(0.02)
 
 
-async def test_the_listener_tells_of_jobs_runners_and_its_room(tmp_path: Path, double: ScaleSetDouble) -> None:
-    house = House(tmp_path, slots=2, labels=(label_of("github"),))
+async def test_the_listener_tells_of_jobs_runners_and_its_room(tmp_path: Path, double: FakeScaleSet) -> None:
+    house = ServiceHarness(tmp_path, slots=2, labels=(format_runner_label("github"),))
     queues = queues_of(house, double)
-    house.home.peer.metrics.include(queues)
-    async with house.home.up() as nursery:
+    house.peer_harness.peer.metrics.register(queues)
+    async with house.peer_harness.start() as nursery:
         nursery.start_soon(queues.run)
-        double.queue(3)
-        await house.home.runner.begun(2)
-        await until(lambda: queues.views()[0].running == 2)
-        [view] = queues.views()
+        double.queue_jobs(3)
+        await house.peer_harness.runner.wait_until_started(2)
+        await until(lambda: queues.list_views()[0].running == 2)
+        [view] = queues.list_views()
         assert (view.place, view.is_here, view.jobs, view.capacity) == ("github.com/acme", True, 2, 2)
         assert not view.is_unread
-        told = house.service.metrics().decode()
+        told = house.service.render_metrics().decode()
         assert 'coterie_github_queue_jobs{label="coterie",place="github.com/acme"} 2.0' in told
         assert "coterie_github_queue_silent_seconds{" in told
         nursery.cancel_scope.cancel()
 
 
 async def test_a_machine_without_a_token_leaves_the_queue_to_others(
-    tmp_path: Path, double: ScaleSetDouble, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, double: FakeScaleSet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", "")  # and without GitHub's own program
-    house = House(tmp_path)
+    house = ServiceHarness(tmp_path)
     queues = queues_of(house, double, token="")
-    async with house.home.up() as nursery:
+    async with house.peer_harness.start() as nursery:
         nursery.start_soon(queues.run)
-        await until(lambda: queues.views()[0].problem)
-        assert "there is no token for github.com" in queues.views()[0].problem
-        assert not double.asked
+        await until(lambda: queues.list_views()[0].problem)
+        assert "there is no token for github.com" in queues.list_views()[0].problem
+        assert not double.requests
         nursery.cancel_scope.cancel()
 
 
-async def test_public_repositories_have_to_be_allowed(tmp_path: Path, double: ScaleSetDouble) -> None:
+async def test_public_repositories_have_to_be_allowed(tmp_path: Path, double: FakeScaleSet) -> None:
     double.public_allowed = True
-    house = House(tmp_path)
+    house = ServiceHarness(tmp_path)
     refused, allowed = queues_of(house, double), queues_of(house, double, allows_public=True)
-    async with house.home.up() as nursery:
+    async with house.peer_harness.start() as nursery:
         nursery.start_soon(refused.run)
-        await until(lambda: refused.views()[0].problem)
-        assert "anybody's pull request" in refused.views()[0].problem
+        await until(lambda: refused.list_views()[0].problem)
+        assert "anybody's pull request" in refused.list_views()[0].problem
         nursery.start_soon(allowed.run)
-        await until(lambda: allowed.views()[0].is_here)
+        await until(lambda: allowed.list_views()[0].is_here)
         nursery.cancel_scope.cancel()
 
 
-async def test_a_coterie_without_the_program_is_told_so(tmp_path: Path, double: ScaleSetDouble) -> None:
-    house = House(tmp_path, slots=2)
+async def test_a_coterie_without_the_program_is_told_so(tmp_path: Path, double: FakeScaleSet) -> None:
+    house = ServiceHarness(tmp_path, slots=2)
     queues = queues_of(house, double)
-    async with house.home.up() as nursery:
+    async with house.peer_harness.start() as nursery:
         nursery.start_soon(queues.run)
-        await until(lambda: queues.views()[0].problem)
-        assert "`runner_dir`" in queues.views()[0].problem
+        await until(lambda: queues.list_views()[0].problem)
+        assert "`runner_dir`" in queues.list_views()[0].problem
         nursery.cancel_scope.cancel()

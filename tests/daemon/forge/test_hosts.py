@@ -3,8 +3,8 @@
 import httpx
 import pytest
 
-from coterie.forge.answers import Unreachable
-from coterie.forge.hosts import read_host, read_owner, recognised
+from coterie.forge.hosts import detect_forge, parse_host, parse_owner
+from coterie.forge.responses import ForgeUnreachable
 from coterie_protocols.errors import UserError
 
 
@@ -27,7 +27,7 @@ from coterie_protocols.errors import UserError
     ],
 )
 def test_an_owner_is_read_as_people_write_it(text: str, shown: str, api: str, graphql: str) -> None:
-    owner = read_owner(text, {})
+    owner = parse_owner(text, {})
     assert (str(owner), owner.host.api, owner.host.graphql) == (shown, api, graphql)
 
 
@@ -36,16 +36,16 @@ def test_an_owner_is_read_as_people_write_it(text: str, shown: str, api: str, gr
 )
 def test_what_names_no_owner_is_refused_with_examples(text: str) -> None:
     with pytest.raises(UserError) as refused:
-        read_owner(text, {})
+        parse_owner(text, {})
     assert refused.value.hint
 
 
 def test_the_variables_of_githubs_own_tools_move_the_api() -> None:
     told = {"GITHUB_API_URL": "http://127.0.0.1:9/api/v3/"}
-    assert read_owner("acme", told).host.api == "http://127.0.0.1:9/api/v3"
-    assert read_owner("acme", told).host.graphql == "http://127.0.0.1:9/api/graphql"
-    assert read_owner("git.example.org/acme", told).host.api == "https://git.example.org/api/v3"
-    assert read_host("", {"GH_HOST": "git.example.org"}).name == "git.example.org"
+    assert parse_owner("acme", told).host.api == "http://127.0.0.1:9/api/v3"
+    assert parse_owner("acme", told).host.graphql == "http://127.0.0.1:9/api/graphql"
+    assert parse_owner("git.example.org/acme", told).host.api == "https://git.example.org/api/v3"
+    assert parse_host("", {"GH_HOST": "git.example.org"}).name == "git.example.org"
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ async def test_an_unknown_host_says_which_software_it_is(version: str | None, ki
         return httpx.Response(200, json={"version": version}) if version else httpx.Response(404)
 
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
-        host = await recognised(read_host("git.example.org", {}), http)
+        host = await detect_forge(parse_host("git.example.org", {}), http)
     assert (host.kind, host.api, host.is_assumed) == (kind, api, False)
 
 
@@ -71,5 +71,5 @@ async def test_a_host_without_an_answer_is_told_with_its_address() -> None:
         raise httpx.ConnectError("", request=request)
 
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
-        with pytest.raises(Unreachable, match="cannot be reached: ConnectError"):
-            await recognised(read_host("git.example.org", {}), http)
+        with pytest.raises(ForgeUnreachable, match="cannot be reached: ConnectError"):
+            await detect_forge(parse_host("git.example.org", {}), http)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.forge.limits import HOUR_WRITES_MAX, MINUTE_POINTS_MAX, WAIT_S_MAX, RequestLimits, bucket_of
+from coterie.forge.rate_limits import HOUR_WRITES_MAX, MINUTE_POINTS_MAX, WAIT_S_MAX, RateLimiter, classify_bucket
 
 DATE = "Tue, 22 Dec 2026 21:00:00 GMT"
 RESET = "1797973260"  # a minute later
@@ -14,43 +14,43 @@ def headers(remaining, limit=5000, **more):
 
 
 def test_each_refusal_that_names_no_time_doubles_the_wait_up_to_an_hour():
-    limits, now, waits = RequestLimits(), 0.0, []
+    limits, now, waits = RateLimiter(), 0.0, []
     for _ in range(8):
-        waits.append(limits.heard("core", 429, {}, "", now))
-        now += limits.wait_s("core", now)
+        waits.append(limits.record_response("core", 429, {}, "", now))
+        now += limits.compute_wait_s("core", now)
     assert waits == [60, 120, 240, 480, 960, 1920, WAIT_S_MAX, WAIT_S_MAX]
-    limits.heard("core", 200, {}, "", now)
-    assert limits.heard("core", 429, {}, "", now) == 60
+    limits.record_response("core", 200, {}, "", now)
+    assert limits.record_response("core", 429, {}, "", now) == 60
 
 
 def test_one_bucket_may_be_empty_while_another_is_not():
-    limits = RequestLimits()
-    limits.heard("graphql", 200, headers(0), "", 100.0)
-    assert (limits.wait_s("graphql", 100.0), limits.wait_s("core", 100.0)) == (60, 0)
-    assert limits.wait_s("graphql", 161.0) == 0
+    limits = RateLimiter()
+    limits.record_response("graphql", 200, headers(0), "", 100.0)
+    assert (limits.compute_wait_s("graphql", 100.0), limits.compute_wait_s("core", 100.0)) == (60, 0)
+    assert limits.compute_wait_s("graphql", 161.0) == 0
 
 
 def test_a_wrong_clock_here_does_not_matter():
-    limits = RequestLimits()
-    assert limits.heard("core", 403, headers(0), "API rate limit exceeded", 5.0) == 61
+    limits = RateLimiter()
+    assert limits.record_response("core", 403, headers(0), "API rate limit exceeded", 5.0) == 61
 
 
 def test_requests_keep_below_the_points_of_a_minute_where_there_are_limits():
-    free, limited = RequestLimits(), RequestLimits()
-    limited.heard("core", 200, headers(4000), "", 0.0)
+    free, limited = RateLimiter(), RateLimiter()
+    limited.record_response("core", 200, headers(4000), "", 0.0)
     for limits in (free, limited):
         for number in range(MINUTE_POINTS_MAX):
-            limits.sent(number / 100)
-    assert (free.wait_s("core", 10.0), limited.wait_s("core", 10.0)) == (0, 50)
+            limits.record_request(number / 100)
+    assert (free.compute_wait_s("core", 10.0), limited.compute_wait_s("core", 10.0)) == (0, 50)
 
 
 def test_writes_keep_below_those_of_an_hour():
-    limits = RequestLimits()
+    limits = RateLimiter()
     for number in range(HOUR_WRITES_MAX):
-        limits.sent(float(number), writes=True)
-    assert (limits.wait_s("core", 500.0, writes=True), limits.wait_s("core", 500.0)) == (3100, 0)
-    limits.sent(3601.0, writes=True)
-    assert limits.wait_s("core", 3602.0, writes=True) == 0
+        limits.record_request(float(number), writes=True)
+    assert (limits.compute_wait_s("core", 500.0, writes=True), limits.compute_wait_s("core", 500.0)) == (3100, 0)
+    limits.record_request(3601.0, writes=True)
+    assert limits.compute_wait_s("core", 3602.0, writes=True) == 0
 
 
 @pytest.mark.parametrize(
@@ -58,4 +58,4 @@ def test_writes_keep_below_those_of_an_hour():
     [("/repos/a/b", "core"), ("/search/code", "code_search"), ("/search/issues", "search"), ("/graphql", "graphql")],
 )
 def test_each_path_has_its_bucket(path, bucket):
-    assert bucket_of(path) == bucket
+    assert classify_bucket(path) == bucket

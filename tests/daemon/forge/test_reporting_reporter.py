@@ -4,18 +4,24 @@ from dataclasses import replace
 import trio
 import trio.testing
 
-from coterie.cluster.singleton_tasks import GIVE_WAY_S
-from coterie.forge.answers import Answer, ApiError, Limited
-from coterie.forge.reporting.reporter import RECENT_MS, RETRY_S, CommitReporting, Reporter, ReportingSettings
-from coterie_protocols.clock.ops import Occasion, Rerun, RunFacts
+from coterie.cluster.singleton_tasks import STEP_DOWN_S
+from coterie.forge.reporting.reporter import (
+    RECENT_MS,
+    RETRY_S,
+    CommitReporter,
+    CommitReportingService,
+    ReportingSettings,
+)
+from coterie.forge.responses import ApiError, ApiResponse, RateLimited
+from coterie_protocols.clock.ops import Rerun, RunFacts, TriggerKey
 from coterie_protocols.errors import UserError
 from protocols.building import Pen, claim, done, run_of, submit
-from support.lone_duties import LoneDuties
-from support.service_house import House
+from support.local_singleton_tasks import LocalSingletonTasks
+from support.service_harness import ServiceHarness
 
 SHA = "5" * 40
 PUSHED = {
-    "occasion": Occasion("acme/app:.github/workflows/ci.yml", f"push/refs/heads/main/{SHA}"),
+    "occasion": TriggerKey("acme/app:.github/workflows/ci.yml", f"push/refs/heads/main/{SHA}"),
     "facts": RunFacts("github.com/acme/app", "refs/heads/main"),
 }
 
@@ -40,13 +46,13 @@ async def reporting(house, sender, later_ms=0, duties=None):
         await trio.lowlevel.checkpoint()
         return sender
 
-    runs = house.home.replica.runs
-    wall_ms = lambda: max(run.submission.header.time_ms for run in runs.all) + later_ms  # noqa: E731
-    reporter = Reporter(
+    runs = house.peer_harness.replica.runs
+    wall_ms = lambda: max(run.submission.header.time_ms for run in runs.list_workflows) + later_ms  # noqa: E731
+    reporter = CommitReporter(
         runs,
         house.service,
-        house.home.peer.changes.watch,
-        duties or LoneDuties(),
+        house.peer_harness.peer.changes.watch,
+        duties or LocalSingletonTasks(),
         "report",
         sender_for,
         dict,
@@ -70,15 +76,15 @@ def pushed(tmp_path, **more):
 async def test_the_run_of_a_pushed_commit_is_reported_once(tmp_path, autojump_clock):
     pen, _ = pushed(tmp_path)
     sender = SenderDouble()
-    async with reporting(House(tmp_path, pen), sender):
+    async with reporting(ServiceHarness(tmp_path, pen), sender):
         await trio.sleep(600)
     assert sender.told == [("github.com", "acme/app", SHA, {"coterie: ci.yml / t": "success"})]
 
 
 async def test_what_the_service_refuses_is_reported_later(tmp_path, autojump_clock):
     pen, run = pushed(tmp_path)
-    sender = SenderDouble(ApiError("is down"), Limited("too many requests", 1000.0))
-    async with reporting(House(tmp_path, pen), sender) as reporter:
+    sender = SenderDouble(ApiError("is down"), RateLimited("too many requests", 1000.0))
+    async with reporting(ServiceHarness(tmp_path, pen), sender) as reporter:
         await trio.sleep(RETRY_S / 2)
         assert reporter.problems == {run: "is down"}
         await trio.sleep(RETRY_S)
@@ -93,7 +99,7 @@ async def test_what_the_service_refuses_is_reported_later(tmp_path, autojump_clo
 async def test_a_token_that_cannot_be_one_is_a_problem_of_the_report_alone(tmp_path, autojump_clock):
     pen, run = pushed(tmp_path)
     sender = SenderDouble(UserError("GH_TOKEN holds no token", "copy it anew"))
-    async with reporting(House(tmp_path, pen), sender) as reporter:
+    async with reporting(ServiceHarness(tmp_path, pen), sender) as reporter:
         await trio.sleep(RETRY_S / 2)
         assert reporter.problems == {run: "GH_TOKEN holds no token"}
         await trio.sleep(RETRY_S)
@@ -102,8 +108,10 @@ async def test_a_token_that_cannot_be_one_is_a_problem_of_the_report_alone(tmp_p
 
 async def test_a_proxy_that_cannot_be_used_ends_the_reports_and_not_the_daemon(tmp_path, monkeypatch):
     monkeypatch.setenv("ALL_PROXY", "socks5://127.0.0.1:1080")
-    house = House(tmp_path)
-    reporting = CommitReporting(ReportingSettings(("acme",), None), house.home.peer, house.service, LoneDuties())
+    house = ServiceHarness(tmp_path)
+    reporting = CommitReportingService(
+        ReportingSettings(("acme",), None), house.peer_harness.peer, house.service, LocalSingletonTasks()
+    )
     with trio.fail_after(10):
         await reporting.run()
     assert reporting.problems() == {}
@@ -113,9 +121,9 @@ async def test_members_with_other_owners_report_side_by_side(tmp_path, monkeypat
     monkeypatch.setenv("GH_TOKEN", "two words")  # a problem before anything is sent
     monkeypatch.setattr("coterie.forge.reporting.reporter.RECENT_MS", float("inf"))
     pen, run = pushed(tmp_path)
-    house, duties = House(tmp_path, pen), LoneDuties()
+    house, duties = ServiceHarness(tmp_path, pen), LocalSingletonTasks()
     others, ours = (
-        CommitReporting(ReportingSettings((owner,), None), house.home.peer, house.service, duties)
+        CommitReportingService(ReportingSettings((owner,), None), house.peer_harness.peer, house.service, duties)
         for owner in ("bee", "acme")
     )
     async with trio.open_nursery() as nursery:
@@ -129,24 +137,24 @@ async def test_members_with_other_owners_report_side_by_side(tmp_path, monkeypat
 
 async def test_a_member_whose_token_is_refused_leaves_the_reports_to_another_one(tmp_path, autojump_clock):
     pen, run = pushed(tmp_path)
-    house, duties = House(tmp_path, pen), LoneDuties()
-    refused, sender = SenderDouble(*[ApiError("no token", answer=Answer(401, ""))] * 100), SenderDouble()
+    house, duties = ServiceHarness(tmp_path, pen), LocalSingletonTasks()
+    refused, sender = SenderDouble(*[ApiError("no token", response=ApiResponse(401, ""))] * 100), SenderDouble()
     async with reporting(house, refused, duties=duties) as first:
         await trio.testing.wait_all_tasks_blocked()
         async with reporting(house, sender, duties=duties):
-            await trio.sleep(GIVE_WAY_S)
+            await trio.sleep(STEP_DOWN_S)
             assert len(sender.told) == 1
             assert first.problems == {run: "no token"}
-            await trio.sleep(GIVE_WAY_S)
+            await trio.sleep(STEP_DOWN_S)
             assert first.problems == {}, "the other one goes on"
 
 
 async def test_runs_that_nobody_pushed_are_nobodys_business(tmp_path, autojump_clock):
     pen = Pen()
     pen.write(1, replace(submit(), facts=PUSHED["facts"]))
-    pen.write(1, replace(submit(), occasion=Occasion("acme/app:ci.yml", "schedule/0 5 * * */1")))
+    pen.write(1, replace(submit(), trigger_key=TriggerKey("acme/app:ci.yml", "schedule/0 5 * * */1")))
     sender = SenderDouble()
-    async with reporting(House(tmp_path, pen, slots=0), sender):
+    async with reporting(ServiceHarness(tmp_path, pen, slots=0), sender):
         await trio.sleep(60)
     assert sender.told == []
 
@@ -154,7 +162,7 @@ async def test_runs_that_nobody_pushed_are_nobodys_business(tmp_path, autojump_c
 async def test_old_runs_are_not_reported_again(tmp_path, autojump_clock):
     pen, _ = pushed(tmp_path)
     sender = SenderDouble()
-    async with reporting(House(tmp_path, pen), sender, later_ms=RECENT_MS + 1):
+    async with reporting(ServiceHarness(tmp_path, pen), sender, later_ms=RECENT_MS + 1):
         await trio.sleep(60)
     assert sender.told == []
 
@@ -163,6 +171,6 @@ async def test_of_a_run_and_its_repetition_the_last_one_is_reported(tmp_path, au
     pen, run = pushed(tmp_path)
     pen.write(1, replace(submit(), rerun=Rerun(run, 2)))
     sender = SenderDouble()
-    async with reporting(House(tmp_path, pen, slots=0), sender):
+    async with reporting(ServiceHarness(tmp_path, pen, slots=0), sender):
         await trio.sleep(60)
     assert [states for *_, states in sender.told] == [{"coterie: ci.yml / t": "pending"}]

@@ -3,11 +3,11 @@ from dataclasses import replace
 import pytest
 
 from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
-from coterie.forge.hosts import read_host
-from coterie.forge.reporting.reports import JOBS_MAX, Commit, reports_of, summary_of
+from coterie.forge.hosts import parse_host
+from coterie.forge.reporting.reports import JOBS_MAX, Commit, build_reports, format_summary
 from coterie_protocols.scheduling.step_records import Annotation
 
-GITHUB = read_host("https://github.com", {})
+GITHUB = parse_host("https://github.com", {})
 COMMIT = Commit("github.com", "acme/app", "a" * 40, "acme/app:.github/workflows/ci.yml")
 JOB = JobView(
     id="test (3.12)",
@@ -39,7 +39,7 @@ RUN = RunView(
 
 
 def said(**job):
-    (report,) = reports_of(replace(RUN, jobs=(replace(JOB, **job),)), COMMIT, {"12D3KooWAnna": "anna"})
+    (report,) = build_reports(replace(RUN, jobs=(replace(JOB, **job),)), COMMIT, {"12D3KooWAnna": "anna"})
     return report.state, report.description
 
 
@@ -74,7 +74,7 @@ def test_a_long_reason_is_cut_to_what_github_takes():
 
 
 def test_a_run_of_many_jobs_is_reported_as_a_whole():
-    (report,) = reports_of(replace(RUN, jobs=(JOB,) * (JOBS_MAX + 1)), COMMIT, {})
+    (report,) = build_reports(replace(RUN, jobs=(JOB,) * (JOBS_MAX + 1)), COMMIT, {})
     assert (report.context, report.state) == ("coterie: ci.yml", "failure")
     assert report.description.startswith(f"{JOBS_MAX + 1} of {JOBS_MAX + 1} jobs have ended")
 
@@ -83,7 +83,7 @@ def summary(*annotations, host=GITHUB, **job):
     times = ("2026-05-04T10:00:00.000Z",) * 2
     step = StepView(1, "lint", "failure", "failure", *times, "", annotations, None)
     run = replace(RUN, jobs=(replace(JOB, **job),))
-    return summary_of(run, [JobStepsView("test", (step,), "")], COMMIT, host)
+    return format_summary(run, [JobStepsView("test", (step,), "")], COMMIT, host)
 
 
 def test_a_summary_links_each_annotation_to_its_line():

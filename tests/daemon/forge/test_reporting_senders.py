@@ -8,16 +8,16 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from coterie.cluster.views import JobStepsView, StepView
-from coterie.forge.answers import ApiError
 from coterie.forge.app_key import AppKey
-from coterie.forge.hosts import Owner, read_host
-from coterie.forge.reporting.accounts import Accounts
-from coterie.forge.reporting.reports import Commit, reports_of
-from coterie.forge.reporting.senders import Finding
+from coterie.forge.hosts import Owner, parse_host
+from coterie.forge.reporting.accounts import ReportingAccounts
+from coterie.forge.reporting.reports import Commit, build_reports
+from coterie.forge.reporting.senders import RunReport
+from coterie.forge.responses import ApiError
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.step_records import Annotation
 from daemon.forge.test_reporting_reports import JOB, RUN
-from support.github_double.double import GitHubDouble
+from support.fake_forge.forge import FakeForge
 
 SHA = "a" * 40
 FAILED = replace(JOB, status="failure", reason="step 2 failed")
@@ -26,23 +26,23 @@ LINT = Annotation("error", "unused import", file="src/app.py", line=12)
 
 @pytest.fixture
 def github():
-    double = GitHubDouble()
-    double.world.push("acme/app", {"a": "b"})
+    double = FakeForge()
+    double.state.push("acme/app", {"a": "b"})
     yield double
-    assert double.faults == []
+    assert double.validation_errors == []
 
 
 @pytest.fixture
 def repo(github):
-    return github.world.repos["acme/app"]
+    return github.state.repos["acme/app"]
 
 
 @asynccontextmanager
 async def accounts(github, app=None, **environment):
-    variables = {**github.environment(), **environment}
-    host = replace(read_host(github.url, variables), name="github.com")
-    async with httpx.AsyncClient(transport=github.transport(), headers={"User-Agent": "test"}) as http:
-        yield Accounts(http, {"GH_TOKEN": "token", **environment}, app), Owner(host, "acme")
+    variables = {**github.get_environment(), **environment}
+    host = replace(parse_host(github.url, variables), name="github.com")
+    async with httpx.AsyncClient(transport=github.make_transport(), headers={"User-Agent": "test"}) as http:
+        yield ReportingAccounts(http, {"GH_TOKEN": "token", **environment}, app), Owner(host, "acme")
 
 
 def finding(job=JOB, *annotations, run=RUN):
@@ -50,12 +50,12 @@ def finding(job=JOB, *annotations, run=RUN):
     times = ("2026-05-04T10:00:00.000Z",) * 2
     steps = [JobStepsView(job.id, (StepView(1, "lint", "failure", "failure", *times, "", annotations, None),), "")]
     run = replace(run, jobs=(job,), status=job.status if job.ended_at else "running", ended_at=job.ended_at)
-    return Finding(run, commit, reports_of(run, commit, {}), steps)
+    return RunReport(run, commit, build_reports(run, commit, {}), steps)
 
 
 async def send(using, finding):
     accounts, owner = using
-    sender = await accounts.sender_for(owner, finding.commit)
+    sender = await accounts.get_sender(owner, finding.commit)
     await sender.send(finding)
 
 
@@ -107,13 +107,13 @@ async def test_more_annotations_than_github_takes_at_once_come_in_parts(github, 
     many = [replace(LINT, line=number) for number in range(1, 121)]
     async with accounts(github, app) as using:
         await send(using, finding(FAILED, *many))
-    sent = [call for call in github.asked if "/check-runs" in call.target and call.method != "GET"]
+    sent = [call for call in github.requests if "/check-runs" in call.target and call.method != "GET"]
     assert [call.method for call in sent] == ["POST", "PATCH", "PATCH"]
     assert len(repo.checks[0]["output"]["annotations"]) == 20
 
 
 async def test_an_app_that_is_not_installed_is_named(github, repo, app, autojump_clock):
-    repo.apps = False
+    repo.has_app = False
     async with accounts(github, app) as using:
         with pytest.raises(ApiError, match="not installed for acme/app"):
             await send(using, finding())
@@ -121,4 +121,4 @@ async def test_an_app_that_is_not_installed_is_named(github, repo, app, autojump
 
 async def test_other_owners_are_not_reported_to(github, autojump_clock):
     async with accounts(github) as (using, owner):
-        assert await using.sender_for(owner, Commit("github.com", "stranger/app", SHA, "x")) is None
+        assert await using.get_sender(owner, Commit("github.com", "stranger/app", SHA, "x")) is None

@@ -3,27 +3,27 @@ from pathlib import Path
 
 import pytest
 
-from coterie.forge.repositories.commit_files import UTF8_BYTES_MAX, pack_commit, workflow_files
+from coterie.forge.repositories.commit_files import UTF8_BYTES_MAX, pack_commit, read_workflow_files
 from coterie.forge.repositories.git import open_repository
 from coterie.forge.repositories.pushes import read_push, read_refs
+from coterie.source.extraction import unpack_history, unpack_source
 from coterie.source.history import read_facts
-from coterie.source.unpacking import unpack_history, unpack_source
 from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
-from support.git_repository import Work
+from support.git_repository import WorkTree
 
 
 async def test_exactly_the_commit_is_packed_and_nothing_that_lies_beside_it(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     work.write({"run.sh": "#!/bin/sh\n", "link": "", ".gitattributes": "hidden export-ignore\n", "hidden": "1"})
-    (work.folder / "run.sh").chmod(0o755)
-    (work.folder / "link").unlink()
-    (work.folder / "link").symlink_to("run.sh")
+    (work.directory / "run.sh").chmod(0o755)
+    (work.directory / "link").unlink()
+    (work.directory / "link").symlink_to("run.sh")
     work.commit({"a": "committed"}, "all")
     work.git("add", "--all")
     work.git("commit", "--quiet", "--amend", "--message", "all")
     commit = work.git("rev-parse", "HEAD")
     work.write({"a": "dirty", "untracked": "1"})
-    repository = await open_repository(work.folder)
+    repository = await open_repository(work.directory)
     await pack_commit(repository, commit, "refs/heads/main", tmp_path / "source.tar")
     unpack_source(tmp_path / "source.tar", tmp_path / "out")
     out = tmp_path / "out"
@@ -36,38 +36,38 @@ async def test_exactly_the_commit_is_packed_and_nothing_that_lies_beside_it(tmp_
 
 
 async def test_the_workflows_of_a_commit_are_those_in_their_folder(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     folder = ".github/workflows"
     commit = work.commit({f"{folder}/a.yml": "a", f"{folder}/b.yaml": "b", f"{folder}/notes.md": "c", "x.yml": "d"})
-    repository = await open_repository(work.folder)
-    assert await workflow_files(repository, commit) == {f"{folder}/a.yml": "a", f"{folder}/b.yaml": "b"}
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {f"{folder}/a.yml": "a", f"{folder}/b.yaml": "b"}
 
 
 async def test_a_workflow_that_is_a_link_to_a_pipe_holds_up_nobody(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     os.mkfifo(tmp_path / "pipe")
-    folder = work.folder / ".github/workflows"
+    folder = work.directory / ".github/workflows"
     folder.mkdir(parents=True)
     (folder / "z.yml").symlink_to(tmp_path / "pipe")
     work.git("add", "--all")
     commit = work.commit({"a": "1"})
-    repository = await open_repository(work.folder)
-    assert await workflow_files(repository, commit) == {".github/workflows/z.yml": str(tmp_path / "pipe")}
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {".github/workflows/z.yml": str(tmp_path / "pipe")}
     await pack_commit(repository, commit, "refs/heads/main", tmp_path / "source.tar")
     unpack_source(tmp_path / "source.tar", tmp_path / "out")
     assert (tmp_path / "out" / "a").read_text() == "1"
 
 
 async def test_a_workflow_that_is_too_long_is_left_out_unread(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     long = "#" * (TEXT_CHARS_MAX * UTF8_BYTES_MAX + 1)
     commit = work.commit({".github/workflows/a.yml": "a", ".github/workflows/long.yml": long})
-    repository = await open_repository(work.folder)
-    assert await workflow_files(repository, commit) == {".github/workflows/a.yml": "a"}
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {".github/workflows/a.yml": "a"}
 
 
 async def test_no_program_of_the_repositorys_configuration_is_run(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     old = work.commit({".gitattributes": "*.txt filter=evil diff=evil\n*.crlf text eol=crlf\n", "a.txt": "plain\n"})
     commit = work.commit({"a.txt": "as committed\n", "b.crlf": "line\n"})
     trap = tmp_path / "trap"
@@ -77,7 +77,7 @@ async def test_no_program_of_the_repositorys_configuration_is_run(tmp_path: Path
     for name in (*programs, "core.fsmonitor", "core.sshCommand", "core.pager", "core.alternateRefsCommand"):
         work.git("config", name, str(trap))
     work.git("config", "log.showSignature", "true")
-    repository = await open_repository(work.folder)
+    repository = await open_repository(work.directory)
     push = await read_push(repository, "refs/heads/main", {"refs/heads/main": old}, await read_refs(repository))
     await pack_commit(repository, commit, "refs/heads/main", tmp_path / "source.tar")
     unpack_source(tmp_path / "source.tar", tmp_path / "out")
@@ -89,14 +89,14 @@ async def test_no_program_of_the_repositorys_configuration_is_run(tmp_path: Path
 
 @pytest.mark.parametrize("kind", ["sha1", "sha256"])
 async def test_an_added_work_tree_has_the_history_of_its_repository(tmp_path: Path, kind: str) -> None:
-    work = Work.new(tmp_path / "app")
-    (work.folder / ".git").rename(tmp_path / "unused")
+    work = WorkTree.create(tmp_path / "app")
+    (work.directory / ".git").rename(tmp_path / "unused")
     work.git("init", "--quiet", "--initial-branch=main", f"--object-format={kind}")
     work.commit({"a": "1"})
     work.git("remote", "add", "origin", "../hub.git")
     work.git("worktree", "add", "--quiet", "-b", "topic", str(tmp_path / "beside"))
     beside = await open_repository(tmp_path / "beside")
-    commit = await beside.find("rev-parse", "HEAD")
+    commit = await beside.query_line("rev-parse", "HEAD")
     assert commit == work.git("rev-parse", "topic")
     await pack_commit(beside, commit, "refs/heads/topic", tmp_path / "source.tar")
     unpack_source(tmp_path / "source.tar", tmp_path / "out")
@@ -108,9 +108,9 @@ async def test_an_added_work_tree_has_the_history_of_its_repository(tmp_path: Pa
 
 
 async def test_the_first_folder_that_there_is_has_the_workflows(tmp_path: Path) -> None:
-    work = Work.new(tmp_path / "app")
+    work = WorkTree.create(tmp_path / "app")
     commit = work.commit({".github/workflows/a.yml": "a", ".gitea/workflows/b.yml": "b"})
-    repository = await open_repository(work.folder)
-    assert await workflow_files(repository, commit) == {".github/workflows/a.yml": "a"}
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {".github/workflows/a.yml": "a"}
     folders = (".forgejo/workflows", ".gitea/workflows", ".github/workflows")
-    assert await workflow_files(repository, commit, folders) == {".gitea/workflows/b.yml": "b"}
+    assert await read_workflow_files(repository, commit, folders) == {".gitea/workflows/b.yml": "b"}

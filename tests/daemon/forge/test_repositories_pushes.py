@@ -3,31 +3,31 @@ from pathlib import Path
 import pytest
 
 from coterie.forge.repositories import pushes
-from coterie.forge.repositories.git import Repository, Unreadable, open_repository
-from coterie.forge.repositories.pushes import NOTHING, Push, Refs, moved, read_push, read_refs
-from coterie.forge.repositories.watching import default_branch, name_of
+from coterie.forge.repositories.git import GitReadError, GitRepository, open_repository
+from coterie.forge.repositories.pushes import NULL_SHA, Push, Refs, iter_pushed_refs, read_push, read_refs
+from coterie.forge.repositories.watcher import derive_repository_name, find_default_branch
 from coterie.source.git import git_command
-from support.git_repository import Work
+from support.git_repository import WorkTree
 
 
 @pytest.fixture
-def work(tmp_path: Path) -> Work:
-    work = Work.new(tmp_path / "app")
+def work(tmp_path: Path) -> WorkTree:
+    work = WorkTree.create(tmp_path / "app")
     work.commit({"a": "1", "docs/a.md": "1"}, "first")
     return work
 
 
-async def pushed(work: Work, old: Refs) -> tuple[Refs, dict[str, Push]]:
-    repository = await open_repository(work.folder)
+async def pushed(work: WorkTree, old: Refs) -> tuple[Refs, dict[str, Push]]:
+    repository = await open_repository(work.directory)
     new = await read_refs(repository)
-    return new, {ref: await read_push(repository, ref, old, new) for ref in moved(old, new)}
+    return new, {ref: await read_push(repository, ref, old, new) for ref in iter_pushed_refs(old, new)}
 
 
-async def refs_of(work: Work) -> Refs:
-    return await read_refs(await open_repository(work.folder))
+async def refs_of(work: WorkTree) -> Refs:
+    return await read_refs(await open_repository(work.directory))
 
 
-async def test_a_push_tells_its_commits_and_the_paths_between_both_ends(work: Work) -> None:
+async def test_a_push_tells_its_commits_and_the_paths_between_both_ends(work: WorkTree) -> None:
     old = await refs_of(work)
     work.commit({"a": "2", "b": "1"}, "second\n\nwith a body")
     after = work.commit({"b": "2", "ü x": "1"}, "third")
@@ -44,7 +44,7 @@ async def test_a_push_tells_its_commits_and_the_paths_between_both_ends(work: Wo
     assert payload["head_commit"] == commits[-1]
 
 
-async def test_a_new_branch_is_compared_with_what_it_grew_from(work: Work) -> None:
+async def test_a_new_branch_is_compared_with_what_it_grew_from(work: WorkTree) -> None:
     old = await refs_of(work)
     work.git("checkout", "--quiet", "-b", "topic")
     work.commit({"t1": "1"})
@@ -52,16 +52,16 @@ async def test_a_new_branch_is_compared_with_what_it_grew_from(work: Work) -> No
     work.git("branch", "same", "main")
     _, pushes = await pushed(work, old)
     assert pushes["refs/heads/topic"].changed == ("t1", "t2")
-    assert pushes["refs/heads/topic"].before == NOTHING
+    assert pushes["refs/heads/topic"].before == NULL_SHA
     assert pushes["refs/heads/same"].changed == ()  # no new commit: no file was changed
 
 
-async def test_the_first_branch_of_all_changes_every_file(work: Work) -> None:
+async def test_the_first_branch_of_all_changes_every_file(work: WorkTree) -> None:
     _, pushes = await pushed(work, {})
     assert pushes["refs/heads/main"].changed == ("a", "docs/a.md")
 
 
-async def test_a_branch_that_was_rewritten_says_so(work: Work) -> None:
+async def test_a_branch_that_was_rewritten_says_so(work: WorkTree) -> None:
     work.commit({"b": "1"})
     old = await refs_of(work)
     work.git("commit", "--quiet", "--amend", "--message", "other words")
@@ -70,14 +70,14 @@ async def test_a_branch_that_was_rewritten_says_so(work: Work) -> None:
     assert pushes["refs/heads/main"].changed == ()
 
 
-async def test_what_is_gone_or_unmoved_is_no_push(work: Work) -> None:
+async def test_what_is_gone_or_unmoved_is_no_push(work: WorkTree) -> None:
     work.git("branch", "old")
     old = await refs_of(work)
     work.git("branch", "-D", "old")
     assert (await pushed(work, old))[1] == {}
 
 
-async def test_a_tag_is_its_commit_and_many_at_once_are_history(work: Work) -> None:
+async def test_a_tag_is_its_commit_and_many_at_once_are_history(work: WorkTree) -> None:
     old = await refs_of(work)
     work.git("tag", "--annotate", "--message", "one", "v1")
     new, pushes = await pushed(work, old)
@@ -87,45 +87,45 @@ async def test_a_tag_is_its_commit_and_many_at_once_are_history(work: Work) -> N
     assert (await pushed(work, new))[1] == {}
 
 
-async def test_a_repository_is_called_as_its_origin_and_has_its_default_branch(work: Work, tmp_path: Path) -> None:
-    here = await open_repository(work.folder / "docs")
-    assert await name_of(here) == "app"
+async def test_a_repository_is_called_as_its_origin_and_has_its_default_branch(work: WorkTree, tmp_path: Path) -> None:
+    here = await open_repository(work.directory / "docs")
+    assert await derive_repository_name(here) == "app"
     work.git("checkout", "--quiet", "-b", "topic")
-    assert await default_branch(here, await read_refs(here)) == "main"
+    assert await find_default_branch(here, await read_refs(here)) == "main"
     work.git("remote", "add", "origin", "git@example.org:acme/app.git")
-    assert await name_of(here) == "acme/app"
+    assert await derive_repository_name(here) == "acme/app"
     work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "hub.git"))
     bare = await open_repository(tmp_path / "hub.git")
-    assert bare == Repository(tmp_path / "hub.git")
-    assert await default_branch(bare, await read_refs(bare)) == "topic"
+    assert bare == GitRepository(tmp_path / "hub.git")
+    assert await find_default_branch(bare, await read_refs(bare)) == "topic"
 
 
 async def test_where_there_is_no_repository_git_says_so(tmp_path: Path) -> None:
-    with pytest.raises(Unreadable, match="not a git repository"):
+    with pytest.raises(GitReadError, match="not a git repository"):
         await open_repository(tmp_path)
-    with pytest.raises(Unreadable, match="No such file"):
+    with pytest.raises(GitReadError, match="No such file"):
         await open_repository(tmp_path / "nowhere")
 
 
-async def test_more_refs_than_can_be_kept_are_refused(work: Work, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_more_refs_than_can_be_kept_are_refused(work: WorkTree, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pushes, "REFS_MAX", 2)
     work.git("tag", "v1")
     assert len(await refs_of(work)) == 2
     work.git("tag", "v2")
-    with pytest.raises(Unreadable, match="more than 2 branches and tags"):
+    with pytest.raises(GitReadError, match="more than 2 branches and tags"):
         await refs_of(work)
 
 
-async def test_a_ref_whose_name_cannot_be_kept_is_left_out(work: Work) -> None:
+async def test_a_ref_whose_name_cannot_be_kept_is_left_out(work: WorkTree) -> None:
     head = work.git("rev-parse", "HEAD")
     long = "/".join(["x" * 200] * 25)
     packed = f"# pack-refs with: peeled fully-peeled sorted \n{head} refs/heads/{long}\n"
-    (work.folder / ".git" / "packed-refs").write_text(packed)
+    (work.directory / ".git" / "packed-refs").write_text(packed)
     assert await refs_of(work) == {"refs/heads/main": head}
 
 
-async def test_git_may_not_print_without_end(work: Work, monkeypatch: pytest.MonkeyPatch) -> None:
-    repository = await open_repository(work.folder)
-    monkeypatch.setattr(git_command, "PRINTED_BYTES_MAX", 10)
-    with pytest.raises(Unreadable, match="git printed more than 10 bytes"):
+async def test_git_may_not_print_without_end(work: WorkTree, monkeypatch: pytest.MonkeyPatch) -> None:
+    repository = await open_repository(work.directory)
+    monkeypatch.setattr(git_command, "OUTPUT_BYTES_MAX", 10)
+    with pytest.raises(GitReadError, match="git printed more than 10 bytes"):
         await read_refs(repository)

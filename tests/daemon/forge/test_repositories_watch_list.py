@@ -2,10 +2,10 @@ from pathlib import Path
 
 import pytest
 
-from coterie.forge.repositories.watch_list import Watched, WatchList
+from coterie.forge.repositories.watch_list import WatchEntry, WatchList
 from coterie_protocols.errors import UserError
 
-APP = Watched("/srv/app", "acme/app", ("main", "v*"), {"refs/heads/main": "1" * 40})
+APP = WatchEntry("/srv/app", "acme/app", ("main", "v*"), {"refs/heads/main": "1" * 40})
 
 
 def test_what_is_watched_is_known_after_a_restart(tmp_path: Path) -> None:
@@ -13,7 +13,7 @@ def test_what_is_watched_is_known_after_a_restart(tmp_path: Path) -> None:
     first = WatchList(path)
     assert list(first) == []
     first.put(APP)
-    first.put(Watched("/srv/other", "other"))
+    first.put(WatchEntry("/srv/other", "other"))
     assert first.remove("/srv/other")
     assert not first.remove("/srv/other")
     assert list(WatchList(path)) == [APP]

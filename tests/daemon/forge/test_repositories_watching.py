@@ -7,17 +7,17 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.cluster.triggers.registered import RegisteredWorkflows
+from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.repositories.watch_list import WatchList
-from coterie.forge.repositories.watching import WatchedRepositories
-from coterie.source.unpacking import unpack_source
+from coterie.forge.repositories.watcher import RepositoryWatcher
+from coterie.source.extraction import unpack_source
 from coterie.system.disk import DiskFailed
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from support.git_repository import Work
-from support.service_house import House
+from support.git_repository import WorkTree
+from support.service_harness import ServiceHarness
 
 CI = "on: {push: {branches: [main]}}\njobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
 NIGHTLY = "on: {schedule: [{cron: '0 5 * * *'}]}\njobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
@@ -28,41 +28,43 @@ class Scene:
     """A house that watches a repository; each look is asked for."""
 
     def __init__(self, tmp_path: Path) -> None:
-        self.house = House(tmp_path / "house")
+        self.house = ServiceHarness(tmp_path / "house")
         self.tmp_path = tmp_path
-        self.work = Work.new(tmp_path / "app")
+        self.work = WorkTree.create(tmp_path / "app")
         self.work.commit({f"{FOLDER}/ci.yml": CI, "a": "1"}, "first")
-        home = self.house.home
-        self.registered = RegisteredWorkflows(home.peer, self.house.blobs, home.copies, home.key, self.house.submitter)
+        home = self.house.peer_harness
+        self.registered = WorkflowRegistry(
+            home.peer, self.house.blobs, home.blob_fetcher, home.key, self.house.submitter
+        )
         self.watching = self.restarted()
 
-    def restarted(self) -> WatchedRepositories:
+    def restarted(self) -> RepositoryWatcher:
         """The watcher of a new life, with what was kept."""
         folder = self.tmp_path / "commits"
         folder.mkdir(exist_ok=True)
         watch_list = WatchList(self.tmp_path / "repositories.json")
-        return WatchedRepositories(watch_list, self.registered, self.house.blobs, folder, 0.05)
+        return RepositoryWatcher(watch_list, self.registered, self.house.blobs, folder, 0.05)
 
     async def watch(self, *branches: str) -> None:
-        await self.watching.watch(str(self.work.folder), "", branches)
+        await self.watching.watch(str(self.work.directory), "", branches)
 
     async def look(self) -> None:
-        await self.watching.look_at_all()
+        await self.watching.poll_all()
 
     def submits(self) -> list[Submit]:
-        return [run.submission.op for run in self.house.home.replica.state.runs if run.submission]
+        return [run.submission.op for run in self.house.peer_harness.replica.state.runs if run.submission]
 
     def files_of(self, submit: Submit) -> Path:
         assert submit.source is not None
         out = self.tmp_path / "out"
-        unpack_source(self.house.blobs.path(submit.source), out)
+        unpack_source(self.house.blobs.get_path(submit.source), out)
         return out
 
 
 @pytest.fixture
 async def scene(tmp_path: Path) -> AsyncGenerator[Scene]:
     scene = Scene(tmp_path)
-    async with scene.house.home.up():
+    async with scene.house.peer_harness.start():
         yield scene
 
 
@@ -75,8 +77,8 @@ async def test_a_new_commit_starts_its_own_workflows_with_its_own_files(scene: S
     await scene.look()
     (submit,) = scene.submits()
     assert submit.event == "push"
-    assert submit.occasion is not None
-    assert submit.occasion.key == f"push/refs/heads/main/{commit}"
+    assert submit.trigger_key is not None
+    assert submit.trigger_key.key == f"push/refs/heads/main/{commit}"
     assert (scene.files_of(submit) / "a").read_text() == "2"
     await scene.look()
     assert len(scene.submits()) == 1
@@ -101,7 +103,7 @@ async def test_two_clones_that_are_watched_give_one_run(scene: Scene) -> None:
     await scene.watch()
     await scene.watching.watch(str(other), "", ())
     scene.work.commit({"a": "2"})
-    Work(other).git("pull", "--quiet")
+    WorkTree(other).git("pull", "--quiet")
     await scene.watching.watch(str(other), "app", ())
     await scene.look()
     assert len(scene.submits()) == 1
@@ -119,30 +121,30 @@ async def test_only_branches_that_count_start_something(scene: Scene) -> None:
 async def test_schedules_are_those_of_the_default_branch_and_follow_it(scene: Scene) -> None:
     scene.work.commit({f"{FOLDER}/nightly.yml": NIGHTLY})
     await scene.watch()
-    (view,) = scene.registered.registered()
+    (view,) = scene.registered.list_registrations()
     assert view.name == f"app:{FOLDER}/nightly.yml"
     scene.work.git("checkout", "--quiet", "-b", "topic")
     scene.work.commit({f"{FOLDER}/nightly.yml": NIGHTLY.replace("0 5", "0 7")})
     await scene.look()
-    assert [each.cron for each in scene.registered.registered()[0].schedules] == ["0 5 * * *"]
+    assert [each.cron for each in scene.registered.list_registrations()[0].schedules] == ["0 5 * * *"]
     scene.work.git("checkout", "--quiet", "main")
     scene.work.git("merge", "--quiet", "topic")
     await scene.look()
-    assert [each.cron for each in scene.registered.registered()[0].schedules] == ["0 7 * * *"]
+    assert [each.cron for each in scene.registered.list_registrations()[0].schedules] == ["0 7 * * *"]
     scene.work.git("rm", "--quiet", f"{FOLDER}/nightly.yml")
     scene.work.git("commit", "--quiet", "--message", "no more")
     await scene.look()
-    assert scene.registered.registered() == ()
+    assert scene.registered.list_registrations() == ()
 
 
 async def test_what_is_no_longer_watched_leaves_nothing_behind(scene: Scene) -> None:
     scene.work.commit({f"{FOLDER}/nightly.yml": NIGHTLY})
     await scene.watch()
-    await scene.watching.unwatch(str(scene.work.folder))
-    assert scene.watching.watched() == ()
-    assert scene.registered.registered() == ()
+    await scene.watching.unwatch(str(scene.work.directory))
+    assert scene.watching.list_watched() == ()
+    assert scene.registered.list_registrations() == ()
     with pytest.raises(NotFound):
-        await scene.watching.unwatch(str(scene.work.folder))
+        await scene.watching.unwatch(str(scene.work.directory))
 
 
 async def test_a_broken_workflow_holds_up_no_other_and_a_lost_repository_is_told(scene: Scene) -> None:
@@ -150,9 +152,9 @@ async def test_a_broken_workflow_holds_up_no_other_and_a_lost_repository_is_told
     scene.work.commit({f"{FOLDER}/bad.yml": "on: push\njobs: 7\n", "a": "2"})
     await scene.look()
     assert len(scene.submits()) == 1
-    scene.work.folder.rename(scene.tmp_path / "elsewhere")
+    scene.work.directory.rename(scene.tmp_path / "elsewhere")
     await scene.look()
-    (view,) = scene.watching.watched()
+    (view,) = scene.watching.list_watched()
     assert "No such file" in view.problem
 
 
@@ -169,10 +171,10 @@ async def test_a_push_that_the_disk_refuses_is_started_once_there_is_room(
         patch.setattr(scene.house.blobs, "put_file", full)
         await scene.look()
         assert scene.submits() == []
-        assert "no space left" in scene.watching.watched()[0].problem
+        assert "no space left" in scene.watching.list_watched()[0].problem
     await scene.look()
     assert len(scene.submits()) == 1
-    assert scene.watching.watched()[0].problem == ""
+    assert scene.watching.list_watched()[0].problem == ""
 
 
 async def test_the_watcher_looks_by_itself(scene: Scene) -> None:
@@ -180,7 +182,7 @@ async def test_the_watcher_looks_by_itself(scene: Scene) -> None:
     scene.work.commit({"a": "2"})
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.watching.run)
-        with scene.house.service.changes() as changes:
+        with scene.house.service.watch_changes() as changes:
             with trio.fail_after(20):
                 while not scene.submits():
                     await anext(changes)
@@ -194,8 +196,8 @@ async def pushed_variable(scene: Scene) -> str | None:
     """Pushes a commit, and returns the variable WHOSE as its run reads it."""
     commit = scene.work.commit({f"{FOLDER}/ci.yml": READS})
     await scene.look()
-    submit = next(each for each in scene.submits() if each.occasion and each.occasion.key.endswith(commit))
-    plan = decode_submission_untrusted(scene.house.blobs.path(submit.plan).read_bytes())
+    submit = next(each for each in scene.submits() if each.trigger_key and each.trigger_key.key.endswith(commit))
+    plan = decode_submission_untrusted(scene.house.blobs.get_path(submit.plan).read_bytes())
     return plan.variables.get("", {}).get("WHOSE")
 
 
@@ -223,4 +225,4 @@ async def test_what_release_0_1_0_watched_is_known_by_its_origin_and_folder(scen
     scene.house.service.values.variables.set("WHOSE", "", "app's", "github.com/acme/app")
     scene.watching = scene.restarted()
     assert await pushed_variable(scene) == "app's"
-    assert scene.watching.watched()[0].bound_names == ("github.com/acme/app", str(scene.work.folder))
+    assert scene.watching.list_watched()[0].bound_names == ("github.com/acme/app", str(scene.work.directory))

@@ -7,50 +7,50 @@ from contextlib import asynccontextmanager
 import pytest
 from trio.testing import MockClock
 
-from coterie.forge.answers import ApiError
 from coterie.forge.api import GitHubApi
-from coterie.forge.hosts import Host, Kind
-from coterie.forge.runners.forge_queue import ForgeQueue
-from coterie.forge.runners.messages import QueueNews
-from coterie.forge.runners.places import RunnerPlace
+from coterie.forge.hosts import ForgeKind, Host
+from coterie.forge.responses import ApiError
+from coterie.forge.runners.forge_queue import PolledJobQueue
+from coterie.forge.runners.messages import QueueUpdate
+from coterie.forge.runners.scopes import RunnerScope
 from coterie.forge.tokens import Token
-from support.github_double.forge_runners import ForgeRunners
+from support.fake_forge.forge_runners import FakeForgeRunners
 
 KINDS = pytest.mark.parametrize("kind", ["gitea", "forgejo"])
 
 
 @asynccontextmanager
-async def queue_of(double: ForgeRunners, kind: Kind) -> AsyncGenerator[ForgeQueue]:
+async def queue_of(double: FakeForgeRunners, kind: ForgeKind) -> AsyncGenerator[PolledJobQueue]:
     host = Host("git.test", kind, "https://git.test", "https://git.test/api/v1")
-    async with double.client() as http:
-        yield ForgeQueue(
-            RunnerPlace(host, "team"), GitHubApi(host, Token("secret", "a test"), http), http, "coterie", "coterie-ab-"
+    async with double.make_client() as http:
+        yield PolledJobQueue(
+            RunnerScope(host, "team"), GitHubApi(host, Token("secret", "a test"), http), http, "coterie", "coterie-ab-"
         )
 
 
 @KINDS
 async def test_jobs_for_our_label_alone_are_counted_with_those_that_our_runners_have(
-    kind: Kind, autojump_clock: MockClock
+    kind: ForgeKind, autojump_clock: MockClock
 ) -> None:
-    double = ForgeRunners(kind)
-    double.queue("coterie")
-    double.queue("Coterie", "gpu")
-    double.queue("docker")
-    double.queue("coterie", status="success")
-    async with queue_of(double, kind) as queue, queue.opened() as first:
-        assert first == QueueNews(1)
+    double = FakeForgeRunners(kind)
+    double.queue_job("coterie")
+    double.queue_job("Coterie", "gpu")
+    double.queue_job("docker")
+    double.queue_job("coterie", status="success")
+    async with queue_of(double, kind) as queue, queue.open_session() as first:
+        assert first == QueueUpdate(1)
         for name in ("coterie-ab-1", "builder"):
             await queue.prepare(name)
         for runner in double.runners:
             runner |= {"status": "active"} if kind == "forgejo" else {"status": "online", "busy": True}
-        assert await queue.next(5) == QueueNews(2, started=("coterie-ab-1",))
+        assert await queue.receive(5) == QueueUpdate(2, started=("coterie-ab-1",))
 
 
 @KINDS
 async def test_a_registration_is_for_one_job_and_holds_no_token_of_the_place(
-    kind: Kind, autojump_clock: MockClock
+    kind: ForgeKind, autojump_clock: MockClock
 ) -> None:
-    async with queue_of(ForgeRunners(kind), kind) as queue:
+    async with queue_of(FakeForgeRunners(kind), kind) as queue:
         start = await queue.prepare("coterie-ab-1")
     assert start.options == {"kind": kind}
     assert json.loads(start.secret) == {
@@ -65,13 +65,13 @@ async def test_a_registration_is_for_one_job_and_holds_no_token_of_the_place(
 
 
 @KINDS
-async def test_idle_runners_can_be_taken_off_and_busy_ones_stay(kind: Kind, autojump_clock: MockClock) -> None:
-    double = ForgeRunners(kind)
+async def test_idle_runners_can_be_taken_off_and_busy_ones_stay(kind: ForgeKind, autojump_clock: MockClock) -> None:
+    double = FakeForgeRunners(kind)
     async with queue_of(double, kind) as queue:
         for name in ("idle", "busy"):
             await queue.prepare(name)
         double.runners[1] |= {"status": "active"} if kind == "forgejo" else {"status": "online", "busy": True}
-        idle, busy = await queue.registered()
+        idle, busy = await queue.list_runners()
         assert not idle.online
         assert busy.online
         assert await queue.remove(idle)
@@ -81,7 +81,7 @@ async def test_idle_runners_can_be_taken_off_and_busy_ones_stay(kind: Kind, auto
 
 
 async def test_a_refused_registration_says_why(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    double = ForgeRunners("gitea")
+    double = FakeForgeRunners("gitea")
     monkeypatch.setattr(double, "_register", lambda wanted: None)
     async with queue_of(double, "gitea") as queue:
         with pytest.raises(ApiError, match="does not say which"):
@@ -89,7 +89,7 @@ async def test_a_refused_registration_says_why(autojump_clock: MockClock, monkey
 
 
 async def test_a_registration_token_that_was_reset_is_asked_for_anew(autojump_clock: MockClock) -> None:
-    double = ForgeRunners("gitea")
+    double = FakeForgeRunners("gitea")
     async with queue_of(double, "gitea") as queue:
         await queue.prepare("one")
         double.registration_token = "of-today"

@@ -8,52 +8,60 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from coterie.forge.answers import Answer, ApiError
-from coterie.forge.runners.fleet import APPEAR_S, ORPHAN_S, SURPLUS_S, Fleet, Phase, Registered, Room
-from coterie.forge.runners.keeper import SILENT_S_MAX, SWEEP_S, RunnerKeeper
-from coterie.forge.runners.messages import QueueNews
-from coterie.forge.runners.ports import NameTaken, Start
+from coterie.forge.responses import ApiError, ApiResponse
+from coterie.forge.runners.autoscaler import SILENT_S_MAX, SWEEP_S, RunnerAutoscaler
+from coterie.forge.runners.fleet import (
+    CONNECT_TIMEOUT_S,
+    ORPHAN_S,
+    SURPLUS_S,
+    Fleet,
+    Phase,
+    RegisteredRunner,
+    RunnerCapacity,
+)
+from coterie.forge.runners.messages import QueueUpdate
+from coterie.forge.runners.ports import RunnerLaunch, RunnerNameTaken
 from coterie_protocols.errors import UserError
 
 
 class Queue:
     """A queue in memory; `fails` is raised by the next calls that listen."""
 
-    tells_jobs = True
+    reports_assignments = True
 
     def __init__(self, demand: int = 0) -> None:
-        self.first = QueueNews(demand)
-        self.tell, self._news = trio.open_memory_channel[QueueNews](10)
-        self.known: dict[str, Registered] = {}
+        self.first = QueueUpdate(demand)
+        self.tell, self._news = trio.open_memory_channel[QueueUpdate](10)
+        self.known: dict[str, RegisteredRunner] = {}
         self.fails = 0
         self.sessions = 0
         self.taken = 0
-        self.breaks: list[Answer | None] = []
+        self.breaks: list[ApiResponse | None] = []
 
     @asynccontextmanager
-    async def opened(self) -> AsyncGenerator[QueueNews]:
+    async def open_session(self) -> AsyncGenerator[QueueUpdate]:
         self.sessions += 1
         if self.fails:
             self.fails -= 1
             raise ApiError("the server is away")
         yield self.first
 
-    async def next(self, capacity: int) -> QueueNews | None:
+    async def receive(self, capacity: int) -> QueueUpdate | None:
         if self.breaks:
-            raise ApiError("the connection broke", answer=self.breaks.pop(0))
+            raise ApiError("the connection broke", response=self.breaks.pop(0))
         return await self._news.receive()
 
-    async def prepare(self, runner: str) -> Start:
+    async def prepare(self, runner: str) -> RunnerLaunch:
         if self.taken:
             self.taken -= 1
-            raise NameTaken("there is one")
-        self.known[runner] = Registered(len(self.known), runner)
-        return Start({"kind": "github"}, "secret")
+            raise RunnerNameTaken("there is one")
+        self.known[runner] = RegisteredRunner(len(self.known), runner)
+        return RunnerLaunch({"kind": "github"}, "secret")
 
-    async def registered(self) -> Sequence[Registered]:
+    async def list_runners(self) -> Sequence[RegisteredRunner]:
         return list(self.known.values())
 
-    async def remove(self, runner: Registered) -> bool:
+    async def remove(self, runner: RegisteredRunner) -> bool:
         return not runner.busy and self.known.pop(runner.name, None) is not None
 
 
@@ -67,16 +75,16 @@ class Place:
         self.change = trio.Event()
         self.left: list[str] = []
 
-    def stranded(self) -> list[str]:
+    def find_stranded(self) -> list[str]:
         return [name for name in self.left if self.phases[name] == "running"]
 
-    def room(self) -> Room:
-        return Room(4)
+    def get_capacity(self) -> RunnerCapacity:
+        return RunnerCapacity(4)
 
-    def runners(self) -> dict[str, Phase]:
+    def get_phases(self) -> dict[str, Phase]:
         return dict(self.phases)
 
-    async def start(self, name: str, start: Start) -> None:
+    async def start(self, name: str, start: RunnerLaunch) -> None:
         self.tries += 1
         if self.refuses:
             raise UserError("no disk")
@@ -85,7 +93,7 @@ class Place:
     async def stop(self, name: str, reason: str) -> None:
         self.phases[name] = "stopped"
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         await self.change.wait()
         self.change = trio.Event()
 
@@ -95,12 +103,12 @@ def place() -> Place:
     return Place()
 
 
-def keeper(queue: Queue, place: Place) -> RunnerKeeper:
-    return RunnerKeeper(queue, place, Fleet(10), "coterie-ab-")
+def keeper(queue: Queue, place: Place) -> RunnerAutoscaler:
+    return RunnerAutoscaler(queue, place, Fleet(10), "coterie-ab-")
 
 
 @asynccontextmanager
-async def kept(queue: Queue, place: Place) -> AsyncGenerator[RunnerKeeper]:
+async def kept(queue: Queue, place: Place) -> AsyncGenerator[RunnerAutoscaler]:
     """A keeper at work."""
     it = keeper(queue, place)
     async with trio.open_nursery() as nursery:
@@ -114,11 +122,11 @@ async def test_jobs_of_before_and_new_ones_get_runners_at_once(place: Place, aut
     queue = Queue(demand=1)
     async with kept(queue, place) as it:
         assert len(place.phases) == 1
-        queue.tell.send_nowait(QueueNews(3))
+        queue.tell.send_nowait(QueueUpdate(3))
         await trio.sleep(0.01)
         assert len(place.phases) == 3
         assert all(name.startswith("coterie-ab-") for name in place.phases)
-        assert (it.report().demand, it.report().running, it.report().problem) == (3, 3, "")
+        assert (it.get_status().demand, it.get_status().running, it.get_status().problem) == (3, 3, "")
 
 
 async def test_a_runner_that_ended_makes_room_for_the_next_job_at_once(place: Place, autojump_clock: MockClock) -> None:
@@ -135,7 +143,7 @@ async def test_a_server_that_fails_is_asked_again(place: Place, autojump_clock: 
     queue = Queue(demand=1)
     queue.fails = 3
     async with kept(queue, place) as it:
-        assert "the server is away" in it.report().problem
+        assert "the server is away" in it.get_status().problem
         await trio.sleep(10.0)
         assert queue.sessions == 4
         assert len(place.phases) == 1
@@ -145,9 +153,9 @@ async def test_a_queue_that_is_silent_for_three_minutes_is_an_alert(place: Place
     with capture_logs() as logs:
         async with kept(Queue(), place) as it:
             await trio.sleep(SILENT_S_MAX - 1.0)
-            assert not it.report().is_unread
+            assert not it.get_status().is_stalled
             await trio.sleep(20.0)
-            assert it.report().is_unread
+            assert it.get_status().is_stalled
     assert [entry["event"] for entry in logs if entry["log_level"] == "error"] == [
         "the queue of jobs is not read: its jobs wait"
     ]
@@ -157,15 +165,15 @@ async def test_a_runner_without_a_job_is_taken_off_and_ended(place: Place, autoj
     queue = Queue(demand=2)
     async with kept(queue, place):
         busy, idle = queue.known
-        queue.known[busy] = Registered(0, busy, busy=True)  # and no message told of it
-        queue.tell.send_nowait(QueueNews(0))
+        queue.known[busy] = RegisteredRunner(0, busy, busy=True)  # and no message told of it
+        queue.tell.send_nowait(QueueUpdate(0))
         await trio.sleep(SURPLUS_S + 6.0)
         assert place.phases == {busy: "running", idle: "stopped"}
 
 
 async def test_lost_runners_are_taken_off_and_those_of_others_stay(place: Place, autojump_clock: MockClock) -> None:
     queue = Queue()
-    queue.known = {name: Registered(1, name) for name in ("coterie-ab-lost", "coterie-cd-other", "builder")}
+    queue.known = {name: RegisteredRunner(1, name) for name in ("coterie-ab-lost", "coterie-cd-other", "builder")}
     async with kept(queue, place):
         await trio.sleep(ORPHAN_S + 2 * SWEEP_S)
         assert list(queue.known) == ["coterie-cd-other", "builder"]
@@ -184,7 +192,7 @@ async def test_machines_that_refuse_are_asked_less_and_less_often(place: Place, 
     async with kept(Queue(demand=1), place) as it:
         await trio.sleep(600.0)
         assert 5 < place.tries < 15
-        assert "no disk" in it.report().problem
+        assert "no disk" in it.get_status().problem
 
 
 async def test_a_runner_whose_registration_died_with_its_machine_is_replaced(
@@ -193,7 +201,7 @@ async def test_a_runner_whose_registration_died_with_its_machine_is_replaced(
     queue = Queue(demand=2)
     async with kept(queue, place):
         came, lost = place.phases
-        queue.known[came] = Registered(0, came, online=True)
+        queue.known[came] = RegisteredRunner(0, came, online=True)
         place.left = [came, lost]
         await trio.sleep(6.0)
         assert [place.phases[came], place.phases[lost]] == ["running", "stopped"]
@@ -204,17 +212,17 @@ async def test_a_runner_whose_registration_died_with_its_machine_is_replaced(
 
 async def test_a_session_outlives_a_short_failure(place: Place, autojump_clock: MockClock) -> None:
     queue = Queue()
-    queue.breaks = [None, Answer(503, "https://queue.test")]
+    queue.breaks = [None, ApiResponse(503, "https://queue.test")]
     async with kept(queue, place) as it:
-        assert it.report().problem == "the connection broke"
-        queue.tell.send_nowait(QueueNews(1))
+        assert it.get_status().problem == "the connection broke"
+        queue.tell.send_nowait(QueueUpdate(1))
         await trio.sleep(4.0)
-        assert (queue.sessions, len(place.phases), it.report().problem) == (1, 1, "")
+        assert (queue.sessions, len(place.phases), it.get_status().problem) == (1, 1, "")
 
 
 async def test_a_session_that_has_ended_is_followed_by_another(place: Place, autojump_clock: MockClock) -> None:
     queue = Queue()
-    queue.breaks = [Answer(404, "https://queue.test")]
+    queue.breaks = [ApiResponse(404, "https://queue.test")]
     async with kept(queue, place):
         await trio.sleep(2.0)
         assert queue.sessions == 2
@@ -223,5 +231,5 @@ async def test_a_session_that_has_ended_is_followed_by_another(place: Place, aut
 async def test_a_runner_that_never_comes_is_replaced(place: Place, autojump_clock: MockClock) -> None:
     queue = Queue(demand=1)
     async with kept(queue, place):
-        await trio.sleep(APPEAR_S + 2 * SWEEP_S)
+        await trio.sleep(CONNECT_TIMEOUT_S + 2 * SWEEP_S)
         assert list(place.phases.values()) == ["stopped", "running"]

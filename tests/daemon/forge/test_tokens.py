@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.forge.hosts import read_host
+from coterie.forge.hosts import parse_host
 from coterie.forge.tokens import Token, find_token
 
 GH = """#!/bin/sh
@@ -33,7 +33,7 @@ def gh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 )
 @pytest.mark.usefixtures("gh")
 async def test_a_host_gets_its_own_token(host: str, environment: dict[str, str], value: str) -> None:
-    token = await find_token(read_host(host, {}), environment)
+    token = await find_token(parse_host(host, {}), environment)
     assert token is not None
     assert token.value == value
 
@@ -41,10 +41,10 @@ async def test_a_host_gets_its_own_token(host: str, environment: dict[str, str],
 @pytest.mark.usefixtures("gh")
 async def test_no_host_gets_the_token_of_another() -> None:
     for host in ("git.example.org", "codeberg.org", "gitea.com"):
-        assert await find_token(read_host(host, {}), {"GH_TOKEN": "x", "GITHUB_TOKEN": "x"}) is None
+        assert await find_token(parse_host(host, {}), {"GH_TOKEN": "x", "GITHUB_TOKEN": "x"}) is None
 
 
 def test_a_token_does_not_show_itself() -> None:
     token = Token("ghp_0123456789abcdefghijABCDEFGHIJ", "GH_TOKEN")
     assert "0123456789" not in f"{token!r} {token}"
-    assert token.hidden_in(f"Bearer {token.value}!") == "Bearer ***!"
+    assert token.redact(f"Bearer {token.value}!") == "Bearer ***!"

@@ -12,7 +12,7 @@ from coterie.runner.output.masks import Masker
 
 def split(pieces: Sequence[bytes], splitter: LineSplitter) -> list[str]:
     lines = [line for piece in pieces for line in splitter.feed(piece)]
-    return [*lines, *splitter.end()]
+    return [*lines, *splitter.finish()]
 
 
 BYTES = st.lists(st.binary(max_size=6) | st.sampled_from([b"\n", b"\r", b"\r\n", "é€😀".encode()]), max_size=30)

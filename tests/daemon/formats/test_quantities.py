@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from coterie.formats.quantities import duration_s, size_bytes
+from coterie.formats.quantities import parse_duration_s, parse_size_bytes
 
 
 @pytest.mark.parametrize(
@@ -13,7 +13,7 @@ from coterie.formats.quantities import duration_s, size_bytes
      ("1h 30m", 5400.0), ("2d", 172_800.0), ("1w", 604_800.0), ("1.5h", 5400.0), (" 3s ", 3.0)],
 )  # fmt: skip
 def test_durations(text: object, seconds: float) -> None:
-    assert duration_s(text) == seconds
+    assert parse_duration_s(text) == seconds
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ def test_durations(text: object, seconds: float) -> None:
 )
 def test_what_is_no_duration(text: object) -> None:
     with pytest.raises(ValueError, match="should be a duration"):
-        duration_s(text)
+        parse_duration_s(text)
 
 
 @pytest.mark.parametrize(
@@ -37,10 +37,10 @@ def test_what_is_no_duration(text: object) -> None:
     ],
 )
 def test_sizes(text: object, size: int) -> None:
-    assert size_bytes(text) == size
+    assert parse_size_bytes(text) == size
 
 
 @pytest.mark.parametrize("text", ["big", "", "5XB", -1, True, None, math.inf, "-5MB", [1]])
 def test_what_is_no_size(text: object) -> None:
     with pytest.raises(ValueError, match="should be a size"):
-        size_bytes(text)
+        parse_size_bytes(text)

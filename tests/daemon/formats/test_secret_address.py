@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.formats.secret_url import read_secret, shortened, without_secret
+from coterie.formats.secret_url import read_secret, redact_url, redact_url_parts
 from coterie_protocols.errors import UserError
 
 
@@ -21,7 +21,7 @@ from coterie_protocols.errors import UserError
     ],
 )
 def test_the_service_is_shown_and_nothing_else(address: str, shown: str) -> None:
-    assert shortened(address) == shown
+    assert redact_url(address) == shown
 
 
 def test_a_secret_stands_in_the_setting_a_variable_or_a_file(tmp_path: Path) -> None:
@@ -41,4 +41,4 @@ def test_where_there_is_none_the_error_says_what_to_do(text: str) -> None:
 def test_what_a_service_repeats_of_its_address_is_hidden() -> None:
     address = "https://anna:pass%20word@hooks.example.com/services/T0KEN123?key=sesame"
     said = "Cannot POST /services/T0KEN123?key=sesame as pass word at hooks.example.com"
-    assert without_secret(said, address) == "Cannot POST /…/…?key=… as … at hooks.example.com"
+    assert redact_url_parts(said, address) == "Cannot POST /…/…?key=… as … at hooks.example.com"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from support.cli_runner import Result, run_command
+from support.cli_runner import CliResult, run_command
 
 CI = """
 on: push
@@ -29,7 +29,7 @@ def log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "log"
 
 
-def run(capsys: pytest.CaptureFixture[str], *arguments: str) -> Result:
+def run(capsys: pytest.CaptureFixture[str], *arguments: str) -> CliResult:
     return run_command(capsys, "workflow", "run", *arguments)
 
 

@@ -5,45 +5,45 @@ from pathlib import Path
 import pytest
 
 from coterie.local.request import RunRequest
-from coterie.local.store.run_file import KeptJob, KeptRun, load_run
-from coterie.runner.output.step_records import StepEnd
+from coterie.local.store.run_file import SavedJob, SavedRun, load_run
+from coterie.runner.output.step_records import StepResult
 from coterie_protocols.errors import NotFound
 from coterie_protocols.scheduling.step_records import Annotation
 
 
 @pytest.fixture
-def run(tmp_path: Path) -> KeptRun:
+def run(tmp_path: Path) -> SavedRun:
     """A run whose job `test` failed in the first attempt and is running in the second."""
-    run = KeptRun(tmp_path, "1", RunRequest("ci.yml", str(tmp_path)))
-    run.begin()
-    run.job_began("test", "1-1.log")
+    run = SavedRun(tmp_path, "1", RunRequest("ci.yml", str(tmp_path)))
+    run.record_attempt()
+    run.record_job_start("test", "1-1.log")
     error = Annotation("error", "assertion failed", file="app.py", line=3)
-    step = StepEnd(("pytest",), "main", "Run tests", "failure", "failure", annotations=(error,))
-    run.job_ended(KeptJob("test", "test", "failure", log="1-1.log", steps=[step]))
-    run.job_ended(KeptJob("deploy", "deploy", "skipped"))
-    run.end("failure")
+    step = StepResult(("pytest",), "main", "Run tests", "failure", "failure", annotations=(error,))
+    run.record_job_result(SavedJob("test", "test", "failure", log="1-1.log", steps=[step]))
+    run.record_job_result(SavedJob("deploy", "deploy", "skipped"))
+    run.record_status("failure")
     run.attempt, run.status = 2, None
-    run.begin()
-    run.job_began("test", "2-1.log")
+    run.record_attempt()
+    run.record_job_start("test", "2-1.log")
     return run
 
 
-def test_loaded_run_equals_the_written_run(run: KeptRun) -> None:
-    assert load_run(run.folder) == run
+def test_loaded_run_equals_the_written_run(run: SavedRun) -> None:
+    assert load_run(run.directory) == run
 
 
-def test_new_attempt_drops_the_jobs_that_were_running(run: KeptRun) -> None:
+def test_new_attempt_drops_the_jobs_that_were_running(run: SavedRun) -> None:
     run.attempt = 3
-    run.begin()
-    assert load_run(run.folder).running == {}
+    run.record_attempt()
+    assert load_run(run.directory).running == {}
 
 
 @pytest.mark.parametrize(("attempt", "name"), [(None, "2-1.log"), (2, "2-1.log"), (1, "1-1.log")])
-def test_log_is_found_by_attempt(run: KeptRun, attempt: int | None, name: str) -> None:
-    assert load_run(run.folder).find_log("test", attempt) == run.folder / "logs" / name
+def test_log_is_found_by_attempt(run: SavedRun, attempt: int | None, name: str) -> None:
+    assert load_run(run.directory).find_log("test", attempt) == run.directory / "logs" / name
 
 
 @pytest.mark.parametrize(("job", "attempt"), [("deploy", None), ("test", 3), ("unknown", None)])
-def test_job_that_did_not_run_has_no_log(run: KeptRun, job: str, attempt: int | None) -> None:
+def test_job_that_did_not_run_has_no_log(run: SavedRun, job: str, attempt: int | None) -> None:
     with pytest.raises(NotFound):
-        load_run(run.folder).find_log(job, attempt)
+        load_run(run.directory).find_log(job, attempt)

@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coterie.monitoring.metrics_server import TOKEN_FILE, MetricsPort, read_token
+from coterie.monitoring.metrics_server import TOKEN_FILE, MetricsServer, read_token
 from coterie_protocols.errors import UserError
 
 TOKEN = "0123456789abcdef"
@@ -57,7 +57,7 @@ def certify(folder: Path) -> tuple[Path, Path]:
 async def test_the_token_opens_the_metrics_and_nothing_else(
     nursery: trio.Nursery, method: str, path: str, headers: dict[str, str], status: int
 ) -> None:
-    port = await nursery.start(MetricsPort("127.0.0.1:0", TOKEN, exposition).run)
+    port = await nursery.start(MetricsServer("127.0.0.1:0", TOKEN, exposition).run)
     async with httpx.AsyncClient(trust_env=False) as http:
         for _ in range(2):  # each look has a connection of its own
             answer = await http.request(method, f"http://127.0.0.1:{port}{path}", headers=headers)
@@ -66,7 +66,7 @@ async def test_the_token_opens_the_metrics_and_nothing_else(
 
 
 async def test_it_speaks_tls_with_the_certificate_as_it_is_now(nursery: trio.Nursery, tmp_path: Path) -> None:
-    metrics = MetricsPort("127.0.0.1:0", TOKEN, exposition, *certify(tmp_path))
+    metrics = MetricsServer("127.0.0.1:0", TOKEN, exposition, *certify(tmp_path))
     metrics.check()
     port = await nursery.start(metrics.run)
     for _ in range(3):
@@ -81,15 +81,15 @@ async def test_it_speaks_tls_with_the_certificate_as_it_is_now(nursery: trio.Nur
 
 
 async def test_an_address_that_is_taken_leaves_the_daemon_at_work(nursery: trio.Nursery) -> None:
-    port = await nursery.start(MetricsPort("127.0.0.1:0", TOKEN, exposition).run)
-    assert await nursery.start(MetricsPort(f"127.0.0.1:{port}", TOKEN, exposition).run) == 0
+    port = await nursery.start(MetricsServer("127.0.0.1:0", TOKEN, exposition).run)
+    assert await nursery.start(MetricsServer(f"127.0.0.1:{port}", TOKEN, exposition).run) == 0
 
 
 def test_a_certificate_that_cannot_be_used_is_told_at_the_start(tmp_path: Path) -> None:
     pem, key = certify(tmp_path)
     key.write_text("no key")
     with pytest.raises(UserError, match="the certificate of the metrics cannot be used"):
-        MetricsPort("127.0.0.1:0", TOKEN, exposition, pem, key).check()
+        MetricsServer("127.0.0.1:0", TOKEN, exposition, pem, key).check()
 
 
 def test_the_daemon_makes_a_token_that_stays(tmp_path: Path) -> None:

@@ -5,31 +5,31 @@ from dataclasses import replace
 import pytest
 
 from coterie.cluster.views import JobStepsView, StepView
-from coterie.monitoring.notifications.explaining import LINES_MAX, Explainer
-from coterie.monitoring.notifications.notification import JOBS_MAX, about_changes
-from coterie.monitoring.notifications.result_changes import ResultChange, Subject
+from coterie.monitoring.notifications.notification import JOBS_MAX, build_change_notification
+from coterie.monitoring.notifications.result_changes import ResultChange, WorkflowSubject
+from coterie.monitoring.notifications.summarizer import LINES_MAX, ChangeSummarizer
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.step_records import Annotation
-from support.control_double import RUN, T0, T1, DaemonDouble, job, run
+from support.fake_daemon import RUN, T0, T1, FakeDaemon, make_job_view, make_run_view
 
 EXITED = "Process completed with exit code 3."
-SUBJECT = Subject("github.com/acme/app", ".github/workflows/ci.yml", "refs/heads/main", "push")
+SUBJECT = WorkflowSubject("github.com/acme/app", ".github/workflows/ci.yml", "refs/heads/main", "push")
 OLDER = "2026-11-21T11:59:00.000Z"
 
 
 async def told(*jobs, annotations=(), log=(), result="failed", **changes):
     """Explains a run whose jobs have one step."""
-    double = DaemonDouble()
-    double.held = {RUN: replace(run(RUN, "failure", jobs), **changes)}
+    double = FakeDaemon()
+    double.run_views = {RUN: replace(make_run_view(RUN, "failure", jobs), **changes)}
     step = StepView(1, "Test", "failure", "failure", T0, T1, EXITED, annotations, "")
-    double.steps_held = tuple(JobStepsView(each.id, (step,), "") for each in jobs)
-    double.texts = {each.id: "".join(f"{line}\n" for line in log).encode() for each in jobs}
-    return await Explainer(double, lambda peer: "desk").explained(ResultChange(SUBJECT, RunId(RUN), result))
+    double.job_steps = tuple(JobStepsView(each.id, (step,), "") for each in jobs)
+    double.job_logs = {each.id: "".join(f"{line}\n" for line in log).encode() for each in jobs}
+    return await ChangeSummarizer(double, lambda peer: "desk").summarize(ResultChange(SUBJECT, RunId(RUN), result))
 
 
 async def test_an_error_with_a_file_comes_before_all_others():
     exited, named = Annotation("error", EXITED), Annotation("error", "unused\nimport", file="src/a.py", line=7)
-    (failed,) = (await told(job("lint", "failure"), annotations=(exited, named))).jobs
+    (failed,) = (await told(make_job_view("lint", "failure"), annotations=(exited, named))).jobs
     assert (failed.step, failed.reason, failed.file, failed.line) == ("Test", "unused import", "src/a.py", 7)
     assert (failed.machine, failed.lines) == ("desk", ())
     assert failed.command == "coterie logs abcdefghijkl lint"
@@ -44,7 +44,10 @@ async def test_without_one_the_last_lines_of_the_step_are_told(placement, prefix
     ]
     log += [f"{T1} {prefix}{line}" for line in printed]
     change = await told(
-        job("test (1, 2)", "failure"), annotations=(Annotation("error", EXITED),), log=log, placement=placement
+        make_job_view("test (1, 2)", "failure"),
+        annotations=(Annotation("error", EXITED),),
+        log=log,
+        placement=placement,
     )
     (failed,) = change.jobs
     assert (failed.reason, failed.file) == (EXITED, "")
@@ -53,21 +56,24 @@ async def test_without_one_the_last_lines_of_the_step_are_told(placement, prefix
 
 
 async def test_of_many_failed_jobs_the_first_are_explained():
-    jobs = [job(f"test{number}", "failure", reason="lost") for number in range(JOBS_MAX + 2)]
-    change = await told(*jobs, job("fine"))
+    jobs = [make_job_view(f"test{number}", "failure", reason="lost") for number in range(JOBS_MAX + 2)]
+    change = await told(*jobs, make_job_view("fine"))
     assert (len(change.jobs), change.jobs_left_out) == (JOBS_MAX, 2)
-    message = about_changes("1", "home", "desk", [change], 0, 0).message
+    message = build_change_notification("1", "home", "desk", [change], 0, 0).message
     assert "2 more jobs failed: coterie status abcdefghijkl" in message
 
 
 async def test_a_job_that_never_ran_tells_its_reason():
-    lost = replace(job("test", "failure"), peer=None, reason="given up after 20 attempts")
-    double = DaemonDouble()
-    double.held = {RUN: run(RUN, "failure", (lost,))}
-    change = await Explainer(double, lambda peer: "desk").explained(ResultChange(SUBJECT, RunId(RUN), "failed"))
-    assert "job test: given up after 20 attempts\n" in about_changes("1", "home", "desk", [change], 0, 0).message
+    lost = replace(make_job_view("test", "failure"), peer=None, reason="given up after 20 attempts")
+    double = FakeDaemon()
+    double.run_views = {RUN: make_run_view(RUN, "failure", (lost,))}
+    change = await ChangeSummarizer(double, lambda peer: "desk").summarize(ResultChange(SUBJECT, RunId(RUN), "failed"))
+    assert (
+        "job test: given up after 20 attempts\n"
+        in build_change_notification("1", "home", "desk", [change], 0, 0).message
+    )
 
 
 async def test_a_fixed_workflow_needs_no_explanation():
-    change = await told(job("test"), result="fixed")
+    change = await told(make_job_view("test"), result="fixed")
     assert (change.heading, change.jobs) == ("ci.yml is fixed on main", ())

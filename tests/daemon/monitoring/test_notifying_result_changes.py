@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from coterie.monitoring.notifications.result_changes import ResultChanges, Scope, is_told
+from coterie.monitoring.notifications.result_changes import NotificationFilter, ResultChangeTracker, is_already_notified
 from coterie_protocols.clock.ops import Note, Rerun, RunFacts
 from protocols.building import Pen, cancel, claim, done, run_of, submit
-from support.shell_doubles import Home
+from support.peer_harness import PeerHarness
 
 MAIN = RunFacts("github.com/acme/app", "refs/heads/main", workflow="ci.yml")
 TOPIC = "notify x"
@@ -31,8 +31,8 @@ class History:
 
     def told(self, since_ms=0):
         """Lists the changes that are still to be told, by the names of the runs."""
-        replica = Home(self.pen).replica
-        changes = ResultChanges(replica.runs, replica.coterie.notes(TOPIC), since_ms).missed()
+        replica = PeerHarness(self.pen).replica
+        changes = ResultChangeTracker(replica.runs, replica.coterie.get_notes(TOPIC), since_ms).find_missed()
         by_run = {run: name for name, run in self.names.items()}
         return [(by_run[change.run], change.result) for change in changes]
 
@@ -93,8 +93,8 @@ def test_what_ended_before_the_target_was_named_is_no_news():
 def test_a_successor_goes_on_from_the_notes():
     history = History()
     history.ran("failed", "failure", 1_000)
-    replica = Home(history.pen).replica
-    (change,) = ResultChanges(replica.runs, {}, 0).missed()
+    replica = PeerHarness(history.pen).replica
+    (change,) = ResultChangeTracker(replica.runs, {}, 0).find_missed()
     history.pen.write(1, Note(TOPIC, {change.subject.key: change.note}))
     assert history.told() == []
     history.ran("still", "failure", 2_000)
@@ -107,12 +107,15 @@ def test_notes_that_come_from_another_part_of_the_network_spare_a_repetition():
     history = History()
     history.ran("failed", "failure", 1_000)
     history.ran("fixed", "success", 2_000)
-    replica = Home(history.pen).replica
-    failed, fixed = ResultChanges(replica.runs, {}, 0).missed()
-    assert not is_told(failed, {}, replica.runs)
+    replica = PeerHarness(history.pen).replica
+    failed, fixed = ResultChangeTracker(replica.runs, {}, 0).find_missed()
+    assert not is_already_notified(failed, {}, replica.runs)
     history.pen.write(1, Note(TOPIC, {failed.subject.key: failed.note}))
-    replica = Home(history.pen).replica
-    assert [is_told(each, replica.coterie.notes(TOPIC), replica.runs) for each in (failed, fixed)] == [True, False]
+    replica = PeerHarness(history.pen).replica
+    assert [is_already_notified(each, replica.coterie.get_notes(TOPIC), replica.runs) for each in (failed, fixed)] == [
+        True,
+        False,
+    ]
 
 
 def test_a_run_without_facts_is_known_by_its_title():
@@ -128,10 +131,10 @@ def test_a_target_may_want_to_hear_of_some_branches_events_or_repositories_alone
     history.ran("nightly", "failure", event="schedule")
     history.ran("topic", "failure", facts=replace(MAIN, ref="refs/heads/topic/x"))
     history.ran("other", "failure", facts=replace(MAIN, repository="github.com/acme/other"))
-    replica = Home(history.pen).replica
+    replica = PeerHarness(history.pen).replica
 
     def told(**scope):
-        changes = ResultChanges(replica.runs, {}, 0, Scope(**scope)).missed()
+        changes = ResultChangeTracker(replica.runs, {}, 0, NotificationFilter(**scope)).find_missed()
         return [name for name, run in history.names.items() if run in {change.run for change in changes}]
 
     assert told() == [*history.names]

@@ -6,14 +6,14 @@ import pytest
 
 from coterie.network.addresses import (
     ADDRESSES_MAX,
-    FoundPeer,
     Multiaddr,
-    dialable_untrusted,
+    PeerInfo,
     expand_wildcards,
-    listenable,
-    relay_of,
+    extract_relay_id,
+    filter_untrusted_addresses,
+    parse_dialable_untrusted,
+    parse_listen_addresses,
     require_free,
-    told_by_strangers,
 )
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
@@ -46,8 +46,8 @@ NOWHERE = (
     ["/ip4/127.0.0.1/tcp/7411", "/ip6/::1/tcp/7411", "/dns4/example.org/tcp/1", "/dns/example.org/tcp/65535"],
 )
 def test_tcp_addresses_can_be_dialled_with_or_without_the_peer(text: str) -> None:
-    assert str(dialable_untrusted(text, PEER)) == text
-    assert str(dialable_untrusted(f"{text}/p2p/{PEER}", PEER)) == text
+    assert str(parse_dialable_untrusted(text, PEER)) == text
+    assert str(parse_dialable_untrusted(f"{text}/p2p/{PEER}", PEER)) == text
 
 
 @pytest.mark.parametrize(
@@ -78,20 +78,20 @@ def test_tcp_addresses_can_be_dialled_with_or_without_the_peer(text: str) -> Non
     ],
 )
 def test_all_else_is_passed_over(text: str) -> None:
-    assert dialable_untrusted(text, PEER) is None
+    assert parse_dialable_untrusted(text, PEER) is None
 
 
 def test_an_address_may_lead_through_a_relay() -> None:
     text = f"/ip4/192.0.2.9/tcp/4001/p2p/{OTHER}/p2p-circuit"
-    assert str(dialable_untrusted(text, PEER)) == text
-    assert str(dialable_untrusted(f"{text}/p2p/{PEER}", PEER)) == text
-    assert relay_of(text) == OTHER
+    assert str(parse_dialable_untrusted(text, PEER)) == text
+    assert str(parse_dialable_untrusted(f"{text}/p2p/{PEER}", PEER)) == text
+    assert extract_relay_id(text) == OTHER
 
 
 @pytest.mark.parametrize("text", ["", "7411", "/ip4/127.0.0.1", "/dns4/localhost/tcp/1", "/ip4/1.2.3/tcp/1"])
 def test_what_cannot_be_listened_on_is_refused_with_an_example(text: str) -> None:
     with pytest.raises(UserError, match="Cannot listen") as caught:
-        listenable([text])
+        parse_listen_addresses([text])
     assert "/ip4/0.0.0.0/tcp/7411" in caught.value.hint
 
 
@@ -121,7 +121,7 @@ def test_wildcards_come_to_addresses_of_this_machine() -> None:
 
 def fit(*addresses: str, local: bool = False) -> tuple[str, ...]:
     """The addresses of a peer that are kept."""
-    return told_by_strangers(FoundPeer(PEER, addresses), local=local).addresses
+    return filter_untrusted_addresses(PeerInfo(PEER, addresses), local=local).addresses
 
 
 def test_strangers_lead_us_to_global_addresses_alone() -> None:

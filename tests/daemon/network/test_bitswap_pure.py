@@ -8,17 +8,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 from libp2p.bitswap.pb.bitswap_pb2 import Message as Pb
 
-from coterie.network.bitswap.file_walk import AHEAD_MAX, FileWalk, NoFile
+from coterie.network.bitswap.file_walk import READ_AHEAD_MAX, FileWalk, NotAFileError
 from coterie.network.bitswap.messages import (
     CID_BYTES_MAX,
     WANTS_MAX,
     BitswapMessage,
     Want,
     decode_message_untrusted,
-    encode_answers,
+    encode_responses,
     encode_wants,
 )
-from coterie.network.bitswap.serving import LEDGER_MAX, OpenWishes
+from coterie.network.bitswap.server import LEDGER_MAX, Wantlist
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.protobuf import DAG_PB_PREFIX, RAW_PREFIX, V0_PREFIX, DagLink, encode_file_node
 from coterie_protocols.formats.unixfs import FileTree
@@ -41,7 +41,7 @@ class Library:
         tree = FileTree(self.blocks.__setitem__)
         for leaf in leaves:
             tree.add(DagLink(self.keep(leaf), len(leaf), len(leaf)))
-        return tree.root().cid
+        return tree.finish().cid
 
     def node(self, *links: DagLink) -> bytes:
         """The CID of a node that somebody else made."""
@@ -52,10 +52,10 @@ def read(library: Library, root: bytes, newest_first: bool = False) -> bytes:
     """The whole file, whose blocks come in one order or the other."""
     walk, read, asked = FileWalk(root), b"", list[bytes]()
     while not walk.done:
-        asked += walk.ask()
-        assert 0 < len(asked) <= AHEAD_MAX
-        assert walk.take(library.blocks[asked.pop(-1 if newest_first else 0)[-32:]])
-        read += b"".join(walk.ready())
+        asked += walk.next_requests()
+        assert 0 < len(asked) <= READ_AHEAD_MAX
+        assert walk.add_block(library.blocks[asked.pop(-1 if newest_first else 0)[-32:]])
+        read += b"".join(walk.drain())
     assert len(read) == walk.size_bytes
     return read
 
@@ -71,10 +71,10 @@ def test_a_file_comes_whole_in_whatever_order_its_blocks_come(leaves: int, newes
 def test_a_block_that_stands_in_many_places_is_asked_for_once_at_a_time() -> None:
     library = Library()
     walk = FileWalk(library.file([b"same"] * 20))
-    assert walk.take(library.blocks[walk.ask()[0][-32:]])
-    (leaf,) = walk.ask()
-    assert walk.take(library.blocks[leaf[-32:]])
-    assert b"".join(walk.ready()) == b"same" * 20
+    assert walk.add_block(library.blocks[walk.next_requests()[0][-32:]])
+    (leaf,) = walk.next_requests()
+    assert walk.add_block(library.blocks[leaf[-32:]])
+    assert b"".join(walk.drain()) == b"same" * 20
     assert walk.done
 
 
@@ -97,45 +97,45 @@ def test_parts_without_bytes_are_passed_over() -> None:
 def test_what_was_not_asked_for_is_not_taken() -> None:
     library = Library()
     walk = FileWalk(library.file([b"a", b"b"]))
-    assert not walk.take(b"a")
-    walk.ask()
-    assert not walk.take(b"a")
+    assert not walk.add_block(b"a")
+    walk.next_requests()
+    assert not walk.add_block(b"a")
     assert walk.size_bytes is None
 
 
 def test_a_directory_is_no_file() -> None:
     library = Library()
     walk = FileWalk(library.keep(b"\x0a\x02\x08\x01", DAG_PB_PREFIX))
-    walk.ask()
-    with pytest.raises(NoFile, match="directory"):
-        walk.take(b"\x0a\x02\x08\x01")
+    walk.next_requests()
+    with pytest.raises(NotAFileError, match="directory"):
+        walk.add_block(b"\x0a\x02\x08\x01")
 
 
 def test_sizes_must_be_true() -> None:
     library = Library()
     walk = FileWalk(library.node(DagLink(library.keep(b"three"), 3, 5)))
-    walk.take(library.blocks[walk.ask()[0][-32:]])
-    walk.ask()
+    walk.add_block(library.blocks[walk.next_requests()[0][-32:]])
+    walk.next_requests()
     with pytest.raises(BadMessage, match="5 bytes where 3"):
-        walk.take(b"three")
+        walk.add_block(b"three")
 
 
 def test_a_ledger_is_heeded_in_order_and_has_an_end() -> None:
-    ledger = OpenWishes()
+    ledger = Wantlist()
     wants = [Want(b"%d" % number) for number in range(LEDGER_MAX + 2)]
-    assert ledger.heed(wants, replaces=False) == 2
-    assert ledger.heed([Want(b"0", "cancel"), Want(b"new")], replaces=False) == 0
-    assert ledger.next() == Want(b"1")
+    assert ledger.update(wants, replaces=False) == 2
+    assert ledger.update([Want(b"0", "cancel"), Want(b"new")], replaces=False) == 0
+    assert ledger.pop_oldest() == Want(b"1")
     assert len(ledger) == LEDGER_MAX - 1
-    ledger.heed([Want(b"only")], replaces=True)
-    assert (ledger.next(), ledger.next()) == (Want(b"only"), None)
+    ledger.update([Want(b"only")], replaces=True)
+    assert (ledger.pop_oldest(), ledger.pop_oldest()) == (Want(b"only"), None)
 
 
 def test_messages_come_as_they_were_said() -> None:
-    wants = (Want(b"a"), Want(b"b", "have", or_told=False), Want(b"c", "cancel"))
+    wants = (Want(b"a"), Want(b"b", "have", send_dont_have=False), Want(b"c", "cancel"))
     assert decode_message_untrusted(encode_wants(wants)) == BitswapMessage(wants)
     cid = RAW_PREFIX + bytes(32)
-    answers = decode_message_untrusted(encode_answers([(cid, b"block")], [b"here"], [b"gone"]))
+    answers = decode_message_untrusted(encode_responses([(cid, b"block")], [b"here"], [b"gone"]))
     assert answers == BitswapMessage(blocks=(b"block",), present=(b"here",), absent=(b"gone",))
 
 

@@ -9,10 +9,10 @@ import trio
 from structlog.testing import capture_logs
 from structlog.typing import EventDict
 
-from contracts.libp2p_station import SETTINGS, Libp2pStation, connect, libp2p_station
-from contracts.network_contract import eventually
+from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
+from contracts.network_contract import poll_until
 from coterie.network.bootstrap import search
-from coterie.network.bootstrap.search import TRIES_MAX, History, Try
+from coterie.network.bootstrap.search import ATTEMPTS_MAX, BootstrapAttempt, BootstrapHistory
 from coterie.network.report import BootstrapState
 from coterie.system.disk import write_file_durably
 from coterie_protocols.stimuli import PeerConnected
@@ -22,12 +22,12 @@ pytestmark = pytest.mark.libp2p
 LOOK_S_MAX = 60.0
 
 
-def named(station: Libp2pStation) -> str:
+def named(station: Libp2pNode) -> str:
     """Its address, as an owner writes it into `bootstrap`."""
     return f"{station.network.addresses()[0]}/p2p/{station.peer}"
 
 
-def state(station: Libp2pStation) -> BootstrapState:
+def state(station: Libp2pNode) -> BootstrapState:
     """The state of the station's search."""
     report = station.libp2p.report().bootstrap
     assert report is not None
@@ -35,11 +35,11 @@ def state(station: Libp2pStation) -> BootstrapState:
 
 
 async def test_named_peers_are_dialled_at_once() -> None:
-    async with libp2p_station(1) as there:
+    async with open_libp2p_node(1) as there:
         settings = replace(SETTINGS, bootstrap=(named(there),))
-        async with libp2p_station(2, settings) as here:
-            await here.until(lambda: PeerConnected(there.peer) in here.stimuli)
-            await eventually(lambda: state(here) == "idle")
+        async with open_libp2p_node(2, settings) as here:
+            await here.wait_until(lambda: PeerConnected(there.peer) in here.stimuli)
+            await poll_until(lambda: state(here) == "idle")
             assert [(each.method, each.outcome) for each in here.libp2p.tries()] == [("custom", "connected")]
 
 
@@ -50,9 +50,9 @@ def logs() -> Iterator[list[EventDict]]:
 
 
 async def test_a_peer_that_is_away_is_a_state_and_not_an_end(logs: list[EventDict]) -> None:
-    async with libp2p_station(1) as there:
+    async with open_libp2p_node(1) as there:
         address = named(there)
-    async with libp2p_station(2, replace(SETTINGS, bootstrap=(address,))) as here:
+    async with open_libp2p_node(2, replace(SETTINGS, bootstrap=(address,))) as here:
         with trio.fail_after(LOOK_S_MAX):
             tries = await here.libp2p.look_for_peers()
         assert {(each.peer, each.outcome, each.reason) for each in tries} == {
@@ -70,22 +70,22 @@ async def test_a_peer_that_is_away_is_a_state_and_not_an_end(logs: list[EventDic
 
 
 async def test_a_peer_alone_on_loopback_looks_for_nobody() -> None:
-    async with libp2p_station(1) as one, libp2p_station(2) as two:
+    async with open_libp2p_node(1) as one, open_libp2p_node(2) as two:
         await connect(one, two)
         assert one.libp2p.tries() == ()
 
 
 def test_the_history_outlives_a_restart_and_damage(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
-    kept = History(file)
-    tried = Try(5, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refusé", 0.5)
+    kept = BootstrapHistory(file)
+    tried = BootstrapAttempt(5, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refusé", 0.5)
     kept.add(tried)
     kept.save()
-    assert History(file).since() == (tried,)
-    assert History(file).since(6) == ()
+    assert BootstrapHistory(file).list_since() == (tried,)
+    assert BootstrapHistory(file).list_since(6) == ()
     with file.open("ab") as torn:
         torn.write(b'{"at_ms": 5}\n\xff')
-    assert History(file).since() == (tried,)
+    assert BootstrapHistory(file).list_since() == (tried,)
 
 
 def test_what_is_new_alone_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,19 +98,19 @@ def test_what_is_new_alone_is_written(tmp_path: Path, monkeypatch: pytest.Monkey
         write_file_durably(file, data)
 
     monkeypatch.setattr(search, "write_file_durably", write)
-    kept = History(tmp_path / "history.jsonl")
-    for number in range(3 * TRIES_MAX):
-        kept.add(Try(number, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refused", 0.5))
+    kept = BootstrapHistory(tmp_path / "history.jsonl")
+    for number in range(3 * ATTEMPTS_MAX):
+        kept.add(BootstrapAttempt(number, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refused", 0.5))
         kept.save()
     assert rewritten <= 4
-    assert len((tmp_path / "history.jsonl").read_text().splitlines()) <= 2 * TRIES_MAX
-    assert History(tmp_path / "history.jsonl").since() == kept.since()
+    assert len((tmp_path / "history.jsonl").read_text().splitlines()) <= 2 * ATTEMPTS_MAX
+    assert BootstrapHistory(tmp_path / "history.jsonl").list_since() == kept.list_since()
 
 
 async def test_a_peer_that_is_not_at_its_relay() -> None:
-    async with libp2p_station(1) as relay, libp2p_station(3) as away:
+    async with open_libp2p_node(1) as relay, open_libp2p_node(3) as away:
         settings = replace(SETTINGS, bootstrap=(f"{named(relay)}/p2p-circuit/p2p/{away.peer}",))
-        async with libp2p_station(2, settings) as here:
+        async with open_libp2p_node(2, settings) as here:
             with trio.fail_after(LOOK_S_MAX):
                 tries = await here.libp2p.look_for_peers()
             assert [each.reason for each in tries if each.peer == away.peer] == ["it is not connected to that relay"]

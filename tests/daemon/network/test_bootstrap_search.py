@@ -8,13 +8,13 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.network.addresses import FoundPeer
-from coterie.network.bootstrap.methods import LookFailed, Method, MethodPriority, Need
-from coterie.network.bootstrap.search import Search, SearchSettings, Try
+from coterie.network.addresses import PeerInfo
+from coterie.network.bootstrap.methods import BootstrapMethod, DiscoveryError, MethodPriority, Need
+from coterie.network.bootstrap.search import BootstrapAttempt, PeerSearch, SearchSettings
 from coterie_protocols.identity import PeerId
 
 ROUND_S: Final = 30.0
-SETTINGS: Final = SearchSettings(attempts_max=3, round_timeout_s=ROUND_S, look_timeout_s=10.0, lead_s=2.0)
+SETTINGS: Final = SearchSettings(attempts_max=3, round_timeout_s=ROUND_S, lookup_timeout_s=10.0, stagger_s=2.0)
 
 
 @dataclass(slots=True)
@@ -26,14 +26,14 @@ class Way:
     peers: Sequence[str] = ()
     look_s: float = 0.0
     error: str = ""
-    finds: frozenset[Need] = frozenset({"members"})
+    satisfies: frozenset[Need] = frozenset({"members"})
 
-    async def look(self) -> Sequence[FoundPeer]:
+    async def find_peers(self) -> Sequence[PeerInfo]:
         """Finds the peers that it was made with, after its time."""
         await trio.sleep(self.look_s)
         if self.error:
-            raise LookFailed(self.error)
-        return [FoundPeer(PeerId(peer), (f"/at/{peer}",)) for peer in self.peers]
+            raise DiscoveryError(self.error)
+        return [PeerInfo(PeerId(peer), (f"/at/{peer}",)) for peer in self.peers]
 
 
 @dataclass(slots=True)
@@ -47,15 +47,15 @@ class Town:
     at_once: int = 0
     at_once_max: int = 0
 
-    def lacking(self) -> frozenset[Need]:
+    def get_needs(self) -> frozenset[Need]:
         """Members, until there are enough."""
         return frozenset({"members"} if len(self.here) < self.wanted else ())
 
-    def connected(self, peer: PeerId) -> bool:
+    def is_connected(self, peer: PeerId) -> bool:
         """Did it answer?"""
         return peer in self.here
 
-    async def dial(self, peer: PeerId, address: str, method: Method) -> bool:
+    async def dial(self, peer: PeerId, address: str, method: BootstrapMethod) -> bool:
         """Takes as long as the peer does; five seconds are the dialler's own limit."""
         self.dialled.append((trio.current_time(), method.name, address.removeprefix("/at/")))
         self.at_once += 1
@@ -68,10 +68,10 @@ class Town:
         return answer_s is not None
 
 
-async def search(town: Town, *ways: Way) -> tuple[int, list[Try]]:
+async def search(town: Town, *ways: Way) -> tuple[int, list[BootstrapAttempt]]:
     """Runs one round."""
-    noted: list[Try] = []
-    reached = await Search(SETTINGS, ways, town, noted.append, lambda: 1000).run()
+    noted: list[BootstrapAttempt] = []
+    reached = await PeerSearch(SETTINGS, ways, town, noted.append, lambda: 1000).run()
     return reached, noted
 
 
@@ -91,7 +91,7 @@ async def test_who_does_not_answer_holds_up_the_next_way_only_so_long(autojump_c
         town, Way("custom", MethodPriority.CUSTOM, ["a"]), Way("mdns", MethodPriority.MDNS, ["b"])
     )
     assert reached == 1
-    assert [(at - began, peer) for at, _, peer in town.dialled] == [(0.0, "a"), (SETTINGS.lead_s, "b")]
+    assert [(at - began, peer) for at, _, peer in town.dialled] == [(0.0, "a"), (SETTINGS.stagger_s, "b")]
 
 
 async def test_no_more_than_three_are_dialled_at_once(autojump_clock: trio.testing.MockClock) -> None:

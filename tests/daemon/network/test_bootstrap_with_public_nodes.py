@@ -9,18 +9,18 @@ from typing import Any, Final, cast
 import trio
 from trio.testing import MockClock
 
-from contracts.libp2p_station import SETTINGS, key_of
+from contracts.libp2p_node import SETTINGS, make_node_key
 from coterie.network.bootstrap.bootstrapper import Bootstrapper, BootstrapSettings
 from coterie.network.bootstrap.methods import IpfsNodes, KnownPeers
-from coterie.network.connections.dialling import Attempt
-from coterie.network.connections.neighbours import Neighbours
-from coterie.network.connections.peer_book import PeerBook
+from coterie.network.connections.address_book import AddressBook
+from coterie.network.connections.dialer import DialAttempt
+from coterie.network.connections.neighbors import Neighbors
 from coterie.network.report import DhtReport, NatReport, RelayReport, Reporters
 from coterie_protocols.identity import PeerId
 
 PRUNED_S: Final = 45.0
 HOUR_S: Final = 3600.0
-NODES: Final = tuple(f"/ip4/192.0.2.{number}/tcp/4001/p2p/{key_of(number).peer_id}" for number in range(1, 6))
+NODES: Final = tuple(f"/ip4/192.0.2.{number}/tcp/4001/p2p/{make_node_key(number).peer_id}" for number in range(1, 6))
 
 
 @dataclass
@@ -33,9 +33,9 @@ class Internet:
     relay: PeerId | None = None
     here: dict[PeerId, Any] = field(default_factory=dict[PeerId, Any])
     dials: list[PeerId] = field(default_factory=list[PeerId])
-    watchers: list[Callable[[Attempt], None]] = field(default_factory=list[Callable[[Attempt], None]])
+    watchers: list[Callable[[DialAttempt], None]] = field(default_factory=list[Callable[[DialAttempt], None]])
 
-    def contact(self, peer: PeerId) -> Any:
+    def get_session(self, peer: PeerId) -> Any:
         return self.here.get(peer)
 
     def peers(self) -> frozenset[PeerId]:
@@ -47,7 +47,7 @@ class Internet:
         self.dials.append(peer)
         self.here[peer] = SimpleNamespace(gone=trio.Event())
         for watcher in self.watchers:
-            watcher(Attempt(peer, str(addresses[0]), method, "connected", "", began, 0.1))
+            watcher(DialAttempt(peer, str(addresses[0]), method, "connected", "", began, 0.1))
         self.nursery.start_soon(self._prune, peer)
         return True
 
@@ -59,18 +59,18 @@ class Internet:
         self.here.pop(peer).gone.set()
 
 
-def bootstrapper(internet: Internet) -> tuple[Bootstrapper, Neighbours]:
+def bootstrapper(internet: Internet) -> tuple[Bootstrapper, Neighbors]:
     """Makes the bootstrapper of a daemon that has no members to look for."""
-    neighbours, book, rng = Neighbours(), PeerBook(), Random(1)
+    neighbours, book, rng = Neighbors(), AddressBook(), Random(1)
 
     async def meet(*_: object) -> bool:
         return False
 
     node = SimpleNamespace(
-        own=key_of(99).peer_id,
+        own=make_node_key(99).peer_id,
         settings=replace(SETTINGS, public=True),
         connections=internet,
-        dialler=internet,
+        dialer=internet,
         neighbours=neighbours,
         addresses=SimpleNamespace(changed=trio.Event()),
         is_member=lambda _: False,
@@ -129,7 +129,7 @@ async def test_all_are_dialled_anew_after_a_move(autojump_clock: MockClock) -> N
         nursery.start_soon(looking.run)
         await trio.sleep(300.0)
         assert not internet.here
-        neighbours.start_afresh()
+        neighbours.reset()
         await trio.sleep(100.0)
         assert internet.here
         nursery.cancel_scope.cancel()

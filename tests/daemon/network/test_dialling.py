@@ -6,12 +6,12 @@ from typing import Any, cast
 import trio
 import trio.testing
 
-from contracts.libp2p_station import SETTINGS, key_of
+from contracts.libp2p_node import SETTINGS, make_node_key
 from coterie.network.addresses import Multiaddr
-from coterie.network.connections.dialling import Dialler
-from coterie.network.report import Tally
+from coterie.network.connections.dialer import Dialer
+from coterie.network.report import LiveCounters
 
-PEER = key_of(1).peer_id
+PEER = make_node_key(1).peer_id
 ADDRESS = Multiaddr("/ip4/127.0.0.1/tcp/9")
 
 
@@ -26,7 +26,7 @@ async def test_two_that_want_the_same_peer_share_one_dial() -> None:
         return connected[0] if connected else None
 
     swarm, connections = SimpleNamespace(dial_addr=dial_addr), SimpleNamespace(contact=contact)
-    dialler = Dialler(SETTINGS, cast(Any, swarm), cast(Any, connections), Tally())
+    dialler = Dialer(SETTINGS, cast(Any, swarm), cast(Any, connections), LiveCounters())
     outcomes: list[bool] = []
 
     async def dial() -> None:

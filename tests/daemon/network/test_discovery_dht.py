@@ -12,27 +12,27 @@ import trio
 from trio.testing import MockClock
 
 from contracts.dht_node import DhtNode
-from contracts.hostile_peer import HostilePeer, hostile_peer
-from contracts.libp2p_station import SETTINGS, Libp2pStation, key_of, libp2p_station, until_connected
-from contracts.network_contract import eventually
+from contracts.hostile_peer import HostilePeer, open_hostile_peer
+from contracts.libp2p_node import SETTINGS, Libp2pNode, make_node_key, open_libp2p_node, wait_until_connected
+from contracts.network_contract import poll_until
 from coterie.network import composition
-from coterie.network.addresses import FoundPeer, Multiaddr
-from coterie.network.connections.neighbours import Neighbours
+from coterie.network.addresses import Multiaddr, PeerInfo
+from coterie.network.connections.neighbors import Neighbors
 from coterie.network.discovery import dht
-from coterie.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL, Dht
+from coterie.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL, DhtDiscovery
 from coterie.network.discovery.kademlia import KadKind, KadMessage
 from coterie.network.report import Reporters
 from coterie.network.settings import NetworkSettings
 from coterie_protocols.effects import Aliases
-from coterie_protocols.encoding import Cid, link
-from coterie_protocols.membership.rendezvous import EPOCH_MS, OVERLAP_MS, rendezvous_key
-from coterie_protocols.stimuli import AcquaintanceMade
+from coterie_protocols.encoding import Cid, encode_link
+from coterie_protocols.membership.rendezvous import EPOCH_MS, OVERLAP_MS, derive_rendezvous_key
+from coterie_protocols.stimuli import HandshakeCompleted
 
 if TYPE_CHECKING:
     from libp2p.host.basic_host import BasicHost
 
 pytestmark = pytest.mark.libp2p
-NOBODY = f"/ip4/127.0.0.1/tcp/9/p2p/{key_of(99).peer_id}"
+NOBODY = f"/ip4/127.0.0.1/tcp/9/p2p/{make_node_key(99).peer_id}"
 
 LOOPBACK = (Multiaddr("/ip4/127.0.0.1/tcp/0"),)
 
@@ -54,58 +54,58 @@ def knowing(node: str = NOBODY) -> NetworkSettings:
     return replace(SETTINGS, public=True, ipfs_nodes=(node,))
 
 
-def has_provided(station: Libp2pStation) -> bool:
+def has_provided(station: Libp2pNode) -> bool:
     """Has it left word of itself?"""
     report = station.libp2p.report().dht
     return report is not None and report.provided_age_s is not None
 
 
 async def test_members_that_know_one_node_find_each_other() -> None:
-    async with hostile_peer(1, listen=LOOPBACK) as node:
+    async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
         settings = knowing(address_of(node))
-        async with libp2p_station(2, settings) as here:
-            here.strangers.add(node.peer)
-            await eventually(lambda: has_provided(here))
-            async with libp2p_station(3, settings) as there:
-                there.strangers.add(node.peer)
-                await until_connected(there, here)
-                await here.until(lambda: here.of(AcquaintanceMade) == [AcquaintanceMade(there.peer)])
-                assert AcquaintanceMade(node.peer) not in [*here.stimuli, *there.stimuli]
+        async with open_libp2p_node(2, settings) as here:
+            here.non_members.add(node.peer)
+            await poll_until(lambda: has_provided(here))
+            async with open_libp2p_node(3, settings) as there:
+                there.non_members.add(node.peer)
+                await wait_until_connected(there, here)
+                await here.wait_until(lambda: here.get_stimuli(HandshakeCompleted) == [HandshakeCompleted(there.peer)])
+                assert HandshakeCompleted(node.peer) not in [*here.stimuli, *there.stimuli]
 
 
 async def test_a_member_that_slept_finds_one_that_waits_for_it(hurry: None) -> None:
     """They know each other's keys, and neither an address nor an alias in common."""
-    async with hostile_peer(1, listen=LOOPBACK) as node:
+    async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
         settings = replace(knowing(address_of(node)), aliases=Aliases(("new",), ("new",)))
-        sleeper, awake = key_of(3).peer_id, key_of(2).peer_id
-        async with libp2p_station(2, settings, awaited=lambda: (sleeper,)) as here:
-            here.strangers.add(node.peer)
-            await eventually(lambda: has_provided(here))
+        sleeper, awake = make_node_key(3).peer_id, make_node_key(2).peer_id
+        async with open_libp2p_node(2, settings, awaited=lambda: (sleeper,)) as here:
+            here.non_members.add(node.peer)
+            await poll_until(lambda: has_provided(here))
             settings = replace(settings, aliases=None)
-            async with libp2p_station(3, settings, members=lambda: (sleeper, awake)) as there:
-                there.strangers.add(node.peer)
-                await until_connected(there, here)
+            async with open_libp2p_node(3, settings, members=lambda: (sleeper, awake)) as there:
+                there.non_members.add(node.peer)
+                await wait_until_connected(there, here)
 
 
 async def test_a_member_of_an_older_release_is_found_where_it_looks_for_others(hurry: None) -> None:
-    async with hostile_peer(1, listen=LOOPBACK) as node:
+    async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
         settings = knowing(address_of(node))
-        async with libp2p_station(3, settings) as older:
-            older.strangers.add(node.peer)
-            await eventually(lambda: has_provided(older))
+        async with open_libp2p_node(3, settings) as older:
+            older.non_members.add(node.peer)
+            await poll_until(lambda: has_provided(older))
             settings = replace(settings, aliases=Aliases(("new",), ("new",)))
-            async with libp2p_station(2, settings, awaited=lambda: (older.peer,)) as here:
-                here.strangers.add(node.peer)
-                await until_connected(here, older)
+            async with open_libp2p_node(2, settings, awaited=lambda: (older.peer,)) as here:
+                here.non_members.add(node.peer)
+                await wait_until_connected(here, older)
 
 
 class Liar(DhtNode):
     """Answers every question with the same peers."""
 
-    def __init__(self, host: "BasicHost", told: Sequence[FoundPeer], protocol: str) -> None:
+    def __init__(self, host: "BasicHost", told: Sequence[PeerInfo], protocol: str) -> None:
         super().__init__(host, protocol)
         self.told = tuple(told)
 
@@ -117,28 +117,28 @@ class Liar(DhtNode):
 async def test_strangers_cannot_make_us_knock_at_doors_of_our_own_network(hurry: None) -> None:
     """The node is connected, and at no local address that the owner named: so this DHT is the public one."""
     settings = replace(SETTINGS, public=True)
-    async with libp2p_station(1, settings) as station, libp2p_station(2) as door, hostile_peer(3) as node:
-        station.strangers |= {node.peer, door.peer}
-        liar = Liar(node.host, [FoundPeer(door.peer, door.libp2p.addresses())], PROTOCOL)
+    async with open_libp2p_node(1, settings) as station, open_libp2p_node(2) as door, open_hostile_peer(3) as node:
+        station.non_members |= {node.peer, door.peer}
+        liar = Liar(node.host, [PeerInfo(door.peer, door.libp2p.addresses())], PROTOCOL)
         await node.dial(station)
-        await eventually(lambda: node.peer in station.network.connected())
-        await eventually(lambda: len(liar.asked) >= 3)
+        await poll_until(lambda: node.peer in station.network.connected())
+        await poll_until(lambda: len(liar.requests) >= 3)
         assert station.libp2p.counters().dials == 0
         assert door.stimuli == []
 
 
 async def test_word_of_members_that_are_gone_or_never_were_does_no_harm(hurry: None) -> None:
-    async with hostile_peer(3) as node, libp2p_station(4, replace(SETTINGS, coterie=Cid("another"))) as other:
-        gone = [FoundPeer(key_of(number).peer_id, ("/ip4/127.0.0.1/tcp/9",)) for number in range(20, 30)]
-        Liar(node.host, [*gone, FoundPeer(other.peer, other.libp2p.addresses())], LOCAL_PROTOCOL)
-        async with libp2p_station(1, knowing()) as station:
-            station.strangers |= {node.peer, other.peer}
-            other.strangers.add(station.peer)
+    async with open_hostile_peer(3) as node, open_libp2p_node(4, replace(SETTINGS, coterie=Cid("another"))) as other:
+        gone = [PeerInfo(make_node_key(number).peer_id, ("/ip4/127.0.0.1/tcp/9",)) for number in range(20, 30)]
+        Liar(node.host, [*gone, PeerInfo(other.peer, other.libp2p.addresses())], LOCAL_PROTOCOL)
+        async with open_libp2p_node(1, knowing()) as station:
+            station.non_members |= {node.peer, other.peer}
+            other.non_members.add(station.peer)
             await node.dial(station)
-            await eventually(lambda: other.peer in station.network.connected())
-            await eventually(lambda: station.libp2p.counters().dial_failures >= 10)
-            assert not station.of(AcquaintanceMade)
-            assert not other.of(AcquaintanceMade)
+            await poll_until(lambda: other.peer in station.network.connected())
+            await poll_until(lambda: station.libp2p.counters().dial_failures >= 10)
+            assert not station.get_stimuli(HandshakeCompleted)
+            assert not other.get_stimuli(HandshakeCompleted)
 
 
 class Forgetful(Liar):
@@ -147,27 +147,27 @@ class Forgetful(Liar):
     def reply(self, asked: KadMessage) -> KadMessage:
         """Never both."""
         if asked.kind is KadKind.GET_PROVIDERS:
-            return KadMessage(asked.kind, asked.key, providers=tuple(FoundPeer(each.peer, ()) for each in self.told))
+            return KadMessage(asked.kind, asked.key, providers=tuple(PeerInfo(each.peer, ()) for each in self.told))
         wanted = tuple(each for each in self.told if base58.b58decode(each.peer) == asked.key)
         return KadMessage(asked.kind, asked.key, wanted)
 
 
 async def test_members_without_an_address_are_asked_for_by_their_id(hurry: None) -> None:
-    async with hostile_peer(3) as node, libp2p_station(1, knowing()) as here, libp2p_station(2) as there:
-        here.strangers.add(node.peer)
-        Forgetful(node.host, [FoundPeer(there.peer, there.libp2p.addresses())], LOCAL_PROTOCOL)
+    async with open_hostile_peer(3) as node, open_libp2p_node(1, knowing()) as here, open_libp2p_node(2) as there:
+        here.non_members.add(node.peer)
+        Forgetful(node.host, [PeerInfo(there.peer, there.libp2p.addresses())], LOCAL_PROTOCOL)
         await node.dial(here)
-        await until_connected(here, there)
+        await wait_until_connected(here, there)
 
 
 async def test_around_midnight_members_meet_under_two_keys(hurry: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(composition, "unix_ms", lambda: 20_000 * EPOCH_MS - OVERLAP_MS // 2)
-    keys = {link(rendezvous_key(SETTINGS.coterie, epoch))[2:] for epoch in (19_999, 20_000)}
-    async with hostile_peer(3) as node, libp2p_station(1, knowing()) as station:
-        station.strangers.add(node.peer)
+    keys = {encode_link(derive_rendezvous_key(SETTINGS.coterie, epoch))[2:] for epoch in (19_999, 20_000)}
+    async with open_hostile_peer(3) as node, open_libp2p_node(1, knowing()) as station:
+        station.non_members.add(node.peer)
         liar = Liar(node.host, (), LOCAL_PROTOCOL)
         await node.dial(station)
-        await eventually(lambda: liar.keys(KadKind.GET_PROVIDERS) == liar.keys(KadKind.ADD_PROVIDER) == keys)
+        await poll_until(lambda: liar.keys(KadKind.GET_PROVIDERS) == liar.keys(KadKind.ADD_PROVIDER) == keys)
 
 
 class OldNode(Liar):
@@ -176,7 +176,7 @@ class OldNode(Liar):
     def reply(self, asked: KadMessage) -> KadMessage:
         """Always both."""
         other, provider = self.told
-        return KadMessage(asked.kind, asked.key, (other,), (FoundPeer(provider.peer, ()),))
+        return KadMessage(asked.kind, asked.key, (other,), (PeerInfo(provider.peer, ()),))
 
 
 class NewNode(Liar):
@@ -188,24 +188,22 @@ class NewNode(Liar):
 
 
 async def test_a_provider_is_dialled_where_the_second_node_says_that_it_is() -> None:
-    async with hostile_peer(3, listen=LOOPBACK) as old, hostile_peer(4, listen=LOOPBACK) as new:
-        async with libp2p_station(2) as there:
-            provider = FoundPeer(there.peer, there.libp2p.addresses())
+    async with open_hostile_peer(3, listen=LOOPBACK) as old, open_hostile_peer(4, listen=LOOPBACK) as new:
+        async with open_libp2p_node(2) as there:
+            provider = PeerInfo(there.peer, there.libp2p.addresses())
             NewNode(new.host, [provider], LOCAL_PROTOCOL)
-            OldNode(
-                old.host, [FoundPeer(new.peer, (str(new.host.get_transport_addrs()[0]),)), provider], LOCAL_PROTOCOL
-            )
-            async with libp2p_station(1, knowing(address_of(old))) as here:
-                here.strangers |= {old.peer, new.peer}
-                await until_connected(here, there)
+            OldNode(old.host, [PeerInfo(new.peer, (str(new.host.get_transport_addrs()[0]),)), provider], LOCAL_PROTOCOL)
+            async with open_libp2p_node(1, knowing(address_of(old))) as here:
+                here.non_members |= {old.peer, new.peer}
+                await wait_until_connected(here, there)
 
 
-class Countable(Dht):
+class Countable(DhtDiscovery):
     """Counts its rounds, in which it finds nobody."""
 
     rounds = 0
 
-    async def _look_round(self) -> bool:
+    async def _run_round(self) -> bool:
         await trio.sleep(5.0)
         self.rounds += 1
         return True
@@ -213,9 +211,9 @@ class Countable(Dht):
 
 async def test_who_is_away_for_a_day_is_not_looked_for_without_end(autojump_clock: MockClock) -> None:
     """It looks for us when it is back."""
-    neighbours = Neighbours()
+    neighbours = Neighbors()
     node = SimpleNamespace(
-        own=key_of(1).peer_id,
+        own=make_node_key(1).peer_id,
         settings=replace(SETTINGS, public=True),
         aliases=SimpleNamespace(now=Aliases((), ())),
         addresses=SimpleNamespace(texts=tuple),
@@ -228,16 +226,16 @@ async def test_who_is_away_for_a_day_is_not_looked_for_without_end(autojump_cloc
         nursery.start_soon(asked.run)
         for _ in range(10):
             await trio.sleep(30.0)
-            await asked.look()
+            await asked.find_peers()
         assert asked.rounds >= 4, "at first it may be at any moment"
         asked.rounds = 0
         for _ in range(24 * 8):
             await trio.sleep(450.0)
-            await asked.look()
+            await asked.find_peers()
         assert 24 <= asked.rounds <= 3 * 24
         asked.rounds = 0
         for _ in range(2):
-            neighbours.start_afresh()
-            await asked.look()
+            neighbours.reset()
+            await asked.find_peers()
         assert asked.rounds == 2, "the owner asks, or we are elsewhere"
         nursery.cancel_scope.cancel()

@@ -10,20 +10,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 from libp2p.kad_dht.pb.kademlia_pb2 import Message
 
-from coterie.network.addresses import FoundPeer, Multiaddr
+from coterie.network.addresses import Multiaddr, PeerInfo
 from coterie.network.discovery.kademlia import (
-    ASKED_MAX,
+    BUCKET_SIZE,
     KEY_BYTES_MAX,
     PEERS_MAX,
-    WIDTH,
+    QUERIES_MAX,
     KadKind,
     KadMessage,
-    NodeSearch,
-    Table,
+    NodeLookup,
+    RoutingTable,
     decode_kad_untrusted,
     encode_kad,
-    place_of,
-    place_of_peer,
+    hash_key,
+    hash_peer_id,
 )
 from coterie.network.messaging.framing import MessageReader
 from coterie_protocols.errors import BadMessage
@@ -36,20 +36,20 @@ ED25519 = PeerId("12D3KooWKnDdG3iXw9eTFijk3EWSunZcFi54Zka4wmtqtt6rPxc8")
 MESSAGE = KadMessage(
     KadKind.GET_PROVIDERS,
     b"\x12\x20" + bytes(32),
-    closer=(FoundPeer(RSA, ("/ip4/192.0.2.1/tcp/4001", "/ip6/2001:db8::1/tcp/1")),),
-    providers=(FoundPeer(ED25519, (f"/ip4/192.0.2.1/tcp/4001/p2p/{RSA}/p2p-circuit",)), FoundPeer(RSA, ())),
+    closer=(PeerInfo(RSA, ("/ip4/192.0.2.1/tcp/4001", "/ip6/2001:db8::1/tcp/1")),),
+    providers=(PeerInfo(ED25519, (f"/ip4/192.0.2.1/tcp/4001/p2p/{RSA}/p2p-circuit",)), PeerInfo(RSA, ())),
 )
 
 
-def nodes(count: int, rng: Random) -> list[FoundPeer]:
+def nodes(count: int, rng: Random) -> list[PeerInfo]:
     """Makes that many nodes, anywhere."""
     ids = [PeerId(base58.b58encode(b"\x12\x20" + rng.randbytes(32)).decode()) for _ in range(count)]
-    return [FoundPeer(peer, ("/ip4/192.0.2.1/tcp/1",)) for peer in ids]
+    return [PeerInfo(peer, ("/ip4/192.0.2.1/tcp/1",)) for peer in ids]
 
 
-def nearest(key: bytes, among: list[FoundPeer], count: int = WIDTH) -> list[FoundPeer]:
+def nearest(key: bytes, among: list[PeerInfo], count: int = BUCKET_SIZE) -> list[PeerInfo]:
     """Finds the nearest nodes in the simplest way."""
-    return sorted(among, key=lambda node: place_of_peer(node.peer) ^ place_of(key))[:count]
+    return sorted(among, key=lambda node: hash_peer_id(node.peer) ^ hash_key(key))[:count]
 
 
 @pytest.mark.parametrize("dead_share", [0.0, 0.5])
@@ -57,59 +57,59 @@ def test_a_search_finds_the_nearest_nodes_that_live(dead_share: float) -> None:
     rng = Random(7)
     network = nodes(2_000, rng)
     dead = {node.peer for node in network if rng.random() < dead_share}
-    tables: dict[PeerId, Table] = {}
+    tables: dict[PeerId, RoutingTable] = {}
     for one in network:
-        tables[one.peer] = Table(one.peer)
+        tables[one.peer] = RoutingTable(one.peer)
         for other in rng.sample(network, 400):
             tables[one.peer].add(other)
-    search = NodeSearch(KEY, rng.sample(network, 10))
+    search = NodeLookup(KEY, rng.sample(network, 10))
     asked = 0
-    while node := search.next():
+    while node := search.next_candidate():
         asked += 1
         if node.peer in dead:
-            search.failed(node.peer)
+            search.mark_failed(node.peer)
         else:
-            search.answered(node.peer)
-            search.learn(tables[node.peer].nearest(KEY))
-    found = search.found()
-    assert asked < ASKED_MAX
-    assert len(found) == WIDTH
+            search.mark_responded(node.peer)
+            search.add_candidates(tables[node.peer].get_closest(KEY))
+    found = search.get_results()
+    assert asked < QUERIES_MAX
+    assert len(found) == BUCKET_SIZE
     assert found[:10] == nearest(KEY, [node for node in network if node.peer not in dead], 10)
 
 
 def test_a_search_ends_where_liars_invent_nodes_without_end() -> None:
     rng = Random(8)
-    search = NodeSearch(KEY, nodes(1, rng))
+    search = NodeLookup(KEY, nodes(1, rng))
     asked = 0
-    while node := search.next():
+    while node := search.next_candidate():
         asked += 1
-        search.answered(node.peer)
-        search.learn(nodes(WIDTH, rng))
-    assert asked <= ASKED_MAX
+        search.mark_responded(node.peer)
+        search.add_candidates(nodes(BUCKET_SIZE, rng))
+    assert asked <= QUERIES_MAX
 
 
 def test_who_failed_is_not_asked_again() -> None:
     (node,) = nodes(1, Random(9))
-    search = NodeSearch(KEY, [node])
-    assert search.next() == node
-    search.failed(node.peer)
-    search.learn([node])
-    assert search.next() is None
-    assert search.found() == []
+    search = NodeLookup(KEY, [node])
+    assert search.next_candidate() == node
+    search.mark_failed(node.peer)
+    search.add_candidates([node])
+    assert search.next_candidate() is None
+    assert search.get_results() == []
 
 
 def test_a_table_is_small_and_knows_its_neighbourhood() -> None:
     rng = Random(10)
     network = nodes(5_000, rng)
-    table = Table(network[0].peer)
+    table = RoutingTable(network[0].peer)
     for node in network:
         table.add(node)
     assert len(table) < 300
     own = base58.b58decode(network[0].peer)
-    assert table.nearest(own)[:5] == nearest(own, network[1:], 5)
-    gone = table.nearest(KEY)[0]
+    assert table.get_closest(own)[:5] == nearest(own, network[1:], 5)
+    gone = table.get_closest(KEY)[0]
     table.drop(gone.peer)
-    assert gone not in table.nearest(KEY)
+    assert gone not in table.get_closest(KEY)
 
 
 class Bytes:
@@ -131,15 +131,15 @@ def reader(data: bytes) -> MessageReader:
 
 async def test_messages_survive_the_wire() -> None:
     stream = reader(encode_kad(MESSAGE) + encode_kad(KadMessage(KadKind.PING)))
-    assert decode_kad_untrusted(await stream.frame() or b"") == MESSAGE
-    assert decode_kad_untrusted(await stream.frame() or b"") == KadMessage(KadKind.PING)
-    assert await stream.frame() is None
+    assert decode_kad_untrusted(await stream.read_frame() or b"") == MESSAGE
+    assert decode_kad_untrusted(await stream.read_frame() or b"") == KadMessage(KadKind.PING)
+    assert await stream.read_frame() is None
 
 
 @pytest.mark.parametrize("data", [b"\xe9\x07" + bytes(1001), b"\xff\xff\xff\xff\x0f"])
 async def test_what_is_too_long_is_not_read(data: bytes) -> None:
     with pytest.raises(BadMessage):
-        await reader(data).frame()
+        await reader(data).read_frame()
 
 
 def test_other_transports_and_odd_ids_are_passed_over() -> None:

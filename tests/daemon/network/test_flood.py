@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from contracts.libp2p_station import SETTINGS
-from contracts.network_contract import eventually
+from contracts.libp2p_node import SETTINGS
+from contracts.network_contract import poll_until
 from coterie_protocols.stimuli import PeerDisconnected
-from support.honest_pair import honest_pair
+from support.honest_pair import open_honest_pair
 
 pytestmark = pytest.mark.libp2p
 
@@ -19,16 +19,16 @@ FLOODER = Path(__file__).resolve().parent.parent.parent / "support" / "flooder.p
 
 
 async def test_a_flood_stops_nobody_and_leaves_nothing_behind() -> None:
-    settings = replace(SETTINGS, stranger_s_max=5.0)  # until then what a stranger sent before it left is read, slowly
-    async with honest_pair(settings) as pair, trio.open_nursery() as nursery:
+    settings = replace(SETTINGS, untrusted_s_max=5.0)  # until then what a stranger sent before it left is read, slowly
+    async with open_honest_pair(settings) as pair, trio.open_nursery() as nursery:
         victim = pair.left
         command = [sys.executable, str(FLOODER), victim.network.addresses()[0], victim.peer]
         flood: trio.Process = await nursery.start(partial(trio.run_process, command, check=False))
-        await eventually(lambda: bool(victim.libp2p.counters().dropped.get("too many arrivals from one host")))
+        await poll_until(lambda: bool(victim.libp2p.counters().dropped.get("too many arrivals from one host")))
         for _ in range(10):
             await pair.exchange()
         assert flood.returncode is None
         flood.kill()
-        await eventually(lambda: victim.network.connected() == frozenset((pair.right.peer,)))
+        await poll_until(lambda: victim.network.connected() == frozenset((pair.right.peer,)))
         await pair.exchange()
         assert PeerDisconnected(pair.right.peer) not in victim.stimuli

@@ -83,8 +83,8 @@ async def test_a_frame_may_take_its_time(piece_s: float, arrives: bool, autojump
     line = SlowLine(piece_s, pieces=[frame[at : at + 10] for at in range(0, len(frame), 10)])
     reader = FrameReader(cast(Any, line), 1000, PATIENCE_S)
     if arrives:
-        assert await reader.frame() == bytes(100)
-        assert await reader.frame() is None
+        assert await reader.read_frame() == bytes(100)
+        assert await reader.read_frame() is None
     else:
         with pytest.raises(StreamBroken):
-            await reader.frame()
+            await reader.read_frame()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.network.host.identify import presentable
+from coterie.network.host.identify import filter_for_requester
 
 LOOPBACK, PRIVATE, GLOBAL = "/ip4/127.0.0.1/tcp/1", "/ip4/192.168.1.7/tcp/1", "/ip4/8.8.8.8/tcp/1"
 GLOBAL_6, LOCAL_6, NAMED = "/ip6/2a00::1/tcp/1", "/ip6/fd00::1/tcp/1", "/dns4/ours.example/tcp/1"
@@ -21,4 +21,4 @@ ALL = [LOOPBACK, PRIVATE, GLOBAL, GLOBAL_6, LOCAL_6, NAMED]
     ],
 )
 def test_nobody_outside_learns_of_our_network(asker: str, shown: list[str]) -> None:
-    assert presentable(ALL, asker) == shown
+    assert filter_for_requester(ALL, asker) == shown

@@ -9,32 +9,34 @@ from unittest.mock import Mock
 import trio
 import trio.testing
 
-from contracts.libp2p_station import SETTINGS, key_of
-from coterie.network.connections.keepers import Keepers
-from coterie.network.connections.peer_book import PeerBook
-from coterie.network.report import Tally
+from contracts.libp2p_node import SETTINGS, make_node_key
+from coterie.network.connections.address_book import AddressBook
+from coterie.network.connections.reconnect import Reconnector
+from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
 from coterie_protocols.identity import PeerId
 
-OWN, MEMBER = key_of(1).peer_id, key_of(2).peer_id
-SETTINGS_OF_MANY = replace(SETTINGS, members_dialled_max=0, visit_s=60.0)
+OWN, MEMBER = make_node_key(1).peer_id, make_node_key(2).peer_id
+SETTINGS_OF_MANY = replace(SETTINGS, members_dialed_max=0, on_demand_idle_s=60.0)
 
 
 def keepers_of(
     nursery: trio.Nursery, settings: NetworkSettings, here: dict[PeerId, object], dial: object, own: PeerId = OWN
-) -> Keepers:
+) -> Reconnector:
     """Makes the keepers of a peer to which all in `here` are connected."""
-    return Keepers(
+    return Reconnector(
         settings,
         nursery,
-        dialler=cast(Any, SimpleNamespace(dial=dial, is_dialling=Mock(return_value=False))),
-        connections=cast(Any, SimpleNamespace(contact=here.get, refused_for_s=Mock(return_value=0.0), leave=here.pop)),
-        book=PeerBook(),
+        dialer=cast(Any, SimpleNamespace(dial=dial, is_dialling=Mock(return_value=False))),
+        connections=cast(
+            Any, SimpleNamespace(contact=here.get, refused_for_s=Mock(return_value=0.0), publish_results=here.pop)
+        ),
+        address_book=AddressBook(),
         targets=cast(Any, SimpleNamespace(of=Mock(return_value=()))),
-        own=own,
+        local_peer=own,
         is_member=lambda _: True,
         rng=random.Random(1),
-        tally=Tally(),
+        counters=LiveCounters(),
     )
 
 
@@ -49,9 +51,9 @@ async def test_a_member_that_was_visited_stays_until_nobody_has_come_for_a_while
 
     async with trio.open_nursery() as nursery:
         keepers = keepers_of(nursery, SETTINGS_OF_MANY, here, dial)
-        keepers.keep(MEMBER)
+        keepers.track(MEMBER)
         for _ in range(3):
-            async with keepers.visiting(MEMBER):
+            async with keepers.connect_on_demand(MEMBER):
                 assert MEMBER in here
             await trio.sleep(50.0)
         assert MEMBER in here
@@ -73,11 +75,11 @@ async def test_who_comes_while_its_dial_waits_for_its_turn_is_not_dialled(
             here[each] = SimpleNamespace(gone=trio.Event())
         return True
 
-    others = [key_of(number).peer_id for number in range(2, 6)]
+    others = [make_node_key(number).peer_id for number in range(2, 6)]
     async with trio.open_nursery() as nursery:
-        keepers = keepers_of(nursery, replace(SETTINGS, members_at_once_max=1), here, dial)
+        keepers = keepers_of(nursery, replace(SETTINGS, concurrent_member_dials_max=1), here, dial)
         for other in others:
-            keepers.keep(other, is_mutual=False)
+            keepers.track(other, is_mutual=False)
         await trio.sleep(10.0)
         nursery.cancel_scope.cancel()
     assert len(dialled) == 1
@@ -91,14 +93,14 @@ async def test_while_others_come_one_after_the_other_they_keep_the_lead(autojump
         dialled.append(trio.current_time() - began)
         return False
 
-    settings = replace(SETTINGS, lead_s=2.0)
+    settings = replace(SETTINGS, head_start_s=2.0)
     async with trio.open_nursery() as nursery:
         began = trio.current_time()
         keepers = keepers_of(nursery, settings, {}, dial, own=greater)
-        keepers.keep(lesser)
+        keepers.track(lesser)
         for _ in range(3):
             await trio.sleep(1.5)
-            keepers.nudge(key_of(9).peer_id)
+            keepers.on_connected(make_node_key(9).peer_id)
         await trio.sleep(10.0)
         nursery.cancel_scope.cancel()
-    assert dialled[0] == 3 * 1.5 + settings.lead_s
+    assert dialled[0] == 3 * 1.5 + settings.head_start_s

@@ -12,11 +12,11 @@ import trio.lowlevel
 import trio.testing
 from structlog.testing import capture_logs
 
-from contracts.libp2p_station import SETTINGS, connect, libp2p_station, until_connected
-from contracts.network_contract import DEADLINE_S, eventually
-from coterie.network.addresses import Multiaddr, parts_of
-from coterie.network.report import Tally
-from coterie.network.transport import listening
+from contracts.libp2p_node import SETTINGS, connect, open_libp2p_node, wait_until_connected
+from contracts.network_contract import DEADLINE_S, poll_until
+from coterie.network.addresses import Multiaddr, split_multiaddr
+from coterie.network.report import LiveCounters
+from coterie.network.transport import listener as listening
 from coterie.network.transport.admission import HostAdmission
 
 if TYPE_CHECKING:
@@ -32,15 +32,15 @@ async def test_peers_meet_over_ipv6(address: str) -> None:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError as error:
         pytest.skip(f"this machine has no IPv6: {error}")
-    async with libp2p_station(1, settings) as one, libp2p_station(2, settings) as other:
+    async with open_libp2p_node(1, settings) as one, open_libp2p_node(2, settings) as other:
         await connect(one, other)
-        (contact,) = one.libp2p.inside.connections
+        (contact,) = one.libp2p.components.connections
         assert {link.host for link in contact.links} == {"::1"}
 
 
 @pytest.mark.parametrize("address", ["/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/tcp/0/ws"])
 async def test_who_knocks_and_runs_harms_nobody(address: str) -> None:
-    async with libp2p_station(1, replace(SETTINGS, listen=(address,))) as station, libp2p_station(2) as friend:
+    async with open_libp2p_node(1, replace(SETTINGS, listen=(address,))) as station, open_libp2p_node(2) as friend:
         for _ in range(20):
             with socket.create_connection(("127.0.0.1", station.libp2p.ports()[0])) as scanner:
                 scanner.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # resets at its end
@@ -49,25 +49,25 @@ async def test_who_knocks_and_runs_harms_nobody(address: str) -> None:
 
 async def test_who_keeps_silent_gives_way_to_who_speaks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listening, "HANDSHAKES_MAX", 4)
-    async with libp2p_station(1) as station, libp2p_station(2) as friend, AsyncExitStack() as silent:
+    async with open_libp2p_node(1) as station, open_libp2p_node(2) as friend, AsyncExitStack() as silent:
         for _ in range(8):
             await silent.enter_async_context(await trio.open_tcp_stream("127.0.0.1", station.libp2p.ports()[0]))
-        friend.network.remember(station.peer, station.network.addresses())
+        friend.network.keep_connected(station.peer, station.network.addresses())
         with trio.fail_after(listening.HANDSHAKE_S_MAX / 4):
-            await until_connected(friend, station)
+            await wait_until_connected(friend, station)
         assert station.libp2p.counters().dropped["slow handshake"] >= 4
 
 
 async def test_a_host_that_comes_too_often_waits() -> None:
-    settings = replace(SETTINGS, arrivals_at_once_max=3.0, arrivals_per_s_max=2.0)
-    async with libp2p_station(1, settings) as station, libp2p_station(2) as friend:
+    settings = replace(SETTINGS, handshake_burst_max=3.0, handshakes_per_s_max=2.0)
+    async with open_libp2p_node(1, settings) as station, open_libp2p_node(2) as friend:
         for _ in range(6):
             async with await trio.open_tcp_stream("127.0.0.1", station.libp2p.ports()[0]):
                 pass
-        await eventually(lambda: station.libp2p.counters().dropped.get("too many arrivals from one host", 0) >= 2)
-        friend.network.remember(station.peer, station.network.addresses())
+        await poll_until(lambda: station.libp2p.counters().dropped.get("too many arrivals from one host", 0) >= 2)
+        friend.network.keep_connected(station.peer, station.network.addresses())
         with trio.fail_after(DEADLINE_S):
-            await until_connected(friend, station)
+            await wait_until_connected(friend, station)
 
 
 async def test_who_comes_as_we_close_is_no_fault() -> None:
@@ -77,10 +77,12 @@ async def test_who_comes_as_we_close_is_no_fault() -> None:
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             for _ in range(20):  # in about half of the rounds, the listener runs after its socket is closed
-                listener = listening.TcpListener(greet, listening.plain, nursery, HostAdmission(SETTINGS), Tally())
+                listener = listening.TcpListener(
+                    greet, listening.wrap_plain_tcp, nursery, HostAdmission(SETTINGS), LiveCounters()
+                )
                 await listener.listen(Multiaddr("/ip4/127.0.0.1/tcp/0"))
                 await trio.testing.wait_all_tasks_blocked()
-                with socket.create_connection(("127.0.0.1", int(parts_of(str(listener.get_addrs()[0]))[3]))):
+                with socket.create_connection(("127.0.0.1", int(split_multiaddr(str(listener.get_addrs()[0]))[3]))):
                     await trio.lowlevel.checkpoint()
                     await listener.close()
     assert not [entry for entry in logs if entry["log_level"] != "debug"]

@@ -8,20 +8,20 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from contracts.libp2p_station import connect, libp2p_station
-from coterie.network.connections.keepers import Keepers
-from coterie.network.connections.neighbours import Neighbours
+from contracts.libp2p_node import connect, open_libp2p_node
+from coterie.network.connections.neighbors import Neighbors
 from coterie.network.connections.network_changes import (
     ASLEEP_S_MIN,
     TICK_S,
     DefaultGateway,
-    NetworkChanges,
-    gateway_in,
-    until_moved,
+    NetworkChangeMonitor,
+    parse_default_gateway,
+    wait_for_gateway_change,
 )
-from coterie.network.connections.table import Connections
+from coterie.network.connections.reconnect import Reconnector
+from coterie.network.connections.table import ConnectionTable
 from coterie.network.own_addresses import OwnAddresses
-from coterie.network.transport.carriers import GIVEN_UP_MS, layers
+from coterie.network.transport.connection import USER_TIMEOUT_MS, iter_layers
 from coterie_protocols.stimuli import PeerConnected, PeerDisconnected
 
 ROUTES = """\
@@ -36,15 +36,19 @@ eth0	0008A8C0	00000000	0001	0	0	100	00FFFFFF	0	0	0
 """Two gateways, one that is down, half of the world by a VPN, and a line that needs no gateway."""
 
 
-class Watched(NetworkChanges):
+class Watched(NetworkChangeMonitor):
     """Counts the looks."""
 
     def __init__(self, jumps: Iterator[float]) -> None:
-        unused = OwnAddresses.__new__(OwnAddresses), Connections.__new__(Connections), Keepers.__new__(Keepers)
-        super().__init__(*unused, Neighbours(), lambda: next(jumps))
+        unused = (
+            OwnAddresses.__new__(OwnAddresses),
+            ConnectionTable.__new__(ConnectionTable),
+            Reconnector.__new__(Reconnector),
+        )
+        super().__init__(*unused, Neighbors(), lambda: next(jumps))
         self.looks = 0
 
-    def look_again(self) -> None:
+    def refresh(self) -> None:
         self.looks += 1
 
 
@@ -61,51 +65,53 @@ async def test_who_gives_no_sign_is_cut_and_dialled_again_and_who_does_may_stay(
         await trio.lowlevel.checkpoint()
         return False
 
-    async with libp2p_station(1) as here, libp2p_station(2) as alive, libp2p_station(3) as dead:
+    async with open_libp2p_node(1) as here, open_libp2p_node(2) as alive, open_libp2p_node(3) as dead:
         await connect(here, alive, dead)
-        connections = here.libp2p.inside.connections
-        contact = connections.contact(dead.peer)
+        connections = here.libp2p.components.connections
+        contact = connections.get_session(dead.peer)
         assert contact
         for link in contact.links:
-            link.carrier.ping = no_answer
-        here.libp2p.inside.network_changes.look_again()
-        await here.until(lambda: here.of(PeerDisconnected) == [PeerDisconnected(dead.peer)])
-        await here.until(lambda: here.of(PeerConnected)[2:] == [PeerConnected(dead.peer)])
+            link.coterie_transport.ping = no_answer
+        here.libp2p.components.network_changes.refresh()
+        await here.wait_until(lambda: here.get_stimuli(PeerDisconnected) == [PeerDisconnected(dead.peer)])
+        await here.wait_until(lambda: here.get_stimuli(PeerConnected)[2:] == [PeerConnected(dead.peer)])
 
 
 @pytest.mark.libp2p
 async def test_the_kernel_watches_every_connection() -> None:
-    async with libp2p_station(1) as here, libp2p_station(2) as there:
+    async with open_libp2p_node(1) as here, open_libp2p_node(2) as there:
         await connect(here, there)
         sockets = [
             layer
             for station in (here, there)
-            for contact in station.libp2p.inside.connections
+            for contact in station.libp2p.components.connections
             for link in contact.links
-            for layer in layers(link.connection.muxed_conn)
+            for layer in iter_layers(link.connection.muxed_conn)
             if isinstance(layer, trio.SocketStream)
         ]
         assert len(sockets) >= 2
         for each in sockets:
-            assert each.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 4) == GIVEN_UP_MS.to_bytes(4, "little")
+            assert each.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 4) == USER_TIMEOUT_MS.to_bytes(
+                4, "little"
+            )
 
 
 def test_the_gateway_is_that_of_the_best_default_route() -> None:
-    assert gateway_in(ROUTES) == IPv4Address("192.168.8.1")
-    assert gateway_in(ROUTES.splitlines()[0]) is None
+    assert parse_default_gateway(ROUTES) == IPv4Address("192.168.8.1")
+    assert parse_default_gateway(ROUTES.splitlines()[0]) is None
 
 
 async def test_a_move_is_noticed_when_addresses_change_or_after_a_while(autojump_clock: MockClock) -> None:
     here, there = (DefaultGateway(IPv4Address(host), IPv4Address("10.0.0.9")) for host in ("10.0.0.1", "10.0.0.2"))
     addresses, now = OwnAddresses(list, ()), [here]
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(until_moved, here, lambda: now[0], addresses, 10.0)
+        nursery.start_soon(wait_for_gateway_change, here, lambda: now[0], addresses, 10.0)
         await trio.sleep(25.0)
         now[0] = there
-        addresses.look_again()
+        addresses.notify_changed()
     assert trio.current_time() == 25.0
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(until_moved, there, lambda: now[0], addresses, 10.0)
+        nursery.start_soon(wait_for_gateway_change, there, lambda: now[0], addresses, 10.0)
         await trio.sleep(5.0)
         now[0] = here
     assert trio.current_time() == 35.0

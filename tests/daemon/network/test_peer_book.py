@@ -2,7 +2,7 @@
 
 from ipaddress import ip_network
 
-from coterie.network.connections.peer_book import ADDRESSES_MAX, PEERS_MAX, PeerBook
+from coterie.network.connections.address_book import ADDRESSES_MAX, PEERS_MAX, AddressBook
 from coterie.ports.network import KnownAddress, KnownPeer
 from coterie_protocols.identity import PeerId
 
@@ -11,85 +11,85 @@ HOME, OFFICE, PUBLIC = "/ip4/192.168.1.5/tcp/1", "/ip4/10.0.0.5/tcp/1", "/ip4/8.
 RELAYED = "/ip4/8.8.4.4/tcp/1/p2p/relay/p2p-circuit"
 
 
-def book_of(*addresses: str) -> PeerBook:
+def book_of(*addresses: str) -> AddressBook:
     """Makes a book with a peer that told these addresses."""
-    book = PeerBook()
-    book.learn(ONE, addresses, "told")
+    book = AddressBook()
+    book.add_addresses(ONE, addresses, "told")
     return book
 
 
 def test_untried_addresses_keep_their_order_but_public_and_direct_ones_come_first() -> None:
-    assert book_of(RELAYED, HOME, OFFICE, PUBLIC).addresses(ONE) == (PUBLIC, HOME, OFFICE, RELAYED)
+    assert book_of(RELAYED, HOME, OFFICE, PUBLIC).get_addresses(ONE) == (PUBLIC, HOME, OFFICE, RELAYED)
 
 
 def test_an_address_in_a_network_of_ours_comes_first() -> None:
     book = book_of(PUBLIC, OFFICE, HOME)
-    assert book.addresses(ONE, [ip_network("192.168.1.0/24")]) == (HOME, PUBLIC, OFFICE)
+    assert book.get_addresses(ONE, [ip_network("192.168.1.0/24")]) == (HOME, PUBLIC, OFFICE)
 
 
 def test_what_worked_lately_comes_first_and_what_failed_since_last() -> None:
     book = book_of(PUBLIC, OFFICE, HOME, RELAYED)
-    book.dialled(ONE, OFFICE, 1000, 20)
-    assert book.addresses(ONE)[0] == OFFICE
-    book.dialled(ONE, HOME, 2000, 20)
-    book.dialled(ONE, OFFICE, 3000, None)
-    assert book.addresses(ONE) == (HOME, PUBLIC, RELAYED, OFFICE)
-    book.dialled(ONE, OFFICE, 4000, 20)
-    assert book.addresses(ONE)[:2] == (OFFICE, HOME)
+    book.record_dial(ONE, OFFICE, 1000, 20)
+    assert book.get_addresses(ONE)[0] == OFFICE
+    book.record_dial(ONE, HOME, 2000, 20)
+    book.record_dial(ONE, OFFICE, 3000, None)
+    assert book.get_addresses(ONE) == (HOME, PUBLIC, RELAYED, OFFICE)
+    book.record_dial(ONE, OFFICE, 4000, 20)
+    assert book.get_addresses(ONE)[:2] == (OFFICE, HOME)
 
 
 def test_new_addresses_replace_old_ones_but_not_where_the_peer_once_was() -> None:
     book = book_of(HOME, PUBLIC)
-    book.dialled(ONE, HOME, 1000, 20)
-    book.learn(ONE, [OFFICE], "told")
-    assert book.addresses(ONE) == (HOME, OFFICE)
-    book.learn(ONE, [PUBLIC], "found")
-    book.learn(ONE, [OFFICE], "told")
-    assert set(book.addresses(ONE)) == {HOME, OFFICE, PUBLIC}
+    book.record_dial(ONE, HOME, 1000, 20)
+    book.add_addresses(ONE, [OFFICE], "told")
+    assert book.get_addresses(ONE) == (HOME, OFFICE)
+    book.add_addresses(ONE, [PUBLIC], "found")
+    book.add_addresses(ONE, [OFFICE], "told")
+    assert set(book.get_addresses(ONE)) == {HOME, OFFICE, PUBLIC}
 
 
 def test_hearsay_crowds_out_nothing_that_the_peer_said() -> None:
     book = book_of(HOME)
-    book.dialled(ONE, HOME, 1000, None)
-    book.learn(ONE, [f"/ip4/8.8.8.8/tcp/{port}" for port in range(1, 100)], "found")
-    assert len(book.addresses(ONE)) == ADDRESSES_MAX
-    assert HOME in book.addresses(ONE)
+    book.record_dial(ONE, HOME, 1000, None)
+    book.add_addresses(ONE, [f"/ip4/8.8.8.8/tcp/{port}" for port in range(1, 100)], "found")
+    assert len(book.get_addresses(ONE)) == ADDRESSES_MAX
+    assert HOME in book.get_addresses(ONE)
 
 
 def test_peers_come_in_the_order_of_their_last_sight() -> None:
     book = book_of(HOME)
-    book.learn(TWO, [OFFICE], "given", "neighbour")
-    book.connected(ONE, 1000)
-    book.connected(TWO, 2000)
-    assert [known.peer for known in book.peers()] == [TWO, ONE]
-    book.dialled(ONE, HOME, 1500, 20)
-    assert [known.peer for known in book.peers()] == [ONE, TWO], "where one worked, there is hope"
-    assert [known.peer for known in book.peers("neighbour")] == [TWO]
-    book.learn(TWO, [OFFICE], "told", "member")
-    assert not book.peers("neighbour")
+    book.add_addresses(TWO, [OFFICE], "given", "neighbour")
+    book.record_seen(ONE, 1000)
+    book.record_seen(TWO, 2000)
+    assert [known.peer for known in book.list_peers()] == [TWO, ONE]
+    book.record_dial(ONE, HOME, 1500, 20)
+    assert [known.peer for known in book.list_peers()] == [ONE, TWO], "where one worked, there is hope"
+    assert [known.peer for known in book.list_peers("neighbour")] == [TWO]
+    book.add_addresses(TWO, [OFFICE], "told", "member")
+    assert not book.list_peers("neighbour")
 
 
 def test_the_longest_unseen_makes_room() -> None:
-    book = PeerBook()
+    book = AddressBook()
     for number in range(PEERS_MAX["neighbour"] + 1):
-        book.learn(PeerId(str(number)), [HOME], "found", "neighbour")
-        book.connected(PeerId(str(number)), 1000 if number != 7 else 10)
+        book.add_addresses(PeerId(str(number)), [HOME], "found", "neighbour")
+        book.record_seen(PeerId(str(number)), 1000 if number != 7 else 10)
     assert len(book) == PEERS_MAX["neighbour"]
     assert PeerId("7") not in book
 
 
 def test_what_is_new_is_news_and_failures_are_not() -> None:
     book = book_of(HOME)
-    assert book.has_news
-    assert book.changes().kept == (KnownPeer(ONE, addresses=(KnownAddress(HOME),)),)
-    book.written()
-    book.learn(ONE, [HOME], "told")
-    assert not book.has_news
-    assert not book.changes().kept
-    book.dialled(ONE, HOME, 1000, None)
-    book.dialled(TWO, HOME, 1000, 20)
-    assert not book.has_news
-    assert [known.peer for known in book.changes().kept] == [ONE]
-    book.forget(ONE)
-    assert book.has_news
-    assert book.changes().forgotten == (ONE,)
+    assert book.needs_save
+    assert book.get_changes().updated == (KnownPeer(ONE, addresses=(KnownAddress(HOME),)),)
+    book.mark_saved()
+    book.add_addresses(ONE, [HOME], "told")
+    assert not book.needs_save
+    assert not book.get_changes().updated
+    book.record_dial(ONE, HOME, 1000, None)
+    book.record_dial(TWO, HOME, 1000, 20)
+    assert not book.needs_save
+    assert [known.peer for known in book.get_changes().updated] == [ONE]
+    book.remove(ONE)
+    assert book.needs_save
+    assert book.get_changes().removed == (ONE,)

@@ -12,8 +12,12 @@ from trio.testing import MockClock
 
 from coterie.network.connections.network_changes import DefaultGateway
 from coterie.network.own_addresses import OwnAddresses
-from coterie.network.reachability.port_mapping.forwarding import PortForwarding, forwardable_port, usable
-from coterie.network.reachability.port_mapping.gateways import Forwarded, Mapper, NotForwarded
+from coterie.network.reachability.port_mapping.forwarding import (
+    PortMappingService,
+    find_forwardable_port,
+    validate_mapping,
+)
+from coterie.network.reachability.port_mapping.gateways import Mapper, PortMapping, PortMappingError
 from coterie.network.report import MappingProtocol
 from coterie.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
@@ -34,17 +38,17 @@ class RouterDouble:
     asked_at: list[float] = field(default_factory=list[float])
     open: set[int] = field(default_factory=set[int])
 
-    async def forward(self, port: int, wanted_port: int, lifetime_s: int) -> Forwarded:
+    async def add_mapping(self, port: int, wanted_port: int, lifetime_s: int) -> PortMapping:
         await trio.lowlevel.checkpoint()
         self.asked_at.append(trio.current_time())
         if not self.works:
-            raise NotForwarded("gets no answer")
+            raise PortMappingError("gets no answer")
         self.open.add(wanted_port)
-        return Forwarded(port, OUTSIDE, wanted_port, lifetime_s)
+        return PortMapping(port, OUTSIDE, wanted_port, lifetime_s)
 
-    async def end(self, forwarded: Forwarded) -> None:
+    async def remove_mapping(self, forwarded: PortMapping) -> None:
         await trio.sleep(0.1)
-        self.open.remove(forwarded.outside_port)
+        self.open.remove(forwarded.external_port)
 
 
 @dataclass
@@ -61,8 +65,8 @@ class House:
         return self.protocols
 
     @asynccontextmanager
-    async def forwarding(self) -> AsyncGenerator[PortForwarding]:
-        part = PortForwarding(
+    async def forwarding(self) -> AsyncGenerator[PortMappingService]:
+        part = PortMappingService(
             SETTINGS,
             self.addresses,
             lambda: [self.bound],
@@ -83,12 +87,12 @@ async def test_the_first_protocol_that_works_is_kept_and_renewed(autojump_clock:
         await trio.sleep(3000)
         report = part.report()
         assert (report.protocol, report.external) == ("NAT-PMP", "203.0.113.5:7411")
-        assert [each.source for each in house.addresses.all()] == ["mapped"]
-        assert house.addresses.texts() == ("/ip4/203.0.113.5/tcp/7411",)
+        assert [each.source for each in house.addresses.get_entries()] == ["mapped"]
+        assert house.addresses.get_multiaddrs() == ("/ip4/203.0.113.5/tcp/7411",)
     assert (len(silent.asked_at), len(other.asked_at)) == (1, 0)
     assert 8 <= len(working.asked_at) <= 10
     assert not working.open
-    assert house.addresses.texts() == ()
+    assert house.addresses.get_multiaddrs() == ()
 
 
 async def test_a_gateway_that_stops_is_given_until_the_end_of_the_lease(autojump_clock: MockClock) -> None:
@@ -102,7 +106,7 @@ async def test_a_gateway_that_stops_is_given_until_the_end_of_the_lease(autojump
         await trio.sleep(100)
         assert part.report().external is None
         assert part.report().reason == "PCP gets no answer"
-        assert house.addresses.texts() == ()
+        assert house.addresses.get_multiaddrs() == ()
         router.works = True
         await trio.sleep(SETTINGS.gateway_retry_s)
         assert part.report().external
@@ -132,7 +136,7 @@ async def test_another_network_has_another_gateway(autojump_clock: MockClock) ->
     ],
 )
 def test_nothing_is_asked_where_it_would_not_help(bound: list[str], own_host: str, port: int | str) -> None:
-    found = forwardable_port(bound, DefaultGateway(HOME.host, IPv4Address(own_host)))
+    found = find_forwardable_port(bound, DefaultGateway(HOME.host, IPv4Address(own_host)))
     assert found == port or str(port) in str(found)
 
 
@@ -140,5 +144,5 @@ def test_nothing_is_asked_where_it_would_not_help(bound: list[str], own_host: st
     ("host", "outside_port", "lifetime_s"), [("0.0.0.0", 7411, 600), ("203.0.113.5", 0, 600), ("203.0.113.5", 7411, 0)]
 )
 def test_what_a_broken_router_says_is_not_told_to_others(host: str, outside_port: int, lifetime_s: int) -> None:
-    with pytest.raises(NotForwarded, match="is of no use"):
-        usable(Forwarded(7411, IPv4Address(host), outside_port, lifetime_s))
+    with pytest.raises(PortMappingError, match="is of no use"):
+        validate_mapping(PortMapping(7411, IPv4Address(host), outside_port, lifetime_s))

@@ -12,10 +12,10 @@ import trio
 from coterie.network.reachability.port_mapping.gateways import (
     UDP_PORT,
     Epoch,
-    Forwarded,
-    NotForwarded,
-    renewal_in_s,
-    retransmissions,
+    PortMapping,
+    PortMappingError,
+    get_renewal_delay_s,
+    iter_retry_timeouts,
 )
 from coterie.network.reachability.port_mapping.nat_pmp import NatPmpMapper
 
@@ -45,23 +45,23 @@ async def gateway(*answers: Sequence[bytes]) -> AsyncGenerator[IPv4Address]:
 
 async def test_asks_again_until_it_is_answered() -> None:
     async with gateway([], [b"nonsense", OUTSIDE], [MAPPING]) as host:
-        forwarded = await NatPmpMapper(host, 10.0, Random(1)).forward(7411, 7411, 600)
-    assert forwarded == Forwarded(7411, IPv4Address("203.0.113.5"), 7412, 600, 7)
+        forwarded = await NatPmpMapper(host, 10.0, Random(1)).add_mapping(7411, 7411, 600)
+    assert forwarded == PortMapping(7411, IPv4Address("203.0.113.5"), 7412, 600, 7)
 
 
 async def test_gives_up_on_a_silent_gateway() -> None:
     async with gateway() as host:
-        with pytest.raises(NotForwarded, match="gets no answer"):
-            await NatPmpMapper(host, 0.3, Random(1)).forward(7411, 7411, 600)
+        with pytest.raises(PortMappingError, match="gets no answer"):
+            await NatPmpMapper(host, 0.3, Random(1)).add_mapping(7411, 7411, 600)
 
 
 async def test_does_not_wait_where_nobody_listens() -> None:
-    with trio.fail_after(5), pytest.raises(NotForwarded, match="is not spoken there"):
-        await NatPmpMapper(IPv4Address("127.99.98.97"), 100.0, Random(1)).forward(7411, 7411, 600)
+    with trio.fail_after(5), pytest.raises(PortMappingError, match="is not spoken there"):
+        await NatPmpMapper(IPv4Address("127.99.98.97"), 100.0, Random(1)).add_mapping(7411, 7411, 600)
 
 
 def test_each_wait_is_twice_the_one_before() -> None:
-    waits_s = list(retransmissions(0.25, 4.0, Random(1)))
+    waits_s = list(iter_retry_timeouts(0.25, 4.0, Random(1)))
     assert sum(waits_s) == pytest.approx(4.0)
     assert len(waits_s) == 5
     assert all(later >= 1.6 * earlier for earlier, later in pairwise(waits_s[:-1]))
@@ -70,13 +70,13 @@ def test_each_wait_is_twice_the_one_before() -> None:
 def test_what_is_not_renewed_is_tried_at_three_quarters_and_seven_eighths() -> None:
     rng, left_s, tries = Random(1), 600.0, list[float]()
     for _ in range(3):
-        tries.append(renewal_in_s(left_s, rng))
+        tries.append(get_renewal_delay_s(left_s, rng))
         left_s -= tries[-1]
     first, second, third = (moment / 600.0 for moment in accumulate(tries))
     assert 1 / 2 <= first <= 5 / 8
     assert 3 / 4 <= second <= 7 / 8
     assert 7 / 8 <= third <= 15 / 16 + 1 / 32
-    assert renewal_in_s(0.1, rng) == 4.0
+    assert get_renewal_delay_s(0.1, rng) == 4.0
 
 
 @pytest.mark.parametrize(
@@ -84,4 +84,4 @@ def test_what_is_not_renewed_is_tried_at_three_quarters_and_seven_eighths() -> N
     [(1600, 600, True), (1570, 600, True), (1640, 600, True), (10, 600, False), (1500, 600, False), (3000, 600, False)],
 )
 def test_a_gateway_that_lost_its_mappings_is_found_out(told_s: int, after_s: float, continues: bool) -> None:
-    assert Epoch(1000, 50.0).continues_in(Epoch(told_s, 50.0 + after_s)) is continues
+    assert Epoch(1000, 50.0).is_consistent_with(Epoch(told_s, 50.0 + after_s)) is continues

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie.network.reachability.port_mapping import nat_pmp, pcp
-from coterie.network.reachability.port_mapping.gateways import Forwarded, MappingRefused
+from coterie.network.reachability.port_mapping.gateways import MappingRejected, PortMapping
 from coterie_protocols.errors import BadMessage
 
 NONCE = bytes(range(12))
@@ -38,14 +38,14 @@ def test_pcp_names_a_mapping_alike_after_a_restart() -> None:
     seeds = count()  # each restart has a different random state
 
     def nonce(secret: bytes = b"ours", gateway: str = "192.168.7.1", port: int = 7411) -> bytes:
-        return pcp.PcpMapper(IPv4Address(gateway), 1.0, Random(next(seeds)), secret).nonce(port)
+        return pcp.PcpMapper(IPv4Address(gateway), 1.0, Random(next(seeds)), secret).derive_nonce(port)
 
     assert nonce() == nonce()
     assert len({nonce(), nonce(b"theirs"), nonce(gateway="10.0.0.1"), nonce(port=7412)}) == 4
 
 
 def test_pcp_grants() -> None:
-    assert pcp.decode_map_answer_untrusted(pcp_answer(), REQUEST) == Forwarded(7411, HOST, 7412, 600, 7)
+    assert pcp.decode_map_response_untrusted(pcp_answer(), REQUEST) == PortMapping(7411, HOST, 7412, 600, 7)
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_pcp_grants() -> None:
     ],
 )
 def test_pcp_refuses(data: bytes, reason: str) -> None:
-    assert pcp.decode_map_answer_untrusted(data, REQUEST) == MappingRefused(reason)
+    assert pcp.decode_map_response_untrusted(data, REQUEST) == MappingRejected(reason)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_pcp_refuses(data: bytes, reason: str) -> None:
 )
 def test_pcp_answers_that_are_none(data: bytes) -> None:
     with pytest.raises(BadMessage):
-        pcp.decode_map_answer_untrusted(data, REQUEST)
+        pcp.decode_map_response_untrusted(data, REQUEST)
 
 
 def test_pcp_announces_a_restart() -> None:
@@ -88,24 +88,24 @@ def test_nat_pmp_asks_as_section_3_3_says() -> None:
 
 
 def test_nat_pmp_grants() -> None:
-    address = nat_pmp.decode_address_answer_untrusted(bytes.fromhex("00 80 0000 00000007 cb007105"))
-    assert address == nat_pmp.OutsideAddress(HOST, 7)
+    address = nat_pmp.decode_address_response_untrusted(bytes.fromhex("00 80 0000 00000007 cb007105"))
+    assert address == nat_pmp.ExternalAddress(HOST, 7)
     answer = bytes.fromhex("00 82 0000 00000007 1cf3 1cf4 00000258")
-    assert nat_pmp.decode_map_answer_untrusted(answer, 7411, HOST) == Forwarded(7411, HOST, 7412, 600, 7)
+    assert nat_pmp.decode_map_response_untrusted(answer, 7411, HOST) == PortMapping(7411, HOST, 7412, 600, 7)
     with pytest.raises(BadMessage):
-        nat_pmp.decode_map_answer_untrusted(answer, 7410, HOST)
+        nat_pmp.decode_map_response_untrusted(answer, 7410, HOST)
 
 
 def test_nat_pmp_refuses() -> None:
     refusal = bytes.fromhex("00 82 0002 00000007")
-    assert nat_pmp.decode_map_answer_untrusted(refusal, 7411, HOST) == MappingRefused("does not allow that")
+    assert nat_pmp.decode_map_response_untrusted(refusal, 7411, HOST) == MappingRejected("does not allow that")
 
 
 DECODERS: tuple[Callable[[bytes], object], ...] = (
-    partial(pcp.decode_map_answer_untrusted, request=REQUEST),
+    partial(pcp.decode_map_response_untrusted, request=REQUEST),
     pcp.decode_announcement_untrusted,
-    partial(nat_pmp.decode_map_answer_untrusted, port=7411, host=HOST),
-    nat_pmp.decode_address_answer_untrusted,
+    partial(nat_pmp.decode_map_response_untrusted, port=7411, host=HOST),
+    nat_pmp.decode_address_response_untrusted,
 )
 
 

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from coterie.network.reachability.port_mapping.gateways import Forwarded, NotForwarded
+from coterie.network.reachability.port_mapping.gateways import PortMapping, PortMappingError
 from coterie.network.reachability.port_mapping.upnp import OTHER_PORTS_TRIED, UpnpMapper
 
 
@@ -48,14 +48,16 @@ async def test_a_gateway_that_answers_in_no_alphabet_forwards_nothing() -> None:
         def externalipaddress(self) -> str:
             return b"\xff".decode()
 
-    with pytest.raises(NotForwarded):
-        await mapper(Garbled()).forward(7411, 7411, 600)
+    with pytest.raises(PortMappingError):
+        await mapper(Garbled()).add_mapping(7411, 7411, 600)
 
 
 @pytest.mark.parametrize("error", ["OnlyPermanentLeasesSupported", "Invalid Args", "Action Failed"])
 async def test_a_gateway_that_forwards_for_ever_or_not_at_all(error: str) -> None:
     gateway = Gateway(permanent=True, lease_error=error)
-    assert await mapper(gateway).forward(7411, 7411, 600) == Forwarded(7411, IPv4Address("203.0.113.5"), 7411, 600)
+    assert await mapper(gateway).add_mapping(7411, 7411, 600) == PortMapping(
+        7411, IPv4Address("203.0.113.5"), 7411, 600
+    )
     assert gateway.asked == [(7411, 600), (7411, 0)]
 
 
@@ -63,8 +65,8 @@ async def test_a_gateway_that_forwards_for_ever_or_not_at_all(error: str) -> Non
 @pytest.mark.parametrize("error", ["ConflictInMappingEntry", "Invalid Args", "Action Failed"])
 async def test_a_port_that_another_machine_has_is_left_to_it(error: str, permanent: bool) -> None:
     gateway = Gateway(frozenset({7411}), permanent, error)
-    forwarded = await mapper(gateway).forward(7411, 7411, 600)
-    assert forwarded.outside_port == gateway.asked[-1][0] != 7411
+    forwarded = await mapper(gateway).add_mapping(7411, 7411, 600)
+    assert forwarded.external_port == gateway.asked[-1][0] != 7411
 
 
 @pytest.mark.parametrize(
@@ -77,6 +79,6 @@ async def test_a_port_that_another_machine_has_is_left_to_it(error: str, permane
 )
 async def test_a_gateway_that_refuses_is_quoted(error: str, reason: str, ports: int) -> None:
     gateway = Gateway(frozenset(range(65536)), taken_error=error)
-    with pytest.raises(NotForwarded, match=reason):
-        await mapper(gateway).forward(7411, 7411, 600)
+    with pytest.raises(PortMappingError, match=reason):
+        await mapper(gateway).add_mapping(7411, 7411, 600)
     assert len({port for port, _ in gateway.asked}) == ports

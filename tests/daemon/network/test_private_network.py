@@ -7,11 +7,11 @@ import nacl.secret
 import pytest
 import trio
 
-from contracts.hostile_peer import hostile_peer
-from contracts.libp2p_station import SETTINGS, connect, libp2p_station
+from contracts.hostile_peer import open_hostile_peer
+from contracts.libp2p_node import SETTINGS, connect, open_libp2p_node
 from contracts.network_contract import DEADLINE_S
-from coterie.network.connections.dialling import first_cause
-from coterie.network.transport.private_network import HUNG_UP, xsalsa20
+from coterie.network.connections.dialer import format_root_cause
+from coterie.network.transport.private_network import CLOSED_EARLY_MESSAGE, create_xsalsa20
 from coterie.settings.settings_file import read_network_key
 from coterie_protocols.errors import UserError
 
@@ -22,7 +22,9 @@ HEADER = "/key/swarm/psk/1.0.0/\n"
 def test_the_cipher_is_the_one_of_libsodium() -> None:
     nonce, text = bytes(range(24)), b"a text of more than one block, " * 5
     box = nacl.secret.SecretBox(KEY).encrypt(text, nonce).ciphertext
-    assert xsalsa20(KEY, nonce).encrypt(bytes(32) + text)[32:] == box[16:]  # after the key and the tag of Poly1305
+    assert (
+        create_xsalsa20(KEY, nonce).encrypt(bytes(32) + text)[32:] == box[16:]
+    )  # after the key and the tag of Poly1305
 
 
 @pytest.mark.parametrize(
@@ -51,10 +53,10 @@ def test_what_is_no_key_is_told(content: bytes, tmp_path: Path) -> None:
 @pytest.mark.libp2p
 async def test_members_of_one_private_network_work_as_ever() -> None:
     settings = replace(SETTINGS, network_key=KEY)
-    async with libp2p_station(1, settings) as one, libp2p_station(2, settings) as other:
+    async with open_libp2p_node(1, settings) as one, open_libp2p_node(2, settings) as other:
         await connect(one, other)
         assert one.network.post(other.peer, bytes(100_000))
-        await other.until(lambda: other.frames() == [bytes(100_000)])
+        await other.wait_until(lambda: other.get_frames() == [bytes(100_000)])
 
 
 @pytest.mark.libp2p
@@ -68,10 +70,10 @@ async def test_members_of_one_private_network_work_as_ever() -> None:
 )
 async def test_who_has_another_key_or_none_is_told_apart(here: bytes | None, there: bytes | None, told: str) -> None:
     async with (
-        libp2p_station(1, replace(SETTINGS, network_key=there)) as station,
-        hostile_peer(2, replace(SETTINGS, network_key=here)) as visitor,
+        open_libp2p_node(1, replace(SETTINGS, network_key=there)) as station,
+        open_hostile_peer(2, replace(SETTINGS, network_key=here)) as visitor,
     ):
         with trio.fail_after(DEADLINE_S), pytest.raises(Exception) as caught:
             await visitor.dial(station)
-        assert first_cause(caught.value) in (told, HUNG_UP)  # the reset may be faster than the word
+        assert format_root_cause(caught.value) in (told, CLOSED_EARLY_MESSAGE)  # the reset may be faster than the word
         assert station.libp2p.connected() == frozenset()

@@ -8,7 +8,7 @@ from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicat
 from libp2p.utils import encode_delim
 from trio.testing import MockClock
 
-from coterie.network.messaging.proposing import GREETING, NOT_KNOWN, Proposer
+from coterie.network.messaging.multistream import MULTISTREAM_HEADER, NOT_AVAILABLE, LazyMultiselectClient
 
 ONE, TWO, THREE = ("/one/1", "/two/1", "/three/1")
 
@@ -40,32 +40,32 @@ class OtherSide:
 
 
 async def agreed(other: OtherSide, *protocols: str) -> str:
-    return str(await Proposer().select_one_of(list(protocols), MultiselectCommunicator(other), 5.0))
+    return str(await LazyMultiselectClient().select_one_of(list(protocols), MultiselectCommunicator(other), 5.0))
 
 
 async def test_one_round_trip_will_do() -> None:
-    other = OtherSide(lines(GREETING, ONE))
+    other = OtherSide(lines(MULTISTREAM_HEADER, ONE))
     assert await agreed(other, ONE, TWO) == ONE
-    assert other.heard == [lines(GREETING, ONE)]
+    assert other.heard == [lines(MULTISTREAM_HEADER, ONE)]
 
 
 async def test_the_others_are_proposed_one_by_one() -> None:
-    other = OtherSide(lines(GREETING, NOT_KNOWN, NOT_KNOWN, THREE))
+    other = OtherSide(lines(MULTISTREAM_HEADER, NOT_AVAILABLE, NOT_AVAILABLE, THREE))
     assert await agreed(other, ONE, TWO, THREE) == THREE
-    assert other.heard == [lines(GREETING, ONE), lines(TWO), lines(THREE)]
+    assert other.heard == [lines(MULTISTREAM_HEADER, ONE), lines(TWO), lines(THREE)]
 
 
 @pytest.mark.parametrize(
     "answers",
     [
-        lines(GREETING, NOT_KNOWN, NOT_KNOWN),
+        lines(MULTISTREAM_HEADER, NOT_AVAILABLE, NOT_AVAILABLE),
         lines("/other/2", ONE),
-        lines(GREETING, "/other/2"),
-        lines(GREETING),
+        lines(MULTISTREAM_HEADER, "/other/2"),
+        lines(MULTISTREAM_HEADER),
         b"",
         b"\x00",
         b"\xff" * 20,
-        lines(GREETING) + b"\x03\xff\xfe\n",
+        lines(MULTISTREAM_HEADER) + b"\x03\xff\xfe\n",
     ],
 )
 async def test_all_else_is_an_error_of_one_type(answers: bytes) -> None:
@@ -75,4 +75,4 @@ async def test_all_else_is_an_error_of_one_type(answers: bytes) -> None:
 
 async def test_who_says_nothing_is_not_waited_for(autojump_clock: MockClock) -> None:
     with pytest.raises(MultiselectClientError, match="within 5 s"):
-        await agreed(OtherSide(lines(GREETING), gone=False), ONE)
+        await agreed(OtherSide(lines(MULTISTREAM_HEADER), gone=False), ONE)

@@ -16,19 +16,19 @@ from coterie.network.own_addresses import OwnAddresses
 from coterie.network.reachability.public_ip import (
     IPV4,
     IPV6,
+    AddressFamily,
     AddressVotes,
-    Family,
     IpAddress,
+    IpLookupError,
     IpServiceClient,
-    NoAnswer,
-    PublicIp,
+    PublicIpMonitor,
+    collect_votes,
     decode_address_untrusted,
-    vote,
 )
 from coterie.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
-from support.web_double import Asked, Reply, WebDouble, web_double
+from support.fake_web_server import FakeWebServer, HttpRequest, Reply, serve_fake_web
 
 OURS, LIE = "192.88.99.7", "8.8.4.4"
 OURS_IPV6 = "2a00:1450::7"
@@ -38,12 +38,12 @@ AUTHORITY = trustme.CA()
 
 @asynccontextmanager
 async def service(
-    answer: Callable[[Asked], Reply], host: str = "127.0.0.1", authority: trustme.CA = AUTHORITY
-) -> AsyncGenerator[WebDouble]:
+    answer: Callable[[HttpRequest], Reply], host: str = "127.0.0.1", authority: trustme.CA = AUTHORITY
+) -> AsyncGenerator[FakeWebServer]:
     """Speaks https on loopback."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert(host).configure_cert(context)
-    async with web_double(answer, context, host) as web:
+    async with serve_fake_web(answer, context, host) as web:
         yield web
 
 
@@ -54,50 +54,50 @@ def client(timeout_s: float = 5.0) -> IpServiceClient:
 
 
 async def test_the_answer_comes_by_https() -> None:
-    async with service(lambda _: Reply(pieces=(OURS.encode(), b"\n"))) as web:
-        assert str(await client().ask(web.url, IPV4)) == OURS
-        assert web.asked[0].headers["user-agent"], "some services answer 403 to who has none"
+    async with service(lambda _: Reply(chunks=(OURS.encode(), b"\n"))) as web:
+        assert str(await client().lookup(web.url, IPV4)) == OURS
+        assert web.requests[0].headers["user-agent"], "some services answer 403 to who has none"
 
 
 async def test_ipv6_is_asked_by_ipv6_alone() -> None:
-    async with service(lambda _: Reply(pieces=(OURS_IPV6.encode(),)), "::1") as web:
-        assert str(await client().ask(web.url, IPV6)) == OURS_IPV6
-        with pytest.raises(NoAnswer):
-            await client().ask(web.url, IPV4)
-        assert len(web.asked) == 1
+    async with service(lambda _: Reply(chunks=(OURS_IPV6.encode(),)), "::1") as web:
+        assert str(await client().lookup(web.url, IPV6)) == OURS_IPV6
+        with pytest.raises(IpLookupError):
+            await client().lookup(web.url, IPV4)
+        assert len(web.requests) == 1
 
 
 @pytest.mark.parametrize(
     ("reply", "reason"),
     [
-        (Reply(pieces=(b"<!DOCTYPE html><p>Please log in</p>",)), "no address"),
-        (Reply(pieces=(b"9" * 60,) * 100_000, breaks_off=True), "too long"),
-        (Reply(pieces=(b"192.168.7.2",)), "no public IPv4 address"),
-        (Reply(pieces=(OURS_IPV6.encode(),)), "no public IPv4 address"),
+        (Reply(chunks=(b"<!DOCTYPE html><p>Please log in</p>",)), "no address"),
+        (Reply(chunks=(b"9" * 60,) * 100_000, is_truncated=True), "too long"),
+        (Reply(chunks=(b"192.168.7.2",)), "no public IPv4 address"),
+        (Reply(chunks=(OURS_IPV6.encode(),)), "no public IPv4 address"),
         (Reply(302, {"Location": "https://127.0.0.1/"}), "status 302"),
-        (Reply(500, pieces=(OURS.encode(),)), "status 500"),
-        (Reply(pieces=(b"192.88",), breaks_off=True), "peer closed"),
+        (Reply(500, chunks=(OURS.encode(),)), "status 500"),
+        (Reply(chunks=(b"192.88",), is_truncated=True), "peer closed"),
     ],
 )
 async def test_what_is_no_answer(reply: Reply, reason: str) -> None:
     async with service(lambda _: reply) as web:
-        with pytest.raises(NoAnswer, match=reason):
-            await client().ask(web.url, IPV4)
+        with pytest.raises(IpLookupError, match=reason):
+            await client().lookup(web.url, IPV4)
 
 
 async def test_a_service_that_nobody_vouches_for_is_not_heard() -> None:
-    async with service(lambda _: Reply(pieces=(OURS.encode(),)), authority=trustme.CA()) as web:
-        with pytest.raises(NoAnswer, match="certificate"):
-            await client().ask(web.url, IPV4)
-        assert not web.asked
+    async with service(lambda _: Reply(chunks=(OURS.encode(),)), authority=trustme.CA()) as web:
+        with pytest.raises(IpLookupError, match="certificate"):
+            await client().lookup(web.url, IPV4)
+        assert not web.requests
 
 
 async def test_a_slow_service_is_left() -> None:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener:
         port = listener.socket.getsockname()[1]
-        with pytest.raises(NoAnswer, match="too long"):
-            await client(0.2).ask(f"https://127.0.0.1:{port}", IPV4)
+        with pytest.raises(IpLookupError, match="too long"):
+            await client(0.2).lookup(f"https://127.0.0.1:{port}", IPV4)
 
 
 @pytest.mark.parametrize("body", [b"", b"\xff", b"1.2.3", b"fe80::1%eth0", b"::ffff:8.8.8.8", b"0.0.0.0", b"224.0.0.1"])
@@ -126,13 +126,13 @@ def votes(services: int, *told: str) -> AddressVotes:
     ],
 )
 def test_a_single_liar_never_wins(told: Sequence[str], services: int, winner: str | None) -> None:
-    assert votes(services, *told).winner() == (ip_address(winner) if winner else None)
+    assert votes(services, *told).get_winner() == (ip_address(winner) if winner else None)
 
 
 def test_doubt_is_put_into_words() -> None:
-    assert votes(5).doubt() == "no service answered"
-    assert votes(5, OURS).doubt() == f"one service alone answered: {OURS}"
-    assert votes(5, OURS, LIE).doubt() == f"the services disagree: {OURS}, {LIE}"
+    assert votes(5).explain_no_winner() == "no service answered"
+    assert votes(5, OURS).explain_no_winner() == f"one service alone answered: {OURS}"
+    assert votes(5, OURS, LIE).explain_no_winner() == f"the services disagree: {OURS}, {LIE}"
 
 
 class World:
@@ -143,10 +143,10 @@ class World:
         self.asked: list[str] = []
         self.gateway: DefaultGateway | None = None
 
-    async def ask(self, name: str, family: Family) -> IpAddress:
+    async def ask(self, name: str, family: AddressFamily) -> IpAddress:
         await trio.lowlevel.checkpoint()
         if family is IPV6 or name not in self.says:
-            raise NoAnswer("does not answer")
+            raise IpLookupError("does not answer")
         self.asked.append(name)
         return ip_address(self.says[name])
 
@@ -156,7 +156,7 @@ async def test_no_more_are_asked_than_needed() -> None:
     first: set[str] = set()
     for seed in range(20):
         world.asked.clear()
-        assert str((await vote(SERVICES, IPV4, world.ask, Random(seed))).winner()) == OURS
+        assert str((await collect_votes(SERVICES, IPV4, world.ask, Random(seed))).get_winner()) == OURS
         assert len(world.asked) == 2
         first.add(world.asked[0])
     assert first == set(SERVICES)
@@ -165,13 +165,13 @@ async def test_no_more_are_asked_than_needed() -> None:
 @pytest.mark.parametrize("seed", range(10))
 async def test_one_liar_among_the_living_is_outvoted(seed: int) -> None:
     world = World(a=LIE, c=OURS, d=OURS)
-    assert str((await vote(SERVICES, IPV4, world.ask, Random(seed))).winner()) == OURS
+    assert str((await collect_votes(SERVICES, IPV4, world.ask, Random(seed))).get_winner()) == OURS
 
 
 async def test_the_answer_is_kept_for_an_hour_unless_the_machine_moves(autojump_clock: MockClock) -> None:
     world = World(a=OURS, b=OURS)
     settings = NetworkSettings(coterie=Cid(""), ip_services=SERVICES)
-    part = PublicIp(settings, OwnAddresses(list, ()), world.ask, Random(1), lambda: world.gateway)
+    part = PublicIpMonitor(settings, OwnAddresses(list, ()), world.ask, Random(1), lambda: world.gateway)
     assert part.report().reason == "the services have not answered yet"
     async with trio.open_nursery() as nursery:
         nursery.start_soon(part.run)

@@ -8,13 +8,13 @@ import trio
 from trio.testing import MockClock
 
 from coterie.network.addresses import Multiaddr
-from coterie.network.relaying.serving import SlotLimits, Slots, join
-from coterie.network.transport.carriers import Circuit, CircuitLimit
+from coterie.network.relaying.server import RelayLimits, RelaySlots, splice_streams
+from coterie.network.transport.connection import Circuit, CircuitLimit
 from coterie_protocols.identity import PeerId
 
 LIMIT = CircuitLimit(120.0, 100_000)
 
-LIMITS = SlotLimits(reservations_max=2, reservation_s=60.0, circuits_max=3, circuits_per_peer_max=2)
+LIMITS = RelayLimits(reservations_max=2, reservation_s=60.0, circuits_max=3, circuits_per_peer_max=2)
 A, B, C, D = map(PeerId, "ABCD")
 
 
@@ -43,7 +43,7 @@ async def test_a_relay_counts_each_direction(
 ) -> None:
     one, other = Pipe(*[bytes(10_000)] * pieces), Pipe(*[bytes(10_000)] * 9)
     began = trio.current_time()
-    await join(cast(Any, one), cast(Any, other), LIMIT)
+    await splice_streams(cast(Any, one), cast(Any, other), LIMIT)
     assert (other.taken, one.taken) == (passed, 90_000)
     assert trio.current_time() - began == pytest.approx(ends_s, abs=1.0)
 
@@ -53,26 +53,26 @@ async def test_a_circuit_is_worn_by_what_went_one_way(autojump_clock: MockClock)
     circuit = Circuit(cast(Any, stream), PeerId("relay"), LIMIT, Multiaddr("/ip4/192.0.2.1/tcp/1"))
     await circuit.write(bytes(30_000))
     await circuit.read(30_000)
-    assert not circuit.is_worn
+    assert not circuit.needs_renewal
     await circuit.read(30_000)
-    assert circuit.is_worn
+    assert circuit.needs_renewal
     assert str(circuit).startswith("90000 bytes")
 
 
 def test_places_are_for_a_time_and_for_so_many() -> None:
-    slots = Slots(LIMITS)
+    slots = RelaySlots(LIMITS)
     assert slots.reserve(A, 0.0)
     assert slots.reserve(B, 0.0)
     assert not slots.reserve(C, 30.0)
     assert slots.reserve(A, 30.0)  # renewed
     assert slots.reserve(C, 61.0)  # in the place of B
-    assert slots.reserved(61.0) == {A, C}
-    slots.forget(A)
-    assert slots.reserved(61.0) == {C}
+    assert slots.get_reserved(61.0) == {A, C}
+    slots.cancel_reservation(A)
+    assert slots.get_reserved(61.0) == {C}
 
 
 def test_nobody_is_reached_who_did_not_ask_for_it() -> None:
-    slots = Slots(LIMITS)
+    slots = RelaySlots(LIMITS)
     assert slots.open(B, A, 0.0) == "no reservation"
     slots.reserve(A, 0.0)
     assert slots.open(B, A, 59.0) is None
@@ -80,20 +80,20 @@ def test_nobody_is_reached_who_did_not_ask_for_it() -> None:
 
 
 def test_circuits_are_counted_at_both_ends_and_given_back() -> None:
-    slots = Slots(LIMITS)
+    slots = RelaySlots(LIMITS)
     slots.reserve(A, 0.0)
     slots.reserve(B, 0.0)
     assert [slots.open(source, A, 0.0) for source in (C, D, B)] == [None, None, "too many"]
     assert slots.open(C, B, 0.0) is None
     assert slots.open(D, B, 0.0) == "too many"  # that would be the fourth of all
     slots.close(C, A)
-    assert slots.circuits() == 2
+    assert slots.count_circuits() == 2
     assert slots.open(D, B, 0.0) is None
 
 
 def test_strangers_leave_places_to_members() -> None:
-    slots = Slots(LIMITS)
+    slots = RelaySlots(LIMITS)
     slots.reserve(A, 0.0)
-    assert slots.open(B, A, 0.0, knocking=True) is None
-    assert slots.open(C, A, 0.0, knocking=True) == "too many"
+    assert slots.open(B, A, 0.0, is_non_member=True) is None
+    assert slots.open(C, A, 0.0, is_non_member=True) == "too many"
     assert slots.open(D, A, 0.0) is None

@@ -10,18 +10,18 @@ import pytest
 import trio
 from libp2p.peer.id import ID
 
-from contracts.hostile_peer import HostilePeer, hostile_peer, speak
-from coterie.app.founding import found
+from contracts.hostile_peer import HostilePeer, open_hostile_peer, register_protocol
+from coterie.app.init_and_join import init_coterie
 from coterie.network.addresses import Multiaddr
-from coterie.network.discovery.acquaintance import ACQUAINTANCE_PROTOCOL
 from coterie.network.discovery.dht import LOCAL_PROTOCOL, PROTOCOL
+from coterie.network.discovery.membership_handshake import HANDSHAKE_PROTOCOL
 from coterie.network.messaging.fetches import FETCH_PROTOCOL
 from coterie.network.messaging.frames import FRAMES_PROTOCOL
 from coterie.network.messaging.framing import StreamBroken, open_stream
-from coterie.network.messaging.gossip import topic_of
-from coterie_protocols.encoding import Cid, link
-from coterie_protocols.membership.rendezvous import epochs_at, rendezvous_key
-from support.real_daemon import Daemon, daemons
+from coterie.network.messaging.gossip import derive_topic
+from coterie_protocols.encoding import Cid, encode_link
+from coterie_protocols.membership.rendezvous import derive_rendezvous_key, get_active_epochs
+from support.real_daemon import DaemonProcess, kill_on_exit
 
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.libp2p, pytest.mark.daemons]
 
 SPOKEN: Final = (
-    *(FRAMES_PROTOCOL, FETCH_PROTOCOL, ACQUAINTANCE_PROTOCOL, PROTOCOL, LOCAL_PROTOCOL),
+    *(FRAMES_PROTOCOL, FETCH_PROTOCOL, HANDSHAKE_PROTOCOL, PROTOCOL, LOCAL_PROTOCOL),
     *("/meshsub/1.1.0", "/meshsub/1.0.0", "/ipfs/id/1.0.0", "/ipfs/ping/1.0.0"),
 )
 LISTENING_S: Final = 3.0
@@ -53,11 +53,11 @@ class Listener:
 @asynccontextmanager
 async def listener() -> AsyncGenerator[Listener]:
     """Makes a peer that speaks every protocol that we do."""
-    async with hostile_peer(66) as peer:
+    async with open_hostile_peer(66) as peer:
         made = Listener(peer)
         for protocol in SPOKEN:
             if not protocol.startswith("/ipfs/id/1"):
-                speak(peer.host, protocol, made.note)
+                register_protocol(peer.host, protocol, made.note)
         yield made
 
 
@@ -83,13 +83,13 @@ async def _ask(stranger: Listener, connection: "SwarmConn", protocol: str) -> No
 
 
 async def test_a_stranger_learns_nothing_of_the_coterie(tmp_path: Path) -> None:
-    found(tmp_path / "one", "secret society")
-    with daemons(one := Daemon(tmp_path / "one")):
-        status = await trio.to_thread.run_sync(lambda: one.start().ready())
+    init_coterie(tmp_path / "one", "secret society")
+    with kill_on_exit(one := DaemonProcess(tmp_path / "one")):
+        status = await trio.to_thread.run_sync(lambda: one.start().wait_until_ready())
         coterie = Cid(status["coterie"])
         heard = await listen_to(status["addresses"][0], status["peer"])
     assert b"/ipfs/ping/1.0.0" in heard, "identify tells what we speak"
-    keys = [rendezvous_key(coterie, epoch) for epoch in epochs_at(0)]
-    for secret in (coterie, topic_of(coterie), "secret society", *keys):
+    keys = [derive_rendezvous_key(coterie, epoch) for epoch in get_active_epochs(0)]
+    for secret in (coterie, derive_topic(coterie), "secret society", *keys):
         assert secret.encode() not in heard
-    assert link(coterie) not in heard
+    assert encode_link(coterie) not in heard

@@ -13,7 +13,7 @@ from coterie.network.report import (
     PublicIpReport,
     RelayReport,
 )
-from coterie.network.verdict import Reach, judge
+from coterie.network.verdict import Reach, build_verdict
 
 LOOPBACK = OwnAddress("/ip4/127.0.0.1/tcp/7411", "listened")
 LOCAL = OwnAddress("/ip4/192.168.7.2/tcp/7411", "listened")
@@ -74,7 +74,7 @@ def behind_provider() -> NetworkReport:
     ],
 )
 def test_reach_and_what_to_do(told: NetworkReport, reach: Reach, how: str, fix: str) -> None:
-    verdict = judge(told, others=1)
+    verdict = build_verdict(told, others=1)
     assert verdict.reach == reach
     assert how in verdict.how
     assert fix in "".join(each.fix for each in verdict.troubles)
@@ -83,11 +83,13 @@ def test_reach_and_what_to_do(told: NetworkReport, reach: Reach, how: str, fix: 
 
 def test_being_alone_is_a_trouble_where_there_are_others() -> None:
     alone = replace(report(GLOBAL), connections=ConnectionsReport((), 7))
-    assert judge(alone, others=0).troubles == ()
-    (trouble,) = judge(alone, others=2).troubles
+    assert build_verdict(alone, others=0).troubles == ()
+    (trouble,) = build_verdict(alone, others=2).troubles
     assert trouble.fix.endswith("coterie bootstrap history")
 
 
 def test_who_has_another_network_key_is_told_apart_from_nobody() -> None:
     apart = replace(report(GLOBAL), connections=ConnectionsReport((), 0, other_keys=3))
-    assert [trouble.fix for trouble in judge(apart, 1).troubles][-1].startswith("give all members the same swarm.key")
+    assert [trouble.fix for trouble in build_verdict(apart, 1).troubles][-1].startswith(
+        "give all members the same swarm.key"
+    )

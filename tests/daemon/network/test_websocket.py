@@ -13,10 +13,10 @@ from libp2p.io.exceptions import ConnectionClosedError
 from wsproto import ConnectionType
 from wsproto.events import BytesMessage, Event, Ping, TextMessage
 
-from contracts.hostile_peer import hostile_peer
-from contracts.libp2p_station import SETTINGS, Libp2pStation, connect, libp2p_station, until_connected
-from contracts.network_contract import DEADLINE_S, NetworkContract, Pair, eventually
-from coterie.network.addresses import parts_of
+from contracts.hostile_peer import open_hostile_peer
+from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node, wait_until_connected
+from contracts.network_contract import DEADLINE_S, NetworkContract, NodePair, poll_until
+from coterie.network.addresses import split_multiaddr
 from coterie.network.transport.websocket import PINGS_MAX, WebSocket
 
 pytestmark = pytest.mark.libp2p
@@ -28,16 +28,16 @@ class TestOverWebSocket(NetworkContract):
     """The contract, between two peers that listen for nothing else."""
 
     @pytest.fixture
-    async def pair(self) -> AsyncGenerator[Pair]:
+    async def pair(self) -> AsyncGenerator[NodePair]:
         """Connects two peers."""
-        async with libp2p_station(1, WEB) as left, libp2p_station(2, WEB) as right:
+        async with open_libp2p_node(1, WEB) as left, open_libp2p_node(2, WEB) as right:
             await connect(left, right)
-            yield Pair(left, right)
+            yield NodePair(left, right)
 
 
-def port_of(station: Libp2pStation) -> int:
+def port_of(station: Libp2pNode) -> int:
     """The port on which it listens."""
-    address = parts_of(station.network.addresses()[0])
+    address = split_multiaddr(station.network.addresses()[0])
     assert address[4:] == ["ws"]
     return int(address[3])
 
@@ -54,7 +54,7 @@ def port_of(station: Libp2pStation) -> int:
     ],
 )
 async def test_who_does_not_speak_it_is_cut_off(said: bytes) -> None:
-    async with libp2p_station(1, WEB) as station, libp2p_station(2, WEB) as friend:
+    async with open_libp2p_node(1, WEB) as station, open_libp2p_node(2, WEB) as friend:
         await connect(station, friend)
         with trio.fail_after(DEADLINE_S), suppress(trio.BrokenResourceError):
             async with await trio.open_tcp_stream("127.0.0.1", port_of(station)) as stream:
@@ -63,15 +63,15 @@ async def test_who_does_not_speak_it_is_cut_off(said: bytes) -> None:
                 while await stream.receive_some():
                     pass
         assert friend.network.post(station.peer, b"still there?")
-        await station.until(lambda: station.frames() == [b"still there?"])
+        await station.wait_until(lambda: station.get_frames() == [b"still there?"])
 
 
 @pytest.mark.parametrize("event", [Ping(), TextMessage(data="hello"), BytesMessage(data=b"x")])
 async def test_who_says_nothing_but_pings_text_or_crumbs_is_cut_off(event: Event) -> None:
-    async with libp2p_station(1, WEB) as station:
+    async with open_libp2p_node(1, WEB) as station:
         with trio.fail_after(DEADLINE_S):
             client = WebSocket(await trio.open_tcp_stream("127.0.0.1", port_of(station)), ConnectionType.CLIENT)
-            await client.request("here")
+            await client.request_upgrade("here")
             for _ in range(PINGS_MAX + 10):
                 with suppress(ConnectionClosedError):
                     await client._send(event)
@@ -82,9 +82,9 @@ async def test_who_says_nothing_but_pings_text_or_crumbs_is_cut_off(event: Event
 
 
 async def test_a_peer_that_is_killed_is_gone_at_once() -> None:
-    async with libp2p_station(1, WEB) as station, hostile_peer(2) as visitor:
+    async with open_libp2p_node(1, WEB) as station, open_hostile_peer(2) as visitor:
         connection = await visitor.dial(station)
-        await eventually(lambda: bool(station.network.connected()))
+        await poll_until(lambda: bool(station.network.connected()))
         connection.muxed_conn.secured_conn.conn.read_writer.read_write_closer.stream.stream.socket.close()
         with trio.fail_after(2.0):
             while station.network.connected():  # noqa: ASYNC110
@@ -97,7 +97,7 @@ async def test_a_web_server_with_a_certificate_may_stand_before_a_peer(monkeypat
     authority.issue_cert("localhost").configure_cert(theirs)
     authority.configure_trust(ours)
     monkeypatch.setattr(ssl, "create_default_context", lambda: ours)
-    async with libp2p_station(1, WEB) as station, libp2p_station(2) as visitor, trio.open_nursery() as nursery:
+    async with open_libp2p_node(1, WEB) as station, open_libp2p_node(2) as visitor, trio.open_nursery() as nursery:
 
         async def pass_on(client: trio.SSLStream[trio.SocketStream]) -> None:
             async with client, await trio.open_tcp_stream("127.0.0.1", port_of(station)) as peer:
@@ -107,10 +107,10 @@ async def test_a_web_server_with_a_certificate_may_stand_before_a_peer(monkeypat
 
         server = await nursery.start(partial(trio.serve_ssl_over_tcp, pass_on, 0, theirs, host="127.0.0.1"))
         port = server[0].transport_listener.socket.getsockname()[1]
-        visitor.network.remember(station.peer, [f"/dns4/localhost/tcp/{port}/wss"])
-        await until_connected(visitor, station)
+        visitor.network.keep_connected(station.peer, [f"/dns4/localhost/tcp/{port}/wss"])
+        await wait_until_connected(visitor, station)
         assert visitor.network.post(station.peer, bytes(100_000))
-        await station.until(lambda: station.frames() == [bytes(100_000)])
+        await station.wait_until(lambda: station.get_frames() == [bytes(100_000)])
         nursery.cancel_scope.cancel()
 
 

@@ -9,28 +9,28 @@ from pathlib import Path
 
 import pytest
 
-from coterie.forge.runners.keeper import KeeperReport
+from coterie.forge.runners.autoscaler import AutoscalerStatus
 from coterie.p2p import P2PTask, P2PWorkflowScheduler
-from coterie.p2p.autoscaler import round_of
-from support.github_double.runner_program import runner_folder
-from support.github_double.scale_set_server import scale_set_double
-from support.real_daemon import environment
+from coterie.p2p.autoscaler import format_report
+from support.fake_forge.runner_program import install_fake_runner
+from support.fake_forge.scale_set_server import serve_fake_scale_set
+from support.real_daemon import make_isolated_env
 
 TASKS = {"pending_tasks": 3, "assigned_tasks": 2}
 
 
-def report(**changes: object) -> KeeperReport:
+def report(**changes: object) -> AutoscalerStatus:
     """A queue with four jobs, on a machine with eight runners."""
     found = {"listening": True, "silent_s": 0.0, "demand": 4, "capacity": 5, "waiting": 1, "running": 3, "problem": ""}
-    return KeeperReport(**{**found, **changes})  # type: ignore[arg-type]
+    return AutoscalerStatus(**{**found, **changes})  # type: ignore[arg-type]
 
 
 def test_a_round_tells_both_sides() -> None:
-    assert round_of(report(), TASKS, 8, no_p2p=False) == (
+    assert format_report(report(), TASKS, 8, no_p2p=False) == (
         "GitHub: 4 jobs, 3 running, 5 runners; peer to peer: 3 pending, 2 assigned, 3 runners"
     )
-    assert round_of(report(), TASKS, 8, no_p2p=True) == "GitHub: 4 jobs, 3 running, 5 runners"
-    assert round_of(report(problem="no token"), TASKS, 8, no_p2p=False) == "GitHub: no token"
+    assert format_report(report(), TASKS, 8, no_p2p=True) == "GitHub: 4 jobs, 3 running, 5 runners"
+    assert format_report(report(problem="no token"), TASKS, 8, no_p2p=False) == "GitHub: no token"
 
 
 @pytest.mark.daemons
@@ -39,10 +39,10 @@ def test_waiting_tasks_keep_half_of_the_runners(options: tuple[str, ...], capaci
     scheduler = P2PWorkflowScheduler("cli-peer", data_dir=tmp_path / "state", socket=tmp_path / "none")
     for number in range(5):
         scheduler.submit_task(P2PTask(str(number)))
-    runner_folder(tmp_path / "actions-runner")
-    with scale_set_double(poll_s=0.5) as double:
+    install_fake_runner(tmp_path / "actions-runner")
+    with serve_fake_scale_set(poll_s=0.5) as double:
         seen = {
-            **environment(tmp_path),
+            **make_isolated_env(tmp_path),
             "COTERIE_SOCKET": str(tmp_path / "none"),
             "P2P_DATA_DIR": str(tmp_path / "state"),
             "GITHUB_API_URL": double.url,
@@ -54,9 +54,9 @@ def test_waiting_tasks_keep_half_of_the_runners(options: tuple[str, ...], capaci
             [*command, *options], env=seen, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
         try:
-            double.until(lambda: double.capacity == capacity, 60.0)
-            double.queue(1)
-            double.until(double.ended, 60.0)
+            double.wait_until(lambda: double.capacity == capacity, 60.0)
+            double.queue_jobs(1)
+            double.wait_until(double.are_all_jobs_completed, 60.0)
         finally:
             process.send_signal(signal.SIGINT)
         printed, told = process.communicate(timeout=60)

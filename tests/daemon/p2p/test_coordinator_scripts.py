@@ -6,7 +6,7 @@ import pytest
 
 from coterie.p2p import P2PWorkflowCoordinator
 from support.real_daemon import until
-from support.user_scripts import quiet_daemon, run_beside_daemon, run_scripts
+from support.user_scripts import run_offline_daemon, run_scripts, run_scripts_with_daemon
 
 HEAD = '''
 import time
@@ -161,7 +161,7 @@ def alone(tmp_path_factory):
 @pytest.fixture(scope="module")
 def beside_daemon(tmp_path_factory):
     scripts = {name: HEAD + text for name, text in SCRIPTS.items()}
-    return run_beside_daemon(scripts, tmp_path_factory.mktemp("beside"))
+    return run_scripts_with_daemon(scripts, tmp_path_factory.mktemp("beside"))
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -180,7 +180,7 @@ def test_a_script_outlives_its_daemon(tmp_path, monkeypatch) -> None:
     """While it is away its runs are as they were last seen, and new workflows are not lost without a word."""
     monkeypatch.chdir(tmp_path)
     Path("ci.yml").write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n")
-    with quiet_daemon(tmp_path) as daemon:
+    with run_offline_daemon(tmp_path) as daemon:
         coordinator = P2PWorkflowCoordinator("me", "state", socket=daemon.socket)
         id = coordinator.submit_workflow("ci.yml", name="Mine")
         until(lambda: coordinator.get_workflow_status(id), lambda it: it["status"] == "completed", 30)

@@ -8,8 +8,8 @@ import pytest
 from coterie.p2p import P2PWorkflowDiscoveryService, P2PWorkflowScheduler
 from coterie_protocols.errors import UserError
 from support.cli_runner import run_command
-from support.github_double.double import GitHubDouble
-from support.github_double.server import served
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.server import serve_forge
 
 FILE = ".github/workflows/scrape.yml"
 SCRAPE = "name: Scrape\non: push\nenv: {WORKFLOW_TAGS: 'p2p-only, web-scraping, unheard-of'}\njobs: {}\n"
@@ -22,11 +22,11 @@ def github(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", "/nonexistent")  # no `gh` with the tester's token
     monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
     monkeypatch.setenv("P2P_DATA_DIR", str(tmp_path / "state"))
-    with served(GitHubDouble()) as double:
-        double.world.push("acme/prices", {FILE: SCRAPE})
-        double.world.push("acme/site", {FILE: SCRAPE.replace("p2p-only", "unit-test")})
-        double.world.push("acme/news", {FILE: "# P2P: p2p-eligible\non: push\n"})
-        for name, value in double.environment().items():
+    with serve_forge(FakeForge()) as double:
+        double.state.push("acme/prices", {FILE: SCRAPE})
+        double.state.push("acme/site", {FILE: SCRAPE.replace("p2p-only", "unit-test")})
+        double.state.push("acme/news", {FILE: "# P2P: p2p-eligible\non: push\n"})
+        for name, value in double.get_environment().items():
             monkeypatch.setenv(name, value)
         yield double
 
@@ -39,7 +39,7 @@ def test_what_may_run_peer_to_peer_is_submitted_once(github):
     assert service.run_discovery_cycle()["submitted"] == 0
     names = [scheduler.get_next_task().name for _ in range(2)]
     assert sorted(names) == ["acme/news: scrape.yml", "acme/prices: Scrape"]
-    github.world.push("acme/prices", {FILE: SCRAPE + "# changed\n"})
+    github.state.push("acme/prices", {FILE: SCRAPE + "# changed\n"})
     assert service.run_discovery_cycle()["submitted"] == 1
 
 
@@ -64,7 +64,7 @@ def test_the_service_looks_until_it_is_stopped(github):
     def tell(stats):
         told.append(stats)
         if len(told) == 1:
-            github.world.push("acme/more", {FILE: SCRAPE})
+            github.state.push("acme/more", {FILE: SCRAPE})
         if len(told) == 3:
             service.stop()
 
@@ -77,7 +77,7 @@ def test_the_service_looks_until_it_is_stopped(github):
 
 def test_the_commands_hand_workflows_to_workers(github, capsys):
     cli = partial(run_command, capsys)
-    github.world.push("acme/odd", {FILE: SCRAPE.replace("name: Scrape", f"name: {CODES!a}".replace("'", '"'))})
+    github.state.push("acme/odd", {FILE: SCRAPE.replace("name: Scrape", f"name: {CODES!a}".replace("'", '"'))})
     once = cli("github", "p2p-discover", "once", "--owner", "acme")
     assert (once.code, once.err) == (0, "3 workflows found, 3 of them new; tasks: 3 pending, 0 assigned\n")
     told = cli("github", "p2p-discover", "once", "--owner", "acme", "--output-json").json()

@@ -20,7 +20,7 @@ def test_checkers_see_the_same_names_as_programs() -> None:
     tree = ast.parse(Path(str(p2p.__file__)).read_text())
     block = next(node for node in tree.body if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")
     seen = {alias.name: node.module for node in block.body if isinstance(node, ast.ImportFrom) for alias in node.names}
-    assert seen == p2p._MODULE_OF
+    assert seen == p2p._MODULE_BY_NAME
     assert sorted(seen) == sorted(p2p.__all__)
 
 

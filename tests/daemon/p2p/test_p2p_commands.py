@@ -7,8 +7,8 @@ import pytest
 
 from coterie.p2p import P2PTask, P2PWorkflowCoordinator, P2PWorkflowScheduler
 from support.cli_runner import Cli, run_command
-from support.control_double import RUN, DaemonDouble, job, run, served
-from support.trigger_double import TriggerDouble
+from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon
+from support.fake_triggers import FakeTriggers
 
 FILE = "name: Scrape\non: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n"
 
@@ -110,9 +110,9 @@ def test_what_the_coterie_cannot_run_is_refused_with_the_options_of_this_command
 
 def test_a_daemon_of_an_earlier_version_runs_workflows_too(tmp_path: Path) -> None:
     """It has no tasks for workers: those are this program's own."""
-    double = DaemonDouble()
-    double.held = {RUN: run(RUN, "success", (job("build", "success"),))}
-    with served(double, tmp_path, TriggerDouble()) as socket:
+    double = FakeDaemon()
+    double.run_views = {RUN: make_run_view(RUN, "success", (make_job_view("build", "success"),))}
+    with serve_fake_daemon(double, tmp_path, FakeTriggers()) as socket:
         coordinator = P2PWorkflowCoordinator("me", tmp_path / "state", socket=socket)
         assert [each["workflow_id"] for each in coordinator.list_workflows()] == [RUN]
         scheduler = P2PWorkflowScheduler("me", socket=socket)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coterie import p2p
-from support.real_daemon import environment
+from support.real_daemon import make_isolated_env
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs/p2p.md").read_text()
@@ -20,7 +20,7 @@ PRINTED = {"scrape.py": "completed\n", "worker.py": "doing Page 1\n"}
 
 def ran(command: list[str], folder: Path) -> str:
     """Runs a command as on a machine without a daemon, and returns its output."""
-    seen = environment(folder)
+    seen = make_isolated_env(folder)
     path = f"{Path(sys.executable).parent}{os.pathsep}{seen['PATH']}"
     seen |= {"COTERIE_SOCKET": str(folder / "none"), "P2P_DATA_DIR": str(folder / "kept"), "PATH": path}
     done = subprocess.run(command, cwd=folder, env=seen, capture_output=True, text=True, timeout=60, check=False)

@@ -10,7 +10,7 @@ from coterie.p2p import (
     hamming_distance,
     select_task_owner,
 )
-from coterie.p2p.queues import priority_of, priority_of_urgency
+from coterie.p2p.queues import normalize_priority, urgency_to_priority
 
 
 def test_a_heap_gives_values_by_their_keys() -> None:
@@ -76,8 +76,8 @@ def test_the_owner_of_a_task_is_the_same_whoever_asks() -> None:
     [(1, 1.0), ("2.5", 2.5), (None, 5.0), ("x", 5.0), (float("nan"), 5.0), (-1, 0.0), (1e9, 1000.0)],
 )
 def test_any_priority_becomes_one_that_the_coterie_takes(given: object, priority: float) -> None:
-    assert priority_of(given) == priority
+    assert normalize_priority(given) == priority
 
 
 def test_a_high_urgency_is_a_low_priority() -> None:
-    assert [priority_of_urgency(urgency) for urgency in (10, 9, 5, 1, 99, None)] == [1.0, 2.0, 6.0, 10.0, 0.0, 6.0]
+    assert [urgency_to_priority(urgency) for urgency in (10, 9, 5, 1, 99, None)] == [1.0, 2.0, 6.0, 10.0, 0.0, 6.0]

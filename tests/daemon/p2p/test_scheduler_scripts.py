@@ -2,7 +2,7 @@
 
 import pytest
 
-from support.user_scripts import run_beside_daemon, run_scripts
+from support.user_scripts import run_scripts, run_scripts_with_daemon
 
 HEAD = """
 import json, time
@@ -190,7 +190,7 @@ def test_a_script_runs_without_a_daemon(name, alone) -> None:
 @pytest.fixture(scope="module")
 def beside_daemon(tmp_path_factory):
     scripts = {name: HEAD + text for name, text in SHARED.items()}
-    return run_beside_daemon(scripts, tmp_path_factory.mktemp("beside"))
+    return run_scripts_with_daemon(scripts, tmp_path_factory.mktemp("beside"))
 
 
 @pytest.mark.daemons

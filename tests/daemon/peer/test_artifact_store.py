@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from contracts.artifact_store_contract import NOWHERE, ArtifactStoreContract, OpenArtifactStore
+from contracts.artifact_store_contract import MISSING_CID, ArtifactStoreContract, OpenArtifactStore
 from coterie.peer.artifact_store import BlobArtifactStore
 from coterie.store.blobs import FileBlobs
 from coterie_protocols.clock.ops import ARTIFACTS_MAX, CACHES_MAX, Artifact, Cache
@@ -20,8 +20,8 @@ class TestBlobArtifactStore(ArtifactStoreContract):
         opened: list[BlobArtifactStore] = []
 
         def open_store() -> BlobArtifactStore:
-            artifacts = [artifact for store in opened for artifact in store.kept_artifacts]
-            caches = [cache for store in reversed(opened) for cache in reversed(store.kept_caches)]
+            artifacts = [artifact for store in opened for artifact in store.added_artifacts]
+            caches = [cache for store in reversed(opened) for cache in reversed(store.added_caches)]
             opened.append(BlobArtifactStore(blobs, "1", lambda run: artifacts if run == "1" else (), lambda: caches))
             return opened[-1]
 
@@ -39,18 +39,18 @@ async def test_a_blob_of_another_peer_is_fetched_once(tmp_path: Path) -> None:
     wanted = FileBlobs(tmp_path / "other", 10**6).put(b"far away")
     store = BlobArtifactStore(blobs, "1", fetch=fetch)
     for _ in range(2):
-        assert (await store.bring(wanted)).read_bytes() == b"far away"
+        assert (await store.fetch(wanted)).read_bytes() == b"far away"
     assert fetched == [wanted]
 
 
 def test_an_attempt_keeps_no_more_than_an_event_can_carry(tmp_path: Path) -> None:
     store = BlobArtifactStore(FileBlobs(tmp_path / "blobs", 10**6), "1")
     for number in range(ARTIFACTS_MAX):
-        store.keep_artifact(Artifact(f"a{number}", NOWHERE, 1))
-    store.keep_artifact(Artifact("a0", NOWHERE, 2))
+        store.add_artifact(Artifact(f"a{number}", MISSING_CID, 1))
+    store.add_artifact(Artifact("a0", MISSING_CID, 2))
     with pytest.raises(UserError, match="artifacts at most"):
-        store.keep_artifact(Artifact("one more", NOWHERE, 1))
+        store.add_artifact(Artifact("one more", MISSING_CID, 1))
     for number in range(CACHES_MAX):
-        store.keep_cache(Cache(str(number), "v", "", NOWHERE, 1))
+        store.add_cache(Cache(str(number), "v", "", MISSING_CID, 1))
     with pytest.raises(UserError, match="caches at most"):
-        store.keep_cache(Cache("one more", "v", "", NOWHERE, 1))
+        store.add_cache(Cache("one more", "v", "", MISSING_CID, 1))

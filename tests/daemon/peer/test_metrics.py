@@ -6,17 +6,17 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from coterie.network.own_addresses import OwnAddress
-from coterie.network.report import MappingReport, Tally
-from coterie.peer.metrics import Metrics, ReachMetrics
+from coterie.network.report import LiveCounters, MappingReport
+from coterie.peer.metrics import Metrics, ReachabilityMetrics
 from coterie_protocols.effects import StartTask
 from protocols.building import Pen, claim, done, key, run_of, spec, submit
-from support.control_double import NetworkDouble
-from support.shell_doubles import Home
+from support.fake_daemon import FakeNetworkReporter
+from support.peer_harness import PeerHarness
 
 
 def _samples(metrics: Metrics) -> dict[str, float]:
     samples: dict[str, float] = {}
-    for family in text_string_to_metric_families(metrics.exposition().decode()):
+    for family in text_string_to_metric_families(metrics.render().decode()):
         for sample in family.samples:
             labels = ",".join(f"{key}={value}" for key, value in sorted(sample.labels.items()))
             samples[f"{sample.name}{{{labels}}}" if labels else sample.name] = sample.value
@@ -25,17 +25,17 @@ def _samples(metrics: Metrics) -> dict[str, float]:
 
 def test_what_is_counted_shows_under_its_name() -> None:
     metrics = Metrics("1.2.3", "12D3Koo")
-    metrics.events_appended(3)
-    metrics.events_received()
-    metrics.clock(events=4, pending=1, heads=2)
-    metrics.peers(members=3, connected=2)
-    metrics.task_claimed()
-    metrics.task_started()
-    metrics.task_started()
-    metrics.task_ended("failure")
-    metrics.runs({"running": 1, "success": 5})
-    metrics.workers(4, {"queued": 2})
-    metrics.inbox(12)
+    metrics.count_appended_events(3)
+    metrics.count_received_events()
+    metrics.set_clock_stats(events=4, pending=1, heads=2)
+    metrics.set_peer_counts(members=3, connected=2)
+    metrics.record_claim()
+    metrics.record_task_start()
+    metrics.record_task_start()
+    metrics.record_task_end("failure")
+    metrics.set_run_counts({"running": 1, "success": 5})
+    metrics.set_worker_counts(4, {"queued": 2})
+    metrics.set_inbox_depth(12)
     samples = _samples(metrics)
     expected = {
         "coterie_build_info{peer=12D3Koo,version=1.2.3}": 1,
@@ -61,9 +61,9 @@ def test_what_is_counted_shows_under_its_name() -> None:
 
 def test_the_network_tells_its_own_totals() -> None:
     metrics = Metrics()
-    tally = Tally(frames_in=7, frame_bytes_out=900, gossip_out=11, fetch_bytes_in=5, dials=3, dial_failures=1)
+    tally = LiveCounters(frames_in=7, frame_bytes_out=900, gossip_out=11, fetch_bytes_in=5, dials=3, dial_failures=1)
     tally.dropped["queue full"] = 13
-    metrics.network(tally.snapshot(connections=2, peers=2, remembered=2))
+    metrics.set_network_counters(tally.snapshot(connections=2, peers=2, remembered=2))
     expected = {
         "coterie_frames_total{direction=in}": 7,
         "coterie_frame_bytes_total{direction=out}": 900,
@@ -78,16 +78,16 @@ def test_the_network_tells_its_own_totals() -> None:
 
 def test_a_commit_is_timed_also_when_it_fails() -> None:
     metrics = Metrics()
-    with metrics.saving():
+    with metrics.time_save():
         pass
-    with pytest.raises(OSError, match="disk full"), metrics.saving():
+    with pytest.raises(OSError, match="disk full"), metrics.time_save():
         raise OSError("disk full")
     assert _samples(metrics)["coterie_save_seconds_count"] == 2
 
 
 def test_two_daemons_in_one_process_count_apart() -> None:
     one, other = Metrics(), Metrics()
-    one.task_claimed()
+    one.record_claim()
     assert _samples(other)["coterie_tasks_claimed_total"] == 0
 
 
@@ -96,16 +96,20 @@ def test_the_process_itself_is_measured() -> None:
 
 
 def test_an_alarm_can_tell_that_nobody_gets_in() -> None:
-    metrics, network = Metrics(), NetworkDouble()
-    metrics.include(ReachMetrics(network.report))
+    metrics, network = Metrics(), FakeNetworkReporter()
+    metrics.register(ReachabilityMetrics(network.report))
     mapping = MappingReport("192.168.7.1", "UPnP", "9.9.9.9:7411", 60.0, "")
-    network.told = replace(network.told, mapping=mapping, addresses=(OwnAddress("/ip4/9.9.9.9/tcp/7411", "mapped"),))
+    network.current_report = replace(
+        network.current_report, mapping=mapping, addresses=(OwnAddress("/ip4/9.9.9.9/tcp/7411", "mapped"),)
+    )
     samples = _samples(metrics)
     assert {name: value for name, value in samples.items() if name.startswith("coterie_reach") and value} == {
         "coterie_reach{reach=likely}": 1
     }
     assert (samples["coterie_port_forwarded"], samples["coterie_relays"]) == (1, 0)
-    network.told = replace(network.told, mapping=None, addresses=(OwnAddress("/ip4/192.168.7.2/tcp/7411", "listened"),))
+    network.current_report = replace(
+        network.current_report, mapping=None, addresses=(OwnAddress("/ip4/192.168.7.2/tcp/7411", "listened"),)
+    )
     samples = _samples(metrics)
     assert (samples["coterie_reach{reach=nearby}"], samples["coterie_port_forwarded"]) == (1, 0)
 
@@ -116,18 +120,18 @@ def test_jobs_are_measured_by_workflow_from_when_they_could_begin() -> None:
     submitted = pen.events[-1].header.time_ms
     claimed = pen.write(1, claim(run, "build"))
     pen.write(1, replace(done(run, claimed, task="build"), ended_ms=submitted + 60_000))
-    runs = Home(pen).replica.runs
+    runs = PeerHarness(pen).replica.runs
     metrics = Metrics()
     job = StartTask(
         run, "test", "test", 1, claimed.cid, "job", "ci.yml", "push", key(1).peer_id, claimed.cid, None, {}, {}
     )
-    metrics.jobs.started(job, runs, submitted + 67_000)
-    metrics.jobs.started(replace(job, attempt=2), runs, submitted + 900_000)
-    metrics.jobs.started(replace(job, worker=1), runs, submitted + 900_000)
-    metrics.jobs.ended(job, "success", 12.0)
-    metrics.jobs.ended(job, "cancelled", 900.0)
+    metrics.jobs.record_start(job, runs, submitted + 67_000)
+    metrics.jobs.record_start(replace(job, attempt=2), runs, submitted + 900_000)
+    metrics.jobs.record_start(replace(job, worker=1), runs, submitted + 900_000)
+    metrics.jobs.record_end(job, "success", 12.0)
+    metrics.jobs.record_end(job, "cancelled", 900.0)
     for number in range(100):
-        metrics.jobs.ended(replace(job, workflow=f"{number}.yml"), "failure", 1.0)
+        metrics.jobs.record_end(replace(job, workflow=f"{number}.yml"), "failure", 1.0)
     samples = _samples(metrics)
     assert samples["coterie_job_wait_seconds_sum{workflow=ci.yml}"] == 7
     assert samples["coterie_job_wait_seconds_count{workflow=ci.yml}"] == 1

@@ -6,16 +6,16 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.peer.serving import CHUNK_BYTES, read_blob, server_of
+from coterie.peer.fetch_server import CHUNK_BYTES, create_fetch_handler, read_blob
 from coterie.ports.network import Serve
 from coterie.runner.output.logs import FileLogs
-from coterie.store.blobs import FileBlobs, KeptBlobs
+from coterie.store.blobs import BlobStore, FileBlobs
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, encode_request
 from protocols.building import key
-from support.shell_doubles import ABSENT
+from support.peer_harness import MISSING_CID
 
 PEER = key(2).peer_id
 RUN = RunId("r" * 26)
@@ -33,7 +33,7 @@ def logs(tmp_path: Path) -> FileLogs:
 
 @pytest.fixture
 def serve(blobs: FileBlobs, logs: FileLogs) -> Serve:
-    return server_of(blobs, logs)
+    return create_fetch_handler(blobs, logs)
 
 
 async def answer(serve: Serve, request: bytes) -> bytes:
@@ -49,12 +49,12 @@ async def test_a_blob_comes_whole(serve: Serve, blobs: FileBlobs) -> None:
 
 async def test_a_blob_that_is_not_here_is_refused(serve: Serve) -> None:
     with pytest.raises(BadMessage, match="no such blob"):
-        await answer(serve, encode_request(BlobRequest(ABSENT)))
+        await answer(serve, encode_request(BlobRequest(MISSING_CID)))
 
 
 async def test_a_log_is_read_from_where_the_asker_is(serve: Serve, logs: FileLogs) -> None:
     async with logs.open(RUN, "build", 1) as log:
-        log.line("hello")
+        log.handle_line("hello")
     whole = await answer(serve, encode_request(LogRequest(RUN, "build", 1, 0, False)))
     assert whole.endswith(b" hello\n")
     assert await answer(serve, encode_request(LogRequest(RUN, "build", 1, len(whole) - 3, True))) == b"lo\n"
@@ -68,10 +68,10 @@ async def test_a_growing_log_is_followed_to_its_end(serve: Serve, logs: FileLogs
 
     async with trio.open_nursery() as nursery:
         async with logs.open(RUN, "build", 1) as log:
-            log.line("one")
+            log.handle_line("one")
             nursery.start_soon(follow)
             await trio.testing.wait_all_tasks_blocked()
-            log.line("two")
+            log.handle_line("two")
     assert [line.split(b" ", 1)[1] for line in got[0].splitlines()] == [b"one", b"two"]
 
 
@@ -86,7 +86,7 @@ async def test_a_reader_that_leaves_early_leaves_nothing_open(serve: Serve, blob
     """Warnings are errors here: a generator left to the garbage collector would give one."""
     cid = blobs.put(bytes(3 * CHUNK_BYTES))
     async with logs.open(RUN, "build", 1) as log:
-        log.line("one")
+        log.handle_line("one")
         for request in (BlobRequest(cid), LogRequest(RUN, "build", 1, 0, True)):
             async with serve(PEER, encode_request(request)) as chunks:
                 await anext(aiter(chunks))
@@ -100,10 +100,10 @@ async def test_what_is_no_request_is_refused(serve: Serve, data: bytes) -> None:
 
 async def test_a_packed_blob_comes_as_it_was(tmp_path: Path, logs: FileLogs) -> None:
     text = b"a line of a log\n" * 50_000
-    blobs = KeptBlobs(tmp_path / "kept", 10_000_000)
+    blobs = BlobStore(tmp_path / "kept", 10_000_000)
     cid = blobs.put(text)
-    assert blobs.pack(blobs.kept()[0])
-    serve = server_of(blobs, logs)
+    assert blobs.compress(blobs.list_blobs()[0])
+    serve = create_fetch_handler(blobs, logs)
     assert await answer(serve, encode_request(BlobRequest(cid))) == text
     assert await answer(serve, encode_request(BlobRequest(cid, 700_001))) == text[700_001:]
     blobs.close()

@@ -9,8 +9,8 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from coterie.peer.checks.signature_checks import FRAMES_BEFORE_START, RETRY_S, SignatureChecks
-from coterie_protocols.clock.event import NOTHING_SIGNED, signed_among
+from coterie.peer.checks.signature_checks import FRAMES_BEFORE_START, RETRY_S, SubprocessVerifier
+from coterie_protocols.clock.event import NO_VERIFIED_SIGNATURES, verify_signatures
 from coterie_protocols.sync.message_encoding import encode_events
 from protocols.building import Pen
 
@@ -19,9 +19,9 @@ LOOK_S = 0.01
 
 
 @asynccontextmanager
-async def checks() -> AsyncGenerator[SignatureChecks]:
+async def checks() -> AsyncGenerator[SubprocessVerifier]:
     """Runs the process that checks."""
-    made = SignatureChecks()
+    made = SubprocessVerifier()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(made.run)
         for _ in range(FRAMES_BEFORE_START):
@@ -30,14 +30,14 @@ async def checks() -> AsyncGenerator[SignatureChecks]:
         nursery.cancel_scope.cancel()
 
 
-async def found(made: SignatureChecks, events: list[bytes]) -> frozenset[bytes]:
+async def found(made: SubprocessVerifier, events: list[bytes]) -> frozenset[bytes]:
     """Waits for the finding of the checks in a frame of these events."""
     with trio.fail_after(TIMEOUT_S):
         while True:
             frame = encode_events(events)
             made.offer(frame)
             await trio.sleep(LOOK_S)
-            if (signed := made.signed(frame)) is not NOTHING_SIGNED:
+            if (signed := made.get_result(frame)) is not NO_VERIFIED_SIGNATURES:
                 return signed.digests
 
 
@@ -46,8 +46,8 @@ async def test_it_tells_the_signed_from_the_forged() -> None:
     good, other = pen.genesis.data, pen.join(2).data
     forged = other[:-1] + bytes((other[-1] ^ 1,))
     async with checks() as made:
-        assert await found(made, [good, forged]) == signed_among([good]).digests
-        assert await found(made, [good, other]) == signed_among([good, other]).digests
+        assert await found(made, [good, forged]) == verify_signatures([good]).digests
+        assert await found(made, [good, other]) == verify_signatures([good, other]).digests
         assert await found(made, [b"\xaa"]) == frozenset()
 
 
@@ -55,11 +55,11 @@ async def test_nothing_is_known_of_what_was_not_offered_or_has_had_its_turn() ->
     frame = encode_events([Pen().genesis.data])
     async with checks() as made:
         await found(made, [Pen().genesis.data])
-        assert made.signed(frame) is NOTHING_SIGNED
+        assert made.get_result(frame) is NO_VERIFIED_SIGNATURES
         for _ in range(1_000):  # more than it can take: the rest is not asked about
             made.offer(frame)
-        made.signed(frame)
-        assert made.signed(frame) is NOTHING_SIGNED
+        made.get_result(frame)
+        assert made.get_result(frame) is NO_VERIFIED_SIGNATURES
 
 
 async def test_a_machine_without_room_for_it_loses_time_alone(
@@ -70,14 +70,14 @@ async def test_a_machine_without_room_for_it_loses_time_alone(
     async with checks() as made:
         for _ in range(3 * FRAMES_BEFORE_START):
             made.offer(frame)
-            assert made.signed(frame) is NOTHING_SIGNED
+            assert made.get_result(frame) is NO_VERIFIED_SIGNATURES
             await trio.sleep(RETRY_S)
 
 
 async def test_no_process_is_started_for_a_short_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     started = Mock()
     monkeypatch.setattr(trio.lowlevel, "open_process", started)
-    made = SignatureChecks()
+    made = SubprocessVerifier()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(made.run)
         for _ in range(FRAMES_BEFORE_START - 1):

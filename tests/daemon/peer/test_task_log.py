@@ -5,15 +5,15 @@ from pathlib import Path
 from structlog.testing import capture_logs
 
 from coterie.peer.task_log import ExecutionLog
-from support.executions_house import done, executions_in, shell, step
+from support.executions_harness import make_executions, make_shell_step, make_step, run_to_completion
 
 
 async def test_each_execution_has_a_line_for_its_end(tmp_path: Path) -> None:
-    executions = executions_in(tmp_path, ExecutionLog())
+    executions = make_executions(tmp_path, ExecutionLog())
     with capture_logs() as lines:
-        async with executions.opened():
-            await done(executions, step("a"), id="good")
-            await done(executions, shell("c", "exit 3"), id="bad")
+        async with executions.open():
+            await run_to_completion(executions, make_step("a"), id="good")
+            await run_to_completion(executions, make_shell_step("c", "exit 3"), id="bad")
     told = [(line["event"], line["workflow"]) for line in lines if "execution" in line]
     assert told == [("execution completed", "good"), ("execution failed", "bad")]
     assert "c: " in next(line["reason"] for line in lines if line["event"] == "execution failed")

@@ -5,23 +5,23 @@ from pathlib import Path
 import pytest
 
 from coterie.peer.unfinished_tasks import UnfinishedTasks
-from coterie_protocols.encoding import event_cid
+from coterie_protocols.encoding import event_cid_from_digest
 
-CLAIM, OTHER = event_cid(bytes(32)), event_cid(b"\1" * 32)
+CLAIM, OTHER = event_cid_from_digest(bytes(32)), event_cid_from_digest(b"\1" * 32)
 
 
 def test_what_runs_is_noted_for_as_long_as_it_does(tmp_path: Path) -> None:
     tasks = UnfinishedTasks(tmp_path / "unfinished", "boot")
-    with tasks.noted(CLAIM):
-        assert UnfinishedTasks(tmp_path / "unfinished", "boot").left() == {CLAIM}
-        with pytest.raises(ZeroDivisionError), tasks.noted(OTHER):
+    with tasks.track(CLAIM):
+        assert UnfinishedTasks(tmp_path / "unfinished", "boot").find_interrupted() == {CLAIM}
+        with pytest.raises(ZeroDivisionError), tasks.track(OTHER):
             raise ZeroDivisionError
-    assert not tasks.left()
+    assert not tasks.find_interrupted()
 
 
 def test_a_power_cut_and_a_proper_stop_blame_no_job(tmp_path: Path) -> None:
     tasks = UnfinishedTasks(tmp_path, "boot")
-    with tasks.noted(CLAIM):
-        assert not UnfinishedTasks(tmp_path, "the next boot").left()
-        tasks.forget()
-        assert not tasks.left()
+    with tasks.track(CLAIM):
+        assert not UnfinishedTasks(tmp_path, "the next boot").find_interrupted()
+        tasks.clear()
+        assert not tasks.find_interrupted()

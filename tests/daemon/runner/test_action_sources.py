@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from coterie.runner.actions.action_sources import FETCH_S_MAX, ActionNotFound, ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
-from support.runner_tasks import QUICK, Bench
+from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 HELLO = "runs: {using: composite, steps: [{run: 'echo %s', shell: bash}]}"
 
@@ -46,7 +46,7 @@ def action(uses: str) -> RepositoryAction:
 
 async def text_of(sources: ActionSources, folder: Path, uses: str) -> str:
     """The `action.yml` at the top of the repository that `uses` names."""
-    top = await sources.lay_out(action(uses), folder, lambda _: None)
+    top = await sources.download(action(uses), folder, lambda _: None)
     return (top / "action.yml").read_text()
 
 
@@ -91,7 +91,7 @@ async def test_what_was_fetched_serves_without_a_network(hub: Path, tmp_path: Pa
     git(tmp_path, "init", "-q", "gone")
     sources = ActionSources(url=(tmp_path / "gone").as_uri(), cache=tmp_path / "cache")
     said: list[str] = []
-    top = await sources.lay_out(action("me/hello@main"), tmp_path / "b", said.append)
+    top = await sources.download(action("me/hello@main"), tmp_path / "b", said.append)
     assert "two" in (top / "action.yml").read_text()
     assert "as it was when last fetched" in said[0]
     with pytest.raises(ActionNotFound, match="Name a folder that stands for it"):
@@ -142,9 +142,9 @@ async def test_in_a_job(hub: Path, tmp_path: Path) -> None:
     (mine / "action.yml").write_text(HELLO % "mine-$GITHUB_ACTION_REPOSITORY")
     overrides = {"me/hello@dev": mine, "actions/checkout@v0": mine}
     settings = RunnerSettings(
-        env=passed_environment({}), grace=QUICK, actions=ActionSources(overrides=overrides, mirrors=hub)
+        env=filter_environment({}), grace=SHORT_GRACE, actions=ActionSources(overrides=overrides, mirrors=hub)
     )
-    bench = Bench(tmp_path / "bench", settings)
+    bench = RunnerHarness(tmp_path / "bench", settings)
     steps = """
 - uses: me/hello@v1
 - uses: me/hello/sub@main
@@ -162,13 +162,13 @@ async def test_in_a_job(hub: Path, tmp_path: Path) -> None:
 
 
 async def test_a_step_cannot_have_an_action_laid_out_elsewhere(hub: Path, tmp_path: Path) -> None:
-    settings = RunnerSettings(env=passed_environment({}), grace=QUICK, actions=ActionSources(mirrors=hub))
-    bench = Bench(tmp_path / "bench", settings)
+    settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=ActionSources(mirrors=hub))
+    bench = RunnerHarness(tmp_path / "bench", settings)
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
     late = {"late/action.yml": "runs: {using: composite, steps: [{uses: me/hello@v1}]}"}
     steps = f"- run: ln -s {elsewhere} ../actions/me\n- uses: ./late"
-    result = await bench.run_with(late, steps)
+    result = await bench.run_with_files(late, steps)
     assert "a step has put something else in the place of" in result.reason
     assert list(elsewhere.iterdir()) == []
 
@@ -178,14 +178,14 @@ async def test_nor_while_it_is_being_laid_out(hub: Path, tmp_path: Path) -> None
     folder.mkdir()
     elsewhere.mkdir()
     with pytest.raises(ActionNotFound, match="a step has put something else in the place of"):
-        await ActionSources(mirrors=hub).lay_out(
+        await ActionSources(mirrors=hub).download(
             action("me/hello@v1"), folder, lambda _: (folder / "me").symlink_to(elsewhere)
         )
     assert list(elsewhere.iterdir()) == []
 
 
 async def test_a_missing_action_fails_the_job_before_its_steps(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = RunnerHarness(tmp_path)
     result = await bench.run_steps("- run: echo begun\n- uses: me/hello@v1\n  if: false\n- run: echo x\n  if: always()")
     assert result.status == "failure"
     assert result.reason.startswith("Unable to resolve action `me/hello@v1`")
@@ -195,7 +195,9 @@ async def test_a_missing_action_fails_the_job_before_its_steps(tmp_path: Path) -
 
 async def test_without_a_network_only_the_steps_fail_that_need_it(tmp_path: Path) -> None:
     sources = ActionSources(url="http://127.0.0.1:1", cache=tmp_path / "cache")
-    bench = Bench(tmp_path / "bench", RunnerSettings(env=passed_environment({}), grace=QUICK, actions=sources))
+    bench = RunnerHarness(
+        tmp_path / "bench", RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=sources)
+    )
     result = await bench.run_steps(
         "- uses: me/hello@v1\n  if: false\n- run: echo tested\n- uses: me/coverage@v1\n  continue-on-error: true"
     )
@@ -208,7 +210,7 @@ async def test_without_a_network_only_the_steps_fail_that_need_it(tmp_path: Path
 
 def test_no_name_leads_out_of_the_mirrors(hub: Path) -> None:
     sources = ActionSources(mirrors=hub / "me")
-    assert ActionSources(mirrors=hub).mirror("me", "hello") is not None
-    assert sources.mirror("..", "me/hello") is None
-    assert sources.mirror(".", "hello") is None
-    assert ActionSources(mirrors=hub / "other").mirror("..", "hello") is None
+    assert ActionSources(mirrors=hub).find_mirror("me", "hello") is not None
+    assert sources.find_mirror("..", "me/hello") is None
+    assert sources.find_mirror(".", "hello") is None
+    assert ActionSources(mirrors=hub / "other").find_mirror("..", "hello") is None

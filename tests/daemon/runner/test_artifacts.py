@@ -8,29 +8,29 @@ from pathlib import Path
 
 import pytest
 
-from coterie.formats.artifact_file import artifact_number
+from coterie.formats.artifact_file import compute_artifact_id
 from coterie.peer.artifact_store import BlobArtifactStore
 from coterie_protocols.clock.ops import Artifact
-from support.runner_tasks import RUN, Bench
+from support.runner_harness import RUN, RunnerHarness
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
-async def succeeds(bench: Bench, steps: str) -> None:
+async def succeeds(bench: RunnerHarness, steps: str) -> None:
     result = await bench.run_steps(steps)
     assert result.status == "success", bench.log.text
 
 
-def only(bench: Bench, name: str = "artifact") -> Artifact:
-    [artifact] = [artifact for artifact in bench.store.artifacts() if artifact.name == name]
+def only(bench: RunnerHarness, name: str = "artifact") -> Artifact:
+    [artifact] = [artifact for artifact in bench.store.list_artifacts() if artifact.name == name]
     return artifact
 
 
-def names_in(bench: Bench, name: str = "artifact") -> set[str]:
-    with zipfile.ZipFile(bench.blobs.path(only(bench, name).blob)) as archive:
+def names_in(bench: RunnerHarness, name: str = "artifact") -> set[str]:
+    with zipfile.ZipFile(bench.blobs.get_path(only(bench, name).blob)) as archive:
         return set(archive.namelist())
 
 
@@ -42,7 +42,7 @@ TREE = """
 """
 
 
-async def test_from_one_job_to_the_next(bench: Bench) -> None:
+async def test_from_one_job_to_the_next(bench: RunnerHarness) -> None:
     await succeeds(
         bench,
         TREE
@@ -54,9 +54,9 @@ async def test_from_one_job_to_the_next(bench: Bench) -> None:
 """,
     )
     artifact = only(bench, "built")
-    content = bench.blobs.path(artifact.blob).read_bytes()
+    content = bench.blobs.get_path(artifact.blob).read_bytes()
     assert artifact.size_bytes == len(content)
-    assert f"id {artifact_number(artifact)} {hashlib.sha256(content).hexdigest()}" in bench.log.lines
+    assert f"id {compute_artifact_id(artifact)} {hashlib.sha256(content).hexdigest()}" in bench.log.lines
     await succeeds(
         bench,
         """
@@ -86,7 +86,7 @@ async def test_from_one_job_to_the_next(bench: Bench) -> None:
         ("path: linked", {"b.txt"}),
     ],
 )
-async def test_what_a_path_stands_for(bench: Bench, options: str, expected: set[str]) -> None:
+async def test_what_a_path_stands_for(bench: RunnerHarness, options: str, expected: set[str]) -> None:
     await succeeds(
         bench,
         TREE
@@ -115,16 +115,16 @@ async def test_what_a_path_stands_for(bench: Bench, options: str, expected: set[
         ("{path: 'bad'}", "failure", "The path for one of the files in artifact is not valid: 'a:b'"),
     ],
 )
-async def test_what_is_refused(bench: Bench, options: str, status: str, line: str) -> None:
+async def test_what_is_refused(bench: RunnerHarness, options: str, status: str, line: str) -> None:
     with_ = options if options.startswith("{") else f"{{{options}}}"
     steps = f"{TREE}- run: mkdir bad && touch bad/a:b\n- uses: actions/upload-artifact@v4\n  with: {with_}"
     result = await bench.run_steps(steps)
     assert result.status == status, bench.log.text
     assert line in bench.log.text
-    assert bench.store.artifacts() == ()
+    assert bench.store.list_artifacts() == ()
 
 
-async def test_a_name_is_taken_once_unless_overwritten(bench: Bench) -> None:
+async def test_a_name_is_taken_once_unless_overwritten(bench: RunnerHarness) -> None:
     upload = "- uses: actions/upload-artifact@v4\n  with: {path: %s}"
     await succeeds(bench, TREE + upload % "out/a.txt")
     assert (await bench.run_steps(TREE + upload % "out/a.txt")).status == "failure"
@@ -133,7 +133,7 @@ async def test_a_name_is_taken_once_unless_overwritten(bench: Bench) -> None:
     assert names_in(bench) == {"a.txt", "sub/b.txt", "tool"}
 
 
-async def test_one_file_as_it_is(bench: Bench) -> None:
+async def test_one_file_as_it_is(bench: RunnerHarness) -> None:
     await succeeds(
         bench,
         TREE
@@ -172,9 +172,9 @@ SEVERAL = "".join(
         (", pattern: none", ""),
     ],
 )
-async def test_which_artifacts_go_where(bench: Bench, options: str, expected: str) -> None:
+async def test_which_artifacts_go_where(bench: RunnerHarness, options: str, expected: str) -> None:
     await succeeds(bench, SEVERAL)
-    two = ",".join(str(artifact_number(artifact)) for artifact in bench.store.artifacts()[1:])
+    two = ",".join(str(compute_artifact_id(artifact)) for artifact in bench.store.list_artifacts()[1:])
     await succeeds(
         bench,
         f"""
@@ -200,29 +200,29 @@ async def test_which_artifacts_go_where(bench: Bench, options: str, expected: st
         ("main", "file"),
     ],
 )
-async def test_a_single_artifact_has_a_folder_until_version_4(bench: Bench, version: str, path: str) -> None:
+async def test_a_single_artifact_has_a_folder_until_version_4(bench: RunnerHarness, version: str, path: str) -> None:
     upload = "- run: echo a >file\n- uses: actions/upload-artifact@v4\n  with: {name: doc, path: file}\n"
     download = f"- uses: actions/download-artifact@{version}\n  with: {{path: all}}\n"
     await succeeds(bench, f"{upload}{download}- run: test -f all/{path}")
 
 
-async def test_the_artifacts_of_another_run(bench: Bench) -> None:
+async def test_the_artifacts_of_another_run(bench: RunnerHarness) -> None:
     """As in a workflow that follows another one, by `workflow_run`."""
     await succeeds(bench, SEVERAL)
-    earlier = bench.store.artifacts()
+    earlier = bench.store.list_artifacts()
     bench.store = BlobArtifactStore(bench.blobs, RUN, lambda run: earlier if run == "earlier" else ())
     download = "- uses: actions/download-artifact@v4\n  with: {name: doc, run-id: %s, github-token: x}\n- run: cat doc"
     await succeeds(bench, download % "earlier")
     assert "the run has none" in (await bench.run_steps(download % "other")).reason
 
 
-async def test_what_is_absent_is_told_with_what_is_there(bench: Bench) -> None:
+async def test_what_is_absent_is_told_with_what_is_there(bench: RunnerHarness) -> None:
     result = await bench.run_steps(SEVERAL + "- uses: actions/download-artifact@v4\n  with: {name: bin}")
     assert result.status == "failure"
     assert "Artifact not found for name: bin; the run has bin-a (ID: " in result.reason
 
 
-async def test_a_merge(bench: Bench) -> None:
+async def test_a_merge(bench: RunnerHarness) -> None:
     await succeeds(
         bench,
         SEVERAL
@@ -232,10 +232,10 @@ async def test_a_merge(bench: Bench) -> None:
 """,
     )
     assert names_in(bench, "all") == {"bin-a/bin-a", "bin-a/file", "bin-b/bin-b", "bin-b/file"}
-    assert {artifact.name for artifact in bench.store.artifacts()} == {"all", "doc"}
+    assert {artifact.name for artifact in bench.store.list_artifacts()} == {"all", "doc"}
 
 
-async def test_an_artifact_that_nobody_has_any_more(bench: Bench) -> None:
+async def test_an_artifact_that_nobody_has_any_more(bench: RunnerHarness) -> None:
     await succeeds(bench, SEVERAL)
     bench.blobs.remove(only(bench, "doc").blob)
     result = await bench.run_steps("- uses: actions/download-artifact@v4\n  with: {name: doc}")
@@ -243,7 +243,7 @@ async def test_an_artifact_that_nobody_has_any_more(bench: Bench) -> None:
     assert "Unable to download the artifact 'doc'" in result.reason
 
 
-async def test_a_job_cannot_have_the_daemon_read_or_write_for_it(bench: Bench, tmp_path: Path) -> None:
+async def test_a_job_cannot_have_the_daemon_read_or_write_for_it(bench: RunnerHarness, tmp_path: Path) -> None:
     """The file passed to the daemon is swapped for a symlink while it is being made."""
     secret = tmp_path / "secret"
     secret.write_text("the daemon's key")
@@ -256,13 +256,13 @@ async def test_a_job_cannot_have_the_daemon_read_or_write_for_it(bench: Bench, t
   with: {{path: x}}
 """
     result = await bench.run_steps(steps)
-    kept = [bench.blobs.path(artifact.blob).read_bytes() for artifact in bench.store.artifacts()]
+    kept = [bench.blobs.get_path(artifact.blob).read_bytes() for artifact in bench.store.list_artifacts()]
     assert kept == []
     assert "cannot be read" in result.reason
     assert secret.read_text() == "the daemon's key"
 
 
-async def test_a_large_artifact_takes_no_memory(bench: Bench) -> None:
+async def test_a_large_artifact_takes_no_memory(bench: RunnerHarness) -> None:
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     await succeeds(
         bench,
@@ -279,13 +279,13 @@ async def test_a_large_artifact_takes_no_memory(bench: Bench) -> None:
     assert only(bench).size_bytes > 90_000_000
 
 
-async def test_pipes_and_devices_are_passed_over(bench: Bench) -> None:
+async def test_pipes_and_devices_are_passed_over(bench: RunnerHarness) -> None:
     tree = "- run: mkdir out; echo x >out/x; mkfifo out/pipe; ln -s /dev/zero out/zero"
     await succeeds(bench, tree + "\n- uses: actions/upload-artifact@v4\n  with: {path: out}")
     assert names_in(bench) == {"x"}
 
 
-async def test_no_name_tells_a_secret(bench: Bench) -> None:
+async def test_no_name_tells_a_secret(bench: RunnerHarness) -> None:
     result = await bench.run_steps("""
 - run: echo '::add-mask::hunter2'; echo x >x
 - uses: actions/cache/save@v4
@@ -295,11 +295,11 @@ async def test_no_name_tells_a_secret(bench: Bench) -> None:
 """)
     assert "the name of the artifact holds a secret" in result.reason
     assert "the key of the cache holds a secret" in bench.log.text
-    assert not bench.store.kept_artifacts
-    assert not bench.store.kept_caches
+    assert not bench.store.added_artifacts
+    assert not bench.store.added_caches
 
 
-async def test_what_fails_half_way_leaves_nothing(bench: Bench) -> None:
+async def test_what_fails_half_way_leaves_nothing(bench: RunnerHarness) -> None:
     result = await bench.run_steps(
         """
 - run: mkdir x && head -c 300000 /dev/urandom >x/a && touch 'x/b?'
@@ -321,10 +321,10 @@ async def test_what_fails_half_way_leaves_nothing(bench: Bench) -> None:
         "- uses: actions/upload-artifact/merge@v4\n  with: {pattern: '../*', separate-directories: true}",
     ],
 )
-async def test_a_name_that_a_peer_made_up_names_no_place(bench: Bench, step: str) -> None:
+async def test_a_name_that_a_peer_made_up_names_no_place(bench: RunnerHarness, step: str) -> None:
     """Events of peers may hold any name: it is judged where it would become a path."""
     await succeeds(bench, TREE + "- uses: actions/upload-artifact@v4\n  with: {name: built, path: out}")
-    bench.store.keep_artifact(replace(only(bench, "built"), name="../outside"))
+    bench.store.add_artifact(replace(only(bench, "built"), name="../outside"))
     result = await bench.run_steps(step + "\n- if: always()\n  run: ls -R . ..")
     assert result.status == "failure"
     assert "The artifact name is not valid: '../outside'. It contains '/'" in bench.log.text

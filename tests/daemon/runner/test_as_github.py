@@ -9,8 +9,8 @@ import trio
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.scheduling.step_records import StepRecord, decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult
-from support.github_cases import CASES, FILES, Case
-from support.runner_tasks import Bench
+from support.github_cases import CASES, FILES, JobCase
+from support.runner_harness import RunnerHarness
 
 CHECKOUT = "- uses: actions/checkout@v5\n"
 LETTERS: dict[Status, str] = {"success": "S", "failure": "F", "skipped": "K", "cancelled": "C"}
@@ -28,9 +28,9 @@ OUTPUTS = """
 class Outcome:
     """The results of all cases, by name."""
 
-    def __init__(self, bench: Bench, result: TaskResult) -> None:
+    def __init__(self, bench: RunnerHarness, result: TaskResult) -> None:
         assert result.steps is not None
-        records = decode_steps_untrusted(bench.blobs.path(result.steps).read_bytes())
+        records = decode_steps_untrusted(bench.blobs.get_path(result.steps).read_bytes())
         self.steps = {job.id: job.steps for job in records}
         self.status = {job.id: job.status for job in result.jobs}
         self.lines: dict[str, list[str]] = {}
@@ -46,19 +46,19 @@ def workflow() -> str:
     return f"on: push\njobs:\n{jobs}{OUTPUTS.format(keys=', '.join(CASES))}"
 
 
-def job(case: Case) -> str:
+def job(case: JobCase) -> str:
     steps = (CHECKOUT if has_actions(case) else "") + case.steps.strip("\n")
     return f"runs-on: any\n{case.job}\nsteps:\n{indent(steps, '  ')}\n"
 
 
-def has_actions(case: Case) -> bool:
+def has_actions(case: JobCase) -> bool:
     return "uses: ./" in case.steps
 
 
 @pytest.fixture(scope="module")
 def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
-    bench = Bench(tmp_path_factory.mktemp("github"))
-    task = bench.task(workflow(), placement="run", source=bench.tree(FILES))
+    bench = RunnerHarness(tmp_path_factory.mktemp("github"))
+    task = bench.make_task(workflow(), placement="run", source=bench.store_tree(FILES))
     return Outcome(bench, trio.run(bench.run, task, 120))
 
 
@@ -72,12 +72,12 @@ def test_as_github(outcome: Outcome, name: str) -> None:
     print("\n".join(lines))
     steps = steps[1:] if has_actions(case) else steps
     told = [f"{each.level} {each.message}" for step in steps for each in step.annotations]
-    for at, expected in enumerate(case.told[: len(told)]):
+    for at, expected in enumerate(case.annotations[: len(told)]):
         if expected.endswith("…") and told[at].startswith(expected[:-1]):
             told[at] = expected
     assert " ".join(map(letters, steps)) == case.results
-    assert [line.removeprefix("> ") for line in lines if line.startswith("> ")] == list(case.said)
-    assert told == list(case.told)
+    assert [line.removeprefix("> ") for line in lines if line.startswith("> ")] == list(case.printed)
+    assert told == list(case.annotations)
     ends = case.results.split()
     assert outcome.status[name] == ("failure" if "F" in ends else "cancelled" if "C" in ends else "success")
     assert outcome.needs[name]["outputs"] == json.loads(case.outputs)

@@ -7,11 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.inside import as_root
-from coterie.runner.inside.as_root import apt_words, lacking_packages, sudo_parts, upgraded
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.runner.job_helpers import as_root
+from coterie.runner.job_helpers.as_root import (
+    find_missing_packages,
+    parse_replaced_packages,
+    parse_sudo_arguments,
+    strip_apt_options,
+)
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
-from support.runner_tasks import QUICK, Bench
+from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 NOBODY = 65534
 
@@ -31,22 +36,22 @@ NOBODY = 65534
 def test_the_options_of_sudo_end_where_its_command_begins(
     given: list[str], options: dict[str, str], command: list[str]
 ) -> None:
-    assert sudo_parts(given) == (options, command)
+    assert parse_sudo_arguments(given) == (options, command)
 
 
 def test_packages_are_told_from_options_versions_and_processors() -> None:
-    words = apt_words(
+    words = strip_apt_options(
         ["-qq", "-o", "Dpkg::Use-Pty=0", "install", "-y", "--no-install-recommends", "a=1.2", "b:amd64", "c"]
     )
     assert words == ["install", "a=1.2", "b:amd64", "c"]
-    assert lacking_packages(words[1:], {"a", "b"}) == ["c"]
+    assert find_missing_packages(words[1:], {"a", "b"}) == ["c"]
 
 
 def test_apt_tells_which_packages_it_would_replace() -> None:
     simulation = (
         "NOTE: x\nInst jq [1.6-2] (1.6-3 Debian:12 [amd64])\nInst new (1.0 Debian:12 [all])\nRemv old [3]\nConf jq (1)"
     )
-    assert upgraded(simulation) == ["jq", "old"]
+    assert parse_replaced_packages(simulation) == ["jq", "old"]
 
 
 def as_user(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -88,14 +93,14 @@ def test_sudo_runs_what_needs_no_root_and_says_why_the_rest_fails(tmp_path: Path
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user")
 async def test_sudo_becomes_another_user_for_root(tmp_path: Path) -> None:
     isolation = IsolationSettings("bwrap")
-    bench = Bench(tmp_path, RunnerSettings(env=passed_environment({}), grace=QUICK, isolation=isolation))
+    bench = RunnerHarness(tmp_path, RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=isolation))
     result = await bench.run_steps("- run: sudo -u nobody id -u")
     assert result.status == "success", bench.log.text
     assert str(NOBODY) in bench.log.lines
 
 
 async def test_what_a_step_installs_for_its_user_the_next_one_finds(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = RunnerHarness(tmp_path)
     steps = """
 - run: |
     mkdir -p ~/.local/bin ~/.cargo/bin
@@ -109,19 +114,19 @@ async def test_what_a_step_installs_for_its_user_the_next_one_finds(tmp_path: Pa
 
 @pytest.mark.needs_tool("npm")
 async def test_npm_installs_global_packages_without_setup_node(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = RunnerHarness(tmp_path)
     files = {
         "tool/package.json": '{"name": "tool", "version": "1.0.0", "bin": {"of-npm": "tool.js"}}',
         "tool/tool.js": "#!/usr/bin/env node\nconsole.log('from npm')\n",
     }
-    result = await bench.run_with(files, "- run: npm install --global --offline ./tool\n- run: of-npm")
+    result = await bench.run_with_files(files, "- run: npm install --global --offline ./tool\n- run: of-npm")
     assert result.status == "success", bench.log.text
     assert "from npm" in bench.log.lines
 
 
 async def test_language_and_time_zone_are_those_of_github_unless_the_workflow_says_more(tmp_path: Path) -> None:
-    env = passed_environment({"LANG": "de_DE.UTF-8", "LC_ALL": "de_DE.UTF-8", "TZ": "Asia/Tokyo"})
-    bench = Bench(tmp_path, RunnerSettings(env=env, grace=QUICK))
+    env = filter_environment({"LANG": "de_DE.UTF-8", "LC_ALL": "de_DE.UTF-8", "TZ": "Asia/Tokyo"})
+    bench = RunnerHarness(tmp_path, RunnerSettings(env=env, grace=SHORT_GRACE))
     steps = "- run: date -d @0 '+%H %Z'; echo $LANG$LC_ALL\n- run: date -d @0 '+%H %Z'\n  env: {TZ: Asia/Tokyo}"
     assert (await bench.run_steps(steps)).status == "success", bench.log.text
     assert {"00 UTC", "C.UTF-8", "09 JST"} <= set(bench.log.lines)

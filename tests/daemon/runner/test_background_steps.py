@@ -6,15 +6,15 @@ import pytest
 import trio
 
 from coterie.runner.jobs.cancellation import Cancellation
-from support.runner_tasks import Bench, one_job
+from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
-async def test_others_go_on_and_see_the_outputs_after_waiting(bench: Bench) -> None:
+async def test_others_go_on_and_see_the_outputs_after_waiting(bench: RunnerHarness) -> None:
     steps = """
 - id: server
   background: true
@@ -35,7 +35,7 @@ async def test_others_go_on_and_see_the_outputs_after_waiting(bench: Bench) -> N
     assert said == ["before [] []", "after [42] [success] server"]
 
 
-async def test_a_failure_counts_when_somebody_has_waited(bench: Bench) -> None:
+async def test_a_failure_counts_when_somebody_has_waited(bench: RunnerHarness) -> None:
     steps = """
 - {id: bad, background: true, run: exit 3}
 - run: echo still
@@ -52,7 +52,7 @@ async def test_a_failure_counts_when_somebody_has_waited(bench: Bench) -> None:
     assert "not this" not in bench.log.lines
 
 
-async def test_a_step_that_is_stopped_is_no_failure(bench: Bench) -> None:
+async def test_a_step_that_is_stopped_is_no_failure(bench: RunnerHarness) -> None:
     steps = """
 - {id: server, background: true, run: "trap 'echo interrupted; exit 0' INT; touch up; while :; do sleep 0.01; done"}
 - run: until test -e up; do sleep 0.01; done
@@ -64,27 +64,27 @@ async def test_a_step_that_is_stopped_is_no_failure(bench: Bench) -> None:
     assert {"interrupted", "then cancelled"} <= set(bench.log.lines)
 
 
-async def test_the_job_waits_for_those_that_nobody_waited_for(bench: Bench) -> None:
+async def test_the_job_waits_for_those_that_nobody_waited_for(bench: RunnerHarness) -> None:
     result = await bench.run_steps("- {background: true, run: sleep 0.2; echo done; exit 1}\n- run: echo main")
     assert result.status == "failure"
     assert bench.log.lines.index("main") < bench.log.lines.index("done")
 
 
-async def test_a_cancelled_job_stops_them(bench: Bench) -> None:
+async def test_a_cancelled_job_stops_them(bench: RunnerHarness) -> None:
     steps = "- {background: true, run: sleep 1000}\n- run: sleep 1000\n- run: echo cleanup\n  if: always()"
-    result = await bench.run(bench.task(one_job(steps, job="timeout-minutes: 0.01")))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))
     assert result.status == "cancelled"
     assert "cleanup" in bench.log.lines
 
 
 async def test_it_interrupts_what_runs_and_not_what_follows(autojump_clock: trio.testing.MockClock) -> None:
     all_, said = Cancellation(), list[str]()
-    with all_.child() as one, all_.child() as other:
+    with all_.create_child() as one, all_.create_child() as other:
         async with trio.open_nursery() as nursery:
 
             @nursery.start_soon
             async def _() -> None:
-                with one.interrupting() as scope:
+                with one.interruptible() as scope:
                     await trio.sleep(100)
                 assert scope.cancelled_caught
                 await trio.sleep(1)
@@ -96,7 +96,7 @@ async def test_it_interrupts_what_runs_and_not_what_follows(autojump_clock: trio
         assert (one.reason, other.reason, said) == ("enough of it", None, ["last words"])
         all_.request("the end")
         assert (one.reason, other.reason) == ("enough of it", "the end")
-    with all_.child() as late, late.interrupting() as scope:
+    with all_.create_child() as late, late.interruptible() as scope:
         await trio.sleep(100)
     assert scope.cancelled_caught
     assert trio.current_time() < 50
@@ -104,7 +104,7 @@ async def test_it_interrupts_what_runs_and_not_what_follows(autojump_clock: trio
 
 async def test_a_deadline_interrupts_too(autojump_clock: trio.testing.MockClock) -> None:
     cancellation = Cancellation()
-    with cancellation.interrupting(trio.current_time() + 3) as scope:
+    with cancellation.interruptible(trio.current_time() + 3) as scope:
         await trio.sleep(100)
     assert scope.cancelled_caught
     assert cancellation.reason is None

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from support.both_ways import Case, run_alone, run_spread
+from support.differential_run import WorkflowCase, run_distributed, run_standalone
 
 SKIPPED_BEFORE = """
 on: push
@@ -125,19 +125,19 @@ MAIN = "me/it/.github/workflows/main.yml@refs/heads/main .github/workflows/it.ym
 
 Jobs = Mapping[str, str]
 Said = Mapping[str, list[str]]
-CASES: Mapping[str, tuple[Case, Jobs, Said]] = {
+CASES: Mapping[str, tuple[WorkflowCase, Jobs, Said]] = {
     "success() looks at all jobs before": (
-        Case(SKIPPED_BEFORE),
+        WorkflowCase(SKIPPED_BEFORE),
         {"a": "skipped", "b": "success", "c": "skipped", "d": "success", "e": "skipped"},
         {"b": ["b"], "d": ["d"]},
     ),
     "failure() looks at all jobs before": (
-        Case(FAILED_BEFORE),
+        WorkflowCase(FAILED_BEFORE),
         {"a": "failure", "b": "success", "c": "skipped", "d": "success", "e": "success"},
         {"b": ["b"], "d": ["d"], "e": ["e"]},
     ),
     "legs that may fail, and what they give": (
-        Case(LEGS),
+        WorkflowCase(LEGS),
         {"m (x, true)": "success", "m (a, false)": "success", "n": "success"},
         {
             "m (x, true)": ['{ "it": { "name": "x", "may": true } }'],
@@ -146,17 +146,17 @@ CASES: Mapping[str, tuple[Case, Jobs, Said]] = {
         },
     ),
     "a leg that fails cancels the others": (
-        Case(FAST),
+        WorkflowCase(FAST),
         {"m (1)": "cancelled", "m (2)": "failure", "f": "success", "c": "skipped"},
         {"m (1)": ["cancelled"], "f": ["failure 1"]},
     ),
     "a matrix from needs": (
-        Case(DYNAMIC),
+        WorkflowCase(DYNAMIC),
         {"p": "success", "none (...)": "failure", "some (1.1)": "success", "some (1.10)": "success"},
         {"some (1.1)": ["1.1"], "some (1.10)": ["1.10"]},
     ),
     "called workflows": (
-        Case(CALLS, secrets={"KEY": "hush"}, files={"it.yml": CALLED}),
+        WorkflowCase(CALLS, secrets={"KEY": "hush"}, files={"it.yml": CALLED}),
         {
             **dict.fromkeys(["call (1)", "call (1) / i", "call (2)", "call (2) / i"], "success"),
             **dict.fromkeys(["one", "one / i", "n"], "success"),
@@ -169,7 +169,7 @@ CASES: Mapping[str, tuple[Case, Jobs, Said]] = {
         },
     ),
     "a call that waits for its own run": (
-        Case(DEADLOCK, files={"it.yml": GROUPED}),
+        WorkflowCase(DEADLOCK, files={"it.yml": GROUPED}),
         {"a": "cancelled", "b": "success"},
         {"b": ["b"]},
     ),
@@ -179,6 +179,6 @@ CASES: Mapping[str, tuple[Case, Jobs, Said]] = {
 @pytest.mark.parametrize("name", CASES)
 def test_both_ways_come_to_what_github_documents(name: str, tmp_path: Path) -> None:
     case, jobs, said = CASES[name]
-    alone = run_alone(case, tmp_path / "alone")
-    assert (dict(alone.jobs), dict(alone.said)) == (jobs, said)
-    assert run_spread(case, tmp_path / "spread") == alone
+    alone = run_standalone(case, tmp_path / "alone")
+    assert (dict(alone.jobs), dict(alone.output)) == (jobs, said)
+    assert run_distributed(case, tmp_path / "spread") == alone

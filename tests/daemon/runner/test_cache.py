@@ -8,22 +8,22 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.caches import SCOPE_CHARS_MAX, cache_version, matches, scopes_of
+from coterie.runner.caches import SCOPE_CHARS_MAX, compute_cache_version, find_matching_caches, get_cache_scopes
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
-from support.runner_tasks import Bench
+from support.runner_harness import RunnerHarness
 
 BLOB = Cid("bafkrei" + 52 * "a")
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
-async def succeeds(bench: Bench, steps: str) -> None:
+async def succeeds(bench: RunnerHarness, steps: str) -> None:
     result = await bench.run_steps(steps)
     assert result.status == "success", bench.log.text
 
@@ -42,9 +42,9 @@ def cache_step(key: str, more: str = "", path: str = "~/.store", action: str = "
 """
 
 
-async def test_what_one_run_saves_the_next_one_finds(bench: Bench) -> None:
+async def test_what_one_run_saves_the_next_one_finds(bench: RunnerHarness) -> None:
     await succeeds(bench, cache_step("deps-1"))
-    assert [cache.key for cache in bench.store.caches()] == ["deps-1"]
+    assert [cache.key for cache in bench.store.list_caches()] == ["deps-1"]
     await succeeds(bench, cache_step("deps-1"))
     assert "deps-1 hit=true from deps-1" in bench.log.lines
     assert "Cache hit occurred on the primary key deps-1, not saving cache." in bench.log.lines
@@ -52,16 +52,16 @@ async def test_what_one_run_saves_the_next_one_finds(bench: Bench) -> None:
     assert "deps-2 hit=false from deps-1" in bench.log.lines
     await succeeds(bench, cache_step("other"))
     assert any(line.startswith("other hit= cat:") for line in bench.log.lines)
-    assert [cache.key for cache in bench.store.caches()] == ["other", "deps-2", "deps-1"]
+    assert [cache.key for cache in bench.store.list_caches()] == ["other", "deps-2", "deps-1"]
 
 
-async def test_a_job_that_fails_saves_nothing(bench: Bench) -> None:
+async def test_a_job_that_fails_saves_nothing(bench: RunnerHarness) -> None:
     result = await bench.run_steps(cache_step("k") + "- run: exit 1")
     assert result.status == "failure"
-    assert list(bench.store.caches()) == []
+    assert list(bench.store.list_caches()) == []
 
 
-async def test_paths_inside_and_outside_of_the_workspace(bench: Bench) -> None:
+async def test_paths_inside_and_outside_of_the_workspace(bench: RunnerHarness) -> None:
     paths = "|\n      a/**/keep\n      !a/no/**\n      ~/tool*\n      ${{ runner.temp }}/t"
     make = "- run: mkdir -p a/b a/no ~/tools && echo k | tee a/b/keep a/no/keep a/b/not ~/tools/x $RUNNER_TEMP/t"
     await succeeds(bench, make + cache_step("k", path=paths, action="actions/cache/save@v4"))
@@ -76,7 +76,7 @@ async def test_paths_inside_and_outside_of_the_workspace(bench: Bench) -> None:
     )
 
 
-async def test_the_outputs_of_restore_and_a_miss_that_fails(bench: Bench) -> None:
+async def test_the_outputs_of_restore_and_a_miss_that_fails(bench: RunnerHarness) -> None:
     await succeeds(bench, "- run: mkdir x && touch x/y" + cache_step("k-1", path="x", action="actions/cache/save@v4"))
     restore = cache_step("k-2", "    restore-keys: k\n    lookup-only: true", "x", "actions/cache/restore@v4")
     outputs = "${{ join(steps.cache.outputs.*, ' ') }}"
@@ -86,17 +86,17 @@ async def test_the_outputs_of_restore_and_a_miss_that_fails(bench: Bench) -> Non
     assert "Failed to restore cache entry. Exiting as fail-on-cache-miss is set. Input key: z" in result.reason
 
 
-async def test_what_goes_wrong_with_saving_fails_no_job(bench: Bench) -> None:
+async def test_what_goes_wrong_with_saving_fails_no_job(bench: RunnerHarness) -> None:
     await succeeds(bench, "- uses: actions/cache/save@v4\n  with: {path: none, key: k}")
     assert "Path Validation Error" in bench.log.text
     await succeeds(bench, "- uses: actions/cache/save@v4\n  with: {path: none, key: 'a,b'}")
     assert "cannot contain commas" in bench.log.text
 
 
-async def test_a_cache_that_nobody_has_any_more_is_a_miss(bench: Bench) -> None:
+async def test_a_cache_that_nobody_has_any_more_is_a_miss(bench: RunnerHarness) -> None:
     await succeeds(bench, cache_step("k-1"))
     await succeeds(bench, cache_step("k-2"))
-    newest, _ = bench.store.caches()
+    newest, _ = bench.store.list_caches()
     bench.blobs.remove(newest.blob)
     await succeeds(bench, cache_step("k-2", "    restore-keys: k"))
     assert "k-2 hit=false from k-1" in bench.log.lines
@@ -116,12 +116,18 @@ def test_the_best_match_comes_first() -> None:
         cache("npm-1", "refs/heads/main"),
     ]
     scopes = ("refs/heads/topic", "refs/heads/main")
-    found = [(cache.key, cache.scope[11:]) for cache in matches(newest_first, ("npm-1", "npm-", "a"), "v", scopes)]
+    found = [
+        (cache.key, cache.scope[11:])
+        for cache in find_matching_caches(newest_first, ("npm-1", "npm-", "a"), "v", scopes)
+    ]
     assert list(dict.fromkeys(found)) == [
         *(("npm-1", "topic"), ("npm-1-x", "topic"), ("npm-3", "topic")),
         *(("npm-1", "main"), ("all", "main")),
     ]
-    assert [cache.key for cache in matches(newest_first, ("other", "npm-1"), "v", scopes[:1])] == ["npm-1", "npm-1-x"]
+    assert [cache.key for cache in find_matching_caches(newest_first, ("other", "npm-1"), "v", scopes[:1])] == [
+        "npm-1",
+        "npm-1-x",
+    ]
 
 
 OURS = {"ref": "refs/heads/main", "default_branch": "main", "repository": "Acme/App", "origin": "github.com/acme/app"}
@@ -129,7 +135,7 @@ OURS = {"ref": "refs/heads/main", "default_branch": "main", "repository": "Acme/
 
 def scopes(event: str = "push", payload: dict[str, object] | None = None, **git: str) -> tuple[str, ...]:
     plan = plan_workflow("ci.yml", "on: push\njobs: {a: {runs-on: x, steps: [{run: y}]}}", event="push")
-    return scopes_of(Submission(plan, event, payload or {}, {}, {**OURS, **git}))
+    return get_cache_scopes(Submission(plan, event, payload or {}, {}, {**OURS, **git}))
 
 
 def test_a_pull_request_reads_the_caches_of_its_base_and_writes_its_own() -> None:
@@ -155,16 +161,16 @@ def test_caches_of_one_repository_are_no_affair_of_another() -> None:
 def test_the_version_is_that_of_the_toolkit() -> None:
     # From `getCacheVersion(['node_modules', '~/.npm'], 'zstd-without-long')` of @actions/cache 6.3.0.
     expected = "1cbc60d75cb9cbdfdc7cee051451c7a3706c8311eed5c886ca3ea62cbc8efee6"
-    assert cache_version(["node_modules", "~/.npm"], "zstd") == expected
+    assert compute_cache_version(["node_modules", "~/.npm"], "zstd") == expected
 
 
-async def test_the_key_of_a_lost_cache_can_be_saved_again(bench: Bench) -> None:
+async def test_the_key_of_a_lost_cache_can_be_saved_again(bench: RunnerHarness) -> None:
     await succeeds(bench, cache_step("k"))
-    [lost] = bench.store.caches()
+    [lost] = bench.store.list_caches()
     bench.blobs.remove(lost.blob)
     await succeeds(bench, "- run: mkdir ~/.store\n- uses: actions/cache/save@v4\n  with: {path: ~/.store, key: k}")
     assert "Cache saved with key: k" in bench.log.lines[-1]
-    [kept] = bench.store.caches()
+    [kept] = bench.store.list_caches()
     assert bench.blobs.has(kept.blob)
 
 
@@ -193,11 +199,13 @@ def packed(program: str, *members: tarfile.TarInfo) -> bytes:
         ([member("store", tarfile.SYMTYPE, "../home"), member("store/a/x")], "is a link"),
     ],
 )
-async def test_a_cache_writes_nowhere_but_at_its_paths(bench: Bench, members: list[tarfile.TarInfo], told: str) -> None:
+async def test_a_cache_writes_nowhere_but_at_its_paths(
+    bench: RunnerHarness, members: list[tarfile.TarInfo], told: str
+) -> None:
     """A peer may have packed it with any program."""
     program = "zstd" if shutil.which("zstd") else "gzip"
     blob = bench.blobs.put(packed(program, member("store/first"), *members))
-    bench.store.keep_cache(Cache("k", cache_version(["store"], program), "/me/it@refs/heads/main", blob, 9))
+    bench.store.add_cache(Cache("k", compute_cache_version(["store"], program), "/me/it@refs/heads/main", blob, 9))
     await succeeds(
         bench, '- uses: actions/cache/restore@v4\n  with: {path: store, key: k}\n- run: echo "store $(ls -A . ~)"'
     )
@@ -205,7 +213,7 @@ async def test_a_cache_writes_nowhere_but_at_its_paths(bench: Bench, members: li
     assert "first" not in bench.log.text
 
 
-async def test_odd_names_in_a_cache_come_back(bench: Bench) -> None:
+async def test_odd_names_in_a_cache_come_back(bench: RunnerHarness) -> None:
     names = r"""'a b' 'c -> d' $'n\nl' 'back\slash' $'\xff' 'ü' 'link to x'"""
     make = f"- run: mkdir store && cd store && touch {names} && ln -s 'a b' 'l -> m' && ln 'a b' hard\n"
     await succeeds(bench, make + "- uses: actions/cache/save@v4\n  with: {path: store, key: k}")

@@ -10,11 +10,11 @@ import pytest
 from coterie.peer.artifact_store import BlobArtifactStore
 from coterie.runner.service.cache_pack import VERSION, Pack, read_pack_untrusted
 from coterie.runner.service.cache_service import SMALL_MAX, CacheService
-from coterie.runner.service.http import HttpRequest, RequestRefused
-from coterie.runner.service.storage import PATH, Storage
+from coterie.runner.service.http import HttpRequest, ToolkitHttpError
+from coterie.runner.service.storage import STORAGE_PREFIX, Storage
 from coterie_protocols.clock.ops import CACHES_MAX, Cache
 from coterie_protocols.errors import BadMessage
-from support.runner_tasks import Bench
+from support.runner_harness import RunnerHarness
 
 MAIN, TOPIC = "acme/app@refs/heads/main", "acme/app@refs/pull/7/merge"
 
@@ -24,7 +24,7 @@ class Jobs:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.blobs = Bench(folder).blobs
+        self.blobs = RunnerHarness(folder).blobs
         self.known: tuple[Cache, ...] = ()
         self.count = 0
 
@@ -40,7 +40,7 @@ class Jobs:
 
     async def end(self) -> None:
         await self.service.finish()
-        self.known = (*reversed(self.store.kept_caches), *self.known)
+        self.known = (*reversed(self.store.added_caches), *self.known)
 
     async def save(self, key: str, size: int = 0) -> None:
         """Saves a cache that holds its own key, and as many further bytes."""
@@ -51,7 +51,9 @@ class Jobs:
             yield key.encode() + bytes(size)
 
         async with aclosing(body()) as sent:
-            await self.storage.answer(HttpRequest("PUT", url.partition("?")[0][len("http://x") :], {}, {}, sent))
+            await self.storage.handle_request(
+                HttpRequest("PUT", url.partition("?")[0][len("http://x") :], {}, {}, sent)
+            )
         await self.service.finalize_cache_entry_upload(given)
 
     async def find(self, key: str) -> str | None:
@@ -60,9 +62,9 @@ class Jobs:
         if not found["ok"]:
             return None
         path = found["signed_download_url"].partition("?")[0][len("http://x") :]
-        assert path.startswith(PATH)
+        assert path.startswith(STORAGE_PREFIX)
         async with aclosing(nothing()) as sent:
-            part = (await self.storage.answer(HttpRequest("GET", path, {}, {}, sent))).body
+            part = (await self.storage.handle_request(HttpRequest("GET", path, {}, {}, sent))).body
         assert not isinstance(part, bytes)
         return part.path.read_bytes()[part.start : part.start + part.length].decode()
 
@@ -82,7 +84,7 @@ async def test_all_caches_of_a_job_with_many_are_found_again(tmp_path: Path) -> 
     for key in (*OBJECTS, "index#1"):
         await jobs.save(key)
     assert await jobs.find("object-007") == "object-007", "in the same job"
-    with pytest.raises(RequestRefused, match="already exists"):
+    with pytest.raises(ToolkitHttpError, match="already exists"):
         await jobs.save("object-007")
     await jobs.end()
     assert len(jobs.known) == SMALL_MAX + 1 < CACHES_MAX
@@ -97,7 +99,7 @@ async def test_all_caches_of_a_job_with_many_are_found_again(tmp_path: Path) -> 
     await jobs.save("object-007")
     await jobs.end()
     jobs.begin()
-    with pytest.raises(RequestRefused, match="already exists"):
+    with pytest.raises(ToolkitHttpError, match="already exists"):
         await jobs.save("object-007")
 
 
@@ -135,7 +137,7 @@ async def test_what_is_still_used_moves_on_into_new_packs(tmp_path: Path) -> Non
 async def test_no_key_with_a_secret_gets_into_a_pack(tmp_path: Path) -> None:
     jobs = Jobs(tmp_path)
     jobs.begin()
-    with pytest.raises(RequestRefused, match="holds a secret"):
+    with pytest.raises(ToolkitHttpError, match="holds a secret"):
         await jobs.save("hush-hush")
 
 

@@ -7,22 +7,22 @@ from typing import Literal
 
 import pytest
 
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.source.history import append_history, wants_all
+from coterie.source.history import append_history, needs_full_history
 from coterie.source.tree import pack_source
-from support.repository_house import House, git
-from support.runner_tasks import QUICK, Bench
+from support.checkout_harness import CheckoutHarness, run_git
+from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> House:
-    return House(tmp_path)
+def house(tmp_path: Path) -> CheckoutHarness:
+    return CheckoutHarness(tmp_path)
 
 
-async def test_a_clean_clone_of_the_newest_commit(house: House) -> None:
-    head = git(house.root, "rev-parse", "HEAD")
-    await house.succeeds(
+async def test_a_clean_clone_of_the_newest_commit(house: CheckoutHarness) -> None:
+    head = run_git(house.root, "rev-parse", "HEAD")
+    await house.assert_succeeds(
         f"""
 - uses: actions/checkout@v5
   id: checkout
@@ -41,8 +41,8 @@ async def test_a_clean_clone_of_the_newest_commit(house: House) -> None:
     )
 
 
-async def test_a_workflow_commits_and_pushes(house: House) -> None:
-    await house.succeeds(
+async def test_a_workflow_commits_and_pushes(house: CheckoutHarness) -> None:
+    await house.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -55,22 +55,22 @@ async def test_a_workflow_commits_and_pushes(house: House) -> None:
     git push
 """
     )
-    assert git(house.remote, "log", "-2", "--format=%an %s", "main") == "bot New data\nme commit 3"
+    assert run_git(house.remote, "log", "-2", "--format=%an %s", "main") == "bot New data\nme commit 3"
 
 
 @pytest.mark.parametrize("level", ["bwrap", "landlock"])
-async def test_who_cannot_push_is_told_before(house: House, level: Literal["bwrap", "landlock"]) -> None:
-    settings = RunnerSettings(env=passed_environment(os.environ), grace=QUICK, isolation=IsolationSettings(level))
-    house.bench = Bench(house.bench.folder, settings)
-    await house.succeeds("- uses: actions/checkout@v5")
-    assert f"Steps cannot push to origin, {house.remote}: they only read this machine" in house.bench.log.text
+async def test_who_cannot_push_is_told_before(house: CheckoutHarness, level: Literal["bwrap", "landlock"]) -> None:
+    settings = RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=IsolationSettings(level))
+    house.runner_harness = RunnerHarness(house.runner_harness.directory, settings)
+    await house.assert_succeeds("- uses: actions/checkout@v5")
+    assert f"Steps cannot push to origin, {house.remote}: they only read this machine" in house.runner_harness.log.text
 
 
-async def test_what_was_not_committed_comes_along_as_such(house: House) -> None:
+async def test_what_was_not_committed_comes_along_as_such(house: CheckoutHarness) -> None:
     (house.root / "file").write_text("changed\n")
     (house.root / "new").write_text("")
     (house.root / "only-1").unlink()
-    await house.succeeds(
+    await house.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -100,22 +100,22 @@ async def test_what_was_not_committed_comes_along_as_such(house: House) -> None:
         ),
     ],
 )
-async def test_other_commits_and_more_of_them(house: House, options: str, check: str) -> None:
+async def test_other_commits_and_more_of_them(house: CheckoutHarness, options: str, check: str) -> None:
     for name in ("sub/x", "far/x"):
         (house.root / name).parent.mkdir()
         (house.root / name).write_text("")
     if "sparse" in options:
-        git(house.root, "add", ".")
-        git(house.root, "commit", "-qm", "folders")
-    other = git(house.root, "rev-parse", "other")
+        run_git(house.root, "add", ".")
+        run_git(house.root, "commit", "-qm", "folders")
+    other = run_git(house.root, "rev-parse", "other")
     with_ = (options if options[0] == "{" else f"{{{options}}}").replace("$OTHER", other)
     steps = f"- uses: actions/checkout@v5\n  with: {with_}\n- run: |\n    {check}\n  env: {{OTHER: {other}}}"
-    assert wants_all([steps]) == ("sparse" not in options)
-    await house.succeeds(steps, everything=True)
+    assert needs_full_history([steps]) == ("sparse" not in options)
+    await house.assert_succeeds(steps, full_history=True)
 
 
-async def test_into_a_folder_and_twice(house: House) -> None:
-    await house.succeeds(
+async def test_into_a_folder_and_twice(house: CheckoutHarness) -> None:
+    await house.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: touch left && mkdir sub && touch sub/left
@@ -128,12 +128,12 @@ async def test_into_a_folder_and_twice(house: House) -> None:
     )
 
 
-async def test_another_repository(house: House) -> None:
-    other = house.bench.folder / "server" / "its" / "tool"
+async def test_another_repository(house: CheckoutHarness) -> None:
+    other = house.runner_harness.directory / "server" / "its" / "tool"
     other.parent.mkdir(parents=True)
-    git(house.bench.folder, "clone", "-q", "--bare", str(house.remote), str(other))
-    git(other, "symbolic-ref", "HEAD", "refs/heads/other")
-    await house.succeeds(
+    run_git(house.runner_harness.directory, "clone", "-q", "--bare", str(house.remote), str(other))
+    run_git(other, "symbolic-ref", "HEAD", "refs/heads/other")
+    await house.assert_succeeds(
         f"""
 - uses: actions/checkout@v5
   with: {{repository: its/tool, path: tool, github-server-url: "file://{other.parent.parent}"}}
@@ -145,26 +145,26 @@ async def test_another_repository(house: House) -> None:
     )
 
 
-async def test_what_does_not_exist_is_told(house: House) -> None:
+async def test_what_does_not_exist_is_told(house: CheckoutHarness) -> None:
     result = await house.run("- uses: actions/checkout@v5\n  with: {ref: nobody}")
     assert "A branch or tag with the name 'nobody' could not be found" in result.reason
 
 
-async def test_submodules_only_for_who_asks(house: House) -> None:
-    git(house.root, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(house.remote), "module")
-    git(house.root, "commit", "-qm", "module")
-    await house.succeeds('- uses: actions/checkout@v5\n- run: test -z "$(ls module)$(git status --porcelain)"')
-    await house.succeeds(
+async def test_submodules_only_for_who_asks(house: CheckoutHarness) -> None:
+    run_git(house.root, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(house.remote), "module")
+    run_git(house.root, "commit", "-qm", "module")
+    await house.assert_succeeds('- uses: actions/checkout@v5\n- run: test -z "$(ls module)$(git status --porcelain)"')
+    await house.assert_succeeds(
         "- uses: actions/checkout@v5\n  with: {submodules: true}\n"
         '- run: test -e module/only-1 -a -z "$(git status --porcelain)"'
     )
 
 
-async def test_no_command_line_of_a_checkout_holds_the_token(house: House) -> None:
+async def test_no_command_line_of_a_checkout_holds_the_token(house: CheckoutHarness) -> None:
     """Every user of the machine can read those."""
-    git(house.root, "remote", "set-url", "origin", "https://example.org/me/it.git")
+    run_git(house.root, "remote", "set-url", "origin", "https://example.org/me/it.git")
     basic = base64.b64encode(b"x-access-token:t0ken-of-mine").decode()
-    await house.succeeds(
+    await house.assert_succeeds(
         f"""
 - run: |
     mkdir $RUNNER_TEMP/bin && echo $RUNNER_TEMP/bin >>$GITHUB_PATH
@@ -176,35 +176,35 @@ async def test_no_command_line_of_a_checkout_holds_the_token(house: House) -> No
 - run: |
     test "$(git config --get http.https://example.org/.extraheader)" = "AUTHORIZATION: basic {basic}"
     grep -q extraheader $RUNNER_TEMP/told
-    grep -q coterie.runner.inside $RUNNER_TEMP/told
+    grep -q coterie.runner.job_helpers $RUNNER_TEMP/told
     ! grep -e {basic} -e t0ken -e ssh_user $RUNNER_TEMP/told
 """
     )
 
 
-def test_credentials_configuration_and_hooks_stay_at_home(house: House, tmp_path: Path) -> None:
-    git(house.root, "remote", "set-url", "origin", "https://me:pa55word@example.org/me/it.git?k=pa55word")
-    git(house.root, "config", "http.extraheader", "AUTHORIZATION: pa55word")
+def test_credentials_configuration_and_hooks_stay_at_home(house: CheckoutHarness, tmp_path: Path) -> None:
+    run_git(house.root, "remote", "set-url", "origin", "https://me:pa55word@example.org/me/it.git?k=pa55word")
+    run_git(house.root, "config", "http.extraheader", "AUTHORIZATION: pa55word")
     (house.root / ".git" / "hooks" / "pre-commit").write_text("pa55word")
     tar = tmp_path / "source.tar"
     pack_source(house.root, tar)
-    append_history(tar, house.root, everything=True)
+    append_history(tar, house.root, full_history=True)
     content = tar.read_bytes()
     assert b"https://example.org/me/it.git" in content
     assert b"pa55word" not in content
 
 
 async def test_a_folder_that_is_no_repository(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
-    result = await bench.run_with({"file": "x"}, "- run: test -e file -a ! -e .git")
+    bench = RunnerHarness(tmp_path)
+    result = await bench.run_with_files({"file": "x"}, "- run: test -e file -a ! -e .git")
     assert result.status == "success", bench.log.text
 
 
-def test_a_folder_within_a_repository_has_no_history_of_its_own(house: House, tmp_path: Path) -> None:
+def test_a_folder_within_a_repository_has_no_history_of_its_own(house: CheckoutHarness, tmp_path: Path) -> None:
     (house.root / "sub").mkdir()
     (house.root / "sub" / "x").write_text("")
     pack_source(house.root / "sub", tmp_path / "sub.tar")
-    assert not append_history(tmp_path / "sub.tar", house.root / "sub", everything=False)
+    assert not append_history(tmp_path / "sub.tar", house.root / "sub", full_history=False)
 
 
 SSH = """#!/bin/sh
@@ -215,10 +215,10 @@ cd {remote} && eval "$(echo "$1" | sed "s#'.*'#.#")"
 """
 
 
-async def test_by_ssh_with_a_key(house: House) -> None:
+async def test_by_ssh_with_a_key(house: CheckoutHarness) -> None:
     script = SSH.replace("{remote}", str(house.remote))
     (house.root / "ssh").write_text(script)
-    await house.succeeds(
+    await house.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -237,10 +237,10 @@ async def test_by_ssh_with_a_key(house: House) -> None:
     )
 
 
-async def test_a_fetch_goes_on_behind_what_was_never_pushed(house: House) -> None:
+async def test_a_fetch_goes_on_behind_what_was_never_pushed(house: CheckoutHarness) -> None:
     for number in (4, 5):
-        git(house.root, "commit", "-q", "--allow-empty", "-m", f"commit {number}")
-    await house.succeeds(
+        run_git(house.root, "commit", "-q", "--allow-empty", "-m", f"commit {number}")
+    await house.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -251,10 +251,10 @@ async def test_a_fetch_goes_on_behind_what_was_never_pushed(house: House) -> Non
     )
 
 
-async def test_a_repository_without_a_remote_can_be_fetched_and_takes_no_push(house: House) -> None:
-    git(house.root, "remote", "remove", "origin")
-    first = git(house.root, "rev-parse", "HEAD~2")
-    await house.succeeds(
+async def test_a_repository_without_a_remote_can_be_fetched_and_takes_no_push(house: CheckoutHarness) -> None:
+    run_git(house.root, "remote", "remove", "origin")
+    first = run_git(house.root, "rev-parse", "HEAD~2")
+    await house.assert_succeeds(
         f"""
 - uses: actions/checkout@v5
 - run: |
@@ -283,4 +283,4 @@ async def test_a_repository_without_a_remote_can_be_fetched_and_takes_no_push(ho
     ],
 )
 def test_the_whole_history_goes_along_only_where_it_is_wanted(text: str, wanted: bool) -> None:
-    assert wants_all([text]) == wanted
+    assert needs_full_history([text]) == wanted

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from support.runner_tasks import QUICK, Bench, one_job
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
 GREET = {
@@ -39,7 +39,7 @@ runs:
 }
 
 
-async def test_inputs_and_outputs(bench: Bench) -> None:
+async def test_inputs_and_outputs(bench: RunnerHarness) -> None:
     steps = """
 - id: one
   uses: ./greet
@@ -51,7 +51,7 @@ async def test_inputs_and_outputs(bench: Bench) -> None:
   with: {old: 1, unknown: 2}
 """
     # What the job has as defaults is not for actions.
-    result = await bench.run_with(GREET, steps, job="defaults: {run: {working-directory: /, shell: 'cat {0}'}}")
+    result = await bench.run_with_files(GREET, steps, job="defaults: {run: {working-directory: /, shell: 'cat {0}'}}")
     assert result.status == "success", bench.log.text
     assert "[hello hello it] []" in bench.log.lines
     assert sum(line.startswith("loud false true []") for line in bench.log.lines) == 2
@@ -59,7 +59,7 @@ async def test_inputs_and_outputs(bench: Bench) -> None:
     assert "##[warning]Unexpected input(s) 'unknown', valid inputs are ['who', 'loud', 'old']" in bench.log.lines
 
 
-async def test_outputs_are_there_also_after_a_failure(bench: Bench) -> None:
+async def test_outputs_are_there_also_after_a_failure(bench: RunnerHarness) -> None:
     steps = """
 - id: it
   uses: ./greet
@@ -69,7 +69,7 @@ async def test_outputs_are_there_also_after_a_failure(bench: Bench) -> None:
 - uses: ./greet
   with: {who: nobody}
 """
-    result = await bench.run_with(GREET, steps)
+    result = await bench.run_with_files(GREET, steps)
     assert "failure success hello nobody" in bench.log.lines
     assert "after success" not in bench.log.lines
     assert (result.status, result.reason) == (
@@ -79,7 +79,7 @@ async def test_outputs_are_there_also_after_a_failure(bench: Bench) -> None:
     assert bench.log.lines.count("##[error]Process completed with exit code 3.") == 2
 
 
-async def test_status_functions_look_at_the_action(bench: Bench) -> None:
+async def test_status_functions_look_at_the_action(bench: RunnerHarness) -> None:
     inner = {
         "inner/action.yml": """
 runs:
@@ -95,13 +95,13 @@ runs:
     - {run: echo never, shell: bash, if: cancelled()}
 """
     }
-    result = await bench.run_with(inner, "- run: exit 1\n- uses: ./inner\n  if: always()")
+    result = await bench.run_with_files(inner, "- run: exit 1\n- uses: ./inner\n  if: always()")
     assert result.status == "failure"
     said = ["begun success failure", "still", "not this", "but this", "and that", "never"]
     assert [line for line in bench.log.lines if line in said] == [said[0], said[1], said[3], said[4]]
 
 
-async def test_environments(bench: Bench) -> None:
+async def test_environments(bench: RunnerHarness) -> None:
     inner = {
         "inner/action.yml": """
 runs:
@@ -124,7 +124,7 @@ runs:
   env: {A: step}
 - run: echo "3 $A $B $C $D"; tool
 """
-    result = await bench.run_with(inner, steps, job="env: {A: job, B: job, C: job}")
+    result = await bench.run_with_files(inner, steps, job="env: {A: job, B: job, C: job}")
     assert result.status == "success", bench.log.text
     assert [line for line in bench.log.lines if line[:2] in ("1 ", "2 ", "3 ")] == [
         "1 step job inner step",
@@ -134,9 +134,9 @@ runs:
     assert bench.log.lines.count("from the tool") == 2
 
 
-async def test_actions_within_actions_to_a_depth(bench: Bench) -> None:
+async def test_actions_within_actions_to_a_depth(bench: RunnerHarness) -> None:
     again = {"again/action.yml": "runs: {using: composite, steps: [{uses: ./again}]}"}
-    result = await bench.run_with(again, "- uses: ./again")
+    result = await bench.run_with_files(again, "- uses: ./again")
     assert result.status == "failure"
     assert result.reason.endswith("Composite action depth exceeded max depth 9")
 
@@ -154,21 +154,21 @@ async def test_actions_within_actions_to_a_depth(bench: Bench) -> None:
         ("name: x", "1:1: Required property is missing: runs"),
     ],
 )
-async def test_what_is_wrong_with_an_action_fails_its_step(bench: Bench, text: str, problem: str) -> None:
-    result = await bench.run_with({"it/action.yml": text}, "- uses: ./it\n- run: echo cleanup\n  if: always()")
+async def test_what_is_wrong_with_an_action_fails_its_step(bench: RunnerHarness, text: str, problem: str) -> None:
+    result = await bench.run_with_files({"it/action.yml": text}, "- uses: ./it\n- run: echo cleanup\n  if: always()")
     assert result.status == "failure"
     assert problem in result.reason
     assert "cleanup" in bench.log.lines
 
 
-async def test_an_action_that_is_not_there(bench: Bench) -> None:
+async def test_an_action_that_is_not_there(bench: RunnerHarness) -> None:
     result = await bench.run_steps("- uses: ./nowhere")
     assert "Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under" in result.reason
     assert "Did you forget to run actions/checkout before running your local action?" in result.reason
 
 
-async def test_a_link_to_a_file_elsewhere_is_no_action(bench: Bench) -> None:
-    secret = bench.folder / "secret"
+async def test_a_link_to_a_file_elsewhere_is_no_action(bench: RunnerHarness) -> None:
+    secret = bench.directory / "secret"
     secret.write_text("private key")
     make = f"- run: mkdir it && ln -s {secret} it/action.yml && mkfifo action.yml"
     result = await bench.run_steps(f"{make}\n- uses: ./it\n- uses: ./\n  if: always()")
@@ -176,9 +176,9 @@ async def test_a_link_to_a_file_elsewhere_is_no_action(bench: Bench) -> None:
     assert "private" not in bench.log.text
 
 
-async def test_a_time_limit_ends_what_runs_inside(bench: Bench) -> None:
+async def test_a_time_limit_ends_what_runs_inside(bench: RunnerHarness) -> None:
     inner = {"slow/action.yml": "runs: {using: composite, steps: [{run: sleep 1000, shell: bash}]}"}
-    result = await bench.run_with(inner, "- uses: ./slow\n  name: Slow\n  timeout-minutes: 0.005")
+    result = await bench.run_with_files(inner, "- uses: ./slow\n  name: Slow\n  timeout-minutes: 0.005")
     assert result.reason == "step 'Slow': The action 'Slow' has timed out after 0.005 minutes."
 
 
@@ -196,18 +196,20 @@ runs:
     )
     # It is there before the time begins to count, so that whenever that ends, the first step inside is under way.
     sources = ActionSources({"me/it@v1": tmp_path / "it"})
-    bench = Bench(tmp_path / "bench", RunnerSettings(env=passed_environment({}), grace=QUICK, actions=sources))
+    bench = RunnerHarness(
+        tmp_path / "bench", RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=sources)
+    )
     steps = "- uses: me/it@v1\n  id: it\n- run: echo ${{ steps.it.outcome }}\n  if: cancelled()"
-    result = await bench.run(bench.task(one_job(steps, job="timeout-minutes: 0.01")))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))
     assert result.status == "cancelled"
     assert "cleanup" in bench.log.lines
     assert "cancelled" in bench.log.lines
     assert "not this" not in bench.log.lines
 
 
-async def test_what_is_wanted_even_of_a_cancelled_job_goes_on_running(bench: Bench) -> None:
+async def test_what_is_wanted_even_of_a_cancelled_job_goes_on_running(bench: RunnerHarness) -> None:
     steps = "- run: sleep 1.5; echo to its end\n  if: always()\n- run: echo not this"
-    result = await bench.run(bench.task(one_job(steps, job="timeout-minutes: 0.005")))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.005")))
     assert result.status == "cancelled"
     assert "to its end" in bench.log.lines
     assert "not this" not in bench.log.lines

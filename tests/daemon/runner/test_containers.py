@@ -10,37 +10,37 @@ import pytest
 import trio
 
 from coterie.runner.containers.engine import Engine
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from coterie.sandbox.isolation.isolation import IsolationSettings, Level, Limits
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
 from coterie_protocols.stimuli import TaskResult
-from support.container_engine import IMAGE, engine_here
-from support.runner_tasks import QUICK, Bench, one_job
+from support.container_engine import IMAGE, require_container_engine
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 SECONDS = 60
 
 
 @pytest.fixture(scope="module")
 def engine() -> Engine:
-    return engine_here()
+    return require_container_engine()
 
 
-def bench_of(folder: Path, level: Level = "host", **limits: int) -> Bench:
+def bench_of(folder: Path, level: Level = "host", **limits: int) -> RunnerHarness:
     settings = RunnerSettings(
-        env=passed_environment(os.environ),
-        grace=QUICK,
+        env=filter_environment(os.environ),
+        grace=SHORT_GRACE,
         isolation=IsolationSettings(level),
-        job_limits=Limits(**limits),
+        job_limits=ResourceLimits(**limits),
     )
-    return Bench(folder, settings)
+    return RunnerHarness(folder, settings)
 
 
 @pytest.fixture
-def bench(tmp_path: Path, engine: Engine) -> Bench:
+def bench(tmp_path: Path, engine: Engine) -> RunnerHarness:
     return bench_of(tmp_path)
 
 
-async def run(bench: Bench, steps: str, job: str = "") -> TaskResult:
-    return await bench.run(bench.task(one_job(steps, job=job)), SECONDS)
+async def run(bench: RunnerHarness, steps: str, job: str = "") -> TaskResult:
+    return await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)), SECONDS)
 
 
 def left_in(engine: Engine, pid: int | None = None) -> list[str]:
@@ -51,7 +51,7 @@ def left_in(engine: Engine, pid: int | None = None) -> list[str]:
     return [line for line in told.splitlines() if "coterie-" in line and f"-{pid or os.getpid()}." in line]
 
 
-async def test_the_steps_of_a_job_run_in_its_container(bench: Bench, engine: Engine) -> None:
+async def test_the_steps_of_a_job_run_in_its_container(bench: RunnerHarness, engine: Engine) -> None:
     steps = """
 - id: first
   run: |
@@ -75,17 +75,17 @@ async def test_the_steps_of_a_job_run_in_its_container(bench: Bench, engine: Eng
     assert {"one", "two", "/tmp"} <= set(bench.log.lines)
     assert f"##[group]Starting the job's container {IMAGE} ({engine})" in bench.log.lines
     assert not left_in(engine)
-    assert not list(bench.work.iterdir())
+    assert not list(bench.work_dir.iterdir())
 
 
-async def test_whoever_a_step_is_in_its_container_it_can_work(bench: Bench) -> None:
+async def test_whoever_a_step_is_in_its_container_it_can_work(bench: RunnerHarness) -> None:
     steps = "- run: touch file ~/file $RUNNER_TEMP/file; echo ok=$(id -u) >>$GITHUB_OUTPUT\n  id: it"
     job = f"container: {{image: {IMAGE}, options: --user 1234}}\noutputs: {{who: '${{{{ steps.it.outputs.ok }}}}'}}"
     result = await run(bench, steps, job)
     assert (result.status, result.outputs) == ("success", {"who": "1234"}), bench.log.text
 
 
-async def test_a_tool_that_only_the_machine_has_is_told_of(bench: Bench) -> None:
+async def test_a_tool_that_only_the_machine_has_is_told_of(bench: RunnerHarness) -> None:
     result = await run(bench, "- uses: actions/setup-python@v6\n- run: '! python3 --version'", f"container: {IMAGE}")
     assert result.status == "success", bench.log.text
     assert "which the job's container does not see" in bench.log.text
@@ -108,9 +108,9 @@ async def test_programs_are_found_where_the_image_names_no_place(
     (program := tmp_path / "docker").write_text(DOCKER)
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    settings = RunnerSettings(env=passed_environment(os.environ), grace=QUICK, containers="docker")
+    settings = RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, containers="docker")
     (tmp_path / "bench").mkdir()
-    bench = Bench(tmp_path / "bench", settings)
+    bench = RunnerHarness(tmp_path / "bench", settings)
     result = await run(bench, "- run: 'true'", "container: it")
     assert result.status == "success", bench.log.text
     assert "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" in bench.log.lines
@@ -127,7 +127,7 @@ services:
 """
 
 
-async def test_a_service_is_reached_by_its_port(bench: Bench, engine: Engine) -> None:
+async def test_a_service_is_reached_by_its_port(bench: RunnerHarness, engine: Engine) -> None:
     steps = """
 - run: |
     exec 3<>"/dev/tcp/localhost/${{ job.services.web.ports['80'] }}"
@@ -141,12 +141,12 @@ async def test_a_service_is_reached_by_its_port(bench: Bench, engine: Engine) ->
     assert not left_in(engine)
 
 
-async def test_a_job_in_a_container_reaches_a_service_by_its_name(bench: Bench) -> None:
+async def test_a_job_in_a_container_reaches_a_service_by_its_name(bench: RunnerHarness) -> None:
     result = await run(bench, "- run: wget -q -O - http://web/true | wc -c", f"container: {IMAGE}\n{SERVICE}")
     assert result.status == "success", bench.log.text
 
 
-async def test_a_service_that_is_not_healthy_fails_the_job_before_its_steps(bench: Bench) -> None:
+async def test_a_service_that_is_not_healthy_fails_the_job_before_its_steps(bench: RunnerHarness) -> None:
     options = '--health-cmd "false" --health-interval 1s --health-retries 1'
     service = f"services: {{db: {{image: {IMAGE}, command: 'sh -c \"echo no room; sleep 60\"', options: '{options}'}}}}"
     result = await run(bench, "- run: echo ran", service)
@@ -175,8 +175,8 @@ echo "::warning file=a.c,line=3::look"
 }
 
 
-async def test_an_action_with_a_dockerfile(bench: Bench, engine: Engine) -> None:
-    (bench.folder / "x").touch()
+async def test_an_action_with_a_dockerfile(bench: RunnerHarness, engine: Engine) -> None:
+    (bench.directory / "x").touch()
     steps = """
 - run: chmod +x act/*.sh
 - uses: ./act
@@ -184,8 +184,10 @@ async def test_an_action_with_a_dockerfile(bench: Bench, engine: Engine) -> None
   with: {who: me}
 - run: ls made; echo "[${{ steps.act.outputs.said }}]"
 """
-    source = bench.tree(ACTION)
-    result = await bench.run(bench.task(one_job("- uses: actions/checkout@v5" + steps), source=source), SECONDS)
+    source = bench.store_tree(ACTION)
+    result = await bench.run(
+        bench.make_task(make_single_job_workflow("- uses: actions/checkout@v5" + steps), source=source), SECONDS
+    )
     assert result.status == "success", bench.log.text
     lines = bench.log.lines
     assert "hello me it 3 [me] [b  c] [me] /github/workspace /github/home" in lines
@@ -193,7 +195,7 @@ async def test_an_action_with_a_dockerfile(bench: Bench, engine: Engine) -> None
     assert not left_in(engine)
 
 
-async def test_a_step_that_is_an_image(bench: Bench) -> None:
+async def test_a_step_that_is_an_image(bench: RunnerHarness) -> None:
     steps = f"""
 - uses: docker://{IMAGE}
   with:
@@ -208,25 +210,27 @@ async def test_a_step_that_is_an_image(bench: Bench) -> None:
     assert "[m] [a b]" in bench.log.lines
 
 
-async def test_an_action_whose_image_has_a_user_of_its_own_can_work(bench: Bench) -> None:
+async def test_an_action_whose_image_has_a_user_of_its_own_can_work(bench: RunnerHarness) -> None:
     script = "id -u; touch here ~/here; echo made=here >>$GITHUB_OUTPUT"
     files = {
         "act/action.yml": "runs: {using: docker, image: Dockerfile}",
         "act/Dockerfile": f'FROM {IMAGE}\nUSER 1234\nENTRYPOINT ["sh", "-c", "{script}"]\n',
     }
-    result = await bench.run_with(files, "- uses: ./act\n  id: it\n- run: rm ${{ steps.it.outputs.made }}")
+    result = await bench.run_with_files(files, "- uses: ./act\n  id: it\n- run: rm ${{ steps.it.outputs.made }}")
     assert result.status == "success", bench.log.text
     assert "1234" in bench.log.lines
 
 
 @pytest.mark.parametrize("in_job", [True, False])
-async def test_a_cancelled_step_gets_its_signals_in_the_container(bench: Bench, engine: Engine, in_job: bool) -> None:
+async def test_a_cancelled_step_gets_its_signals_in_the_container(
+    bench: RunnerHarness, engine: Engine, in_job: bool
+) -> None:
     script = "trap 'echo told; exit 1' INT; echo begun; while :; do sleep 0.1; done"
     if in_job:
         steps, job = f"- run: |\n    {script}\n- if: always()\n  run: ps; echo last", f"container: {IMAGE}"
     else:
         steps, job = f'- uses: docker://{IMAGE}\n  with:\n    args: |\n      sh -c "{script}"\n', ""
-    task = bench.task(one_job(steps, job=job))
+    task = bench.make_task(make_single_job_workflow(steps, job=job))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bench.run, task, SECONDS)
         with trio.fail_after(SECONDS):
@@ -260,7 +264,7 @@ async def test_what_a_killed_daemon_left_is_removed_by_the_next_one(tmp_path: Pa
 import sys, trio
 from pathlib import Path
 sys.path.insert(0, {str(Path(__file__).parent.parent.parent)!r})
-from support.runner_tasks import Bench, one_job
+from support.runner_harness import Bench, one_job
 async def main():
     bench = Bench(Path({str(tmp_path)!r}))
     bench.log.line = lambda text: print(text, flush=True)
@@ -285,7 +289,9 @@ trio.run(main)
 
 
 async def test_without_an_engine_nothing_runs(tmp_path: Path) -> None:
-    bench = Bench(tmp_path, RunnerSettings(env=passed_environment(os.environ), grace=QUICK, containers="none"))
+    bench = RunnerHarness(
+        tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, containers="none")
+    )
     for job in ("container: node:20", "services: {db: {image: postgres}}"):
         result = await run(bench, "- run: echo ran", job)
         assert result.status == "failure"

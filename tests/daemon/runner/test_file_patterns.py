@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
-from support.node_packages import node_packages
+from support.node_packages import install_node_packages
 
 FILES = (
     *("a.txt", "b.txt", "ab", "[x]", "-", "a/b/c.txt", "a/b/a.txt", "a/.dot/c", "a/c", "b/a/b/c", "b/^", "b/!"),
@@ -84,7 +84,7 @@ class Oracle:
     """@actions/glob in a process of its own, asked line by line."""
 
     def __init__(self, tree: Path) -> None:
-        folder = node_packages("@actions/glob@0.7.0")
+        folder = install_node_packages("@actions/glob@0.7.0")
         script = folder / "glob_oracle.mjs"
         script.write_text(ORACLE)
         env = {**os.environ, "HOME": str(tree.parent / "home")}

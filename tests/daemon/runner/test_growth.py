@@ -7,36 +7,36 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.output.matcher_file import BadMatcher, read_matchers, written_out_chars
-from coterie.runner.output.step_records import StepEnd, StepRecords
-from coterie.runner.steps.environment_files import key_values, paths, with_path_added
-from coterie.source.history import wants_all
+from coterie.runner.output.matcher_file import BadMatcher, estimate_expanded_chars, read_matchers
+from coterie.runner.output.step_records import StepRecords, StepResult
+from coterie.runner.steps.environment_files import parse_key_values, parse_paths, prepend_paths
+from coterie.source.history import needs_full_history
 from coterie_protocols.scheduling.step_records import Annotation
-from support.growth import Work, copies_linearly, runs_linearly
+from support.growth import WorkloadFactory, has_linear_cpu_time, has_linear_line_count
 
 
 def path_lines(count: int) -> Callable[[], object]:
     text = "".join(f"/opt/tool-{number}\n" for number in range(count))
-    return lambda: with_path_added(["/opt/old"], paths(text))
+    return lambda: prepend_paths(["/opt/old"], parse_paths(text))
 
 
 def pairs(count: int) -> Callable[[], object]:
     text = "".join(f"name-{number}=value\n" for number in range(count))
-    return lambda: dict(key_values(text))
+    return lambda: dict(parse_key_values(text))
 
 
 def blocks(count: int) -> Callable[[], object]:
     text = "".join(f"name-{number}<<END\nvalue\nEND\n" for number in range(count))
-    return lambda: dict(key_values(text))
+    return lambda: dict(parse_key_values(text))
 
 
 def lines_of_one_block(count: int) -> Callable[[], object]:
-    return lambda: dict(key_values("name<<END\n" + "value\n" * count + "END\n"))
+    return lambda: dict(parse_key_values("name<<END\n" + "value\n" * count + "END\n"))
 
 
 @pytest.mark.parametrize("work", [path_lines, pairs, blocks, lines_of_one_block])
-def test_environment_files_are_read_in_linear_time(work: Work) -> None:
-    assert runs_linearly(work)
+def test_environment_files_are_read_in_linear_time(work: WorkloadFactory) -> None:
+    assert has_linear_line_count(work)
 
 
 def test_matchers_are_read_in_linear_time(tmp_path: Path) -> None:
@@ -53,7 +53,7 @@ def test_matchers_are_read_in_linear_time(tmp_path: Path) -> None:
 
         return read
 
-    assert copies_linearly(work, 1_000)
+    assert has_linear_cpu_time(work, 1_000)
 
 
 def test_steps_are_recorded_in_linear_time() -> None:
@@ -61,17 +61,18 @@ def test_steps_are_recorded_in_linear_time() -> None:
         records = StepRecords(lambda: 0)
         said = (Annotation("error", "it broke"),)
         ends = [
-            StepEnd(("a", f"{n}"), "main", "t", "success", "success", 0.0, "", said, "text" * 10) for n in range(count)
+            StepResult(("a", f"{n}"), "main", "t", "success", "success", 0.0, "", said, "text" * 10)
+            for n in range(count)
         ]
-        return lambda: [records.take("job", end) for end in ends]
+        return lambda: [records.record("job", end) for end in ends]
 
-    assert copies_linearly(work, 2_000)
+    assert has_linear_cpu_time(work, 2_000)
 
 
 @pytest.mark.parametrize("unit", ["\n", "- ", "-\n", "{ ", "fetch-depth "])
 def test_workflows_are_searched_in_linear_time(unit: str) -> None:
-    assert copies_linearly(lambda count: lambda: wants_all([unit * count]), 1_000)
+    assert has_linear_cpu_time(lambda count: lambda: needs_full_history([unit * count]), 1_000)
 
 
 def test_expressions_are_measured_in_linear_time() -> None:
-    assert copies_linearly(lambda count: lambda: written_out_chars("[" * count), 1_000)
+    assert has_linear_cpu_time(lambda count: lambda: estimate_expanded_chars("[" * count), 1_000)

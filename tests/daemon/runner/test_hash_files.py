@@ -8,7 +8,7 @@ import pytest
 
 from coterie.runner.files.hash_files import hash_files
 from coterie_protocols.workflow.expressions import ExpressionError
-from support.runner_tasks import Bench, one_job
+from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 FILES = ("a.txt", "b/a.txt", "b/c/a.txt", "b/c/z.lock", "b.lock", ".hidden/x.lock", "B/q.lock", "[x].txt")
 
@@ -85,7 +85,7 @@ def test_what_cannot_be_read_says_so(tree: Path) -> None:
 
 
 async def test_in_a_job(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = RunnerHarness(tmp_path)
     digest = hashlib.sha256(hashlib.sha256(b"x").digest()).hexdigest()
     steps = """
 - run: printf x >lock && mkdir sub && printf x >sub/other
@@ -95,7 +95,7 @@ async def test_in_a_job(tmp_path: Path) -> None:
   if: hashFiles('lock') != hashFiles('sub/other')
 - run: echo ${{ hashFiles('../x') }}
 """
-    result = await bench.run(bench.task(one_job(steps)))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps)))
     assert f"first {digest} true" in bench.log.lines
     assert "changed []" in bench.log.lines
     assert result.status == "failure"

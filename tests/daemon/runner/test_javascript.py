@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.actions.program_action import input_variables
-from coterie.runner.inside.tool_setup import TOOLS
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from support.runner_tasks import QUICK, Bench, one_job
+from coterie.runner.actions.program_action import build_input_variables
+from coterie.runner.job_helpers.tool_setup import TOOLS
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 needs_node = pytest.mark.needs_tool("node")
 
@@ -33,17 +33,17 @@ GREET = {"greet/action.yml": ACTION, "greet/main.js": MAIN, "greet/post.js": POS
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
-def said(bench: Bench, *beginnings: str) -> list[str]:
+def said(bench: RunnerHarness, *beginnings: str) -> list[str]:
     """The lines of the log that begin so."""
     return [line for line in bench.log.lines if line.startswith(beginnings)]
 
 
 @needs_node
-async def test_state_passes_to_post_and_post_goes_backwards(bench: Bench) -> None:
+async def test_state_passes_to_post_and_post_goes_backwards(bench: RunnerHarness) -> None:
     steps = """
 - {id: a, uses: ./greet}
 - {id: b, uses: ./greet, with: {who to greet: you}}
@@ -51,24 +51,24 @@ async def test_state_passes_to_post_and_post_goes_backwards(bench: Bench) -> Non
   if: false
 - run: echo "last ${{ steps.b.outputs.said }}"
 """
-    result = await bench.run_with(GREET, steps)
+    result = await bench.run_with_files(GREET, steps)
     assert result.status == "success", bench.log.text
     assert said(bench, "last", "bye") == ["last hello you", "bye you b [undefined]", "bye it a [undefined]"]
-    assert bench.reported[-2:] == ["Post Run ./greet", "Post Run ./greet"]
+    assert bench.reported_steps[-2:] == ["Post Run ./greet", "Post Run ./greet"]
 
 
 @needs_node
-async def test_post_follows_a_failure_too_unless_it_says_otherwise(bench: Bench) -> None:
+async def test_post_follows_a_failure_too_unless_it_says_otherwise(bench: RunnerHarness) -> None:
     careful = ACTION.replace("post: post.js", "post: post.js, post-if: success()")
     files = {**GREET, "careful/action.yml": careful, "careful/main.js": MAIN, "careful/post.js": POST}
     steps = "- uses: ./careful\n- {uses: ./greet, with: {who to greet: nobody}}"
-    result = await bench.run_with(files, steps)
+    result = await bench.run_with_files(files, steps)
     assert (result.status, result.reason) == ("failure", "step 'Run ./greet': Process completed with exit code 1.")
     assert said(bench, "bye") == ["bye nobody __self_2 [undefined]"]
 
 
 @needs_node
-async def test_post_within_a_composite_action(bench: Bench) -> None:
+async def test_post_within_a_composite_action(bench: RunnerHarness) -> None:
     outer = """
 runs:
   using: composite
@@ -77,14 +77,14 @@ runs:
     - {uses: ./greet, with: {who to greet: never}, if: failure()}
     - {uses: ./greet, with: {who to greet: two}}
 """
-    result = await bench.run_with({**GREET, "outer/action.yml": outer}, "- uses: ./outer\n- uses: ./greet")
+    result = await bench.run_with_files({**GREET, "outer/action.yml": outer}, "- uses: ./outer\n- uses: ./greet")
     assert result.status == "success", bench.log.text
     assert [line.split()[1] for line in said(bench, "bye")] == ["it", "two", "one"]
 
 
 @needs_node
-async def test_a_failing_post_fails_the_job(bench: Bench) -> None:
-    result = await bench.run_with({**GREET, "greet/post.js": "process.exit(3)"}, "- uses: ./greet")
+async def test_a_failing_post_fails_the_job(bench: RunnerHarness) -> None:
+    result = await bench.run_with_files({**GREET, "greet/post.js": "process.exit(3)"}, "- uses: ./greet")
     assert (result.status, result.reason) == (
         "failure",
         "step 'Post Run ./greet': Process completed with exit code 3.",
@@ -108,14 +108,16 @@ async def test_pre_comes_before_all_steps_and_its_post_after_all(tmp_path: Path)
     (tmp_path / "outer").mkdir()
     (tmp_path / "outer" / "action.yml").write_text("runs: {using: composite, steps: [{uses: me/it@v1}]}")
     sources = ActionSources({"me/it@v1": action, "me/outer@v1": tmp_path / "outer"})
-    bench = Bench(tmp_path, RunnerSettings(env=passed_environment(os.environ), grace=QUICK, actions=sources))
+    bench = RunnerHarness(
+        tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, actions=sources)
+    )
     steps = """
 - run: echo first
 - {uses: me/it@v1, with: {pre: false}}
 - uses: me/outer@v1
 - run: echo last; exit 1
 """
-    result = await bench.run(bench.task(one_job(steps, job="env: {JOB: mine}")))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="env: {JOB: mine}")))
     assert result.reason == "step 'Run echo last; exit 1': Process completed with exit code 1."
     assert [line for line in bench.log.lines if line.startswith("stage") or line in ("first", "last")] == [
         "stage after [] mine true",
@@ -126,12 +128,12 @@ async def test_pre_comes_before_all_steps_and_its_post_after_all(tmp_path: Path)
         "stage after [+] mine false",
         "stage after [++] mine true",
     ]
-    assert bench.reported[0] == "Pre Run me/outer@v1"
+    assert bench.reported_steps[0] == "Pre Run me/outer@v1"
 
 
 async def test_without_node(tmp_path: Path) -> None:
-    bench = Bench(tmp_path, RunnerSettings(env={"PATH": "/nowhere"}, grace=QUICK))
-    result = await bench.run_with(GREET, "- uses: ./greet")
+    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/nowhere"}, grace=SHORT_GRACE))
+    result = await bench.run_with_files(GREET, "- uses: ./greet")
     assert "there is no node on this peer; install Node.js" in result.reason
 
 
@@ -150,10 +152,10 @@ async def test_an_action_for_a_newer_node_gets_one_that_a_version_manager_has(
     monkeypatch.setenv("HOME", str(tmp_path))
     old = install_node(tmp_path / "old", "20.1.0")
     install_node(tmp_path / ".nvm/versions/node/v22.3.0", "22.3.0")
-    bench = Bench(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=QUICK))
+    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=SHORT_GRACE))
     files = {**GREET, "new/action.yml": "runs: {using: node24, main: a.js}", "new/a.js": ""}
     install_node(tmp_path / ".nvm/versions/node/v24.0.0", "24.0.0")
-    result = await bench.run_with(files, "- uses: ./greet\n- uses: ./new")
+    result = await bench.run_with_files(files, "- uses: ./greet\n- uses: ./new")
     assert result.status == "success", bench.log.text
     assert said(bench, "run by") == ["run by 20.1.0", "run by 24.0.0", "run by 20.1.0"]
     assert not said(bench, "##[warning]")
@@ -161,20 +163,20 @@ async def test_an_action_for_a_newer_node_gets_one_that_a_version_manager_has(
 
 async def test_where_all_nodes_are_older_the_log_says_so_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr("coterie.runner.actions.node_program.TOOLS", {"node": replace(TOOLS["node"], elsewhere=())})
+    monkeypatch.setattr("coterie.runner.actions.node_program.TOOLS", {"node": replace(TOOLS["node"], extra_globs=())})
     old = install_node(tmp_path / "old", "18.2.0")
-    bench = Bench(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=QUICK))
-    result = await bench.run_with(GREET, "- uses: ./greet\n- uses: ./greet")
+    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=SHORT_GRACE))
+    result = await bench.run_with_files(GREET, "- uses: ./greet\n- uses: ./greet")
     assert result.status == "success", bench.log.text
     warning = "##[warning]This action is written for Node.js 20, and runs with v18.2.0."
     assert said(bench, "##[warning]") == [warning]
 
 
 @needs_node
-async def test_a_file_that_is_missing(bench: Bench) -> None:
-    result = await bench.run_with({"greet/action.yml": ACTION}, "- uses: ./greet")
+async def test_a_file_that_is_missing(bench: RunnerHarness) -> None:
+    result = await bench.run_with_files({"greet/action.yml": ACTION}, "- uses: ./greet")
     assert "File not found: '" in result.reason
 
 
 def test_names_of_inputs() -> None:
-    assert input_variables({"who to greet": "a", "Who-2": "b"}) == {"INPUT_WHO_TO_GREET": "a", "INPUT_WHO-2": "b"}
+    assert build_input_variables({"who to greet": "a", "Who-2": "b"}) == {"INPUT_WHO_TO_GREET": "a", "INPUT_WHO-2": "b"}

@@ -9,31 +9,31 @@ import trio
 from coterie.runner.jobs.job import JobLimits
 from coterie.runner.jobs.job_runner import RunnerSettings
 from coterie.runner.steps import script_step
+from coterie.sandbox.isolation.failure_hints import build_failure_hints
 from coterie.sandbox.isolation.isolation import Confinement
-from coterie.sandbox.isolation.known_causes import known_causes
-from coterie_protocols.effects import KeptOutput, NeedResult
+from coterie_protocols.effects import LargeOutputRef, NeedResult
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.step_records import Annotation, decode_steps_untrusted
-from support.runner_tasks import QUICK, Bench, one_job
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
-async def test_a_plain_job(bench: Bench) -> None:
+async def test_a_plain_job(bench: RunnerHarness) -> None:
     result = await bench.run_steps("- run: echo hello")
     assert (result.status, result.reason) == ("success", "")
     assert result.started_ms <= result.ended_ms
-    assert bench.reported == ["Run echo hello"]
+    assert bench.reported_steps == ["Run echo hello"]
     group = bench.log.lines.index("##[group]Run echo hello")
     assert bench.log.lines[group + 1] == "echo hello"
     assert bench.log.lines[group + 2].endswith("/bash -e {0}")
     assert bench.log.lines[group + 3 : group + 5] == ["##[endgroup]", "hello"]
 
 
-async def test_a_failing_step_fails_the_job_and_skips_what_follows(bench: Bench) -> None:
+async def test_a_failing_step_fails_the_job_and_skips_what_follows(bench: RunnerHarness) -> None:
     result = await bench.run_steps(
         """
 - run: exit 7
@@ -54,12 +54,12 @@ async def test_a_failing_step_fails_the_job_and_skips_what_follows(bench: Bench)
     assert "never" not in bench.log.lines
 
 
-async def test_a_signal_is_reported_as_one(bench: Bench) -> None:
+async def test_a_signal_is_reported_as_one(bench: RunnerHarness) -> None:
     result = await bench.run_steps("- run: kill -SEGV $$")
     assert result.reason == "step 'Run kill -SEGV $$': Process ended by signal 11 (SIGSEGV)."
 
 
-async def test_outcome_and_conclusion(bench: Bench) -> None:
+async def test_outcome_and_conclusion(bench: RunnerHarness) -> None:
     job = """
 outputs:
   a: ${{ steps.a.outcome }} ${{ steps.a.conclusion }} ${{ steps.a.outputs.left }}
@@ -74,13 +74,13 @@ outputs:
   if: steps.a.outcome == 'success'
   run: exit 1
 """
-    result = await bench.run(bench.task(one_job(steps, job=job)))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)))
     assert result.status == "success"
     assert result.outputs == {"a": "failure success over", "b": "skipped skipped"}
     assert any("steps.a.outcome is 'failure'" in line for line in bench.log.lines)
 
 
-async def test_env_at_three_levels_and_from_files(bench: Bench) -> None:
+async def test_env_at_three_levels_and_from_files(bench: RunnerHarness) -> None:
     steps = """
 - run: |
     echo $A $B $C
@@ -93,8 +93,8 @@ async def test_env_at_three_levels_and_from_files(bench: Bench) -> None:
 - run: echo "CI is $CI, home is $HOME" && test "$HOME" != /root
   env: {CI: mine}
 """
-    workflow = one_job(steps, head="env: {A: file0, B: top}", job="env: {B: job}")
-    result = await bench.run(bench.task(workflow))
+    workflow = make_single_job_workflow(steps, head="env: {A: file0, B: top}", job="env: {B: job}")
+    result = await bench.run(bench.make_task(workflow))
     assert result.status == "success", bench.log.text
     assert "file0+step job step" in bench.log.lines
     assert "now job" in bench.log.lines
@@ -102,7 +102,7 @@ async def test_env_at_three_levels_and_from_files(bench: Bench) -> None:
     assert any(line.startswith("CI is mine, home is ") for line in bench.log.lines)
 
 
-async def test_paths_are_prepended_for_the_steps_after(bench: Bench) -> None:
+async def test_paths_are_prepended_for_the_steps_after(bench: RunnerHarness) -> None:
     result = await bench.run_steps(
         """
 - run: |
@@ -120,14 +120,14 @@ async def test_paths_are_prepended_for_the_steps_after(bench: Bench) -> None:
     assert "from two" in bench.log.lines
 
 
-async def test_a_path_longer_than_programs_take_fails_with_the_reason(bench: Bench) -> None:
+async def test_a_path_longer_than_programs_take_fails_with_the_reason(bench: RunnerHarness) -> None:
     result = await bench.run_steps("- run: seq -f /opt/%.0f 100000 >>$GITHUB_PATH\n- run: echo never")
     assert result.status == "failure"
     assert "write less to GITHUB_PATH" in result.reason
 
 
 async def test_others_have_their_turn_while_a_shell_is_looked_for(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: RunnerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held: list[bool] = []
     access = os.access
@@ -143,7 +143,7 @@ async def test_others_have_their_turn_while_a_shell_is_looked_for(
     assert not any(held)
 
 
-async def test_shells(bench: Bench) -> None:
+async def test_shells(bench: RunnerHarness) -> None:
     result = await bench.run_steps(
         """
 - run: "false | true; echo default survives a broken pipe; [ -n \\"$BASH\\" ]"
@@ -182,7 +182,7 @@ async def test_shells(bench: Bench) -> None:
         ("uses: actions/checkout@v4", "without a source tree"),
     ],
 )
-async def test_what_is_wrong_with_a_step_fails_it_with_a_reason(bench: Bench, step: str, reason: str) -> None:
+async def test_what_is_wrong_with_a_step_fails_it_with_a_reason(bench: RunnerHarness, step: str, reason: str) -> None:
     result = await bench.run_steps(f"- {step}\n- run: echo cleanup\n  if: always()")
     assert result.status == "failure"
     assert reason in result.reason
@@ -190,12 +190,12 @@ async def test_what_is_wrong_with_a_step_fails_it_with_a_reason(bench: Bench, st
     assert any(line.startswith("##[error]") and reason in line for line in bench.log.lines)
 
 
-async def test_a_missing_shell_is_named(bench: Bench) -> None:
+async def test_a_missing_shell_is_named(bench: RunnerHarness) -> None:
     await bench.run_steps("- {run: x, shell: 'nosuchshell {0}'}")
     assert "##[error]nosuchshell: command not found" in bench.log.lines
 
 
-async def test_working_directories(bench: Bench) -> None:
+async def test_working_directories(bench: RunnerHarness) -> None:
     steps = """
 - run: mkdir -p job step && pwd
   working-directory: .
@@ -205,12 +205,12 @@ async def test_working_directories(bench: Bench) -> None:
 - run: pwd
   working-directory: /
 """
-    await bench.run(bench.task(one_job(steps, job="defaults: {run: {working-directory: job}}")))
+    await bench.run(bench.make_task(make_single_job_workflow(steps, job="defaults: {run: {working-directory: job}}")))
     places = [line for line in bench.log.lines if line.startswith("/")]
     assert [Path(place).name for place in places] == ["workspace", "job", "step", ""]
 
 
-async def test_a_step_that_takes_too_long_fails(bench: Bench) -> None:
+async def test_a_step_that_takes_too_long_fails(bench: RunnerHarness) -> None:
     result = await bench.run_steps(
         """
 - run: trap 'echo interrupted; exit 0' INT; sleep 1000
@@ -228,7 +228,7 @@ async def test_a_step_that_takes_too_long_fails(bench: Bench) -> None:
     assert "after failure" in bench.log.lines
 
 
-async def test_a_job_that_takes_too_long_is_cancelled_and_cleans_up(bench: Bench) -> None:
+async def test_a_job_that_takes_too_long_is_cancelled_and_cleans_up(bench: RunnerHarness) -> None:
     steps = """
 - run: sleep 1000
   id: slow
@@ -240,7 +240,7 @@ async def test_a_job_that_takes_too_long_is_cancelled_and_cleans_up(bench: Bench
 - run: echo never
   if: failure()
 """
-    result = await bench.run(bench.task(one_job(steps, job="timeout-minutes: 0.005")))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.005")))
     assert (result.status, result.reason) == ("cancelled", "the job took more than its 0.005 minutes")
     assert "cleanup cancelled cancelled" in bench.log.lines
     assert "too" in bench.log.lines
@@ -249,7 +249,7 @@ async def test_a_job_that_takes_too_long_is_cancelled_and_cleans_up(bench: Bench
 
 async def test_cleaning_up_after_the_time_limit_is_bounded(tmp_path: Path) -> None:
     limits = JobLimits(job_minutes=0.005, cancelled_s=0.3)
-    bench = Bench(tmp_path, RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=QUICK, limits=limits))
+    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, limits=limits))
     result = await bench.run_steps(
         "- run: sleep 1000\n- run: sleep 1000\n  if: always()\n- run: echo no\n  if: always()"
     )
@@ -258,7 +258,7 @@ async def test_cleaning_up_after_the_time_limit_is_bounded(tmp_path: Path) -> No
     assert "##[error]The steps after the cancellation took more than 0 s." in bench.log.lines
 
 
-async def test_contexts(bench: Bench) -> None:
+async def test_contexts(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -281,7 +281,7 @@ jobs:
           echo "9 $GITHUB_WORKFLOW_REF $GITHUB_WORKFLOW_SHA $GITHUB_REF_PROTECTED $GITHUB_RETENTION_DAYS"
           echo "7 $COTERIE_RUN|$COTERIE_TASK|$COTERIE_ATTEMPT|$COTERIE_TOKEN|$COTERIE_IDEMPOTENCY_KEY"
 """
-    result = await bench.run(bench.task(workflow, inputs={"flag": True}, payload={"number": 42}, attempt=2))
+    result = await bench.run(bench.make_task(workflow, inputs={"flag": True}, payload={"number": 42}, attempt=2))
     assert result.status == "success", bench.log.text
     sha = "a" * 40
     assert [line for line in bench.log.lines if line[:1].isdigit() and line[1:2] == " "] == [
@@ -297,7 +297,7 @@ jobs:
     ]
 
 
-async def test_needs_and_job_conditions(bench: Bench) -> None:
+async def test_needs_and_job_conditions(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -308,11 +308,11 @@ jobs:
     if: needs.a.outputs.go == 'yes'
     steps: [{run: "echo got ${{ needs.a.outputs.go }} ${{ needs.a.result }}"}]
 """
-    going = bench.task(workflow, "b", needs={"a": NeedResult("success", {"go": "yes"})})
+    going = bench.make_task(workflow, "b", needs={"a": NeedResult("success", {"go": "yes"})})
     assert (await bench.run(going)).status == "success"
     assert "got yes success" in bench.log.lines
 
-    staying = bench.task(workflow, "b", needs={"a": NeedResult("success", {"go": "no"})})
+    staying = bench.make_task(workflow, "b", needs={"a": NeedResult("success", {"go": "no"})})
     result = await bench.run(staying)
     assert result.status == "skipped"
     assert result.reason == (
@@ -320,7 +320,7 @@ jobs:
         " (success() is true, needs.a.outputs.go is 'no')"
     )
 
-    failed = bench.task(workflow, "b", needs={"a": NeedResult("failure", {"go": "yes"})})
+    failed = bench.make_task(workflow, "b", needs={"a": NeedResult("failure", {"go": "yes"})})
     assert (await bench.run(failed)).status == "skipped"
 
 
@@ -338,7 +338,9 @@ jobs:
         ("success() || needs.b.result == 'skipped'", "skipped", "success", True),
     ],
 )
-async def test_status_functions_of_jobs(bench: Bench, condition: str, need: str, ancestor: str, runs: bool) -> None:
+async def test_status_functions_of_jobs(
+    bench: RunnerHarness, condition: str, need: str, ancestor: str, runs: bool
+) -> None:
     workflow = f"""
 on: push
 jobs:
@@ -347,11 +349,11 @@ jobs:
   c: {{needs: b, runs-on: any, if: "{condition}", steps: [{{run: "true"}}]}}
 """
     needs = {"b": NeedResult(need, {})}
-    task = bench.task(workflow, "c", needs=needs, ancestors={"a": ancestor, "b": need})
+    task = bench.make_task(workflow, "c", needs=needs, ancestors={"a": ancestor, "b": need})
     assert (await bench.run(task)).status == ("success" if runs else "skipped")
 
 
-async def test_masks_never_reach_the_log(bench: Bench) -> None:
+async def test_masks_never_reach_the_log(bench: RunnerHarness) -> None:
     job = "outputs: {leak: '${{ steps.s.outputs.leak }}', fine: ok}"
     steps = """
 - id: s
@@ -362,58 +364,58 @@ async def test_masks_never_reach_the_log(bench: Bench) -> None:
 - run: echo ${{ steps.s.outputs.leak }}
   name: Use ${{ steps.s.outputs.leak }}
 """
-    result = await bench.run(bench.task(one_job(steps, job=job)))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)))
     after = bench.log.text.partition("##[endgroup]")[2]
     assert "hunter22" not in after
     assert "the password is ***" in bench.log.lines
-    assert bench.reported[1] == "Use ***"
+    assert bench.reported_steps[1] == "Use ***"
     assert result.outputs == {"fine": "ok"}
     assert "##[warning]Skip output 'leak' since it may contain secret." in bench.log.lines
     assert result.steps is not None
-    (told,) = decode_steps_untrusted(bench.blobs.path(result.steps).read_bytes())
+    (told,) = decode_steps_untrusted(bench.blobs.get_path(result.steps).read_bytes())
     assert told.steps[-1].annotations == (Annotation("warning", "Skip output 'leak' since it may contain secret."),)
 
 
-async def test_outputs_as_long_as_on_github(bench: Bench) -> None:
+async def test_outputs_as_long_as_on_github(bench: RunnerHarness) -> None:
     job = "outputs: {big: '${{ steps.s.outputs.big }}'}"
     steps = "- id: s\n  run: echo big=$(head -c 1000000 /dev/zero | tr '\\0' x) >>$GITHUB_OUTPUT"
-    workflow = one_job(steps, job=job)
+    workflow = make_single_job_workflow(steps, job=job)
     workflow += "\n  next:\n    needs: it\n    runs-on: any\n    steps:\n"
     workflow += "      - run: echo ${{ needs.it.outputs.big }} | wc -c"
-    result = await bench.run(bench.task(workflow, "it"))
+    result = await bench.run(bench.make_task(workflow, "it"))
     assert result.status == "success", result.reason
     assert result.steps is not None
     assert len(result.outputs["big"]) < 100
     # Another machine has the next job.
-    needs = {"it": NeedResult("success", result.outputs, {"big": KeptOutput(result.steps, "it", PeerId("p"))})}
-    await bench.run(bench.task(workflow, "next", needs=needs))
+    needs = {"it": NeedResult("success", result.outputs, {"big": LargeOutputRef(result.steps, "it", PeerId("p"))})}
+    await bench.run(bench.make_task(workflow, "next", needs=needs))
     assert "1000001" in bench.log.lines
     # Or one machine has all of them.
-    await bench.run(bench.task(workflow, placement="run"))
+    await bench.run(bench.make_task(workflow, placement="run"))
     assert "next | 1000001" in bench.log.lines
-    result = await bench.run(bench.task(workflow.replace("1000000", "1200000"), placement="run"))
+    result = await bench.run(bench.make_task(workflow.replace("1000000", "1200000"), placement="run"))
     assert "it: the outputs have 1200000 characters; the limit is 1048576" in result.reason
 
 
-async def test_a_job_that_may_fail_by_an_expression_counts_as_success(bench: Bench) -> None:
+async def test_a_job_that_may_fail_by_an_expression_counts_as_success(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
   a: {runs-on: any, steps: [{run: "true"}]}
   b: {needs: a, runs-on: any, continue-on-error: "${{ needs.a.result == 'success' }}", steps: [{run: exit 1}]}
 """
-    result = await bench.run(bench.task(workflow, "b", needs={"a": NeedResult("success", {})}))
+    result = await bench.run(bench.make_task(workflow, "b", needs={"a": NeedResult("success", {})}))
     assert result.status == "success"
     assert result.reason.startswith("failed, but may (continue-on-error): step 'Run exit 1'")
 
 
-async def test_an_empty_image_asks_for_no_container(bench: Bench) -> None:
+async def test_an_empty_image_asks_for_no_container(bench: RunnerHarness) -> None:
     job = 'container: ${{ matrix.image }}\nservices: {db: {image: "${{ matrix.image }}"}}'
-    result = await bench.run(bench.task(one_job("- run: echo ran", job=job)))
+    result = await bench.run(bench.make_task(make_single_job_workflow("- run: echo ran", job=job)))
     assert result.status == "success", bench.log.text
 
 
-async def test_a_taken_port_is_explained_where_jobs_share_them(bench: Bench) -> None:
+async def test_a_taken_port_is_explained_where_jobs_share_them(bench: RunnerHarness) -> None:
     listen = "import socket; a, b = socket.socket(), socket.socket(); a.bind(('127.0.0.1', 0)); b.bind(a.getsockname())"
     result = await bench.run_steps(f"""- run: {listen}\n  shell: python""")
     assert result.status == "failure"
@@ -422,6 +424,6 @@ async def test_a_taken_port_is_explained_where_jobs_share_them(bench: Bench) -> 
 
 def test_docker_out_of_reach_is_explained_where_there_is_one(tmp_path: Path) -> None:
     walls = Confinement(level="bwrap", gateway="slirp4netns")
-    assert known_causes(walls, str(tmp_path / "none")) == {}
-    (explanation,) = known_causes(walls, str(tmp_path)).values()
+    assert build_failure_hints(walls, str(tmp_path / "none")) == {}
+    (explanation,) = build_failure_hints(walls, str(tmp_path)).values()
     assert "--isolation host" in explanation

@@ -28,10 +28,10 @@ async def all_of(chunks: AsyncIterator[bytes]) -> bytes:
 
 async def test_lines_have_the_time_in_front(logs: FileLogs) -> None:
     async with logs.open(RUN, "build (3.12, linux)", 1) as log:
-        log.line("hello")
-        log.line("")
-        log.line("two\nlines")
-    path = logs.finished(RUN, "build (3.12, linux)", 1)
+        log.handle_line("hello")
+        log.handle_line("")
+        log.handle_line("two\nlines")
+    path = logs.find_finished(RUN, "build (3.12, linux)", 1)
     assert path is not None
     assert path.read_bytes() == b"".join(STAMP + text + b"\n" for text in (b"hello", b"", b"two", b"lines"))
     assert path.parent.name == RUN
@@ -39,14 +39,14 @@ async def test_lines_have_the_time_in_front(logs: FileLogs) -> None:
 
 async def test_an_open_log_is_not_finished_and_can_be_read(logs: FileLogs) -> None:
     async with logs.open(RUN, "build", 1) as log:
-        log.line("hello")
-        assert logs.finished(RUN, "build", 1) is None
+        log.handle_line("hello")
+        assert logs.find_finished(RUN, "build", 1) is None
         assert await all_of(logs.read(RUN, "build", 1, 0, follow=False)) == STAMP + b"hello\n"
         assert await all_of(logs.read(RUN, "build", 1, len(STAMP), follow=False)) == b"hello\n"
 
 
 async def test_what_is_not_there_is_not_found(logs: FileLogs) -> None:
-    assert logs.finished(RUN, "build", 1) is None
+    assert logs.find_finished(RUN, "build", 1) is None
     with pytest.raises(NotFound):
         await all_of(logs.read(RUN, "build", 1, 0, follow=True))
     with pytest.raises(NotFound):
@@ -66,7 +66,7 @@ async def test_a_follower_sees_each_line_as_it_comes_and_the_end(logs: FileLogs)
             async with logs.open(RUN, "build", 1) as log:
                 nursery.start_soon(follow)
                 for text in ("one", "two", "three"):
-                    log.line(text)
+                    log.handle_line(text)
                     assert await receive.receive() == STAMP + text.encode() + b"\n"
             with pytest.raises(trio.EndOfChannel):
                 await receive.receive()
@@ -74,7 +74,7 @@ async def test_a_follower_sees_each_line_as_it_comes_and_the_end(logs: FileLogs)
 
 async def test_a_finished_log_ends_a_follower_at_once(logs: FileLogs) -> None:
     async with logs.open(RUN, "build", 1) as log:
-        log.line("hello")
+        log.handle_line("hello")
     with trio.fail_after(5):
         assert await all_of(logs.read(RUN, "build", 1, 0, follow=True)) == STAMP + b"hello\n"
 
@@ -84,8 +84,8 @@ async def test_a_log_past_its_limit_is_cut_and_says_how_much_is_missing(tmp_path
     line_bytes = len(STAMP) + 11
     async with logs.open(RUN, "build", 1) as log:
         for _ in range(100):
-            log.line("x" * 10)
-    data = (logs.finished(RUN, "build", 1) or tmp_path).read_bytes()
+            log.handle_line("x" * 10)
+    data = (logs.find_finished(RUN, "build", 1) or tmp_path).read_bytes()
     assert len(data) <= 1000
     kept = data.count(b"xxxxxxxxxx\n")
     missing = 100 - kept
@@ -97,21 +97,21 @@ async def test_a_log_past_its_limit_is_cut_and_says_how_much_is_missing(tmp_path
 async def test_a_very_long_line_becomes_several(tmp_path: Path) -> None:
     logs = FileLogs(tmp_path / "logs", 10**6, lambda: WALL_MS)
     async with logs.open(RUN, "build", 1) as log:
-        log.line("x" * (LINE_CHARS_MAX + 1))
-    data = (logs.finished(RUN, "build", 1) or tmp_path).read_bytes()
+        log.handle_line("x" * (LINE_CHARS_MAX + 1))
+    data = (logs.find_finished(RUN, "build", 1) or tmp_path).read_bytes()
     assert [len(line) - len(STAMP) for line in data.splitlines()] == [LINE_CHARS_MAX, 1]
 
 
 async def test_half_a_surrogate_pair_does_no_harm(logs: FileLogs, tmp_path: Path) -> None:
     async with logs.open(RUN, "build", 1) as log:
-        log.line("a\ud800b")
-    assert (logs.finished(RUN, "build", 1) or tmp_path).read_bytes() == STAMP + b"a?b\n"
+        log.handle_line("a\ud800b")
+    assert (logs.find_finished(RUN, "build", 1) or tmp_path).read_bytes() == STAMP + b"a?b\n"
 
 
 async def test_a_second_attempt_has_a_log_of_its_own(logs: FileLogs) -> None:
     for attempt in (1, 2):
         async with logs.open(RUN, "build", attempt) as log:
-            log.line(f"attempt {attempt}")
+            log.handle_line(f"attempt {attempt}")
     assert await all_of(logs.read(RUN, "build", 1, 0, follow=False)) == STAMP + b"attempt 1\n"
     assert await all_of(logs.read(RUN, "build", 2, 0, follow=False)) == STAMP + b"attempt 2\n"
 
@@ -120,8 +120,8 @@ async def test_a_log_that_the_disk_has_no_room_for_is_cut(tiny_disk: Path) -> No
     logs = FileLogs(tiny_disk / "logs", 10**6, lambda: WALL_MS)
     async with logs.open(RUN, "build", 1) as log:
         for _ in range(3):
-            log.line("\n".join(["x" * 1000] * 60))
-    data = (logs.finished(RUN, "build", 1) or tiny_disk).read_bytes()
+            log.handle_line("\n".join(["x" * 1000] * 60))
+    data = (logs.find_finished(RUN, "build", 1) or tiny_disk).read_bytes()
     assert b"lines" in data.splitlines()[-1]
     assert b"more are not kept" in data.splitlines()[-1]
 
@@ -130,12 +130,12 @@ async def test_a_new_log_leaves_what_lay_there_to_who_has_it(tmp_path: Path) -> 
     """The log of an attempt becomes a blob without being copied."""
     logs = FileLogs(tmp_path, 1000, lambda: 0)
     async with logs.open(RUN, "build", 1) as log:
-        log.line("first")
-    path = logs.finished(RUN, "build", 1)
+        log.handle_line("first")
+    path = logs.find_finished(RUN, "build", 1)
     assert path is not None
     blob = tmp_path / "blob"
     blob.hardlink_to(path)
     before = blob.read_bytes()
     async with logs.open(RUN, "build", 1) as log:
-        log.line("second")
+        log.handle_line("second")
     assert blob.read_bytes() == before

@@ -13,10 +13,10 @@ from ahocorasick_rs import AhoCorasick
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie.cli.render.terminal_text import one_line, without_commands
+from coterie.cli.render.terminal_text import flatten_line, strip_control_sequences
 from coterie.runner.output import masks
-from coterie.runner.output.mask_spellings import spellings
 from coterie.runner.output.masks import COMPARED_CHARS_MAX, Masker
+from coterie.runner.output.secret_encodings import iter_encodings
 
 SECRET = "p&+q\"'s/<ü\\>=%?é k"
 
@@ -128,7 +128,7 @@ TINY = st.text("ab", min_size=1, max_size=6)
 @settings(max_examples=500)
 def test_where_masks_overlap_all_is_hidden(values: list[str], text: str) -> None:
     """Against GitHub's way: every occurrence of every value marked, letter by letter."""
-    texts = {text for value in values for text, _ in spellings(value)}
+    texts = {text for value in values for text, _ in iter_encodings(value)}
     hidden = [False] * len(text)
     for value in texts:
         for at in range(len(text)):
@@ -151,7 +151,7 @@ def test_a_value_that_begins_like_another_does_not_show_its_end() -> None:
 def test_nothing_is_no_secret() -> None:
     masker = Masker(["", "  ", "\n"])
     assert masker.mask("a b\n") == "a b\n"
-    assert not masker.holds("")
+    assert not masker.contains_secret("")
 
 
 def test_half_a_surrogate_pair_hides_nothing() -> None:
@@ -161,9 +161,9 @@ def test_half_a_surrogate_pair_hides_nothing() -> None:
 def test_a_text_is_cut_around_a_secret() -> None:
     masker = Masker(["s3cret-value"])
     text = "x" * 95 + "s3cret-value" + "y" * 20
-    assert masker.cut(text, 100) == 95
-    assert masker.cut(text, 90) == 90
-    assert masker.cut(text[95:], 5) == 12
+    assert masker.find_split(text, 100) == 95
+    assert masker.find_split(text, 90) == 90
+    assert masker.find_split(text[95:], 5) == 12
 
 
 def test_a_text_that_takes_too_long_is_hidden_whole() -> None:
@@ -211,15 +211,15 @@ def test_what_a_terminal_does_not_show_hides_no_secret_from_the_mask(printed: st
     st.text(st.sampled_from("ab\0\x1b[m1"), min_size=1, max_size=6),
 )
 def test_no_terminal_shows_a_secret_after_masking(text: str, secret: str) -> None:
-    bare = one_line(secret).strip()
+    bare = flatten_line(secret).strip()
     masked = Masker([secret]).mask(text)
-    assert not bare or all(bare not in without_commands(line) for line in masked.split("\n"))
+    assert not bare or all(bare not in strip_control_sequences(line) for line in masked.split("\n"))
 
 
 def test_a_value_of_many_lines_is_learnt_in_small_parts() -> None:
     masker = Masker(["\n".join(f"line-{number:04}" for number in range(1_000))])
     parts = 0
-    while masker.learn():
+    while masker.index_pending():
         parts += 1
     assert parts >= 1_000
     assert masker.mask("is line-0999!") == "is ***!"

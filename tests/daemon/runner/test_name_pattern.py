@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from coterie.runner.built_in import download_artifact
 from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.download_artifact import name_matches
-from support.node_packages import node_packages, run_node
+from coterie.runner.built_in.download_artifact import matches_name
+from support.node_packages import install_node_packages, run_node
 
 # Left out are names that begin with `.` or `!`: behind an optional part at the start of a pattern they differ.
 NAMES = ["a", "b", "ab", "abc", "a-1", "a-2", "b-10", "build-linux", "build-mac", "A", "a b", "a.txt", "a{b"]
@@ -47,13 +47,13 @@ console.log(JSON.stringify(patterns.map(pattern => names.filter(name => minimatc
 @settings(max_examples=12)
 @given(patterns=st.lists(PATTERNS, min_size=20, max_size=60))
 def test_as_minimatch(patterns: list[str]) -> None:
-    folder = node_packages("@actions/glob@0.7.0")
+    folder = install_node_packages("@actions/glob@0.7.0")
     theirs = json.loads(run_node(folder, SCRIPT, json.dumps({"names": NAMES, "patterns": patterns})))
     for pattern, names in zip(patterns, theirs, strict=True):
-        assert (pattern, [name for name in NAMES if name_matches(name, pattern)]) == (pattern, names)
+        assert (pattern, [name for name in NAMES if matches_name(name, pattern)]) == (pattern, names)
 
 
 def test_a_pattern_that_would_take_for_ever_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download_artifact, "MATCH_S_MAX", 0.01)
     with pytest.raises(ActionFailed, match="takes too long"):
-        name_matches("a" * 100 + "b!", "*(*a)b?(x)")
+        matches_name("a" * 100 + "b!", "*(*a)b?(x)")

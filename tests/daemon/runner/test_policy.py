@@ -5,21 +5,21 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import JobWork, RunnerSettings, passed_environment
-from coterie_protocols.policy import NotServed, Policy
-from support.runner_tasks import QUICK, Bench, one_job
+from coterie.runner.jobs.job_runner import JobRequest, RunnerSettings, filter_environment
+from coterie_protocols.policy import DeniedByPolicy, Policy
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 OUTER = "runs: {using: composite, steps: [{uses: evil/inner@v1}]}\n"
 
 
-def _bench(folder: Path, policy: Policy, began: list[JobWork]) -> Bench:
+def _bench(folder: Path, policy: Policy, began: list[JobRequest]) -> RunnerHarness:
     (folder / "outer").mkdir()
     (folder / "outer" / "action.yml").write_text(OUTER)
     actions = ActionSources(overrides={"acme/outer@v1": folder / "outer"}, url="")
     settings = RunnerSettings(
-        env=passed_environment({}), grace=QUICK, actions=actions, policy=policy, on_job=began.append
+        env=filter_environment({}), grace=SHORT_GRACE, actions=actions, policy=policy, on_job=began.append
     )
-    return Bench(folder, settings)
+    return RunnerHarness(folder, settings)
 
 
 @pytest.mark.parametrize(
@@ -36,20 +36,20 @@ async def test_what_the_plan_has_and_the_policy_refuses_is_left_to_others(
     tmp_path: Path, policy: Policy, why: str
 ) -> None:
     bench = _bench(tmp_path, policy, [])
-    with pytest.raises(NotServed, match=why):
+    with pytest.raises(DeniedByPolicy, match=why):
         await bench.run_steps("- run: echo began\n- uses: acme/outer@v1\n")
     assert "began" not in bench.log.lines
 
 
 async def test_an_action_that_turns_up_in_the_workspace_fails_its_step(tmp_path: Path) -> None:
     bench = _bench(tmp_path, Policy(actions=("actions/*",)), [])
-    result = await bench.run_with({"mine/action.yml": OUTER}, "- uses: ./mine")
+    result = await bench.run_with_files({"mine/action.yml": OUTER}, "- uses: ./mine")
     assert (result.status, "evil/inner@v1 is not among `actions`" in result.reason) == ("failure", True)
 
 
 async def test_who_submitted_and_for_which_labels_is_not_asked_of_the_plan(tmp_path: Path) -> None:
-    began: list[JobWork] = []
+    began: list[JobRequest] = []
     policy = Policy(submitters=("another",), labels=("gpu",))
     bench = _bench(tmp_path, policy, began)
-    assert (await bench.run(bench.task(one_job("- run: 'true'")))).status == "success"
+    assert (await bench.run(bench.make_task(make_single_job_workflow("- run: 'true'")))).status == "success"
     assert [work.job.id for work in began] == ["it"]

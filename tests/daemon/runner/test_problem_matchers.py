@@ -9,7 +9,7 @@ import pytest
 
 from coterie.runner.output import problem_matchers
 from coterie.runner.output.masks import Masker
-from coterie.runner.output.matcher_file import BadMatcher, read_matchers, written_out_chars
+from coterie.runner.output.matcher_file import BadMatcher, estimate_expanded_chars, read_matchers
 from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_records import StepOutput
 from coterie.runner.output.workflow_commands import CommandReader
@@ -53,10 +53,10 @@ class Step:
         self.say("::add-matcher::matcher.json")
 
     def say(self, *lines: str) -> list[Annotation]:
-        before = len(self.output.annotations.kept)
+        before = len(self.output.annotations.items)
         for line in lines:
-            self.reader.line(line)
-        return self.output.annotations.kept[before:]
+            self.reader.handle_line(line)
+        return self.output.annotations.items[before:]
 
 
 @pytest.fixture
@@ -183,7 +183,7 @@ def test_a_bad_file_fails_the_step(step: Step) -> None:
     [("abc", 3), ("a{3}", 3), ("(ab){3}", 12), ("((a){9}){9}", 261), (r"[a{9}]{2}", 12), (r"\({2}", 4), ("a{0,5}b", 2)],
 )
 def test_repeats_count_as_if_they_were_written_out(expression: str, chars: int) -> None:
-    assert written_out_chars(expression) == chars
+    assert estimate_expanded_chars(expression) == chars
 
 
 @pytest.mark.parametrize("expression", ["(a|b){1000000}", "(?:(?:a{99}){99}){99}", "|".join(map(str, range(10_000)))])

@@ -6,7 +6,7 @@ from textwrap import dedent, indent
 
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.runs.run_machine import RunMachine
-from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance, only_jobs
+from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance, select_jobs
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Call, Concurrency, PlannedJob, Submission
@@ -41,7 +41,7 @@ class Script:
     def call(self, job: MatrixJob) -> WorkflowInstance:
         return workflow_of(self.called, job)
 
-    def outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
+    def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
         return {"called": ",".join(workflow.results)}
 
     def start(self, job: MatrixJob) -> None:
@@ -50,7 +50,7 @@ class Script:
     def interrupt(self, job: MatrixJob, reason: str) -> None:
         self.told.append(f"interrupt {job.id}: {reason}")
 
-    def settled(self, job: MatrixJob) -> None:
+    def on_job_finished(self, job: MatrixJob) -> None:
         self.told.append(f"{job.id} {job.outcome.status}")
 
 
@@ -63,7 +63,7 @@ class Play:
         for key, group in (groups or {}).items():
             workflow.planned[key] = [replace(job, concurrency=group) for job in workflow.planned[key]]
         self.machine = RunMachine(workflow, self.driver, jobs_max)
-        self.machine.begin()
+        self.machine.start()
 
     @property
     def running(self) -> list[str]:
@@ -71,11 +71,11 @@ class Play:
 
     def end(self, id_: str, status: Status = "success", tolerated: bool = False, **outputs: str) -> list[str]:
         """Ends a job, and tells which run then."""
-        self.machine.ended(self.driver.running.pop(id_), JobOutcome(status, "why", outputs, tolerated))
+        self.machine.finish_job(self.driver.running.pop(id_), JobOutcome(status, "why", outputs, tolerated))
         return self.running
 
     def statuses(self) -> dict[str, str]:
-        return {job.id: job.outcome.status for job in self.machine.jobs()}
+        return {job.id: job.outcome.status for job in self.machine.iter_jobs()}
 
 
 def test_a_job_begins_when_its_own_needs_have_ended() -> None:
@@ -91,10 +91,10 @@ def test_a_job_begins_when_its_own_needs_have_ended() -> None:
     assert play.end("a") == ["slow", "b"]
     assert play.end("b") == ["slow"]
     assert play.end("slow") == ["c"]
-    assert not play.machine.over
+    assert not play.machine.is_finished
     assert play.end("c") == []
-    assert play.machine.over
-    assert play.machine.status() == "success"
+    assert play.machine.is_finished
+    assert play.machine.get_status() == "success"
 
 
 def test_the_limit_holds_for_all_and_jobs_start_in_order() -> None:
@@ -130,7 +130,7 @@ def test_the_first_failure_of_a_matrix_cancels_the_others() -> None:
     ]
     assert play.end("m (2)", "cancelled") == ["after"]
     play.end("after")
-    assert play.machine.status() == "failure"
+    assert play.machine.get_status() == "failure"
 
 
 def test_a_tolerated_failure_neither_cancels_nor_counts() -> None:
@@ -143,7 +143,7 @@ def test_a_tolerated_failure_neither_cancels_nor_counts() -> None:
     assert play.end("m (1)", "failure", tolerated=True) == ["m (2)"]
     assert play.end("m (2)") == ["after"]
     play.end("after")
-    assert play.machine.status() == "success"
+    assert play.machine.get_status() == "success"
 
 
 def test_the_outputs_of_a_matrix_are_those_of_the_last_to_end() -> None:
@@ -185,9 +185,9 @@ def test_workflows_that_call_themselves_end() -> None:
     top.planned["call"] = [replace(top.planned["call"][0], call=CALL)]
     play.driver.call = again
     play.end("first")
-    assert play.machine.over
-    assert play.machine.status() == "failure"
-    assert max(len(job.callers()) for job in play.machine.jobs()) == 9
+    assert play.machine.is_finished
+    assert play.machine.get_status() == "failure"
+    assert max(len(job.list_callers()) for job in play.machine.iter_jobs()) == 9
 
 
 GROUPED = """
@@ -230,12 +230,12 @@ def test_a_called_workflow_waits_for_its_own_group() -> None:
     driver = Script()
     driver.call = grouped
     machine = RunMachine(workflow, driver, 5)
-    machine.begin()
+    machine.start()
     assert list(driver.running) == ["a / x"]
-    machine.ended(driver.running.pop("a / x"), JobOutcome("success"))
+    machine.finish_job(driver.running.pop("a / x"), JobOutcome("success"))
     assert list(driver.running) == ["b / x"]
-    machine.ended(driver.running.pop("b / x"), JobOutcome("success"))
-    assert (machine.over, machine.status()) == (True, "success")
+    machine.finish_job(driver.running.pop("b / x"), JobOutcome("success"))
+    assert (machine.is_finished, machine.get_status()) == (True, "success")
 
 
 def test_cancelling_a_run_leaves_what_asks_to_go_on() -> None:
@@ -254,8 +254,8 @@ def test_cancelling_a_run_leaves_what_asks_to_go_on() -> None:
     assert play.end("a", "cancelled") == ["b", "clean"]
     play.end("b")
     play.end("clean")
-    assert play.machine.over
-    assert play.machine.status() == "cancelled"
+    assert play.machine.is_finished
+    assert play.machine.get_status() == "cancelled"
     assert play.statuses()["later"] == "skipped"
 
 
@@ -264,7 +264,7 @@ def test_what_is_known_does_not_run_again() -> None:
     driver = Script()
     known = {"a": JobOutcome("success", "", {"x": "kept"})}
     machine = RunMachine(workflow, driver, 2, lambda job: known.get(job.id))
-    machine.begin()
+    machine.start()
     assert list(driver.running) == ["b"]
     assert workflow.results["a"].outputs == {"x": "kept"}
 
@@ -275,10 +275,10 @@ def test_only_the_cells_that_were_chosen_run() -> None:
         b: {needs: m, runs-on: any, steps: [{run: x}]}
     """
     driver = Script()
-    RunMachine(workflow_of(jobs), driver, 5, chosen=lambda job: job.matrix.get("n", 2) == 2).begin()
+    RunMachine(workflow_of(jobs), driver, 5, is_selected=lambda job: job.matrix.get("n", 2) == 2).start()
     assert list(driver.running) == ["m (2)"]
     nothing = Script()
-    RunMachine(workflow_of(jobs), nothing, 5, chosen=lambda job: "n" not in job.matrix).begin()
+    RunMachine(workflow_of(jobs), nothing, 5, is_selected=lambda job: "n" not in job.matrix).start()
     assert nothing.told == ["m (1) skipped", "m (2) skipped", "m (3) skipped", "b skipped"]
 
 
@@ -291,7 +291,7 @@ def test_a_job_with_all_that_it_needs() -> None:
         d: {runs-on: any, steps: [{run: x}]}
         """
     )
-    assert [job.id for job in only_jobs(workflow.submission, frozenset({"b"})).plan.jobs] == ["a", "b"]
+    assert [job.id for job in select_jobs(workflow.submission, frozenset({"b"})).plan.jobs] == ["a", "b"]
 
 
 def test_a_long_chain_needs_no_recursion() -> None:
@@ -299,5 +299,5 @@ def test_a_long_chain_needs_no_recursion() -> None:
     jobs = (f"j{n}: {{needs: [{f'j{n - 1}' if n else ''}], runs-on: any, steps: [{{run: x}}]}}" for n in range(count))
     play = Play("\n".join(jobs))
     play.end("j0", "failure")
-    assert play.machine.over
+    assert play.machine.is_finished
     assert play.driver.told[-1] == f"j{count - 1} skipped"

@@ -14,10 +14,10 @@ from coterie.runner.caches import KEYS_MAX
 from coterie.runner.service import reachable_address
 from coterie.runner.service.cache_pack import Pack
 from coterie.runner.service.cache_service import CacheService
-from coterie.runner.service.http import HttpRequest, RequestRefused
-from coterie.runner.service.storage import LIST_BYTES_MAX, PATH, Storage
-from support.node_packages import node_packages, python_program
-from support.runner_tasks import Bench
+from coterie.runner.service.http import HttpRequest, ToolkitHttpError
+from coterie.runner.service.storage import LIST_BYTES_MAX, STORAGE_PREFIX, Storage
+from support.node_packages import install_node_packages, install_python_program
+from support.runner_harness import RunnerHarness
 
 ACTION = """
 name: client
@@ -34,23 +34,23 @@ const load = async path => (await import(process.env.PACKAGES + '/node_modules/@
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
 NEWEST = ("@actions/artifact@6.3.1", "@actions/cache@6.3.0")
 
 
-async def runs(bench: Bench, script: str, steps: str = "", packages: tuple[str, ...] = NEWEST) -> None:
+async def runs(bench: RunnerHarness, script: str, steps: str = "", packages: tuple[str, ...] = NEWEST) -> None:
     """Runs a script as an action, with the packages at hand, between `steps` and the end."""
-    folder = node_packages(*packages)
+    folder = install_node_packages(*packages)
     files = {"client/action.yml": ACTION, "client/index.mjs": HEAD + script}
     use = f"\n- uses: ./client\n  timeout-minutes: 1\n  env: {{PACKAGES: {folder}}}"
-    result = await bench.run_with(files, steps + use)
+    result = await bench.run_with_files(files, steps + use)
     assert result.status == "success", bench.log.text
 
 
-async def test_artifacts_up_and_down(bench: Bench) -> None:
+async def test_artifacts_up_and_down(bench: RunnerHarness) -> None:
     await runs(
         bench,
         """
@@ -76,12 +76,12 @@ await artifacts.deleteArtifact('a')
 await assert.rejects(artifacts.getArtifact('a'), /not found/)
 """,
     )
-    [artifact] = bench.store.artifacts()
-    with zipfile.ZipFile(bench.blobs.path(artifact.blob)) as archive:
+    [artifact] = bench.store.list_artifacts()
+    with zipfile.ZipFile(bench.blobs.get_path(artifact.blob)) as archive:
         assert len(archive.namelist()) == 2
 
 
-async def test_caches_are_those_of_the_built_in_action(bench: Bench) -> None:
+async def test_caches_are_those_of_the_built_in_action(bench: RunnerHarness) -> None:
     await runs(
         bench,
         """
@@ -105,7 +105,7 @@ assert.equal(fs.statSync(process.env.HOME + '/.s/big').size, 9e6)
     assert result.status == "success", bench.log.text
 
 
-async def test_caches_by_the_service_before(bench: Bench) -> None:
+async def test_caches_by_the_service_before(bench: RunnerHarness) -> None:
     """A server that is not github.com makes the client speak version 1."""
     await runs(
         bench,
@@ -122,7 +122,7 @@ assert.equal(fs.statSync('s/big').size, 70e6)
     )
 
 
-async def test_the_toolkit_of_earlier_actions_ends_when_it_has_saved(bench: Bench) -> None:
+async def test_the_toolkit_of_earlier_actions_ends_when_it_has_saved(bench: RunnerHarness) -> None:
     """actions/cache of version 3.2 has these. They do not read all answers, and wait while they can be read."""
     await runs(
         bench,
@@ -137,7 +137,7 @@ assert.equal(await cache.restoreCache(['s'], 'k-1', ['k']), 'k')
     )
 
 
-async def test_buildkit_finds_what_it_looks_for(bench: Bench) -> None:
+async def test_buildkit_finds_what_it_looks_for(bench: RunnerHarness) -> None:
     """A double of its cache `type=gha`, by github.com/tonistiigi/go-actions-cache, cache.go and cache_v2.go."""
     await runs(
         bench,
@@ -173,9 +173,9 @@ fs.appendFileSync(process.env.GITHUB_ENV, Object.entries(process.env)
 
 
 @pytest.mark.needs_tool("cc")
-async def test_sccache_finds_what_it_compiled_in_an_earlier_run(bench: Bench) -> None:
+async def test_sccache_finds_what_it_compiled_in_an_earlier_run(bench: RunnerHarness) -> None:
     """It speaks protobuf, as all programs do that are built on OpenDAL."""
-    program = python_program("sccache==0.16.0", "sccache")
+    program = install_python_program("sccache==0.16.0", "sccache")
     script = f"""
 - env: {{SCCACHE_GHA_ENABLED: true, SCCACHE_SERVER_UDS: /tmp/sccache}}
   run: |
@@ -186,13 +186,13 @@ async def test_sccache_finds_what_it_compiled_in_an_earlier_run(bench: Bench) ->
 """
     files = {"client/action.yml": ACTION, "client/index.mjs": "import fs from 'fs'\n" + EXPORT}
     for _ in range(2):
-        result = await bench.run_with(files, "\n- uses: ./client" + script)
+        result = await bench.run_with_files(files, "\n- uses: ./client" + script)
         assert result.status == "success", bench.log.text
     hits = [line.split()[-1] for line in bench.log.lines if line.strip().startswith("Cache hits  ")]
     assert hits == ["0", "1"]
 
 
-async def test_only_the_job_itself_is_answered(bench: Bench) -> None:
+async def test_only_the_job_itself_is_answered(bench: RunnerHarness) -> None:
     await runs(
         bench,
         """
@@ -208,7 +208,7 @@ assert.equal(await ask('x'.repeat(9), process.env.ACTIONS_RUNTIME_TOKEN), 404)
 """,
         '- run: test -z "$ACTIONS_RUNTIME_TOKEN"',
     )
-    assert list(bench.work.iterdir()) == []
+    assert list(bench.work_dir.iterdir()) == []
 
 
 async def body(size: int) -> AsyncGenerator[bytes]:
@@ -220,45 +220,45 @@ async def body(size: int) -> AsyncGenerator[bytes]:
 async def put(storage: Storage, key: str, size: int, **query: str) -> None:
     """Sends so many bytes for an upload."""
     async with aclosing(body(size)) as sent:
-        await storage.answer(HttpRequest("PUT", f"{PATH}{key}", query, {}, sent))
+        await storage.handle_request(HttpRequest("PUT", f"{STORAGE_PREFIX}{key}", query, {}, sent))
 
 
 async def test_all_uploads_together_have_a_bound(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x", bytes_max=10_000)
-    first, second = storage.upload_url()[0], storage.upload_url()[0]
+    first, second = storage.create_upload()[0], storage.create_upload()[0]
     await put(storage, first, 6000)
-    with pytest.raises(RequestRefused, match="more than 10000 bytes"):
+    with pytest.raises(ToolkitHttpError, match="more than 10000 bytes"):
         await put(storage, second, 6000)
-    storage.forget(first)
-    storage.forget(second)
-    await put(storage, storage.upload_url()[0], 6000)
+    storage.delete_upload(first)
+    storage.delete_upload(second)
+    await put(storage, storage.create_upload()[0], 6000)
 
 
 async def test_a_list_of_blocks_does_not_fill_the_memory(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x")
-    with pytest.raises(RequestRefused, match="a list of more than"):
-        await put(storage, storage.upload_url()[0], 2 * LIST_BYTES_MAX, comp="blocklist")
+    with pytest.raises(ToolkitHttpError, match="a list of more than"):
+        await put(storage, storage.create_upload()[0], 2 * LIST_BYTES_MAX, comp="blocklist")
 
 
 async def test_an_upload_that_ends_early_takes_no_more(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x")
-    key = storage.upload_url()[0]
+    key = storage.create_upload()[0]
 
     async def ended() -> AsyncGenerator[bytes]:
-        storage.forget(key)
+        storage.delete_upload(key)
         yield b"late"
 
     async with aclosing(ended()) as sent:
-        with pytest.raises(RequestRefused, match="the upload has ended"):
-            await storage.answer(HttpRequest("PUT", f"{PATH}{key}", {}, {}, sent))
+        with pytest.raises(ToolkitHttpError, match="the upload has ended"):
+            await storage.handle_request(HttpRequest("PUT", f"{STORAGE_PREFIX}{key}", {}, {}, sent))
 
 
 async def test_a_cache_is_looked_for_by_so_many_keys_as_on_github(tmp_path: Path) -> None:
     storage, pack = Storage(tmp_path, "http://x"), Pack(tmp_path / "pack", 10**6)
-    caches = CacheService(Bench(tmp_path).store, storage, ["refs/heads/main"], pack)
+    caches = CacheService(RunnerHarness(tmp_path).store, storage, ["refs/heads/main"], pack)
     keys = [f"key-{number}" for number in range(KEYS_MAX)]
     assert await caches.get_cache_entry_download_url({"key": keys[0], "restore_keys": keys[1:]}) == {"ok": False}
-    with pytest.raises(RequestRefused, match="limited to a maximum of 10"):
+    with pytest.raises(ToolkitHttpError, match="limited to a maximum of 10"):
         await caches.get_cache_entry_download_url({"key": "one more", "restore_keys": keys})
 
 

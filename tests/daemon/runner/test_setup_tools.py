@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.setup_tools import _node_range
-from coterie.runner.built_in.version_file import node_version, tool_version
-from coterie.runner.inside import tool_setup
-from coterie.runner.inside.tool_fetching import requirement_of
+from coterie.runner.built_in.setup_tools import _resolve_node_alias
+from coterie.runner.built_in.version_file import parse_node_version, parse_tool_version
+from coterie.runner.job_helpers import tool_setup
+from coterie.runner.job_helpers.tool_download import to_pip_requirement
 from coterie_protocols.errors import UserError
-from support.runner_tasks import Bench, one_job
+from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 SAYS: Mapping[str, str] = {
     "node": "v{}",
@@ -42,8 +42,8 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for variable in ("NVM_DIR", "VOLTA_HOME", "FNM_DIR", "ASDF_DATA_DIR", "MISE_DATA_DIR", "SDKMAN_DIR"):
         monkeypatch.delenv(variable, raising=False)
     for name, tool in tool_setup.TOOLS.items():
-        own = tuple(place for place in tool.elsewhere if place.startswith("{home}"))
-        monkeypatch.setitem(tool_setup.TOOLS, name, replace(tool, elsewhere=own))
+        own = tuple(place for place in tool.extra_globs if place.startswith("{home}"))
+        monkeypatch.setitem(tool_setup.TOOLS, name, replace(tool, extra_globs=own))
     return tmp_path
 
 
@@ -110,23 +110,23 @@ def test_a_version_that_is_not_here(machine: Path) -> None:
     ],
 )
 def test_files_that_name_a_version_of_node(content: str, version: str) -> None:
-    assert node_version(content) == version
+    assert parse_node_version(content) == version
 
 
 @pytest.mark.parametrize(("wanted", "range_"), [("lts/jod", "22"), ("lts/-1", "22"), ("lts/-2", "20"), ("latest", "x")])
 def test_names_of_node_versions(wanted: str, range_: str) -> None:
-    assert _node_range(wanted) == range_
+    assert _resolve_node_alias(wanted) == range_
 
 
 def test_a_line_with_long_support_that_never_was() -> None:
     for wanted in ("lts/none", "lts/-99"):
         with pytest.raises(ActionFailed, match="Unable to find LTS release"):
-            _node_range(wanted)
+            _resolve_node_alias(wanted)
 
 
 def test_files_that_name_a_version_of_others() -> None:
-    assert tool_version("golang 1.22.1 # ours\njava temurin-21\n", "golang") == "1.22.1"
-    assert tool_version("# comment\n1.21\n", "golang") == "1.21"
+    assert parse_tool_version("golang 1.22.1 # ours\njava temurin-21\n", "golang") == "1.22.1"
+    assert parse_tool_version("# comment\n1.21\n", "golang") == "1.21"
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_files_that_name_a_version_of_others() -> None:
     ],
 )
 def test_a_range_in_the_words_of_pip(range_: str, requirement: str) -> None:
-    assert requirement_of(range_) == requirement
+    assert to_pip_requirement(range_) == requirement
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ async def test_a_version_file_outside_the_workspace_is_not_read(tmp_path: Path, 
 - uses: {action}
   with: {{{input_}: key}}
 """
-    bench = Bench(tmp_path)
+    bench = RunnerHarness(tmp_path)
     result = await bench.run_steps(steps)
     assert result.status == "failure"
     assert "version file at" in result.reason
@@ -171,7 +171,7 @@ async def test_a_version_file_outside_the_workspace_is_not_read(tmp_path: Path, 
 async def test_uv_sees_the_pythons_of_this_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     uv = install(tmp_path, "here", "uv", "0.5.11", "uvx")
     monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin")
-    bench = Bench(tmp_path / "bench")
+    bench = RunnerHarness(tmp_path / "bench")
     steps = f"""
 - id: uv
   uses: astral-sh/setup-uv@v6
@@ -182,12 +182,12 @@ async def test_uv_sees_the_pythons_of_this_machine(tmp_path: Path, monkeypatch: 
     [ "$UV_PYTHON" = 3.11 ]
     python{sys.version_info[0]}.{sys.version_info[1]} --version
 """
-    result = await bench.run(bench.task(one_job(steps)), seconds=60)
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps)), seconds=60)
     assert result.status == "success", bench.log.text
 
 
 async def test_a_job_has_node_and_its_global_packages(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = RunnerHarness(tmp_path)
     steps = """
 - id: node
   uses: actions/setup-node@v4
@@ -201,7 +201,7 @@ async def test_a_job_has_node_and_its_global_packages(tmp_path: Path) -> None:
     [ "$NODE_AUTH_TOKEN" = abc ]
 - run: '[ "$NODE_AUTH_TOKEN" = XXXXX-XXXXX-XXXXX-XXXXX ]'
 """
-    result = await bench.run(bench.task(one_job(steps)), seconds=60)
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps)), seconds=60)
     assert result.status == "success", bench.log.text
 
 
@@ -218,7 +218,7 @@ async def test_a_node_that_the_machine_lacks_is_fetched_once(tmp_path: Path, mon
     (tmp_path / "npm").write_text(NPM.format(folder=tmp_path))
     (tmp_path / "npm").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    bench = Bench(tmp_path / "bench")
+    bench = RunnerHarness(tmp_path / "bench")
     steps = """
 - id: node
   uses: actions/setup-node@v4
@@ -226,14 +226,14 @@ async def test_a_node_that_the_machine_lacks_is_fetched_once(tmp_path: Path, mon
 - run: '[ "$(node --version)-${{ steps.node.outputs.cache-hit }}" = v99.0.1- ]'
 """
     for _ in range(2):
-        result = await bench.run(bench.task(one_job(steps)), seconds=60)
+        result = await bench.run(bench.make_task(make_single_job_workflow(steps)), seconds=60)
         assert result.status == "success", bench.log.text
     assert len((tmp_path / "asked").read_text().splitlines()) == 1
     assert any(line.startswith("Node.js 99.0.1, fetched before; this machine has ") for line in bench.log.lines)
 
 
 async def test_what_was_fetched_is_kept_for_the_next_run(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
+    bench = RunnerHarness(tmp_path)
     files = {"package-lock.json": "{}"}
     steps = """
 - id: node
@@ -241,15 +241,15 @@ async def test_what_was_fetched_is_kept_for_the_next_run(tmp_path: Path) -> None
   with: {cache: npm}
 - run: mkdir -p ~/.npm && echo kept > ~/.npm/it && [ '${{ steps.node.outputs.cache-hit }}' = false ]
 """
-    result = await bench.run_with(files, steps)
+    result = await bench.run_with_files(files, steps)
     assert result.status == "success", bench.log.text
     assert any(line.startswith("Cache saved with key: node-cache-Linux-npm-") for line in bench.log.lines)
-    result = await bench.run_with(files, steps.split("- run", 1)[0] + "- run: grep kept ~/.npm/it")
+    result = await bench.run_with_files(files, steps.split("- run", 1)[0] + "- run: grep kept ~/.npm/it")
     assert result.status == "success", bench.log.text
 
 
 async def test_a_cache_needs_a_lock_file(tmp_path: Path) -> None:
-    bench = Bench(tmp_path)
-    result = await bench.run_with({"a": ""}, "- {uses: actions/setup-node@v4, with: {cache: npm}}")
+    bench = RunnerHarness(tmp_path)
+    result = await bench.run_with_files({"a": ""}, "- {uses: actions/setup-node@v4, with: {cache: npm}}")
     assert result.status == "failure"
     assert "matched to [package-lock.json or " in result.reason

@@ -5,27 +5,27 @@ from typing import Any
 
 import pytest
 
-from coterie.runner.output.step_records import SUMMARIES_CHARS_MAX, StepEnd, StepRecords
+from coterie.runner.output.step_records import SUMMARIES_CHARS_MAX, StepRecords, StepResult
 from coterie_protocols.scheduling.step_records import SUMMARY_CHARS_MAX, Annotation, StepRecord, decode_steps_untrusted
-from support.runner_tasks import Bench, one_job
+from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
 def kept(records: StepRecords) -> dict[str, tuple[StepRecord, ...]]:
-    document = records.document()
+    document = records.serialize()
     assert document is not None
     return {job.id: job.steps for job in decode_steps_untrusted(document)}
 
 
 def test_a_composite_action_is_one_step_with_all_that_its_own_said() -> None:
     records = StepRecords(lambda: 10_000)
-    assert records.document() is None
+    assert records.serialize() is None
     errors = tuple(Annotation("error", f"e{number}") for number in range(7))
     for number in (1, 2):
-        records.take(
-            "a", StepEnd(("use", f"inner{number}"), "main", "x", "success", "success", 0.5, "", errors, "# in\n")
+        records.record(
+            "a", StepResult(("use", f"inner{number}"), "main", "x", "success", "success", 0.5, "", errors, "# in\n")
         )
-    records.take("b", StepEnd(("s",), "main", "Run y", "failure", "success", 0.25, "why", (), ""))
-    records.take("a", StepEnd(("use",), "main", "Use it", "success", "success", 1.5, "", (), "# out"))
+    records.record("b", StepResult(("s",), "main", "Run y", "failure", "success", 0.25, "why", (), ""))
+    records.record("a", StepResult(("use",), "main", "Use it", "success", "success", 1.5, "", (), "# out"))
     steps = kept(records)
     assert [len(each) for each in steps.values()] == [1, 1]
     [step] = steps["a"]
@@ -38,7 +38,7 @@ def test_a_composite_action_is_one_step_with_all_that_its_own_said() -> None:
 def test_summaries_are_bounded() -> None:
     records = StepRecords(lambda: 0)
     for _ in range(40):
-        records.take("a", StepEnd(("s",), "main", "x", "success", "success", 0.0, "", (), "x" * SUMMARY_CHARS_MAX))
+        records.record("a", StepResult(("s",), "main", "x", "success", "success", 0.0, "", (), "x" * SUMMARY_CHARS_MAX))
     assert sum(len(step.summary) for step in kept(records)["a"]) == SUMMARIES_CHARS_MAX
 
 
@@ -58,10 +58,10 @@ STEPS = """
 
 @pytest.mark.parametrize("placement", ["job", "run"])
 async def test_a_task_names_its_record(tmp_path: Path, placement: Any) -> None:
-    bench = Bench(tmp_path)
-    result = await bench.run(bench.task(one_job(STEPS), placement=placement))
+    bench = RunnerHarness(tmp_path)
+    result = await bench.run(bench.make_task(make_single_job_workflow(STEPS), placement=placement))
     assert result.steps is not None
-    [job] = decode_steps_untrusted(bench.blobs.path(result.steps).read_bytes())
+    [job] = decode_steps_untrusted(bench.blobs.get_path(result.steps).read_bytes())
     assert job.id == "it"
     first, second, third, last = job.steps
     assert first.summary == "# Results\n"

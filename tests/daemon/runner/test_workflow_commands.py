@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from conformance.shared_data import FOLDER, needs_shared_data
+from conformance.shared_data import CONFORMANCE_DIR, needs_shared_data
 from coterie.runner.output.masks import Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_records import StepOutput
@@ -14,7 +14,7 @@ from coterie.runner.output.workflow_commands import CommandReader, WorkflowComma
 from coterie.runner.steps.step_use import StepEffects
 from coterie_protocols.scheduling.step_records import Annotation
 
-CONFORMANCE = FOLDER / "runner_commands.json"
+CONFORMANCE = CONFORMANCE_DIR / "runner_commands.json"
 
 
 def cases() -> list[dict[str, Any]]:
@@ -54,7 +54,7 @@ class Talk:
     def say(self, *lines: str) -> list[str]:
         self.lines.clear()
         for line in lines:
-            self._reader.line(line)
+            self._reader.handle_line(line)
         return list(self.lines)
 
     @property
@@ -127,7 +127,7 @@ def test_deprecated_outputs_and_state() -> None:
     assert (talk.effects.outputs, talk.effects.state) == ({"a": "1\n2"}, {"s": "t"})
     talk.say("::set-output::x")
     assert talk.failure == "Required field 'name' is missing in ##[set-output] command."
-    assert [each.message for each in talk.output.annotations.kept if each.level == "error"] == [
+    assert [each.message for each in talk.output.annotations.items if each.level == "error"] == [
         "Unable to process command '::set-output::x' successfully.",
         talk.failure,
     ]
@@ -187,13 +187,13 @@ def test_places_as_github_takes_them(
 ) -> None:
     talk = Talk()
     talk.say(f"::warning file=/work/src/a.py,{properties}::x")
-    [annotation] = talk.output.annotations.kept
+    [annotation] = talk.output.annotations.items
     assert annotation == Annotation("warning", "x", "", "src/a.py", line, end_line, column, end_column)
 
 
 def test_ten_of_each_level_are_kept() -> None:
     talk = Talk()
     assert len(talk.say(*["::error::e", "::warning::w", "::notice::" + "n" * 5000] * 20)) == 60
-    kept = [annotation.level for annotation in talk.output.annotations.kept]
+    kept = [annotation.level for annotation in talk.output.annotations.items]
     assert {level: kept.count(level) for level in set(kept)} == {"error": 10, "warning": 10, "notice": 10}
-    assert max(len(annotation.message) for annotation in talk.output.annotations.kept) == 4096
+    assert max(len(annotation.message) for annotation in talk.output.annotations.items) == 4096

@@ -8,22 +8,22 @@ import pytest
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.effects import NeedResult
 from coterie_protocols.workflow.plan import plan_workflow
-from support.runner_tasks import Bench
+from support.runner_harness import RunnerHarness
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def bench(tmp_path: Path) -> RunnerHarness:
+    return RunnerHarness(tmp_path)
 
 
-async def statuses(bench: Bench, workflow: str) -> tuple[str, dict[str, str], str]:
-    result = await bench.run(bench.task(workflow, placement="run"))
+async def statuses(bench: RunnerHarness, workflow: str) -> tuple[str, dict[str, str], str]:
+    result = await bench.run(bench.make_task(workflow, placement="run"))
     assert all(report.started_ms <= report.ended_ms for report in result.jobs)
-    assert list(bench.work.iterdir()) == []
+    assert list(bench.work_dir.iterdir()) == []
     return result.status, {report.id: report.status for report in result.jobs}, result.reason
 
 
-async def test_outputs_flow_and_jobs_start_by_their_own_needs(bench: Bench) -> None:
+async def test_outputs_flow_and_jobs_start_by_their_own_needs(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -40,10 +40,10 @@ jobs:
     assert await statuses(bench, workflow) == ("success", {"a": "success", "b": "success", "c": "success"}, "")
     assert "b | b has from-a" in bench.log.lines
     assert "c | c after success" in bench.log.lines
-    assert bench.reported == ["a", "b", "c"]
+    assert bench.reported_steps == ["a", "b", "c"]
 
 
-async def test_failures_skip_and_conditions_decide(bench: Bench) -> None:
+async def test_failures_skip_and_conditions_decide(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -60,7 +60,7 @@ jobs:
     assert reason == "a: step 'Run exit 3': Process completed with exit code 3."
 
 
-async def test_a_job_that_may_fail(bench: Bench) -> None:
+async def test_a_job_that_may_fail(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -70,7 +70,7 @@ jobs:
     assert await statuses(bench, workflow) == ("success", {"a": "failure", "b": "success"}, "")
 
 
-async def test_a_matrix_fails_fast(bench: Bench) -> None:
+async def test_a_matrix_fails_fast(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -88,7 +88,7 @@ jobs:
     assert "after | failure" in bench.log.lines
 
 
-async def test_a_matrix_that_does_not_fail_fast_and_its_outputs(bench: Bench) -> None:
+async def test_a_matrix_that_does_not_fail_fast_and_its_outputs(bench: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -129,21 +129,21 @@ jobs:
 LISTED = {"list": NeedResult("success", {"n": "[1, 2]"})}
 
 
-async def test_a_matrix_that_comes_from_an_output(bench: Bench) -> None:
-    result = await bench.run(bench.task(DYNAMIC, placement="run", files={"test.yml": DYNAMIC}))
+async def test_a_matrix_that_comes_from_an_output(bench: RunnerHarness) -> None:
+    result = await bench.run(bench.make_task(DYNAMIC, placement="run", files={"test.yml": DYNAMIC}))
     assert {report.id: report.status for report in result.jobs} == dict.fromkeys(["list", "m (1)", "m (2)"], "success")
     assert "m (2) | it is 2" in bench.log.lines
 
 
-async def test_in_the_coterie_a_deferred_task_becomes_cells_and_each_is_found_again(bench: Bench) -> None:
+async def test_in_the_coterie_a_deferred_task_becomes_cells_and_each_is_found_again(bench: RunnerHarness) -> None:
     waiting = next(job.id for job in plan_workflow("test.yml", DYNAMIC, event="push").jobs if job.job == "m")
-    task = bench.task(DYNAMIC, waiting, needs=LISTED, files={"test.yml": DYNAMIC})
+    task = bench.make_task(DYNAMIC, waiting, needs=LISTED, files={"test.yml": DYNAMIC})
     result = await bench.run(task)
-    assert (result.status, [cell.id for cell in result.cells]) == ("success", ["m (1)", "m (2)"])
+    assert (result.status, [cell.id for cell in result.combinations]) == ("success", ["m (1)", "m (2)"])
     cell = await bench.run(replace(task, task="m (2)"))
     assert (cell.status, cell.jobs, "it is 2" in bench.log.lines) == ("success", (), True)
     none = await bench.run(replace(task, needs={"list": NeedResult("success", {"n": "nonsense"})}))
-    assert (none.status, none.cells) == ("failure", ())
+    assert (none.status, none.combinations) == ("failure", ())
 
 
 CALLER = """
@@ -176,22 +176,22 @@ jobs:
 FILES = {"test.yml": CALLER, "./called.yml": CALLED}
 
 
-async def test_a_reusable_workflow(bench: Bench) -> None:
-    result = await bench.run(bench.task(CALLER, placement="run", files=FILES))
+async def test_a_reusable_workflow(bench: RunnerHarness) -> None:
+    result = await bench.run(bench.make_task(CALLER, placement="run", files=FILES))
     assert (result.status, result.reason) == ("success", "")
     assert {report.id for report in result.jobs} == {"call", "call / greet", "call / last", "after"}
     assert "call / greet | hello world, ***" in bench.log.lines
     assert "after | after hello world" in bench.log.lines
 
 
-async def test_in_the_coterie_a_call_is_one_task(bench: Bench) -> None:
-    result = await bench.run(bench.task(CALLER, "call", files=FILES))
+async def test_in_the_coterie_a_call_is_one_task(bench: RunnerHarness) -> None:
+    result = await bench.run(bench.make_task(CALLER, "call", files=FILES))
     assert (result.status, dict(result.outputs)) == ("success", {"said": "hello world"})
     assert [report.id for report in result.jobs] == ["call / greet", "call / last"]
 
 
-async def test_of_very_many_jobs_the_clock_hears_of_those_that_went_wrong(bench: Bench) -> None:
+async def test_of_very_many_jobs_the_clock_hears_of_those_that_went_wrong(bench: RunnerHarness) -> None:
     skipped = "\n".join(f"  s{number}: {{if: false, runs-on: any, steps: [{{run: x}}]}}" for number in range(TASKS_MAX))
     workflow = f"on: push\njobs:\n{skipped}\n  bad: {{runs-on: any, steps: [{{run: exit 1}}]}}"
-    result = await bench.run(bench.task(workflow, placement="run"))
+    result = await bench.run(bench.make_task(workflow, placement="run"))
     assert (result.status, len(result.jobs), result.jobs[0].id) == ("failure", TASKS_MAX, "bad")

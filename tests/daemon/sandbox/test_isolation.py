@@ -15,35 +15,37 @@ import pytest
 
 from coterie.client.calls.client import Client
 from coterie.dashboard.dashboard import Dashboard
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
-from coterie.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, confinement_for
-from coterie.sandbox.processes.landlock import keeps_abstract_sockets, lock_in
+from coterie.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, build_confinement
+from coterie.sandbox.processes.landlock import apply_landlock, can_scope_abstract_sockets
+from coterie.sandbox.processes.namespaces import enter_sandbox
 from coterie.sandbox.processes.system_calls import LIBC
-from coterie.sandbox.processes.walls import wall_in
-from support.control_double import DaemonDouble, served
-from support.runner_tasks import QUICK, Bench, one_job
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 SECRET = "the daemon's key"
 WALLED: tuple[Level, ...] = ("bwrap", "landlock")
 walled = pytest.mark.parametrize("level", WALLED)
-scoped = pytest.mark.skipif(not keeps_abstract_sockets(), reason="the kernel's Landlock has no scopes: Linux 6.12")
+scoped = pytest.mark.skipif(not can_scope_abstract_sockets(), reason="the kernel's Landlock has no scopes: Linux 6.12")
 NOBODY = 65534
 PR_SET_DUMPABLE = 4
 PIDFD_OPEN, PIDFD_GETFD = 434, 438
 
 
-def bench_of(folder: Path, level: Level | str, *, network: bool = True, shown: tuple[Path, ...] = ()) -> Bench:
+def bench_of(folder: Path, level: Level | str, *, network: bool = True, shown: tuple[Path, ...] = ()) -> RunnerHarness:
     """A runner whose daemon keeps a key beside the workspaces."""
     (folder / "identity.key").write_text(SECRET)
     isolation = IsolationSettings(level, hidden=(folder,), shown=shown, network=network)
-    return Bench(folder, RunnerSettings(env=passed_environment(os.environ), grace=QUICK, isolation=isolation))
+    return RunnerHarness(
+        folder, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
+    )
 
 
-async def said(bench: Bench, script: str, job: str = "") -> str:
+async def said(bench: RunnerHarness, script: str, job: str = "") -> str:
     """The log of a job with one step, which has to succeed."""
     steps = "- run: |\n" + "".join(f"    {line}\n" for line in script.strip().splitlines())
-    result = await bench.run(bench.task(one_job(steps, job=job)))
+    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)))
     assert result.status == "success", bench.log.text
     return bench.log.text.partition("##[endgroup]")[2]
 
@@ -56,7 +58,7 @@ def existing(paths: list[str]) -> list[str]:
 @walled
 async def test_neither_the_key_nor_other_jobs_can_be_read(tmp_path: Path, level: Level) -> None:
     bench = bench_of(tmp_path, level)
-    other = bench.work / "other"
+    other = bench.work_dir / "other"
     other.mkdir()
     (other / "file").write_text(SECRET)
     for path in (tmp_path / "identity.key", other / "file"):
@@ -74,7 +76,7 @@ async def test_the_keys_of_other_coteries_of_this_machine_cannot_be_read(
     users = open_folder / "passwd"
     users.write_text(f"broken line\nother:x:1234:1234::{home}:/bin/sh\n")
     monkeypatch.setattr("coterie.sandbox.isolation.isolation.SYSTEM_DATA_DIR", system)
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation._USERS", users)
+    monkeypatch.setattr("coterie.sandbox.isolation.isolation._PASSWD_FILE", users)
     (own := tmp_path / "own").mkdir()
     bench = bench_of(own, level, shown=(open_folder,))
     async with bench.runner.ready():
@@ -116,7 +118,7 @@ async def test_what_root_changes_in_the_machine_the_job_alone_sees_to_its_end(tm
 
 async def test_without_layers_the_walls_are_as_before(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        "coterie.sandbox.isolation.isolation._MACHINE", ("/proc",)
+        "coterie.sandbox.isolation.isolation._SYSTEM_DIRS", ("/proc",)
     )  # no overlay can have its root there
     bench = bench_of(tmp_path, "bwrap")
     await said(bench, "if touch /usr/x; then exit 1; fi")
@@ -199,7 +201,7 @@ async def test_steps_cannot_take_the_place_of_what_supervises_them(tmp_path: Pat
 
 @pytest.mark.parametrize("level", ["landlock", "host"])
 async def test_steps_have_no_say_at_the_control_socket(tmp_path: Path, level: Level) -> None:
-    with served(DaemonDouble(), tmp_path) as path:
+    with serve_fake_daemon(FakeDaemon(), tmp_path) as path:
         script = f"""
         curl -s --unix-socket {path} http://x/v1/status
         (setsid sh -c 'curl -s --unix-socket {path} http://x/v1/status; touch asked' &)
@@ -213,7 +215,7 @@ async def test_steps_have_no_say_at_the_control_socket(tmp_path: Path, level: Le
 @pytest.mark.parametrize("level", ["landlock", "host"])
 async def test_steps_get_nothing_from_the_page(tmp_path: Path, level: Level) -> None:
     """They reach its port, and neither a token nor who would give them one."""
-    with served(DaemonDouble(), tmp_path, page=Dashboard("127.0.0.1:0", False)) as path:
+    with serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=Dashboard("127.0.0.1:0", False)) as path:
         page = Client(path).open_dashboard()
         script = f"""
         curl -s {page["address"]}v1/status
@@ -270,17 +272,21 @@ async def test_the_processes_of_a_job_reach_each_other_by_abstract_sockets(tmp_p
 
 async def test_a_socket_in_tmp_does_not_take_tmp_from_the_job(tmp_path: Path) -> None:
     isolation = IsolationSettings("bwrap", hidden=(Path("/tmp"), tmp_path))
-    bench = Bench(tmp_path, RunnerSettings(env=passed_environment(os.environ), grace=QUICK, isolation=isolation))
+    bench = RunnerHarness(
+        tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
+    )
     await said(bench, "touch /tmp/x")
 
 
 @pytest.mark.parametrize("by", ["label", "setting"])
 async def test_a_job_without_network(tmp_path: Path, by: str) -> None:
     bench = bench_of(tmp_path, "bwrap", network=by == "label")
-    workflow = one_job("- run: tail -n +3 /proc/net/dev; test -z \"$(tail -n +3 /proc/net/dev | grep -v ' lo:')\"")
+    workflow = make_single_job_workflow(
+        "- run: tail -n +3 /proc/net/dev; test -z \"$(tail -n +3 /proc/net/dev | grep -v ' lo:')\""
+    )
     if by == "label":
         workflow = workflow.replace("runs-on: any", "runs-on: [any, offline]")
-    result = await bench.run(bench.task(workflow))
+    result = await bench.run(bench.make_task(workflow))
     assert result.status == "success", bench.log.text
 
 
@@ -300,7 +306,7 @@ async def test_a_level_that_does_not_work_is_refused_by_name(tmp_path: Path) -> 
 
 
 async def test_auto_takes_the_next_best_and_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation_trial._TRIAL", ("/bin/sh", "-c", "test $PPID != 1"))
+    monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
     bench = bench_of(tmp_path, "auto")
     await said(bench, "true")
     assert any(line.startswith("Isolation: landlock; bwrap does not work here: ") for line in bench.log.lines)
@@ -309,7 +315,7 @@ async def test_auto_takes_the_next_best_and_says_why(tmp_path: Path, monkeypatch
 @pytest.fixture
 def no_walls(monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine on which neither namespaces nor Landlock keep a job from the files of others."""
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation_trial._TRIAL", ("/bin/false",))
+    monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/false",))
 
 
 @pytest.mark.usefixtures("no_walls")
@@ -328,7 +334,7 @@ async def test_a_job_that_is_to_have_no_walls_is_not_warned(tmp_path: Path) -> N
 async def test_walled_takes_the_best_walls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     await said(best := bench_of(tmp_path, "walled"), "true")
     assert "Isolation: bwrap" in best.log.lines
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation_trial._TRIAL", ("/bin/sh", "-c", "test $PPID != 1"))
+    monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
     await said(next_best := bench_of(tmp_path, "walled"), "true")
     assert any(line.startswith("Isolation: landlock; bwrap does not work here: ") for line in next_best.log.lines)
 
@@ -337,10 +343,10 @@ async def test_walled_takes_the_best_walls(tmp_path: Path, monkeypatch: pytest.M
 async def test_without_walls_walled_runs_nothing_and_fails_nothing(tmp_path: Path) -> None:
     bench = bench_of(tmp_path, "walled")
     async with bench.runner.ready() as isolation:
-        assert not isolation.takes_jobs
+        assert not isolation.accepts_jobs
         assert "no walls work here (bwrap: " in isolation.problem
         with pytest.raises(IsolationFailed):  # by which a task is given back
-            await bench.run(bench.task(one_job("- run: touch ran")))
+            await bench.run(bench.make_task(make_single_job_workflow("- run: touch ran")))
 
 
 async def test_a_job_whose_walls_fail_later_is_given_back_and_not_failed(
@@ -348,10 +354,10 @@ async def test_a_job_whose_walls_fail_later_is_given_back_and_not_failed(
 ) -> None:
     bench = bench_of(tmp_path, "walled")
     async with bench.runner.ready():
-        gone = ControlGroup(joins=("/nonexistent/cgroup.procs",))
-        monkeypatch.setattr(ControlGroups, "one", lambda *_: nullcontext(gone))
+        gone = ControlGroup(procs_files=("/nonexistent/cgroup.procs",))
+        monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(gone))
         with pytest.raises(IsolationFailed):
-            await bench.run(bench.task(one_job("- run: touch ran")))
+            await bench.run(bench.make_task(make_single_job_workflow("- run: touch ran")))
 
 
 def forked_as(user: int, confine: str, script: str, folder: Path) -> str:
@@ -368,9 +374,9 @@ def forked_as(user: int, confine: str, script: str, folder: Path) -> str:
             LIBC.prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)  # lost with the change; its /proc/self would be root's
             own, hidden = str(folder / "own"), [str(folder)]
             if confine == "bwrap":
-                wall_in(own, f"{own}/tmp", [], hidden, network=True)
+                enter_sandbox(own, f"{own}/tmp", [], hidden, network=True)
             else:
-                lock_in([own], [], hidden)
+                apply_landlock([own], [], hidden)
             os.execv("/bin/sh", ["sh", "-c", script])
         finally:
             sys.excepthook(*sys.exc_info())
@@ -413,10 +419,10 @@ def test_signals_reach_no_process_outside_landlock(tmp_path: Path) -> None:
 
 def test_tools_below_tmp_are_shown(tmp_path: Path) -> None:
     """Coterie itself may be installed there, to be tried out."""
-    assert "/tmp/tools/bin" in confinement_for(IsolationSettings(), tmp_path, "/tmp/tools/bin:/usr/bin").shown
+    assert "/tmp/tools/bin" in build_confinement(IsolationSettings(), tmp_path, "/tmp/tools/bin:/usr/bin").shown
 
 
 def test_a_user_without_an_entry_has_a_home_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 2**31 - 9)
     monkeypatch.setenv("HOME", str(tmp_path))
-    assert str(tmp_path) in confinement_for(IsolationSettings(), tmp_path, "").hidden
+    assert str(tmp_path) in build_confinement(IsolationSettings(), tmp_path, "").hidden

@@ -11,29 +11,36 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
-from coterie.sandbox.isolation.isolation import IsolationSettings, Limits
-from coterie.sandbox.processes.shared_memory import NoticedMemory, SharedMemory, places, segment_sizes
-from support.runner_tasks import QUICK, Bench, alive, number_in, one_job
+from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from coterie.sandbox.processes.shared_memory import (
+    HostMemoryTracker,
+    SharedMemory,
+    get_shm_identity,
+    read_segment_sizes,
+)
+from support.runner_harness import SHORT_GRACE, RunnerHarness, is_alive, make_single_job_workflow, wait_for_number
 
 MIB = 1024**2
-LIMITS = Limits(memory=150 * MIB, processes=40, disk=20 * MIB, files=100)
+LIMITS = ResourceLimits(memory=150 * MIB, processes=40, disk=20 * MIB, files=100)
 confined = pytest.mark.parametrize("level", ["host", "bwrap"])
 PYTHON = sys.executable
 
 
-def bench_of(folder: Path, level: str, limits: Limits = LIMITS) -> Bench:
+def bench_of(folder: Path, level: str, limits: ResourceLimits = LIMITS) -> RunnerHarness:
     """A runner with small limits."""
     isolation = IsolationSettings(level)
-    env = passed_environment(os.environ)
-    return Bench(folder, RunnerSettings(env=env, grace=QUICK, isolation=isolation, job_limits=limits))
+    env = filter_environment(os.environ)
+    return RunnerHarness(folder, RunnerSettings(env=env, grace=SHORT_GRACE, isolation=isolation, job_limits=limits))
 
 
-async def failure(bench: Bench, script: str) -> str:
+async def failure(bench: RunnerHarness, script: str) -> str:
     """Returns the reason for which a job with this step fails; a second step, which clears up, must still run."""
     steps = "- run: |\n" + "".join(f"    {line}\n" for line in script.strip().splitlines())
-    result = await bench.run(bench.task(one_job(steps + "- run: echo cleared up\n  if: always()\n")), seconds=30)
+    result = await bench.run(
+        bench.make_task(make_single_job_workflow(steps + "- run: echo cleared up\n  if: always()\n")), seconds=30
+    )
     assert result.status == "failure", bench.log.text
     assert "cleared up" in bench.log.lines
     return result.reason
@@ -79,7 +86,7 @@ ctypes.memset(ctypes.c_void_p(place), 1, SIZE)""",
 @pytest.fixture
 def no_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine on which the supervisor has to look after memory."""
-    monkeypatch.setattr(ControlGroups, "one", lambda *_: nullcontext(ControlGroup()))
+    monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(ControlGroup()))
 
 
 @pytest.mark.usefixtures("no_groups")
@@ -87,7 +94,7 @@ def no_groups(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("kind", SHARED)
 async def test_shared_memory_counts(tmp_path: Path, level: str, kind: str) -> None:
     hog = f"{PYTHON} - <<'END'\nSIZE = 200_000_000\n{SHARED[kind]}\nimport time; time.sleep(60)\nEND"
-    reason = await failure(bench_of(tmp_path, level, Limits(memory=150 * MIB)), hog)
+    reason = await failure(bench_of(tmp_path, level, ResourceLimits(memory=150 * MIB)), hog)
     assert "The job used more than its 150 MiB of memory (job_memory)." in reason
 
 
@@ -95,14 +102,14 @@ async def test_shared_memory_counts(tmp_path: Path, level: str, kind: str) -> No
 @pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
 @pytest.mark.parametrize("hog", [FILE_THAT_STAYS, SEGMENT_THAT_STAYS])
 async def test_shared_memory_that_no_process_uses_counts(tmp_path: Path, level: str, hog: str) -> None:
-    reason = await failure(bench_of(tmp_path, level, Limits(memory=150 * MIB)), f"{hog}\nsleep 60")
+    reason = await failure(bench_of(tmp_path, level, ResourceLimits(memory=150 * MIB)), f"{hog}\nsleep 60")
     assert "The job used more than its 150 MiB of memory (job_memory)." in reason
 
 
 @pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
 async def test_files_in_shared_memory_leave_room_for_processes(tmp_path: Path, level: str) -> None:
     """Or a kernel that counts them would kill what supervises the job."""
-    bench = bench_of(tmp_path, level, Limits(memory=150 * MIB))
+    bench = bench_of(tmp_path, level, ResourceLimits(memory=150 * MIB))
     script = "if head -c 200000000 /dev/zero >/dev/shm/x; then exit 1; fi; stat -c %s /dev/shm/x"
     assert (await bench.run_steps(f"- run: {script}")).status == "success", bench.log.text
     assert bench.log.lines[-1] == str(86 * MIB)
@@ -137,20 +144,20 @@ async def test_what_a_job_has_in_the_machines_shared_memory_ends_with_it(tmp_pat
     assert (await bench.run_steps(script)).status == "success", bench.log.text
     [segment] = [int(line.split()[1]) for line in bench.log.lines if line.startswith("segment ")]
     assert name not in os.listdir("/dev/shm")
-    assert segment not in segment_sizes()
+    assert segment not in read_segment_sizes()
 
 
 def test_files_of_others_in_shared_memory_are_not_taken_for_the_jobs(tmp_path: Path) -> None:
     """This process plays both the job, which writes to a file when it is new, and the others."""
-    noticed = NoticedMemory()
+    noticed = HostMemoryTracker()
     own, others, read = (Path(f"/dev/shm/coterie-test-{os.getpid()}-{name}") for name in ("own", "others", "read"))
     try:
         others.write_text("x")
         read.write_text("x")
         with own.open("w"), read.open():
-            noticed.notice([os.getpid()])
+            noticed.poll([os.getpid()])
             with others.open("w"):  # it is not new any more
-                noticed.notice([os.getpid()])
+                noticed.poll([os.getpid()])
             noticed.remove()
             assert own.exists(), "somebody has it open"
         noticed.remove()
@@ -182,15 +189,15 @@ async def test_shared_memory_of_the_machine_is_never_removed(tmp_path: Path) -> 
 
 def test_shared_memory_that_is_mapped_and_open_counts_once() -> None:
     processes = [os.getpid()]
-    shared = SharedMemory(places())
-    before = shared.kept(processes)
+    shared = SharedMemory(get_shm_identity())
+    before = shared.measure_files(processes)
     file = os.memfd_create("x")
     os.truncate(file, 8 * MIB)
     with mmap.mmap(file, 8 * MIB) as mapping:
         mapping[:] = bytes(8 * MIB)
-        kept = shared.kept(processes)
+        kept = shared.measure_files(processes)
         assert sum(kept.values()) - sum(before.values()) == 8 * MIB
-        assert shared.mapped(os.getpid(), kept) == shared.mapped(os.getpid(), before) - 8 * MIB
+        assert shared.measure_mappings(os.getpid(), kept) == shared.measure_mappings(os.getpid(), before) - 8 * MIB
     os.close(file)
 
 
@@ -231,7 +238,7 @@ async def test_a_private_tmp_counts(tmp_path: Path) -> None:
 
 async def test_thousands_of_empty_files_count_and_are_removed(tmp_path: Path) -> None:
     script = f"{PYTHON} -c 'for n in range(5_000): open(str(n), \"w\").close()'; sleep 60"
-    assert "(job_disk)" in await failure(bench_of(tmp_path, "host", Limits(disk=2 * MIB)), script)
+    assert "(job_disk)" in await failure(bench_of(tmp_path, "host", ResourceLimits(disk=2 * MIB)), script)
     assert not os.listdir(tmp_path / "work")
 
 
@@ -254,12 +261,12 @@ async def test_a_step_that_stops_its_supervisor_is_ended_all_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("coterie.sandbox.processes.client.KILL_REPLY_S_MAX", 0.3)
-    monkeypatch.setattr("coterie.sandbox.isolation.supervisors.END_S_MAX", 0.3)
+    monkeypatch.setattr("coterie.sandbox.isolation.supervisors.EXIT_S_MAX", 0.3)
     script = f"echo $$ >{tmp_path}/pid; kill -STOP $PPID; while :; do sleep 1; done"
     bench = bench_of(tmp_path, "host")
     result = await bench.run_steps(f"- run: {script}\n  timeout-minutes: 0.01")
     assert "timed out" in result.reason
-    assert not alive(await number_in(tmp_path / "pid"))
+    assert not is_alive(await wait_for_number(tmp_path / "pid"))
 
 
 @confined
@@ -272,6 +279,6 @@ async def test_a_step_that_closes_its_output_and_lives_on_is_waited_for(tmp_path
 
 @confined
 async def test_processors(tmp_path: Path, level: str) -> None:
-    bench = bench_of(tmp_path, level, Limits(cpus=1))
+    bench = bench_of(tmp_path, level, ResourceLimits(cpus=1))
     assert (await bench.run_steps("- run: nproc")).status == "success"
     assert bench.log.lines[-1] == "1"

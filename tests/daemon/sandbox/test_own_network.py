@@ -14,15 +14,21 @@ from threading import Thread
 import pytest
 import trio
 
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
-from coterie.sandbox.isolation.isolation import Isolation, IsolationFailed, IsolationSettings, Limits, confinement_for
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.sandbox.isolation.isolation import (
+    Isolation,
+    IsolationFailed,
+    IsolationSettings,
+    ResourceLimits,
+    build_confinement,
+)
 from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobCommand, job_processes
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.processes.own_network import name_servers
+from coterie.sandbox.processes.private_network import build_resolv_conf
 from coterie.sandbox.processes.system_calls import CLONE_NEWNET, LIBC
 from coterie.sandbox.workspace import Workspace, make_workspace
 from namespaces.lab import Lab, Machine, require_lab
-from support.runner_tasks import QUICK, Bench, one_job
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 GREETING = "hello"
 PYTHON = "/usr/bin/python3"
@@ -30,11 +36,13 @@ PYTHON = "/usr/bin/python3"
 needs_tun = pytest.mark.skipif(not os.access("/dev/net/tun", os.R_OK | os.W_OK), reason="needs /dev/net/tun")
 
 
-def bench_of(folder: Path, level: str = "bwrap") -> Bench:
+def bench_of(folder: Path, level: str = "bwrap") -> RunnerHarness:
     """A runner that gives each job a network of its own."""
     folder.mkdir(exist_ok=True)
     isolation = IsolationSettings(level, network="own")
-    return Bench(folder, RunnerSettings(env=passed_environment(os.environ), grace=QUICK, isolation=isolation))
+    return RunnerHarness(
+        folder, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
+    )
 
 
 def client(address: str, port: int) -> str:
@@ -116,14 +124,14 @@ async def test_two_jobs_listen_on_the_same_port(tmp_path: Path) -> None:
     serve += "print('listening', flush=True); time.sleep(60)"
     benches = [bench_of(tmp_path / name) for name in ("one", "other")]
 
-    async def run(bench: Bench) -> None:
+    async def run(bench: RunnerHarness) -> None:
         await bench.run_steps(f'- run: {PYTHON} -c "{serve}"')
 
     async with trio.open_nursery() as nursery:
         for bench in benches:
             nursery.start_soon(run, bench)
         for bench in benches:
-            await bench.log.holds("listening")
+            await bench.log.wait_for("listening")
         nursery.cancel_scope.cancel()
 
 
@@ -132,8 +140,10 @@ async def test_two_jobs_listen_on_the_same_port(tmp_path: Path) -> None:
 async def test_a_port_that_the_job_is_given_is_that_of_the_machine(tmp_path: Path) -> None:
     """As those of its services are."""
     make_workspace(workspace := Workspace(tmp_path / "job"))
-    confinement = confinement_for(IsolationSettings(network="own"), tmp_path, os.environ["PATH"])
-    confinement = Isolation(replace(confinement, level="bwrap")).of_job(workspace, Limits(), network=True)
+    confinement = build_confinement(IsolationSettings(network="own"), tmp_path, os.environ["PATH"])
+    confinement = Isolation(replace(confinement, level="bwrap")).build_job_confinement(
+        workspace, ResourceLimits(), network=True
+    )
     listener, said = socket.create_server(("127.0.0.1", 0)), list[str]()
     port = listener.getsockname()[1]
     command = JobCommand(("/bin/sh", "-c", client("127.0.0.1", port)), {}, workspace.source)
@@ -168,7 +178,9 @@ async def test_a_job_reaches_its_services(tmp_path: Path, monkeypatch: pytest.Mo
     bench = bench_of(tmp_path / "bench")
     steps = f"- run: {client('127.0.0.1', 4711)}".replace("4711", "${{ job.services.web.ports['80'] }}")
     with greeting(listener):
-        result = await bench.run(bench.task(one_job(steps, job="services: {web: {image: web, ports: [80]}}")))
+        result = await bench.run(
+            bench.make_task(make_single_job_workflow(steps, job="services: {web: {image: web, ports: [80]}}"))
+        )
     assert result.status == "success", bench.log.text
     assert GREETING in bench.log.text
 
@@ -179,7 +191,7 @@ async def test_actions_reach_what_coterie_serves_them(tmp_path: Path) -> None:
     action = "name: client\nruns: {using: node20, main: index.mjs}\n"
     script = "console.log('answered', (await fetch(process.env.ACTIONS_RESULTS_URL)).status)"
     bench = bench_of(tmp_path)
-    result = await bench.run_with({"client/action.yml": action, "client/index.mjs": script}, "- uses: ./client")
+    result = await bench.run_with_files({"client/action.yml": action, "client/index.mjs": script}, "- uses: ./client")
     assert result.status == "success", bench.log.text
     assert bench.log.lines[-1] == "answered 401"
 
@@ -191,7 +203,7 @@ mkdir $PWD/below
 mount -t tmpfs inner $PWD/below
 $PYTHON - <<'END'
 import shutil
-from coterie.sandbox.processes.own_network import NetworkGateway
+from coterie.sandbox.processes.private_network import NetworkGateway
 from coterie.sandbox.processes.system_calls import unshare
 from coterie.sandbox.processes.system_calls import CLONE_NEWNET
 gateway = NetworkGateway(shutil.which("slirp4netns"), [], [])
@@ -213,8 +225,8 @@ def test_the_machine_keeps_its_mounts(tmp_path: Path) -> None:
 
 ORDINARY = """
 import os, socket, sys
-from coterie.sandbox.processes.own_network import NetworkGateway
-from coterie.sandbox.processes.walls import wall_in
+from coterie.sandbox.processes.private_network import NetworkGateway
+from coterie.sandbox.processes.namespaces import wall_in
 program, folder = sys.argv[1:]
 gateway = NetworkGateway(program, [], [folder])
 wall_in(f"{folder}/own", f"{folder}/own/tmp", [], [folder], network=True, gateway=gateway)
@@ -250,7 +262,7 @@ def test_the_program_that_steps_speak_to_sees_no_more_than_they_do(tmp_path: Pat
 async def test_no_job_gets_the_network_of_the_machine_instead(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: str
 ) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation.GATEWAY", "no-such-program")
+    monkeypatch.setattr("coterie.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
     with pytest.raises(IsolationFailed) as refusal:
         async with bench_of(tmp_path, level).runner.ready():
             raise AssertionError("it works")
@@ -258,13 +270,13 @@ async def test_no_job_gets_the_network_of_the_machine_instead(
 
 
 async def test_walled_takes_no_jobs_without_the_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coterie.sandbox.isolation.isolation.GATEWAY", "no-such-program")
+    monkeypatch.setattr("coterie.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
     async with bench_of(tmp_path, "walled").runner.ready() as isolation:
-        assert not isolation.takes_jobs
+        assert not isolation.accepts_jobs
         assert "`job_network: own` needs slirp4netns, which is not installed" in isolation.problem
-        assert isolation.remedy.startswith("apt install slirp4netns; then restart the daemon")
+        assert isolation.suggest_remedy.startswith("apt install slirp4netns; then restart the daemon")
 
 
 def test_name_servers_on_loopback_are_asked_by_way_of_the_gateway() -> None:
     text = "search example.org\nnameserver 127.0.0.53\nnameserver 192.0.2.53\n"
-    assert name_servers(text) == "nameserver 10.0.2.3\nsearch example.org\nnameserver 192.0.2.53\n"
+    assert build_resolv_conf(text) == "nameserver 10.0.2.3\nsearch example.org\nnameserver 192.0.2.53\n"

@@ -8,10 +8,10 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from coterie.sandbox.isolation import owned_machine
-from coterie.sandbox.isolation.owned_machine import copy_folders, places_without_mounts
+from coterie.sandbox.isolation import rootless_overlay
+from coterie.sandbox.isolation.rootless_overlay import find_dirs_without_mounts, update_skeleton
+from coterie.sandbox.processes.namespaces import enter_sandbox
 from coterie.sandbox.processes.system_calls import LIBC
-from coterie.sandbox.processes.walls import wall_in
 
 NOBODY = 65534
 PR_SET_DUMPABLE = 4
@@ -38,8 +38,8 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         for name in ("own", "own/tmp"):
             (top / name).mkdir()
             os.chown(top / name, NOBODY, NOBODY)
-        monkeypatch.setattr(owned_machine, "_SETTINGS", f"{top}/etc")
-        monkeypatch.setattr(owned_machine, "_INSTALLED", top / "status")
+        monkeypatch.setattr(rootless_overlay, "_CONFIG_DIR", f"{top}/etc")
+        monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", top / "status")
         yield top
 
 
@@ -55,9 +55,11 @@ def said_by_nobody(machine: Path, script: str) -> str:
             os.setresuid(NOBODY, NOBODY, NOBODY)
             LIBC.prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)
             places = (f"{machine}/usr", f"{machine}/etc")
-            copy_folders(machine / "own" / "machine", places)
+            update_skeleton(machine / "own" / "machine", places)
             own, copy = f"{machine}/own", f"{machine}/own/machine"
-            wall_in(own, f"{own}/tmp", [*places], [], network=True, layered=places, owned=copy)  # /tmp is the job's
+            enter_sandbox(
+                own, f"{own}/tmp", [*places], [], network=True, overlay_dirs=places, skeleton_dir=copy
+            )  # /tmp is the job's
             os.execv("/bin/sh", ["sh", "-c", script])
         finally:
             sys.excepthook(*sys.exc_info())
@@ -96,17 +98,17 @@ def test_users_of_the_machine_are_there_without_their_passwords(
     settings.mkdir()
     (settings / "passwd").write_text("root:x:0:0::/root:/bin/sh\npostgres:x:5:5::/:/bin/sh\n")
     (settings / "shadow").write_text("root:secret:1::::::\n")
-    monkeypatch.setattr(owned_machine, "_INSTALLED", settings / "passwd")
-    monkeypatch.setattr(owned_machine, "_SETTINGS", str(settings))
-    copy_folders(copy, (str(settings),))
+    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", settings / "passwd")
+    monkeypatch.setattr(rootless_overlay, "_CONFIG_DIR", str(settings))
+    update_skeleton(copy, (str(settings),))
     assert Path(f"{copy}{settings}/shadow").read_text() == "root:*:1:0:99999:7:::\npostgres:*:1:0:99999:7:::\n"
 
 
 def test_the_copy_holds_no_copy_of_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (installed := tmp_path / "status").touch()
-    monkeypatch.setattr(owned_machine, "_INSTALLED", installed)
+    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
     (tmp_path / "state" / "coterie" / "logs").mkdir(parents=True)
-    copy_folders(tmp_path / "state" / "coterie" / "machine", (str(tmp_path),))
+    update_skeleton(tmp_path / "state" / "coterie" / "machine", (str(tmp_path),))
     inside = Path(f"{tmp_path}/state/coterie/machine{tmp_path}/state/coterie")
     assert not list(inside.iterdir())
 
@@ -115,13 +117,13 @@ def test_what_is_new_on_the_machine_is_added_when_its_packages_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (installed := tmp_path / "status").touch()
-    monkeypatch.setattr(owned_machine, "_INSTALLED", installed)
+    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
     copy, place = tmp_path / "data" / "machine", tmp_path / "place"
     for name, changes, there in (("a", True, True), ("b", False, False), ("c", True, True)):
         (place / name).mkdir(parents=True)
         if changes:
             os.utime(installed, ns=(1, installed.stat().st_mtime_ns + 1))
-        copy_folders(copy, (str(place),))
+        update_skeleton(copy, (str(place),))
         assert Path(f"{copy}{place}/{name}").is_dir() == there
 
 
@@ -133,8 +135,8 @@ def test_where_something_is_mounted_the_folders_beside_it_are_taken(
     (tmp_path / "usr").mkdir()
     places = (f"{tmp_path}/usr", f"{tmp_path}/var/lib/docker/overlay")  # a disk of its own may be /usr, too
     (mounts := tmp_path / "mountinfo").write_text("".join(f"1 2 8:1 / {place} rw - ext4 x rw\n" for place in places))
-    monkeypatch.setattr(owned_machine, "_MOUNTS", mounts)
-    found = places_without_mounts((f"{tmp_path}/usr", f"{tmp_path}/var"))
+    monkeypatch.setattr(rootless_overlay, "_MOUNTINFO", mounts)
+    found = find_dirs_without_mounts((f"{tmp_path}/usr", f"{tmp_path}/var"))
     assert {Path(path).relative_to(tmp_path).as_posix() for path in found} == {
         *("usr", "var/cache", "var/lib/dpkg"),
         "var/lib/docker/overlay",  # it may be covered, but nothing around it

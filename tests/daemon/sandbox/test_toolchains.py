@@ -5,17 +5,17 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.job_runner import RunnerSettings, passed_environment
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation import isolation
-from coterie.sandbox.isolation.isolation import IsolationSettings, confinement_for
+from coterie.sandbox.isolation.isolation import IsolationSettings, build_confinement
 from coterie.sandbox.isolation.toolchains import (
-    installation_of,
-    toolchain_folders,
-    toolchain_variables,
-    with_programs,
-    without_environment,
+    append_toolchain_bins,
+    build_toolchain_variables,
+    find_installation_root,
+    find_toolchain_dirs,
+    remove_coterie_venv,
 )
-from support.runner_tasks import QUICK, Bench
+from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 
 def program(path: Path, script: str) -> Path:
@@ -34,9 +34,9 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return folder
 
 
-def bench_with(folder: Path, search_path: str, level: str = "bwrap") -> Bench:
-    env = passed_environment({"PATH": f"{search_path}:/usr/bin:/bin"})
-    return Bench(folder, RunnerSettings(env=env, grace=QUICK, isolation=IsolationSettings(level)))
+def bench_with(folder: Path, search_path: str, level: str = "bwrap") -> RunnerHarness:
+    env = filter_environment({"PATH": f"{search_path}:/usr/bin:/bin"})
+    return RunnerHarness(folder, RunnerSettings(env=env, grace=SHORT_GRACE, isolation=IsolationSettings(level)))
 
 
 @pytest.mark.parametrize("level", ["bwrap", "landlock", "host"])
@@ -56,7 +56,7 @@ async def test_a_job_adds_to_a_toolchain_and_its_user_sees_nothing_of_it(
     tmp_path: Path, home: Path, level: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if level == "bwrap without layers":
-        monkeypatch.setattr(isolation, "_MACHINE", ("/proc",))  # no overlay can have its root there
+        monkeypatch.setattr(isolation, "_SYSTEM_DIRS", ("/proc",))  # no overlay can have its root there
     program(home / ".nvm/versions/node/v20/bin/node", "echo node 20")
     (home / ".nvm/default").write_text("v20\n")
     bench = bench_with(tmp_path, "/none", level.split()[0])
@@ -103,7 +103,7 @@ def test_tokens_beside_programs_are_never_shown(home: Path) -> None:
         program(home / token, "")
     for tool in (".cargo/bin/cargo", ".cabal/bin/cabal", ".dotnet/sdk/9/tool", ".rustup/settings.toml", ".ghcup/bin/x"):
         program(home / tool, "")
-    shown = confinement_for(IsolationSettings(), home / "work", f"{home}/.cargo/bin:{home}/.local/bin").shown
+    shown = build_confinement(IsolationSettings(), home / "work", f"{home}/.cargo/bin:{home}/.local/bin").shown
     mine = sorted(Path(path).relative_to(home).as_posix() for path in shown if path.startswith(f"{home}/"))
     assert mine == [".cabal/bin", ".cargo/bin", ".dotnet/sdk", ".ghcup", ".local/bin", ".rustup"]
 
@@ -112,27 +112,27 @@ def test_a_variable_of_the_user_says_where_a_toolchain_is(home: Path, tmp_path: 
     (elsewhere := tmp_path / "rust").mkdir()
     (home / ".rustup").mkdir()
     said = {"RUSTUP_HOME": str(elsewhere)}
-    assert toolchain_variables([str(home)], said) == said
-    assert toolchain_folders([str(home)], said) == ([str(elsewhere)], [])
+    assert build_toolchain_variables([str(home)], said) == said
+    assert find_toolchain_dirs([str(home)], said) == ([str(elsewhere)], [])
 
 
 def test_a_variable_that_names_a_whole_home_does_not_show_it(home: Path) -> None:
     for wrong in (str(home), f"{home}/", str(home.parent), "/"):
-        assert toolchain_folders([str(home)], {"RUSTUP_HOME": wrong}) == ([], [])
+        assert find_toolchain_dirs([str(home)], {"RUSTUP_HOME": wrong}) == ([], [])
 
 
 def test_a_service_with_a_short_search_path_has_the_programs_of_toolchains_last(home: Path) -> None:
     program(home / ".cargo/bin/cargo", "")
     (home / ".rustup").mkdir()
-    assert with_programs("/usr/bin:/bin", [str(home)], {}) == f"/usr/bin:/bin:{home}/.cargo/bin"
+    assert append_toolchain_bins("/usr/bin:/bin", [str(home)], {}) == f"/usr/bin:/bin:{home}/.cargo/bin"
 
 
 def test_of_an_environment_all_is_shown_and_of_a_project_only_its_programs(tmp_path: Path) -> None:
     program(tmp_path / "app/bin/run", "")
     program(tmp_path / "app/.venv/pyvenv.cfg", "")
-    assert installation_of(f"{tmp_path}/app/bin") == f"{tmp_path}/app/bin"
-    assert installation_of(f"{tmp_path}/app/.venv/bin/") == f"{tmp_path}/app/.venv"
-    assert installation_of(f"{tmp_path}/app/node_modules/.bin") == f"{tmp_path}/app/node_modules"
+    assert find_installation_root(f"{tmp_path}/app/bin") == f"{tmp_path}/app/bin"
+    assert find_installation_root(f"{tmp_path}/app/.venv/bin/") == f"{tmp_path}/app/.venv"
+    assert find_installation_root(f"{tmp_path}/app/node_modules/.bin") == f"{tmp_path}/app/node_modules"
 
 
 async def test_steps_have_the_python_of_the_machine_and_not_that_of_coterie(tmp_path: Path) -> None:
@@ -146,5 +146,5 @@ async def test_steps_have_the_python_of_the_machine_and_not_that_of_coterie(tmp_
 def test_the_python_below_coterie_stands_in_where_there_is_no_other(tmp_path: Path) -> None:
     own, base = tmp_path / "own", tmp_path / "base"
     program(own / "bin/python3", "")
-    assert without_environment(f"{own}/bin:/none", str(own), str(base)) == f"/none:{base}/bin"
-    assert without_environment(f"{own}/bin:/none", str(own), str(own)) == f"{own}/bin:/none"
+    assert remove_coterie_venv(f"{own}/bin:/none", str(own), str(base)) == f"/none:{base}/bin"
+    assert remove_coterie_venv(f"{own}/bin:/none", str(own), str(own)) == f"{own}/bin:/none"

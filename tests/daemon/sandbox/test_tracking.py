@@ -8,7 +8,7 @@ import pytest
 
 from coterie.sandbox.processes import tracking
 from coterie.sandbox.processes.connection import start_interpreter
-from coterie.sandbox.processes.tracking import origin_of
+from coterie.sandbox.processes.tracking import find_process_origin
 from coterie_protocols.errors import UserError
 
 DAEMON, SHELL, CLIENT, SUPERVISOR = 10, 20, 30, 40
@@ -20,25 +20,25 @@ RELEASED = "import sys; sys.path.insert(0, sys.argv[1]); from coterie.supervisio
 def parents(monkeypatch: pytest.MonkeyPatch) -> dict[int, int]:
     """A table of processes: pid -> parent. What is missing has ended, or is hidden if `hide` says so."""
     table = {DAEMON: 1, SHELL: 1, CLIENT: SHELL, 1: 0}
-    monkeypatch.setattr(tracking, "state_of", lambda pid: (table[pid], pid) if pid in table else None)
-    monkeypatch.setattr(tracking, "_command_line", lambda _: [])
+    monkeypatch.setattr(tracking, "read_process_state", lambda pid: (table[pid], pid) if pid in table else None)
+    monkeypatch.setattr(tracking, "_read_command_line", lambda _: [])
     return table
 
 
 def hide(monkeypatch: pytest.MonkeyPatch, *pids: int) -> None:
     """These live and belong to other users."""
-    monkeypatch.setattr(tracking, "_is_of_others", lambda pid: pid in pids)
+    monkeypatch.setattr(tracking, "_belongs_to_other_user", lambda pid: pid in pids)
 
 
 def test_a_command_of_a_shell_comes_from_elsewhere(parents: dict[int, int]) -> None:
-    assert origin_of(CLIENT) == "elsewhere"
+    assert find_process_origin(CLIENT) == "elsewhere"
 
 
 def test_daemons_of_this_and_of_the_last_release_know_the_jobs_of_this_one() -> None:
     foreman, control = start_interpreter("foreman", "test-job-descent")
-    with control.end:
-        assert origin_of(foreman) == "job"
-        assert RELEASED.encode() in tracking._command_line(foreman)
+    with control.sock:
+        assert find_process_origin(foreman) == "job"
+        assert RELEASED.encode() in tracking._read_command_line(foreman)
     os.waitpid(foreman, 0)
 
 
@@ -47,13 +47,13 @@ def test_a_supervisor_of_the_last_release_is_part_of_a_job() -> None:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as supervisor:
         assert supervisor.stdout is not None
         assert supervisor.stdout.readline() == b"runs\n"
-        assert origin_of(supervisor.pid) == "job"
+        assert find_process_origin(supervisor.pid) == "job"
         supervisor.communicate(b"\n")
 
 
 def test_what_has_ended_counts_as_a_job(parents: dict[int, int]) -> None:
     del parents[CLIENT]
-    assert origin_of(CLIENT) == "job"
+    assert find_process_origin(CLIENT) == "job"
 
 
 def test_a_shell_that_ends_meanwhile_makes_nobody_a_job(
@@ -66,26 +66,26 @@ def test_a_shell_that_ends_meanwhile_makes_nobody_a_job(
             parents[CLIENT] = 1
         return (parents[pid], pid) if pid in parents else None
 
-    monkeypatch.setattr(tracking, "state_of", adopted)
-    assert origin_of(CLIENT) == "elsewhere"
+    monkeypatch.setattr(tracking, "read_process_state", adopted)
+    assert find_process_origin(CLIENT) == "elsewhere"
 
 
 def test_ancestors_of_other_users_may_be_hidden(parents: dict[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     del parents[SHELL]
     hide(monkeypatch, SHELL)
-    assert origin_of(CLIENT) == "elsewhere"
+    assert find_process_origin(CLIENT) == "elsewhere"
 
 
 def test_of_a_hidden_client_nothing_is_known(parents: dict[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     del parents[CLIENT]
     hide(monkeypatch, CLIENT)
-    assert origin_of(CLIENT) == "unknown"
+    assert find_process_origin(CLIENT) == "unknown"
 
 
 def test_a_hidden_ancestor_of_our_own_is_a_supervisor(parents: dict[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     parents[CLIENT] = SUPERVISOR
     hide(monkeypatch)
-    assert origin_of(CLIENT) == "job"
+    assert find_process_origin(CLIENT) == "job"
 
 
 def test_a_python_that_cannot_supervise_commands_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,8 +10,8 @@ import trio
 
 from coterie.runner.jobs.job_runner import RunnerSettings
 from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.sandbox.untrusted_files import SMALL, is_small, remove_tree
-from support.runner_tasks import QUICK, Bench
+from coterie.sandbox.untrusted_files import SMALL_TREE_ENTRIES, is_small_tree, remove_tree
+from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 root_alone = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
@@ -43,10 +43,10 @@ def test_thousands_of_folders_deep(tree: Path) -> None:
 
 
 def test_many_files(tree: Path) -> None:
-    assert is_small(tree)
-    for number in range(SMALL):
+    assert is_small_tree(tree)
+    for number in range(SMALL_TREE_ENTRIES):
         (tree / str(number)).touch()
-    assert not is_small(tree)
+    assert not is_small_tree(tree)
     remove_tree(tree)
     assert not tree.exists()
 
@@ -74,11 +74,11 @@ def test_what_is_mounted_there_stays(tree: Path, tmp_path: Path) -> None:
 
 
 async def test_a_large_workspace_does_not_hold_up_the_result_and_is_gone_with_the_next_start(tmp_path: Path) -> None:
-    settings = RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=QUICK, isolation=IsolationSettings("host"))
-    bench = Bench(tmp_path, settings)
+    settings = RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, isolation=IsolationSettings("host"))
+    bench = RunnerHarness(tmp_path, settings)
     async with bench.runner.ready():
-        assert (await bench.run_steps(f"- run: touch $(seq {2 * SMALL})")).status == "success"
-        assert not (bench.work / "1").exists()  # for the next job
+        assert (await bench.run_steps(f"- run: touch $(seq {2 * SMALL_TREE_ENTRIES})")).status == "success"
+        assert not (bench.work_dir / "1").exists()  # for the next job
     await bench.runner.clean()
     async with bench.runner.ready():
         with trio.fail_after(20):
@@ -86,6 +86,6 @@ async def test_a_large_workspace_does_not_hold_up_the_result_and_is_gone_with_th
                 await trio.sleep(0.05)
 
 
-def set_aside(bench: Bench) -> list[Path]:
+def set_aside(bench: RunnerHarness) -> list[Path]:
     """Workspaces that wait to be removed."""
-    return list(bench.work.glob("removed/*"))
+    return list(bench.work_dir.glob("removed/*"))

@@ -9,11 +9,11 @@ from threading import Thread
 
 import pytest
 
-from coterie.runner.inside import as_root
+from coterie.runner.job_helpers import as_root
 from coterie.sandbox.processes import users
+from coterie.sandbox.processes.namespaces import enter_sandbox
 from coterie.sandbox.processes.system_calls import LIBC
-from coterie.sandbox.processes.users import subordinate_ids, take_back
-from coterie.sandbox.processes.walls import wall_in
+from coterie.sandbox.processes.users import read_subordinate_ids, reclaim_ownership
 
 NOBODY, SYSTEM_PYTHON = 65534, "/usr/bin/python3"
 FIRST, COUNT = 1_000_000, 65_536
@@ -101,15 +101,15 @@ def test_sudo_is_root_among_other_users_and_leaves_nothing_that_cannot_be_remove
     """
 
     def work() -> None:
-        wall_in(own, f"{own}/tmp", [str(top)], [], network=True, subordinate=(FIRST, FIRST, COUNT))
+        enter_sandbox(own, f"{own}/tmp", [str(top)], [], network=True, subordinate=(FIRST, FIRST, COUNT))
         os.execv("/bin/sh", ["sh", "-c", script])
 
     assert as_nobody(top, work).split() == [str(NOBODY), "0", "daemon", "daemon", "closed", "0"]
     assert (top / "own/kept").stat().st_uid == FIRST
 
     (ids := top / "subuid").write_text(f"somebody:5:9999999\n{NOBODY}:{FIRST}:{COUNT}\n")
-    monkeypatch.setattr(users, "_FILES", (str(ids), str(ids)))
-    as_nobody(top, lambda: take_back(own))
+    monkeypatch.setattr(users, "_SUBID_FILES", (str(ids), str(ids)))
+    as_nobody(top, lambda: reclaim_ownership(own))
     assert {path.stat().st_uid for path in (top / "own").rglob("*")} == {NOBODY}
 
 
@@ -117,9 +117,9 @@ def test_root_needs_no_subordinate_ids_and_a_user_without_enough_has_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (ids := tmp_path / "subuid").write_text(f"{NOBODY}:{FIRST}:10\n")
-    monkeypatch.setattr(users, "_FILES", (str(ids), str(ids)))
-    assert subordinate_ids() == ()
+    monkeypatch.setattr(users, "_SUBID_FILES", (str(ids), str(ids)))
+    assert read_subordinate_ids() == ()
     monkeypatch.setattr(os, "geteuid", lambda: NOBODY)
-    assert subordinate_ids() == ()
+    assert read_subordinate_ids() == ()
     ids.write_text(f"nobody:{FIRST}:{COUNT}\nother:1:70000\n")
-    assert subordinate_ids() == (FIRST, FIRST, COUNT)
+    assert read_subordinate_ids() == (FIRST, FIRST, COUNT)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.monitoring.notifications.result_changes import Scope
+from coterie.monitoring.notifications.result_changes import NotificationFilter
 from coterie.settings.notify_setting import TARGETS_MAX
 from coterie.settings.settings import Settings, load_settings
 from coterie_protocols.errors import UserError
@@ -40,7 +40,7 @@ def test_a_target_may_be_for_some_runs_alone(tmp_path: Path) -> None:
     settings = load(
         tmp_path, f"notify: [{{url: '{HOOK}', secret: x, refs: refs/heads/main, events: [push, schedule]}}]"
     )
-    assert settings.notify[0].scope == Scope(refs=("refs/heads/main",), events=("push", "schedule"))
+    assert settings.notify[0].scope == NotificationFilter(refs=("refs/heads/main",), events=("push", "schedule"))
     shown = "https://alerts.example.com:8443/… (signed; refs: refs/heads/main; events: push schedule)"
     assert settings.model_dump(mode="json")["notify"] == [shown]
 
@@ -109,10 +109,10 @@ def test_pings_are_for_the_coterie_and_for_schedules(tmp_path: Path, monkeypatch
         "coterie": "https://alerts.example.com:8443/…",
         "schedules": {"nightly": "env:HC", "*": "https://hc/…"},
     }
-    coterie = pings.coterie_target()
+    coterie = pings.resolve_coterie_target()
     assert coterie is not None
     assert coterie.address == HOOK
-    assert {name: each.address for name, each in pings.schedule_targets().items()} == {
+    assert {name: each.address for name, each in pings.resolve_schedule_targets().items()} == {
         "nightly": HOOK,
         "*": "https://hc/{workflow}",
     }

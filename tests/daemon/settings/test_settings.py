@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from coterie.forge.runners.places import LentRunners
+from coterie.forge.runners.scopes import RunnerConfig
 from coterie.settings.settings import Settings, load_settings
-from coterie.system.locations import usual_config_files
+from coterie.system.locations import list_default_config_files
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import Policy
 
@@ -74,7 +74,7 @@ def test_the_users_file_goes_before_the_machines(tmp_path: Path, monkeypatch: py
     (tmp_path / ".config" / "coterie").mkdir(parents=True)
     _file(tmp_path / ".config" / "coterie", "name: mine\n")
     assert load_settings().name == "mine"
-    assert [str(path) for path in usual_config_files({"XDG_CONFIG_HOME": "/x", "HOME": "/h"})] == [
+    assert [str(path) for path in list_default_config_files({"XDG_CONFIG_HOME": "/x", "HOME": "/h"})] == [
         "/x/coterie/coterie.yaml",
         "/etc/coterie/coterie.yaml",
     ]
@@ -84,17 +84,17 @@ def test_the_users_file_goes_before_the_machines(tmp_path: Path, monkeypatch: py
 
 
 def test_labels_say_what_the_machine_is_and_what_it_stands_in_for() -> None:
-    offered = Settings(labels=("gpu",)).offered_labels()
+    offered = Settings(labels=("gpu",)).list_offered_labels()
     assert offered[:2] == ("self-hosted", "linux")
     assert offered[-4:] == ("ubuntu-latest", "ubuntu-24.04", "ubuntu-22.04", "gpu")
-    assert "ubuntu-latest" not in Settings(stands_in_for=()).offered_labels()
+    assert "ubuntu-latest" not in Settings(stands_in_for=()).list_offered_labels()
 
 
 def test_a_machine_with_an_arm_processor_serves_the_labels_of_those_of_github(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
-    assert "ubuntu-24.04-arm" not in Settings().offered_labels()
+    assert "ubuntu-24.04-arm" not in Settings().list_offered_labels()
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
-    offered = Settings().offered_labels()
+    offered = Settings().list_offered_labels()
     assert {"arm64", "ubuntu-latest", "ubuntu-24.04", "ubuntu-24.04-arm", "ubuntu-22.04-arm"} <= set(offered)
 
 
@@ -176,7 +176,7 @@ def test_what_cannot_be_listened_on_is_refused(address: str) -> None:
     ],
 )
 def test_a_peer_on_loopback_leaves_strangers_alone(listen: list[str], said: bool | None, speaks: bool) -> None:
-    assert Settings(listen=tuple(listen), public_network=said).speaks_with_strangers() == speaks
+    assert Settings(listen=tuple(listen), public_network=said).uses_public_network() == speaks
 
 
 @pytest.mark.parametrize("address", ["/ip4/192.0.2.7/tcp/7411", "192.0.2.7", "/dnsaddr/example.org", "/p2p/12D3KooW"])
@@ -264,7 +264,7 @@ def test_the_policy_names_the_key_and_the_line_of_each_mistake(tmp_path: Path) -
 
 def test_a_policy_is_spelt_as_the_facts_of_tasks_are(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COTERIE_POLICY", "{repositories: [GitHub.com/A/App.git, tool], actions: Acme/X, network: no}")
-    assert load_settings().policy.policy() == Policy(
+    assert load_settings().policy.to_policy() == Policy(
         repositories=("github.com/a/app", "tool"), actions=("acme/x@*",), network="none"
     )
     monkeypatch.setenv("COTERIE_POLICY", "refs")
@@ -298,8 +298,8 @@ def test_owners_of_repositories_are_named_as_their_hosts_name_them(tmp_path: Pat
 
 def test_queues_that_get_runners_may_be_written_short(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COTERIE_GITHUB", "{runners: [acme, {owner: acme/app, label: gpu, max: 2, p2p: false}]}")
-    lent = [keys.lent() for keys in load_settings().github.runners]
-    assert lent == [LentRunners("acme", "coterie", 10_000), LentRunners("acme/app", "gpu", 2, shares=False)]
+    lent = [keys.to_queue_settings() for keys in load_settings().github.runners]
+    assert lent == [RunnerConfig("acme", "coterie", 10_000), RunnerConfig("acme/app", "gpu", 2, shares_slots=False)]
     monkeypatch.setenv("COTERIE_GITHUB", "{runners: acme}")
     assert [keys.owner for keys in load_settings().github.runners] == ["acme"]
     monkeypatch.setenv("COTERIE_GITHUB", "{runners: [{owner: a b, max: 0, labl: x}]}")

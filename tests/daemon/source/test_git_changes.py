@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.source.git.changes import NOTHING, changed_paths, push_payload, uncommitted_paths
+from coterie.source.git.changes import NULL_SHA, build_push_payload, find_changed_paths, find_uncommitted_paths
 
 READS = ("steps: [{uses: ./act}]",)
 
@@ -38,24 +38,24 @@ def tree(tmp_path: Path) -> Tree:
 
 
 def test_a_push_brings_the_commits_that_the_remote_has_not(tree: Tree, tmp_path: Path) -> None:
-    assert push_payload(tree.folder, READS)["before"] == NOTHING
+    assert build_push_payload(tree.folder, READS)["before"] == NULL_SHA
     first, second = tree.git("rev-parse", "HEAD"), tree.commit("second")
-    assert push_payload(tree.folder, READS)["before"] == first, "without a remote it is the newest commit"
+    assert build_push_payload(tree.folder, READS)["before"] == first, "without a remote it is the newest commit"
     tree.git("init", "-q", "--bare", str(tmp_path / "remote"))
     tree.git("remote", "add", "origin", str(tmp_path / "remote"))
     tree.git("push", "-q", "-u", "origin", "main")
-    assert push_payload(tree.folder, READS)["before"] == first, "and where all has been pushed"
+    assert build_push_payload(tree.folder, READS)["before"] == first, "and where all has been pushed"
     tree.commit("third")
     tree.commit("fourth")
-    payload = push_payload(tree.folder, READS)
+    payload = build_push_payload(tree.folder, READS)
     assert (payload["before"], [each["message"] for each in payload["commits"]]) == (second, ["third", "fourth"])
     assert payload["head_commit"]["author"]["name"] == "me"
-    assert changed_paths(tree.folder, "push", payload) == ["fourth", "third"]
+    assert find_changed_paths(tree.folder, "push", payload) == ["fourth", "third"]
 
 
 def test_nobody_asks_git_for_a_payload_that_nobody_reads(tree: Tree, tmp_path: Path) -> None:
-    assert push_payload(tree.folder, ("on: push",)) == {}
-    assert push_payload(tmp_path, READS) == {}
+    assert build_push_payload(tree.folder, ("on: push",)) == {}
+    assert build_push_payload(tmp_path, READS) == {}
 
 
 def test_a_pull_request_brings_what_its_base_has_not(tree: Tree) -> None:
@@ -65,8 +65,8 @@ def test_a_pull_request_brings_what_its_base_has_not(tree: Tree) -> None:
     base = tree.commit("meanwhile")
     tree.git("checkout", "-q", "topic")
     for known in ({"ref": "main"}, {"sha": base}, {"sha": "0" * 40, "ref": "main"}):
-        assert changed_paths(tree.folder, "pull_request", {"pull_request": {"base": known}}) == ["new"]
-    assert changed_paths(tree.folder, "pull_request", {}) is None
+        assert find_changed_paths(tree.folder, "pull_request", {"pull_request": {"base": known}}) == ["new"]
+    assert find_changed_paths(tree.folder, "pull_request", {}) is None
 
 
 def test_what_is_not_committed_is_changed_or_new(tree: Tree) -> None:
@@ -74,4 +74,4 @@ def test_what_is_not_committed_is_changed_or_new(tree: Tree) -> None:
     (tree.folder / "ü b").write_text("new")
     (tree.folder / ".gitignore").write_text("ignored\n")
     (tree.folder / "ignored").write_text("")
-    assert uncommitted_paths(tree.folder) == ["first", ".gitignore", "ü b"]
+    assert find_uncommitted_paths(tree.folder) == ["first", ".gitignore", "ü b"]

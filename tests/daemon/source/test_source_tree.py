@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from coterie.source import tree
-from coterie.source.git.git_command import source_root
+from coterie.source.extraction import unpack_source
+from coterie.source.git.git_command import find_source_root
 from coterie.source.tree import pack_source
-from coterie.source.unpacking import unpack_source
 from coterie_protocols.errors import BadMessage, UserError
 
 
@@ -43,7 +43,7 @@ def test_a_tree_comes_back_as_it_was(tmp_path: Path) -> None:
     make_tree(root)
     (root / "src" / ("long" * 60)).write_text("long name")
     packed = pack_source(root, tmp_path / "out.tar")
-    assert (packed.files, packed.left_out) == (6, ())
+    assert (packed.files, packed.skipped) == (6, ())
     assert unpack_source(tmp_path / "out.tar", dest) == 6
     assert names(dest) == names(root)
     assert (dest / "run.sh").stat().st_mode & 0o777 == 0o755
@@ -83,7 +83,7 @@ def test_in_git_what_is_ignored_stays_at_home(tmp_path: Path) -> None:
     git(root, "commit", "-qm", "one")
     (root / "gone").unlink()
     (root / "README").write_text("changed, not committed")
-    assert source_root(root / ".github" / "workflows" / "ci.yml") == root.resolve()
+    assert find_source_root(root / ".github" / "workflows" / "ci.yml") == root.resolve()
     pack_source(root, tmp_path / "out.tar")
     unpack_source(tmp_path / "out.tar", dest)
     assert set(names(dest)) == {*names(root)} - {"noise.log", *(n for n in names(root) if n.startswith(".git/"))}
@@ -121,10 +121,10 @@ def test_submodules_come_along(tmp_path: Path) -> None:
 
 def test_outside_of_git_the_folder_is_the_tree(tmp_path: Path) -> None:
     (tmp_path / "ci.yml").write_text("on: push")
-    assert source_root(tmp_path / "ci.yml") == tmp_path.resolve()
+    assert find_source_root(tmp_path / "ci.yml") == tmp_path.resolve()
     folder = tmp_path / ".github" / "workflows"
     folder.mkdir(parents=True)
-    assert source_root(folder / "ci.yml") == tmp_path.resolve()
+    assert find_source_root(folder / "ci.yml") == tmp_path.resolve()
 
 
 def test_outside_of_git_virtual_environments_stay_at_home(tmp_path: Path) -> None:
@@ -135,7 +135,7 @@ def test_outside_of_git_virtual_environments_stay_at_home(tmp_path: Path) -> Non
     packed = pack_source(root, tmp_path / "out.tar")
     unpack_source(tmp_path / "out.tar", tmp_path / "dest")
     assert names(tmp_path / "dest") == ["flow.py", "lib/venv/notes.py"]
-    assert packed.left_out == (".venv",)
+    assert packed.skipped == (".venv",)
 
 
 def test_a_work_tree_that_git_cannot_read_is_not_taken_whole(tmp_path: Path) -> None:
@@ -154,7 +154,7 @@ def test_what_leaves_the_tree_is_left_out_and_told(tmp_path: Path) -> None:
     os.mkfifo(root / "pipe")
     (root / "fine").write_text("x")
     packed = pack_source(root, tmp_path / "out.tar")
-    assert packed.left_out == ("absolute", "d/round", "pipe", "up")
+    assert packed.skipped == ("absolute", "d/round", "pipe", "up")
     assert packed.files == 1
 
 
@@ -173,7 +173,7 @@ def test_a_file_that_is_removed_while_the_tree_is_packed_is_no_part_of_it(
     monkeypatch.setattr(tree, step, removed_first)
     packed = pack_source(root, tmp_path / "tree.tar")
     unpack_source(tmp_path / "tree.tar", dest)
-    assert (packed.files, packed.left_out) == (4, ())
+    assert (packed.files, packed.skipped) == (4, ())
     assert names(dest) == ["dangling", "run.sh", "src/deep/ümläut \n name", "src/link"]
 
 

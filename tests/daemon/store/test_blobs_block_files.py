@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.store.blobs import FileBlobs, KeptBlobs
+from coterie.store.blobs import BlobStore, FileBlobs
 from coterie.store.blobs.block_files import BLOCK_BYTES_MAX, BLOCKS_MAX, Block, BlockFiles, BlockIndex
-from coterie_protocols.encoding import Cid, cid_of_blob, link
+from coterie_protocols.encoding import Cid, blob_cid_from_digest, encode_link
 from coterie_protocols.formats.unixfs import LEAF_BYTES
 
 
@@ -31,7 +31,7 @@ def sha(data: bytes) -> bytes:
 
 
 def digest_in(cid: Cid) -> bytes:
-    return link(cid)[-32:]
+    return encode_link(cid)[-32:]
 
 
 LARGE = os.urandom(2 * LEAF_BYTES + 7)
@@ -61,10 +61,10 @@ async def test_the_blocks_of_a_large_blob_are_known_once_it_was_asked_for(shelf:
 
 async def test_a_packed_blob_has_the_same_blocks(tmp_path: Path) -> None:
     text = b"a line of a log\n" * 50_000
-    blobs = KeptBlobs(tmp_path / "blobs", 10**8)
+    blobs = BlobStore(tmp_path / "blobs", 10**8)
     cid, small = blobs.put(text), blobs.put(b"small")
-    for blob in blobs.kept():
-        assert blobs.pack(blob)
+    for blob in blobs.list_blobs():
+        assert blobs.compress(blob)
     blocks = BlockFiles(blobs, BlockIndex(tmp_path / "blocks.db"))
     node = await blocks.read(digest_in(cid))
     assert node is not None
@@ -88,8 +88,8 @@ async def test_the_blocks_of_a_removed_blob_are_gone(shelf: Shelf) -> None:
 async def test_what_is_too_large_for_a_block_is_none(shelf: Shelf) -> None:
     for size, fits in ((BLOCK_BYTES_MAX, True), (BLOCK_BYTES_MAX + 1, False)):
         data = bytes(size)
-        old_name = cid_of_blob(sha(data))
-        place = shelf.blobs.path(shelf.blobs.put(b"x")).parent.parent / old_name[-2:] / old_name
+        old_name = blob_cid_from_digest(sha(data))
+        place = shelf.blobs.get_path(shelf.blobs.put(b"x")).parent.parent / old_name[-2:] / old_name
         place.parent.mkdir(exist_ok=True)
         place.write_bytes(data)
         assert (await shelf.blocks.read(sha(data)) == data) is fits
@@ -99,7 +99,7 @@ def test_a_broken_index_is_made_anew(tmp_path: Path) -> None:
     file = tmp_path / "blocks.db"
     file.write_bytes(b"no table at all" * 100)
     index = BlockIndex(file)
-    block = Block(bytes(32), cid_of_blob(bytes(32)), leaf=1)
+    block = Block(bytes(32), blob_cid_from_digest(bytes(32)), leaf=1)
     index.add([block])
     index.close()
     assert BlockIndex(file).find(bytes(32)) == block
@@ -109,7 +109,7 @@ def test_an_index_that_breaks_later_goes_on_in_memory(tmp_path: Path) -> None:
     index = BlockIndex(tmp_path / "blocks.db")
     index.close()
     assert index.find(bytes(32)) is None
-    block = Block(bytes(32), cid_of_blob(bytes(32)), node=b"node")
+    block = Block(bytes(32), blob_cid_from_digest(bytes(32)), node=b"node")
     index.add([block])
     assert index.find(bytes(32)) == block
 
@@ -118,7 +118,7 @@ def test_a_full_index_is_begun_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert BLOCKS_MAX > 10**6
     monkeypatch.setattr("coterie.store.blobs.block_files.BLOCKS_MAX", 1)
     index = BlockIndex(tmp_path / "blocks.db")
-    blocks = [Block(bytes([number]) * 32, cid_of_blob(bytes(32)), leaf=number) for number in range(3)]
+    blocks = [Block(bytes([number]) * 32, blob_cid_from_digest(bytes(32)), leaf=number) for number in range(3)]
     index.add(blocks[:2])
     index.add(blocks[2:])
     assert [index.find(block.digest) for block in blocks] == [None, None, blocks[2]]

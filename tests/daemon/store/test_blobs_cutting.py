@@ -7,13 +7,13 @@ import tarfile
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.store.blobs.cutting import PIECE_BYTES_MAX, PIECE_BYTES_MIN, is_source_tree, pieces_of
+from coterie.store.blobs.chunking import CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, is_source_tree, split_into_chunks
 
 CHANCE = random.Random(7)
 
 
 def pieces(data: bytes) -> list[bytes]:
-    return list(pieces_of(io.BytesIO(data)))
+    return list(split_into_chunks(io.BytesIO(data)))
 
 
 def tar_of(files: dict[str, bytes]) -> bytes:
@@ -31,7 +31,7 @@ def test_all_pieces_are_the_file(begin: bytes, repeated: int, end: bytes) -> Non
     data = begin * repeated + end
     cut = pieces(data)
     assert b"".join(cut) == data
-    assert all(PIECE_BYTES_MIN <= len(piece) <= PIECE_BYTES_MAX for piece in cut[:-1])
+    assert all(CHUNK_BYTES_MIN <= len(piece) <= CHUNK_BYTES_MAX for piece in cut[:-1])
 
 
 def test_a_change_in_compressed_data_makes_few_new_pieces() -> None:
@@ -53,7 +53,7 @@ def test_a_change_in_one_file_of_a_tree_makes_few_new_pieces() -> None:
 
 def test_text_is_cut_into_large_pieces() -> None:
     log = b"".join(b"2026-11-21T14:31:00.123Z line %d\n" % number for number in range(100_000))
-    assert {len(piece) for piece in pieces(log)[:-1]} == {PIECE_BYTES_MAX}
+    assert {len(piece) for piece in pieces(log)[:-1]} == {CHUNK_BYTES_MAX}
 
 
 def test_a_source_tree_is_known_by_its_beginning() -> None:

@@ -11,9 +11,9 @@ import pytest
 
 from coterie.store.blobs import FileBlobs
 from coterie.system.disk import DiskFailed
-from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted, cid_of_blob
+from coterie_protocols.encoding import Cid, blob_cid_from_digest, blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.formats.unixfs import cid_of_file
+from coterie_protocols.formats.unixfs import compute_file_cid
 
 
 async def chunks(parts: Iterable[bytes]) -> AsyncGenerator[bytes]:
@@ -22,7 +22,7 @@ async def chunks(parts: Iterable[bytes]) -> AsyncGenerator[bytes]:
 
 
 def cid_of(data: bytes) -> Cid:
-    return cid_of_blob(hashlib.sha256(data).digest())
+    return blob_cid_from_digest(hashlib.sha256(data).digest())
 
 
 def files_below(folder: Path) -> list[Path]:
@@ -38,21 +38,21 @@ def test_what_is_put_is_there_under_its_cid(blobs: FileBlobs, tmp_path: Path) ->
     cid = blobs.put(b"hello")
     assert cid == cid_of(b"hello") == blob_cid_from_text_untrusted(cid)
     assert blobs.has(cid)
-    assert blobs.path(cid).read_bytes() == b"hello"
-    assert blobs.path(cid).relative_to(tmp_path / "blobs").parts == (cid[-2:], cid)
+    assert blobs.get_path(cid).read_bytes() == b"hello"
+    assert blobs.get_path(cid).relative_to(tmp_path / "blobs").parts == (cid[-2:], cid)
     assert blobs.put(b"hello") == cid
-    assert files_below(tmp_path / "blobs") == [blobs.path(cid)]
+    assert files_below(tmp_path / "blobs") == [blobs.get_path(cid)]
 
 
 def test_what_is_not_there_is_a_key_error(blobs: FileBlobs) -> None:
     assert not blobs.has(cid_of(b"absent"))
     with pytest.raises(KeyError):
-        blobs.path(cid_of(b"absent"))
+        blobs.get_path(cid_of(b"absent"))
 
 
 def test_no_cid_can_name_another_path(blobs: FileBlobs) -> None:
     with pytest.raises(KeyError):
-        blobs.path(Cid("../" * 19 + "ab"))
+        blobs.get_path(Cid("../" * 19 + "ab"))
 
 
 def test_a_file_is_put_in_constant_memory(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_a_file_is_put_in_constant_memory(tmp_path: Path) -> None:
     big = tmp_path / "big"
     with big.open("wb") as file:
         file.truncate(50_000_000)
-    assert blobs.path(blobs.put_file(big)).stat().st_size == 50_000_000
+    assert blobs.get_path(blobs.put_file(big)).stat().st_size == 50_000_000
 
 
 def test_too_large_is_the_users_fault(blobs: FileBlobs, tmp_path: Path) -> None:
@@ -74,7 +74,7 @@ def test_too_large_is_the_users_fault(blobs: FileBlobs, tmp_path: Path) -> None:
 
 async def test_receives_what_hashes_to_the_cid(blobs: FileBlobs) -> None:
     await blobs.receive(cid_of(b"hello"), chunks([b"he", b"", b"llo"]))
-    assert blobs.path(cid_of(b"hello")).read_bytes() == b"hello"
+    assert blobs.get_path(cid_of(b"hello")).read_bytes() == b"hello"
     await blobs.receive(cid_of(b"hello"), chunks([b"no matter: it is here"]))
 
 
@@ -116,7 +116,7 @@ def test_leftovers_of_a_crash_are_removed_at_the_start(blobs: FileBlobs, tmp_pat
     kept = blobs.put(b"kept")
     (tmp_path / "blobs" / "incoming" / "tmpabc").write_bytes(b"half")
     again = FileBlobs(tmp_path / "blobs", 1000)
-    assert files_below(tmp_path / "blobs") == [again.path(kept)]
+    assert files_below(tmp_path / "blobs") == [again.get_path(kept)]
 
 
 async def test_a_full_disk_says_so_and_nothing_is_lost(tiny_disk: Path) -> None:
@@ -129,8 +129,8 @@ async def test_a_full_disk_says_so_and_nothing_is_lost(tiny_disk: Path) -> None:
     async with aclosing(chunks([big])) as sent:
         with pytest.raises(DiskFailed, match="the disk is full"):
             await blobs.receive(cid_of(big), sent)
-    assert files_below(tiny_disk) == [blobs.path(kept)]
-    assert blobs.path(blobs.put(b"small again")).read_bytes() == b"small again"
+    assert files_below(tiny_disk) == [blobs.get_path(kept)]
+    assert blobs.get_path(blobs.put(b"small again")).read_bytes() == b"small again"
 
 
 def test_blobs_and_logs_leave_room_for_the_store(tiny_disk: Path) -> None:
@@ -146,23 +146,23 @@ def test_a_read_only_disk_says_so(tiny_disk: Path) -> None:
     subprocess.run(["mount", "-o", "remount,ro", str(tiny_disk)], check=True)
     with pytest.raises(DiskFailed, match="read-only"):
         blobs.put(b"more")
-    assert blobs.path(kept).read_bytes() == b"kept"
+    assert blobs.get_path(kept).read_bytes() == b"kept"
 
 
 async def test_a_large_blob_is_received_under_its_name_and_under_the_one_that_older_events_have(tmp_path: Path) -> None:
     blobs = FileBlobs(tmp_path / "blobs", 10**6)
     large = os.urandom(600_000)
-    for name in (cid_of_file(large), cid_of(large)):
+    for name in (compute_file_cid(large), cid_of(large)):
         await blobs.receive(name, chunks([large[:300_000], large[300_000:]]))
-        assert blobs.path(name).read_bytes() == large
-    assert blobs.put(large) == cid_of_file(large) != cid_of(large)
+        assert blobs.get_path(name).read_bytes() == large
+    assert blobs.put(large) == compute_file_cid(large) != cid_of(large)
 
 
 async def test_what_arrives_is_named(blobs: FileBlobs, tmp_path: Path) -> None:
     cid = await blobs.add(chunks([b"he", b"llo"]))
     assert cid == cid_of(b"hello")
     assert await blobs.add(chunks([b"hello"])) == cid
-    assert files_below(tmp_path / "blobs") == [blobs.path(cid)]
+    assert files_below(tmp_path / "blobs") == [blobs.get_path(cid)]
     async with aclosing(chunks([bytes(1001)])) as sent:
         with pytest.raises(BadMessage, match="larger than 1000"):
             await blobs.add(sent)
@@ -173,20 +173,20 @@ async def test_a_file_that_never_changes_again_lies_on_the_disk_once(blobs: File
     log.write_bytes(b"a line\n")
     cid = await blobs.adopt(log)
     assert cid == cid_of(b"a line\n")
-    assert blobs.path(cid).samefile(log)
+    assert blobs.get_path(cid).samefile(log)
     again = tmp_path / "b.log"
     again.write_bytes(b"a line\n")
     assert await blobs.adopt(again) == cid
     log.unlink()
-    assert blobs.path(cid).read_bytes() == b"a line\n"
-    assert files_below(tmp_path / "blobs") == [blobs.path(cid)]
+    assert blobs.get_path(cid).read_bytes() == b"a line\n"
+    assert files_below(tmp_path / "blobs") == [blobs.get_path(cid)]
 
 
 async def test_a_file_on_another_disk_is_copied(tiny_disk: Path, tmp_path: Path) -> None:
     log = tmp_path / "a.log"
     log.write_bytes(b"a line\n")
     blobs = FileBlobs(tiny_disk / "blobs", 1000)
-    assert blobs.path(await blobs.adopt(log)).read_bytes() == b"a line\n"
+    assert blobs.get_path(await blobs.adopt(log)).read_bytes() == b"a line\n"
 
 
 async def test_a_file_that_is_too_large_is_not_kept(blobs: FileBlobs, tmp_path: Path) -> None:

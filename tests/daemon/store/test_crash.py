@@ -13,8 +13,8 @@ from pathlib import Path
 from random import Random
 from typing import NoReturn
 
-from contracts.event_pen import cids, follow, found, history, signing_key
-from contracts.store_contract import stored
+from contracts.event_factory import get_cids, make_genesis, make_history, make_next_event, make_signing_key
+from contracts.store_contract import read_stored_events
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid
@@ -51,7 +51,7 @@ def _output_of(what: str, path: Path) -> str:
 
 def test_a_log_whose_tail_was_lost_keeps_every_batch_before_it_whole(tmp_path: Path) -> None:
     random = Random(3)
-    events = history(200)
+    events = make_history(200)
     cuts = [0, *accumulate(random.randint(1, 20) for _ in range(15))]
     batches = [events[start:end] for start, end in pairwise(cuts)]
     live = tmp_path / "live"
@@ -82,10 +82,10 @@ def _lose_tail(log: Path, length: int, random: Random) -> None:
 
 def _check_whole_batches(path: Path, batches: list[list[Event]], acknowledged: int) -> None:
     with closing(SqliteStore(path)) as store:
-        events = stored(store)
+        events = read_stored_events(store)
         assert store.quick_check() == ()
     whole = [event for batch in batches[:acknowledged] for event in batch]
-    assert cids(events) == cids(whole)
+    assert get_cids(events) == get_cids(whole)
 
 
 def _kill_swaps(path: Path) -> None:
@@ -95,10 +95,10 @@ def _kill_swaps(path: Path) -> None:
         swapped = _kill_a_writer(path, random, _swap_until_killed)
         with closing(SqliteStore(path)) as store:
             assert store.quick_check() == ()
-            [checkpoint] = store.forgotten()
+            [checkpoint] = store.get_checkpoints()
             clocks = [_clock(number) for number in (swapped, swapped + 1)]
             [clock] = [clock for clock in clocks if checkpoint == clock[0]]
-            assert cids(stored(store)) == cids(clock)
+            assert get_cids(read_stored_events(store)) == get_cids(clock)
     assert swapped > KILLS
     print(f"{KILLS} kills, never a mixture")
 
@@ -111,9 +111,9 @@ def _swap_until_killed(path: Path, report: int, random: Random) -> NoReturn:
         while True:
             clock, number = _clock(number + 1), number + 1
             cut = random.randrange(1, len(clock))
-            store.set_aside(clock[:cut])
-            store.set_aside(clock[cut:])
-            store.swap_aside([clock[0].cid])
+            store.stage(clock[:cut])
+            store.stage(clock[cut:])
+            store.promote_staged([clock[0].cid])
             os.write(report, f"{number}\n".encode())
     finally:
         os._exit(1)  # reached by an error alone; nothing of the parent's may run here
@@ -123,14 +123,14 @@ def _number_of(store: SqliteStore) -> int:
     """The number of the stored clock; 0 without one."""
     first = next(store.replay(), None)
     numbers = itertools.count(1)
-    return 0 if first is None else next(number for number in numbers if found(number).data == first)
+    return 0 if first is None else next(number for number in numbers if make_genesis(number).data == first)
 
 
 def _clock(number: int) -> list[Event]:
     """The n-th clock: a log of its own author."""
-    events = [found(number)]
+    events = [make_genesis(number)]
     for _ in range(CLOCK_EVENTS):
-        events.append(follow(number, events[0], events[-1], [events[-1]]))
+        events.append(make_next_event(number, events[0], events[-1], [events[-1]]))
     return events
 
 
@@ -140,7 +140,7 @@ def _kill_appends(path: Path) -> None:
     for _ in range(KILLS):
         acknowledged = _kill_a_writer(path, random, _write_until_killed)
         with closing(SqliteStore(path)) as store:
-            events = stored(store)
+            events = read_stored_events(store)
             assert len(events) == store.count() >= acknowledged, (len(events), acknowledged)
             assert store.quick_check() == ()
         _assert_parents_come_first(events)
@@ -182,7 +182,7 @@ def _kill_a_writer(path: Path, random: Random, write: Callable[[Path, int, Rando
 def _write_until_killed(path: Path, report: int, random: Random) -> NoReturn:
     try:
         store = SqliteStore(path)
-        events = stored(store) or [found()]
+        events = read_stored_events(store) or [make_genesis()]
         store.append(events)
         while True:
             batch: list[Event] = []
@@ -198,9 +198,9 @@ def _write_until_killed(path: Path, report: int, random: Random) -> NoReturn:
 
 def _next_event(events: list[Event], random: Random) -> Event:
     number = random.randint(1, AUTHORS)
-    author = signing_key(number).peer_id
+    author = make_signing_key(number).peer_id
     prev = next((event for event in reversed(events) if event.header.author == author), None)
-    return follow(number, events[0], prev, random.sample(events[-4:], min(2, len(events))), str(len(events)))
+    return make_next_event(number, events[0], prev, random.sample(events[-4:], min(2, len(events))), str(len(events)))
 
 
 if __name__ == "__main__":

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from contracts.event_pen import cids, history
-from contracts.store_contract import stored
-from coterie.store.errors import StoreFailed, failures_of
+from contracts.event_factory import get_cids, make_history
+from contracts.store_contract import read_stored_events
+from coterie.store.errors import StoreFailed, translate_store_errors
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.errors import UserError
@@ -20,7 +20,7 @@ from coterie_protocols.errors import UserError
 
 def _filled(path: Path, count: int = 400) -> None:
     with closing(SqliteStore(path)) as store:
-        store.append(history(count))
+        store.append(make_history(count))
 
 
 def _refusal(path: Path) -> StoreFailed:
@@ -71,7 +71,7 @@ def test_a_database_of_another_program_is_refused_and_left_alone(tmp_path: Path)
 
 def test_pages_that_rotted_are_reported_and_never_taken_for_events(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
-    events = history(400)
+    events = make_history(400)
     _filled(path)
     data = bytearray(path.read_bytes())
     middle = len(data) // 2 // 4096 * 4096
@@ -86,12 +86,12 @@ def test_pages_that_rotted_are_reported_and_never_taken_for_events(tmp_path: Pat
 def _read_all(store: SqliteStore, events: list[Event]) -> None:
     for event in events:
         assert store.header(event.cid) == event.header
-    assert cids(stored(store)) == cids(events)
+    assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
 def test_a_bit_that_flipped_in_an_event_is_found_when_it_is_read(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
-    events = history(5)
+    events = make_history(5)
     _filled(path, 5)
     data = path.read_bytes()
     with closing(sqlite3.connect(path)) as connection:
@@ -110,7 +110,7 @@ def test_a_directory_or_nothing_in_the_place_of_the_file(tmp_path: Path) -> None
 
 def test_a_second_program_that_writes_is_named_as_the_cause(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
-    events = history(6)
+    events = make_history(6)
     _filled(path, 3)
     with closing(SqliteStore(path)) as store, closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
@@ -119,12 +119,12 @@ def test_a_second_program_that_writes_is_named_as_the_cause(tmp_path: Path) -> N
         assert "fuser" in caught.value.hint
         other.execute("ROLLBACK")
         store.append(events[3:])
-        assert cids(stored(store)) == cids(events)
+        assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
 def test_our_own_mistakes_are_not_blamed_on_the_disk(tmp_path: Path) -> None:
     with closing(sqlite3.connect(":memory:")) as connection, pytest.raises(sqlite3.OperationalError):
-        with failures_of(tmp_path):
+        with translate_store_errors(tmp_path):
             connection.execute("SELECT nonsense")
 
 
@@ -169,21 +169,21 @@ def test_a_mounted_file_system(tmp_path: Path, scenario: str) -> None:
 
 def _fill_until_it_fails(store: SqliteStore) -> tuple[StoreFailed, int]:
     """Appends in batches until the store refuses; returns why, and how many events were acknowledged."""
-    events = history(6000)
+    events = make_history(6000)
     for start in range(0, len(events), 50):
         try:
             store.append(events[start : start + 50])
         except StoreFailed as failure:
-            assert cids(stored(store)) == cids(events[:start])
+            assert get_cids(read_stored_events(store)) == get_cids(events[:start])
             assert store.count() == start
             return failure, start
     raise AssertionError("the disk took everything")
 
 
 def _goes_on(path: Path, acknowledged: int) -> None:
-    events = history(6000)
+    events = make_history(6000)
     with closing(SqliteStore(path)) as store:
-        assert cids(stored(store)) == cids(events[:acknowledged])
+        assert get_cids(read_stored_events(store)) == get_cids(events[:acknowledged])
         store.append(events[acknowledged : acknowledged + 50])
         assert store.count() == acknowledged + 50
         assert store.quick_check() == ()
@@ -229,10 +229,10 @@ if __name__ == "__main__":
 def test_an_event_whose_bytes_were_changed_is_not_read_as_sound(tmp_path: Path, place: int) -> None:
     """Also where it decodes as before: its signature would no longer hold, and others would drop us for it."""
     path = tmp_path / "coterie.db"
-    events = history(3)
+    events = make_history(3)
     with closing(SqliteStore(path)) as store:
         store.append(events)
-        assert list(store.replay_checked()) == [event.data for event in events]
+        assert list(store.replay_verified()) == [event.data for event in events]
     data = bytearray(events[1].data)
     data[place] ^= 1
     with closing(sqlite3.connect(path)) as database, database:
@@ -241,4 +241,4 @@ def test_an_event_whose_bytes_were_changed_is_not_read_as_sound(tmp_path: Path, 
         closing(SqliteStore(path)) as reopened,
         pytest.raises(StoreFailed, match="position 2 has other bytes than were written"),
     ):
-        list(reopened.replay_checked())
+        list(reopened.replay_verified())

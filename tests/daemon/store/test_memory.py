@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from contracts.event_pen import cids, history
-from contracts.store_contract import CONTRACT, stored
+from contracts.event_factory import get_cids, make_history
+from contracts.store_contract import CONTRACT, read_stored_events
 from coterie.ports.events import Store
 from coterie.store.errors import StoreFailed
 from simulation.memory_store import MemoryStore
@@ -18,20 +18,20 @@ def test_contract(check: Callable[[Store], None]) -> None:
 
 def test_a_crash_loses_nothing_that_was_appended() -> None:
     store = MemoryStore()
-    events = history(10)
+    events = make_history(10)
     store.append(events)
-    store.note("key", "value")
+    store.set_metadata("key", "value")
     store.close()
     with pytest.raises(RuntimeError):
         store.header(events[0].cid)
     store.crash()
-    assert cids(stored(store)) == cids(events)
-    assert store.noted("key") == "value"
+    assert get_cids(read_stored_events(store)) == get_cids(events)
+    assert store.get_metadata("key") == "value"
 
 
 def test_a_planned_failure_takes_nothing_and_is_over_after_one_append() -> None:
     store = MemoryStore()
-    events = history(10)
+    events = make_history(10)
     store.append(events[:5])
     store.fail_next_append()
     with pytest.raises(StoreFailed):
@@ -45,5 +45,5 @@ def test_a_crash_ends_planned_failures() -> None:
     store = MemoryStore()
     store.fail_next_append()
     store.crash()
-    store.append(history(3))
+    store.append(make_history(3))
     assert store.count() == 3

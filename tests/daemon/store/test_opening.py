@@ -6,16 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from contracts.event_pen import cids, history
-from contracts.store_contract import stored
+from contracts.event_factory import get_cids, make_history
+from contracts.store_contract import read_stored_events
 from coterie.ports.network import KnownAddress, KnownPeer
+from coterie.store.database import APPLICATION_ID, Migration, load_migrations, open_database
 from coterie.store.errors import StoreFailed
-from coterie.store.opening import APPLICATION_ID, Migration, open_database, shipped
 from coterie.store.sqlite import SqliteStore
-from coterie_protocols.encoding import event_digest
+from coterie_protocols.encoding import get_event_digest
 from coterie_protocols.identity import PeerId
 
-NEXT = len(shipped()) + 1
+NEXT = len(load_migrations()) + 1
 ADDS_A_TABLE = Migration(NEXT, "CREATE TABLE extra (id INTEGER PRIMARY KEY) STRICT;\nINSERT INTO extra VALUES (7);")
 
 
@@ -25,7 +25,7 @@ def _setting(connection: sqlite3.Connection, name: str) -> object:
 
 def test_a_new_file_has_the_present_schema_and_safe_settings(tmp_path: Path) -> None:
     with closing(open_database(tmp_path / "coterie.db")) as connection:
-        assert _setting(connection, "user_version") == len(shipped())
+        assert _setting(connection, "user_version") == len(load_migrations())
         assert _setting(connection, "application_id") == APPLICATION_ID
         assert _setting(connection, "journal_mode") == "wal"
         assert _setting(connection, "synchronous") == 2  # FULL: every commit is fsynced
@@ -40,10 +40,10 @@ def test_a_new_file_has_the_present_schema_and_safe_settings(tmp_path: Path) -> 
 
 def test_an_upgrade_keeps_the_events_and_a_copy_of_the_old_file(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
-    events = history(30)
+    events = make_history(30)
     with closing(SqliteStore(path)) as store:
         store.append(events)
-    with closing(open_database(path, [*shipped(), ADDS_A_TABLE])) as connection:
+    with closing(open_database(path, [*load_migrations(), ADDS_A_TABLE])) as connection:
         assert _setting(connection, "user_version") == NEXT
         assert connection.execute("SELECT id FROM extra").fetchall() == [(7,)]
         assert connection.execute("SELECT count(*) FROM event").fetchone() == (30,)
@@ -51,43 +51,43 @@ def test_an_upgrade_keeps_the_events_and_a_copy_of_the_old_file(tmp_path: Path) 
     assert sorted(each.name for each in tmp_path.iterdir()) == ["coterie.db", copy.name]
     assert copy.stat().st_mode & 0o777 == 0o600
     with closing(SqliteStore(copy)) as old:
-        assert cids(stored(old)) == cids(events)
+        assert get_cids(read_stored_events(old)) == get_cids(events)
 
 
 def test_addresses_of_the_first_schema_are_in_the_peer_book(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
-    with closing(open_database(path, shipped()[:1])) as connection:
+    with closing(open_database(path, load_migrations()[:1])) as connection:
         rows = [("one", 1, "/dns4/b/tcp/1"), ("one", 0, "/dns4/a/tcp/1"), ("two", 0, "/dns4/c/tcp/1")]
         connection.executemany("INSERT INTO contact (peer, rank, address) VALUES (?, ?, ?)", rows)
     with closing(SqliteStore(path)) as store:
-        assert set(store.known_peers()) == {
+        assert set(store.load_peers()) == {
             KnownPeer(PeerId("one"), addresses=(KnownAddress("/dns4/a/tcp/1"), KnownAddress("/dns4/b/tcp/1"))),
             KnownPeer(PeerId("two"), addresses=(KnownAddress("/dns4/c/tcp/1"),)),
         }
 
 
 def test_events_that_were_stored_plain_are_read_and_followed(tmp_path: Path) -> None:
-    path, events = tmp_path / "coterie.db", history(40)
-    with closing(open_database(path, shipped()[:2])) as connection:
+    path, events = tmp_path / "coterie.db", make_history(40)
+    with closing(open_database(path, load_migrations()[:2])) as connection:
         chains = list(dict.fromkeys(event.header.author for event in events))
         connection.executemany("INSERT INTO chain (author) VALUES (?)", [(author,) for author in chains])
         connection.executemany(
             "INSERT INTO event (digest, chain, seq, data) VALUES (?, ?, ?, ?)",
             [
-                (event_digest(event.cid), chains.index(event.header.author) + 1, event.header.seq, event.data)
+                (get_event_digest(event.cid), chains.index(event.header.author) + 1, event.header.seq, event.data)
                 for event in events[:30]
             ],
         )
     for _ in range(2):
         with closing(SqliteStore(path)) as store:
             store.append(events)
-            assert cids(stored(store)) == cids(events)
-            assert list(store.replay_checked()) == [event.data for event in events]
+            assert get_cids(read_stored_events(store)) == get_cids(events)
+            assert list(store.replay_verified()) == [event.data for event in events]
 
 
 def test_a_file_of_a_newer_version_is_refused_and_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
-    open_database(path, [*shipped(), ADDS_A_TABLE]).close()
+    open_database(path, [*load_migrations(), ADDS_A_TABLE]).close()
     before = path.read_bytes()
     with pytest.raises(StoreFailed, match=f"a newer coterie in format {NEXT}, .* knows format {NEXT - 1}") as caught:
         SqliteStore(path)
@@ -106,10 +106,10 @@ def test_a_file_of_a_newer_version_is_refused_and_left_alone(tmp_path: Path) -> 
 def test_a_migration_that_fails_leaves_the_old_schema_whole(tmp_path: Path, sql: str, error: type[Exception]) -> None:
     path = tmp_path / "coterie.db"
     with closing(SqliteStore(path)) as store:
-        store.append(history(10))
+        store.append(make_history(10))
     with pytest.raises(error):
-        open_database(path, [*shipped(), ADDS_A_TABLE, Migration(NEXT + 1, sql.replace("extra", "second"))])
-    with closing(open_database(path, [*shipped(), ADDS_A_TABLE])) as connection:
+        open_database(path, [*load_migrations(), ADDS_A_TABLE, Migration(NEXT + 1, sql.replace("extra", "second"))])
+    with closing(open_database(path, [*load_migrations(), ADDS_A_TABLE])) as connection:
         assert _setting(connection, "user_version") == NEXT
         assert connection.execute("SELECT name FROM sqlite_schema WHERE name = 'second'").fetchall() == []
         assert connection.execute("SELECT count(*), max(position) FROM event").fetchone() == (10, 10)
@@ -119,7 +119,7 @@ def test_a_half_made_copy_from_before_is_made_anew(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
     SqliteStore(path).close()
     (tmp_path / "coterie.db.part").write_bytes(b"half")
-    open_database(path, [*shipped(), ADDS_A_TABLE]).close()
+    open_database(path, [*load_migrations(), ADDS_A_TABLE]).close()
     assert not (tmp_path / "coterie.db.part").exists()
     SqliteStore(tmp_path / f"coterie.db.v{NEXT - 1}.backup").close()
 
@@ -133,6 +133,6 @@ def test_migrations_without_a_number_are_our_mistake(tmp_path: Path, monkeypatch
     def package(_: str) -> Path:
         return tmp_path
 
-    monkeypatch.setattr("coterie.store.opening.files", package)
+    monkeypatch.setattr("coterie.store.database.files", package)
     with pytest.raises(ValueError, match="without a gap"):
-        shipped()
+        load_migrations()

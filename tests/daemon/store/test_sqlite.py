@@ -11,20 +11,20 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from contracts.event_pen import cids, frontier, history, signing_key
-from contracts.store_contract import CONTRACT, all_missing, converge, insert_ready, stored
+from contracts.event_factory import compute_frontier, get_cids, make_history, make_signing_key
+from contracts.store_contract import CONTRACT, converge, insert_ready, read_all_missing, read_stored_events
 from coterie.ports.events import Store
 from coterie.ports.network import KnownAddress, KnownPeer
 from coterie.store import sqlite, store_file
+from coterie.store.database import APPLICATION_ID, open_database
 from coterie.store.event_tables import HEADERS_MAX
-from coterie.store.opening import APPLICATION_ID, open_database
 from coterie.store.sqlite import SqliteStore
-from coterie_protocols.clock.event import Event, Tip, shortened
-from coterie_protocols.encoding import event_digest
+from coterie_protocols.clock.event import Event, Tip, shorten_frontier
+from coterie_protocols.encoding import get_event_digest
 from simulation.memory_store import MemoryStore
 
 KNOWN = KnownPeer(
-    signing_key(1).peer_id,
+    make_signing_key(1).peer_id,
     "member",
     1_750_000_000_000,
     (KnownAddress("/dns4/a/tcp/1", "given", 1_750_000_000_000, 2, 30), KnownAddress("/ip4/127.0.0.1/tcp/1")),
@@ -45,40 +45,40 @@ def test_contract(store: SqliteStore, check: Callable[[Store], None]) -> None:
 
 
 def test_everything_is_there_after_opening_again(tmp_path: Path) -> None:
-    events = history(50, authors=4, forks=5)
+    events = make_history(50, authors=4, forks=5)
     first = SqliteStore(tmp_path / "coterie.db")
     first.append(events)
-    first.note("name", "value")
-    first.keep_peers([KNOWN])
+    first.set_metadata("name", "value")
+    first.save_peers([KNOWN])
     first.close()
     first.close()
     again = SqliteStore(tmp_path / "coterie.db")
-    assert cids(stored(again)) == cids(events)
+    assert get_cids(read_stored_events(again)) == get_cids(events)
     assert again.count() == 50
     assert [again.header(event.cid) for event in events] == [event.header for event in events]
-    assert again.noted("name") == "value"
-    assert again.known_peers() == (KNOWN,)
+    assert again.get_metadata("name") == "value"
+    assert again.load_peers() == (KNOWN,)
     assert again.quick_check() == ()
     again.close()
 
 
 def test_peers_are_replaced_and_forgotten(store: SqliteStore) -> None:
-    other = KnownPeer(signing_key(2).peer_id, "neighbour")
-    store.keep_peers([KNOWN, other])
+    other = KnownPeer(make_signing_key(2).peer_id, "neighbour")
+    store.save_peers([KNOWN, other])
     moved = replace(KNOWN, addresses=(KnownAddress("/ip4/127.0.0.1/tcp/2", "found"),))
-    store.keep_peers([moved], [other.peer])
-    assert store.known_peers() == (moved,)
+    store.save_peers([moved], [other.peer])
+    assert store.load_peers() == (moved,)
 
 
 def test_headers_beyond_the_cache_are_read_from_the_file(store: SqliteStore) -> None:
-    events = history(HEADERS_MAX + 50)
+    events = make_history(HEADERS_MAX + 50)
     store.append(events)
     assert [store.header(event.cid) for event in events] == [event.header for event in events]
     assert [store.header(event.cid) for event in reversed(events)] == [event.header for event in reversed(events)]
 
 
 def test_others_cannot_read_the_file(store: SqliteStore, tmp_path: Path) -> None:
-    store.append(history(3))
+    store.append(make_history(3))
     assert {path.name: oct(path.stat().st_mode & 0o777) for path in tmp_path.iterdir()} == {
         "coterie.db": "0o600",
         "coterie.db-wal": "0o600",
@@ -87,7 +87,7 @@ def test_others_cannot_read_the_file(store: SqliteStore, tmp_path: Path) -> None
 
 
 def test_replay_reads_a_few_rows_at_a_time_and_may_be_given_up(store: SqliteStore) -> None:
-    events = history(600)
+    events = make_history(600)
     store.append(events[:599])
     replay = store.replay()
     assert next(replay) == events[0].data
@@ -96,7 +96,7 @@ def test_replay_reads_a_few_rows_at_a_time_and_may_be_given_up(store: SqliteStor
 
 
 def test_what_was_undone_spoils_no_later_event(tmp_path: Path) -> None:
-    events = history(30, authors=4)
+    events = make_history(30, authors=4)
     others = {event.header.author: event for event in events if event.header.prev is None}
     genesis, second, third, fourth = others.values()
     stray = next(event for event in events if event.header.prev == fourth.cid)
@@ -107,41 +107,43 @@ def test_what_was_undone_spoils_no_later_event(tmp_path: Path) -> None:
         store.append([third])
         store.append([second])
     with closing(SqliteStore(tmp_path / "coterie.db")) as again:
-        assert cids(stored(again)) == cids([genesis, third, second])
+        assert get_cids(read_stored_events(again)) == get_cids([genesis, third, second])
 
 
 def test_a_clock_is_swapped_in_whole_or_not_at_all(tmp_path: Path) -> None:
-    old, new = history(40), history(400, seed=5)
+    old, new = make_history(40), make_history(400, seed=5)
     path = tmp_path / "coterie.db"
     with closing(SqliteStore(path)) as store:
         store.append(old)
-        store.set_aside(new[:300])
+        store.stage(new[:300])
     with closing(SqliteStore(path)) as store:  # as after a kill: what was aside is gone
-        assert cids(stored(store)) == cids(old)
-        assert store.aside.event(new[0].cid) is None
-        store.set_aside(new[:300])
-        store.set_aside(new[300:])
-        store.swap_aside([new[7].cid])
+        assert get_cids(read_stored_events(store)) == get_cids(old)
+        assert store.staged.event(new[0].cid) is None
+        store.stage(new[:300])
+        store.stage(new[300:])
+        store.promote_staged([new[7].cid])
     with closing(SqliteStore(path)) as store:
-        assert cids(stored(store)) == cids(new)
-        assert store.forgotten() == (new[7],)
+        assert get_cids(read_stored_events(store)) == get_cids(new)
+        assert store.get_checkpoints() == (new[7],)
         assert store.quick_check() == ()
 
 
 def test_events_aside_are_the_same_in_memory_and_in_the_file(
     store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    events = history(200)
+    events = make_history(200)
     author = events[-1].header.author
-    hashes = sorted(event_digest(each.cid) for each in events if each.header.author == author and each.header.seq > 2)
-    monkeypatch.setattr(sqlite, "WAITING_BYTES_MAX", sum(len(event.data) for event in events[:75]))
+    hashes = sorted(
+        get_event_digest(each.cid) for each in events if each.header.author == author and each.header.seq > 2
+    )
+    monkeypatch.setattr(sqlite, "STAGING_BUFFER_BYTES_MAX", sum(len(event.data) for event in events[:75]))
     for start in range(0, 200, 10):  # the last ones stay in memory
-        store.set_aside(events[start : start + 10])
-    assert [store.aside.event(event.cid) for event in events] == events
-    assert [store.aside.header(event.cid) for event in events] == [event.header for event in events]
-    assert sorted(store.aside.digests(author, 2, 1_000)) == hashes
-    store.swap_aside(())
-    assert cids(stored(store)) == cids(events)
+        store.stage(events[start : start + 10])
+    assert [store.staged.event(event.cid) for event in events] == events
+    assert [store.staged.header(event.cid) for event in events] == [event.header for event in events]
+    assert sorted(store.staged.digests(author, 2, 1_000)) == hashes
+    store.promote_staged(())
+    assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
 def test_a_power_cut_may_take_back_only_what_is_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -165,51 +167,51 @@ def test_a_power_cut_may_take_back_only_what_is_aside(tmp_path: Path, monkeypatc
         return found
 
     monkeypatch.setattr(store_file, "open_database", open_traced)
-    monkeypatch.setattr(sqlite, "WAITING_BYTES_MAX", 1)
-    old, new = history(40), history(40, seed=5)
+    monkeypatch.setattr(sqlite, "STAGING_BUFFER_BYTES_MAX", 1)
+    old, new = make_history(40), make_history(40, seed=5)
     with closing(SqliteStore(tmp_path / "coterie.db")) as store:
-        store.set_aside(new[:20])
+        store.stage(new[:20])
         modes()
-        store.set_aside(new[20:])
+        store.stage(new[20:])
         assert modes() == ["NORMAL"]
         store.append(old)
-        store.set_aside(new[:1])
-        store.swap_aside(())
+        store.stage(new[:1])
+        store.promote_staged(())
         assert modes() == ["FULL", "NORMAL", "FULL"]
 
 
 def test_a_file_of_an_earlier_release_shrinks_at_a_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path, events = tmp_path / "coterie.db", history(3_000, authors=1)
+    path, events = tmp_path / "coterie.db", make_history(3_000, authors=1)
     with closing(sqlite3.connect(path)) as connection:
         connection.execute("PRAGMA auto_vacuum = NONE")
         connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
         connection.execute("VACUUM")
     with closing(SqliteStore(path)) as store:
         store.append(events)
-        assert sum(map(len, store.forget({events[0].header.author: 2_900}, lambda _: False))) == 2_900
-        assert not store.give_back()
+        assert sum(map(len, store.prune({events[0].header.author: 2_900}, lambda _: False))) == 2_900
+        assert not store.reclaim_space()
     before = path.stat().st_size
-    monkeypatch.setattr(store_file, "SHRUNK_PAGES_MIN", 10)
+    monkeypatch.setattr(store_file, "FULL_VACUUM_PAGES_MIN", 10)
     with closing(SqliteStore(path)) as store:
-        assert cids(stored(store)) == cids(events[2_900:])
+        assert get_cids(read_stored_events(store)) == get_cids(events[2_900:])
     assert path.stat().st_size < before / 4
 
 
 def test_forgetting_ends_when_another_clock_is_swapped_in(store: SqliteStore) -> None:
-    events = history(900)
+    events = make_history(900)
     store.append(events)
-    store.set_aside(events)
-    steps = store.forget({event.header.author: 280 for event in events}, lambda _: False)
+    store.stage(events)
+    steps = store.prune({event.header.author: 280 for event in events}, lambda _: False)
     assert next(steps)
-    store.swap_aside(())
+    store.promote_staged(())
     assert list(steps) == []
-    assert cids(stored(store)) == cids(events)
+    assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
 def test_events_take_little_room(tmp_path: Path) -> None:
     with closing(SqliteStore(tmp_path / "coterie.db")) as store:
-        store.append(history(3_000))
-    assert (tmp_path / "coterie.db").stat().st_size < 0.9 * sum(len(event.data) for event in history(3_000))
+        store.append(make_history(3_000))
+    assert (tmp_path / "coterie.db").stat().st_size < 0.9 * sum(len(event.data) for event in make_history(3_000))
 
 
 @st.composite
@@ -217,7 +219,9 @@ def _histories(draw: st.DrawFn) -> tuple[list[Event], list[Event], int]:
     """Two causally closed parts of one forked history: what the store holds, and what the asker holds."""
     count = draw(st.integers(8, 40))
     authors = draw(st.integers(2, 4))
-    events = history(count, authors, draw(st.integers(0, min(6, count - authors - 2))), draw(st.integers(0, 10_000)))
+    events = make_history(
+        count, authors, draw(st.integers(0, min(6, count - authors - 2))), draw(st.integers(0, 10_000))
+    )
     parts = [_part(events, draw(st.sets(st.integers(0, count - 1), max_size=4))) for _ in range(2)]
     return parts[0], parts[1], draw(st.sampled_from([1, 500, 4096, 10**6]))
 
@@ -242,14 +246,14 @@ def test_missing_agrees_with_the_model(
     model, store = MemoryStore(), SqliteStore(tmp_path_factory.mktemp("store") / "coterie.db")
     model.append(ours)
     store.append(ours)
-    have = frontier(theirs)
-    answer = all_missing(store, have, bytes_max)
-    assert cids(answer) == cids(all_missing(model, have, bytes_max))
-    short = shortened(have)
-    assert store.missing(short, 5, bytes_max) == model.missing(short, 5, bytes_max)
+    have = compute_frontier(theirs)
+    answer = read_all_missing(store, have, bytes_max)
+    assert get_cids(answer) == get_cids(read_all_missing(model, have, bytes_max))
+    short = shorten_frontier(have)
+    assert store.read_missing(short, 5, bytes_max) == model.read_missing(short, 5, bytes_max)
     for event in theirs[::3]:  # nobody honest says more than one tip of an author
-        short += shortened({event.header.author: Tip(event.header.seq, event.cid)})
-    assert store.missing(short, 0, bytes_max) == model.missing(short, 0, bytes_max)
+        short += shorten_frontier({event.header.author: Tip(event.header.seq, event.cid)})
+    assert store.read_missing(short, 0, bytes_max) == model.read_missing(short, 0, bytes_max)
     store.close()
 
 
@@ -265,18 +269,18 @@ def test_two_that_pull_in_turn_hold_the_union_after_three_pulls(
     waiting: dict[int, dict[str, Event]] = {0: {}, 1: {}}
     for pull in range(3):
         to = (pull + ours_first) % 2
-        for event in all_missing(stores[1 - to], frontier(stored(stores[to]))):
+        for event in read_all_missing(stores[1 - to], compute_frontier(read_stored_events(stores[to]))):
             if stores[to].header(event.cid) is None:
                 waiting[to][event.cid] = event
         insert_ready(stores[to], waiting[to])
-    assert set(cids(stored(stores[0]))) | set(waiting[0]) == union
-    assert set(cids(stored(stores[1]))) | set(waiting[1]) == union
+    assert set(get_cids(read_stored_events(stores[0]))) | set(waiting[0]) == union
+    assert set(get_cids(read_stored_events(stores[1]))) | set(waiting[1]) == union
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_forked_histories_converge_among_many(seed: int) -> None:
     random = Random(seed)
-    events = history(60, authors=5, forks=8, seed=seed)
+    events = make_history(60, authors=5, forks=8, seed=seed)
     stores = [MemoryStore() for _ in range(4)]
     for store in stores:
         store.append(_part(events, set(random.sample(range(1, 60), 5))))

@@ -12,16 +12,16 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.data_directory import FOUNDING_FILE, IDENTITY_FILE, read_founding
-from coterie.app.founding import found
-from coterie.cluster.secrets.value_store import KeptValues
+from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, read_membership
+from coterie.app.init_and_join import init_coterie
+from coterie.cluster.secrets.value_store import ValueStores
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.forge.repositories.watch_list import WatchList
 from coterie.local.store.directories import RUN_FILE
 from coterie.local.store.run_file import load_run
 from coterie.network.identity_file import load_identity
 from coterie.store.sqlite import SqliteStore
-from coterie.system.disk import DiskFailed, make_private_dir, note_version, write_file_durably
+from coterie.system.disk import DiskFailed, make_private_dir, record_version, write_file_durably
 from coterie_protocols.encoding import decode_value_untrusted, encode
 from coterie_protocols.errors import UserError
 
@@ -94,12 +94,12 @@ def newer_journal(folder: Path) -> object:
 
 def newer_secrets(folder: Path) -> object:
     (folder / "secrets.json").write_text(json.dumps({"format": "coterie.secrets/3", "values": []}))
-    return lambda: KeptValues.below(folder, lambda: 0)
+    return lambda: ValueStores.in_directory(folder, lambda: 0)
 
 
 def newer_variables(folder: Path) -> object:
     (folder / "variables.json").write_text(json.dumps({"format": "coterie.variables/3"}))
-    return lambda: KeptValues.below(folder, lambda: 0)
+    return lambda: ValueStores.in_directory(folder, lambda: 0)
 
 
 def newer_watch_list(folder: Path) -> object:
@@ -108,10 +108,10 @@ def newer_watch_list(folder: Path) -> object:
 
 
 def newer_founding(folder: Path) -> object:
-    found(folder, "home")
-    path = folder / FOUNDING_FILE
+    init_coterie(folder, "home")
+    path = folder / MEMBERSHIP_FILE
     path.write_bytes(encode({**decode_value_untrusted(path.read_bytes(), 10**6), "format": "coterie.founding/2"}))
-    return lambda: read_founding(folder, load_identity(folder / IDENTITY_FILE))
+    return lambda: read_membership(folder, load_identity(folder / IDENTITY_FILE))
 
 
 def newer_local_run(folder: Path) -> object:
@@ -147,7 +147,7 @@ def test_each_store_of_a_newer_version_is_refused_with_both_versions_and_a_way_o
 
 def test_a_daemon_notes_its_version_where_another_was(tmp_path: Path) -> None:
     (tmp_path / "version").write_text("0.0.1\n")
-    note_version(tmp_path)
+    record_version(tmp_path)
     assert (tmp_path / "version").read_text() == f"{HERE}\n"
 
 

@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from coterie.system.given_file import is_engine_file, json_in, workflow_content
+from coterie.system.input_files import is_engine_file, parse_json_file, read_workflow_bytes
 from coterie_protocols.errors import UserError
 
 
 @pytest.mark.parametrize("content", [b"{", b"\xff", b'{"a": NaN}', b"[1e999]", b'"\\ud800"', b"[" * 100_000])
 def test_what_is_no_json_is_told(content: bytes) -> None:
     with pytest.raises(UserError, match=r"event\.json: is not JSON"):
-        json_in(Path("event.json"), content)
+        parse_json_file(Path("event.json"), content)
 
 
 @pytest.mark.parametrize(
@@ -60,18 +60,18 @@ def test_a_missing_workflow_is_answered_with_those_that_are_there(wanted: str, t
     (folder := tmp_path / ".github" / "workflows").mkdir(parents=True)
     (folder / "ci.yml").touch()
     with pytest.raises(UserError) as caught:
-        workflow_content(tmp_path / wanted)
+        read_workflow_bytes(tmp_path / wanted)
     assert caught.value.hint == told
 
 
 def test_a_folder_is_no_workflow_that_is_missing(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="Is a directory") as caught:
-        workflow_content(tmp_path)
+        read_workflow_bytes(tmp_path)
     assert "did you mean" not in caught.value.hint
 
 
 def test_a_python_program_is_no_workflow_file(tmp_path: Path) -> None:
     (tmp_path / "etl.py").write_text("from coterie import workflow\n")
     with pytest.raises(UserError, match="is a Python program") as caught:
-        workflow_content(tmp_path / "etl.py")
+        read_workflow_bytes(tmp_path / "etl.py")
     assert f"python {tmp_path}/etl.py" in caught.value.hint

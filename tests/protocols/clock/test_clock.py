@@ -8,10 +8,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coterie_protocols.clock import pending
-from coterie_protocols.clock.clock import Clock, NoHeaders
-from coterie_protocols.clock.entering import enter_coterie, found_coterie, join_op
-from coterie_protocols.clock.event import PARENTS_MAX, Event, Header, Tip, decode_event_untrusted, shortened
-from coterie_protocols.encoding import Cid, Value, cid_of_event, link
+from coterie_protocols.clock.clock import Clock, EmptyEventReader
+from coterie_protocols.clock.event import PARENTS_MAX, Event, Header, Tip, decode_event_untrusted, shorten_frontier
+from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis
+from coterie_protocols.encoding import Cid, Value, compute_event_cid, encode_link
 from coterie_protocols.errors import BadMessage
 from protocols.building import NEVER_MS, Pen, cancel, key, raw_body, run_of, seal, submit
 from protocols.histories import History, Move, Observer, moves, random_moves
@@ -19,7 +19,7 @@ from protocols.histories import History, Move, Observer, moves, random_moves
 
 def clock_of(pen: Pen) -> Clock:
     """A clock that knows all of it."""
-    clock = Clock(pen.coterie, NoHeaders())
+    clock = Clock(pen.coterie, EmptyEventReader())
     for event in pen.events:
         assert clock.insert(event) == [event]
     return clock
@@ -34,15 +34,15 @@ def test_children_wait_for_their_parents() -> None:
     pen = Pen()
     pen.join(2)
     events = [pen.write(2) for _ in range(5)]
-    clock = Clock(pen.coterie, NoHeaders())
+    clock = Clock(pen.coterie, EmptyEventReader())
     clock.insert(pen.genesis)
     clock.insert(pen.events[1])
     for event in reversed(events[1:]):
         assert clock.insert(event) == []
-    assert (clock.pending_count, clock.missing()) == (4, (events[0].cid,))
-    assert not clock.knows(events[1].cid)
+    assert (clock.pending_count, clock.get_missing_parents()) == (4, (events[0].cid,))
+    assert not clock.has_event(events[1].cid)
     assert clock.insert(events[0]) == events
-    assert (clock.pending_count, clock.missing()) == (0, ())
+    assert (clock.pending_count, clock.get_missing_parents()) == (0, ())
     assert clock.heads == (events[-1].header,)
     assert clock.frontier[key(2).peer_id] == Tip(6, events[-1].cid)
 
@@ -51,7 +51,7 @@ def test_what_is_known_or_waits_already_changes_nothing() -> None:
     pen = Pen()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
-    clock = Clock(pen.coterie, NoHeaders())
+    clock = Clock(pen.coterie, EmptyEventReader())
     for event in (pen.genesis, pen.events[1], second, second):
         clock.insert(event)
     assert clock.pending_count == 1
@@ -66,7 +66,7 @@ def test_who_holds_more_is_told_by_the_frontier() -> None:
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
     clock = clock_of(pen)
-    author, unknown = key(2).peer_id, cid_of_event(b"unknown")
+    author, unknown = key(2).peer_id, compute_event_cid(b"unknown")
     for frontier, lacks in (
         ({}, False),
         (clock.frontier, False),
@@ -75,13 +75,13 @@ def test_who_holds_more_is_told_by_the_frontier() -> None:
         ({**clock.frontier, author: Tip(3, unknown)}, True),  # a fork of which we hold the other side
         ({key(3).peer_id: Tip(1, second.cid)}, True),
     ):
-        assert clock.lacks(shortened(frontier)) is lacks
+        assert clock.is_behind(shorten_frontier(frontier)) is lacks
 
 
 def test_the_fingerprint_is_the_sum_of_the_hashes() -> None:
     pen = Pen()
     pen.join(2)
-    total = sum(int.from_bytes(link(event.cid)[4:], "big") for event in pen.events) % 2**256
+    total = sum(int.from_bytes(encode_link(event.cid)[4:], "big") for event in pen.events) % 2**256
     assert clock_of(pen).fingerprint == total.to_bytes(32, "big")
 
 
@@ -105,7 +105,7 @@ FAULTS: dict[str, dict[str, Value]] = {
     "a Lamport time too large": {"lamport": 5},
     "a gap": {"seq": 4},
     "a seq that was": {"seq": 2},
-    "another coterie": {"coterie": link(Pen(7).coterie)},
+    "another coterie": {"coterie": encode_link(Pen(7).coterie)},
 }
 
 
@@ -120,7 +120,7 @@ def test_faults_of_causality(changes: dict[str, Value]) -> None:
     bad = altered(good, 2, **changes)
     with pytest.raises(BadMessage):
         clock.insert(bad)
-    assert not clock.knows(bad.cid)
+    assert not clock.has_event(bad.cid)
     assert clock.insert(good) == [good]
 
 
@@ -130,24 +130,24 @@ def test_prev_is_the_authors_own() -> None:
     clock = clock_of(pen)
     good = pen.write(2)
     with pytest.raises(BadMessage, match="prev"):
-        clock.insert(altered(good, 2, prev=link(three.cid)))
+        clock.insert(altered(good, 2, prev=encode_link(three.cid)))
     assert two.cid == good.header.prev
 
 
 def test_another_genesis() -> None:
     clock = clock_of(Pen())
     with pytest.raises(BadMessage):
-        clock.insert(found_coterie(key(1), "home", b"\x01" * 16, 0))
-    empty = Clock(Pen().coterie, NoHeaders())
+        clock.insert(create_genesis(key(1), "home", b"\x01" * 16, 0))
+    empty = Clock(Pen().coterie, EmptyEventReader())
     with pytest.raises(BadMessage):
-        empty.insert(found_coterie(key(2), "home", bytes(16), 0))
+        empty.insert(create_genesis(key(2), "home", bytes(16), 0))
 
 
 def test_a_genesis_begins_with_its_op() -> None:
     pen = Pen()
     odd = altered(pen.genesis, 1, ops=[{"op": "later"}, *raw_body(pen.genesis)["ops"]])
     with pytest.raises(BadMessage):
-        Clock(odd.cid, NoHeaders()).insert(odd)
+        Clock(odd.cid, EmptyEventReader()).insert(odd)
 
 
 def test_events_of_another_coterie_do_not_wait() -> None:
@@ -172,14 +172,18 @@ def test_entries_that_are_refused(fault: str) -> None:
         case "issuer unseen":
             bad = pen.join_with(2, pen.certificate(900), 900, parents=[worker])
         case "for another":
-            op = join_op(key(900), pen.certificate(900), newcomer=key(4).peer_id, name="x", labels=(), slots=1)
+            op = build_join_op(
+                key(900), pen.certificate(900), joining_peer=key(4).peer_id, name="x", labels=(), slots=1
+            )
             bad = pen.write(2, op, parents=[pen.genesis])
         case _:
-            op = join_op(key(900), pen.certificate(900), newcomer=key(2).peer_id, name="x", labels=(), slots=1)
+            op = build_join_op(
+                key(900), pen.certificate(900), joining_peer=key(2).peer_id, name="x", labels=(), slots=1
+            )
             bad = pen.write(2, cancel(run_of(worker)), op, parents=[pen.genesis])
     with pytest.raises(BadMessage):
         clock.insert(bad)
-    assert not clock.knows(bad.cid)
+    assert not clock.has_event(bad.cid)
 
 
 def test_an_event_that_turns_out_worthless_when_its_parents_come_is_dropped() -> None:
@@ -187,12 +191,12 @@ def test_an_event_that_turns_out_worthless_when_its_parents_come_is_dropped() ->
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
     bad = altered(second, 2, lamport=9)
-    clock = Clock(pen.coterie, NoHeaders())
+    clock = Clock(pen.coterie, EmptyEventReader())
     clock.insert(pen.genesis)
     clock.insert(pen.events[1])
     assert clock.insert(bad) == []
     assert clock.insert(first) == [first]
-    assert (clock.pending_count, clock.knows(bad.cid)) == (0, False)
+    assert (clock.pending_count, clock.has_event(bad.cid)) == (0, False)
 
 
 def test_what_waits_for_a_worthless_event_is_dropped_with_it() -> None:
@@ -201,12 +205,12 @@ def test_what_waits_for_a_worthless_event_is_dropped_with_it() -> None:
     first, second = pen.write(2), pen.write(2)
     bad = altered(second, 2, lamport=9)
     child = altered(pen.write(2, parents=[bad], prev=bad), 2, lamport=10)
-    clock = Clock(pen.coterie, NoHeaders())
+    clock = Clock(pen.coterie, EmptyEventReader())
     for event in (pen.genesis, pen.events[1], bad, child):
         clock.insert(event)
     assert clock.pending_count == 2
     clock.insert(first)
-    assert (clock.pending_count, clock.missing()) == (0, ())
+    assert (clock.pending_count, clock.get_missing_parents()) == (0, ())
 
 
 def test_one_author_cannot_fill_the_pool(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -233,7 +237,7 @@ def test_forks_are_kept_and_the_tip_does_not_depend_on_the_order() -> None:
     events = [event for branch in branches for event in branch]
     tips: set[Tip] = set()
     for seed in range(20):
-        clock = Clock(pen.coterie, NoHeaders())
+        clock = Clock(pen.coterie, EmptyEventReader())
         clock.insert(pen.genesis)
         clock.insert(root)
         order = Random(seed).sample(branches, 3)
@@ -286,7 +290,7 @@ def test_ancestry_is_what_a_naive_walk_finds(moves: list[Move]) -> None:
 
 def test_nothing_unknown_is_an_ancestor() -> None:
     pen = Pen()
-    assert not clock_of(pen).is_ancestor(cid_of_event(b""), pen.genesis.header)
+    assert not clock_of(pen).is_ancestor(compute_event_cid(b""), pen.genesis.header)
 
 
 @settings(max_examples=40)
@@ -305,14 +309,14 @@ def test_entering(issuer: int) -> None:
     pen = Pen()
     pen.join(2, "admin")
     certificate = pen.certificate(900, issuer=issuer, expires_ms=NEVER_MS)
-    op = join_op(key(900), certificate, newcomer=key(3).peer_id, name="three", labels=(), slots=1)
+    op = build_join_op(key(900), certificate, joining_peer=key(3).peer_id, name="three", labels=(), slots=1)
     entry = pen.entries[issuer]
-    event = enter_coterie(key(3), pen.coterie, entry.header, op, 5)
+    event = create_entry(key(3), pen.coterie, entry.header, op, 5)
     assert clock_of(pen).insert(decode_event_untrusted(event.data)) == [event]
     assert replace(event.header, cid=entry.cid).parents[0] == entry.cid
 
 
-class LateStore(NoHeaders):
+class LateStore(EmptyEventReader):
     """A store that takes what the clock inserted only when it is told to."""
 
     def __init__(self) -> None:
@@ -361,7 +365,7 @@ def test_an_event_that_came_after_its_child_is_no_head_after_a_restart_either() 
     stored = [*(event for event in pen.events if event is not earlier), earlier]
     observer = Observer(pen.genesis.cid)
     observer.stored = {event.cid: event for event in stored}
-    observer.clock.others_forgot = earlier.header.lamport
+    observer.clock.checkpoint_lamport = earlier.header.lamport
     for event in stored:
         observer.clock.restore(event)
     assert [head.cid for head in observer.clock.heads] == [later.cid]

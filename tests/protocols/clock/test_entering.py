@@ -7,17 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.clock.entering import (
+from coterie_protocols.clock.event import DOMAIN
+from coterie_protocols.clock.genesis_and_join import (
     CERTIFICATE_DOMAIN,
     TOKEN_PREFIX,
     LongToken,
+    build_join_op,
     check_join_untrusted,
-    join_op,
     token_from_text_untrusted,
     token_to_text,
 )
-from coterie_protocols.clock.event import DOMAIN
-from coterie_protocols.clock.op_writing import certificate_body
+from coterie_protocols.clock.op_encoding import build_certificate_body
 from coterie_protocols.clock.ops import Certificate, Join
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import BadMessage
@@ -35,7 +35,9 @@ TEXT = token_to_text(TOKEN)
 
 def join(certificate: Certificate = CERTIFICATE, *, invite: int = INVITE, newcomer: int = NEWCOMER) -> Join:
     """Makes the op by which a newcomer joins."""
-    return join_op(key(invite), certificate, newcomer=key(newcomer).peer_id, name="two", labels=("big",), slots=3)
+    return build_join_op(
+        key(invite), certificate, joining_peer=key(newcomer).peer_id, name="two", labels=("big",), slots=3
+    )
 
 
 def test_a_good_join() -> None:
@@ -44,7 +46,7 @@ def test_a_good_join() -> None:
 
 def signed_as(domain: bytes, signer: SigningKey) -> Certificate:
     """The certificate, signed for something else or by somebody else."""
-    return replace(CERTIFICATE, signature=signer.sign(domain + encode(certificate_body(CERTIFICATE))))
+    return replace(CERTIFICATE, signature=signer.sign(domain + encode(build_certificate_body(CERTIFICATE))))
 
 
 BAD: dict[str, Callable[[], Join]] = {

@@ -8,10 +8,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from multiformats import CID
 
-from coterie_protocols.clock.entering import CERTIFICATE_DOMAIN
 from coterie_protocols.clock.event import DOMAIN, EVENT_BYTES_MAX, PARENTS_MAX, decode_event_untrusted, write_event
+from coterie_protocols.clock.genesis_and_join import CERTIFICATE_DOMAIN
 from coterie_protocols.clock.ops import OPS_MAX, Cancel, RunId, Unknown
-from coterie_protocols.encoding import Value, encode, link
+from coterie_protocols.encoding import Value, encode, encode_link
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import SigningKey, verify_untrusted
 from protocols.building import TAIL, Pen, cancel, claim, key, raw_body, seal, seal_bytes, spec, submit, write_unknown
@@ -103,7 +103,7 @@ def test_spoilt_fields_with_a_good_signature() -> None:
 
 
 GENESIS = raw_body(pen.genesis)
-PARENT = link(pen.genesis.cid)
+PARENT = encode_link(pen.genesis.cid)
 BAD: dict[str, dict[str, Value]] = {
     "another version": {**BODY, "v": 2},
     "no version": {k: v for k, v in BODY.items() if k != "v"} | {"w": 1},

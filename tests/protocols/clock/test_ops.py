@@ -5,24 +5,22 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock import ops
-from coterie_protocols.clock.op_limits import objection
-from coterie_protocols.clock.op_reading import op_untrusted
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
+from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import (
-    Act,
+    AdminOp,
     Artifact,
     Cache,
     Cancel,
     Checkpoint,
-    CutPart,
+    ConcurrencyGroup,
     Done,
     Genesis,
-    Group,
+    HorizonPart,
     JobReport,
     Join,
-    NameHeir,
     Note,
-    Occasion,
     Op,
     RecoveryKey,
     Register,
@@ -30,13 +28,15 @@ from coterie_protocols.clock.ops import (
     Rules,
     RunFacts,
     SetRoles,
+    SetSuccessor,
     Submit,
     TaskSpec,
+    TriggerKey,
     Unknown,
     Unregister,
-    kept_name,
+    get_entry_prefix,
 )
-from coterie_protocols.encoding import Value, cid_of_blob, decode_value_untrusted, encode
+from coterie_protocols.encoding import Value, blob_cid_from_digest, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
 from protocols.building import Pen, cancel, claim, done, expand, key, register, release, run_of, spec, submit
 from protocols.mangling import spoilt
@@ -50,31 +50,31 @@ assert isinstance(joined, Join)
 FULL = Submit(
     workflow="ci.yml",
     event="push",
-    plan=cid_of_blob(bytes(32)),
-    source=cid_of_blob(b"\x01" * 32),
+    plan=blob_cid_from_digest(bytes(32)),
+    source=blob_cid_from_digest(b"\x01" * 32),
     inputs={"level": "9"},
     priority=1.5,
     placement="run",
-    care="at-most-once",
+    guarantee="at-most-once",
     retries=3,
     tasks=(spec("a"), TaskSpec("b (1)", "b", ("a",), ("linux",), True, True, True, 2)),
 )
 MATRIX = (
     spec("a", deferred=True),
-    spec("b (1)", "a", job="b", labels=("linux",), fail_fast=True, max_parallel=2, group=Group("g")),
-    spec("b (2)", "a", job="b", labels=("linux",), fail_fast=True, max_parallel=2, group=Group("g")),
+    spec("b (1)", "a", job="b", labels=("linux",), fail_fast=True, max_parallel=2, group=ConcurrencyGroup("g")),
+    spec("b (2)", "a", job="b", labels=("linux",), fail_fast=True, max_parallel=2, group=ConcurrencyGroup("g")),
     spec("b (3)", job="b", conditional=True, continue_on_error=True),
-    spec("b (4)", "a", job="b", group=Group("g", True, 2)),
+    spec("b (4)", "a", job="b", group=ConcurrencyGroup("g", True, 2)),
     spec("c", "b"),
 )
 EVERY: dict[str, Op] = {
     "genesis": Genesis("home", bytes(16), {"quota": "7"}),
     "join": joined,
-    "rules": Rules(void=(held.cid,)),
-    "remove": Remove(key(2).peer_id, 7, held.cid, "lost", frozenset((kept_name(held.cid),))),
+    "rules": Rules(invalidated_entries=(held.cid,)),
+    "remove": Remove(key(2).peer_id, 7, held.cid, "lost", frozenset((get_entry_prefix(held.cid),))),
     "first removal": Remove(key(2).peer_id, 0, None),
-    "role": SetRoles(key(2).peer_id, ("work",), 7, held.cid, (held.cid,), frozenset((kept_name(held.cid),))),
-    "heir": NameHeir(key(2).peer_id),
+    "role": SetRoles(key(2).peer_id, ("work",), 7, held.cid, (held.cid,), frozenset((get_entry_prefix(held.cid),))),
+    "heir": SetSuccessor(key(2).peer_id),
     "recovery": RecoveryKey(key(2).peer_id),
     "submit": FULL,
     "claim": claim(RUN, "t", 2, held),
@@ -84,7 +84,9 @@ EVERY: dict[str, Op] = {
     "full done": replace(done(RUN, held), log=FULL.plan, jobs=(JobReport("a", "success", 1, 2),)),
     "cancel": cancel(RUN),
     "cancel of a task": Cancel(RUN, "it waits", "t", waiting=True),
-    "grouped submit": replace(FULL, group=Group("a", True, 3), occasion=Occasion("nightly", "1"), tasks=MATRIX),
+    "grouped submit": replace(
+        FULL, group=ConcurrencyGroup("a", True, 3), trigger_key=TriggerKey("nightly", "1"), tasks=MATRIX
+    ),
     "result with files": replace(
         done(RUN, held),
         artifacts=(Artifact("site", FULL.plan, 7),),
@@ -102,14 +104,14 @@ EVERY: dict[str, Op] = {
     "unregister shared": Unregister("nightly", shared=True),
     "checkpoint": Checkpoint({key(2).peer_id: 7}, 9, 1_000, bytes(32), (("app", "ci.yml", 3),), frozenset([RUN])),
     "checkpoint in parts": Checkpoint({}, 9, 1_000, bytes(32), parts=(bytes(32), b"\x01" * 32)),
-    "part of a cut": CutPart({key(2).peer_id: 7, key(3).peer_id: 1}),
+    "part of a cut": HorizonPart({key(2).peer_id: 7, key(3).peer_id: 1}),
     "note": Note("github/acme/app", {"refs/heads/main": "0" * 40, "refs/heads/gone": ""}),
 }
 
 
 def through(value: Value) -> Op:
     """Reads an op as if it had come from a peer."""
-    return op_untrusted(decode_value_untrusted(encode(value), 1 << 20))
+    return parse_op_untrusted(decode_value_untrusted(encode(value), 1 << 20))
 
 
 @pytest.mark.parametrize("op", EVERY.values(), ids=EVERY)
@@ -130,7 +132,9 @@ def test_spoilt_fields(op: Op) -> None:
             continue
         if not isinstance(again, Unknown):
             assert through(op_to_value(again)) == again  # within all bounds: it could be written by us
-    assert bad > (10 if isinstance(op, Rules | Act | RecoveryKey | Unregister | Note | Checkpoint | CutPart) else 20)
+    assert bad > (
+        10 if isinstance(op, Rules | AdminOp | RecoveryKey | Unregister | Note | Checkpoint | HorizonPart) else 20
+    )
 
 
 @pytest.mark.parametrize("name", ["../outside", "/home/u/.ssh", "..", "", "a\0b\x1b[2J"])
@@ -219,7 +223,7 @@ def test_a_great_matrix_fits_into_an_event() -> None:
     ]
     alone = [spec(f"job{number}", f"job{number - 1}") for number in range(1, ops.TASKS_MAX)]
     for tasks in ([spec("build"), *cells, *(replace(each, id=f"{each.id}!", job="more") for each in cells)], alone):
-        assert objection(submit(spec("job0"), *tasks)) == ""
+        assert find_op_error(submit(spec("job0"), *tasks)) == ""
 
 
 def test_the_cells_of_a_matrix_say_what_tells_them_apart() -> None:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.encoding import cid_of_blob, link
+from coterie_protocols.encoding import blob_cid_from_digest, encode_link
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.protobuf import (
     DAG_PB_PREFIX,
@@ -15,7 +15,14 @@ from coterie_protocols.formats.protobuf import (
     decode_node_untrusted,
     encode_file_node,
 )
-from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, FileNaming, FileTree, cid_of_file, naming_like
+from coterie_protocols.formats.unixfs import (
+    LEAF_BYTES,
+    LINKS_MAX,
+    FileTree,
+    UnixfsHasher,
+    compute_file_cid,
+    create_hasher_for,
+)
 
 TWO_LEAVES = bytes(LEAF_BYTES + 1)
 
@@ -26,21 +33,21 @@ def leaf(number: int) -> DagLink:
 
 @given(st.lists(st.integers(0, 3 * LEAF_BYTES // 2), max_size=5))
 def test_a_name_does_not_depend_on_how_the_bytes_come(sizes: list[int]) -> None:
-    naming = FileNaming()
+    naming = UnixfsHasher()
     for size in sizes:
         naming.update(bytes(size))
-    assert naming.cid() == cid_of_file(bytes(sum(sizes)))
+    assert naming.cid() == compute_file_cid(bytes(sum(sizes)))
 
 
 def test_one_leaf_is_its_own_name() -> None:
     whole = bytes(LEAF_BYTES)
-    assert cid_of_file(whole) == cid_of_blob(hashlib.sha256(whole).digest())
-    assert link(cid_of_file(TWO_LEAVES)).startswith(DAG_PB_PREFIX)
+    assert compute_file_cid(whole) == blob_cid_from_digest(hashlib.sha256(whole).digest())
+    assert encode_link(compute_file_cid(TWO_LEAVES)).startswith(DAG_PB_PREFIX)
 
 
 def test_names_of_large_blobs_in_old_events_still_hold() -> None:
-    for name in (cid_of_blob(hashlib.sha256(TWO_LEAVES).digest()), cid_of_file(TWO_LEAVES)):
-        naming = naming_like(name)
+    for name in (blob_cid_from_digest(hashlib.sha256(TWO_LEAVES).digest()), compute_file_cid(TWO_LEAVES)):
+        naming = create_hasher_for(name)
         naming.update(TWO_LEAVES)
         assert naming.cid() == name
 
@@ -51,7 +58,7 @@ def test_a_tree_is_balanced_and_has_every_leaf_in_its_place(leaves: int) -> None
     tree = FileTree(nodes.__setitem__)
     for number in range(leaves):
         tree.add(leaf(number))
-    level = [tree.root()]
+    level = [tree.finish()]
     assert level[0].size_bytes == leaves * LEAF_BYTES
     assert level[0].blocks_bytes == leaves * LEAF_BYTES + sum(map(len, nodes.values()))
     while not level[0].is_raw:

@@ -5,7 +5,7 @@ from copy import copy
 from functools import cache
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Claim, NameHeir, Remove, SetRoles
+from coterie_protocols.clock.ops import Claim, Remove, SetRoles, SetSuccessor
 from protocols.building import Pen, claim, done, key, run_of, submit
 
 FOUNDER, ANNA, BEN, CARL = 1, 2, 3, 4
@@ -59,7 +59,7 @@ def enter_second(pen: Pen) -> Event | None:
     return pen.join_with(SECOND, said[0].certificate, CARL, parents=[pen.entries[ANNA]])
 
 
-def _write(by: int, *ops: Remove | NameHeir) -> Move:
+def _write(by: int, *ops: Remove | SetSuccessor) -> Move:
     return lambda pen: pen.write(by, *ops)
 
 
@@ -86,7 +86,7 @@ MOVES: tuple[Move, ...] = (
     join(BY_ANNA, ANNA),
     join(BY_BEN, BEN),
     _remove(BY_BEN, CARL),
-    _write(FOUNDER, NameHeir(key(BEN).peer_id), Remove(key(FOUNDER).peer_id, 0, None)),
+    _write(FOUNDER, SetSuccessor(key(BEN).peer_id), Remove(key(FOUNDER).peer_id, 0, None)),
     _claim(CARL),
     _claim(BY_ANNA),
     _finish,

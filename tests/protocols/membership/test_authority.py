@@ -4,13 +4,13 @@ from itertools import permutations
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Genesis, Role, Rules
-from coterie_protocols.membership.authority import Authority, authority_ops, resolve_authority
+from coterie_protocols.membership.authority import Authority, extract_authority_ops, resolve_authority
 from protocols.building import Pen, key, submit
 
 
 def resolve(events: list[Event]) -> Authority:
     """The members, the same for every order."""
-    ops = [op for event in events for op in authority_ops(event)]
+    ops = [op for event in events for op in extract_authority_ops(event)]
     results = [resolve_authority(order) for order in permutations(ops)]
     assert all(result.members == results[0].members for result in results)
     return results[0]
@@ -25,7 +25,7 @@ def roles(authority: Authority, number: int) -> set[Role]:
 def test_the_founder_may_everything() -> None:
     authority = resolve(Pen().events)
     assert roles(authority, 1) == {"admin", "submit", "work", "observe"}
-    assert not authority.may(key(2).peer_id, "observe")
+    assert not authority.has_role(key(2).peer_id, "observe")
 
 
 def test_a_newcomer_may_what_its_certificate_says() -> None:
@@ -35,8 +35,8 @@ def test_a_newcomer_may_what_its_certificate_says() -> None:
     authority = resolve(pen.events)
     member = authority.members[key(2).peer_id]
     assert (member.name, member.labels, member.slots) == ("peer 2", ("gpu", "linux", "big"), 3)
-    assert authority.may(member.peer, "work")
-    assert not authority.may(member.peer, "submit")
+    assert authority.has_role(member.peer, "work")
+    assert not authority.has_role(member.peer, "submit")
 
 
 def test_only_an_admins_certificate_counts() -> None:
@@ -89,10 +89,10 @@ def test_without_rules_a_second_entry_changes_nothing() -> None:
 
 def test_other_events_bear_on_nothing() -> None:
     pen = Pen()
-    assert authority_ops(pen.write(1)) == ()
-    assert authority_ops(pen.write(1, submit())) == ()
+    assert extract_authority_ops(pen.write(1)) == ()
+    assert extract_authority_ops(pen.write(1, submit())) == ()
     again = pen.join(2).ops
-    assert authority_ops(pen.write(1, *again)) == ()  # a join that is not an author's first
+    assert extract_authority_ops(pen.write(1, *again)) == ()  # a join that is not an author's first
 
 
 def test_rules_hold_from_the_least_that_an_admin_wrote() -> None:
@@ -105,7 +105,9 @@ def test_rules_hold_from_the_least_that_an_admin_wrote() -> None:
     after = pen.write(1)
     authority = resolve(pen.events)
     assert authority.rules_from == first.header.lamport
-    assert [authority.under_rules(event.header) for event in (worker, admin, first, after)] == [False] * 3 + [True]
+    assert [authority.uses_current_rules(event.header) for event in (worker, admin, first, after)] == [False] * 3 + [
+        True
+    ]
 
 
 def test_a_new_coterie_has_rules_from_its_genesis_on() -> None:

@@ -12,8 +12,8 @@ from random import Random
 import pytest
 
 from coterie_protocols.clock.event import Event, Header
-from coterie_protocols.clock.ops import NameHeir
-from coterie_protocols.membership.authority import authority_ops, resolve_authority
+from coterie_protocols.clock.ops import SetSuccessor
+from coterie_protocols.membership.authority import extract_authority_ops, resolve_authority
 from protocols.building import Pen, key
 from protocols.histories import Observer
 from protocols.kept_observer import KeptObserver
@@ -87,7 +87,7 @@ def look(observer: Observer, written: Sequence[Header]) -> object:
     """All on which peers must agree: also which rights the authors had when they wrote. Somebody can invite others."""
     state = observer.state
     assert any("admin" in member.roles for member in state.members.values())
-    allowed = [state.authority.allows(header, role) for header in written for role in ("admin", "work")]
+    allowed = [state.authority.had_role(header, role) for header in written for role in ("admin", "work")]
     return state.digest(), sorted(state.authority.former), allowed
 
 
@@ -134,7 +134,7 @@ def check_alone(side: Pen) -> None:
     """Where the other side writes nothing, somebody stays that can invite others, in whatever order all arrives."""
     if len(newest(side.events[BEFORE:])) > 1:
         check(side, before(), each_last)
-    ops = [op for event in side.events for op in authority_ops(event)]
+    ops = [op for event in side.events for op in extract_authority_ops(event)]
     assert any("admin" in member.roles for member in resolve_authority(ops).members.values())
 
 
@@ -194,6 +194,6 @@ def test_who_was_removed_changes_nothing_whatever_it_writes() -> None:
             if by != member:  # over its entry, and over all that it wrote
                 pen.remove(by, member, pen.entries[member], parents=[pen.genesis], prev=pen.entries[by])
                 pen.remove(by, member, pen.entries[member])
-                pen.write(by, NameHeir(key(member).peer_id), prev=pen.entries[by])
+                pen.write(by, SetSuccessor(key(member).peer_id), prev=pen.entries[by])
         observer.receive_all(pen.events)
         assert observer.state.members == members

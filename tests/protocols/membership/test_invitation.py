@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.clock.entering import LongToken, issue_certificate, token_to_text
+from coterie_protocols.clock.genesis_and_join import LongToken, issue_certificate, token_to_text
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.membership.invitation import (
@@ -19,12 +19,12 @@ from coterie_protocols.membership.invitation import (
     Invitation,
     IssuerEntry,
     MemberContact,
-    holds_token,
+    contains_token,
+    derive_invite_key,
+    extract_token_untrusted,
     invitation_from_text_untrusted,
     invitation_to_text,
-    invite_key,
-    pasted_token_untrusted,
-    shortened,
+    shorten_invitation,
 )
 from protocols.building import Pen, key
 
@@ -64,7 +64,7 @@ def invitation(
     certificate = issue_certificate(
         key(issuer),
         coterie=pen.coterie,
-        invite=invite_key(SECRET).peer_id,
+        invite=derive_invite_key(SECRET).peer_id,
         roles=roles,
         labels=labels,
         expires_ms=EXPIRES_MS,
@@ -105,7 +105,7 @@ def test_a_token_has_less_than_300_letters_and_digits(issuer: int, first: str) -
         MemberContact(key(issuer).peer_id, first),
         *(MemberContact(key(n).peer_id, address(n)) for n in range(3, 20)),
     )
-    said = shortened(replace(invitation(issuer, contacts=contacts), name="n" * 64))
+    said = shorten_invitation(replace(invitation(issuer, contacts=contacts), name="n" * 64))
     text = invitation_to_text(said)
     assert len(text) < 300
     assert set(text) <= set(string.ascii_letters + string.digits)  # one word for every program that text passes through
@@ -114,13 +114,13 @@ def test_a_token_has_less_than_300_letters_and_digits(issuer: int, first: str) -
 
 def test_the_founders_token_also_names_a_second_member_and_the_coterie() -> None:
     contacts = (MemberContact(key(1).peer_id, address(1)), MemberContact(key(3).peer_id, address(3)))
-    said = shortened(invitation(contacts=contacts))
+    said = shorten_invitation(invitation(contacts=contacts))
     assert (said.contacts, said.name) == (contacts, "office")
 
 
 def test_a_group_key_has_room() -> None:
     said = replace(invitation(), group_secret=bytes(range(16)))
-    assert shortened(said) == said
+    assert shorten_invitation(said) == said
     assert len(invitation_to_text(said)) < 300
 
 
@@ -167,26 +167,26 @@ def wrapped(text: str, width: int, between: str) -> str:
 @pytest.mark.parametrize("between", ["", "\n", "\r\n", " ", "\n> ", "\u200b", " \\\n"])
 def test_a_token_is_found_in_what_surrounds_it(around: str, between: str) -> None:
     for text, said in ((TEXT, invitation()), (token_to_text(LONG), LONG)):
-        assert pasted_token_untrusted(around.format(wrapped(text, 64, between))) == said
+        assert extract_token_untrusted(around.format(wrapped(text, 64, between))) == said
 
 
 def test_a_keyboard_that_begins_with_a_capital_does_no_harm() -> None:
-    assert pasted_token_untrusted(TEXT.capitalize()[:8] + TEXT[8:]) == invitation()
+    assert extract_token_untrusted(TEXT.capitalize()[:8] + TEXT[8:]) == invitation()
 
 
 @pytest.mark.parametrize("spoil", [lambda it: it[:-1], lambda it: it[:150], lambda it: it[:9], lambda it: it + "x"])
 def test_a_cut_token_is_said_to_be_incomplete(spoil) -> None:
     for text in (TEXT, token_to_text(LONG)):
-        assert not holds_token(spoil(text))
+        assert not contains_token(spoil(text))
         with pytest.raises(BadMessage, match="a part of the token is missing, or a letter of it is wrong"):
-            pasted_token_untrusted(f"coterie join {spoil(text)}")
+            extract_token_untrusted(f"coterie join {spoil(text)}")
 
 
 @pytest.mark.parametrize("text", ["", "hello", "ghp_0123456789", TEXT[9:], "coterie join"])
 def test_text_without_a_token_is_told(text: str) -> None:
     with pytest.raises(BadMessage, match="a token begins with coterie2"):
-        pasted_token_untrusted(text)
+        extract_token_untrusted(text)
 
 
 def test_the_second_token_is_taken_where_the_first_is_cut() -> None:
-    assert pasted_token_untrusted(f"not {TEXT[:100]}, sorry: {TEXT}") == invitation()
+    assert extract_token_untrusted(f"not {TEXT[:100]}, sorry: {TEXT}") == invitation()

@@ -1,8 +1,8 @@
 """Members are removed, and stay removed, whatever they write afterwards and however they date it."""
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import NameHeir, RecoveryKey, Remove, Role
-from coterie_protocols.membership.authority import Authority, authority_ops, resolve_authority
+from coterie_protocols.clock.ops import RecoveryKey, Remove, Role, SetSuccessor
+from coterie_protocols.membership.authority import Authority, extract_authority_ops, resolve_authority
 from protocols.building import Pen, claim, done, key, run_of, submit
 from protocols.histories import Observer
 from protocols.removal_vectors import ANNA, BEN, CARL, DORA, FOUNDER, PAPER, coterie, leave, recover, recovered
@@ -34,7 +34,7 @@ def status(pen: Pen, run: Event) -> tuple[str, str | None]:
     observer.receive_all(pen.events)
     found = observer.state.run(run_of(run))
     assert found is not None
-    standing = found.standing("t", observer.state.authority)
+    standing = found.get_task_state("t", observer.state.authority)
     return standing.phase, standing.done.op.status if standing.done else None
 
 
@@ -70,7 +70,7 @@ def test_a_task_that_may_run_once_fails_with_the_machine_that_ran_it() -> None:
     observer.receive_all(pen.events)
     found, authority = observer.state.run(run_of(run)), observer.state.authority
     assert found is not None
-    view = found.view("t", authority)
+    view = found.get_view("t", authority)
     assert (view.status, view.reason) == ("failure", "it may run once only, and the machine that ran it was removed")
 
 
@@ -170,7 +170,7 @@ def test_unused_invitations_of_a_removed_admin_are_void_and_guests_that_are_name
     late = 6
     pen.join(late, issuer=BEN)
     assert late not in members(pen)
-    assert judged(pen).latecomers == {key(late).peer_id}
+    assert judged(pen).revoked_joins == {key(late).peer_id}
 
 
 def test_a_latecomers_work_counts_once_it_is_removed_by_name() -> None:
@@ -186,7 +186,7 @@ def test_a_latecomers_work_counts_once_it_is_removed_by_name() -> None:
     assert status(pen, run) == ("open", None)  # nobody speaks for itself
     pen.remove(ANNA, DORA, own)
     assert status(pen, run) == ("ended", "success")
-    assert judged(pen).latecomers == frozenset()
+    assert judged(pen).revoked_joins == frozenset()
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     assert [each.id for each in observer.state.runs] == [run_of(run)]
@@ -250,8 +250,8 @@ def test_only_an_elder_makes_an_admin() -> None:
 
 def test_an_heir_comes_right_behind_the_admin_that_named_it() -> None:
     pen = coterie()
-    pen.write(FOUNDER, NameHeir(key(BEN).peer_id))
-    pen.write(FOUNDER, Remove(key(FOUNDER).peer_id, 0, None, keep=pen.kept([ANNA, BEN, CARL])))
+    pen.write(FOUNDER, SetSuccessor(key(BEN).peer_id))
+    pen.write(FOUNDER, Remove(key(FOUNDER).peer_id, 0, None, retained_entries=pen.kept([ANNA, BEN, CARL])))
     pen.remove(ANNA, BEN)
     assert members(pen) == {ANNA, BEN, CARL}
     pen.remove(BEN, ANNA)
@@ -271,11 +271,11 @@ def test_the_last_admin_cannot_leave() -> None:
     everybody = pen.kept([ANNA, BEN, CARL])
     over = [pen.events[-1]]
     for admin in (FOUNDER, BEN, ANNA):
-        pen.write(admin, Remove(key(admin).peer_id, 0, None, keep=everybody), parents=over)
+        pen.write(admin, Remove(key(admin).peer_id, 0, None, retained_entries=everybody), parents=over)
     assert len(members(pen) - {CARL}) == 1
     pen = coterie()
     for admin in (FOUNDER, ANNA, BEN):
-        pen.write(admin, Remove(key(admin).peer_id, 0, None, keep=everybody))
+        pen.write(admin, Remove(key(admin).peer_id, 0, None, retained_entries=everybody))
     assert members(pen) == {BEN, CARL}  # who was the last one to leave
 
 
@@ -300,9 +300,9 @@ def test_an_heir_at_the_end_of_a_long_chain_of_invitations() -> None:
     for number in range(100, 1_300):
         pen.join(number, "admin", issuer=number - 1 if number > 100 else BEN)
     last = max(pen.entries)
-    pen.write(FOUNDER, NameHeir(key(last).peer_id), parents=[pen.events[-1]])
+    pen.write(FOUNDER, SetSuccessor(key(last).peer_id), parents=[pen.events[-1]])
     pen.remove(last, ANNA)
-    authority = resolve_authority(op for event in pen.events for op in authority_ops(event))
+    authority = resolve_authority(op for event in pen.events for op in extract_authority_ops(event))
     assert key(last).peer_id in authority.members
     assert key(ANNA).peer_id not in authority.members
 
@@ -318,7 +318,7 @@ def test_who_comes_by_the_recovery_key_removes_the_founder() -> None:
 
 def test_a_recovery_key_outlasts_its_maker() -> None:
     pen = coterie(PAPER)
-    pen.write(FOUNDER, NameHeir(key(ANNA).peer_id))
+    pen.write(FOUNDER, SetSuccessor(key(ANNA).peer_id))
     leave(pen, FOUNDER, [ANNA, BEN, CARL])
     recover(pen, DORA)
     pen.remove(DORA, ANNA)
@@ -363,5 +363,5 @@ def test_who_comes_by_a_recovery_key_is_let_in_though_its_maker_left() -> None:
         pen.write(BEN, RecoveryKey(key(PAPER).peer_id))
         leave(pen, BEN) if by == BEN else pen.remove(by, BEN)
         authority = judged(pen)
-        assert authority.is_open(pen.certificate(PAPER, ("admin",), issuer=BEN)) == is_open
-        assert not authority.is_open(pen.certificate(PAPER + 1, ("admin",), issuer=BEN))
+        assert authority.is_unrevoked(pen.certificate(PAPER, ("admin",), issuer=BEN)) == is_open
+        assert not authority.is_unrevoked(pen.certificate(PAPER + 1, ("admin",), issuer=BEN))

@@ -9,10 +9,10 @@ from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted
 from coterie_protocols.membership.rendezvous import (
     EPOCH_MS,
     OVERLAP_MS,
-    epochs_at,
-    local_name,
-    proof_of_knowledge,
-    rendezvous_key,
+    compute_alias_proof,
+    derive_local_name,
+    derive_rendezvous_key,
+    get_active_epochs,
 )
 from protocols.building import key
 
@@ -23,31 +23,31 @@ A, B = key(1).peer_id, key(2).peer_id
 
 def test_there_are_two_epochs_around_midnight_and_one_else() -> None:
     midnight = 20_000 * EPOCH_MS
-    assert epochs_at(midnight - OVERLAP_MS - 1) == (19_999,)
-    assert epochs_at(midnight - OVERLAP_MS) == (19_999, 20_000)
-    assert epochs_at(midnight) == (19_999, 20_000)
-    assert epochs_at(midnight + OVERLAP_MS - 1) == (19_999, 20_000)
-    assert epochs_at(midnight + OVERLAP_MS) == (20_000,)
+    assert get_active_epochs(midnight - OVERLAP_MS - 1) == (19_999,)
+    assert get_active_epochs(midnight - OVERLAP_MS) == (19_999, 20_000)
+    assert get_active_epochs(midnight) == (19_999, 20_000)
+    assert get_active_epochs(midnight + OVERLAP_MS - 1) == (19_999, 20_000)
+    assert get_active_epochs(midnight + OVERLAP_MS) == (20_000,)
 
 
 @given(st.integers(0, 2**45), st.integers(-2 * OVERLAP_MS, 2 * OVERLAP_MS))
 def test_members_whose_clocks_differ_by_twice_the_overlap_still_meet(now_ms: int, error_ms: int) -> None:
-    assert set(epochs_at(now_ms)) & set(epochs_at(now_ms + error_ms))
+    assert set(get_active_epochs(now_ms)) & set(get_active_epochs(now_ms + error_ms))
 
 
 def test_keys_differ_by_coterie_and_day_and_look_like_any_blob() -> None:
-    keys = {rendezvous_key(coterie, epoch) for coterie in (COTERIE, OTHER) for epoch in (1, 2)}
+    keys = {derive_rendezvous_key(coterie, epoch) for coterie in (COTERIE, OTHER) for epoch in (1, 2)}
     assert len(keys) == 4
     assert all(blob_cid_from_text_untrusted(each) for each in keys)
 
 
 def test_local_names_are_what_any_libp2p_node_may_call_itself() -> None:
     """Random lower-case letters and digits, 32 to 63 of them: github.com/libp2p/specs, discovery/mdns.md."""
-    names = {local_name(COTERIE, epoch, peer) for epoch in (1, 2) for peer in (A, B)}
+    names = {derive_local_name(COTERIE, epoch, peer) for epoch in (1, 2) for peer in (A, B)}
     assert len(names) == 4
     assert all(re.fullmatch("[a-z0-9]{32,63}", name) for name in names)
 
 
 def test_a_proof_is_good_for_one_direction_of_one_connection() -> None:
-    proofs = {proof_of_knowledge(coterie, *pair) for coterie in (COTERIE, OTHER) for pair in ((A, B), (B, A), (A, A))}
+    proofs = {compute_alias_proof(coterie, *pair) for coterie in (COTERIE, OTHER) for pair in ((A, B), (B, A), (A, A))}
     assert len(proofs) == 6

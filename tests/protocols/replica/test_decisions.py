@@ -2,11 +2,11 @@
 
 from random import Random
 
-from coterie_protocols.clock.clock import NoHeaders
+from coterie_protocols.clock.clock import EmptyEventReader
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, RunId
 from coterie_protocols.effects import FetchBlobs, StartTask
-from coterie_protocols.replica.decisions import PICKED_UP_MAX, WAIT_EVENTS, AnswerBuffer
+from coterie_protocols.replica.decisions import BACKLOG_BATCH_MAX, BUFFERED_EVENTS_MIN, SyncResponseBuffer
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.stimuli import DeadlineReached, Instant
@@ -58,14 +58,14 @@ def test_what_concerns_a_task_that_is_watched_is_judged_at_once() -> None:
     ended = pen.write(2, done(run, at))
     stage.announce(2, heads=(pen.write(2),))  # so that it is asked
     stage.hear(ended, by=2)
-    assert stage.replica.sync.answering
+    assert stage.replica.sync.is_receiving_response
     assert not stage.replica.scheduler.leases
 
 
 def test_a_task_that_stayed_open_is_claimed_once_the_answer_is_complete() -> None:
     stage, first, _ = asking()
     stage.hear(*first, by=2)
-    effects = stage.tell(2, SyncDone((), stage.replica.clock.fingerprint, reply_wanted=False))
+    effects = stage.tell(2, SyncDone((), stage.replica.clock.fingerprint, reply_requested=False))
     assert of(effects, StartTask) or stage.wait_for(StartTask, 1.0)
 
 
@@ -78,9 +78,9 @@ def test_an_answer_that_breaks_off_is_judged_as_far_as_it_came() -> None:
 def test_a_long_answer_is_judged_bit_by_bit() -> None:
     pen = Pen()
     event = pen.events[0]
-    answers = AnswerBuffer()
+    answers = SyncResponseBuffer()
     for number in range(3):
-        ripe = answers.add([event] * WAIT_EVENTS, {(RunId(str(number)), None)})
+        ripe = answers.add([event] * BUFFERED_EVENTS_MIN, {(RunId(str(number)), None)})
         assert ripe.touched == ({(RunId(str(number - 1)), None)} if number else set())
     assert answers.release().touched == {(RunId("2"), None)}
     assert answers.release().touched == set()
@@ -102,14 +102,14 @@ def test_a_peer_does_not_write_before_the_tail_of_its_own_log_may_have_come() ->
 
 def test_a_long_history_is_looked_at_bit_by_bit() -> None:
     pen = Pen()
-    for _ in range(2 * PICKED_UP_MAX):
+    for _ in range(2 * BACKLOG_BATCH_MAX):
         pen.write(1, submit())
-    replica = Replica(key(1), pen.coterie, NoHeaders(), ReplicaSettings("one", SCHEDULING), Random(0))
+    replica = Replica(key(1), pen.coterie, EmptyEventReader(), ReplicaSettings("one", SCHEDULING), Random(0))
     replica.load(event.data for event in pen.events)
     now, seen = Instant(0.0, 0), list[int]()
     replica.start(now, ())
     while replica.deadline(now) <= now.monotonic:
         seen.append(len(replica.scheduler.open_tasks))
         replica.handle(DeadlineReached(), now)
-    assert seen[0] <= PICKED_UP_MAX
-    assert len(replica.scheduler.open_tasks) + len(replica.scheduler.held) == 2 * PICKED_UP_MAX
+    assert seen[0] <= BACKLOG_BATCH_MAX
+    assert len(replica.scheduler.open_tasks) + len(replica.scheduler.held) == 2 * BACKLOG_BATCH_MAX

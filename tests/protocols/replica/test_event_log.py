@@ -1,8 +1,8 @@
 """Tests which peer ties many heads together, and when."""
 
-from coterie_protocols.clock.clock import Clock, NoHeaders
-from coterie_protocols.presence.presence import Presence, Suspicions
-from coterie_protocols.replica.event_log import HEADS_MAX, HEADS_PATIENCE_S, HeadMerger
+from coterie_protocols.clock.clock import Clock, EmptyEventReader
+from coterie_protocols.presence.presence import Presence, SuspicionTracker
+from coterie_protocols.replica.event_log import HEAD_MERGE_DELAY_S, HEADS_MAX, HeadMerger
 from coterie_protocols.scheduling.state import State
 from protocols.building import Pen, key
 
@@ -12,13 +12,13 @@ def crowd(me: int) -> tuple[HeadMerger, Presence]:
     pen = Pen()
     for number in range(2, HEADS_MAX + 3):
         pen.join(number, parents=[pen.genesis])
-    clock = Clock(pen.coterie, NoHeaders())
+    clock = Clock(pen.coterie, EmptyEventReader())
     state = State(clock)
     for event in pen.events:
         clock.insert(event)
         state.apply(event)
     assert len(clock.heads) == HEADS_MAX + 1
-    presence = Presence(25.0, Suspicions(shortest_s=1.0, longest_s=6.0))
+    presence = Presence(25.0, SuspicionTracker(shortest_s=1.0, longest_s=6.0))
     return HeadMerger(key(me).peer_id, clock, state, presence), presence
 
 
@@ -28,7 +28,7 @@ def test_after_a_while_the_least_of_those_who_are_there_does_it_once() -> None:
         heads, presence = crowd(me)
         presence.connect(key(other).peer_id, 0.0)
         assert not heads.is_due(0.0, may_write=True)
-        assert heads.deadline() == HEADS_PATIENCE_S
-        assert not heads.is_due(HEADS_PATIENCE_S, may_write=False)
-        assert heads.is_due(HEADS_PATIENCE_S, may_write=True) == ties
-        assert not heads.is_due(HEADS_PATIENCE_S + 0.1, may_write=True)
+        assert heads.deadline() == HEAD_MERGE_DELAY_S
+        assert not heads.is_due(HEAD_MERGE_DELAY_S, may_write=False)
+        assert heads.is_due(HEAD_MERGE_DELAY_S, may_write=True) == ties
+        assert not heads.is_due(HEAD_MERGE_DELAY_S + 0.1, may_write=True)

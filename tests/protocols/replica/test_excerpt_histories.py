@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.effects import SendExcerpt, SetAside, TakeOver
-from coterie_protocols.replica import excerpts
-from coterie_protocols.replica.excerpts import Excerpts
+from coterie_protocols.effects import ReplaceLog, SendPartialSnapshot, StageEvent
+from coterie_protocols.replica import partial_snapshots
+from coterie_protocols.replica.log_replacement import LogReplacement
+from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.takeover import Takeover
 from protocols.building import key
 from protocols.histories import KINDS, Move, Observer, small
 from protocols.replica.test_forgetting_histories import NOW, WORDS, Coterie, Peer
@@ -25,27 +25,27 @@ EARLIER = tuple(kind for kind in (*KINDS, *WORDS) if kind != "fork")
 """Of a clock with forks there are no excerpts."""
 
 
-def excerpt_of(giver: Peer) -> SendExcerpt | None:
+def excerpt_of(giver: Peer) -> SendPartialSnapshot | None:
     """What a newcomer gets of a clock, however short that is."""
-    made = Excerpts(giver.clock, giver.state, giver.credentials)
-    return made.make(key(NEWCOMER).peer_id, NOW.wall_ms, reply_wanted=False)
+    made = PartialSnapshotBuilder(giver.clock, giver.state, giver.credentials)
+    return made.build(key(NEWCOMER).peer_id, NOW.wall_ms, reply_wanted=False)
 
 
-def take_over(peer: Peer, giver: Peer, sent: SendExcerpt | None, *, in_any_case: bool = False) -> bool:
+def take_over(peer: Peer, giver: Peer, sent: SendPartialSnapshot | None, *, in_any_case: bool = False) -> bool:
     """The peer is given an excerpt, or the whole clock. Returns whether that takes the place of its own."""
     aside, reaction = Observer(giver.clock.coterie), Reaction(NOW)
-    takeover = Takeover(key(NEWCOMER), peer.clock, peer.state, peer.credentials, aside)
+    takeover = LogReplacement(key(NEWCOMER), peer.clock, peer.state, peer.credentials, aside)
     events = list(giver.stored.values())
     if sent is None:
-        takeover.begin_whole(giver.me, reaction)
+        takeover.start_unpruned(giver.me, reaction)
     else:
-        takeover.begin_excerpt(giver.me, sent.excerpt, reaction)
+        takeover.start_snapshot(giver.me, sent.snapshot, reaction)
         events = [event for event in events if event.cid in sent.events]
     for event in events:
-        takeover.take([event], reaction)
+        takeover.ingest([event], reaction)
         aside.stored = stored(reaction)
-    takeover.complete(reaction, in_any_case=in_any_case)
-    if not isinstance(reaction.effects[-1], TakeOver):
+    takeover.complete(reaction, force=in_any_case)
+    if not isinstance(reaction.effects[-1], ReplaceLog):
         return False
     peer.stored = stored(reaction)
     return True
@@ -53,7 +53,7 @@ def take_over(peer: Peer, giver: Peer, sent: SendExcerpt | None, *, in_any_case:
 
 def stored(reaction: Reaction) -> dict[str, Event]:
     """What was set aside."""
-    return {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, SetAside)}
+    return {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, StageEvent)}
 
 
 def said_of(peer: Peer, runs: Sequence[RunId]) -> Mapping[str, object]:
@@ -65,8 +65,8 @@ def said_of(peer: Peer, runs: Sequence[RunId]) -> Mapping[str, object]:
         "former": sorted(authority.former),
         "registrations": dict(state.registrations),
         "caches": state.caches,
-        "runs": {id: run.status(authority) for id, run in found.items()},
-        "tasks": {id: {task: run.view(task, authority).status for task in run.specs} for id, run in found.items()},
+        "runs": {id: run.get_status(authority) for id, run in found.items()},
+        "tasks": {id: {task: run.get_view(task, authority).status for task in run.specs} for id, run in found.items()},
     }
 
 
@@ -120,13 +120,13 @@ def _at_work(before: list[Move]) -> tuple[Coterie, Peer, Peer, list[RunId]]:
     giver.hear(events)
     peer.hear([events[0]])
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(excerpts, "EVENTS_MIN", 0)
-        patch.setattr(excerpts, "SHARE_MAX", 0)
-        patch.setattr(excerpts, "ENDED_RUNS", 1)
+        patch.setattr(partial_snapshots, "EVENTS_MIN", 0)
+        patch.setattr(partial_snapshots, "SIZE_RATIO_MIN", 0)
+        patch.setattr(partial_snapshots, "ENDED_RUNS", 1)
         sent = excerpt_of(giver)
     assume(sent is not None)
     assert sent is not None
     assert take_over(peer, giver, sent)
-    kept = sorted(sent.excerpt.kept)
+    kept = sorted(sent.snapshot.retained_runs)
     assert {run.id for run in peer.state.runs} == set(kept)
     return history, giver, peer, kept

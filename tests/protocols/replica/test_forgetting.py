@@ -5,16 +5,25 @@ from dataclasses import replace
 
 import pytest
 
-from coterie_protocols.clock.cut_parts import PART_AUTHORS_MAX
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.op_limits import objection
-from coterie_protocols.clock.ops import KEPT_RUNS_MAX, MS_MAX, Cancel, Checkpoint, Group, Occasion, Register, RunId
-from coterie_protocols.effects import Disconnect, Effect, Forget, Save, TakeOver
-from coterie_protocols.encoding import event_digest
-from coterie_protocols.replica import forgetting
-from coterie_protocols.replica.forgetting import Hindrance
-from coterie_protocols.stimuli import HistoryAged
-from coterie_protocols.sync.messages import HEEDS_CHECKPOINTS, Forgotten, JoinRefused, SyncRequest
+from coterie_protocols.clock.horizon_parts import PART_AUTHORS_MAX
+from coterie_protocols.clock.op_limits import find_op_error
+from coterie_protocols.clock.ops import (
+    MS_MAX,
+    RETAINED_RUNS_MAX,
+    Cancel,
+    Checkpoint,
+    ConcurrencyGroup,
+    Register,
+    RunId,
+    TriggerKey,
+)
+from coterie_protocols.effects import Disconnect, Effect, Prune, ReplaceLog, Save
+from coterie_protocols.encoding import get_event_digest
+from coterie_protocols.replica import pruning
+from coterie_protocols.replica.pruning import PruningBlocker
+from coterie_protocols.stimuli import RetentionUpdated
+from coterie_protocols.sync.messages import CHECKPOINTS_VERSION, EventsPruned, JoinRejected, SyncRequest
 from protocols.building import Pen, cancel, claim, done, key, register, run_of, spec, submit
 from protocols.stage import Stage, sends
 from soak.contents import contents
@@ -43,10 +52,10 @@ def checkpoint(events: Sequence[Event]) -> Checkpoint:
     return Checkpoint(cut_of(events), max(event.header.lamport for event in events), 1_000, bytes(32))
 
 
-def aged(events: Sequence[Event]) -> HistoryAged:
+def aged(events: Sequence[Event]) -> RetentionUpdated:
     """Tells a peer that all of these are old."""
     seqs = cut_of(events)
-    return HistoryAged(seqs, 1_000, seqs, max((event.header.lamport for event in events), default=0), 1_000)
+    return RetentionUpdated(seqs, 1_000, seqs, max((event.header.lamport for event in events), default=0), 1_000)
 
 
 def runs(stage: Stage) -> int:
@@ -64,8 +73,8 @@ def test_a_checkpoint_is_heeded_once_all_below_is_old_here_too() -> None:
     assert runs(stage) == 5
     effects = stage.handle(aged(known))
     assert runs(stage) == 0
-    assert [effect for effect in effects if isinstance(effect, Forget)] == [Forget()]
-    assert not any(isinstance(effect, Forget) for effect in stage.handle(aged(known)))
+    assert [effect for effect in effects if isinstance(effect, Prune)] == [Prune()]
+    assert not any(isinstance(effect, Prune) for effect in stage.handle(aged(known)))
 
 
 def eventful(runs: int) -> Pen:
@@ -73,8 +82,10 @@ def eventful(runs: int) -> Pen:
     pen = busy(0)
     cancels = list[Cancel]()
     for number in range(runs):
-        task = spec("t", group=Group(f"task {number}", False, 1))
-        wanted = submit(task, group=Group(f"run {number}", False, 1), occasion=Occasion("nightly", str(number)))
+        task = spec("t", group=ConcurrencyGroup(f"task {number}", False, 1))
+        wanted = submit(
+            task, group=ConcurrencyGroup(f"run {number}", False, 1), occasion=TriggerKey("nightly", str(number))
+        )
         cancels = [cancel(run_of(pen.write(2, replace(wanted, event="schedule"), *cancels)))]
     pen.write(2, *cancels)
     return pen
@@ -110,7 +121,7 @@ def test_a_checkpoint_that_leaves_out_what_lasts_is_wrong() -> None:
     stage.hear(pen.write(1, checkpoint(known)))
     stage.handle(aged(known))
     assert runs(stage) == 5
-    right = replace(checkpoint(known), lasting=event_digest(known[-1].cid))
+    right = replace(checkpoint(known), permanent_fingerprint=get_event_digest(known[-1].cid))
     stage.hear(pen.write(1, right))
     assert runs(stage) == 0
     assert set(stage.replica.state.registrations) == {"nightly"}
@@ -131,7 +142,7 @@ def test_nobody_lets_events_go_that_are_yet_to_come() -> None:
 
 @pytest.fixture
 def _few(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forgetting, "WORTH_IT", 10)
+    monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 10)
 
 
 def written(stage: Stage, known: Sequence[Event]) -> list[Checkpoint]:
@@ -142,7 +153,7 @@ def written(stage: Stage, known: Sequence[Event]) -> list[Checkpoint]:
 
 def in_step(stage: Stage, *members: int) -> None:
     """These members had all that there is a moment ago."""
-    stage.replica.persistence.in_step.update({key(member).peer_id: stage.instant().wall_ms for member in members})
+    stage.replica.persistence.last_in_sync.update({key(member).peer_id: stage.instant().wall_ms for member in members})
 
 
 @pytest.mark.usefixtures("_few")
@@ -152,7 +163,7 @@ def test_an_admin_writes_a_checkpoint_once_it_is_worth_it() -> None:
     stage = Stage(pen, 1)
     in_step(stage, 2, 3)
     assert written(stage, known[:6]) == []
-    assert [op.cut for op in written(stage, known)] == [cut_of(known)]
+    assert [op.horizon for op in written(stage, known)] == [cut_of(known)]
     assert runs(stage) == 0
     assert written(stage, known) == []
     assert written(Stage(busy(), 2), known) == []
@@ -164,7 +175,7 @@ def test_a_run_that_goes_on_stays_and_holds_nothing_up() -> None:
     submission = pen.write(2, submit(spec("t", labels=("mainframe",))))
     stage = Stage(pen, 1)
     in_step(stage, 2, 3)
-    assert [op.kept for op in written(stage, list(pen.events))] == [frozenset([run_of(submission)])]
+    assert [op.retained_runs for op in written(stage, list(pen.events))] == [frozenset([run_of(submission)])]
     assert [run.id for run in stage.replica.state.runs] == [run_of(submission)]
 
 
@@ -172,7 +183,7 @@ def test_a_run_that_goes_on_stays_and_holds_nothing_up() -> None:
 def test_nothing_that_had_ended_begins_again() -> None:
     """Of two runs for one occasion the first was through; once that is forgotten, the other one must not begin."""
     pen = busy()
-    occasion = Occasion("nightly", "0 5 * * */1")
+    occasion = TriggerKey("nightly", "0 5 * * */1")
     first = pen.write(2, submit(occasion=occasion))
     pen.write(3, done(run_of(first), pen.write(3, claim(run_of(first)))))
     old = list(pen.events)
@@ -182,7 +193,7 @@ def test_nothing_that_had_ended_begins_again() -> None:
     assert len(written(stage, old)) == 1
     run = stage.replica.state.run(run_of(second))
     assert run is not None
-    assert run.status(stage.replica.state.authority) == "cancelled"
+    assert run.get_status(stage.replica.state.authority) == "cancelled"
     assert run.cancels
 
 
@@ -192,14 +203,14 @@ def test_a_member_that_is_away_holds_it_up_for_a_year() -> None:
     known = list(pen.events)
     stage = Stage(pen, 1, wall_ms=10**12)
     in_step(stage, 2)
-    old = HistoryAged(cut_of(known), 0, cut_of(known), 100, 10**12 - 1_000)
+    old = RetentionUpdated(cut_of(known), 0, cut_of(known), 100, 10**12 - 1_000)
     stage.handle(old)
-    assert stage.replica.log.pruning_blocker() == Hindrance("away", key(3).peer_id)
+    assert stage.replica.log.find_pruning_blocker() == PruningBlocker("away", key(3).peer_id)
     assert runs(stage) == 5
     in_step(stage, 3)
-    stage.handle(replace(old, old_ms=stage.instant().wall_ms + 1_000))
+    stage.handle(replace(old, retention_ms=stage.instant().wall_ms + 1_000))
     assert runs(stage) == 5
-    stage.handle(replace(old, old_ms=stage.instant().wall_ms + 366 * 86_400_000))
+    stage.handle(replace(old, retention_ms=stage.instant().wall_ms + 366 * 86_400_000))
     assert runs(stage) == 0
 
 
@@ -220,7 +231,7 @@ def test_a_member_with_an_older_release_holds_it_up() -> None:
     in_step(stage, 2, 3)
     stage.connect(2)
     assert written(stage, list(pen.events)) == []
-    assert stage.replica.log.pruning_blocker() == Hindrance("release", key(2).peer_id)
+    assert stage.replica.log.find_pruning_blocker() == PruningBlocker("release", key(2).peer_id)
 
 
 @pytest.mark.usefixtures("_few")
@@ -229,8 +240,8 @@ def test_a_young_branch_of_an_old_log_holds_it_up() -> None:
     known = list(pen.events)
     stage = Stage(pen, 1)
     in_step(stage, 2, 3)
-    stage.handle(replace(aged(known), branches=frozenset([key(3).peer_id])))
-    assert stage.replica.log.pruning_blocker() == Hindrance("fork", key(3).peer_id)
+    stage.handle(replace(aged(known), forked_authors=frozenset([key(3).peer_id])))
+    assert stage.replica.log.find_pruning_blocker() == PruningBlocker("fork", key(3).peer_id)
     assert runs(stage) == 5
 
 
@@ -241,10 +252,10 @@ def test_a_machine_that_keeps_all_still_shows_old_runs() -> None:
     stage.hear(pen.write(1, checkpoint(known)))
     stage.handle(aged(known))
     state = stage.replica.state
-    assert [run.status(state.authority) for run in state.runs] == ["success"] * 5
-    assert all(state.is_past(run) for run in state.runs)
+    assert [run.get_status(state.authority) for run in state.runs] == ["success"] * 5
+    assert all(state.is_archived(run) for run in state.runs)
     again = Stage(pen, 3, keeps_all=True, forgotten_by=[pen.events[len(known)]])
-    assert [run.status(state.authority) for run in again.replica.state.runs] == ["success"] * 5
+    assert [run.get_status(state.authority) for run in again.replica.state.runs] == ["success"] * 5
     assert again.replica.state.digest() == state.digest()
 
 
@@ -254,7 +265,7 @@ def forgetful() -> tuple[Pen, Stage]:
     pen.write(2, register("nightly"))
     known = list(pen.events)
     stage = Stage(pen, 1)
-    right = replace(checkpoint(known), lasting=event_digest(known[-1].cid))
+    right = replace(checkpoint(known), permanent_fingerprint=get_event_digest(known[-1].cid))
     stage.hear(pen.write(1, right), by=2)
     stage.handle(aged(known))
     assert runs(stage) == 0
@@ -264,7 +275,7 @@ def forgetful() -> tuple[Pen, Stage]:
 def test_who_lacks_what_is_forgotten_is_told_by_which_checkpoints() -> None:
     _, stage = forgetful()
     told = [
-        message for _, message in sends(stage.tell(2, SyncRequest((), bytes(32)))) if isinstance(message, Forgotten)
+        message for _, message in sends(stage.tell(2, SyncRequest((), bytes(32)))) if isinstance(message, EventsPruned)
     ]
     assert [len(each.checkpoints) for each in told] == [1]
 
@@ -273,17 +284,17 @@ def test_an_older_release_that_lacks_it_is_asked_to_update() -> None:
     _, stage = forgetful()
     stage.connect(2)
     told = [message for _, message in sends(stage.tell(2, SyncRequest((), bytes(32))))]
-    assert [each.reason for each in told if isinstance(each, JoinRefused)] != []
-    assert not any(isinstance(each, Forgotten) for each in told)
+    assert [each.reason for each in told if isinstance(each, JoinRejected)] != []
+    assert not any(isinstance(each, EventsPruned) for each in told)
 
 
 def kept(giver: Stage) -> list[Event]:
     """Lists the events that a peer still has after it forgot some."""
-    cut = giver.replica.clock.cut
+    cut = giver.replica.clock.horizon
     return [
         event
         for event in giver.saved.values()
-        if not cut.covers(event.header) or giver.replica.persistence.lasts(event)
+        if not cut.covers(event.header) or giver.replica.persistence.must_retain(event)
     ]
 
 
@@ -296,8 +307,8 @@ def behind(pen: Pen) -> Stage:
 
 def hand_over(stage: Stage, giver: Stage, events: Sequence[Event]) -> list[Effect]:
     """The founder hands over these events as its whole clock."""
-    checkpoints = tuple(giver.saved[cid].data for cid in giver.replica.state.heeded)
-    effects = stage.tell(1, Forgotten(checkpoints))
+    checkpoints = tuple(giver.saved[cid].data for cid in giver.replica.state.applied_checkpoints)
+    effects = stage.tell(1, EventsPruned(checkpoints))
     return effects + stage.learn(*events)
 
 
@@ -305,7 +316,7 @@ def test_a_clock_is_taken_over_as_a_whole() -> None:
     pen, giver = forgetful()
     stage = behind(pen)
     effects = hand_over(stage, giver, kept(giver))
-    assert sum(isinstance(effect, TakeOver) for effect in effects) == 1
+    assert sum(isinstance(effect, ReplaceLog) for effect in effects) == 1
     assert stage.replica.state.digest() == giver.replica.state.digest()
     assert stage.replica.clock.fingerprint == giver.replica.clock.fingerprint
     assert set(stage.replica.state.registrations) == {"nightly"}
@@ -318,7 +329,7 @@ def test_nothing_stays_of_a_clock_that_lacks_what_lasts() -> None:
     wrong = [event for event in kept(giver) if not any(isinstance(op, Register) for op in event.ops)]
     effects = hand_over(stage, giver, wrong)
     assert [effect.peer for effect in effects if isinstance(effect, Disconnect)] == [key(1).peer_id]
-    assert not any(isinstance(effect, TakeOver) for effect in effects)
+    assert not any(isinstance(effect, ReplaceLog) for effect in effects)
     assert (stage.saved, stage.replica.state.digest()) == before
     assert not stage.aside.events
 
@@ -327,7 +338,7 @@ def test_who_loses_the_giver_still_has_its_own_clock_and_asks_again() -> None:
     pen, giver = forgetful()
     stage = behind(pen)
     before = dict(stage.saved), stage.replica.state.digest()
-    stage.tell(1, Forgotten(tuple(giver.saved[cid].data for cid in giver.replica.state.heeded)))
+    stage.tell(1, EventsPruned(tuple(giver.saved[cid].data for cid in giver.replica.state.applied_checkpoints)))
     stage.hear(*kept(giver)[:5])
     assert stage.aside.events
     stage.disconnect(1)
@@ -359,14 +370,16 @@ def test_an_admin_renews_a_checkpoint_whose_author_was_removed() -> None:
     known = list(pen.events)
     word = pen.write(4, checkpoint(known))
     stage = Stage(pen, 1)
-    stage.handle(replace(aged(known), old={}))
+    stage.handle(replace(aged(known), retention_horizon={}))
     assert runs(stage) == 0
     pen.remove(1, 4, pen.entries[4])
     stage = Stage(pen, 1, forgotten_by=[word])
-    effects = stage.handle(replace(aged(known), old={}))
+    effects = stage.handle(replace(aged(known), retention_horizon={}))
     renewed = [op for effect in effects if isinstance(effect, Save) for op in effect.event.ops]
-    assert [op.cut for op in renewed if isinstance(op, Checkpoint)] == [cut_of(known)]
-    assert not [effect for effect in stage.handle(replace(aged(known), old={})) if isinstance(effect, Save)]
+    assert [op.horizon for op in renewed if isinstance(op, Checkpoint)] == [cut_of(known)]
+    assert not [
+        effect for effect in stage.handle(replace(aged(known), retention_horizon={})) if isinstance(effect, Save)
+    ]
 
 
 @pytest.fixture
@@ -389,7 +402,7 @@ def test_a_coterie_of_many_hundreds_forgets_too(crowd: Pen) -> None:
     in_step(giver, *range(2, 2 + PART_AUTHORS_MAX))
     giver.handle(aged(known))
     assert runs(giver) == 0
-    assert giver.replica.clock.cut.seqs == cut_of(known)
+    assert giver.replica.clock.horizon.seqs == cut_of(known)
     slow = Stage(crowd, 3)
     slow.handle(aged(known))
     assert slow.replica.clock.fingerprint == giver.replica.clock.fingerprint
@@ -407,12 +420,12 @@ def test_a_coterie_of_many_hundreds_forgets_too(crowd: Pen) -> None:
 def test_there_a_member_of_the_version_before_holds_it_up(crowd: Pen) -> None:
     stage = Stage(crowd, 1)
     in_step(stage, *range(2, 2 + PART_AUTHORS_MAX))
-    stage.announce(2, version=HEEDS_CHECKPOINTS)
+    stage.announce(2, version=CHECKPOINTS_VERSION)
     stage.handle(aged(crowd.events))
-    assert stage.replica.log.pruning_blocker() == Hindrance("release", key(2).peer_id)
+    assert stage.replica.log.find_pruning_blocker() == PruningBlocker("release", key(2).peer_id)
 
 
 def test_a_checkpoint_has_room_for_all_that_it_may_hold() -> None:
     cut = {key(number).peer_id: MS_MAX for number in range(PART_AUTHORS_MAX)}
-    kept = frozenset(RunId(f"{number:026}") for number in range(KEPT_RUNS_MAX))
-    assert objection(Checkpoint(cut, MS_MAX, MS_MAX, bytes(32), (), kept)) == ""
+    kept = frozenset(RunId(f"{number:026}") for number in range(RETAINED_RUNS_MAX))
+    assert find_op_error(Checkpoint(cut, MS_MAX, MS_MAX, bytes(32), (), kept)) == ""

@@ -6,19 +6,19 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from coterie_protocols.clock import cut_parts
+from coterie_protocols.clock import horizon_parts
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Checkpoint, Role
-from coterie_protocols.effects import SetAside, TakeOver
+from coterie_protocols.effects import ReplaceLog, StageEvent
 from coterie_protocols.encoding import Cid
-from coterie_protocols.presence.presence import Presence, Suspicions
-from coterie_protocols.replica import forgetting
+from coterie_protocols.presence.presence import Presence, SuspicionTracker
+from coterie_protocols.replica import pruning
 from coterie_protocols.replica.credentials import Credentials
-from coterie_protocols.replica.forgetting import Forgetting
+from coterie_protocols.replica.log_replacement import LogReplacement
+from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.takeover import Takeover
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.stimuli import HistoryAged, Instant
+from coterie_protocols.stimuli import Instant, RetentionUpdated
 from protocols.building import key
 from protocols.histories import KINDS, History, Move, Observer, small
 
@@ -49,46 +49,50 @@ class Peer(Observer):
     def __init__(self, coterie: Cid, me: int, *, keeps_all: bool = False) -> None:
         super().__init__(coterie)
         self.me = key(me).peer_id
-        self.state = State(self.clock, keeps_all=keeps_all)
+        self.state = State(self.clock, keeps_pruned_runs=keeps_all)
         self.credentials = Credentials(self.me, self.state)
-        presence = Presence(30.0, Suspicions(1.0, 6.0))
-        self.forgetting = Forgetting(self.me, self.clock, self.state, presence, self.credentials)
+        presence = Presence(30.0, SuspicionTracker(1.0, 6.0))
+        self.forgetting = Pruner(self.me, self.clock, self.state, presence, self.credentials)
 
     def hear(self, events: Sequence[Event]) -> None:
         """Takes in a complete answer of another peer."""
         for event in events:
-            for each in self.clock.insert(event, answered=True):
+            for each in self.clock.insert(event, in_response=True):
                 self.stored[each.cid] = each
-                self.credentials.take(each)
+                self.credentials.add_event(each)
                 self.state.apply(each)
                 self.state.unload_ended()
 
     def heed(self) -> None:
         """Heeds all checkpoints, and drops what may go."""
-        self.forgetting.age(
-            HistoryAged(dict.fromkeys(self.clock.frontier, 2**50), NOW.wall_ms, {}, 0, 0), Reaction(NOW)
+        self.forgetting.on_history_aged(
+            RetentionUpdated(dict.fromkeys(self.clock.frontier, 2**50), NOW.wall_ms, {}, 0, 0), Reaction(NOW)
         )
-        self.forgetting.heed(Reaction(NOW))
+        self.forgetting.apply_checkpoints(Reaction(NOW))
         self.drop()
 
     def drop(self) -> None:
         """Drops what lies below the cut."""
-        if not self.state.keeps_all:
-            gone = [e for e in self.stored.values() if self.clock.cut.covers(e.header) and not self.forgetting.lasts(e)]
+        if not self.state.keeps_pruned_runs:
+            gone = [
+                e
+                for e in self.stored.values()
+                if self.clock.horizon.covers(e.header) and not self.forgetting.must_retain(e)
+            ]
             for event in gone:
                 del self.stored[event.cid]
-            self.clock.forgot(len(self.stored), gone)
+            self.clock.record_pruning(len(self.stored), gone)
 
     def look(self) -> dict[str, object]:
         """Lists all on which peers must agree."""
         state = self.state
-        live = [run for run in state.runs if not state.is_past(run)]
+        live = [run for run in state.runs if not state.is_archived(run)]
         return {
             "digest": state.digest(),
             "fingerprint": self.clock.fingerprint,
             "members": dict(state.members),
             "registrations": dict(state.registrations),
-            "runs": {run.id: run.status(state.authority) for run in live},
+            "runs": {run.id: run.get_status(state.authority) for run in live},
         }
 
 
@@ -101,9 +105,9 @@ def write_checkpoint(admin: Peer, history: History, first: int) -> Checkpoint | 
     later = (event.header for event in history.pen.events[first:])
     branches = frozenset(header.author for header in later if header.seq <= seqs.get(header.author, 0))
     lamport = max(event.header.lamport for event in below)
-    admin.forgetting.in_step.update(dict.fromkeys(admin.state.members, NOW.wall_ms))
+    admin.forgetting.last_in_sync.update(dict.fromkeys(admin.state.members, NOW.wall_ms))
     reaction = Reaction(NOW)
-    admin.forgetting.age(HistoryAged(seqs, 0, seqs, lamport, 1_500, branches), reaction)  # type: ignore[arg-type]
+    admin.forgetting.on_history_aged(RetentionUpdated(seqs, 0, seqs, lamport, 1_500, branches), reaction)  # type: ignore[arg-type]
     if not reaction.ops:
         return None
     prev = admin.stored[admin.clock.frontier[admin.me].cid]
@@ -114,17 +118,17 @@ def write_checkpoint(admin: Peer, history: History, first: int) -> Checkpoint | 
 
 def newcomer(giver: Peer, knows: Sequence[Event], *, like: Peer) -> Peer:
     """A peer that takes over the clock of another one."""
-    peer, aside = Peer(giver.clock.coterie, 9, keeps_all=like.state.keeps_all), Observer(giver.clock.coterie)
+    peer, aside = Peer(giver.clock.coterie, 9, keeps_all=like.state.keeps_pruned_runs), Observer(giver.clock.coterie)
     peer.hear(knows)
-    takeover = Takeover(key(9), peer.clock, peer.state, peer.credentials, aside)
+    takeover = LogReplacement(key(9), peer.clock, peer.state, peer.credentials, aside)
     reaction = Reaction(NOW)
-    checkpoints = [event for cid in giver.state.heeded if (event := giver.event(cid)) is not None]
-    takeover.begin(giver.me, checkpoints, reaction)
-    takeover.take(giver.stored.values(), reaction)
-    aside.stored = {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, SetAside)}
+    checkpoints = [event for cid in giver.state.applied_checkpoints if (event := giver.event(cid)) is not None]
+    takeover.start(giver.me, checkpoints, reaction)
+    takeover.ingest(giver.stored.values(), reaction)
+    aside.stored = {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, StageEvent)}
     takeover.complete(reaction)
-    assert isinstance(reaction.effects[-1], TakeOver)
-    peer.stored = {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, SetAside)}
+    assert isinstance(reaction.effects[-1], ReplaceLog)
+    peer.stored = {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, StageEvent)}
     return peer
 
 
@@ -152,8 +156,8 @@ def test_all_agree_in_histories_that_nobody_played(
 
 def _play(before: list[Move], after: list[Move], first: int, room: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(forgetting, "WORTH_IT", 1)
-        patch.setattr(cut_parts, "PART_AUTHORS_MAX", room)
+        patch.setattr(pruning, "PRUNED_EVENTS_MIN", 1)
+        patch.setattr(horizon_parts, "PART_AUTHORS_MAX", room)
         _compare(before, after, first)
 
 
@@ -163,13 +167,13 @@ def _compare(before: list[Move], after: list[Move], first: int) -> None:
     admin = Peer(events[0].cid, 1)
     admin.hear(events)
     authority = admin.state.authority
-    ended = {run.id: run.status(authority) for run in admin.state.runs if run.has_ended(authority)}
+    ended = {run.id: run.get_status(authority) for run in admin.state.runs if run.has_ended(authority)}
     assume(write_checkpoint(admin, history, min(first, len(events))) is not None)
     at_once, archive = Peer(events[0].cid, 2), Peer(events[0].cid, 3, keeps_all=True)
     for peer in (at_once, archive):
         peer.hear(events)
         peer.heed()
-        told = {run.id: run.status(peer.state.authority) for run in peer.state.runs}
+        told = {run.id: run.get_status(peer.state.authority) for run in peer.state.runs}
         assert told.items() >= {id: ended[id] for id in told.keys() & ended.keys()}.items(), "what had ended goes on"
     assert told.keys() >= ended.keys(), "it shows them all"
     for move in after:
@@ -180,7 +184,7 @@ def _compare(before: list[Move], after: list[Move], first: int) -> None:
         peer.heed()
     expected = at_once.look()
     assert archive.look() == expected
-    if not slow.clock.cut:  # it knows a late branch: it gives way to what all others agree on
+    if not slow.clock.horizon:  # it knows a late branch: it gives way to what all others agree on
         slow = newcomer(at_once, [*slow.stored.values()], like=slow)
     assert slow.look() == expected
     assert newcomer(at_once, events[:1], like=slow).look() == expected

@@ -10,7 +10,7 @@ from coterie_protocols.effects import Effect, StartTask
 from coterie_protocols.stimuli import RunSubmitted, TaskEnded, TaskResult
 from protocols.building import Pen, spec, submit
 from protocols.stage import Stage, of
-from support.growth import runs_linearly
+from support.growth import has_linear_line_count
 
 FEW: Final = 25
 
@@ -40,4 +40,4 @@ def run_all(tasks: Sequence[TaskSpec]) -> Callable[[], object]:
 
 @pytest.mark.parametrize("shape", [apart, matrix])
 def test_the_jobs_of_a_large_run_cost_no_more(shape: Callable[[int], list[TaskSpec]]) -> None:
-    assert runs_linearly(lambda count: run_all(shape(count)), FEW)
+    assert has_linear_line_count(lambda count: run_all(shape(count)), FEW)

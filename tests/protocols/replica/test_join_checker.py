@@ -4,13 +4,13 @@ from collections import deque
 
 import pytest
 
-from coterie_protocols.clock.event import Event, shortened
+from coterie_protocols.clock.event import Event, shorten_frontier
 from coterie_protocols.clock.ops import Join, Rules
 from coterie_protocols.effects import Effect, Save, Send, SendEvents
-from coterie_protocols.replica.credentials import STRANGER_EVENTS_MAX
-from coterie_protocols.stimuli import AcquaintanceMade, PeerConnected
+from coterie_protocols.replica.credentials import NON_MEMBER_EVENTS_MAX
+from coterie_protocols.stimuli import HandshakeCompleted, PeerConnected
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import Announcement, Events, JoinRefused, PeerRecords, SyncDone
+from coterie_protocols.sync.messages import Announcement, Events, JoinRejected, PeerRecords, SyncDone
 from coterie_protocols.sync.peer_exchange import sign_peer_record
 from protocols.building import Pen, key
 from protocols.stage import Stage, of, sends
@@ -25,7 +25,7 @@ def converse(*pairs: tuple[Stage, Stage]) -> None:
     """Connects pairs of peers, and lets each hear what the other sends until they have nothing more to say."""
     for one, other in pairs:
         post = deque[tuple[Stage, Effect]]()
-        for met in (PeerConnected, AcquaintanceMade):
+        for met in (PeerConnected, HandshakeCompleted):
             post += [
                 (here, effect)
                 for here, there in ((one, other), (other, one))
@@ -47,14 +47,14 @@ def frames(effect: Effect, sender: Stage, receiver: Stage) -> list[bytes]:
     if isinstance(effect, SendEvents) and effect.peer == receiver.peer:
         events = [event.data for event in sender.saved.values() if event.cid not in receiver.saved]
         clock = sender.replica.clock
-        done = SyncDone(shortened(clock.frontier), clock.fingerprint, effect.reply_wanted)
+        done = SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, effect.reply_requested)
         return [*(encode_message(Events((data,))) for data in events), encode_message(done)]
     return []
 
 
 def refusals(effects: list[Effect]) -> list[str]:
     """Lists the reasons that strangers were told."""
-    return [message.reason for _, message in sends(effects) if isinstance(message, JoinRefused)]
+    return [message.reason for _, message in sends(effects) if isinstance(message, JoinRejected)]
 
 
 def entries(effects: list[Effect]) -> list[Event]:
@@ -88,7 +88,7 @@ def test_the_entries_of_others_that_a_stranger_shows_are_judged_like_its_own() -
     effects = stage.hear(expired, good, by=3)
     assert entries(effects) == [good]
     assert not refusals(effects)
-    assert not stage.replica.clock.knows(expired.cid)
+    assert not stage.replica.clock.has_event(expired.cid)
 
 
 def test_nothing_but_entries_gets_from_a_stranger_into_the_clock() -> None:
@@ -98,8 +98,8 @@ def test_nothing_but_entries_gets_from_a_stranger_into_the_clock() -> None:
     entry = guest(pen, 3)
     its_own, by_a_member = pen.write(3, parents=[entry]), pen.write(2, parents=[entry])
     assert entries(stage.hear(entry, its_own, by_a_member, by=3)) == [entry]
-    assert not stage.replica.clock.recalls(its_own.cid)
-    assert not stage.replica.clock.recalls(by_a_member.cid)
+    assert not stage.replica.clock.is_recent_or_pending(its_own.cid)
+    assert not stage.replica.clock.is_recent_or_pending(by_a_member.cid)
 
 
 @pytest.mark.parametrize("crowd", [0, 30])
@@ -156,10 +156,10 @@ def test_a_long_chain_of_doors_is_shown_in_frames_that_strangers_may_send() -> N
     for number in range(3, 15):
         pen.write(number - 1, parents=[pen.join_with(number, certificate, INVITE)])
     sleeper = Stage(pen, 1, known=before, wall_ms=LATE_MS)
-    shown = [each for _, each in sends(Stage(pen, 14).handle(AcquaintanceMade(sleeper.peer)))]
+    shown = [each for _, each in sends(Stage(pen, 14).handle(HandshakeCompleted(sleeper.peer)))]
     for frame in shown:
         assert isinstance(frame, Events)
-        assert len(frame.events) <= STRANGER_EVENTS_MAX
+        assert len(frame.events) <= NON_MEMBER_EVENTS_MAX
         assert not refusals(sleeper.tell(14, frame))
     assert len(sleeper.replica.state.members) == 14
 
@@ -188,7 +188,7 @@ def test_only_members_that_were_there_before_are_witnesses() -> None:
     stage = Stage(pen, 1, known=[pen.genesis, pen.entries[2]], wall_ms=LATE_MS)
     for witness in (by_a_stranger, by_itself, by_entering):
         assert refusals(stage.hear(late, accomplice, witness, by=3))
-        assert not stage.replica.clock.knows(late.cid)
+        assert not stage.replica.clock.has_event(late.cid)
 
 
 def test_a_used_invitation_does_not_reach_whoever_holds_no_proof_for_it() -> None:
@@ -211,7 +211,7 @@ def test_a_one_use_invitation_used_on_both_sides_of_a_split_keeps_both() -> None
     converse((left, right), (left, right))
     for stage in (left, right):
         assert len(stage.replica.state.members) == 4
-        ((first, second),) = stage.replica.state.authority.overused()
+        ((first, second),) = stage.replica.state.authority.find_overused_invitations()
         assert {first.name, second.name, first.uses} == {"peer 3", "peer 4", 1}
     assert left.replica.state.digest() == right.replica.state.digest()
     assert "it has let in" in refusals(left.hear(guest(pen, 5), by=5))[0]
@@ -240,7 +240,7 @@ def test_an_admin_brings_the_rules_to_a_coterie_of_the_first_release_once_it_has
     assert not written(admin, Rules)
     members = set(admin.replica.state.members)
     admin.wait(5.0)
-    assert written(admin, Rules) == [Rules(void=(left_out.cid,))]
+    assert written(admin, Rules) == [Rules(invalidated_entries=(left_out.cid,))]
     assert set(admin.replica.state.members) == members
     assert written(Stage(pen, 1), Rules) == written(admin, Rules)  # there are rules now
     assert len(written(admin, Join)) == 0

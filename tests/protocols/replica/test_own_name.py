@@ -2,8 +2,8 @@
 
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.effects import Save
-from coterie_protocols.replica.own_name import PATIENCE_S
-from coterie_protocols.scheduling.notes import NAMES
+from coterie_protocols.replica.name_publisher import PUBLISH_DELAY_S
+from coterie_protocols.scheduling.notes import NAMES_TOPIC
 from protocols.building import Pen, key
 from protocols.stage import Stage, Timed
 
@@ -17,7 +17,7 @@ def notes(happened: Timed) -> list[Note]:
 
 def name(stage: Stage, member: int) -> str:
     """The name of a member, as this peer knows it."""
-    return stage.replica.scheduler.name_of(key(member).peer_id)
+    return stage.replica.scheduler.get_name(key(member).peer_id)
 
 
 def test_a_founder_notes_its_name_once_and_later_members_know_it() -> None:
@@ -26,7 +26,7 @@ def test_a_founder_notes_its_name_once_and_later_members_know_it() -> None:
     founder = Stage(pen, FOUNDER)
     assert notes(founder.wait(60.0)) == []  # nobody would hear it
     founder.connect(ANNA)
-    assert notes(founder.wait(PATIENCE_S + 1.0)) == [Note(NAMES, {key(FOUNDER).peer_id: "peer 1"})]
+    assert notes(founder.wait(PUBLISH_DELAY_S + 1.0)) == [Note(NAMES_TOPIC, {key(FOUNDER).peer_id: "peer 1"})]
     pen.join(BEN)
     assert name(Stage(pen, BEN), FOUNDER) == "peer 1"
     again = Stage(pen, FOUNDER)
@@ -45,7 +45,7 @@ def test_whose_entry_has_its_name_notes_nothing() -> None:
 def test_a_renamed_machine_that_may_only_read_is_known_by_its_new_name() -> None:
     pen = Pen()
     pen.join(ANNA, "observe")
-    pen.write(ANNA, Note(NAMES, {key(ANNA).peer_id: "desk"}))
+    pen.write(ANNA, Note(NAMES_TOPIC, {key(ANNA).peer_id: "desk"}))
     stage = Stage(pen, FOUNDER)
     assert name(stage, ANNA) == "desk"
     stage.announce(ANNA)  # by a daemon that started long ago
@@ -56,9 +56,9 @@ def test_nobody_names_others_or_goes_on_after_its_removal() -> None:
     pen = Pen()
     pen.join(ANNA)
     pen.join(BEN)
-    pen.write(FOUNDER, Note(NAMES, {key(BEN).peer_id: "nobody"}))
-    pen.write(ANNA, Note(NAMES, {key(ANNA).peer_id: "desk", key(BEN).peer_id: "desk"}))
+    pen.write(FOUNDER, Note(NAMES_TOPIC, {key(BEN).peer_id: "nobody"}))
+    pen.write(ANNA, Note(NAMES_TOPIC, {key(ANNA).peer_id: "desk", key(BEN).peer_id: "desk"}))
     pen.remove(FOUNDER, ANNA)
-    pen.write(ANNA, Note(NAMES, {key(ANNA).peer_id: "laptop"}))
+    pen.write(ANNA, Note(NAMES_TOPIC, {key(ANNA).peer_id: "laptop"}))
     stage = Stage(pen, FOUNDER)
     assert (name(stage, ANNA), name(stage, BEN)) == ("desk", "peer 3")

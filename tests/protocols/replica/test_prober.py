@@ -5,13 +5,13 @@ from random import Random
 import pytest
 
 from coterie_protocols.effects import Effect, Send
-from coterie_protocols.encoding import cid_of_event
+from coterie_protocols.encoding import compute_event_cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.presence.presence import WITNESSES, Presence, Suspicions
+from coterie_protocols.presence.presence import PROBE_FANOUT, Presence, SuspicionTracker
 from coterie_protocols.replica.prober import Prober
 from coterie_protocols.stimuli import Instant
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
-from coterie_protocols.sync.messages import Message, Probe, Vouch
+from coterie_protocols.sync.messages import Message, Probe, ProbeAck
 from protocols.building import key
 
 ME, WITNESS, SUSPECT = 1, 2, 3
@@ -24,25 +24,25 @@ class Peer:
 
     def __init__(self, number: int, *reached: int) -> None:
         self.id = key(number).peer_id
-        self.presence = Presence(25.0, Suspicions(shortest_s=1.0, longest_s=6.0))
+        self.presence = Presence(25.0, SuspicionTracker(shortest_s=1.0, longest_s=6.0))
         for peer in reached:
             self.presence.connect(key(peer).peer_id, 0.0)
-        self.prober = Prober(key(number), cid_of_event(b"x"), self.presence, Random(1))
+        self.prober = Prober(key(number), compute_event_cid(b"x"), self.presence, Random(1))
 
     def lose(self, peer: int) -> list[Effect]:
         """The connection to a peer ends."""
         suspect = key(peer).peer_id
         assert self.presence.disconnect(suspect, NOW.monotonic)
-        return self.prober.ask(suspect, self.presence.connected(EVERYBODY), NOW)
+        return self.prober.probe(suspect, self.presence.list_connected(EVERYBODY), NOW)
 
     def hear(self, sender: "Peer", effects: list[Effect]) -> list[Effect]:
         """Takes the frames that are for this peer; what it does about them."""
         answers: list[Effect] = []
         for message in (message for to, message in frames(effects) if to == self.id):
             if isinstance(message, Probe):
-                answers += self.prober.probed(sender.id, message)
-            elif isinstance(message, Vouch):
-                answers += self.prober.vouched(sender.id, message, NOW)
+                answers += self.prober.on_probe(sender.id, message)
+            elif isinstance(message, ProbeAck):
+                answers += self.prober.on_acknowledgement(sender.id, message, NOW)
         return answers
 
 
@@ -58,36 +58,36 @@ def test_a_suspect_that_others_reach_proves_that_it_is_there() -> None:
     handed_on = witness.hear(me, asked)
     proof = suspect.hear(witness, handed_on)
     back = witness.hear(suspect, proof)
-    assert me.presence.liveness(suspect.id) == "suspect"
+    assert me.presence.get_liveness(suspect.id) == "suspect"
     assert me.hear(witness, back) == []
-    assert me.presence.liveness(suspect.id) == "alive"
+    assert me.presence.get_liveness(suspect.id) == "alive"
 
 
 def test_who_is_only_silent_is_asked_itself() -> None:
     me, suspect = Peer(ME, SUSPECT), Peer(SUSPECT, ME)
     assert me.presence.refresh([suspect.id], NOW.monotonic) == [suspect.id]
-    me.hear(suspect, suspect.hear(me, me.prober.ask(suspect.id, me.presence.connected(EVERYBODY), NOW)))
-    assert me.presence.liveness(suspect.id) == "alive"
+    me.hear(suspect, suspect.hear(me, me.prober.probe(suspect.id, me.presence.list_connected(EVERYBODY), NOW)))
+    assert me.presence.get_liveness(suspect.id) == "alive"
 
 
 def test_who_lost_it_too_says_so() -> None:
     me, witness = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME)
     me.hear(witness, witness.hear(me, me.lose(SUSPECT)))
-    assert me.presence.suspicions.deadline(NOW.monotonic) == 101.0
+    assert me.presence.suspicions.get_deadline(NOW.monotonic) == 101.0
 
 
 def test_who_asks_about_our_suspect_has_lost_it_too() -> None:
     me, witness = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME, SUSPECT)
     me.lose(SUSPECT)
     me.hear(witness, witness.lose(SUSPECT))
-    assert me.presence.suspicions.deadline(NOW.monotonic) == 101.0
+    assert me.presence.suspicions.get_deadline(NOW.monotonic) == 101.0
 
 
 @pytest.mark.parametrize("members", [6, 500])
 def test_a_few_are_asked_however_many_there_are(members: int) -> None:
     me = Peer(ME, *range(2, members))
     asked = frames(me.lose(SUSPECT))
-    assert len({to for to, _ in asked}) == len(asked) == WITNESSES
+    assert len({to for to, _ in asked}) == len(asked) == PROBE_FANOUT
     assert key(SUSPECT).peer_id not in {to for to, _ in asked}
 
 
@@ -97,24 +97,24 @@ def test_a_liar_cannot_keep_the_dead_alive() -> None:
     ((_, probe),) = frames(me.lose(SUSPECT))
     assert isinstance(probe, Probe)
     forged = key(WITNESS).sign(b"it lives")
-    old = Vouch(suspect, me.id, probe.number - 1, key(SUSPECT).sign(b"long ago"))
-    for lie in (Vouch(suspect, me.id, probe.number, forged), old, Vouch(key(9).peer_id, me.id, 1, None)):
-        assert me.prober.vouched(liar.id, lie, NOW) == []
-    assert me.presence.suspicions.deadline(NOW.monotonic) == 106.0
-    assert me.presence.liveness(suspect) == "suspect"
+    old = ProbeAck(suspect, me.id, probe.number - 1, key(SUSPECT).sign(b"long ago"))
+    for lie in (ProbeAck(suspect, me.id, probe.number, forged), old, ProbeAck(key(9).peer_id, me.id, 1, None)):
+        assert me.prober.on_acknowledgement(liar.id, lie, NOW) == []
+    assert me.presence.suspicions.get_deadline(NOW.monotonic) == 106.0
+    assert me.presence.get_liveness(suspect) == "suspect"
 
 
 def test_questions_about_strangers_leave_nothing_behind() -> None:
     witness = Peer(WITNESS, ME)
     for number in range(50, 60):
-        witness.prober.probed(key(ME).peer_id, Probe(key(number).peer_id, key(ME).peer_id, 1))
-    assert witness.presence.connected(EVERYBODY) == [key(ME).peer_id]
+        witness.prober.on_probe(key(ME).peer_id, Probe(key(number).peer_id, key(ME).peer_id, 1))
+    assert witness.presence.list_connected(EVERYBODY) == [key(ME).peer_id]
     assert len(vars(witness.presence)["_sightings"]) == 1
 
 
 def test_nobody_is_made_to_ask_in_a_circle() -> None:
     witness = Peer(WITNESS, ME, SUSPECT)
     probe = Probe(key(SUSPECT).peer_id, key(9).peer_id, 1)
-    assert witness.prober.probed(key(ME).peer_id, probe) == []
-    vouch = Vouch(key(SUSPECT).peer_id, key(9).peer_id, 1, None)
-    assert witness.prober.vouched(key(ME).peer_id, vouch, NOW) == []
+    assert witness.prober.on_probe(key(ME).peer_id, probe) == []
+    vouch = ProbeAck(key(SUSPECT).peer_id, key(9).peer_id, 1, None)
+    assert witness.prober.on_acknowledgement(key(ME).peer_id, vouch, NOW) == []

@@ -1,6 +1,6 @@
 """The read-only interface of a replica."""
 
-from coterie_protocols.stimuli import DrainAsked
+from coterie_protocols.stimuli import DrainRequested
 from protocols.building import Pen, key, submit
 from protocols.stage import Stage
 
@@ -17,10 +17,10 @@ def test_member_is_online_once_connected() -> None:
     _, stage = make_pair()
     members = stage.replica.members
     assert (set(members), members.online) == ({ME, OTHER}, [ME])
-    assert (members.status(OTHER).liveness, members.status(OTHER).version) == ("unknown", None)
+    assert (members.get_status(OTHER).liveness, members.get_status(OTHER).version) == ("unknown", None)
     stage.connect(2, slots=3, labels=("GPU",))
     assert set(members.online) == {ME, OTHER}
-    assert stage.replica.capacity.slots_of(OTHER) == 3
+    assert stage.replica.capacity.get_slots(OTHER) == 3
     assert stage.replica.capacity.offers(OTHER, ["Gpu"])
 
 
@@ -28,7 +28,7 @@ def test_queries_follow_a_membership_change() -> None:
     pen, stage = make_pair()
     members, runs = stage.replica.members, stage.replica.runs
     epoch = runs.epoch
-    assert members.with_role("admin") == [ME]
+    assert members.find_with_role("admin") == [ME]
     stage.connect(2)
     stage.learn(pen.join(3), by=2)
     assert key(3).peer_id in members
@@ -38,8 +38,8 @@ def test_queries_follow_a_membership_change() -> None:
 def test_queries_follow_a_log_replacement() -> None:
     replica, other = Stage(Pen(), 1).replica, make_pair()[1].replica
     members, log = replica.members, replica.log
-    replica.clock.become(other.clock)
-    replica.state.become(other.state)
+    replica.clock.replace_with(other.clock)
+    replica.state.replace_with(other.state)
     assert OTHER in members
     assert (log.heads, log.digest()) == (other.log.heads, other.log.digest())
 
@@ -51,13 +51,13 @@ def test_running_job_occupies_a_slot() -> None:
     stage.wait(5.0)
     (run,) = runs.find(run_id[:8])
     (task,) = run.specs
-    assert (runs.status(run), runs.has_ended(run), runs.results(run)) == ("running", False, [])
-    assert runs.task_state(run, task).phase == "claimed"
+    assert (runs.get_status(run), runs.has_ended(run), runs.get_results(run)) == ("running", False, [])
+    assert runs.get_task_state(run, task).phase == "claimed"
     assert (local.jobs, local.free_slots) == ([(run_id, task)], local.slots - 1)
 
 
 def test_drain_hides_the_configured_slots() -> None:
     stage = Stage(Pen(), 1)
-    stage.handle(DrainAsked(1, ME, True))
+    stage.handle(DrainRequested(1, ME, True))
     assert stage.replica.local.is_drain_requested
-    assert (stage.replica.local.slots, stage.replica.capacity.slots_of(ME)) == (2, 0)
+    assert (stage.replica.local.slots, stage.replica.capacity.get_slots(ME)) == (2, 0)

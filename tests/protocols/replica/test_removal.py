@@ -1,14 +1,20 @@
 """A replica removes members, parts with them, and hears that it was removed itself."""
 
-from coterie_protocols.clock.entering import issue_certificate
-from coterie_protocols.clock.ops import Claim, NameHeir, RecoveryKey, Remove, SetRoles
-from coterie_protocols.effects import Answer, Dismiss, Effect, StartTask, TellRemoval
+from coterie_protocols.clock.genesis_and_join import issue_certificate
+from coterie_protocols.clock.ops import Claim, RecoveryKey, Remove, SetRoles, SetSuccessor
+from coterie_protocols.effects import Effect, LocalPeerRemoved, Reply, SendRemovalNotice, StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
-from coterie_protocols.replica.latecomers import GOOD_FAITH_MS, PATIENCE_S
-from coterie_protocols.stimuli import HeirNamed, PeerConnected, RecoveryKeyMade, RemovalAsked, RolesAsked
+from coterie_protocols.replica.revoked_joins import FALLBACK_DELAY_S, GOOD_FAITH_PERIOD_MS
+from coterie_protocols.stimuli import (
+    PeerConnected,
+    RecoveryKeyCreated,
+    RemovalRequested,
+    RoleChangeRequested,
+    SuccessorChosen,
+)
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
-from coterie_protocols.sync.messages import Events, JoinRefused
+from coterie_protocols.sync.messages import Events, JoinRejected
 from protocols.building import NEVER_MS, Pen, claim, done, key, run_of, submit
 from protocols.histories import Observer
 from protocols.removal_vectors import ANNA, BEN, CARL, DORA, FOUNDER, coterie
@@ -17,22 +23,22 @@ from protocols.stage import Stage, of, sends
 
 def answer(effects: list[Effect]) -> Exception | None:
     """The error that the user is told; None if all is well."""
-    (said,) = of(effects, Answer)
+    (said,) = of(effects, Reply)
     return said.error
 
 
 def remove(stage: Stage, member: int, since: Cid | None = None) -> list[Effect]:
     """The user of the stage removes a member."""
-    return stage.handle(RemovalAsked(1, key(member).peer_id, since, "lost"))
+    return stage.handle(RemovalRequested(1, key(member).peer_id, since, "lost"))
 
 
 def farewells(effects: list[Effect]) -> list[tuple[str, str]]:
     """Lists the peers that were parted with, each with the reason in words."""
     found = list[tuple[str, str]]()
-    for effect in of(effects, Dismiss):
-        event, refusal = map(decode_frame_untrusted, effect.farewell)
+    for effect in of(effects, SendRemovalNotice):
+        event, refusal = map(decode_frame_untrusted, effect.frames)
         assert isinstance(event, Events)
-        assert isinstance(refusal, JoinRefused)
+        assert isinstance(refusal, JoinRejected)
         found.append((effect.peer, refusal.reason))
     return found
 
@@ -97,7 +103,7 @@ def test_a_worker_removes_nobody_but_may_leave() -> None:
     stage.connect(BEN)
     effects = remove(stage, CARL)
     assert answer(effects) is None
-    assert [each.by_itself for each in of(effects, TellRemoval)] == [True]
+    assert [each.is_voluntary for each in of(effects, LocalPeerRemoved)] == [True]
 
 
 def test_the_only_admin_cannot_leave() -> None:
@@ -122,15 +128,15 @@ def test_an_admin_leaves_and_its_guests_stay() -> None:
 def test_roles_and_the_heir() -> None:
     pen = coterie()
     stage = Stage(pen, ANNA)
-    assert answer(stage.handle(RolesAsked(1, key(CARL).peer_id, frozenset(("work",))))) is None
-    assert answer(stage.handle(RolesAsked(2, key(CARL).peer_id, frozenset(("submit",))))) is None
+    assert answer(stage.handle(RoleChangeRequested(1, key(CARL).peer_id, frozenset(("work",))))) is None
+    assert answer(stage.handle(RoleChangeRequested(2, key(CARL).peer_id, frozenset(("submit",))))) is None
     assert stage.replica.state.members[key(CARL).peer_id].roles == {"submit"}
-    assert answer(stage.handle(HeirNamed(3, key(BEN).peer_id))) is None
-    refusal = answer(stage.handle(HeirNamed(4, key(CARL).peer_id)))
+    assert answer(stage.handle(SuccessorChosen(3, key(BEN).peer_id))) is None
+    refusal = answer(stage.handle(SuccessorChosen(4, key(CARL).peer_id)))
     assert isinstance(refusal, UserError)
     assert refusal.hint.endswith("coterie peer role 'peer 4' admin submit")
-    assert isinstance(answer(stage.handle(RolesAsked(5, key(ANNA).peer_id, frozenset(("work",))))), UserError)
-    assert [type(op) for event in pen.events[-3:] for op in event.ops] == [SetRoles, SetRoles, NameHeir]
+    assert isinstance(answer(stage.handle(RoleChangeRequested(5, key(ANNA).peer_id, frozenset(("work",))))), UserError)
+    assert [type(op) for event in pen.events[-3:] for op in event.ops] == [SetRoles, SetRoles, SetSuccessor]
 
 
 def test_a_removed_machine_hears_of_it_though_it_lacks_what_came_before() -> None:
@@ -140,9 +146,9 @@ def test_a_removed_machine_hears_of_it_though_it_lacks_what_came_before() -> Non
     removal = pen.remove(ANNA, CARL)
     stage = Stage(pen, CARL, known=known)
     stage.connect(ANNA)
-    (told,) = of(stage.hear(removal, by=ANNA), TellRemoval)
-    assert "peer 2 removed this machine" in told.said
-    assert not told.by_itself
+    (told,) = of(stage.hear(removal, by=ANNA), LocalPeerRemoved)
+    assert "peer 2 removed this machine" in told.message
+    assert not told.is_voluntary
 
 
 def test_nobody_is_put_off_by_who_may_not_remove_it() -> None:
@@ -151,7 +157,7 @@ def test_nobody_is_put_off_by_who_may_not_remove_it() -> None:
     pen.write(FOUNDER)
     stage = Stage(pen, ANNA, known=known)
     stage.connect(BEN)
-    assert not of(stage.hear(pen.remove(BEN, ANNA), by=BEN), TellRemoval)
+    assert not of(stage.hear(pen.remove(BEN, ANNA), by=BEN), LocalPeerRemoved)
 
 
 def test_a_removed_machine_stops_what_it_runs_and_heeds_nobody() -> None:
@@ -163,7 +169,7 @@ def test_a_removed_machine_stops_what_it_runs_and_heeds_nobody() -> None:
     stage.wait_for(StartTask)
     assert any(isinstance(op, Claim) for event in pen.events for op in event.ops)
     effects = stage.hear(pen.remove(ANNA, CARL), by=ANNA)
-    assert of(effects, TellRemoval)
+    assert of(effects, LocalPeerRemoved)
     assert not stage.hear(pen.write(ANNA, submit()), by=ANNA)
     assert not [effect for _, effect in stage.wait(30.0) if isinstance(effect, StartTask)]
 
@@ -184,7 +190,7 @@ def test_a_latecomer_after_a_long_time_has_done_nothing_that_counts() -> None:
     pen = coterie()
     pen.remove(ANNA, BEN)
     pen.join(DORA, issuer=BEN)
-    Stage(pen, FOUNDER, wall_ms=GOOD_FAITH_MS + 10_000)
+    Stage(pen, FOUNDER, wall_ms=GOOD_FAITH_PERIOD_MS + 10_000)
     (op,) = (op for event in pen.events[-1:] for op in event.ops)
     assert isinstance(op, Remove)
     assert op.last is None
@@ -198,9 +204,9 @@ def test_another_admin_does_it_where_the_first_one_does_not() -> None:
     stage.connect(admins[0])
     entry = pen.join(DORA, issuer=BEN)
     stage.hear(entry, by=admins[0])
-    assert stage.replica.state.authority.latecomers
-    stage.wait(PATIENCE_S + 1)
-    assert not stage.replica.state.authority.latecomers
+    assert stage.replica.state.authority.revoked_joins
+    stage.wait(FALLBACK_DELAY_S + 1)
+    assert not stage.replica.state.authority.revoked_joins
 
 
 def test_the_door_refuses_invitations_of_a_removed_admin_and_a_removed_key() -> None:
@@ -210,11 +216,11 @@ def test_the_door_refuses_invitations_of_a_removed_admin_and_a_removed_key() -> 
     late = pen.join(DORA, issuer=BEN)
     stage = Stage(pen, ANNA, known=known)
     refusals = [decode_frame_untrusted(effect.data) for effect in stage.hear(late, by=DORA) if hasattr(effect, "data")]
-    (said,) = [each for each in refusals if isinstance(each, JoinRefused)]
+    (said,) = [each for each in refusals if isinstance(each, JoinRejected)]
     assert "the invitation ended when peer 3, which made it, was removed" in said.reason
     again = pen.join_with(BEN, pen.certificate(950), 950)
     refusals = [decode_frame_untrusted(effect.data) for effect in stage.hear(again, by=BEN) if hasattr(effect, "data")]
-    assert any("one key does not come back" in each.reason for each in refusals if isinstance(each, JoinRefused))
+    assert any("one key does not come back" in each.reason for each in refusals if isinstance(each, JoinRejected))
 
 
 def test_nothing_is_written_over_what_a_former_member_wrote() -> None:
@@ -233,14 +239,14 @@ def promoted(by: int) -> tuple[Pen, Stage]:
     carl = Stage(pen, CARL)
     carl.connect(by)
     admin = Stage(pen, by)
-    assert answer(admin.handle(RolesAsked(1, key(CARL).peer_id, frozenset(("admin", "work"))))) is None
+    assert answer(admin.handle(RoleChangeRequested(1, key(CARL).peer_id, frozenset(("admin", "work"))))) is None
     carl.hear(pen.events[-1], by=by)
     return pen, carl
 
 
 def test_a_member_that_becomes_an_admin_invites_by_a_second_key() -> None:
     pen, carl = promoted(ANNA)
-    second = carl.replica.inviting.get()
+    second = carl.replica.issuer_key.get()
     assert second is not None
     assert second.peer_id not in {key(CARL).peer_id, *carl.replica.state.members}
     (entry,) = [event for event in carl.saved.values() if event.header.author == second.peer_id]
@@ -270,7 +276,9 @@ def test_whom_a_junior_admin_promotes_cannot_let_anybody_in() -> None:
     pen = coterie()
     pen.join_with(DORA, pen.certificate(990, ("admin",), expires_ms=20_000), 990)
     stage = Stage(pen, DORA)
-    assert isinstance(answer(stage.handle(RolesAsked(1, key(CARL).peer_id, frozenset(("admin",))))), NotAllowed)
+    assert isinstance(
+        answer(stage.handle(RoleChangeRequested(1, key(CARL).peer_id, frozenset(("admin",))))), NotAllowed
+    )
 
 
 def test_the_work_of_a_latecomer_does_not_run_again_while_admins_look_at_it() -> None:
@@ -293,7 +301,7 @@ def test_a_recovery_key_is_told_at_once_since_its_maker_may_be_gone_soon() -> No
     pen.join(2)
     stage = Stage(pen, 1)
     stage.connect(2)
-    effects = stage.handle(RecoveryKeyMade(1, key(800).peer_id))
+    effects = stage.handle(RecoveryKeyCreated(1, key(800).peer_id))
     assert answer(effects) is None
     ((event, _),) = stage.written(effects, RecoveryKey)
     assert (key(2).peer_id, Events((event.data,))) in sends(effects)
@@ -302,4 +310,4 @@ def test_a_recovery_key_is_told_at_once_since_its_maker_may_be_gone_soon() -> No
 def test_only_an_admin_makes_recovery_keys() -> None:
     pen = Pen()
     pen.join(2)
-    assert isinstance(answer(Stage(pen, 2).handle(RecoveryKeyMade(1, key(800).peer_id))), UserError)
+    assert isinstance(answer(Stage(pen, 2).handle(RecoveryKeyCreated(1, key(800).peer_id))), UserError)

@@ -6,26 +6,34 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie_protocols.clock.event import Event, Tip, decode_event_untrusted, short_author, shortened
+from coterie_protocols.clock.event import Event, Tip, decode_event_untrusted, hash_author, shorten_frontier
 from coterie_protocols.effects import (
     Disconnect,
     Effect,
     FetchBlobs,
-    Remember,
+    RememberAddresses,
     Save,
     Send,
     SendEvents,
     StartTask,
 )
-from coterie_protocols.encoding import cid_of_event, encode
+from coterie_protocols.encoding import compute_event_cid, encode
 from coterie_protocols.stimuli import (
-    AcquaintanceMade,
     GossipReceived,
+    HandshakeCompleted,
     PeerConnected,
     TaskEnded,
     TaskResult,
 )
-from coterie_protocols.sync.messages import Announcement, Events, PeerRecords, Probe, SyncDone, SyncRequest, company_of
+from coterie_protocols.sync.messages import (
+    Announcement,
+    Events,
+    PeerRecords,
+    Probe,
+    SyncDone,
+    SyncRequest,
+    hash_connected_members,
+)
 from protocols.building import Pen, cancel, claim, done, key, raw_body, run_of, seal, spec, submit
 from protocols.histories import History, Move, moves
 from protocols.stage import Stage, broadcasts, of, scheduling, sends, untimed
@@ -56,7 +64,7 @@ def test_two_members_greet_each_other_and_who_has_just_started_asks(settled: boo
     assert messages[0] == Events((stage.pen.entries[stage.me].data,))
     if asks:
         clock = stage.replica.clock
-        assert messages[3] == SyncRequest(shortened(clock.frontier), clock.fingerprint)
+        assert messages[3] == SyncRequest(shorten_frontier(clock.frontier), clock.fingerprint)
 
 
 def test_an_announced_event_tells_how_far_the_clocks_are_apart() -> None:
@@ -67,38 +75,38 @@ def test_an_announced_event_tells_how_far_the_clocks_are_apart() -> None:
     stage.announce(2, events=[ahead])
     stage.hear(old, by=3)  # asked for, and so of any age
     stage.announce(3, events=[old])
-    assert [stage.replica.presence.sighting(key(peer).peer_id).ahead_ms for peer in (2, 3)] == [3_600_000, None]
+    assert [stage.replica.presence.get_status(key(peer).peer_id).clock_skew_ms for peer in (2, 3)] == [3_600_000, None]
 
 
 def is_told(stage: Stage, peer: int) -> list[Effect]:
     """The peer answers that there is nothing new."""
     clock = stage.replica.clock
-    return stage.tell(peer, SyncDone(shortened(clock.frontier), clock.fingerprint, reply_wanted=False))
+    return stage.tell(peer, SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, reply_requested=False))
 
 
 def test_what_is_asked_for_is_streamed_and_the_favour_asked_in_return() -> None:
     stage = peers(2)
     stage.connect(2)
     is_told(stage, 2)
-    have = shortened({key(1).peer_id: Tip(9, cid_of_event(b"news"))})
+    have = shorten_frontier({key(1).peer_id: Tip(9, compute_event_cid(b"news"))})
     (answer,) = of(stage.tell(2, SyncRequest(have, bytes(32))), SendEvents)
-    assert (answer.peer, answer.have, answer.reply_wanted) == (key(2).peer_id, have, True)
+    assert (answer.peer, answer.have, answer.reply_requested) == (key(2).peer_id, have, True)
     is_told(stage, 2)
     (answer,) = of(stage.tell(2, SyncRequest((), bytes(32))), SendEvents)
-    assert not answer.reply_wanted  # nor who holds less
+    assert not answer.reply_requested  # nor who holds less
     clock = stage.replica.clock
     is_told(stage, 2)
-    (answer,) = of(stage.tell(2, SyncRequest(shortened(clock.frontier), clock.fingerprint)), SendEvents)
-    assert not answer.reply_wanted  # who holds the same has nothing for us
+    (answer,) = of(stage.tell(2, SyncRequest(shorten_frontier(clock.frontier), clock.fingerprint)), SendEvents)
+    assert not answer.reply_requested  # who holds the same has nothing for us
 
 
 def test_the_other_side_gets_what_it_lacks_in_return_once() -> None:
     stage = peers(2)
     stage.connect(2)
     have = {key(1).peer_id: Tip(1, stage.pen.coterie)}
-    (answer,) = of(stage.tell(2, SyncDone(shortened(have), bytes(32), reply_wanted=True)), SendEvents)
-    assert not answer.reply_wanted
-    assert not of(stage.tell(2, SyncDone(shortened(have), bytes(32), reply_wanted=False)), SendEvents)
+    (answer,) = of(stage.tell(2, SyncDone(shorten_frontier(have), bytes(32), reply_requested=True)), SendEvents)
+    assert not answer.reply_requested
+    assert not of(stage.tell(2, SyncDone(shorten_frontier(have), bytes(32), reply_requested=False)), SendEvents)
 
 
 def test_what_was_announced_while_an_answer_came_is_asked_for_after_it() -> None:
@@ -127,9 +135,9 @@ def test_after_a_fork_that_authors_log_is_sent_whole() -> None:
     entry = stage.pen.entries[3]
     for time_ms in (1, 2):
         stage.hear(stage.pen.write(3, prev=entry, parents=[entry], time_ms=time_ms), by=2)
-    have = shortened(clock.frontier)
+    have = shorten_frontier(clock.frontier)
     (answer,) = of(stage.tell(2, SyncRequest(have, bytes(32))), SendEvents)
-    assert answer.have == tuple(tip for tip in have if tip.author != short_author(key(3).peer_id))
+    assert answer.have == tuple(tip for tip in have if tip.author != hash_author(key(3).peer_id))
     (answer,) = of(stage.tell(2, SyncRequest(have, clock.fingerprint)), SendEvents)
     assert answer.have == have
 
@@ -163,12 +171,14 @@ def test_what_nobody_has_is_not_asked_for_without_end() -> None:
     lost = stage.pen.write(2)
     child = stage.pen.write(2, parents=[lost])
     stage.hear(child, by=2)
-    assert stage.replica.clock.missing() == (lost.cid,)
+    assert stage.replica.clock.get_missing_parents() == (lost.cid,)
     questions = 0
     for _ in range(20):
         for peer in (2, 3):
             clock = stage.replica.clock
-            effects = stage.tell(peer, SyncDone(shortened(clock.frontier), clock.fingerprint, reply_wanted=False))
+            effects = stage.tell(
+                peer, SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, reply_requested=False)
+            )
             questions += sum(isinstance(message, SyncRequest) for _, message in sends(effects))
     assert questions <= 3
 
@@ -177,7 +187,7 @@ def test_a_slow_random_round_asks_somebody() -> None:
     stage = peers(3)
     stage.connect(2, 3)
     for peer in (2, 3):
-        stage.tell(peer, SyncDone((), stage.replica.clock.fingerprint, reply_wanted=False))
+        stage.tell(peer, SyncDone((), stage.replica.clock.fingerprint, reply_requested=False))
     asked = [at for at, e in stage.wait(600.0) if isinstance(e, Send) and isinstance(sends([e])[0][1], SyncRequest)]
     # a round each 15 to 45 s; nobody answers here, and each question that expires is put again
     assert len(asked) >= 600 / 45
@@ -224,7 +234,7 @@ def test_a_strangers_words_change_nothing() -> None:
         stage.announce(8, events=[stranger]),
         stage.announce(2, events=[stranger]),
         stage.tell(8, SyncRequest((), bytes(32))),
-        stage.tell(8, SyncDone((), bytes(32), reply_wanted=True)),
+        stage.tell(8, SyncDone((), bytes(32), reply_requested=True)),
         stage.hear(*[pen.genesis] * 9, by=8),
         stage.frame(8, b"garbage"),
         stage.handle(GossipReceived(key(8).peer_id, b"garbage")),
@@ -234,7 +244,7 @@ def test_a_strangers_words_change_nothing() -> None:
         assert not of(effects, Send)
         assert not of(effects, SendEvents)
         assert not of(effects, FetchBlobs)
-        assert not of(effects, Remember)
+        assert not of(effects, RememberAddresses)
         assert look(stage) == before
 
 
@@ -244,7 +254,7 @@ def test_two_newcomers_that_never_heard_of_each_other_get_acquainted() -> None:
     here, there = (Stage(pen, me, known=[pen.genesis, entries[me]]) for me in (2, 3))
     assert not sends(here.handle(PeerConnected(key(3).peer_id)))
     assert not sends(there.handle(PeerConnected(key(2).peer_id)))
-    ((peer, told),) = sends(here.handle(AcquaintanceMade(key(3).peer_id)))
+    ((peer, told),) = sends(here.handle(HandshakeCompleted(key(3).peer_id)))
     assert (peer, told) == (key(3).peer_id, Events((pen.genesis.data, entries[2].data)))
     (_, greeting), *_ = sends(there.tell(2, told))
     assert greeting == Events((pen.genesis.data, entries[3].data))
@@ -256,24 +266,24 @@ def test_two_newcomers_that_never_heard_of_each_other_get_acquainted() -> None:
 def test_who_has_greeted_us_as_a_member_is_not_told_again_how_we_became_one() -> None:
     stage = peers(2)
     stage.connect(2)
-    (lineage,) = sends(stage.handle(AcquaintanceMade(key(2).peer_id)))
+    (lineage,) = sends(stage.handle(HandshakeCompleted(key(2).peer_id)))
     stage.tell(2, PeerRecords((), bytes(32)))
-    assert not sends(stage.handle(AcquaintanceMade(key(2).peer_id)))
+    assert not sends(stage.handle(HandshakeCompleted(key(2).peer_id)))
     stage.disconnect(2)
     stage.connect(2)  # it may have lost its clock meanwhile
-    assert sends(stage.handle(AcquaintanceMade(key(2).peer_id))) == [lineage]
+    assert sends(stage.handle(HandshakeCompleted(key(2).peer_id))) == [lineage]
 
 
 def test_strangers_that_come_and_go_leave_nothing_behind() -> None:
     stage = peers(2)
     stage.connect(2)
-    known = len(stage.replica.presence._sightings)
+    known = len(stage.replica.presence._statuses)
     changed_at = stage.replica.presence.changed_at
     stage.wait(3.0)
     for number in range(100, 200):
         stage.handle(PeerConnected(key(number).peer_id))
         stage.disconnect(number)
-    assert len(stage.replica.presence._sightings) == known
+    assert len(stage.replica.presence._statuses) == known
     assert stage.replica.presence.changed_at == changed_at  # else each would make every claim settle first
 
 
@@ -290,7 +300,7 @@ def test_who_breaks_the_protocol_is_cut_off() -> None:
     ):
         (cut,) = of(effects, Disconnect)
         assert cut.peer == key(2).peer_id
-    assert stage.replica.clock.knows(good.cid)  # what was good before it counts
+    assert stage.replica.clock.has_event(good.cid)  # what was good before it counts
 
 
 def test_who_speaks_of_what_only_later_versions_know_is_not_cut_off() -> None:
@@ -309,11 +319,11 @@ def test_an_observers_ops_change_nothing() -> None:
     stage.hear(submission, by=3)
     run = run_of(submission)
     state = stage.replica.state
-    views = {task: state.runs[0].view(task, state.authority) for task in state.runs[0].specs}
+    views = {task: state.runs[0].get_view(task, state.authority) for task in state.runs[0].specs}
     taken = pen.write(2, claim(run))
     effects = stage.hear(taken, pen.write(2, done(run, taken)), pen.write(2, cancel(run)), pen.write(2, submit()), by=2)
     assert len(saved(effects)) == 4  # kept, so that all peers hold the same
-    assert {task: state.runs[0].view(task, state.authority) for task in state.runs[0].specs} == views
+    assert {task: state.runs[0].get_view(task, state.authority) for task in state.runs[0].specs} == views
     assert len(state.runs) == 1
     assert not stage.replica.scheduler.leases
     assert not of(effects, FetchBlobs)
@@ -344,8 +354,12 @@ def test_an_announcement_tells_who_hears_it_from_us() -> None:
     pen.join(2)
     pen.join(3)
     stage = Stage(pen, 1)
-    assert stage.replica.announcer.compose(stage.replica.clock, ()).company == b""
+    assert stage.replica.announcer.compose(stage.replica.clock, ()).connected_hash == b""
     stage.connect(3, 2)
-    assert broadcasts(untimed(stage.wait(10.0)))[-1].company == company_of(key(each).peer_id for each in (1, 2, 3))
+    assert broadcasts(untimed(stage.wait(10.0)))[-1].connected_hash == hash_connected_members(
+        key(each).peer_id for each in (1, 2, 3)
+    )
     stage.disconnect(2)
-    assert broadcasts(untimed(stage.wait(10.0)))[-1].company == company_of(key(each).peer_id for each in (1, 3))
+    assert broadcasts(untimed(stage.wait(10.0)))[-1].connected_hash == hash_connected_members(
+        key(each).peer_id for each in (1, 3)
+    )

@@ -3,13 +3,13 @@
 from dataclasses import replace
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Occasion, Op, Register, Rerun, Submit
-from coterie_protocols.replica.second_writing import SecondWriting
+from coterie_protocols.clock.ops import Op, Register, Rerun, Submit, TriggerKey
+from coterie_protocols.replica.replay_after_restore import RestoreReplay
 from protocols.building import Pen, cancel, claim, done, register, run_of, submit
 from protocols.histories import Observer
 
 
-def written_again(pen: Pen, lost: list[Event], registered: tuple[str, ...] = ()) -> tuple[Observer, SecondWriting]:
+def written_again(pen: Pen, lost: list[Event], registered: tuple[str, ...] = ()) -> tuple[Observer, RestoreReplay]:
     """The founder's new clock, in which nothing of that happened."""
     new = Pen()
     new.join(2)
@@ -17,8 +17,8 @@ def written_again(pen: Pen, lost: list[Event], registered: tuple[str, ...] = ())
     def write(ops: tuple[Op, ...], ms: int) -> Event:
         return new.write(1, *ops, time_ms=ms)
 
-    writing = SecondWriting(write, {event.cid for event in lost}, registered)
-    writing.write(pen.events)
+    writing = RestoreReplay(write, {event.cid for event in lost}, registered)
+    writing.replay(pen.events)
     observer = Observer(new.coterie)
     observer.receive_all(new.events)
     return observer, writing
@@ -37,7 +37,7 @@ def test_runs_keep_their_results_whoever_worked_on_them() -> None:
     observer, writing = written_again(pen, [submission])
     run = observer.state.run(writing.runs[run_of(submission)])
     assert run is not None
-    assert run.status(observer.state.authority) == "success"
+    assert run.get_status(observer.state.authority) == "success"
     assert run.submission is not None
     assert run.submission.header.time_ms == 5_000
 
@@ -49,7 +49,7 @@ def test_what_was_begun_is_open_again_and_what_was_cancelled_stays_so() -> None:
     pen.write(1, cancel(run_of(cancelled)))
     observer, writing = written_again(pen, [begun, cancelled])
     runs = [observer.state.run(writing.runs[run_of(event)]) for event in (begun, cancelled)]
-    assert [run and run.status(observer.state.authority) for run in runs] == ["queued", "cancelled"]
+    assert [run and run.get_status(observer.state.authority) for run in runs] == ["queued", "cancelled"]
 
 
 def test_a_run_that_repeats_another_one_repeats_its_new_form() -> None:
@@ -66,7 +66,7 @@ def test_a_run_that_repeats_another_one_repeats_its_new_form() -> None:
 def test_others_have_the_runs_for_occasions_and_newer_workflows_of_their_own() -> None:
     pen = coterie()
     lost = [
-        pen.write(1, submit(occasion=Occasion("nightly", "1"))),
+        pen.write(1, submit(occasion=TriggerKey("nightly", "1"))),
         pen.write(1, register("nightly")),
         pen.write(1, register("weekly")),
     ]

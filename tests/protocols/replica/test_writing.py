@@ -4,32 +4,32 @@ from itertools import pairwise
 
 import pytest
 
-from coterie_protocols.clock.event import Event, decode_event_untrusted, shortened
+from coterie_protocols.clock.event import Event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.clock.ops import Claim, Done, RunId, Submit
 from coterie_protocols.effects import (
-    Answer,
     Broadcast,
-    Changed,
     Effect,
     FetchBlobs,
-    Remember,
+    RememberAddresses,
+    Reply,
     Save,
     StartTask,
+    ViewChanged,
 )
-from coterie_protocols.encoding import cid_of_blob, link
+from coterie_protocols.encoding import blob_cid_from_digest, encode_link
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.replica.event_log import HEADS_MAX
-from coterie_protocols.replica.local_requests import REQUESTS_HELD_MAX
+from coterie_protocols.replica.local_requests import QUEUED_REQUESTS_MAX
 from coterie_protocols.stimuli import (
     DeadlineReached,
     RunCancelled,
     RunSubmitted,
-    StopBegan,
+    ShutdownStarted,
     TaskEnded,
     TaskResult,
 )
 from coterie_protocols.sync.messages import GOSSIP_BYTES_MAX, SyncDone, SyncRequest
-from coterie_protocols.sync.sync import TWIN_S
+from coterie_protocols.sync.sync import DUPLICATE_DETECTION_S
 from protocols.building import PLAN, Pen, claim, key, run_of, spec, submit
 from protocols.stage import Stage, broadcasts, of, scheduling, sends, untimed
 
@@ -65,22 +65,22 @@ def recovering() -> Stage:
 def test_a_started_peer_holds_requests_until_it_was_told_the_tail_of_its_log() -> None:
     stage = recovering()
     stage.connect(2)
-    assert not of(stage.handle(RunSubmitted(1, submit())), Answer)
+    assert not of(stage.handle(RunSubmitted(1, submit())), Reply)
     own = stage.pen.write(1)  # written before the disk was restored from a backup
     stage.hear(own, by=2)
     clock = stage.replica.clock
-    effects = stage.tell(2, SyncDone(shortened(clock.frontier), clock.fingerprint, reply_wanted=True))
-    effects += untimed(stage.wait(TWIN_S))
+    effects = stage.tell(2, SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, reply_requested=True))
+    effects += untimed(stage.wait(DUPLICATE_DETECTION_S))
     ((event, _),) = stage.written(effects, Submit)
     assert event.header.prev == own.cid
-    assert of(effects, Answer)[0].run == run_of(event)
+    assert of(effects, Reply)[0].run == run_of(event)
     assert not clock.forks
 
 
 def test_it_waits_for_nobody_too_long() -> None:
     stage = recovering()
     stage.handle(RunSubmitted(1, submit()))
-    at, answer = stage.wait_for(Answer)
+    at, answer = stage.wait_for(Reply)
     assert (at, answer.error) == (3.0, None)
 
 
@@ -89,21 +89,21 @@ def test_a_question_from_one_who_has_the_same_is_as_good_as_an_answer() -> None:
     stage.connect(2)
     stage.handle(RunSubmitted(1, submit()))
     clock = stage.replica.clock
-    effects = stage.tell(2, SyncRequest(shortened(clock.frontier), clock.fingerprint))
-    assert of(effects + untimed(stage.wait(TWIN_S)), Answer)
+    effects = stage.tell(2, SyncRequest(shorten_frontier(clock.frontier), clock.fingerprint))
+    assert of(effects + untimed(stage.wait(DUPLICATE_DETECTION_S)), Reply)
 
 
 def test_a_lone_peer_recovers_nothing() -> None:
-    assert of(Stage(Pen(), 1, settled=False).handle(RunSubmitted(1, submit())), Answer)
+    assert of(Stage(Pen(), 1, settled=False).handle(RunSubmitted(1, submit())), Reply)
 
 
 def test_requests_that_wait_are_bounded() -> None:
     stage = recovering()
-    for number in range(REQUESTS_HELD_MAX):
-        assert not of(stage.handle(RunSubmitted(number, submit())), Answer)
-    (answer,) = of(stage.handle(RunSubmitted(9_999, submit())), Answer)
+    for number in range(QUEUED_REQUESTS_MAX):
+        assert not of(stage.handle(RunSubmitted(number, submit())), Reply)
+    (answer,) = of(stage.handle(RunSubmitted(9_999, submit())), Reply)
     assert isinstance(answer.error, TryLater)
-    assert len(of(untimed(stage.wait(4.0)), Answer)) == REQUESTS_HELD_MAX
+    assert len(of(untimed(stage.wait(4.0)), Reply)) == QUEUED_REQUESTS_MAX
 
 
 def test_nothing_is_claimed_while_recovering() -> None:
@@ -125,12 +125,12 @@ def test_who_may_not_submit_is_told_so() -> None:
     stage = Stage(pen, 2)
     for stimulus in (RunSubmitted(1, submit()), RunCancelled(2, RunId("r"), "")):
         effects = stage.handle(stimulus)
-        assert isinstance(of(effects, Answer)[0].error, NotAllowed)
+        assert isinstance(of(effects, Reply)[0].error, NotAllowed)
         assert not saved(effects)
 
 
 def test_a_run_that_is_not_there_cannot_be_cancelled() -> None:
-    (answer,) = of(peers(1).handle(RunCancelled(1, RunId("nowhere"), "why")), Answer)
+    (answer,) = of(peers(1).handle(RunCancelled(1, RunId("nowhere"), "why")), Reply)
     assert isinstance(answer.error, NotFound)
 
 
@@ -153,7 +153,7 @@ def test_what_others_would_refuse_is_never_written(op: Submit) -> None:
     """An event that others refuse would end this peer's log for ever."""
     stage = peers(1)
     effects = stage.handle(RunSubmitted(1, op))
-    assert isinstance(of(effects, Answer)[0].error, UserError)
+    assert isinstance(of(effects, Reply)[0].error, UserError)
     assert not saved(effects)
 
 
@@ -239,9 +239,9 @@ def test_an_announcement_takes_no_more_than_gossip_carries() -> None:
 
 def test_members_are_remembered_where_they_say_they_are() -> None:
     stage = peers(2)
-    (remember,) = of(stage.connect(2), Remember)
-    assert remember == Remember(key(2).peer_id, ("/ip4/127.0.0.1/tcp/2",))
-    assert not of(stage.announce(2), Remember)
+    (remember,) = of(stage.connect(2), RememberAddresses)
+    assert remember == RememberAddresses(key(2).peer_id, ("/ip4/127.0.0.1/tcp/2",))
+    assert not of(stage.announce(2), RememberAddresses)
 
 
 def test_what_others_announce_is_taken_in() -> None:
@@ -249,16 +249,16 @@ def test_what_others_announce_is_taken_in() -> None:
     news = stage.pen.write(2, submit())
     effects = stage.announce(2, events=[news], heads=[news])
     assert saved(effects) == [news]
-    assert Changed(run_of(news)) in effects
+    assert ViewChanged(run_of(news)) in effects
     assert of(effects, FetchBlobs) == [FetchBlobs((PLAN,), (key(2).peer_id,), key(2).peer_id)]
 
 
 def test_logs_of_ones_own_runs_are_fetched() -> None:
     stage = peers(2)
-    (answer,) = of(stage.handle(RunSubmitted(1, submit())), Answer)
+    (answer,) = of(stage.handle(RunSubmitted(1, submit())), Reply)
     assert answer.run is not None
     held = stage.pen.write(2, claim(answer.run))
-    log = cid_of_blob(b"\x07" * 32)
+    log = blob_cid_from_digest(b"\x07" * 32)
     ended = stage.pen.write(2, Done(answer.run, "t", 1, held.cid, "success", {}, log, 1, 2, ""))
     assert of(stage.hear(held, ended, by=2), FetchBlobs) == [FetchBlobs((log,), (key(2).peer_id,), key(2).peer_id)]
 
@@ -266,7 +266,7 @@ def test_logs_of_ones_own_runs_are_fetched() -> None:
 def test_goodbye() -> None:
     stage = peers(2)
     stage.connect(2)
-    effects = stage.replica.say_goodbye(stage.instant())
+    effects = stage.replica.announce_shutdown(stage.instant())
     (announcement,) = broadcasts(effects)
     assert announcement.leaving
     assert [(peer, message) for peer, message in sends(effects)] == [(key(2).peer_id, announcement)]
@@ -308,7 +308,7 @@ def test_heads_that_are_tied_in_time_need_nobody() -> None:
 def test_nothing_to_do_does_nothing() -> None:
     stage = peers(1)
     assert stage.handle(DeadlineReached()) == []
-    assert stage.handle(StopBegan()) == []
+    assert stage.handle(ShutdownStarted()) == []
 
 
 def test_a_result_that_nobody_asked_for_is_nothing() -> None:
@@ -323,4 +323,4 @@ def test_what_was_stored_is_loaded_without_being_verified_again() -> None:
     spoilt = last.data[:-1] + bytes([last.data[-1] ^ 1])
     stage = Stage(pen, 1, scheduling(slots=0), known=[*pen.events[:-1], decode_event_untrusted(spoilt, verify=False)])
     assert stage.replica.clock.count == 3
-    assert link(last.cid) != link(stage.replica.clock.heads[0].cid)
+    assert encode_link(last.cid) != encode_link(stage.replica.clock.heads[0].cid)

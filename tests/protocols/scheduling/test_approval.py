@@ -3,9 +3,9 @@
 import pytest
 
 from coterie_protocols.clock.ops import Claim, Done, Expand, Release, RunId, TaskSpec
-from coterie_protocols.effects import Answer, Effect, StartTask
+from coterie_protocols.effects import Effect, Reply, StartTask
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
-from coterie_protocols.scheduling.approval import Gate, approval_of, gate_of
+from coterie_protocols.scheduling.approval import Gate, get_approval, get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
 from protocols.building import Pen, claim, done, expand, key, run_of, spec, submit
@@ -16,7 +16,7 @@ CELL = spec("deploy")
 
 
 def gate(*needs: str, conditional: bool = False, to: Gate = GATE) -> TaskSpec:
-    return spec("deploy (...)", *needs, job="deploy", labels=to.labels(), deferred=True, conditional=conditional)
+    return spec("deploy (...)", *needs, job="deploy", labels=to.to_labels(), deferred=True, conditional=conditional)
 
 
 def submitted(pen: Pen, *tasks: TaskSpec, by: int = 1, retries: int = 0) -> RunId:
@@ -35,7 +35,7 @@ def decide(
 ) -> tuple[UserError | None, list[Effect]]:
     """The answer, and all that happens."""
     effects = stage.handle(ApprovalDecided(7, run, task, reject, "why not"))
-    (answer,) = of(effects, Answer)
+    (answer,) = of(effects, Reply)
     return answer.error, effects
 
 
@@ -46,10 +46,10 @@ def the_run(stage: Stage, run: RunId) -> Run:
 
 
 def test_a_gate_is_known_by_its_labels() -> None:
-    assert gate_of(gate()) == GATE
-    assert gate_of(spec("deploy", labels=GATE.labels())) is None
-    assert gate_of(spec("deploy (...)", deferred=True)) is None
-    assert gate_of(spec("deploy (...)", deferred=True, labels=("gpu",))) is None
+    assert get_gate(gate()) == GATE
+    assert get_gate(spec("deploy", labels=GATE.to_labels())) is None
+    assert get_gate(spec("deploy (...)", deferred=True)) is None
+    assert get_gate(spec("deploy (...)", deferred=True, labels=("gpu",))) is None
 
 
 @pytest.mark.parametrize("me", [1, 2])
@@ -68,12 +68,12 @@ def test_who_is_named_lets_the_job_go_on() -> None:
     assert error is None
     start = (of(effects, StartTask) or [stage.wait_for(StartTask)[1]])[0]
     assert (start.task, start.job, start.approved) == ("deploy (...)", "deploy", ())
-    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", cells=(CELL,))))
+    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", combinations=(CELL,))))
     ((_, cells),) = stage.written(effects, Expand)
     ((_, said),) = stage.written(effects, Done)
     assert (cells.tasks, said.reason) == ((CELL,), "approved: why not")
     assert list(the_run(stage, run).specs) == ["deploy", "after"]
-    assert approval_of(the_run(stage, run), "deploy", stage.replica.state.authority) is not None
+    assert get_approval(the_run(stage, run), "deploy", stage.replica.state.authority) is not None
 
 
 def test_a_rejected_job_fails_whatever_its_condition_and_the_retries_of_the_run() -> None:
@@ -82,9 +82,9 @@ def test_a_rejected_job_fails_whatever_its_condition_and_the_retries_of_the_run(
     stage = Stage(pen, 2)
     error, _ = decide(stage, run, reject=True)
     authority = stage.replica.state.authority
-    view = the_run(stage, run).view("deploy (...)", authority)
+    view = the_run(stage, run).get_view("deploy (...)", authority)
     assert (error, view.status, view.reason) == (None, "failure", "rejected: why not")
-    assert the_run(stage, run).status(authority) == "failure"
+    assert the_run(stage, run).get_status(authority) == "failure"
     assert "has ended" in str(decide(stage, run)[0])
 
 
@@ -112,10 +112,10 @@ def test_who_submitted_the_run_first_looks_whether_the_job_runs_at_all() -> None
     run = submitted(pen, gate(conditional=True))
     stage = Stage(pen, 1, scheduling(slots=0), settled=False)
     _, start = stage.wait_for(StartTask)
-    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", cells=(CELL,))))
+    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", combinations=(CELL,))))
     assert stage.written(effects, Release)
     assert not stage.written([*effects, *(effect for _, effect in stage.wait(60.0))], Claim), "now people are asked"
-    assert the_run(stage, run).view("deploy (...)", stage.replica.state.authority).ready
+    assert the_run(stage, run).get_view("deploy (...)", stage.replica.state.authority).ready
 
 
 def test_a_job_that_does_not_run_needs_no_approval() -> None:
@@ -124,7 +124,7 @@ def test_a_job_that_does_not_run_needs_no_approval() -> None:
     stage = Stage(pen, 1, settled=False)
     _, start = stage.wait_for(StartTask)
     stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("skipped", reason="the condition is false")))
-    assert the_run(stage, run).status(stage.replica.state.authority) == "success"
+    assert the_run(stage, run).get_status(stage.replica.state.authority) == "success"
 
 
 @pytest.mark.parametrize(("worker", "approved"), [(2, ("production",)), (3, ())])

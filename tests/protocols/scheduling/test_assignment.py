@@ -11,7 +11,15 @@ from hypothesis import strategies as st
 
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.assignment import HASH_BITS, claim_order, combined, distance, head_of, rank, task_hash
+from coterie_protocols.scheduling.assignment import (
+    HASH_BITS,
+    combine_hashes,
+    compute_claim_order,
+    compute_distance,
+    compute_head,
+    hash_task,
+    rank,
+)
 from protocols.assignment_vectors import vectors
 
 VECTORS: list[dict[str, Any]] = vectors()
@@ -20,14 +28,14 @@ PEERS = [SigningKey(number.to_bytes(32, "big")).peer_id for number in range(1, 1
 
 @pytest.mark.parametrize("vector", VECTORS, ids=range(len(VECTORS)))
 def test_vectors(vector: dict[str, Any]) -> None:
-    head = head_of(Cid(parent) for parent in vector["parents"])
-    hashed = task_hash(vector["task"])
-    both = combined(head, hashed, vector["attempt"])
+    head = compute_head(Cid(parent) for parent in vector["parents"])
+    hashed = hash_task(vector["task"])
+    both = combine_hashes(head, hashed, vector["attempt"])
     assert (head.hex(), hashed.hex(), both.hex()) == (vector["head"], vector["task_hash"], vector["combined"])
     peers = [PeerId(each["peer"]) for each in vector["ranked"]]
     assert rank(both, sorted(peers)) == rank(both, reversed(peers)) == peers
     for peer, each in zip(peers, vector["ranked"], strict=True):
-        assert claim_order(both, peer) == (each["distance"], bytes.fromhex(each["tie"]))
+        assert compute_claim_order(both, peer) == (each["distance"], bytes.fromhex(each["tie"]))
 
 
 def test_some_vector_is_decided_by_the_tie() -> None:
@@ -39,22 +47,22 @@ def test_every_peer_ranks_alike(seed: bytes, peers: list[PeerId]) -> None:
     ranking = rank(seed, peers)
     assert sorted(ranking) == sorted(PEERS)
     assert ranking == rank(seed, PEERS)
-    orders = [claim_order(seed, peer) for peer in ranking]
+    orders = [compute_claim_order(seed, peer) for peer in ranking]
     assert orders == sorted(orders)
     assert all(0 <= each[0] <= HASH_BITS for each in orders)
 
 
 def test_the_first_attempt_is_named_by_no_number() -> None:
     head, hashed = bytes(32), bytes(range(32))
-    assert combined(head, hashed) == combined(head, hashed, 1)
-    assert len({combined(head, hashed, attempt) for attempt in range(1, 300)}) == 299
+    assert combine_hashes(head, hashed) == combine_hashes(head, hashed, 1)
+    assert len({combine_hashes(head, hashed, attempt) for attempt in range(1, 300)}) == 299
 
 
 def test_distance_is_that_of_the_hash_of_the_id() -> None:
     hashed = hashlib.sha256(PEERS[0].encode()).digest()
-    assert distance(hashed, PEERS[0]) == 0
-    assert distance(bytes(byte ^ 0xFF for byte in hashed), PEERS[0]) == HASH_BITS
-    assert distance(bytes([hashed[0] ^ 1]) + hashed[1:], PEERS[0]) == 1
+    assert compute_distance(hashed, PEERS[0]) == 0
+    assert compute_distance(bytes(byte ^ 0xFF for byte in hashed), PEERS[0]) == HASH_BITS
+    assert compute_distance(bytes([hashed[0] ^ 1]) + hashed[1:], PEERS[0]) == 1
 
 
 def test_a_peer_that_leaves_moves_only_its_own_tasks() -> None:

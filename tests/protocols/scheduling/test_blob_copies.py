@@ -4,11 +4,11 @@ from dataclasses import replace
 
 from coterie_protocols.clock.ops import Artifact, Cache
 from coterie_protocols.effects import FetchBlobs
-from coterie_protocols.encoding import cid_of_blob
+from coterie_protocols.encoding import blob_cid_from_digest
 from protocols.building import Pen, claim, done, run_of, submit
 from protocols.stage import Stage, of
 
-ARTIFACT, CACHE, LOG = (cid_of_blob(bytes([number]) * 32) for number in range(3))
+ARTIFACT, CACHE, LOG = (blob_cid_from_digest(bytes([number]) * 32) for number in range(3))
 
 
 def keepers(submitter: int, present: tuple[int, ...]) -> dict[str, set[int]]:

@@ -4,8 +4,8 @@ from dataclasses import replace
 from random import Random
 
 from coterie_protocols.clock.ops import Artifact, Cache
-from coterie_protocols.encoding import cid_of_blob
-from coterie_protocols.scheduling.caches import Caches
+from coterie_protocols.encoding import blob_cid_from_digest
+from coterie_protocols.scheduling.caches import CacheIndex
 from protocols.building import PLAN, Pen, claim, done, run_of, submit
 from protocols.histories import Observer
 from protocols.scheduling.test_state import observe
@@ -34,7 +34,7 @@ def test_the_oldest_make_room_and_can_be_saved_anew() -> None:
         saved(pen, key, size)
     for seed in range(5):
         observer = Observer(pen.coterie)
-        observer.state._caches = Caches(caches_max=2)
+        observer.state._caches = CacheIndex(caches_max=2)
         observer.receive_all(pen.events, Random(seed))
         assert [(cache.key, cache.size_bytes) for cache in observer.state.caches] == [("b", 4), ("a", 3)]
 
@@ -43,7 +43,7 @@ def test_what_something_else_names_does_not_go_with_a_cache() -> None:
     pen = Pen()
     run = run_of(pen.write(1, submit()))
     at = pen.write(1, claim(run))
-    artifact, alone = cid_of_blob(bytes(32)), cid_of_blob(bytes([1]) * 32)
+    artifact, alone = blob_cid_from_digest(bytes(32)), blob_cid_from_digest(bytes([1]) * 32)
     caches = (Cache("a", "v", "refs/heads/main", artifact, 1), Cache("b", "v", "refs/heads/main", alone, 1))
     pen.write(1, replace(done(run, at), artifacts=(Artifact("built", artifact, 1),), caches=caches))
     assert [cache.blob for cache in observe(pen).state.removable_caches] == [alone]

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.scheduling.cron import last_times, next_time, schedule_problem
+from coterie_protocols.scheduling.cron import check_schedule, find_last_times, find_next_time
 
 BERLIN = "Europe/Berlin"
 
@@ -20,7 +20,7 @@ def following(cron: str, zone: str, after: str, count: int) -> list[str]:
     at: int | None = ms(after, zone)
     for _ in range(count):
         assert at is not None
-        at = next_time(cron, zone, at)
+        at = find_next_time(cron, zone, at)
         assert at is not None
         times.append(datetime.fromtimestamp(at / 1000, ZoneInfo(zone)).isoformat(timespec="minutes"))
     return times
@@ -59,28 +59,28 @@ def test_days_of_the_week_end_with_saturday() -> None:
 
 
 def test_a_day_that_never_comes_is_never_due() -> None:
-    assert schedule_problem("0 0 30 2 *") is None
-    assert next_time("0 0 30 2 *", "UTC", 0) is None
-    assert last_times("0 0 30 2 *", "UTC", 0, ms("2026-01-01"), 5) == ()
+    assert check_schedule("0 0 30 2 *") is None
+    assert find_next_time("0 0 30 2 *", "UTC", 0) is None
+    assert find_last_times("0 0 30 2 *", "UTC", 0, ms("2026-01-01"), 5) == ()
 
 
 def test_the_newest_of_the_times_that_have_passed_are_told_in_order() -> None:
-    assert last_times("0 * * * *", "UTC", ms("2026-01-01T00:00"), ms("2026-01-01T05:00"), 3) == (
+    assert find_last_times("0 * * * *", "UTC", ms("2026-01-01T00:00"), ms("2026-01-01T05:00"), 3) == (
         ms("2026-01-01T03:00"),
         ms("2026-01-01T04:00"),
         ms("2026-01-01T05:00"),
     )
-    assert last_times("0 * * * *", "UTC", ms("2026-01-01T04:00"), ms("2026-01-01T05:30"), 3) == (
+    assert find_last_times("0 * * * *", "UTC", ms("2026-01-01T04:00"), ms("2026-01-01T05:30"), 3) == (
         ms("2026-01-01T05:00"),
     )
     # In the second of the two hours from 2 to 3 the last time was in the first.
     at = int(datetime(2026, 10, 25, 1, 10, tzinfo=UTC).timestamp() * 1000)
-    assert last_times("50 2 * * *", BERLIN, 0, at, 1) == (ms("2026-10-25T02:50", BERLIN),)
+    assert find_last_times("50 2 * * *", BERLIN, 0, at, 1) == (ms("2026-10-25T02:50", BERLIN),)
 
 
 @pytest.mark.parametrize("zone", ["Europe/Nowhere", "../etc/passwd", "Europe", "a\0b"])
 def test_a_time_zone_that_is_none_is_refused(zone: str) -> None:
-    problem = schedule_problem("0 0 * * *", zone)
+    problem = check_schedule("0 0 * * *", zone)
     assert problem == f"Invalid time zone '{zone}'. Expected an IANA name such as 'Europe/London'"
 
 
@@ -95,8 +95,8 @@ def test_forwards_and_backwards_name_the_same_moments(cron: str, zone: str, minu
     forwards: list[int] = []
     at: int | None = start
     while at is not None and len(forwards) < 12:
-        at = next_time(cron, zone, at)
+        at = find_next_time(cron, zone, at)
         if at is not None:
             forwards.append(at)
     assert forwards == sorted(set(forwards))
-    assert last_times(cron, zone, start, forwards[-1], 12) == tuple(forwards)
+    assert find_last_times(cron, zone, start, forwards[-1], 12) == tuple(forwards)

@@ -1,7 +1,7 @@
 """Tests concurrency groups: of all runs and tasks in one, one goes on, and the newest wait for it."""
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Cancel, Done, Group, Release
+from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, Done, Release
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import TaskEnded, TaskResult
@@ -9,8 +9,8 @@ from protocols.building import Pen, claim, done, release, run_of, spec, submit
 from protocols.scheduling.test_state import observe
 from protocols.stage import SCHEDULING, Stage, of, untimed
 
-DEPLOY = Group("deploy")
-BREAKING = Group("deploy", cancel_in_progress=True)
+DEPLOY = ConcurrencyGroup("deploy")
+BREAKING = ConcurrencyGroup("deploy", cancel_in_progress=True)
 LEASE_S = SCHEDULING.lease_s
 
 
@@ -18,7 +18,7 @@ def waits(state: State, submission: Event, task: str = "t") -> str:
     """The reason for which a task has to wait."""
     run = state.run(run_of(submission))
     assert run is not None
-    return state.groups.wait(run, run.specs[task], state.authority)
+    return state.groups.get_wait_reason(run, run.specs[task], state.authority)
 
 
 def run_through(pen: Pen, submission: Event, task: str = "t") -> None:
@@ -29,7 +29,7 @@ def run_through(pen: Pen, submission: Event, task: str = "t") -> None:
 
 def test_runs_take_turns() -> None:
     pen = Pen()
-    first, second, other = (pen.write(1, submit(group=group)) for group in (DEPLOY, DEPLOY, Group("test")))
+    first, second, other = (pen.write(1, submit(group=group)) for group in (DEPLOY, DEPLOY, ConcurrencyGroup("test")))
     state = observe(pen).state
     assert (waits(state, first), waits(state, other)) == ("", "")
     assert waits(state, second) == f"waits for run {run_of(first)} in the concurrency group deploy"
@@ -54,9 +54,9 @@ def test_runs_and_tasks_share_names() -> None:
 
 def test_a_task_whose_run_waits_keeps_nobody_from_another_group() -> None:
     pen = Pen()
-    one = pen.write(1, submit(spec("t", group=Group("b")), group=Group("a")))
-    two = pen.write(1, submit(spec("t", group=Group("b")), group=Group("a")))
-    three = pen.write(1, submit(spec("t", group=Group("b"))))
+    one = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b")), group=ConcurrencyGroup("a")))
+    two = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b")), group=ConcurrencyGroup("a")))
+    three = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b"))))
     run_through(pen, one)
     state = observe(pen).state
     assert not waits(state, two)
@@ -86,7 +86,7 @@ def test_the_submitter_of_the_newest_has_the_older_that_wait_give_way() -> None:
     assert (cancel.run, cancel.waiting) == (runs[1][0], True)
     assert cancel.reason == f"run {runs[2][0]} is newer in the concurrency group deploy"
     state = stage.replica.state
-    assert [run.status(state.authority) for run in state.runs] == ["running", "cancelled", "queued"]
+    assert [run.get_status(state.authority) for run in state.runs] == ["running", "cancelled", "queued"]
     (start,) = of(effects, StartTask)
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, TaskResult("success")))
     assert [each.run for each in of(effects, StartTask)] == [runs[2][0]]
@@ -94,10 +94,10 @@ def test_the_submitter_of_the_newest_has_the_older_that_wait_give_way() -> None:
 
 def test_more_may_wait_if_the_newest_says_so() -> None:
     stage = Stage(Pen(), 1)
-    many = Group("deploy", pending_max=3)
+    many = ConcurrencyGroup("deploy", pending_max=3)
     runs = [stage.handle_submission(submit(group=many))[0] for _ in range(6)]
     state = stage.replica.state
-    cancelled = [run.id for run in state.runs if run.status(state.authority) == "cancelled"]
+    cancelled = [run.id for run in state.runs if run.get_status(state.authority) == "cancelled"]
     assert cancelled == runs[1:3]
 
 
@@ -120,14 +120,14 @@ def test_what_began_unnoticed_is_not_cancelled_as_if_it_waited() -> None:
     one, two = pen.write(1, submit(group=DEPLOY)), pen.write(1, submit(group=DEPLOY))
     pen.write(1, Cancel(run_of(two), "a newer one waits", waiting=True))
     state = observe(pen).state
-    assert [run.status(state.authority) for run in state.runs] == ["queued", "cancelled"]
+    assert [run.get_status(state.authority) for run in state.runs] == ["queued", "cancelled"]
     at = pen.write(2, claim(run_of(two)), parents=[two])
     state = observe(pen).state
-    assert [run.status(state.authority) for run in state.runs] == ["queued", "running"]
+    assert [run.get_status(state.authority) for run in state.runs] == ["queued", "running"]
     assert waits(state, one)
     pen.write(2, release(run_of(two), at), parents=[at])
     state = observe(pen).state
-    assert [run.status(state.authority) for run in state.runs] == ["queued", "cancelled"]
+    assert [run.get_status(state.authority) for run in state.runs] == ["queued", "cancelled"]
 
 
 def test_one_task_can_be_cancelled() -> None:
@@ -136,7 +136,7 @@ def test_one_task_can_be_cancelled() -> None:
     pen.write(1, Cancel(run, "not this one", "u"), Cancel(run, "nor this", "t", waiting=True))
     pen.write(1, claim(run))
     state = observe(pen).state
-    views = [state.runs[0].view(task, state.authority) for task in ("t", "u")]
+    views = [state.runs[0].get_view(task, state.authority) for task in ("t", "u")]
     assert [(view.status, view.reason) for view in views] == [(None, ""), ("cancelled", "not this one")]
 
 

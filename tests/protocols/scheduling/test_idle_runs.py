@@ -30,7 +30,7 @@ def cancelled(stage: Stage, days: float = 0.1) -> dict[RunId, str]:
 def status(stage: Stage, run: RunId) -> str:
     """The status of a run as the peer sees it."""
     state = stage.replica.state
-    return state.run(run).status(state.authority)
+    return state.run(run).get_status(state.authority)
 
 
 def waiting(pen: Pen, known_by: int) -> Event:

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.clock.ops import Rules, Submit
-from coterie_protocols.scheduling.loaded_runs import READ_MAX
+from coterie_protocols.scheduling.loaded_runs import RELOADED_MAX
 from protocols.building import Pen, cancel, claim, done, key, run_of, spec, submit
 from protocols.histories import History, Move, Observer, moves, random_moves
 
@@ -54,17 +54,17 @@ def test_ended_runs_leave_memory_and_what_is_asked_of_all_brings_none_back() -> 
     observer = observed(ended_runs(20, submit(), submit(spec("t"), workflow="other.yml")), loaded_max=5)
     authority = observer.state.authority
     assert loaded(observer) <= 6
-    assert [run.status(authority) for run in observer.state.runs] == ["success"] * 20
-    assert {run.ended_ms(authority) for run in observer.state.runs} == {1_000}
+    assert [run.get_status(authority) for run in observer.state.runs] == ["success"] * 20
+    assert {run.get_ended_ms(authority) for run in observer.state.runs} == {1_000}
     assert {run.origin.submitter for run in observer.state.runs} == {key(1).peer_id}
     assert observer.state.digest()
     assert loaded(observer) <= 6
 
 
 def test_a_look_at_all_runs_keeps_few_in_memory() -> None:
-    observer = observed(ended_runs(READ_MAX + 20), loaded_max=0)
+    observer = observed(ended_runs(RELOADED_MAX + 20), loaded_max=0)
     assert all(run.submission.op.workflow == "ci.yml" for run in observer.state.runs)
-    assert READ_MAX <= loaded(observer) <= READ_MAX + 1
+    assert RELOADED_MAX <= loaded(observer) <= RELOADED_MAX + 1
 
 
 def test_runs_that_go_on_stay_in_memory() -> None:

@@ -1,27 +1,27 @@
 """Tests that of several runs for one occasion one counts, the same for every peer."""
 
-from coterie_protocols.clock.ops import Done, Occasion, Release
+from coterie_protocols.clock.ops import Done, Release, TriggerKey
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.stimuli import TaskEnded, TaskResult
 from protocols.building import Pen, claim, done, run_of, spec, submit
 from protocols.scheduling.test_state import observe
 from protocols.stage import Stage, of
 
-TICK = Occasion("nightly", "0 5 * * */1766466000000")
+TICK = TriggerKey("nightly", "0 5 * * */1766466000000")
 AGAIN = submit(occasion=TICK)
 
 
 def statuses(pen: Pen) -> list[str]:
     """The statuses of the runs in the order of writing."""
     state = observe(pen).state
-    return [run.status(state.authority) for run in state.runs]
+    return [run.get_status(state.authority) for run in state.runs]
 
 
 def test_the_earlier_one_counts() -> None:
     pen = Pen()
     pen.write(1, AGAIN)
     pen.write(1, AGAIN)
-    pen.write(1, submit(occasion=Occasion("nightly", "another")))
+    pen.write(1, submit(occasion=TriggerKey("nightly", "another")))
     pen.write(1, submit())
     assert statuses(pen) == ["queued", "cancelled", "queued", "queued"]
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
-from coterie_protocols.priority_queue import AGEING_S
+from coterie_protocols.priority_queue import AGING_S
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.sync.messages import MemberUsage
@@ -20,7 +20,7 @@ def open_task(
 ) -> OpenTask:
     """An open_task of a first attempt."""
     return OpenTask(
-        (RUN, task), by, 1, None, opens_at, priority, lamport, bytes(32), frozenset(), False, nearest=nearest
+        (RUN, task), by, 1, None, opens_at, priority, lamport, bytes(32), frozenset(), False, is_nearest=nearest
     )
 
 
@@ -48,12 +48,12 @@ def order(queue: OpenTasks, now: float, **seconds: float | None) -> list[str]:
 def test_each_has_its_turn() -> None:
     queue = open_tasks(open_task("a", opens_at=10.0), open_task("b"), open_task("c"))
     seconds: dict[str, float | None] = {"a": 0.0, "b": 1.0, "c": None}
-    assert queue.next_due(waits(**seconds)) == 1.0
+    assert queue.get_next_due(waits(**seconds)) == 1.0
     assert order(queue, 0.5, **seconds) == []
     assert order(queue, 1.0, **seconds) == ["b"]
-    assert queue.next_due(waits(**seconds)) == 10.0
+    assert queue.get_next_due(waits(**seconds)) == 10.0
     assert order(queue, 99.0, **seconds) == ["a"]
-    assert queue.next_due(waits(**seconds)) == float("inf")  # what does not fit is never due
+    assert queue.get_next_due(waits(**seconds)) == float("inf")  # what does not fit is never due
     assert [each.key for each in queue] == [(RUN, "c")]
 
 
@@ -74,13 +74,13 @@ def test_what_is_due_stays_due() -> None:
     assert first is not None
     assert len(queue) == 1
     assert list(queue.waiting) == []
-    assert queue.next_due({}) == float("-inf")
+    assert queue.get_next_due({}) == float("-inf")
     assert order(queue, 5.0) == ["b"]
 
 
 def test_waiting_makes_urgent() -> None:
-    queue = open_tasks(open_task("old", priority=5.0), open_task("new", priority=3.5, opens_at=2 * AGEING_S))
-    assert order(queue, 2 * AGEING_S, old=0.0, new=0.0) == ["old", "new"]
+    queue = open_tasks(open_task("old", priority=5.0), open_task("new", priority=3.5, opens_at=2 * AGING_S))
+    assert order(queue, 2 * AGING_S, retention_horizon=0.0, new=0.0) == ["old", "new"]
 
 
 def test_an_opening_is_replaced_and_removed_wherever_it_stands() -> None:
@@ -91,7 +91,7 @@ def test_an_opening_is_replaced_and_removed_wherever_it_stands() -> None:
     queue.pop_due(7.0, waits(b=0.0, c=0.0))
     for task in ("b", "c", "nowhere"):
         queue.remove((RUN, task))
-    assert (len(queue), queue.next_due({}), queue.get((RUN, "c"))) == (0, float("inf"), None)
+    assert (len(queue), queue.get_next_due({}), queue.get((RUN, "c"))) == (0, float("inf"), None)
 
 
 def test_who_has_fewer_tasks_running_goes_first_however_urgent_the_others_call_theirs() -> None:
@@ -112,21 +112,21 @@ def test_a_member_runs_no_more_than_its_limit_and_this_machines_own_user_has_non
     due = waits(**{each.key[1]: 0.0 for each in both})
     assert queue.pop_due(0.0, due, {BEA: 1, ME: 5}) == both[3]
     assert [queue.pop_due(0.0, due, {BEA: 1}) for _ in range(3)] == [both[4], both[5], None]
-    assert queue.next_due(due, {BEA: 1}) == float("inf")  # until one of them ends
-    assert queue.next_due(due) == float("-inf")
+    assert queue.get_next_due(due, {BEA: 1}) == float("inf")  # until one of them ends
+    assert queue.get_next_due(due) == float("-inf")
     assert queue.pop_due(0.0, due) == both[0]
 
 
 def test_nothing_begins_for_a_member_whose_room_is_used_up() -> None:
-    limits = MemberLimits(ME, full={BEA: MemberUsage(BEA, "disk", 9, 9)})
+    limits = MemberLimits(ME, over_disk_quota={BEA: MemberUsage(BEA, "disk", 9, 9)})
     queue = open_tasks(open_task("b", by=BEA), open_task("c", by=CHRIS), limits=limits)
     assert order(queue, 0.0, b=0.0, c=0.0) == ["c"]
-    limits.full = {}
+    limits.over_disk_quota = {}
     assert order(queue, 0.0) == ["b"]
 
 
 def test_what_this_peer_leaves_to_others_takes_up_no_place_in_its_queue() -> None:
-    others = [replace(open_task(name, by=BEA), counts=False) for name in "xyz"]
+    others = [replace(open_task(name, by=BEA), counts_toward_limit=False) for name in "xyz"]
     queue = open_tasks(*others, open_task("a", by=BEA), open_task("b", by=BEA), limits=MemberLimits(ME, queued_max=1))
     assert [each.key[1] for each in queue.waiting] == ["x", "y", "z", "a"]
     for name in "xyza":

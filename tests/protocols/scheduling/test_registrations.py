@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from coterie_protocols.clock.ops import Occasion, Unregister
-from coterie_protocols.effects import Answer, Changed, StartTask
+from coterie_protocols.clock.ops import TriggerKey, Unregister
+from coterie_protocols.effects import Reply, StartTask, ViewChanged
 from coterie_protocols.errors import NotFound
 from coterie_protocols.policy import Policy
 from coterie_protocols.stimuli import RegistrationChanged
@@ -29,12 +29,12 @@ def test_a_newer_one_takes_the_place() -> None:
 def test_the_user_registers_and_takes_off() -> None:
     stage = Stage(Pen(), 1)
     effects = stage.handle(RegistrationChanged(1, NIGHTLY))
-    assert of(effects, Answer) == [Answer(1, None)]
-    assert Changed(None) in effects
+    assert of(effects, Reply) == [Reply(1, None)]
+    assert ViewChanged(None) in effects
     assert stage.replica.state.registrations["nightly"].op == NIGHTLY
-    assert of(stage.handle(RegistrationChanged(2, Unregister("nightly"))), Answer) == [Answer(2, None)]
+    assert of(stage.handle(RegistrationChanged(2, Unregister("nightly"))), Reply) == [Reply(2, None)]
     assert not stage.replica.state.registrations
-    (answer,) = of(stage.handle(RegistrationChanged(3, Unregister("nightly"))), Answer)
+    (answer,) = of(stage.handle(RegistrationChanged(3, Unregister("nightly"))), Reply)
     assert isinstance(answer.error, NotFound)
 
 
@@ -45,7 +45,7 @@ def test_who_registered_a_workflow_answers_for_its_runs_beside_whoever_started_t
     pen.join(4, "work")
     pen.write(3, NIGHTLY)
     pen.write(4, NIGHTLY)  # void: it may not submit
-    run = run_of(pen.write(1, submit(occasion=Occasion("nightly", "schedule/0 5 * * */1"))))
+    run = run_of(pen.write(1, submit(occasion=TriggerKey("nightly", "schedule/0 5 * * */1"))))
     pen.write(3, Unregister("nightly"))
     pen.write(1, NIGHTLY)
     one, three = key(1).peer_id, key(3).peer_id

@@ -5,12 +5,12 @@ from dataclasses import replace
 
 import pytest
 
-from coterie_protocols.clock.op_reading import op_untrusted
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Claim, Done, Rerun, Role, RunId, Status, Submit, TaskSpec
 from coterie_protocols.effects import Broadcast, StartTask
-from coterie_protocols.results import with_dependents
-from coterie_protocols.scheduling.reruns import next_attempt, repeated_tasks, tasks_again
+from coterie_protocols.results import expand_with_dependents
+from coterie_protocols.scheduling.reruns import build_rerun_specs, get_next_attempt, select_tasks_to_rerun
 from coterie_protocols.scheduling.run import Run
 from protocols.building import Pen, claim, done, expand, run_of, spec, submit
 from protocols.stage import Stage, broadcasts, of, scheduling, untimed
@@ -49,8 +49,8 @@ def rerun_of(stage: Stage, run: RunId, **which: object) -> tuple[Run, Submit]:
     before = stage.replica.state.run(run)
     assert before is not None
     assert before.submission is not None
-    rerun = Rerun(run, next_attempt(before, stage.replica.state), **which)  # type: ignore[arg-type]
-    tasks = repeated_tasks(before.submission.op.tasks, before, rerun, stage.replica.state.authority)
+    rerun = Rerun(run, get_next_attempt(before, stage.replica.state), **which)  # type: ignore[arg-type]
+    tasks = build_rerun_specs(before.submission.op.tasks, before, rerun, stage.replica.state.authority)
     return before, replace(before.submission.op, tasks=tasks, rerun=rerun)
 
 
@@ -69,8 +69,8 @@ def started(effects: Sequence[object]) -> set[str]:
 
 def test_all_that_depends_on_a_thing_runs_with_it() -> None:
     dependents = {"a": ("b",), "b": ("c", "d"), "d": ("b",)}
-    assert with_dependents(["a"], lambda each: dependents.get(each, ())) == {"a", "b", "c", "d"}
-    assert with_dependents([], lambda each: ()) == set()
+    assert expand_with_dependents(["a"], lambda each: dependents.get(each, ())) == {"a", "b", "c", "d"}
+    assert expand_with_dependents([], lambda each: ()) == set()
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_what_runs_again(which: dict[str, object], expected: set[str]) -> None:
     stage.learn(*pen.events)
     before, op = rerun_of(stage, run, **which)
     assert op.rerun is not None
-    assert tasks_again(before, op.rerun, stage.replica.state.authority) == expected
+    assert select_tasks_to_rerun(before, op.rerun, stage.replica.state.authority) == expected
 
 
 def test_only_what_failed_runs_again_and_the_rest_keeps_its_results() -> None:
@@ -101,7 +101,7 @@ def test_only_what_failed_runs_again_and_the_rest_keeps_its_results() -> None:
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (a)"}
     found = stage.replica.state.run(again)
     assert found is not None
-    views = {task: found.view(task, stage.replica.state.authority) for task in found.specs}
+    views = {task: found.get_view(task, stage.replica.state.authority) for task in found.specs}
     assert {task: view.status for task, view in views.items()} == {
         **dict.fromkeys(("build", "lint", "test (b)"), "success"),
         **dict.fromkeys(("test (a)", "report", "ship")),
@@ -118,7 +118,7 @@ def test_one_cell_runs_again_though_its_sibling_stays_failed() -> None:
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (b)"}
     found = stage.replica.state.run(again)
     assert found is not None
-    assert found.view("test (a)", stage.replica.state.authority).status == "failure"
+    assert found.get_view("test (a)", stage.replica.state.authority).status == "failure"
 
 
 def test_a_matrix_that_came_from_needs_keeps_its_cells() -> None:
@@ -152,7 +152,7 @@ def test_a_matrix_that_was_refused_stays_so() -> None:
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"lint"}
     found = stage.replica.state.run(again)
     assert found is not None
-    assert found.view("test (...)", stage.replica.state.authority).status == "failure"
+    assert found.get_view("test (...)", stage.replica.state.authority).status == "failure"
 
 
 def test_where_the_submitter_may_not_work_others_record_what_is_kept() -> None:
@@ -165,7 +165,7 @@ def test_where_the_submitter_may_not_work_others_record_what_is_kept() -> None:
     assert started(untimed(worker.wait(30.0))) == {"test (a)"}
     found = worker.replica.state.run(again)
     assert found is not None
-    kept = {task for task in found.specs if found.standing(task, worker.replica.state.authority).done}
+    kept = {task for task in found.specs if found.get_task_state(task, worker.replica.state.authority).done}
     assert kept == {"build", "lint", "test (b)"}
 
 
@@ -202,5 +202,5 @@ def test_reruns_of_reruns_count_on() -> None:
 def test_what_older_peers_pass_over_makes_no_event_one_to_be_refused(spoilt: object) -> None:
     op = replace(submit(), rerun=Rerun(RunId("r"), 2, failed=True))
     value = op_to_value(op)
-    assert op_untrusted(value) == op
-    assert op_untrusted({**value, "rerun": spoilt}) == replace(op, rerun=None)
+    assert parse_op_untrusted(value) == op
+    assert parse_op_untrusted({**value, "rerun": spoilt}) == replace(op, rerun=None)

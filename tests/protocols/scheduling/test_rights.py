@@ -2,8 +2,8 @@
 
 import pytest
 
-from coterie_protocols.clock.ops import Cancel, Occasion, Register, Unregister
-from coterie_protocols.effects import Answer, Effect
+from coterie_protocols.clock.ops import Cancel, Register, TriggerKey, Unregister
+from coterie_protocols.effects import Effect, Reply
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.stimuli import RegistrationChanged, RunCancelled
 from protocols.building import key, register, run_of, submit
@@ -11,9 +11,9 @@ from protocols.right_vectors import ANNA, BEN, BREAKING, FOUNDER, coterie
 from protocols.stage import Stage, of, untimed
 
 
-def answer(effects: list[Effect]) -> Answer:
+def answer(effects: list[Effect]) -> Reply:
     """The one answer."""
-    (found,) = of(effects, Answer)
+    (found,) = of(effects, Reply)
     return found
 
 
@@ -38,13 +38,13 @@ def test_who_submitted_a_run_and_admins_may_cancel_it(me: int) -> None:
     assert answer(stage.handle(RunCancelled(1, run, "enough"))).run == run
     found = stage.replica.state.run(run)
     assert found is not None
-    assert found.status(stage.replica.state.authority) == "cancelled"
+    assert found.get_status(stage.replica.state.authority) == "cancelled"
 
 
 def test_who_registered_a_workflow_may_cancel_the_runs_that_others_started_of_it() -> None:
     pen = coterie()
     pen.write(ANNA, register("nightly"))
-    run = run_of(pen.write(BEN, submit(occasion=Occasion("nightly", "schedule/1"))))
+    run = run_of(pen.write(BEN, submit(occasion=TriggerKey("nightly", "schedule/1"))))
     assert answer(Stage(pen, ANNA).handle(RunCancelled(1, run, "enough"))).run == run
 
 
@@ -78,4 +78,4 @@ def test_a_group_has_its_way_though_nobody_who_submitted_anything_is_up() -> Non
     happened = stage.first + untimed(stage.wait(60.0))
     assert [op.run for _, op in stage.written(happened, Cancel)] == [run_of(old)], "once"
     state = stage.replica.state
-    assert [run.status(state.authority) for run in state.runs] == ["cancelled", "queued"]
+    assert [run.get_status(state.authority) for run in state.runs] == ["cancelled", "queued"]

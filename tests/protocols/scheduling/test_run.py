@@ -5,7 +5,7 @@ import pytest
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import TASKS_MAX, Status, TaskSpec
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import run_id
+from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.task import ATTEMPTS_LOST_MAX, TaskView
 from protocols.building import Pen, cancel, claim, done, release, run_of, spec, submit
 from protocols.histories import Observer
@@ -30,7 +30,7 @@ class Case:
                 run = self.observer.state.run(self.id)
                 if run is not None:
                     for task in run.specs:  # fills the caches
-                        run.view(task, self.observer.state.authority)
+                        run.get_view(task, self.observer.state.authority)
 
     @property
     def run(self) -> Run:
@@ -66,7 +66,7 @@ class Case:
 
     def view(self, task: str) -> TaskView:
         """A task as everybody sees it."""
-        return self.run.view(task, self.observer.state.authority)
+        return self.run.get_view(task, self.observer.state.authority)
 
     def ready(self) -> list[str]:
         """Lists the tasks that may be claimed."""
@@ -78,7 +78,7 @@ class Case:
 
     def status(self) -> str:
         """The run."""
-        return self.run.status(self.observer.state.authority)
+        return self.run.get_status(self.observer.state.authority)
 
 
 def matrix(count: int, *, fail_fast: bool = False, max_parallel: int = 0, coe: bool = False) -> list[TaskSpec]:
@@ -188,11 +188,11 @@ def test_needs_context() -> None:
     case.end("m1", "failure")
     case.end("m2")
     authority = case.observer.state.authority
-    results = case.run.need_results(case.run.specs["after"], authority)
+    results = case.run.get_need_results(case.run.specs["after"], authority)
     assert {job: result.result for job, result in results.items()} == {"m": "failure"}
     assert results["m"].outputs == {"made": "success"}  # of the last one
-    assert case.run.ancestor_results(case.run.specs["end"], authority) == {"m": "failure", "after": "success"}
-    consumed = case.run.consumed(case.run.specs["after"], authority)
+    assert case.run.get_ancestor_results(case.run.specs["end"], authority) == {"m": "failure", "after": "success"}
+    consumed = case.run.get_consumed(case.run.specs["after"], authority)
     assert consumed == {task: case.view(task).done.header.cid for task in ("m0", "m1", "m2")}
 
 
@@ -205,7 +205,7 @@ def test_the_worst_cell_is_the_jobs_result(ends: tuple[Status, Status], result: 
     for index, status in enumerate(ends):
         case.end(f"m{index}", status)
     authority = case.observer.state.authority
-    assert case.run.need_results(case.run.specs["after"], authority)["m"].result == result
+    assert case.run.get_need_results(case.run.specs["after"], authority)["m"].result == result
 
 
 def test_statuses_of_runs() -> None:
@@ -233,7 +233,7 @@ def test_the_end_of_the_longest_chain_may_be_asked_for_first() -> None:
     observer.receive_all(pen.events)
     run = observer.state.run(run_of(event))
     assert run is not None
-    assert run.view(str(TASKS_MAX - 1), observer.state.authority).reason == "waits for its needs"
+    assert run.get_view(str(TASKS_MAX - 1), observer.state.authority).reason == "waits for its needs"
 
 
 def test_claims_for_a_run_that_is_not_known_yet_are_ranked_when_it_is() -> None:
@@ -249,7 +249,7 @@ def test_claims_for_a_run_that_is_not_known_yet_are_ranked_when_it_is() -> None:
     assert last.state.run(run) is None
     last.receive(submission)
     assert last.look() == first.look()
-    standing = last.state.runs[0].view("t", last.state.authority).standing
+    standing = last.state.runs[0].get_view("t", last.state.authority).state
     assert standing.claim is not None
     assert standing.claim.cid in {event.cid for event in early}
 
@@ -259,8 +259,8 @@ def test_two_runs_of_one_event() -> None:
     event = pen.write(1, submit(), submit(spec("other")))
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
-    assert [run.id for run in observer.state.runs] == [run_id(event.cid, 0), run_id(event.cid, 1)]
-    assert len(run_id(event.cid, 0)) == 26
+    assert [run.id for run in observer.state.runs] == [compute_run_id(event.cid, 0), compute_run_id(event.cid, 1)]
+    assert len(compute_run_id(event.cid, 0)) == 26
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,10 @@
 
 import pytest
 
-from coterie_protocols.clock.ops import Claim, Done, Occasion, Release
-from coterie_protocols.effects import Answer, FetchBlobs, StartTask, StopTask
+from coterie_protocols.clock.ops import Claim, Done, Release, TriggerKey
+from coterie_protocols.effects import FetchBlobs, Reply, StartTask, StopTask
 from coterie_protocols.policy import Policy
-from coterie_protocols.stimuli import PolicyChanged, RoomChanged, RunCancelled, RunSubmitted, TaskEnded, TaskResult
+from coterie_protocols.stimuli import DiskQuotaChanged, PolicyChanged, RunCancelled, RunSubmitted, TaskEnded, TaskResult
 from coterie_protocols.sync.messages import DISK, QUEUED, RUNNING, MemberUsage
 from protocols.building import PLAN, Pen, cancel, claim, done, key, register, run_of, spec, submit
 from protocols.play import LEASE_S, Play, result
@@ -16,7 +16,7 @@ def test_a_lone_peer_starts_at_once() -> None:
     stage = Stage(Pen(), 1)
     effects = stage.handle(RunSubmitted(7, submit(spec("t"), spec("after", "t"))))
     (event, _) = stage.written(effects, Claim)[0]
-    (answer,) = of(effects, Answer)
+    (answer,) = of(effects, Reply)
     (start,) = of(effects, StartTask)
     assert (answer.request, answer.error, answer.run) == (7, None, start.run)
     assert (start.task, start.attempt, start.claim) == ("t", 1, event.cid)
@@ -34,7 +34,7 @@ def test_a_lone_peer_starts_at_once() -> None:
     ((_, pinned),) = stage.written(effects, Claim)
     assert pinned.consumed == {"t": event.cid}
     result(stage, following)
-    assert stage.replica.state.runs[0].status(stage.replica.state.authority) == "success"
+    assert stage.replica.state.runs[0].get_status(stage.replica.state.authority) == "success"
     assert not stage.replica.scheduler.held
 
 
@@ -43,15 +43,15 @@ def test_nothing_is_kept_of_runs_that_are_over() -> None:
     ran = stage.handle(RunSubmitted(1, submit(spec("a"), spec("b (...)", job="b", deferred=True), spec("c", "b"))))
     for start in (starts := of(ran, StartTask)):
         cells = (spec("b (1)", job="b"),) if start.task.startswith("b (.") else None
-        ended = TaskEnded(start.run, start.task, start.claim, TaskResult("success", cells=cells))
+        ended = TaskEnded(start.run, start.task, start.claim, TaskResult("success", combinations=cells))
         starts += of(stage.handle(ended), StartTask)
     (refused,) = of(stage.handle(RunSubmitted(2, submit(spec("sealed")))), StartTask)
-    stage.handle(TaskEnded(refused.run, refused.task, refused.claim, None, "sealed for others", unfit=True))
+    stage.handle(TaskEnded(refused.run, refused.task, refused.claim, None, "sealed for others", ineligible=True))
     stage.handle(RunCancelled(3, refused.run, "no longer wanted"))
     assert {start.task for start in starts} == {"a", "b (...)", "b (1)", "c"}
     assert all(run.is_over(stage.replica.state.authority) for run in stage.replica.state.runs)
     claimer = stage.replica.scheduler.claimer
-    assert (claimer.claimed_here, claimer.unfit) == ({}, {})
+    assert (claimer.local_attempts, claimer.ineligible) == ({}, {})
 
 
 @pytest.mark.parametrize("rank", [0, 1, 2])
@@ -140,10 +140,10 @@ def test_where_a_member_has_reached_a_limit_its_tasks_are_not_left() -> None:
 def test_while_a_member_has_no_room_here_its_tasks_do_not_begin_and_all_are_told() -> None:
     full = MemberUsage(key(1).peer_id, "disk", 9, 9)
     play = Play(rank=0)
-    effects = [*play.stage.handle(RoomChanged((full,))), *untimed(play.stage.wait(1.0))]
-    assert broadcasts(effects)[0].reached == (full,)
+    effects = [*play.stage.handle(DiskQuotaChanged((full,))), *untimed(play.stage.wait(1.0))]
+    assert broadcasts(effects)[0].reached_quotas == (full,)
     assert play.starts(60.0) == []
-    effects = play.stage.handle(RoomChanged(()))
+    effects = play.stage.handle(DiskQuotaChanged(()))
     assert [start.task for start in of(effects, StartTask)] == ["t"]
     assert of(effects, StartTask)[0].account == key(1).peer_id
 
@@ -156,7 +156,7 @@ def test_one_member_runs_no_more_here_than_it_may_and_all_are_told() -> None:
     many = pen.write(2, submit(*(spec(name) for name in "abc")))
     effects = [*stage.hear(many, by=2), *untimed(stage.wait(5.0))]
     assert len(of(effects, StartTask)) == 1
-    assert broadcasts(effects)[-1].reached == (MemberUsage(key(2).peer_id, RUNNING, 1, 1),)
+    assert broadcasts(effects)[-1].reached_quotas == (MemberUsage(key(2).peer_id, RUNNING, 1, 1),)
     effects = result(stage, of(effects, StartTask)[0])
     assert len(of([*effects, *untimed(stage.wait(5.0))], StartTask)) == 1
 
@@ -177,7 +177,7 @@ def test_what_we_start_for_a_registered_workflow_is_on_the_account_of_who_regist
     pen.write(2, register("nightly"))
     stage = Stage(pen, 1)
     for workflow, account in (("nightly", 2), ("gone", 1)):
-        _, effects = stage.handle_submission(submit(occasion=Occasion(workflow, "push/1")))
+        _, effects = stage.handle_submission(submit(occasion=TriggerKey(workflow, "push/1")))
         assert [start.account for start in (*of(effects, StartTask), *of(untimed(stage.wait(5.0)), StartTask))] == [
             key(account).peer_id
         ]
@@ -283,12 +283,12 @@ def test_cancel_stops_what_runs_and_its_end_is_told() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit(spec("t"), spec("after", "t")))), StartTask)
     effects = stage.handle(RunCancelled(2, start.run, "enough"))
-    assert of(effects, Answer)[0].run == start.run
+    assert of(effects, Reply)[0].run == start.run
     (stop,) = of(effects, StopTask)
     assert (stop.claim, stop.reason) == (start.claim, "enough")
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, None))
     assert [op.status for _, op in stage.written(effects, Done)] == ["cancelled"]
-    assert stage.replica.state.runs[0].status(stage.replica.state.authority) == "cancelled"
+    assert stage.replica.state.runs[0].get_status(stage.replica.state.authority) == "cancelled"
 
 
 def test_somebody_elses_cancel_stops_what_runs_here() -> None:

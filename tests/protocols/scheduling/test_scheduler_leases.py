@@ -2,10 +2,10 @@
 
 import pytest
 
-from coterie_protocols.clock.event import shortened
-from coterie_protocols.clock.ops import Care, Claim, Done, Release
+from coterie_protocols.clock.event import shorten_frontier
+from coterie_protocols.clock.ops import Claim, Done, ExecutionGuarantee, Release
 from coterie_protocols.effects import Broadcast, Send, StartTask, StopTask
-from coterie_protocols.stimuli import RunCancelled, RunSubmitted, StopBegan, TaskEnded, TaskResult
+from coterie_protocols.stimuli import RunCancelled, RunSubmitted, ShutdownStarted, TaskEnded, TaskResult
 from coterie_protocols.sync.messages import SyncDone, SyncRequest
 from protocols.building import Pen, claim, key, release, run_of, spec, submit
 from protocols.play import LEASE_S, WORKERS, Play, result
@@ -54,7 +54,7 @@ def test_a_holder_whom_others_answer_keeps_its_lease() -> None:
             if isinstance(message, SyncRequest):
                 clock = stage.replica.clock
                 other = next(number for number in WORKERS if key(number).peer_id == peer)
-                stage.tell(other, SyncDone(shortened(clock.frontier), clock.fingerprint, reply_wanted=False))
+                stage.tell(other, SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, reply_requested=False))
         happened = untimed(stage.wait(LEASE_S / 10))
         assert not of(happened, StopTask)
 
@@ -77,7 +77,7 @@ def test_a_holder_that_was_asleep_knows_when_it_wakes_up_that_others_have_the_ta
 
 
 @pytest.mark.parametrize("care", ["normal", "careful", "at-most-once"])
-def test_whom_nobody_else_could_follow_keeps_its_lease(care: Care) -> None:
+def test_whom_nobody_else_could_follow_keeps_its_lease(care: ExecutionGuarantee) -> None:
     stage = Stage(Pen(), 1, scheduling(when_isolated="stop"))
     stage.handle(RunSubmitted(1, submit(care=care)))
     happened = untimed(stage.wait(10 * LEASE_S))
@@ -135,16 +135,16 @@ def test_only_who_cancels_lets_steps_clean_up() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     (stop,) = of(stage.handle(RunCancelled(2, start.run, "enough")), StopTask)
-    assert (stop.claim, stop.reason, stop.gently) == (start.claim, "enough", True)
+    assert (stop.claim, stop.reason, stop.is_graceful) == (start.claim, "enough", True)
     stage = Stage(Pen(), 1)
     assert of(stage.handle(RunSubmitted(1, submit())), StartTask)
-    assert [stop.gently for stop in of(stage.handle(StopBegan()), StopTask)] == [False]
+    assert [stop.is_graceful for stop in of(stage.handle(ShutdownStarted()), StopTask)] == [False]
 
 
 def test_a_run_that_a_peer_cannot_open_is_left_to_others() -> None:
     stage = Stage(Pen(), 1, scheduling(slots=1))
     (start,) = of(stage.handle(RunSubmitted(1, submit(spec("t"), spec("u")))), StartTask)
-    effects = stage.handle(TaskEnded(start.run, start.task, start.claim, None, "sealed for others", unfit=True))
+    effects = stage.handle(TaskEnded(start.run, start.task, start.claim, None, "sealed for others", ineligible=True))
     ((_, op),) = stage.written(effects, Release)
     assert op.reason == "sealed for others"
     assert not of(effects + untimed(stage.wait(100.0)), StartTask)
@@ -185,7 +185,7 @@ def test_a_task_that_could_not_begin_is_given_back_with_the_reason() -> None:
 def test_stopping_releases_what_runs_and_claims_nothing_more() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
-    assert of(stage.handle(StopBegan()), StopTask)[0].claim == start.claim
+    assert of(stage.handle(ShutdownStarted()), StopTask)[0].claim == start.claim
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, TaskResult("cancelled")))
     ((_, op),) = stage.written(effects, Release)
     assert (op.claim, op.reason) == (start.claim, "the peer is shutting down")
@@ -198,7 +198,7 @@ def test_what_ended_while_it_was_being_stopped_counts() -> None:
     (start,) = of(stage.handle(RunSubmitted(1, submit(care="at-most-once"))), StartTask) or [
         stage.wait_for(StartTask)[1]
     ]
-    stage.handle(StopBegan())
+    stage.handle(ShutdownStarted())
     effects = result(stage, start)
     assert [op.status for _, op in stage.written(effects, Done)] == ["success"]
 
@@ -206,7 +206,7 @@ def test_what_ended_while_it_was_being_stopped_counts() -> None:
 def test_stopping_with_finish_lets_what_runs_end() -> None:
     stage = Stage(Pen(), 1, scheduling(slots=1))
     (start,) = of(stage.handle(RunSubmitted(1, submit(spec("a"), spec("b")))), StartTask)
-    assert not of(stage.handle(StopBegan(finish=True)), StopTask)
+    assert not of(stage.handle(ShutdownStarted(finish=True)), StopTask)
     effects = result(stage, start)
     assert [op.status for _, op in stage.written(effects, Done)] == ["success"]
     assert not of(effects, StartTask)
@@ -215,7 +215,7 @@ def test_stopping_with_finish_lets_what_runs_end() -> None:
 def test_stopping_releases_at_once_what_did_not_start_yet() -> None:
     play = Play(rank=0, care="careful")
     play.begin()
-    effects = play.stage.handle(StopBegan(finish=True))
+    effects = play.stage.handle(ShutdownStarted(finish=True))
     assert [op.reason for _, op in play.stage.written(effects, Release)] == ["the peer is shutting down"]
 
 

@@ -54,7 +54,7 @@ def test_an_event_tells_of_all_that_it_changes(moves: list[Move]) -> None:
 def views(observer: Observer) -> dict[Touched, TaskView]:
     """The states of all tasks as this peer sees them now."""
     state = observer.state
-    return {(run.id, task): run.view(task, state.authority) for run in state.runs for task in run.specs}
+    return {(run.id, task): run.get_view(task, state.authority) for run in state.runs for task in run.specs}
 
 
 @hard
@@ -90,11 +90,11 @@ def compare_with_the_model(pen: Pen) -> None:
     assert {name: each.header.cid for name, each in observer.state.registrations.items()} == model.registered()
     for run in observer.state.runs:
         naive = model.run(run.id)
-        assert bool(run.void) == (run.id in model.void())
+        assert bool(run.invalidation) == (run.id in model.void())
         assert list(run.specs.values()) == list(naive.tasks.values())
         for task in run.specs:
-            view = run.view(task, observer.state.authority)
-            standing = view.standing
+            view = run.get_view(task, observer.state.authority)
+            standing = view.state
             assert (
                 standing.phase,
                 standing.attempt,

@@ -13,7 +13,7 @@ from coterie_protocols.scheduling.step_records import (
     JobSteps,
     StepRecord,
     decode_steps_untrusted,
-    steps_to_bytes,
+    encode_steps,
 )
 
 NUMBERS = st.none() | st.integers(0, 1000)
@@ -31,7 +31,7 @@ JOBS = st.lists(st.builds(JobSteps, st.text(), st.lists(STEPS, max_size=3).map(t
 
 @given(JOBS)
 def test_records_come_back(jobs: tuple[JobSteps, ...]) -> None:
-    assert decode_steps_untrusted(steps_to_bytes(jobs)) == jobs
+    assert decode_steps_untrusted(encode_steps(jobs)) == jobs
 
 
 GOOD = StepRecord(1, "a", "success", "success", 1, 2, "", (Annotation("error", "x"),), "# s")
@@ -42,7 +42,7 @@ GOOD = StepRecord(1, "a", "success", "success", 1, 2, "", (Annotation("error", "
     [("number", 0), ("outcome", "fine"), ("summary", "x" * 2**21), ("annotations", [None] * 31), ("started", "1")],
 )
 def test_what_breaks_the_rules_is_a_bad_message(name: str, value: Any) -> None:
-    document = json.loads(steps_to_bytes([JobSteps("j", (GOOD,))]))
+    document = json.loads(encode_steps([JobSteps("j", (GOOD,))]))
     document["jobs"][0]["steps"][0][name] = value
     with pytest.raises(BadMessage):
         decode_steps_untrusted(json.dumps(document).encode())

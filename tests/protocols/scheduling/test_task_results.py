@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.op_reading import op_untrusted
-from coterie_protocols.clock.op_writing import op_to_value
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Claim, Done, Release
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
@@ -47,7 +47,7 @@ def test_a_retry_is_no_third_try() -> None:
     assert len(play.stage.written(effects, Done)) == 10
     run = play.stage.replica.state.run(play.run)
     assert run is not None
-    assert run.status(play.stage.replica.state.authority) == "failure"
+    assert run.get_status(play.stage.replica.state.authority) == "failure"
 
 
 def test_one_member_that_stopped_twice_is_not_enough() -> None:
@@ -71,7 +71,7 @@ def test_one_that_does_not_come_back_is_followed_in_the_end() -> None:
     play = Play(rank=0, attempt=3)
     play.stage.hear(*twice_stopped(play, *play.others)[:-1])
     at, start = play.stage.wait_for(StartTask, 200.0)
-    assert (at, start.attempt) == (1.25 * LEASE_S + SCHEDULING.killed_return_s, 3)
+    assert (at, start.attempt) == (1.25 * LEASE_S + SCHEDULING.kill_report_timeout_s, 3)
 
 
 def test_the_word_of_others_about_a_claim_is_nothing() -> None:
@@ -112,7 +112,7 @@ def test_it_says_so_too_where_another_goes_on() -> None:
     effects = stage.first + untimed(stage.wait(5.0))
     assert [(op.claim, op.stopped) for _, op in stage.written(effects, Release)] == [(mine.cid, True)]
     assert not stage.written(effects, Claim)
-    standing = stage.replica.state.runs[0].standing("t", stage.replica.state.authority)
+    standing = stage.replica.state.runs[0].get_task_state("t", stage.replica.state.authority)
     assert (standing.phase, standing.claim and standing.claim.cid) == ("claimed", theirs.cid)
 
 
@@ -130,6 +130,6 @@ def test_a_spoilt_word_counts_as_none_for_older_peers_do_not_read_it() -> None:
     submission = pen.write(1, submit())
     op = replace(release(run_of(submission), submission), stopped=True)
     value = op_to_value(op)
-    assert op_untrusted(value) == op
-    assert op_untrusted({**value, "stopped": "yes"}) == replace(op, stopped=False)
+    assert parse_op_untrusted(value) == op
+    assert parse_op_untrusted({**value, "stopped": "yes"}) == replace(op, stopped=False)
     assert "stopped" not in op_to_value(replace(op, stopped=False))

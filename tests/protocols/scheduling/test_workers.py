@@ -5,13 +5,18 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.ops import Claim, Release, Submit
-from coterie_protocols.effects import Answer, Effect, StartTask, StopTask
+from coterie_protocols.effects import Effect, Reply, StartTask, StopTask
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.policy import Policy
-from coterie_protocols.scheduling.workers import DUTY, shown, takes, worker_task
-from coterie_protocols.stimuli import PolicyChanged, TaskEnded, TaskResult, WorkerLeft, WorkerWaits
+from coterie_protocols.scheduling.workers import (
+    SINGLETON_TAG_PREFIX,
+    accepts_tags,
+    build_worker_task,
+    select_announced_tags,
+)
+from coterie_protocols.stimuli import PolicyChanged, TaskEnded, TaskResult, WorkerLeft, WorkerWaiting
 from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, encode_message
-from coterie_protocols.sync.messages import WORKERS_SHOWN_MAX
+from coterie_protocols.sync.messages import ANNOUNCED_WORKERS_MAX
 from protocols.building import Pen, run_of, submit
 from protocols.play import LEASE_S, WORKERS
 from protocols.stage import SCHEDULING, Stage, broadcasts, of, ranking, scheduling, untimed
@@ -19,12 +24,12 @@ from protocols.stage import SCHEDULING, Stage, broadcasts, of, ranking, scheduli
 
 def task(*tags: str, priority: float = 3.0) -> Submit:
     """A task for workers."""
-    return replace(submit(worker_task(tags), priority=priority), event="task")
+    return replace(submit(build_worker_task(tags), priority=priority), event="task")
 
 
 def ask(stage: Stage, worker: int, *tags: str) -> list[Effect]:
     """A worker asks for a task."""
-    return stage.handle(WorkerWaits(worker, worker, frozenset(tags)))
+    return stage.handle(WorkerWaiting(worker, worker, frozenset(tags)))
 
 
 class House:
@@ -66,7 +71,7 @@ def started(effects: list[Effect]) -> list[int | None]:
     ],
 )
 def test_a_worker_takes_tasks_whose_tags_it_names_all(offered: str, wanted: str, fits: bool) -> None:
-    assert takes(frozenset(offered.split()), frozenset(wanted.split())) is fits
+    assert accepts_tags(frozenset(offered.split()), frozenset(wanted.split())) is fits
 
 
 def test_a_task_waits_for_a_worker_and_takes_no_slot() -> None:
@@ -75,7 +80,7 @@ def test_a_task_waits_for_a_worker_and_takes_no_slot() -> None:
     assert not started(effects)
     assert not started(ask(stage, 1, "browser"))
     assert started(ask(stage, 2, "gpu")) == [2]
-    assert stage.replica.scheduler.claimer.free_slots()[stage.peer] == 0, "and not less"
+    assert stage.replica.scheduler.claimer.count_free_slots()[stage.peer] == 0, "and not less"
     assert not stage.replica.scheduler.claimer.workers
 
 
@@ -101,7 +106,7 @@ def test_jobs_and_workers_do_not_wait_for_each_other() -> None:
 def test_a_workflow_whose_job_names_the_label_of_workers_is_no_task_for_them() -> None:
     stage = alone()
     ask(stage, 1)
-    assert not of(stage.handle_submission(submit(worker_task(())))[1], StartTask)
+    assert not of(stage.handle_submission(submit(build_worker_task(())))[1], StartTask)
 
 
 def test_the_most_urgent_task_comes_first_whatever_its_tags() -> None:
@@ -193,13 +198,13 @@ def test_a_result_ends_the_task_and_a_task_given_back_goes_to_the_next_worker() 
     assert not of(ask(stage, 3), StartTask)
     found = stage.replica.state.run(run)
     assert found is not None
-    assert found.status(stage.replica.state.authority) == "success"
+    assert found.get_status(stage.replica.state.authority) == "success"
 
 
 @pytest.mark.parametrize("restarted", [False, True])
 def test_a_task_that_is_to_begin_at_most_once_fails_with_its_worker(restarted: bool) -> None:
     stage = alone()
-    run, _ = stage.handle_submission(replace(task(), care="at-most-once"))
+    run, _ = stage.handle_submission(replace(task(), guarantee="at-most-once"))
     ask(stage, 1)
     _, start = stage.wait_for(StartTask)
     if restarted:
@@ -209,7 +214,7 @@ def test_a_task_that_is_to_begin_at_most_once_fails_with_its_worker(restarted: b
     assert not of(ask(stage, 2), StartTask)
     found = stage.replica.state.run(run)
     assert found is not None
-    view = found.view("task", stage.replica.state.authority)
+    view = found.get_view("task", stage.replica.state.authority)
     assert (view.status, view.reason.split("; ")[1]) == ("failure", "it was to begin at most once")
 
 
@@ -217,7 +222,7 @@ def test_who_may_not_work_has_no_workers() -> None:
     pen = Pen()
     pen.join(2, "submit")
     stage = Stage(pen, 2)
-    (answer,) = of(ask(stage, 1), Answer)
+    (answer,) = of(ask(stage, 1), Reply)
     assert isinstance(answer.error, NotAllowed)
     assert not of(stage.handle_submission(task())[1], StartTask)
 
@@ -230,8 +235,8 @@ def test_a_policy_judges_only_who_submits_a_task_for_workers_and_no_duty() -> No
     stage.handle(PolicyChanged(Policy(events=("push",))))
     ask(stage, 2)
     assert not started(stage.handle_submission(task())[1])
-    ask(stage, 3, DUTY + "poll")
-    assert started(stage.handle_submission(task(DUTY + "poll"))[1]) == [3]
+    ask(stage, 3, SINGLETON_TAG_PREFIX + "poll")
+    assert started(stage.handle_submission(task(SINGLETON_TAG_PREFIX + "poll"))[1]) == [3]
 
 
 def test_others_hear_which_workers_wait() -> None:
@@ -245,9 +250,11 @@ def test_others_hear_which_workers_wait() -> None:
 
 
 def test_an_announcement_has_room_for_many_workers_and_shows_no_more() -> None:
-    free, busy = shown(({f"{number:04}", "x" * 20} for number in range(8)), ({str(number)} for number in range(99)))
+    free, busy = select_announced_tags(
+        ({f"{number:04}", "x" * 20} for number in range(8)), ({str(number)} for number in range(99))
+    )
     assert len(free) == 8
-    assert 10 < len(busy) <= WORKERS_SHOWN_MAX
+    assert 10 < len(busy) <= ANNOUNCED_WORKERS_MAX
     house = House()
     (first, *_) = broadcasts(ask(house.stage, 1, "gpu") + untimed(house.stage.wait(1.0)))
     told = replace(first, workers=free, busy_workers=busy)

@@ -6,11 +6,11 @@ from itertools import pairwise
 import pytest
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Cancel, Missed, Occasion, Overlap, Register, Submit, Unregister
-from coterie_protocols.effects import Answer, Effect, StartWorkflow
-from coterie_protocols.scheduling.assignment import rank, task_hash
-from coterie_protocols.scheduling.workflow_starter import CATCH_UP_MAX, PATIENCE_S, RETRY_S, TRIES_MAX
-from coterie_protocols.stimuli import OccasionPassed, RegistrationChanged, RunSubmitted
+from coterie_protocols.clock.ops import Cancel, MissedRunPolicy, OverlapPolicy, Register, Submit, TriggerKey, Unregister
+from coterie_protocols.effects import Effect, Reply, StartWorkflow
+from coterie_protocols.scheduling.assignment import hash_task, rank
+from coterie_protocols.scheduling.workflow_starter import ATTEMPTS_MAX, CATCH_UP_MAX, RETRY_S, SYNC_GRACE_PERIOD_S
+from coterie_protocols.stimuli import RegistrationChanged, RunSubmitted, TriggerFilteredOut
 from protocols.building import PLAN, Pen, claim, done, key, spec, submit
 from protocols.stage import Stage, Timed, of, scheduling, untimed
 
@@ -21,7 +21,7 @@ T0 = 1_700_000_040_000
 """A full minute."""
 
 
-def register(missed: Missed = "latest", overlap: Overlap = "allow", **changes: object) -> Register:
+def register(missed: MissedRunPolicy = "latest", overlap: OverlapPolicy = "allow", **changes: object) -> Register:
     op = Register("nightly", PLAN, None, ("schedule",), EVERY_MINUTE, missed, overlap)
     return replace(op, **changes)
 
@@ -37,12 +37,12 @@ def scene(op: Register, *, members: int = 1, me: int = 1, registered_ms: int = T
 
 def starts(happened: Timed) -> list[tuple[float, str]]:
     """Lists the occasions that were taken up, each with its time."""
-    return [(round(at, 2), each.occasion.key) for at, each in happened if isinstance(each, StartWorkflow)]
+    return [(round(at, 2), each.trigger_key.key) for at, each in happened if isinstance(each, StartWorkflow)]
 
 
 def run_for(start: StartWorkflow) -> Submit:
     """Makes the run that the shell submits for a start."""
-    return replace(submit(NOWHERE, workflow="nightly"), event=start.event, occasion=start.occasion)
+    return replace(submit(NOWHERE, workflow="nightly"), event=start.event, trigger_key=start.trigger_key)
 
 
 def launch(stage: Stage, happened: Timed) -> list[Effect]:
@@ -67,7 +67,7 @@ def test_a_peer_alone_starts_each_time_when_it_comes() -> None:
 
 def nearness(minute: int, members: int) -> list[int]:
     """The members, nearest to a time first."""
-    combined = task_hash({"workflow": "nightly", "occasion": tick(minute)})
+    combined = hash_task({"workflow": "nightly", "occasion": tick(minute)})
     order = rank(combined, [key(number).peer_id for number in range(1, members + 1)])
     return sorted(range(1, members + 1), key=lambda number: order.index(key(number).peer_id))
 
@@ -89,7 +89,7 @@ def test_who_sees_a_run_for_the_time_starts_none() -> None:
     stage = scene(register(), members=3, me=me)
     stage.connect(nearest)
     stage.wait(55.0)
-    op = replace(submit(NOWHERE), event="schedule", occasion=Occasion("nightly", tick(1)))
+    op = replace(submit(NOWHERE), event="schedule", trigger_key=TriggerKey("nightly", tick(1)))
     stage.hear(stage.pen.write(nearest, op, time_ms=T0 + MINUTE_MS), by=nearest)
     assert starts(stage.wait(50.0)) == []
 
@@ -97,7 +97,7 @@ def test_who_sees_a_run_for_the_time_starts_none() -> None:
 def test_a_second_submission_for_an_occasion_gives_the_run_that_is_there() -> None:
     stage = scene(register())
     (start,) = of(untimed(stage.wait(60.0)), StartWorkflow)
-    first, again = (of(stage.handle(RunSubmitted(n, run_for(start))), Answer)[0] for n in (1, 2))
+    first, again = (of(stage.handle(RunSubmitted(n, run_for(start))), Reply)[0] for n in (1, 2))
     assert first.run == again.run
     assert len(stage.replica.state.runs) == 1
 
@@ -105,14 +105,14 @@ def test_a_second_submission_for_an_occasion_gives_the_run_that_is_there() -> No
 def test_what_the_shell_cannot_submit_is_tried_again_and_then_given_up() -> None:
     stage = scene(register(schedules=(("1 0 1 1 *", "UTC"),), missed="all"), wall_ms=T0 + 400 * 86_400_000)
     tried = [at for at, _ in [*starts([(0.0, each) for each in stage.first]), *starts(stage.wait(3600.0))]]
-    assert len(tried) == TRIES_MAX
-    assert [after - before for before, after in pairwise(tried)] == [RETRY_S * n for n in range(1, TRIES_MAX)]
+    assert len(tried) == ATTEMPTS_MAX
+    assert [after - before for before, after in pairwise(tried)] == [RETRY_S * n for n in range(1, ATTEMPTS_MAX)]
 
 
 def test_an_occasion_that_the_filters_refuse_does_not_come_again() -> None:
     stage = scene(register())
     (start,) = of(untimed(stage.wait(60.0)), StartWorkflow)
-    stage.handle(OccasionPassed(start.occasion))
+    stage.handle(TriggerFilteredOut(start.trigger_key))
     assert starts(stage.wait(50.0)) == []
 
 
@@ -143,7 +143,7 @@ def test_all_makes_up_for_each_one_after_the_other() -> None:
     effects = stage.first
     for _ in range(6):
         begun = of(effects, StartWorkflow)
-        made += [start.occasion.key for start in begun]
+        made += [start.trigger_key.key for start in begun]
         effects = list[Effect]()
         for start in begun:
             stage.handle(RunSubmitted(1, run_for(start)))
@@ -154,7 +154,7 @@ def test_all_makes_up_for_each_one_after_the_other() -> None:
 
 def finish(stage: Stage, start: StartWorkflow) -> list[Effect]:
     """Another peer runs the task of the run for `start` and ends it."""
-    run = stage.replica.state.run_for(start.occasion)
+    run = stage.replica.state.get_run_for_trigger(start.trigger_key)
     assert run is not None
     now_ms = stage.instant().wall_ms
     taken: Event = stage.pen.write(1, claim(run.id), time_ms=now_ms)
@@ -171,8 +171,8 @@ def test_a_long_absence_is_made_up_for_within_bounds() -> None:
 def test_who_was_away_first_hears_what_the_others_did() -> None:
     stage = scene(register(), members=2, wall_ms=TEN_DOWN)
     _, start = stage.wait_for(StartWorkflow)
-    assert start.occasion.key == tick(10)
-    assert stage.now >= PATIENCE_S
+    assert start.trigger_key.key == tick(10)
+    assert stage.now >= SYNC_GRACE_PERIOD_S
 
 
 def test_times_before_the_registration_are_nobodys() -> None:
@@ -194,10 +194,13 @@ def test_skip_starts_nothing_while_the_last_run_goes_on() -> None:
 
 def test_cancel_stops_the_last_run_for_the_new_one() -> None:
     stage = scene(register(overlap="cancel"))
-    run = of(launch(stage, stage.wait(60.0)), Answer)[0].run
+    run = of(launch(stage, stage.wait(60.0)), Reply)[0].run
     cancels = stage.written(launch(stage, stage.wait(60.0)), Cancel)
     assert [op.run for _, op in cancels] == [run]
-    assert [each.status(stage.replica.state.authority) for each in stage.replica.state.runs] == ["cancelled", "queued"]
+    assert [each.get_status(stage.replica.state.authority) for each in stage.replica.state.runs] == [
+        "cancelled",
+        "queued",
+    ]
 
 
 # -- changes ------------------------------------------------------------------------------------------------------
@@ -244,7 +247,7 @@ AFTER = register(name="report", events=("workflow_run",), schedules=())
 
 def test_a_run_is_an_occasion_when_it_is_requested_begins_and_ends() -> None:
     stage = scene(AFTER)
-    run = of(stage.handle(RunSubmitted(1, submit(NOWHERE))), Answer)[0].run
+    run = of(stage.handle(RunSubmitted(1, submit(NOWHERE))), Reply)[0].run
     assert run is not None
     taken = stage.pen.write(1, claim(run), time_ms=stage.instant().wall_ms)
     begun = stage.hear(taken)
@@ -258,12 +261,12 @@ def test_a_run_is_an_occasion_when_it_is_requested_begins_and_ends() -> None:
 def test_a_run_that_does_not_count_for_its_occasion_is_none_itself() -> None:
     stage = scene(AFTER, members=2)
     stage.connect(2)
-    op = replace(submit(NOWHERE), occasion=Occasion("other", "push/refs/heads/main/1"))
+    op = replace(submit(NOWHERE), trigger_key=TriggerKey("other", "push/refs/heads/main/1"))
     over = stage.pen.heads()
     rivals = [stage.pen.write(author, op, parents=over, time_ms=T0 + 9_000) for author in (1, 2)]
     stage.saved[rivals[0].cid] = rivals[0]
     effects = stage.learn(*rivals, by=2) + untimed(stage.wait(5.0))
-    (counting,) = [run.id for run in stage.replica.state.runs if not run.void]
+    (counting,) = [run.id for run in stage.replica.state.runs if not run.invalidation]
     assert {start.subject for start in of(effects, StartWorkflow)} == {counting}
 
 

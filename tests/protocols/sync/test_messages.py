@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie_protocols.clock.event import AUTHORS_MAX, EVENT_BYTES_MAX, Tip, shortened
-from coterie_protocols.clock.excerpt import Excerpt
+from coterie_protocols.clock.event import AUTHORS_MAX, EVENT_BYTES_MAX, Tip, shorten_frontier
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.encoding import Value, cid_of_blob, decode_value_untrusted, encode
+from coterie_protocols.clock.partial_snapshot import PartialSnapshot
+from coterie_protocols.encoding import Value, blob_cid_from_digest, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage, UnknownKind
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.policy import EVERYTHING, Policy
+from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.sync.message_encoding import (
     decode_announcement_untrusted,
     decode_frame_untrusted,
@@ -25,17 +25,17 @@ from coterie_protocols.sync.messages import (
     EVENTS_PER_FRAME_MAX,
     FRAME_BYTES_MAX,
     GOSSIP_BYTES_MAX,
-    AllWanted,
     Announcement,
-    ClockPart,
+    ClockChunk,
+    ClockChunkRequest,
     Events,
     MemberUsage,
     Message,
     PeerRecords,
     Probe,
+    ProbeAck,
     SyncDone,
     SyncRequest,
-    Vouch,
 )
 from coterie_protocols.sync.peer_exchange import sign_peer_record
 from coterie_protocols.sync.requests import (
@@ -51,7 +51,7 @@ from protocols.mangling import EVENT_LINK, cut, flipped, spoilt
 
 pen = Pen()
 two = pen.join(2)
-HAVE = shortened({key(1).peer_id: Tip(1, pen.genesis.cid), key(2).peer_id: Tip(1, two.cid)})
+HAVE = shorten_frontier({key(1).peer_id: Tip(1, pen.genesis.cid), key(2).peer_id: Tip(1, two.cid)})
 ANNOUNCEMENT = Announcement(
     boot_ms=5,
     number=7,
@@ -69,10 +69,10 @@ MESSAGES: dict[str, Message] = {
     "announcement": ANNOUNCEMENT,
     "bare announcement": Announcement(0, 0, "", (), 0, True, (), (), (), bytes(32), ()),
     "announcement with a policy": replace(ANNOUNCEMENT, policy=Policy(refs=("refs/heads/main",), pinned=True)),
-    "announcement with limits": replace(ANNOUNCEMENT, reached=(MemberUsage(key(2).peer_id, "disk", 9, 8),)),
+    "announcement with limits": replace(ANNOUNCEMENT, reached_quotas=(MemberUsage(key(2).peer_id, "disk", 9, 8),)),
     "request": SyncRequest(HAVE, bytes(32)),
     "request of one who has nothing": SyncRequest((), bytes(32)),
-    "request of a newcomer": SyncRequest((), bytes(32), excerpt=True),
+    "request of a newcomer": SyncRequest((), bytes(32), accepts_snapshot=True),
     "events": Events((pen.genesis.data, two.data)),
     "no events": Events(()),
     "done": SyncDone(HAVE, b"\xff" * 32, True),
@@ -80,19 +80,19 @@ MESSAGES: dict[str, Message] = {
     "peers": PeerRecords((sign_peer_record(key(1), 7, ("/ip4/127.0.0.1/tcp/4001",)).envelope,)),
     "peers on connecting": PeerRecords((), bytes(range(32))),
     "probe": Probe(key(3).peer_id, key(1).peer_id, 5),
-    "vouch": Vouch(key(3).peer_id, key(1).peer_id, 5, bytes(64)),
-    "excerpt": Excerpt(
+    "vouch": ProbeAck(key(3).peer_id, key(1).peer_id, 5, bytes(64)),
+    "excerpt": PartialSnapshot(
         {key(1).peer_id: 7}, 9, 5, bytes(32), (two.cid,), (("r", "ci.yml", 3),), frozenset({RunId("r")})
     ),
-    "bare excerpt": Excerpt({}, 1, 0, bytes(32), ()),
-    "request for the whole clock": AllWanted(7),
-    "part of a part": ClockPart((two.data,), None),
-    "end of the whole clock": ClockPart((), 8),
-    "vouch for nobody": Vouch(key(3).peer_id, key(1).peer_id, 5, None),
+    "bare excerpt": PartialSnapshot({}, 1, 0, bytes(32), ()),
+    "request for the whole clock": ClockChunkRequest(7),
+    "part of a part": ClockChunk((two.data,), None),
+    "end of the whole clock": ClockChunk((), 8),
+    "vouch for nobody": ProbeAck(key(3).peer_id, key(1).peer_id, 5, None),
 }
 REQUESTS: dict[str, Request] = {
-    "blob": BlobRequest(cid_of_blob(bytes(32))),
-    "rest of a blob": BlobRequest(cid_of_blob(bytes(32)), 1),
+    "blob": BlobRequest(blob_cid_from_digest(bytes(32))),
+    "rest of a blob": BlobRequest(blob_cid_from_digest(bytes(32)), 1),
     "log": LogRequest(RunId("r"), "test (3.12, linux)", 2, 10, True),
 }
 
@@ -236,7 +236,7 @@ def test_sizes() -> None:
 
 
 def test_the_largest_frontier_fits_into_a_frame() -> None:
-    have = shortened({key(number).peer_id: Tip(2**53, two.cid) for number in range(1, AUTHORS_MAX + 1)})
+    have = shorten_frontier({key(number).peer_id: Tip(2**53, two.cid) for number in range(1, AUTHORS_MAX + 1)})
     request = SyncRequest(have, bytes(32))
     data = encode_message(request)
     assert len(data) <= FRAME_BYTES_MAX
@@ -262,7 +262,7 @@ def test_frames_of_a_later_version_are_passed_over() -> None:
 
 def test_a_frontier_of_more_authors_than_a_frame_holds_is_cut_not_refused() -> None:
     authors = [SigningKey(number.to_bytes(32, "big")).peer_id for number in range(AUTHORS_MAX + 7)]
-    have = shortened({author: Tip(number + 1, pen.genesis.cid) for number, author in enumerate(authors)})
+    have = shorten_frontier({author: Tip(number + 1, pen.genesis.cid) for number, author in enumerate(authors)})
 
     message = decode_frame_untrusted(encode_message(SyncRequest(have, bytes(32))))
 
@@ -273,4 +273,4 @@ def test_a_frontier_of_more_authors_than_a_frame_holds_is_cut_not_refused() -> N
 def test_a_release_announces_no_policy_and_serves_everything() -> None:
     data = encode_message(ANNOUNCEMENT)
     assert "policy" not in cast("dict[str, Value]", decode_value_untrusted(data, GOSSIP_BYTES_MAX))
-    assert decode_announcement_untrusted(data).policy == EVERYTHING
+    assert decode_announcement_untrusted(data).policy == ALLOW_ALL

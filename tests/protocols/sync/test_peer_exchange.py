@@ -9,14 +9,14 @@ from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord as OtherRecord
 from multiaddr.multiaddr import Multiaddr
 
-from coterie_protocols.effects import Disconnect, Remember
+from coterie_protocols.effects import Disconnect, RememberAddresses
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import AddressesChanged, PeerConnected
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import ADDRESSES_MAX, EVENTS_FRAME_BYTES, RECORD_BYTES_MAX, Events, PeerRecords
 from coterie_protocols.sync.peer_exchange import (
-    WAITING_MAX,
+    PENDING_RECORDS_MAX,
     PeerExchange,
     decode_peer_record_untrusted,
     sign_peer_record,
@@ -44,24 +44,27 @@ def record(number: int, seq: int = 1) -> bytes:
 def exchange(number: int, *others: int) -> PeerExchange:
     """Makes the exchange of one peer, which holds the records of the others."""
     made = PeerExchange(key(number))
-    made.move([ADDRESS], 1)
+    made.set_addresses([ADDRESS], 1)
     made.restore(map(record, others))
     return made
 
 
 def meet(one: PeerExchange, one_id: PeerId, other: PeerExchange, other_id: PeerId) -> list[PeerRecords]:
     """Two connect; returns what was said beyond the greetings."""
-    greetings = one.greeting(other_id, MEMBERS), other.greeting(one_id, MEMBERS)
-    one.hear(greetings[1])
-    other.hear(greetings[0])
+    greetings = one.build_greeting(other_id, MEMBERS), other.build_greeting(one_id, MEMBERS)
+    one.receive_records(greetings[1])
+    other.receive_records(greetings[0])
     for each in (one, other):
-        each.news(MEMBERS)
-    said = [*one.answer(other_id, greetings[1], MEMBERS), *other.answer(one_id, greetings[0], MEMBERS)]
+        each.pop_new_records(MEMBERS)
+    said = [
+        *one.respond_to_greeting(other_id, greetings[1], MEMBERS),
+        *other.respond_to_greeting(one_id, greetings[0], MEMBERS),
+    ]
     for answer in said:
         assert answer.fingerprint is None, "or they would go on for ever"
         for each in (one, other):
-            each.hear(answer)
-            each.news(MEMBERS)
+            each.receive_records(answer)
+            each.pop_new_records(MEMBERS)
     return said
 
 
@@ -71,35 +74,35 @@ def test_two_that_meet_know_all_that_either_knew_and_then_have_nothing_to_say() 
     assert not meet(one, key(1).peer_id, two, key(2).peer_id)
     third = exchange(7)
     meet(third, key(7).peer_id, two, key(2).peer_id)
-    (told,) = third.answer(key(8).peer_id, PeerRecords((), bytes(32)), MEMBERS)
+    (told,) = third.respond_to_greeting(key(8).peer_id, PeerRecords((), bytes(32)), MEMBERS)
     known = {decode_peer_record_untrusted(each).peer for each in told.records}
     assert known == {key(number).peer_id for number in range(1, 7)}
 
 
 def test_only_what_is_newer_is_news() -> None:
     mine = exchange(1)
-    mine.hear(PeerRecords((record(2, 5),)))
-    assert [each.seq for each in mine.news(MEMBERS)] == [5]
-    mine.hear(PeerRecords((record(2, 5), record(2, 4))))
-    assert not mine.news(MEMBERS)
-    mine.hear(PeerRecords((record(2, 6), record(2, 7), record(2, 6))))
-    assert [each.seq for each in mine.news(MEMBERS)] == [7]
+    mine.receive_records(PeerRecords((record(2, 5),)))
+    assert [each.seq for each in mine.pop_new_records(MEMBERS)] == [5]
+    mine.receive_records(PeerRecords((record(2, 5), record(2, 4))))
+    assert not mine.pop_new_records(MEMBERS)
+    mine.receive_records(PeerRecords((record(2, 6), record(2, 7), record(2, 6))))
+    assert [each.seq for each in mine.pop_new_records(MEMBERS)] == [7]
 
 
 def test_records_wait_for_their_entry_but_not_too_many() -> None:
     mine = exchange(1)
-    mine.hear(PeerRecords((record(2), record(3))))
-    assert not mine.news({key(1).peer_id})
-    assert [each.peer for each in mine.news({key(3).peer_id})] == [key(3).peer_id]
-    for number in range(100, 100 + WAITING_MAX):
-        mine.hear(PeerRecords((sign_peer_record(key(number), 1, ()).envelope,)))
-    assert not mine.news({key(2).peer_id}), "the oldest made room"
+    mine.receive_records(PeerRecords((record(2), record(3))))
+    assert not mine.pop_new_records({key(1).peer_id})
+    assert [each.peer for each in mine.pop_new_records({key(3).peer_id})] == [key(3).peer_id]
+    for number in range(100, 100 + PENDING_RECORDS_MAX):
+        mine.receive_records(PeerRecords((sign_peer_record(key(number), 1, ()).envelope,)))
+    assert not mine.pop_new_records({key(2).peer_id}), "the oldest made room"
 
 
 def test_a_peer_whose_clock_went_back_is_believed_again() -> None:
     mine = exchange(1)
-    mine.hear(PeerRecords((record(1, 1_000),)))
-    (told,) = mine.greeting(key(2).peer_id, MEMBERS).records
+    mine.receive_records(PeerRecords((record(1, 1_000),)))
+    (told,) = mine.build_greeting(key(2).peer_id, MEMBERS).records
     said = decode_peer_record_untrusted(told)
     assert (said.seq, said.addresses) == (1_001, (ADDRESS,))
 
@@ -109,7 +112,7 @@ def test_a_large_coterie_is_told_in_several_frames() -> None:
     peers = range(2, 702)
     mine.restore(sign_peer_record(key(number), 1, [ADDRESS] * 3).envelope for number in peers)
     members = {key(number).peer_id for number in peers}
-    frames = list(mine.answer(key(2).peer_id, PeerRecords((), bytes(32)), members))
+    frames = list(mine.respond_to_greeting(key(2).peer_id, PeerRecords((), bytes(32)), members))
     assert len(frames) > 1
     assert sum(len(frame.records) for frame in frames) == len(members) - 1
     assert all(len(encode_message(frame)) <= EVENTS_FRAME_BYTES + 2 * RECORD_BYTES_MAX for frame in frames)
@@ -117,7 +120,7 @@ def test_a_large_coterie_is_told_in_several_frames() -> None:
 
 def test_what_nobody_signed_is_refused() -> None:
     with pytest.raises(BadMessage):
-        exchange(1).hear(PeerRecords((record(2)[:-1] + b"\0",)))
+        exchange(1).receive_records(PeerRecords((record(2)[:-1] + b"\0",)))
 
 
 def stage_of(count: int) -> Stage:
@@ -128,20 +131,20 @@ def stage_of(count: int) -> Stage:
     return Stage(pen, 1, scheduling(slots=0))
 
 
-def told(stage: Stage, by: int, *records: bytes) -> list[Remember]:
+def told(stage: Stage, by: int, *records: bytes) -> list[RememberAddresses]:
     """The peers that the replica wants to be connected to now."""
     effects = stage.tell(by, PeerRecords(records))
     assert not of(effects, Disconnect)
-    return of(effects, Remember)
+    return of(effects, RememberAddresses)
 
 
 def test_members_are_dialled_where_they_say_and_strangers_not() -> None:
     stage = stage_of(3)
     stage.connect(2)
     (remember,) = told(stage, 2, record(3), record(9))
-    assert remember == Remember(key(3).peer_id, ("/ip4/192.0.2.3/tcp/1",), record(3))
+    assert remember == RememberAddresses(key(3).peer_id, ("/ip4/192.0.2.3/tcp/1",), record(3))
     entry = stage.pen.join(9)
-    (late,) = of(stage.hear(entry, by=2), Remember)
+    (late,) = of(stage.hear(entry, by=2), RememberAddresses)
     assert late.peer == key(9).peer_id
 
 
@@ -167,7 +170,7 @@ def test_a_liar_is_cut_off_and_nobody_is_dialled() -> None:
     stage.connect(2)
     effects = stage.tell(2, PeerRecords((record(3)[:-1] + b"\0",)))
     assert [each.peer for each in of(effects, Disconnect)] == [key(2).peer_id]
-    assert not of(effects, Remember)
+    assert not of(effects, RememberAddresses)
 
 
 def test_who_is_connected_hears_at_once_that_we_moved() -> None:

@@ -3,11 +3,11 @@
 import pytest
 
 from coterie_protocols.errors import InvalidWorkflow
-from coterie_protocols.workflow.calls import called_workflows, resolved
-from coterie_protocols.workflow.deferred_jobs import call_arguments, expand_job, plan_call, with_called_labels
-from coterie_protocols.workflow.known_contexts import known_github
+from coterie_protocols.workflow.calls import find_called_workflows, resolve_call
+from coterie_protocols.workflow.deferred_jobs import add_called_labels, evaluate_call_arguments, expand_job, plan_call
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.plan import UnplannableWorkflow, plan_workflow
+from coterie_protocols.workflow.static_contexts import build_static_github_context
 
 MAIN = """
 on: push
@@ -43,7 +43,7 @@ GIT = {"repository": "o/r", "actor": "ann"}
 
 
 def submitted(main: str = MAIN, files: dict[str, str] = FILES) -> Submission:
-    github = known_github("push", {}, GIT)
+    github = build_static_github_context("push", {}, GIT)
     plan = plan_workflow("ci.yml", main, event="push", github=github, files=files, variables={"SIZE": "Big"})
     return Submission(plan, "push", {}, {}, GIT, files={**files, "ci.yml": main}, variables={"": {"SIZE": "Big"}})
 
@@ -76,7 +76,7 @@ def test_a_called_workflow_is_planned_with_its_typed_inputs() -> None:
     calling = job(submission, "ship")
     assert calling.call is not None
     assert calling.labels == ()
-    arguments = call_arguments(calling.call, {"needs": {"find": {"result": "fast"}}})
+    arguments = evaluate_call_arguments(calling.call, {"needs": {"find": {"result": "fast"}}})
     called = plan_call(submission, calling, arguments)
     assert called.inputs == {"target": "fast", "times": 3, "sure": False, "who": "ann"}
     shipping = job(called, "ship")
@@ -89,10 +89,10 @@ def test_a_called_workflow_is_planned_with_its_typed_inputs() -> None:
 def test_who_runs_a_called_workflow_serves_the_labels_of_all_its_jobs() -> None:
     main = MAIN.replace("${{ needs.find.result }}", "Fast-${{ github.actor }}")
     submission = submitted(main)
-    assert with_called_labels(submission, job(submission, "ship")).labels == ("fast-ann", "x")
+    assert add_called_labels(submission, job(submission, "ship")).labels == ("fast-ann", "x")
     unknown = submitted()
-    assert with_called_labels(unknown, job(unknown, "ship")).labels == ("x",)
-    assert with_called_labels(unknown, job(unknown, "find")).labels == ("x",)
+    assert add_called_labels(unknown, job(unknown, "ship")).labels == ("x",)
+    assert add_called_labels(unknown, job(unknown, "find")).labels == ("x",)
 
 
 @pytest.mark.parametrize(
@@ -114,12 +114,12 @@ def test_arguments_that_do_not_fit_are_told(arguments: dict[str, Json], message:
 
 
 def test_a_workflow_tells_what_it_calls() -> None:
-    assert called_workflows(MAIN) == ("./.github/workflows/ship.yml",)
-    assert called_workflows("jobs: [") == ()
+    assert find_called_workflows(MAIN) == ("./.github/workflows/ship.yml",)
+    assert find_called_workflows("jobs: [") == ()
     elsewhere = "o/r/.github/workflows/ship.yml@v1"
-    assert called_workflows(SHIP, elsewhere) == ("o/r/.github/workflows/more.yml@v1",)
-    assert resolved("$/a.yml", "") == "./a.yml"
-    assert resolved("a/b/c.yml@d", elsewhere) == "a/b/c.yml@d"
+    assert find_called_workflows(SHIP, elsewhere) == ("o/r/.github/workflows/more.yml@v1",)
+    assert resolve_call("$/a.yml", "") == "./a.yml"
+    assert resolve_call("a/b/c.yml@d", elsewhere) == "a/b/c.yml@d"
 
 
 def caller(uses: str) -> str:

@@ -12,7 +12,7 @@ from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.workflow.document import (
     SUBMISSION_BYTES_MAX,
     decode_submission_untrusted,
-    submission_to_bytes,
+    encode_submission,
 )
 from coterie_protocols.workflow.model import (
     Call,
@@ -56,24 +56,24 @@ def submission() -> Submission:
 
 
 def test_a_planned_submission_comes_back_as_it_was() -> None:
-    data = submission_to_bytes(submission())
+    data = encode_submission(submission())
     back = decode_submission_untrusted(data)
     assert back == submission()
-    assert submission_to_bytes(back) == data
+    assert encode_submission(back) == data
     assert list(back.plan.env) == ["B", "A"]
 
 
 def test_files_variables_and_secrets_go_along() -> None:
     more = {"files": {"ci.yml": TEXT}, "variables": {"": {"A": "1"}, "prod": {"A": "2"}}, "secrets": "sealed"}
     original = replace(submission(), **more)
-    assert decode_submission_untrusted(submission_to_bytes(original)) == original
+    assert decode_submission_untrusted(encode_submission(original)) == original
 
 
 def test_the_cells_of_a_matrix_share_their_steps() -> None:
     script = "x" * 10_000
     strategy = f"strategy: {{matrix: {{v: {list(range(200))}}}}}"
     text = f"on: push\njobs: {{a: {{runs-on: x, {strategy}, steps: [{{run: {script}}}]}}}}"
-    data = submission_to_bytes(Submission(plan_workflow("ci.yml", text, event="push"), "push", {}, {}, {}))
+    data = encode_submission(Submission(plan_workflow("ci.yml", text, event="push"), "push", {}, {}, {}))
     assert len(data) < 60_000
     jobs = decode_submission_untrusted(data).plan.jobs
     assert len({id(job.steps) for job in jobs}) == 1
@@ -168,12 +168,12 @@ OBJECTS = st.dictionaries(NAMES, JSON, max_size=2)
     )
 )
 def test_any_submission_comes_back_as_it_was(original: Submission) -> None:
-    data = submission_to_bytes(original)
+    data = encode_submission(original)
     assert decode_submission_untrusted(data) == original
 
 
 def changed(path: list[Any], value: Any) -> bytes:
-    document = json.loads(submission_to_bytes(submission()))
+    document = json.loads(encode_submission(submission()))
     target = document
     for step in path[:-1]:
         target = target[step]
@@ -245,7 +245,7 @@ def test_garbage_is_a_bad_message(data: bytes) -> None:
 @pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": "\ud800"}, {"x": "y" * SUBMISSION_BYTES_MAX}])
 def test_what_json_cannot_hold_is_the_users_to_change(payload: Any) -> None:
     with pytest.raises(UserError):
-        submission_to_bytes(Submission(submission().plan, "push", payload, {}, {}))
+        encode_submission(Submission(submission().plan, "push", payload, {}, {}))
 
 
 def test_a_plan_as_json_has_stable_keys() -> None:

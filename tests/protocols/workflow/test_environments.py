@@ -5,20 +5,20 @@ import pytest
 from coterie_protocols.errors import BadMessage, InvalidWorkflow
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.approval import Gate
-from coterie_protocols.workflow.document import decode_submission_untrusted, submission_to_bytes
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.environments import (
-    Access,
+    EnvironmentAccess,
     EnvironmentRules,
-    access_of,
-    gates_of,
-    is_of_fork,
-    rules_to_value,
-    rules_untrusted,
-    why_closed,
+    build_gates,
+    evaluate_access,
+    get_denial_reason,
+    is_from_fork,
+    parse_rules_untrusted,
+    serialize_rules,
 )
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.task_specs import task_specs
+from coterie_protocols.workflow.task_specs import build_task_specs
 
 ANNA, BERT = PeerId("anna"), PeerId("bert")
 MAIN = {"ref": "refs/heads/main"}
@@ -43,7 +43,7 @@ MAIN = {"ref": "refs/heads/main"}
 def test_patterns_let_branches_and_tags_in(
     branches: tuple[str, ...], tags: tuple[str, ...], ref: str, admitted: bool
 ) -> None:
-    assert EnvironmentRules(branches, tags).admits(ref) == admitted
+    assert EnvironmentRules(branches, tags).allows(ref) == admitted
 
 
 OURS, FORK = {"repo": {"full_name": "acme/app"}}, {"repo": {"full_name": "eve/app"}}
@@ -66,26 +66,28 @@ OURS, FORK = {"repo": {"full_name": "acme/app"}}, {"repo": {"full_name": "eve/ap
 def test_a_pull_request_of_a_fork_is_known_by_its_payload(
     event: str, payload: dict[str, object], of_fork: bool
 ) -> None:
-    assert is_of_fork(event, payload) == of_fork
+    assert is_from_fork(event, payload) == of_fork
 
 
 def test_a_run_reads_nothing_of_an_environment_that_is_closed_to_it() -> None:
     rules = {"prod": EnvironmentRules(("main",), ("v*", "w*")), "test": EnvironmentRules(approvers=(ANNA,))}
     kept = {"": {"A": "1"}, "prod": {"A": "2"}, "test": {"A": "3"}, "free": {"A": "4"}}
-    side = access_of(rules, "push", {}, {"ref": "refs/heads/side"})
-    assert side.secrets(kept) == side.variables(kept) == {name: kept[name] for name in ("", "test", "free")}
+    side = evaluate_access(rules, "push", {}, {"ref": "refs/heads/side"})
+    assert (
+        side.filter_secrets(kept) == side.filter_variables(kept) == {name: kept[name] for name in ("", "test", "free")}
+    )
     why = "the environment prod is open to the branch main and the tags v*, w*, and this run is of the branch side"
-    assert side.refused == {"prod": why}
-    assert access_of(rules, "push", {}, MAIN).secrets(kept) == kept
-    assert access_of(rules, "push", {}, MAIN).asking == {"test": (ANNA,)}
+    assert side.denied == {"prod": why}
+    assert evaluate_access(rules, "push", {}, MAIN).filter_secrets(kept) == kept
+    assert evaluate_access(rules, "push", {}, MAIN).approvers == {"test": (ANNA,)}
 
 
 def test_the_code_of_a_fork_reads_no_secret_and_nothing_of_environments() -> None:
     payload = {"pull_request": {"head": FORK, "base": OURS}}
-    access = access_of({"prod": EnvironmentRules(approvers=(ANNA,))}, "pull_request", payload, MAIN)
+    access = evaluate_access({"prod": EnvironmentRules(approvers=(ANNA,))}, "pull_request", payload, MAIN)
     kept = {"": {"A": "1"}, "free": {"A": "4"}}
-    assert (access.secrets(kept), access.variables(kept)) == ({}, {"": {"A": "1"}})
-    assert (access.asking, "forks" in access.refused["prod"]) == ({}, True)
+    assert (access.filter_secrets(kept), access.filter_variables(kept)) == ({}, {"": {"A": "1"}})
+    assert (access.approvers, "forks" in access.denied["prod"]) == ({}, True)
 
 
 def submission(text: str, files: dict[str, str] | None = None) -> Submission:
@@ -120,7 +122,7 @@ ASKING = {"prod": (ANNA, BERT), "test": (BERT,)}
     ],
 )
 def test_jobs_wait_for_those_who_approve_their_environment(rest: str, gates: dict[str, tuple[str, ...]]) -> None:
-    found = gates_of(submission(job(rest)), ASKING)
+    found = build_gates(submission(job(rest)), ASKING)
     assert {id: gate.environments for id, gate in found.items()} == gates
     for gate in found.values():
         assert gate.approvers == ((ANNA, BERT) if gate.environments == ("prod",) else (BERT,))
@@ -140,41 +142,44 @@ jobs:
 def test_a_job_waits_for_what_the_workflow_uses_that_it_calls(with_: str, environments: tuple[str, ...] | None) -> None:
     called = "./.github/workflows/called.yml"
     text = job(f'needs: a, uses: {called}, with: {{to: "{with_}"}}')
-    found = gates_of(submission(text, {called: CALLED}), ASKING)
+    found = build_gates(submission(text, {called: CALLED}), ASKING)
     assert {id: gate.environments for id, gate in found.items()} == ({"b": environments} if environments else {})
 
 
 def test_what_nobody_could_approve_is_refused() -> None:
     text = job(f'needs: a, environment: "${{{{ needs.a.outputs.e }}}}", {STEPS}')
     with pytest.raises(InvalidWorkflow, match="prod, test, and nobody approves all of them"):
-        gates_of(submission(text), {"prod": (ANNA,), "test": (BERT,)})
+        build_gates(submission(text), {"prod": (ANNA,), "test": (BERT,)})
 
 
 def test_a_gate_stands_for_a_job_and_for_each_cell() -> None:
     rest = f"needs: a, if: always(), concurrency: one, strategy: {{matrix: {{v: [1, 2]}}}}, environment: prod, {STEPS}"
     plan = submission(job(rest)).plan
     gate = Gate(("prod",), (ANNA,))
-    _, first, second = task_specs(plan, "job", {"b (1)": gate, "b (2)": gate})
-    assert (first.id, first.job, first.needs, first.labels) == ("b (1) (...)", "b", ("a",), gate.labels())
+    _, first, second = build_task_specs(plan, "job", {"b (1)": gate, "b (2)": gate})
+    assert (first.id, first.job, first.needs, first.labels) == ("b (1) (...)", "b", ("a",), gate.to_labels())
     assert (first.deferred, first.conditional, first.group, second.id) == (True, True, None, "b (2) (...)")
     with pytest.raises(InvalidWorkflow, match="needs an approval"):
-        task_specs(plan, "run", {"b (1)": gate})
+        build_task_specs(plan, "run", {"b (1)": gate})
 
 
 def test_workers_are_told_why_a_job_cannot_run() -> None:
-    access = Access(refused={"prod": "it is closed"}, asking={"test": (ANNA,)})
+    access = EnvironmentAccess(denied={"prod": "it is closed"}, approvers={"test": (ANNA,)})
     rest = f'strategy: {{matrix: {{e: [prod, test, free]}}}}, environment: "${{{{ matrix.e }}}}", {STEPS}'
-    told = decode_submission_untrusted(submission_to_bytes(access.told_to(submission(job(rest)))))
+    told = decode_submission_untrusted(encode_submission(access.apply_to(submission(job(rest)))))
     plain, closed, asking, free = told.plan.jobs
     assert [step.run for step in closed.steps] == ["exit 1"], "workers of release 0.1.0 know no rules"
-    assert [why_closed(told, each, ()) for each in (plain, closed, free)] == ["", "it is closed", ""]
-    assert ("nobody whom it names" in why_closed(told, asking, ()), why_closed(told, asking, ("test",))) == (True, "")
+    assert [get_denial_reason(told, each, ()) for each in (plain, closed, free)] == ["", "it is closed", ""]
+    assert (
+        "nobody whom it names" in get_denial_reason(told, asking, ()),
+        get_denial_reason(told, asking, ("test",)),
+    ) == (True, "")
     assert told.environments == {"prod": "it is closed", "test": ""}
 
 
 def test_rules_come_back_and_wrong_ones_are_refused() -> None:
     rules = EnvironmentRules(("main",), ("v*",), (ANNA,))
-    assert rules_untrusted(rules_to_value({"prod": rules})["prod"]) == rules
+    assert parse_rules_untrusted(serialize_rules({"prod": rules})["prod"]) == rules
     for value in ({"branches": ["[a"]}, {"tags": "v*"}, {"approvers": [7]}, []):
         with pytest.raises(BadMessage):
-            rules_untrusted(value)
+            parse_rules_untrusted(value)

@@ -9,15 +9,15 @@ from hypothesis import strategies as st
 from coterie_protocols.workflow.expressions import (
     ExpressionError,
     Function,
-    condition,
-    contexts_used,
     evaluate,
-    functions_used,
+    evaluate_condition,
+    find_contexts,
+    find_functions,
     has_status_function,
     parse_expression,
     to_text,
 )
-from coterie_protocols.workflow.expressions.values import fold
+from coterie_protocols.workflow.expressions.values import fold_case
 
 CONTEXTS: dict[str, Any] = {
     "github": {"ref": "refs/heads/main", "event": {"labels": [{"name": "bug"}, {"name": "Idea"}, {"id": 3}]}},
@@ -84,7 +84,7 @@ def test_text_of_values_is_that_of_dotnet(value: Any, text: str) -> None:
 
 
 def test_folding_is_one_character_for_one() -> None:
-    assert fold("straße ıſ É é") == "STRAßE ıſ É É"
+    assert fold_case("straße ıſ É é") == "STRAßE ıſ É É"
 
 
 @pytest.mark.parametrize(
@@ -154,8 +154,8 @@ def test_a_long_source_is_refused() -> None:
 
 def test_a_tree_tells_what_it_uses() -> None:
     expression = parse_expression("contains(GitHub.ref, needs['a'].x) && !Always() || matrix.*")
-    assert contexts_used(expression) == {"github", "needs", "matrix"}
-    assert functions_used(expression) == {"contains", "always"}
+    assert find_contexts(expression) == {"github", "needs", "matrix"}
+    assert find_functions(expression) == {"contains", "always"}
     assert has_status_function(expression)
     assert not has_status_function(parse_expression("contains(github.ref, 'always()')"))
 
@@ -181,8 +181,8 @@ def functions(success: bool) -> dict[str, Function]:
 def test_a_condition_asks_for_success_unless_it_asks_itself(
     source: str | None, after_success: bool, after_failure: bool
 ) -> None:
-    assert condition(source, CONTEXTS, functions(True)) is after_success
-    assert condition(source, CONTEXTS, functions(False)) is after_failure
+    assert evaluate_condition(source, CONTEXTS, functions(True)) is after_success
+    assert evaluate_condition(source, CONTEXTS, functions(False)) is after_failure
 
 
 def test_functions_get_evaluated_arguments_and_ignore_case() -> None:

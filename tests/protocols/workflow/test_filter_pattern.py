@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 from coterie_protocols.workflow.filter_pattern import (
     PATTERN_CHARS_MAX,
     BadFilterPattern,
-    ignored,
-    included,
+    find_ignoring_pattern,
+    find_including_pattern,
     matches,
-    pattern_problem,
+    validate_pattern,
 )
 
 
@@ -55,18 +55,18 @@ def test_the_meaning_of_each_character(pattern: str, name: str, matching: bool) 
     ],
 )
 def test_a_pattern_that_is_none_is_refused_with_the_reason(pattern: str, why: str) -> None:
-    assert pattern_problem(pattern) == f"Invalid pattern '{pattern}': {why}"
+    assert validate_pattern(pattern) == f"Invalid pattern '{pattern}': {why}"
     with pytest.raises(BadFilterPattern):
         matches(pattern.removeprefix("!"), "a")
 
 
 def test_the_last_pattern_that_matches_counts() -> None:
     patterns = ["releases/**", "!releases/**-alpha", "releases/9-alpha"]
-    assert included(patterns, "releases/1") == "releases/**"
-    assert included(patterns, "releases/1-alpha") is None
-    assert included(patterns, "releases/9-alpha") == "releases/9-alpha"
-    assert included(["!main"], "other") is None
-    assert ignored(["main", "dev/**"], "dev/x") == "dev/**"
+    assert find_including_pattern(patterns, "releases/1") == "releases/**"
+    assert find_including_pattern(patterns, "releases/1-alpha") is None
+    assert find_including_pattern(patterns, "releases/9-alpha") == "releases/9-alpha"
+    assert find_including_pattern(["!main"], "other") is None
+    assert find_ignoring_pattern(["main", "dev/**"], "dev/x") == "dev/**"
 
 
 @given(st.text(alphabet="ab/*", max_size=8))

@@ -3,7 +3,7 @@
 import pytest
 
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.inputs import typed_inputs
+from coterie_protocols.workflow.inputs import resolve_inputs
 from coterie_protocols.workflow.model import InputSpec
 
 SPECS = {
@@ -17,11 +17,11 @@ SPECS = {
 
 def test_values_get_their_types_and_defaults() -> None:
     given = {"name": "x", "DEBUG": "True", "count": "2.50"}
-    assert typed_inputs(SPECS, given) == {"Name": "x", "debug": True, "count": 2.5, "level": "low", "place": ""}
+    assert resolve_inputs(SPECS, given) == {"Name": "x", "debug": True, "count": 2.5, "level": "low", "place": ""}
 
 
 def test_a_plan_can_be_looked_at_without_inputs() -> None:
-    assert typed_inputs(SPECS, {}, require=False)["Name"] == ""
+    assert resolve_inputs(SPECS, {}, require=False)["Name"] == ""
 
 
 @pytest.mark.parametrize(
@@ -37,5 +37,5 @@ def test_a_plan_can_be_looked_at_without_inputs() -> None:
 )
 def test_wrong_inputs_are_told_with_the_way_out(given: dict[str, str], message: str) -> None:
     with pytest.raises(UserError, match=message) as caught:
-        typed_inputs(SPECS, given)
+        resolve_inputs(SPECS, given)
     assert "--input" in caught.value.hint

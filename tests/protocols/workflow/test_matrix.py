@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.workflow.matrix import CELLS_MAX, MatrixProblem, expand_matrix
+from coterie_protocols.workflow.matrix import COMBINATIONS_MAX, MatrixError, expand_matrix
 
 
 def cells(matrix: Any) -> list[Any]:
@@ -81,7 +81,7 @@ BROKEN: list[tuple[Any, str, tuple[object, ...]]] = [
 
 @pytest.mark.parametrize(("matrix", "message", "path"), BROKEN)
 def test_problems_name_the_part_to_blame(matrix: Any, message: str, path: tuple[object, ...]) -> None:
-    with pytest.raises(MatrixProblem, match=message) as caught:
+    with pytest.raises(MatrixError, match=message) as caught:
         expand_matrix(matrix)
     assert caught.value.path == path
 
@@ -100,9 +100,9 @@ MATRICES = st.dictionaries(
 def test_any_matrix_expands_within_its_limit_or_is_a_problem(matrix: Any) -> None:
     try:
         expanded = expand_matrix(matrix)
-    except MatrixProblem:
+    except MatrixError:
         return
-    assert len(expanded) <= CELLS_MAX
+    assert len(expanded) <= COMBINATIONS_MAX
     vectors = {key for key in matrix if key not in ("include", "exclude")}
     product = 1 if vectors else 0
     for key in vectors:

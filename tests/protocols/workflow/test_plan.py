@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.workflow.model import Concurrency, Expr, Plan, PlannedJob, Strategy
-from coterie_protocols.workflow.plan import UnplannableWorkflow, plan_workflow, triggers_in
+from coterie_protocols.workflow.plan import UnplannableWorkflow, parse_triggers, plan_workflow
 
 STEPS = "steps: [{run: a}]"
 
@@ -351,7 +351,7 @@ def test_of_filters_that_exclude_each_other_an_event_has_one(filter_: str) -> No
     wording = f"you may only define one of `{filter_}` and `{filter_}-ignore` for a single event"
     assert [line.endswith(wording) for line in told(text)] == [True]
     with pytest.raises(UnplannableWorkflow):
-        triggers_in("ci.yml", text)
+        parse_triggers("ci.yml", text)
 
 
 def test_a_concurrency_group_without_a_name_is_warned_of() -> None:

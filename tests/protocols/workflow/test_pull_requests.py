@@ -2,10 +2,10 @@
 
 import pytest
 
-from coterie_protocols.workflow.environments import is_of_fork
-from coterie_protocols.workflow.known_contexts import git_of
+from coterie_protocols.workflow.environments import is_from_fork
 from coterie_protocols.workflow.model import Json, Trigger
-from coterie_protocols.workflow.pull_requests import MADE_UP_MIN, pull_request_payload
+from coterie_protocols.workflow.pull_requests import SYNTHETIC_NUMBER_MIN, build_pull_request_payload
+from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 GIT = {
     "sha": "b" * 40,
@@ -27,40 +27,42 @@ def request_in(payload: dict[str, Json]) -> dict[str, Json]:
 
 
 def test_the_branch_is_to_be_merged_into_the_default_branch() -> None:
-    payload = pull_request_payload("pull_request", {}, GIT)
-    request, facts = request_in(payload), git_of("pull_request", payload, GIT)
+    payload = build_pull_request_payload("pull_request", {}, GIT)
+    request, facts = request_in(payload), merge_git_metadata("pull_request", payload, GIT)
     assert (request["title"], payload["action"], payload["number"]) == ("Count sheep", "opened", request["number"])
     assert [(request[side]["ref"], request[side]["sha"][0]) for side in ("head", "base")] == [
         ("topic", "b"),
         ("trunk", "a"),
     ]
-    assert not is_of_fork("pull_request", payload)
+    assert not is_from_fork("pull_request", payload)
     assert (facts["head_ref"], facts["base_ref"], facts["sha"]) == ("topic", "trunk", GIT["sha"])
     assert facts["ref"] == f"refs/pull/{payload['number']}/merge"
-    assert pull_request_payload("pull_request", payload, facts) == payload, "the daemon may complete it again"
+    assert build_pull_request_payload("pull_request", payload, facts) == payload, "the daemon may complete it again"
 
 
 def test_a_made_up_number_is_that_of_the_branch_and_of_no_real_pull_request() -> None:
     first, again, other = (
-        pull_request_payload("pull_request", {}, {**GIT, "ref": ref})["number"]
+        build_pull_request_payload("pull_request", {}, {**GIT, "ref": ref})["number"]
         for ref in ("refs/heads/topic", "refs/heads/topic", "refs/heads/other")
     )
     assert first == again != other
-    assert min(first, other) >= MADE_UP_MIN
+    assert min(first, other) >= SYNTHETIC_NUMBER_MIN
 
 
 @pytest.mark.parametrize("given", [{"number": 7}, {"pull_request": {"number": 7}}])
 def test_what_is_given_counts_more(given: dict[str, Json]) -> None:
     told: dict[str, Json] = {**given, "repository": {"full_name": "Acme/App"}}
-    payload = pull_request_payload("pull_request", told, GIT, [Trigger("pull_request", types=("closed",))])
+    payload = build_pull_request_payload("pull_request", told, GIT, [Trigger("pull_request", types=("closed",))])
     assert (payload["number"], request_in(payload)["number"], payload["action"]) == (7, 7, "closed")
-    assert git_of("pull_request", payload, GIT)["ref"] == "refs/pull/7/merge"
+    assert merge_git_metadata("pull_request", payload, GIT)["ref"] == "refs/pull/7/merge"
     fork = {"pull_request": {"head": {"ref": "trunk", "repo": {"full_name": "eve/app"}}}}
-    payload = pull_request_payload("pull_request", fork, GIT)
-    assert is_of_fork("pull_request", payload)
-    assert git_of("pull_request", payload, GIT)["ref"].startswith("refs/pull/"), "and not the branch's own name"
+    payload = build_pull_request_payload("pull_request", fork, GIT)
+    assert is_from_fork("pull_request", payload)
+    assert merge_git_metadata("pull_request", payload, GIT)["ref"].startswith("refs/pull/"), (
+        "and not the branch's own name"
+    )
 
 
 def test_other_events_and_folders_have_the_payload_that_is_given() -> None:
-    assert pull_request_payload("push", {"ref": "refs/heads/x"}, GIT) == {"ref": "refs/heads/x"}
-    assert pull_request_payload("pull_request", {"number": 3}, {}) == {"number": 3}
+    assert build_pull_request_payload("push", {"ref": "refs/heads/x"}, GIT) == {"ref": "refs/heads/x"}
+    assert build_pull_request_payload("pull_request", {"number": 3}, {}) == {"number": 3}

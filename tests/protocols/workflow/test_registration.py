@@ -8,7 +8,7 @@ from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.workflow.registration import (
     RegisteredWorkflow,
     decode_registration_untrusted,
-    registration_to_bytes,
+    encode_registration,
 )
 
 FULL = RegisteredWorkflow(
@@ -27,7 +27,7 @@ FULL = RegisteredWorkflow(
 
 
 def test_what_was_registered_comes_back() -> None:
-    assert decode_registration_untrusted(registration_to_bytes(FULL)) == FULL
+    assert decode_registration_untrusted(encode_registration(FULL)) == FULL
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ def test_what_was_registered_comes_back() -> None:
     [{"format": "x"}, {"text": 7}, {"retries": -1}, {"retries": True}, {"variables": {"": 1}}, {"placement": "moon"}],
 )
 def test_what_nobody_could_have_registered_is_refused(change: dict[str, object]) -> None:
-    value = {**json.loads(registration_to_bytes(FULL)), **change}
+    value = {**json.loads(encode_registration(FULL)), **change}
     with pytest.raises(BadMessage):
         decode_registration_untrusted(json.dumps(value).encode())
 
@@ -48,4 +48,4 @@ def test_any_bytes_are_refused_as_a_bad_message(data: bytes) -> None:
 
 def test_a_file_that_is_no_text_is_the_users_to_mend() -> None:
     with pytest.raises(UserError, match="no Unicode text"):
-        registration_to_bytes(RegisteredWorkflow("a.yml", "\ud800"))
+        encode_registration(RegisteredWorkflow("a.yml", "\ud800"))

@@ -3,7 +3,7 @@
 import pytest
 
 from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.script_injection import script_injections
+from coterie_protocols.workflow.script_injection import find_script_injections
 
 FILE = """on: [issues, push]
 jobs:
@@ -17,7 +17,7 @@ jobs:
 
 def warned(script):
     plan = plan_workflow("ci.yml", FILE.format(script=script).encode(), event="push")
-    return script_injections(plan)
+    return find_script_injections(plan)
 
 
 @pytest.mark.parametrize(

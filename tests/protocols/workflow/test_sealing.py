@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.workflow.sealing import RANDOM_BYTES, NotSealedForUs, open_sealed_untrusted, seal
+from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, open_sealed_untrusted, seal
 from protocols.building import key
 
 RANDOM = bytes(range(RANDOM_BYTES))
@@ -26,7 +26,7 @@ def test_every_recipient_gets_the_values_back(values: dict[str, dict[str, str]],
 
 
 def test_who_was_not_a_member_then_is_told_so() -> None:
-    with pytest.raises(NotSealedForUs, match="sealed for other peers"):
+    with pytest.raises(NotARecipient, match="sealed for other peers"):
         open_sealed_untrusted(SEALED, SUBMITTER.peer_id, STRANGER)
 
 
@@ -45,13 +45,13 @@ def test_the_length_of_a_short_secret_does_not_show() -> None:
 def test_what_is_spoilt_is_a_bad_message(data: st.DataObject) -> None:
     at = data.draw(st.integers(0, len(SEALED) - 1))
     spoilt = SEALED[:at] + data.draw(st.characters()) + SEALED[at + 1 :]
-    with suppress(BadMessage, NotSealedForUs):  # where the entry of another recipient was hit, it opens all the same
+    with suppress(BadMessage, NotARecipient):  # where the entry of another recipient was hit, it opens all the same
         assert open_sealed_untrusted(spoilt, SUBMITTER.peer_id, WORKER) == VALUES
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", "{", '{"keys":{}, "box": 1}', "[" * 100_000])
 def test_garbage(text: str) -> None:
-    with pytest.raises((BadMessage, NotSealedForUs)):
+    with pytest.raises((BadMessage, NotARecipient)):
         open_sealed_untrusted(text, SUBMITTER.peer_id, WORKER)
 
 

@@ -12,8 +12,8 @@ from coterie_protocols.workflow.tags import (
     Tag,
     UnknownTag,
     WorkflowTags,
+    choose_route,
     read_tags_untrusted,
-    route_of,
 )
 
 PLAIN = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: x}]}}\n"
@@ -58,9 +58,9 @@ def test_a_job_has_its_own_tags_and_those_of_the_file() -> None:
           a: {env: {P2P_TAGS: web-scraping}}
           b: {env: {P2P_TAGS: data-processing}}
         """)
-    assert found.names("a") == ("p2p-only", "web-scraping")
-    assert found.names("b") == ("data-processing", "p2p-only")
-    assert found.names() == ("data-processing", "p2p-only", "web-scraping")
+    assert found.list_names("a") == ("p2p-only", "web-scraping")
+    assert found.list_names("b") == ("data-processing", "p2p-only")
+    assert found.list_names() == ("data-processing", "p2p-only", "web-scraping")
 
 
 def test_a_comment_within_a_scalar_is_none() -> None:
@@ -105,7 +105,7 @@ def test_a_file_of_windows_is_read_as_any_other(text: str) -> None:
 @pytest.mark.parametrize("broken", ["jobs:\n\ta: b\n", "jobs: [\n", "name: 'x\n# P2P: web-scraping\n", "a: b: c\n"])
 def test_broken_yaml_is_a_problem_beside_the_tags_before_it(broken: str) -> None:
     found = read_tags_untrusted("# P2P: p2p-only\n" + broken)
-    assert found.names() == ("p2p-only",)
+    assert found.list_names() == ("p2p-only",)
     assert [problem.severity for problem in found.problems] == ["error"]
 
 
@@ -116,7 +116,7 @@ def test_what_github_refuses_or_nobody_can_read_yet_is_a_warning() -> None:
         env: {P2P_TAGS: "${{ vars.TAGS }}"}
         """)
     assert [(problem.position.line, problem.severity) for problem in found.problems] == [(2, "warning"), (3, "warning")]
-    assert found.names() == ("p2p-only",)
+    assert found.list_names() == ("p2p-only",)
 
 
 def test_a_file_without_jobs_is_told_to_be_no_workflow() -> None:
@@ -154,12 +154,12 @@ def test_a_flood_of_words_is_cut_and_told() -> None:
     ],
 )
 def test_the_route_follows_from_the_tags(tags: tuple[str, ...], route: str) -> None:
-    assert route_of(tags)[0] == route
+    assert choose_route(tags)[0] == route
 
 
 def test_the_reason_names_the_tags_that_decide() -> None:
-    assert route_of(("p2p-only", "unit-test"))[1] == "it is tagged `p2p-only`, which comes before `unit-test`"
-    assert "add `p2p-only`" in route_of(("web-scraping",))[1]
+    assert choose_route(("p2p-only", "unit-test"))[1] == "it is tagged `p2p-only`, which comes before `unit-test`"
+    assert "add `p2p-only`" in choose_route(("web-scraping",))[1]
 
 
 @given(st.one_of(st.binary(max_size=200), st.text(alphabet="#P2p:'\"|->\n\r\t ax,[]{}&*\x85\u2028", max_size=80)))

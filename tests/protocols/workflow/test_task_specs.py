@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from coterie_protocols.clock.ops import ACTIONS_MAX, Group, RunFacts, TaskSpec
+from coterie_protocols.clock.ops import ACTIONS_MAX, ConcurrencyGroup, RunFacts, TaskSpec
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.task_specs import run_facts, task_specs, tellable
+from coterie_protocols.workflow.task_specs import build_run_facts, build_task_specs, limit_run_facts
 
 TEXT = """
 on: push
@@ -53,7 +53,7 @@ ACTIONS = {
 
 def test_a_task_for_every_job() -> None:
     plan = plan_workflow("ci.yml", TEXT, event="push")
-    assert task_specs(plan, "job") == (
+    assert build_task_specs(plan, "job") == (
         TaskSpec("a", "a", (), ("linux", "big")),
         TaskSpec("b (1)", "b", ("a",), ("linux",), True, True, fail_fast=True, max_parallel=1),
         TaskSpec("b (2)", "b", ("a",), ("linux",), True, True, fail_fast=True, max_parallel=1),
@@ -64,15 +64,15 @@ def test_a_task_for_every_job() -> None:
 
 def test_one_task_for_the_whole_run() -> None:
     plan = plan_workflow("ci.yml", TEXT, event="push")
-    assert task_specs(plan, "run") == (TaskSpec("run", "run", (), ("linux", "big", "mac")),)
+    assert build_task_specs(plan, "run") == (TaskSpec("run", "run", (), ("linux", "big", "mac")),)
 
 
 def test_one_peer_cannot_have_any_number_of_labels() -> None:
     jobs = "".join(f"  j{n}: {{runs-on: l{n}, steps: [{{run: a}}]}}\n" for n in range(33))
     plan = plan_workflow("ci.yml", "on: push\njobs:\n" + jobs, event="push")
-    assert len(task_specs(plan, "job")) == 33
+    assert len(build_task_specs(plan, "job")) == 33
     with pytest.raises(InvalidWorkflow, match="33 labels"):
-        task_specs(plan, "run")
+        build_task_specs(plan, "run")
 
 
 def test_the_clock_bounds_how_many_tasks_are_spread() -> None:
@@ -80,8 +80,8 @@ def test_the_clock_bounds_how_many_tasks_are_spread() -> None:
     text = "on: push\njobs:\n" + "".join(f"  j{n}: {matrix}\n" for n in range(6))
     plan = plan_workflow("ci.yml", text, event="push")
     with pytest.raises(InvalidWorkflow, match="1200 jobs with all matrices; 1024 can be spread"):
-        task_specs(plan, "job")
-    assert len(task_specs(plan, "run")) == 1
+        build_task_specs(plan, "job")
+    assert len(build_task_specs(plan, "run")) == 1
 
 
 def test_groups_and_deferred_jobs_are_told() -> None:
@@ -91,51 +91,51 @@ jobs:
   a: {runs-on: x, concurrency: {group: "Deploy ${{ github.event_name }}", cancel-in-progress: true}, steps: []}
   b: {runs-on: "${{ needs.a.outputs.l }}", needs: a, steps: []}
 """
-    first, second = task_specs(plan_workflow("ci.yml", text, event="push"), "job")
-    assert first.group == Group("deploy push", True, 1)
+    first, second = build_task_specs(plan_workflow("ci.yml", text, event="push"), "job")
+    assert first.group == ConcurrencyGroup("deploy push", True, 1)
     assert (second.id, second.job, second.deferred) == ("b (...)", "b", True)
 
 
 def test_a_whole_run_has_the_group_of_its_jobs() -> None:
     job = "{{runs-on: x, concurrency: {}, steps: []}}"
     one, two = job.format("Deploy"), job.format("test")
-    (task,) = task_specs(plan_workflow("ci.yml", f"on: push\njobs: {{a: {one}, b: {one}}}", event="push"), "run")
-    assert task.group == Group("deploy", pending_max=100)
+    (task,) = build_task_specs(plan_workflow("ci.yml", f"on: push\njobs: {{a: {one}, b: {one}}}", event="push"), "run")
+    assert task.group == ConcurrencyGroup("deploy", pending_max=100)
     plan = plan_workflow("ci.yml", f"on: push\njobs: {{a: {one}, b: {two}}}", event="push")
     with pytest.raises(InvalidWorkflow, match="2 concurrency groups"):
-        task_specs(plan, "run")
+        build_task_specs(plan, "run")
 
 
 def test_a_job_is_asked_whether_it_runs_before_it_takes_a_group() -> None:
     matrix = "{{runs-on: x, strategy: {{matrix: {{n: [1, 2]}}}}, concurrency: d, {}steps: []}}"
     text = f"on: push\njobs: {{a: {matrix.format('if: github.ref, ')}, b: {matrix.format('')}}}"
-    tasks = task_specs(plan_workflow("ci.yml", text, event="push"), "job")
+    tasks = build_task_specs(plan_workflow("ci.yml", text, event="push"), "job")
     assert [task.id for task in tasks] == ["a (...)", "b (1)", "b (2)"]
     assert tasks[0] == TaskSpec("a (...)", "a", (), (), conditional=True, deferred=True)
 
 
 def test_the_actions_of_each_job_are_told_with_those_of_what_it_calls() -> None:
-    assert run_facts(SUBMISSION, "job") == RunFacts("acme/app", "refs/heads/main", ACTIONS, workflow="ci.yml")
-    whole = run_facts(SUBMISSION, "run").actions
+    assert build_run_facts(SUBMISSION, "job") == RunFacts("acme/app", "refs/heads/main", ACTIONS, workflow="ci.yml")
+    whole = build_run_facts(SUBMISSION, "run").actions
     assert whole == {"run": tuple(sorted({action for used in ACTIONS.values() for action in used}))}
 
 
 def test_tags_are_told_by_the_job_that_they_stand_in() -> None:
     text = "# P2P: p2p-only\n" + PLANNED.replace("plain: {", "plain: {name: web-scraping, ")
     tagged = replace(SUBMISSION, files={**FILES, "ci.yml": text})
-    assert run_facts(tagged, "job").tags == {"": ("p2p-only",), "plain": ("web-scraping",)}
-    assert run_facts(tagged, "run").tags == {"": ("p2p-only", "web-scraping")}
-    assert run_facts(SUBMISSION, "job").tags == {}
+    assert build_run_facts(tagged, "job").tags == {"": ("p2p-only",), "plain": ("web-scraping",)}
+    assert build_run_facts(tagged, "run").tags == {"": ("p2p-only", "web-scraping")}
+    assert build_run_facts(SUBMISSION, "job").tags == {}
 
 
 def test_a_repository_is_known_by_its_host_where_there_is_one() -> None:
     known = replace(SUBMISSION, git={**GIT, "origin": "github.com/acme/app"})
-    assert run_facts(known, "job").repository == "github.com/acme/app"
-    assert run_facts(replace(SUBMISSION, git={}), "job").repository == ""
+    assert build_run_facts(known, "job").repository == "github.com/acme/app"
+    assert build_run_facts(replace(SUBMISSION, git={}), "job").repository == ""
 
 
 def test_too_many_actions_are_not_told() -> None:
     most = {f"a/b@{number}" for number in range(ACTIONS_MAX)}
-    assert tellable(RunFacts("r", "", {"a": tuple(most)})).actions is not None
-    assert tellable(RunFacts("r", "", {"a": tuple(most), "b": ("c/d@1",)})) == RunFacts("r")
-    assert tellable(RunFacts("r", "", {"a": ("a/b@" + "v" * 256,)})) == RunFacts("r")
+    assert limit_run_facts(RunFacts("r", "", {"a": tuple(most)})).actions is not None
+    assert limit_run_facts(RunFacts("r", "", {"a": tuple(most), "b": ("c/d@1",)})) == RunFacts("r")
+    assert limit_run_facts(RunFacts("r", "", {"a": ("a/b@" + "v" * 256,)})) == RunFacts("r")

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie_protocols.workflow.expressions import ExpressionError, condition_source, evaluate_template, interpolate
+from coterie_protocols.workflow.expressions import ExpressionError, evaluate_template, interpolate, to_condition_source
 from coterie_protocols.workflow.model import Json
 
 CONTEXTS: dict[str, Json] = {"matrix": {"n": 3, "list": [1], "none": None}, "github": {"ref": "main"}}
@@ -51,7 +51,7 @@ def test_a_broken_template_is_an_expression_error(template: str) -> None:
     ],
 )
 def test_a_condition_may_leave_the_braces_out(text: str, source: str) -> None:
-    assert condition_source(text) == source
+    assert to_condition_source(text) == source
 
 
 @given(st.text(alphabet="ab${}' \n"))
@@ -65,5 +65,5 @@ def test_garbage_raises_nothing_but_expression_errors(template: str) -> None:
 @given(st.text(alphabet="ab{}' "), st.text(alphabet="ab{}' "))
 def test_a_format_source_means_the_same_as_its_template(before: str, after: str) -> None:
     template = f"{before}${{{{ matrix.n }}}}{after}x"
-    whole = interpolate("${{ " + condition_source(template) + " }}", CONTEXTS)
+    whole = interpolate("${{ " + to_condition_source(template) + " }}", CONTEXTS)
     assert whole == interpolate(template, CONTEXTS)

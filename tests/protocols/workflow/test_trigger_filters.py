@@ -3,7 +3,7 @@ from typing import Any
 import pytest
 
 from coterie_protocols.workflow.model import Trigger
-from coterie_protocols.workflow.trigger_filters import TriggerDecision, decide, matches
+from coterie_protocols.workflow.trigger_filters import TriggerDecision, decide, match_trigger
 
 MAIN = {"ref": "refs/heads/main"}
 TAG = {"ref": "refs/tags/v1"}
@@ -43,7 +43,7 @@ TAG = {"ref": "refs/tags/v1"}
 def test_a_push_passes_the_filters_of_branches_tags_and_paths(
     trigger: Trigger, payload: dict[str, Any], changed: list[str] | None, reason: str
 ) -> None:
-    decision = matches(trigger, "push", payload, changed)
+    decision = match_trigger(trigger, "push", payload, changed)
     assert decision == TriggerDecision(not reason, reason or f"it listens to push and lets {payload['ref']} through")
 
 
@@ -52,7 +52,7 @@ def test_a_push_passes_the_filters_of_branches_tags_and_paths(
     [("Fix [skip ci] it", "[skip ci]"), ("Fix\n\nskip-checks: true\n", "skip-checks: true"), ("skip ci", "")],
 )
 def test_a_commit_can_say_that_it_starts_nothing(message: str, wish: str) -> None:
-    decision = matches(Trigger("push"), "push", {**MAIN, "head_commit": {"message": message}})
+    decision = match_trigger(Trigger("push"), "push", {**MAIN, "head_commit": {"message": message}})
     assert decision.starts is not bool(wish)
     assert decision.reason == (
         f"the commit says {wish}" if wish else "it listens to push and lets refs/heads/main through"
@@ -65,34 +65,34 @@ def pull(action: str) -> dict[str, Any]:
 
 def test_a_pull_request_starts_on_what_changes_its_code_and_is_filtered_by_its_base() -> None:
     trigger = Trigger("pull_request", branches=("main",))
-    assert matches(trigger, "pull_request", pull("synchronize"), ["a"]).starts
-    closed = matches(trigger, "pull_request", pull("closed"), ["a"])
+    assert match_trigger(trigger, "pull_request", pull("synchronize"), ["a"]).starts
+    closed = match_trigger(trigger, "pull_request", pull("closed"), ["a"])
     assert closed == TriggerDecision(False, "its types are opened, synchronize, reopened, and this is closed")
-    assert matches(Trigger("pull_request", types=("closed",)), "pull_request", pull("closed"), ["a"]).starts
-    topic = matches(Trigger("pull_request", branches=("topic",)), "pull_request", pull("opened"), None)
+    assert match_trigger(Trigger("pull_request", types=("closed",)), "pull_request", pull("closed"), ["a"]).starts
+    topic = match_trigger(Trigger("pull_request", branches=("topic",)), "pull_request", pull("opened"), None)
     assert topic == TriggerDecision(False, "the branch main is not among topic")
 
 
 def test_the_run_of_a_workflow_is_filtered_by_name_branch_and_type() -> None:
     payload = {"action": "completed", "workflow_run": {"name": "Build", "head_branch": "main"}}
     trigger = Trigger("workflow_run", workflows=("Build", "Lint"), branches=("main",), types=("completed",))
-    assert matches(trigger, "workflow_run", payload).starts
+    assert match_trigger(trigger, "workflow_run", payload).starts
     other = {"action": "completed", "workflow_run": {"name": "Deploy", "head_branch": "main"}}
-    refused = matches(trigger, "workflow_run", other)
+    refused = match_trigger(trigger, "workflow_run", other)
     assert refused == TriggerDecision(False, "it waits for runs of Build, Lint, and this is one of Deploy")
 
 
 def test_a_dispatch_from_outside_is_filtered_by_its_type() -> None:
     trigger = Trigger("repository_dispatch", types=("deploy",))
-    assert matches(trigger, "repository_dispatch", {"action": "deploy"}).starts
-    refused = matches(trigger, "repository_dispatch", {"action": "test"})
+    assert match_trigger(trigger, "repository_dispatch", {"action": "deploy"}).starts
+    refused = match_trigger(trigger, "repository_dispatch", {"action": "test"})
     assert refused == TriggerDecision(False, "its types are deploy, and this is test")
 
 
 def test_a_schedule_is_told_by_its_text() -> None:
     trigger = Trigger("schedule", schedules=(("0 5 * * *", "UTC"),))
-    assert matches(trigger, "schedule", {"schedule": "0 5 * * *"}).starts
-    assert not matches(trigger, "schedule", {"schedule": "0 6 * * *"}).starts
+    assert match_trigger(trigger, "schedule", {"schedule": "0 5 * * *"}).starts
+    assert not match_trigger(trigger, "schedule", {"schedule": "0 6 * * *"}).starts
 
 
 def test_a_workflow_that_listens_to_others_says_to_which() -> None:

@@ -2,11 +2,11 @@
 
 import pytest
 
-from coterie_protocols.workflow.values_used import ALL, values_for, values_used
+from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage, resolve_for_environment
 
 
 def used(step: str) -> set[str]:
-    return values_used([f"on: push\njobs: {{a: {{runs-on: x, steps: [{{run: '{step}'}}]}}}}"]).secrets
+    return find_secret_usage([f"on: push\njobs: {{a: {{runs-on: x, steps: [{{run: '{step}'}}]}}}}"]).secrets
 
 
 @pytest.mark.parametrize(
@@ -29,37 +29,37 @@ def test_secrets_that_a_step_reads(step: str, names: set[str]) -> None:
 
 
 def test_a_text_that_yaml_escapes_is_read_as_it_will_be_evaluated() -> None:
-    assert values_used(['on: push\nenv: {A: "${{ \\u0073ecrets.T }}"}']).secrets == {"T"}
+    assert find_secret_usage(['on: push\nenv: {A: "${{ \\u0073ecrets.T }}"}']).secrets == {"T"}
 
 
 def test_a_condition_needs_no_braces() -> None:
-    assert values_used(["jobs: {a: {if: vars.deploy == 'yes'}}"]).variables == {"DEPLOY"}
+    assert find_secret_usage(["jobs: {a: {if: vars.deploy == 'yes'}}"]).variables == {"DEPLOY"}
 
 
 def test_inherit_means_all() -> None:
-    assert values_used(["jobs: {a: {uses: ./x.yml, secrets: inherit}}"]).secrets == {ALL}
+    assert find_secret_usage(["jobs: {a: {uses: ./x.yml, secrets: inherit}}"]).secrets == {ALL}
 
 
 def test_environments() -> None:
     text = "jobs: {a: {environment: Prod}, b: {environment: {name: Stage, url: u}}}"
-    assert values_used([text]).environments == {"", "prod", "stage"}
-    assert ALL in values_used(["jobs: {a: {environment: '${{ inputs.to }}'}}"]).environments
+    assert find_secret_usage([text]).environments == {"", "prod", "stage"}
+    assert ALL in find_secret_usage(["jobs: {a: {environment: '${{ inputs.to }}'}}"]).environments
 
 
 def test_what_is_needed_of_what_is_kept() -> None:
     kept = {"": {"A": "1", "B": "2"}, "prod": {"A": "3"}, "stage": {"A": "4"}}
-    uses = values_used(["jobs: {a: {environment: prod, env: {X: '${{ secrets.a }}', Y: '${{ vars.b }}'}}}"])
-    assert uses.needed_secrets(kept) == {"": {"A": "1"}, "prod": {"A": "3"}}
-    assert uses.needed_variables(kept) == {"": {"B": "2"}}
+    uses = find_secret_usage(["jobs: {a: {environment: prod, env: {X: '${{ secrets.a }}', Y: '${{ vars.b }}'}}}"])
+    assert uses.select_secrets(kept) == {"": {"A": "1"}, "prod": {"A": "3"}}
+    assert uses.select_variables(kept) == {"": {"B": "2"}}
 
 
 def test_who_asks_for_more_in_the_log_gets_it() -> None:
     kept = {"": {"ACTIONS_STEP_DEBUG": "true", "OTHER": "x"}}
-    assert values_used(["jobs: {}"]).needed_variables(kept) == {"": {"ACTIONS_STEP_DEBUG": "true"}}
+    assert find_secret_usage(["jobs: {}"]).select_variables(kept) == {"": {"ACTIONS_STEP_DEBUG": "true"}}
 
 
 def test_an_environment_overrides() -> None:
     values = {"": {"A": "1", "B": "2"}, "prod": {"A": "3"}}
-    assert values_for(values, "") == {"A": "1", "B": "2"}
-    assert values_for(values, "PROD") == {"A": "3", "B": "2"}
-    assert values_for(values, "other") == {"A": "1", "B": "2"}
+    assert resolve_for_environment(values, "") == {"A": "1", "B": "2"}
+    assert resolve_for_environment(values, "PROD") == {"A": "3", "B": "2"}
+    assert resolve_for_environment(values, "other") == {"A": "1", "B": "2"}

@@ -14,15 +14,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.app.data_directory import FOUNDING_FILE, STORE_FILE
+from coterie.app.data_directory import MEMBERSHIP_FILE, STORE_FILE
 from coterie.system.disk import write_file_durably
 from coterie.system.locations import (
     CONFIG_VARIABLE,
     ENVIRONMENT_PREFIX,
     SYSTEM_CONFIG,
     SYSTEM_DATA_DIR,
-    default_data_dir,
-    usual_config_files,
+    get_default_data_dir,
+    list_default_config_files,
 )
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
@@ -31,7 +31,7 @@ FORMAT: Final = "coterie.backup/1"
 MANIFEST: Final = "backup.json"
 SETTINGS: Final = "settings.yaml"
 DATA: Final = "data"
-REMADE: Final = frozenset(
+EXCLUDED_NAMES: Final = frozenset(
     {
         "lock",
         "blocks.db",
@@ -54,8 +54,8 @@ REMADE: Final = frozenset(
     }
 )
 """Files that the daemon regenerates, fetches again, or needs only while it runs."""
-_LEFTOVERS: Final = ("-wal", "-shm", "-journal", ".backup", ".part", ".lock")
-_DATABASE: Final = ".db"
+_TEMPORARY_SUFFIXES: Final = ("-wal", "-shm", "-journal", ".backup", ".part", ".lock")
+_DATABASE_SUFFIX: Final = ".db"
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,12 +69,12 @@ class Manifest:
     data_dir: str
     with_files: bool
 
-    def document(self) -> dict[str, Any]:
+    def to_document(self) -> dict[str, Any]:
         """Return the manifest as a JSON document."""
         return {"format": FORMAT, **{name: getattr(self, name) for name in self.__slots__}}
 
 
-def manifest_of(value: object) -> Manifest:
+def parse_manifest(value: object) -> Manifest:
     """Parse a manifest document. Raise BadMessage if it is invalid."""
     fields = Fields(value, MANIFEST)
     if fields.raw("format") != FORMAT:
@@ -83,13 +83,13 @@ def manifest_of(value: object) -> Manifest:
     return Manifest(version, made, peer, coterie_name, fields.text("data_dir", 4096), fields.flag("with_files"))
 
 
-def databases_of(data_dir: Path) -> list[str]:
+def list_databases(data_dir: Path) -> list[str]:
     """Return the names of the databases. The event store is last, so its copy has every event the others refer to."""
-    names = [name for name in os.listdir(data_dir) if is_database(name) and _is_kept(name)]
+    names = [name for name in os.listdir(data_dir) if is_database(name) and _is_included(name)]
     return sorted(names, key=lambda name: (name == STORE_FILE, name))
 
 
-def files_of(data_dir: Path, with_files: bool) -> Iterator[str]:
+def iter_files(data_dir: Path, with_files: bool) -> Iterator[str]:
     """Yield the other top-level files and, if `with_files` is set, the files in subdirectories.
 
     Nested databases come last, so data that moves into one during the backup is in either the copied file or the copied
@@ -97,63 +97,63 @@ def files_of(data_dir: Path, with_files: bool) -> Iterator[str]:
     """
     directories: list[str] = []
     for name in sorted(os.listdir(data_dir)):
-        if _is_kept(name) and not is_database(name):
+        if _is_included(name) and not is_database(name):
             mode = (data_dir / name).lstat().st_mode
             if stat.S_ISREG(mode):
                 yield name
             elif stat.S_ISDIR(mode):
                 directories.append(name)
-    nested_files = [name for directory in directories if with_files for name in _below(data_dir, directory)]
+    nested_files = [name for directory in directories if with_files for name in _walk_files(data_dir, directory)]
     yield from sorted(nested_files, key=is_database)
 
 
 def is_database(name: str) -> bool:
     """Return whether the file is a database, which must be copied as a consistent snapshot."""
-    return name.endswith(_DATABASE)
+    return name.endswith(_DATABASE_SUFFIX)
 
 
-def _below(data_dir: Path, directory: str) -> Iterator[str]:
+def _walk_files(data_dir: Path, directory: str) -> Iterator[str]:
     for entry in sorted(os.scandir(data_dir / directory), key=lambda entry: entry.name):
         name = f"{directory}/{entry.name}"
-        if not _is_kept(name):
+        if not _is_included(name):
             continue
         if entry.is_dir(follow_symlinks=False):
-            yield from _below(data_dir, name)
+            yield from _walk_files(data_dir, name)
         elif entry.is_file(follow_symlinks=False):
             yield name
 
 
-def _is_kept(name: str) -> bool:
-    return name not in REMADE and not name.startswith(".") and not name.endswith(_LEFTOVERS)
+def _is_included(name: str) -> bool:
+    return name not in EXCLUDED_NAMES and not name.startswith(".") and not name.endswith(_TEMPORARY_SUFFIXES)
 
 
-READABLE: Final = 0o644
+SETTINGS_FILE_MODE: Final = 0o644
 
 
-def settings_path() -> Path:
+def find_settings_path() -> Path:
     """Return the path from which this user's daemon reads its settings. The file may not exist."""
     if configured_path := os.environ.get(CONFIG_VARIABLE):
         return Path(configured_path)
-    default_paths = tuple(usual_config_files())
+    default_paths = tuple(list_default_config_files())
     return next(
         (path for path in default_paths if path.exists()), SYSTEM_CONFIG if os.geteuid() == 0 else default_paths[0]
     )
 
 
-def require_own(data_dir: Path, system_data_dir: Path = SYSTEM_DATA_DIR) -> None:
+def require_user_daemon(data_dir: Path, system_data_dir: Path = SYSTEM_DATA_DIR) -> None:
     """Raise UserError if this user has no daemon and probably meant the system daemon."""
-    if system_data_dir != data_dir and system_data_dir.exists() and not (data_dir / FOUNDING_FILE).exists():
+    if system_data_dir != data_dir and system_data_dir.exists() and not (data_dir / MEMBERSHIP_FILE).exists():
         raise UserError(
             f"{data_dir} does not belong to a coterie", "to use the system daemon, run this command with sudo"
         )
 
 
-def data_dir_of(manifest: Manifest) -> Path:
+def resolve_restore_dir(manifest: Manifest) -> Path:
     """Return the data directory that the daemon will use once the backup's settings are restored."""
-    return Path(os.environ.get(f"{ENVIRONMENT_PREFIX}DATA_DIR") or manifest.data_dir or default_data_dir())
+    return Path(os.environ.get(f"{ENVIRONMENT_PREFIX}DATA_DIR") or manifest.data_dir or get_default_data_dir())
 
 
-def put_settings(content: bytes, path: Path) -> str:
+def restore_settings(content: bytes, path: Path) -> str:
     """Write the settings file and return a summary. An existing file with other content is renamed to `*.old`."""
     if path.exists() and path.read_bytes() == content:
         return ""
@@ -163,5 +163,5 @@ def put_settings(content: bytes, path: Path) -> str:
         path.replace(old_path)
         summary = f"{summary}; the previous file is now {old_path}"
     path.parent.mkdir(parents=True, exist_ok=True)
-    write_file_durably(path, content, READABLE)
+    write_file_durably(path, content, SETTINGS_FILE_MODE)
     return summary

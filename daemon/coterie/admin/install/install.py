@@ -13,27 +13,34 @@ import psutil
 
 import coterie
 from coterie.admin.install import program
-from coterie.admin.install.membership import certificate_in, enter, is_used, membership_of
-from coterie.admin.install.place import (
+from coterie.admin.install.membership import (
+    create_or_join,
+    is_invitation_used,
+    parse_invitation_certificate,
+    read_service_membership,
+)
+from coterie.admin.install.paths import (
     ACCOUNT,
-    ServicePlace,
-    data_dir_in,
-    give_subordinates,
-    make_account,
-    make_home,
+    ServicePaths,
+    allocate_subordinate_ids,
+    create_account,
+    create_home,
+    read_data_dir_setting,
     remove_account,
 )
 from coterie.admin.install.systemd import Systemd
 from coterie.admin.install.unit_files import find_units_dir
 from coterie.app.data_directory import instance_lock
-from coterie.app.founding import FOUNDING_FILE, Founding
+from coterie.app.init_and_join import MEMBERSHIP_FILE, MembershipRecord
 from coterie.settings.settings_file import read_settings_file
 from coterie.system.locations import UNIT_NAME
 from coterie_protocols.errors import NotFound, UserError
 
-Tell = Callable[[str], None]
+ProgressCallback = Callable[[str], None]
 
-_MADE_BY: Final = "# Written by `coterie service install`, again and again: put what you add in a file of its own."
+_GENERATED_MARKER: Final = (
+    "# Written by `coterie service install`, again and again: put what you add in a file of its own."
+)
 _SETTINGS: Final = """\
 # Daemon settings. `coterie config` lists all settings and their defaults.
 
@@ -45,7 +52,7 @@ _GROUP_SETTING: Final = f"""
 socket_group: {ACCOUNT}
 """
 _EXEC_START: Final = re.compile(r"^ExecStart=\S+", re.MULTILINE)
-_CLOCK_ERROR_S: Final = 1.0
+_START_TIME_ERROR_S: Final = 1.0
 """The precision of process start times in /proc."""
 
 
@@ -62,47 +69,47 @@ class InstallOptions:
     containers: bool | None = None
 
 
-def install(paths: ServicePlace, options: InstallOptions, report: Tell) -> Founding | None:
+def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallback) -> MembershipRecord | None:
     """Install the service, and start it if it belongs to a coterie.
 
     Return the membership record, if there is one. Raise UserError on failure.
     """
-    invitation = None if options.token is None else certificate_in(options.token)
+    invitation = None if options.token is None else parse_invitation_certificate(options.token)
     if options.containers:
         _require_podman(paths)
-    if data_dir_in(paths.settings) not in (None, paths.data_dir):
+    if read_data_dir_setting(paths.settings) not in (None, paths.data_dir):
         raise UserError(
             f"{paths.settings}: `data_dir` is not supported: the service can only write to {paths.data_dir}",
             "remove the setting; to store the data on another disk, mount that disk at this path",
         )
     os.umask(0o022)
     systemd = Systemd(user=paths.account is None)
-    if (paths.data_dir / FOUNDING_FILE).exists() and not systemd.is_active():
+    if (paths.data_dir / MEMBERSHIP_FILE).exists() and not systemd.is_active():
         with instance_lock(paths.data_dir):
             pass  # fails if a manually started daemon is running, which must be stopped first
-    command = _program(paths, report)
+    command = _install_program(paths, report)
     if paths.account is not None:
-        if make_account():
+        if create_account():
             report(f"created user and group {paths.account}")
-        make_home(paths.data_dir)
+        create_home(paths.data_dir)
     _write_settings(paths, report)
     _write_units(paths, command, options.containers, report)
-    if systemd.runs():
+    if systemd.is_running():
         systemd.call("daemon-reload")
     systemd.call("enable", "--quiet", UNIT_NAME)
-    membership = membership_of(paths)
+    membership = read_service_membership(paths)
     if membership is None and options.later:
         return None
-    if membership is None or (invitation is not None and not is_used(membership, invitation)):
-        if membership is not None and systemd.runs():
+    if membership is None or (invitation is not None and not is_invitation_used(membership, invitation)):
+        if membership is not None and systemd.is_running():
             systemd.call("stop", UNIT_NAME)  # it is still waiting to join with an older invitation
-        report(enter(command, paths, options.token, options.name))
-    if systemd.runs():
+        report(create_or_join(command, paths, options.token, options.name))
+    if systemd.is_running():
         _start(paths, command, systemd, report)
-    return membership_of(paths)
+    return read_service_membership(paths)
 
 
-def _require_podman(paths: ServicePlace) -> None:
+def _require_podman(paths: ServicePaths) -> None:
     if paths.account is None:
         raise UserError(
             "--containers only applies to the system service", "omit it: a user service can already use podman"
@@ -112,20 +119,20 @@ def _require_podman(paths: ServicePlace) -> None:
             raise NotFound(f"`{name}` is not installed", "install it: sudo apt install podman uidmap iptables")
 
 
-def _program(paths: ServicePlace, report: Tell) -> Path:
+def _install_program(paths: ServicePaths, report: ProgressCallback) -> Path:
     if paths.account is None:
-        return program.this_program()
-    command = program.this_program()
-    if not program.is_for_all():
+        return program.find_current_program()
+    command = program.find_current_program()
+    if not program.is_system_wide():
         if program.copy_program():
-            report(f"copied the program to {program.HOME}")
-        command = program.HOME / "bin" / "coterie"
+            report(f"copied the program to {program.INSTALL_DIR}")
+        command = program.INSTALL_DIR / "bin" / "coterie"
     if program.link_program(command):
         report(f"`coterie` now runs {command} for all users")
     return command
 
 
-def _write_settings(paths: ServicePlace, report: Tell) -> None:
+def _write_settings(paths: ServicePaths, report: ProgressCallback) -> None:
     if not paths.settings.exists():
         paths.settings.parent.mkdir(parents=True, exist_ok=True)
         paths.settings.write_text(_SETTINGS + (_GROUP_SETTING if paths.account else ""), encoding="utf-8")
@@ -134,13 +141,13 @@ def _write_settings(paths: ServicePlace, report: Tell) -> None:
         report(f"left {paths.settings} unchanged; add `socket_group: {ACCOUNT}` to give that group access")
 
 
-def _write_units(paths: ServicePlace, command: Path, containers: bool | None, report: Tell) -> None:
+def _write_units(paths: ServicePaths, command: Path, containers: bool | None, report: ProgressCallback) -> None:
     units = find_units_dir()
     source = (units if paths.account else units / "user") / UNIT_NAME
-    text = _EXEC_START.sub(lambda _: f"ExecStart={_quoted(command)}", source.read_text(encoding="utf-8"))
+    text = _EXEC_START.sub(lambda _: f"ExecStart={_quote_command(command)}", source.read_text(encoding="utf-8"))
     _write_unit(paths.unit, text, report)
     if containers and paths.account:
-        if give_subordinates():
+        if allocate_subordinate_ids():
             report(f"allocated subordinate user and group IDs to {paths.account} for containers")
         if _write_unit(paths.containers, (units / "containers.conf").read_text(encoding="utf-8"), report):
             report("disabled NoNewPrivileges and the system call filter, as podman requires")
@@ -149,13 +156,13 @@ def _write_units(paths: ServicePlace, command: Path, containers: bool | None, re
         report(f"removed {paths.containers}")
 
 
-def _write_unit(path: Path, text: str, report: Tell) -> bool:
+def _write_unit(path: Path, text: str, report: ProgressCallback) -> bool:
     """Write a unit file and return whether it changed. A file that this command did not write is renamed to `*.old`."""
-    text = f"{_MADE_BY}\n{text}"
+    text = f"{_GENERATED_MARKER}\n{text}"
     previous_text = path.read_text(encoding="utf-8") if path.exists() else text
     if path.exists() and previous_text == text:
         return False
-    if not previous_text.startswith(_MADE_BY):
+    if not previous_text.startswith(_GENERATED_MARKER):
         path.replace(path.with_name(path.name + ".old"))
         report(f"saved the existing unit as {path}.old")
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -164,36 +171,36 @@ def _write_unit(path: Path, text: str, report: Tell) -> bool:
     return True
 
 
-def _quoted(command: Path) -> str:
+def _quote_command(command: Path) -> str:
     """Quote a program path for systemd. See systemd.service(5), "Command lines"."""
     text = str(command).replace("%", "%%").replace("\\", "\\\\").replace('"', '\\"')
     return f'"{text}"' if " " in text else text
 
 
-def _start(paths: ServicePlace, command: Path, systemd: Systemd, report: Tell) -> None:
+def _start(paths: ServicePaths, command: Path, systemd: Systemd, report: ProgressCallback) -> None:
     """Start the daemon, or restart it if its program, unit or settings have changed since it started."""
-    before = systemd.properties("ActiveState", "MainPID")
-    is_outdated = before["ActiveState"] == "active" and _started_at(int(before["MainPID"])) < _changed_at(
+    before = systemd.get_properties("ActiveState", "MainPID")
+    is_outdated = before["ActiveState"] == "active" and _get_start_time(int(before["MainPID"])) < _get_last_change_time(
         paths, command
     )
-    systemd.start(again=is_outdated)
-    after = systemd.properties("MainPID", "StatusText")
+    systemd.start(restart=is_outdated)
+    after = systemd.get_properties("MainPID", "StatusText")
     action = "restarted" if is_outdated else "already running" if after["MainPID"] == before["MainPID"] else "started"
     report(f"{action}: {after['StatusText']}")
 
 
-def _started_at(pid: int) -> float:
-    return psutil.Process(pid).create_time() + _CLOCK_ERROR_S
+def _get_start_time(pid: int) -> float:
+    return psutil.Process(pid).create_time() + _START_TIME_ERROR_S
 
 
-def _changed_at(paths: ServicePlace, command: Path) -> float:
+def _get_last_change_time(paths: ServicePaths, command: Path) -> float:
     """Return the time of the last change. This uses ctime, because package managers preserve mtime."""
-    marker = command.parents[1] / program.MARK
+    marker = command.parents[1] / program.MARKER_FILE
     source = marker if marker.exists() else Path(str(coterie.__file__))
     return max(path.stat().st_ctime for path in (source, paths.unit, paths.containers, paths.settings) if path.exists())
 
 
-def uninstall(paths: ServicePlace, purge: bool, tell: Tell) -> None:
+def uninstall(paths: ServicePaths, purge: bool, report: ProgressCallback) -> None:
     """Stop the daemon and remove its unit and program. With `purge`, also remove the data, settings and account."""
     systemd = Systemd(user=paths.account is None)
     if not paths.unit.exists() and not (purge and paths.data_dir.exists()):
@@ -201,24 +208,24 @@ def uninstall(paths: ServicePlace, purge: bool, tell: Tell) -> None:
             f"the service is not installed: {paths.unit} does not exist", "install it: coterie service install"
         )
     if paths.unit.exists():
-        systemd.call("disable", "--quiet", *(["--now"] if systemd.runs() else []), UNIT_NAME)
+        systemd.call("disable", "--quiet", *(["--now"] if systemd.is_running() else []), UNIT_NAME)
         paths.unit.unlink()
         paths.containers.unlink(missing_ok=True)
         with suppress(OSError):  # keep drop-ins that the administrator added
             paths.containers.parent.rmdir()
-        if systemd.runs():
+        if systemd.is_running():
             systemd.call("daemon-reload")
-        tell(f"stopped the daemon and removed {paths.unit}")
+        report(f"stopped the daemon and removed {paths.unit}")
     if purge:
         shutil.rmtree(paths.data_dir, ignore_errors=True)
         paths.settings.unlink(missing_ok=True)
         with suppress(OSError):  # the directory may contain other files
             paths.settings.parent.rmdir()
-        tell(f"removed {paths.data_dir} and {paths.settings}")
+        report(f"removed {paths.data_dir} and {paths.settings}")
         if paths.account is not None:
             remove_account()
-            tell(f"removed the user {paths.account}")
+            report(f"removed the user {paths.account}")
     else:
-        tell(f"kept {paths.data_dir} and {paths.settings}")
+        report(f"kept {paths.data_dir} and {paths.settings}")
     if paths.account is not None and program.remove_program():
-        tell(f"removed {program.HOME}")
+        report(f"removed {program.INSTALL_DIR}")

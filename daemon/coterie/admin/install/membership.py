@@ -5,37 +5,37 @@ import os
 import subprocess
 from pathlib import Path
 
-from coterie.admin.install.place import ServicePlace
-from coterie.app.founding import FOUNDING_FILE, IDENTITY_FILE, Founding, read_founding
+from coterie.admin.install.paths import ServicePaths
+from coterie.app.init_and_join import IDENTITY_FILE, MEMBERSHIP_FILE, MembershipRecord, read_membership
 from coterie.network.identity_file import load_identity
 from coterie_protocols.clock.ops import Certificate, Join
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.membership.invitation import pasted_token_untrusted
+from coterie_protocols.membership.invitation import extract_token_untrusted
 
 
-def membership_of(paths: ServicePlace) -> Founding | None:
+def read_service_membership(paths: ServicePaths) -> MembershipRecord | None:
     """Return the service's membership record, or None if it has not created or joined a coterie."""
-    if not (paths.data_dir / FOUNDING_FILE).exists():
+    if not (paths.data_dir / MEMBERSHIP_FILE).exists():
         return None
-    return read_founding(paths.data_dir, load_identity(paths.data_dir / IDENTITY_FILE))
+    return read_membership(paths.data_dir, load_identity(paths.data_dir / IDENTITY_FILE))
 
 
-def certificate_in(token: str) -> Certificate:
+def parse_invitation_certificate(token: str) -> Certificate:
     """Return the certificate in an invitation token. Raise UserError if the token is invalid."""
     try:
-        return pasted_token_untrusted(token).certificate
+        return extract_token_untrusted(token).certificate
     except BadMessage as error:
         raise UserError(
             f"invalid invitation: {error}", "paste the complete token printed by `coterie invite`"
         ) from None
 
 
-def is_used(membership: Founding, certificate: Certificate) -> bool:
+def is_invitation_used(membership: MembershipRecord, certificate: Certificate) -> bool:
     """Return whether this machine has already joined the invitation's coterie, or has a pending join with it.
 
     Raise UserError if the machine belongs to another coterie.
     """
-    if not membership.is_let_in:
+    if not membership.is_admitted:
         entry_op = membership.events[-1].ops[0]
         return isinstance(entry_op, Join) and entry_op.certificate.invite == certificate.invite
     if certificate.coterie != membership.coterie:
@@ -46,7 +46,7 @@ def is_used(membership: Founding, certificate: Certificate) -> bool:
     return True
 
 
-def enter(program: Path, paths: ServicePlace, token: str | None, name: str) -> str:
+def create_or_join(program: Path, paths: ServicePaths, token: str | None, name: str) -> str:
     """Join with `token`, or create a coterie called `name` if there is no token. Return a short summary."""
     command = ["init", "--name", name] if token is None else ["join", "-"]
     account: dict[str, object] = {}

@@ -19,12 +19,12 @@ import coterie_protocols
 from coterie.admin.install.unit_files import PACKAGED_UNITS_DIR, find_units_dir
 from coterie_protocols.errors import NotFound, UserError
 
-HOME: Final = Path("/opt/coterie")
-MARK: Final = "made-by-coterie-service-install"
+INSTALL_DIR: Final = Path("/opt/coterie")
+MARKER_FILE: Final = "made-by-coterie-service-install"
 """Holds the fingerprint of the copied files. A directory without it is managed by someone else and is never removed."""
-LINK: Final = Path("/usr/local/bin/coterie")
-_UNSEEN: Final = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))
-_OTHERS: Final = (Path("/usr/bin/coterie"), Path("/bin/coterie"))
+LINK_PATH: Final = Path("/usr/local/bin/coterie")
+_HIDDEN_DIRS: Final = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))
+_PACKAGED_PROGRAMS: Final = (Path("/usr/bin/coterie"), Path("/bin/coterie"))
 _SYSTEM_PATH: Final = tuple(map(Path, ("/usr/local/bin", "/usr/bin", "/bin")))
 _STEP_TYPES: Final = "coterie.step_executors"
 _REQUIREMENT: Final = re.compile(r"([\w.-]+)\s*(?:\[([^]]*)])?")
@@ -32,7 +32,7 @@ _EXTRA: Final = re.compile(r"""extra\s*==\s*['"]([^'"]+)""")
 _COMMAND: Final = "#!{python}\nfrom coterie.cli.main import main\n\nmain()\n"
 
 
-def this_program() -> Path:
+def find_current_program() -> Path:
     """Return the `coterie` executable of the running installation. Raise NotFound if there is none."""
     for path in (Path(sys.argv[0]), Path(sys.prefix, "bin", "coterie")):
         if path.name == "coterie" and os.access(path, os.X_OK):
@@ -40,21 +40,23 @@ def this_program() -> Path:
     raise NotFound(f"`coterie` executable not found in {sys.prefix}", "install it: pipx install .")
 
 
-def is_for_all() -> bool:
+def is_system_wide() -> bool:
     """Return whether the system service can run this installation in place and only root can modify it."""
     packages = (module.__path__[0] for module in (coterie, coterie_protocols))
     paths = [Path(path).resolve() for path in (sys.prefix, sys.base_prefix, *packages)]
-    return all(path.stat().st_uid == 0 and not _is_unseen(path) for path in paths)
+    return all(path.stat().st_uid == 0 and not _is_hidden_from_service(path) for path in paths)
 
 
-def copy_program(install_dir: Path = HOME) -> bool:
+def copy_program(install_dir: Path = INSTALL_DIR) -> bool:
     """Copy this installation and its dependencies. Return False if an identical copy already exists."""
-    bundle_dir = _archive()
+    bundle_dir = _find_bundle_dir()
     files = (
-        dict(_files()) if bundle_dir is None else {path.relative_to(bundle_dir): path for path in bundle_dir.rglob("*")}
+        dict(_iter_package_files())
+        if bundle_dir is None
+        else {path.relative_to(bundle_dir): path for path in bundle_dir.rglob("*")}
     )
-    fingerprint = _state_of(files)
-    if (install_dir / MARK).exists() and (install_dir / MARK).read_text(encoding="utf-8") == fingerprint:
+    fingerprint = _compute_fingerprint(files)
+    if (install_dir / MARKER_FILE).exists() and (install_dir / MARKER_FILE).read_text(encoding="utf-8") == fingerprint:
         return False
     new_dir, old_dir = (
         install_dir.with_name(f".{install_dir.name}-new"),
@@ -63,15 +65,15 @@ def copy_program(install_dir: Path = HOME) -> bool:
     for leftover in (new_dir, old_dir):
         shutil.rmtree(leftover, ignore_errors=True)
     if bundle_dir is None:
-        subprocess.run([_python(), "-m", "venv", "--without-pip", new_dir], check=True)
-        _fill(next(new_dir.glob("lib/python3*/site-packages")), files)
+        subprocess.run([_find_python(), "-m", "venv", "--without-pip", new_dir], check=True)
+        _copy_packages(next(new_dir.glob("lib/python3*/site-packages")), files)
         (new_dir / "bin" / "coterie").write_text(
             _COMMAND.format(python=install_dir / "bin" / "python"), encoding="utf-8"
         )
         (new_dir / "bin" / "coterie").chmod(0o755)
     else:
         shutil.copytree(bundle_dir, new_dir)
-    (new_dir / MARK).write_text(fingerprint, encoding="utf-8")
+    (new_dir / MARKER_FILE).write_text(fingerprint, encoding="utf-8")
     if install_dir.exists():
         install_dir.rename(old_dir)
     new_dir.rename(install_dir)
@@ -79,13 +81,13 @@ def copy_program(install_dir: Path = HOME) -> bool:
     return True
 
 
-def _archive() -> Path | None:
+def _find_bundle_dir() -> Path | None:
     """Return the extracted `make package` archive that this process runs from, if any. It bundles its own Python."""
     python = Path(sys.base_prefix)
     return python.parent if python.name == "python" and (python.parent / "bin" / "coterie").exists() else None
 
 
-def _fill(packages: Path, files: Mapping[Path, Path]) -> None:
+def _copy_packages(packages: Path, files: Mapping[Path, Path]) -> None:
     """Copy files as world-readable and byte-compile them, because the service cannot write there later."""
     for target, path in files.items():
         (packages / target).parent.mkdir(parents=True, exist_ok=True)
@@ -94,14 +96,14 @@ def _fill(packages: Path, files: Mapping[Path, Path]) -> None:
     subprocess.run([sys.executable, "-m", "compileall", "-q", packages], check=False)
 
 
-def _state_of(files: Mapping[Path, Path]) -> str:
+def _compute_fingerprint(files: Mapping[Path, Path]) -> str:
     """Return a hash of the files' paths, sizes and modification times, ignoring bytecode."""
     sources = {target: path.stat() for target, path in files.items() if path.suffix != ".pyc"}
     lines = [f"{target} {stat.st_size} {stat.st_mtime_ns}" for target, stat in sources.items()]
     return hashlib.sha256("\n".join(sorted(lines)).encode()).hexdigest()
 
 
-def link_program(program: Path, link: Path = LINK, packaged_programs: Sequence[Path] = _OTHERS) -> bool:
+def link_program(program: Path, link: Path = LINK_PATH, packaged_programs: Sequence[Path] = _PACKAGED_PROGRAMS) -> bool:
     """Make `coterie` resolve to `program` for all users and for sudo. Return False if nothing changed.
 
     `packaged_programs` are the paths that a distribution package installs. A stale link would shadow them.
@@ -119,9 +121,9 @@ def link_program(program: Path, link: Path = LINK, packaged_programs: Sequence[P
     return True
 
 
-def remove_program(install_dir: Path = HOME, link: Path = LINK) -> bool:
+def remove_program(install_dir: Path = INSTALL_DIR, link: Path = LINK_PATH) -> bool:
     """Remove the copy made by `copy_program`, and its link. Return False if there is no such copy."""
-    if not (install_dir / MARK).exists():
+    if not (install_dir / MARKER_FILE).exists():
         return False
     if link.is_symlink() and link.readlink().is_relative_to(install_dir):
         link.unlink()
@@ -129,15 +131,15 @@ def remove_program(install_dir: Path = HOME, link: Path = LINK) -> bool:
     return True
 
 
-def _is_unseen(path: Path) -> bool:
-    return any(path.is_relative_to(directory) for directory in _UNSEEN)
+def _is_hidden_from_service(path: Path) -> bool:
+    return any(path.is_relative_to(directory) for directory in _HIDDEN_DIRS)
 
 
-def _python() -> Path:
+def _find_python() -> Path:
     """Return this installation's interpreter or, if the service cannot access it, the system's of the same version."""
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     for path in (Path(sys.base_prefix, "bin", version), *(directory / version for directory in _SYSTEM_PATH)):
-        if path.exists() and not _is_unseen(path.resolve()):
+        if path.exists() and not _is_hidden_from_service(path.resolve()):
             return path
     raise UserError(
         f"the system service cannot use the Python in {sys.base_prefix} because it is in a home directory",
@@ -145,7 +147,7 @@ def _python() -> Path:
     )
 
 
-def _files() -> Iterator[tuple[Path, Path]]:
+def _iter_package_files() -> Iterator[tuple[Path, Path]]:
     """Yield (path relative to site-packages, source path) for every file to copy. Supports editable installs."""
     for module in (coterie, coterie_protocols):
         directory = Path(module.__path__[0])
@@ -156,7 +158,7 @@ def _files() -> Iterator[tuple[Path, Path]]:
     yield from (
         (PACKAGED_UNITS_DIR / source.relative_to(units), source) for source in units.rglob("*") if source.is_file()
     )
-    for package in _needed():
+    for package in _list_required_distributions():
         for file in package.files or ():
             path, target = Path(str(package.locate_file(file))), Path(file)
             is_coterie_file = target.parts[0] in ("coterie", "coterie_protocols") or target.suffix == ".pth"
@@ -167,7 +169,7 @@ def _files() -> Iterator[tuple[Path, Path]]:
                 yield target, path
 
 
-def _needed() -> list[Distribution]:
+def _list_required_distributions() -> list[Distribution]:
     """Return this distribution, step type plugins, and their installed transitive dependencies."""
     pending = [
         ("coterie", "otel"),

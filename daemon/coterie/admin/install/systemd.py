@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coterie.admin.install.place import ACCOUNT, ServicePlace
+from coterie.admin.install.paths import ACCOUNT, ServicePaths
 from coterie.system.locations import UNIT_NAME
 from coterie_protocols.errors import TryLater, UserError
 
 if TYPE_CHECKING:
-    from coterie.app.founding import Founding
+    from coterie.app.init_and_join import MembershipRecord
 
 _BOOTED: Final = Path("/run/systemd/system")
 """Exists if the system was booted with systemd. See sd_booted(3)."""
@@ -28,7 +28,7 @@ class Systemd:
         self._options = ("--user",) if user else ()
         self._log = "--user-unit" if user else "--unit"
 
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         """Return False in a container or an image build, where units can be installed but not started."""
         return _BOOTED.is_dir()
 
@@ -36,10 +36,10 @@ class Systemd:
         """Run `systemctl` and return its output. Raise UserError with its error message on failure."""
         process = self._systemctl(*arguments)
         if process.returncode:
-            raise UserError(f"systemctl {' '.join(arguments)} failed: {process.stderr.strip()}", self._hint())
+            raise UserError(f"systemctl {' '.join(arguments)} failed: {process.stderr.strip()}", self._format_hint())
         return process.stdout
 
-    def properties(self, *names: str) -> dict[str, str]:
+    def get_properties(self, *names: str) -> dict[str, str]:
         """Return properties of the service. All are empty if systemd does not know the unit."""
         lines = self._systemctl("show", UNIT_NAME, f"--property={','.join(names)}").stdout.splitlines()
         properties = dict(line.split("=", 1) for line in lines if "=" in line)
@@ -47,20 +47,21 @@ class Systemd:
 
     def is_active(self) -> bool:
         """Return whether the service is running or starting."""
-        return self.properties("ActiveState")["ActiveState"] in ("active", "activating", "reloading")
+        return self.get_properties("ActiveState")["ActiveState"] in ("active", "activating", "reloading")
 
-    def start(self, again: bool) -> None:
+    def start(self, restart: bool) -> None:
         """Start or restart the service and wait until it is ready. Raise TryLater with its log on failure."""
-        process = self._systemctl("restart" if again else "start", UNIT_NAME)
+        process = self._systemctl("restart" if restart else "start", UNIT_NAME)
         if process.returncode == 0:
             return
         log = self._run("journalctl", f"{self._log}={UNIT_NAME}", f"--lines={_LOG_LINES}", "--output=cat")
         output = log.stdout.strip() or process.stderr.strip()
         raise TryLater(
-            f"the service failed to start:\n{output}", f"fix the problem, then run: {self.command('restart coterie')}"
+            f"the service failed to start:\n{output}",
+            f"fix the problem, then run: {self.format_command('restart coterie')}",
         )
 
-    def command(self, arguments: str) -> str:
+    def format_command(self, arguments: str) -> str:
         """Return a systemctl command line for the user to run."""
         return f"systemctl --user {arguments}" if self._options else f"sudo systemctl {arguments}"
 
@@ -71,7 +72,7 @@ class Systemd:
         try:
             return subprocess.run(
                 [program, *arguments],
-                env=self._environ(),
+                env=self._build_environ(),
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 text=True,
@@ -83,26 +84,26 @@ class Systemd:
                 "systemd is not available on this machine", "configure your service manager to run `coterie up`"
             ) from None
 
-    def _environ(self) -> Mapping[str, str]:
+    def _build_environ(self) -> Mapping[str, str]:
         """Add XDG_RUNTIME_DIR, which is needed to find the user manager and which `su` and `sudo -u` drop."""
         return {"XDG_RUNTIME_DIR": f"/run/user/{os.geteuid()}", **os.environ} if self._options else os.environ
 
-    def _hint(self) -> str:
+    def _format_hint(self) -> str:
         if self._options:
             return "log in as this user with ssh or `machinectl shell NAME@`, not with su or sudo"
         return "see: systemctl status coterie"
 
 
-Step = tuple[str, str]
+NextStep = tuple[str, str]
 """A command and its description."""
 
 
-def report_on(paths: ServicePlace) -> dict[str, str]:
+def describe_service(paths: ServicePaths) -> dict[str, str]:
     """Return the service's state and paths. Fields that do not apply are empty."""
-    start = f"{_sudo(paths)}coterie service install{_option(paths)}"
+    start = f"{_sudo_prefix(paths)}coterie service install{_user_option(paths)}"
     if not paths.unit.exists():
         return {"state": "not installed", "start": start}
-    properties = Systemd(paths.account is None).properties(
+    properties = Systemd(paths.account is None).get_properties(
         "ActiveState", "StatusText", "UnitFileState", "ConditionResult"
     )
     state = properties["ActiveState"] or "unknown"
@@ -115,33 +116,37 @@ def report_on(paths: ServicePlace) -> dict[str, str]:
         "settings": str(paths.settings),
         "data": str(paths.data_dir),
         "containers": "podman" if paths.containers.exists() else "",
-        "users": f"root and the group {ACCOUNT}: {', '.join(_members()) or 'no members yet'}" if paths.account else "",
+        "users": f"root and the group {ACCOUNT}: {', '.join(_list_group_members()) or 'no members yet'}"
+        if paths.account
+        else "",
     }
 
 
-def next_steps(paths: ServicePlace, membership: "Founding | None") -> list[Step]:
+def list_next_steps(paths: ServicePaths, membership: "MembershipRecord | None") -> list[NextStep]:
     """Return the commands to suggest after an installation."""
-    install_command = f"{_sudo(paths)}coterie service install{_option(paths)}"
+    install_command = f"{_sudo_prefix(paths)}coterie service install{_user_option(paths)}"
     if membership is None:
         return [
             (install_command, "creates a coterie and starts the daemon"),
             (f"{install_command} --join TOKEN", "joins an existing coterie"),
         ]
-    steps = [(f"{_sudo(paths)}coterie peer list", "lists the machines in the coterie")]
+    steps = [(f"{_sudo_prefix(paths)}coterie peer list", "lists the machines in the coterie")]
     if "admin" in membership.roles:
         steps = [
             (
-                f"{_sudo(paths)}coterie invite",
+                f"{_sudo_prefix(paths)}coterie invite",
                 f"prints a TOKEN; on the new machine, run: {install_command} --join TOKEN",
             )
         ]
-        steps.append((f"{_sudo(paths)}coterie recovery new", "prints a key for regaining admin access"))
+        steps.append((f"{_sudo_prefix(paths)}coterie recovery new", "prints a key for regaining admin access"))
     invoking_user = os.environ.get("SUDO_USER", "root")
     if paths.account is None:
-        if not Path("/var/lib/systemd/linger", _own_name()).exists():
-            steps.append((f"sudo loginctl enable-linger {_own_name()}", "keeps the daemon running when you log out"))
+        if not Path("/var/lib/systemd/linger", _get_user_name()).exists():
+            steps.append(
+                (f"sudo loginctl enable-linger {_get_user_name()}", "keeps the daemon running when you log out")
+            )
         return steps
-    if invoking_user not in _members():
+    if invoking_user not in _list_group_members():
         name = "NAME" if invoking_user == "root" else invoking_user
         steps.append((f"sudo usermod -aG {ACCOUNT} {name}", "allows use without sudo after the next login"))
     if shutil.which("podman") and not paths.containers.exists():
@@ -151,20 +156,20 @@ def next_steps(paths: ServicePlace, membership: "Founding | None") -> list[Step]
     return steps
 
 
-def _members() -> list[str]:
+def _list_group_members() -> list[str]:
     try:
         return grp.getgrnam(ACCOUNT).gr_mem
     except KeyError:
         return []
 
 
-def _own_name() -> str:
+def _get_user_name() -> str:
     return pwd.getpwuid(os.geteuid()).pw_name
 
 
-def _sudo(paths: ServicePlace) -> str:
+def _sudo_prefix(paths: ServicePaths) -> str:
     return "sudo " if paths.account else ""
 
 
-def _option(paths: ServicePlace) -> str:
+def _user_option(paths: ServicePaths) -> str:
     return "" if paths.account else " --user"

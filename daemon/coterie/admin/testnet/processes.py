@@ -17,16 +17,16 @@ KILL_TIMEOUT_S = 5.0
 START_TOLERANCE_S = 1.0
 
 
-def neutral_environment() -> dict[str, str]:
+def build_clean_environment() -> dict[str, str]:
     """Return the environment without the COTERIE_ variables, which are meant for the user's own daemon."""
     return {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
 
 
 @contextmanager
-def neutral_settings() -> Generator[None]:
+def clean_settings_environment() -> Generator[None]:
     """Temporarily remove the COTERIE_ variables from the environment, for loading settings."""
     before = dict(os.environ)
-    for name in before.keys() - neutral_environment().keys():
+    for name in before.keys() - build_clean_environment().keys():
         del os.environ[name]
     try:
         yield
@@ -44,14 +44,14 @@ def start_daemon(peer: PeerState, config: Path) -> PeerState:
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
-            env=neutral_environment(),
+            env=build_clean_environment(),
             start_new_session=True,
         )
     process.returncode = 0  # the daemon outlives this command, so stop Popen from reaping it or warning
     return replace(peer, pid=process.pid, started=psutil.Process(process.pid).create_time())
 
 
-def process_of(peer: PeerState) -> psutil.Process | None:
+def find_process(peer: PeerState) -> psutil.Process | None:
     """Return the peer's process, or None if it has exited, even if its pid has been reused."""
     if not peer.pid:
         return None
@@ -68,33 +68,33 @@ def stop_daemons(peers: Sequence[PeerState]) -> tuple[str, ...]:
 
     Return the names of the daemons that had to be killed.
     """
-    daemons = {peer.name: process for peer in peers if (process := process_of(peer)) is not None}
-    descendants = [child for process in daemons.values() for child in _children(process)]
+    daemons = {peer.name: process for peer in peers if (process := find_process(peer)) is not None}
+    descendants = [child for process in daemons.values() for child in _list_descendants(process)]
     for process in daemons.values():
-        _signal(process, kill=False)
+        _send_signal(process, kill=False)
     _, stuck = psutil.wait_procs(list(daemons.values()), timeout=TERM_TIMEOUT_S)
     remaining = [*stuck, *(child for child in descendants if child.is_running())]
     for process in remaining:
-        _signal(process, kill=True)
+        _send_signal(process, kill=True)
     psutil.wait_procs(remaining, timeout=KILL_TIMEOUT_S)
     return tuple(name for name, process in daemons.items() if process in stuck)
 
 
-def last_lines(peer: PeerState, count: int) -> list[str]:
+def read_log_tail(peer: PeerState, count: int) -> list[str]:
     try:
         return peer.log.read_text(errors="replace").splitlines()[-count:]
     except OSError:
         return []
 
 
-def _children(process: psutil.Process) -> list[psutil.Process]:
+def _list_descendants(process: psutil.Process) -> list[psutil.Process]:
     try:
         return process.children(recursive=True)
     except psutil.NoSuchProcess:
         return []
 
 
-def _signal(process: psutil.Process, kill: bool) -> None:
+def _send_signal(process: psutil.Process, kill: bool) -> None:
     try:
         if kill:
             process.kill()

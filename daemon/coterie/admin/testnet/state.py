@@ -7,7 +7,7 @@ import tempfile
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from coterie.system.locations import SOCKET_NAME, SOCKET_PATH_BYTES_MAX, user_data_dir
+from coterie.system.locations import SOCKET_NAME, SOCKET_PATH_BYTES_MAX, get_user_data_dir
 from coterie_protocols.errors import NotFound, UserError
 
 STATE_FILE = "testnet.json"
@@ -77,8 +77,8 @@ class TestnetState:
             self.dir.rmdir()
 
 
-def default_dir() -> Path:
-    return user_data_dir().with_name("coterie-testnet")
+def get_default_dir() -> Path:
+    return get_user_data_dir().with_name("coterie-testnet")
 
 
 def create_state(directory: Path, peers: int) -> TestnetState:

@@ -13,28 +13,42 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from coterie.api import bodies
-from coterie.api.answers import Health, Problem, Source, Stopping, answers, described_when_asked, json_answer, use
 from coterie.api.bodies import DOCUMENT_BYTES_MAX
-from coterie.api.events import event_stream
-from coterie.api.guard import Guard
-from coterie.api.problems import MEDIA_TYPE, body_of, problem_of_status, sentence_of
-from coterie.api.routes.blobs import BLOBS_PATH, blob_routes
-from coterie.api.routes.dashboard import dashboard_routes
-from coterie.api.routes.executions import EXECUTIONS_PATH, execution_routes
-from coterie.api.routes.machine import check_routes, disk_routes, notify_routes, policy_routes
-from coterie.api.routes.members import member_routes
-from coterie.api.routes.network import bootstrap_routes, network_routes
-from coterie.api.routes.overview import overview_routes
-from coterie.api.routes.secrets import environment_routes, value_routes
-from coterie.api.routes.tasks import task_routes
-from coterie.api.routes.triggers import trigger_routes
-from coterie.api.services import Services
+from coterie.api.events import open_event_stream
+from coterie.api.guard import RequestGuard
+from coterie.api.problems import MEDIA_TYPE, build_http_problem, encode_problem, format_validation_errors
+from coterie.api.responses import (
+    Health,
+    Problem,
+    Source,
+    Stopping,
+    build_json_response,
+    defer_response_schemas,
+    describe_response,
+    mark_used,
+)
+from coterie.api.routes.blobs import BLOBS_PATH, build_blob_router
+from coterie.api.routes.dashboard import build_dashboard_router
+from coterie.api.routes.executions import EXECUTIONS_PATH, build_execution_router
+from coterie.api.routes.machine import (
+    build_check_router,
+    build_disk_router,
+    build_notification_router,
+    build_policy_router,
+)
+from coterie.api.routes.members import build_member_router
+from coterie.api.routes.network import build_bootstrap_router, build_network_router
+from coterie.api.routes.overview import build_overview_router
+from coterie.api.routes.secrets import build_environment_router, build_value_router
+from coterie.api.routes.tasks import build_task_router
+from coterie.api.routes.triggers import build_trigger_router
+from coterie.api.services import ApiServices
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.api.uploads import Uploads
 from coterie.cluster import views
 from coterie.cluster.interface import Daemon
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.monitoring.health_checks import Checks
+from coterie.monitoring.health_checks import HealthChecks
 from coterie.retention.views import KeepBody, KeptRunView
 
 RUNS_MAX = 1000
@@ -42,8 +56,8 @@ SOURCES_PATH = "/v1/sources"
 OPENAPI_PATH = "/v1/openapi.json"
 
 
-@described_when_asked
-def create_app(daemon: Daemon, services: Services, uploads: Uploads, version: str) -> FastAPI:
+@defer_response_schemas
+def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version: str) -> FastAPI:
     """Create the application, with routes for `daemon` and for each service that is present."""
     app = FastAPI(
         title="Coterie control socket",
@@ -53,158 +67,160 @@ def create_app(daemon: Daemon, services: Services, uploads: Uploads, version: st
         redoc_url=None,
         responses={"4XX": {"model": Problem}, "5XX": {"model": Problem}},
     )
-    app.include_router(_views(daemon))
-    app.include_router(_actions(daemon, uploads))
-    app.include_router(_streams(daemon))
-    app.include_router(value_routes(daemon, "secrets"))
-    app.include_router(value_routes(daemon, "variables"))
-    app.include_router(environment_routes(daemon))
-    report = None if services.reporting is None else services.reporting.report
-    app.include_router(check_routes(Checks(daemon, report, services.triggers, services.notifying)))
+    app.include_router(_build_query_router(daemon))
+    app.include_router(_build_action_router(daemon, uploads))
+    app.include_router(_build_stream_router(daemon))
+    app.include_router(build_value_router(daemon, "secrets"))
+    app.include_router(build_value_router(daemon, "variables"))
+    app.include_router(build_environment_router(daemon))
+    report = None if services.network_reporter is None else services.network_reporter.report
+    app.include_router(build_check_router(HealthChecks(daemon, report, services.triggers, services.notifications)))
     if services.executions is not None:
-        app.include_router(execution_routes(daemon, services.executions, uploads))
+        app.include_router(build_execution_router(daemon, services.executions, uploads))
     if services.triggers is not None:
-        app.include_router(trigger_routes(services.triggers, uploads))
-    if services.searching is not None:
-        app.include_router(bootstrap_routes(services.searching))
+        app.include_router(build_trigger_router(services.triggers, uploads))
+    if services.discovery is not None:
+        app.include_router(build_bootstrap_router(services.discovery))
     if services.blobs is not None:
-        app.include_router(blob_routes(services.blobs))
-    if services.reporting is not None:
-        app.include_router(network_routes(daemon, services.reporting))
-    if services.served is not None:
-        app.include_router(policy_routes(services.served))
+        app.include_router(build_blob_router(services.blobs))
+    if services.network_reporter is not None:
+        app.include_router(build_network_router(daemon, services.network_reporter))
+    if services.audit_log is not None:
+        app.include_router(build_policy_router(services.audit_log))
     if services.tasks is not None:
-        app.include_router(task_routes(services.tasks))
+        app.include_router(build_task_router(services.tasks))
     if services.overview is not None:
-        app.include_router(overview_routes(services.overview, daemon, services.executions))
-    if services.page is not None:
-        app.include_router(dashboard_routes(services.page))
-    if services.notifying is not None:
-        app.include_router(notify_routes(services.notifying))
+        app.include_router(build_overview_router(services.overview, daemon, services.executions))
+    if services.dashboard is not None:
+        app.include_router(build_dashboard_router(services.dashboard))
+    if services.notifications is not None:
+        app.include_router(build_notification_router(services.notifications))
     if services.membership is not None:
-        app.include_router(member_routes(services.membership))
+        app.include_router(build_member_router(services.membership))
     if services.disk is not None:
-        app.include_router(disk_routes(services.disk))
-    warning = services.membership.warning if services.membership is not None else str
+        app.include_router(build_disk_router(services.disk))
+    warning = services.membership.get_warning if services.membership is not None else str
     body_limits = {EXECUTIONS_PATH: DOCUMENT_BYTES_MAX}
     app.add_middleware(
-        cast("Any", Guard), streamed=frozenset({SOURCES_PATH, BLOBS_PATH}), large=body_limits, warning=warning
+        cast("Any", RequestGuard), streamed=frozenset({SOURCES_PATH, BLOBS_PATH}), large=body_limits, warning=warning
     )
-    app.add_exception_handler(RequestValidationError, _invalid)
-    app.add_exception_handler(HTTPException, _plain)
+    app.add_exception_handler(RequestValidationError, _handle_validation_error)
+    app.add_exception_handler(HTTPException, _handle_http_error)
     return app
 
 
-def _views(daemon: Daemon) -> APIRouter:
+def _build_query_router(daemon: Daemon) -> APIRouter:
     router = APIRouter()
 
-    @router.get("/v1/status", **answers(views.StatusView))
+    @router.get("/v1/status", **describe_response(views.StatusView))
     async def status() -> Response:
         """Return a summary of the daemon's state."""
-        return json_answer(daemon.status())
+        return build_json_response(daemon.get_status())
 
-    @router.get("/v1/members", **answers(views.MembersView))
+    @router.get("/v1/members", **describe_response(views.MembersView))
     async def members() -> Response:
         """List the members of the coterie, starting with this peer."""
-        return json_answer(views.MembersView(daemon.members(), daemon.shared_invitations(), daemon.former_members()))
+        return build_json_response(
+            views.MembersView(daemon.list_members(), daemon.list_overused_invitations(), daemon.list_former_members())
+        )
 
-    @router.get("/v1/clock", **answers(views.ClockView))
+    @router.get("/v1/clock", **describe_response(views.ClockView))
     async def clock() -> Response:
         """Return the heads, frontier and digest of the Merkle clock."""
-        return json_answer(daemon.clock())
+        return build_json_response(daemon.get_clock())
 
-    @router.get("/v1/workflows", **answers(views.RunsView))
+    @router.get("/v1/workflows", **describe_response(views.RunsView))
     async def runs(limit: Annotated[int, Query(ge=1, le=RUNS_MAX)] = 50) -> Response:
         """List runs, newest first."""
-        return json_answer(views.RunsView(daemon.runs(limit)))
+        return build_json_response(views.RunsView(daemon.list_runs(limit)))
 
-    @router.get("/v1/workflows/{run}", **answers(views.RunView))
+    @router.get("/v1/workflows/{run}", **describe_response(views.RunView))
     async def run(run: str) -> Response:
         """Return a run by its ID or a unique ID prefix."""
-        return json_answer(daemon.run(run))
+        return build_json_response(daemon.run(run))
 
-    @router.get("/v1/workflows/{run}/steps", **answers(views.RunStepsView))
+    @router.get("/v1/workflows/{run}/steps", **describe_response(views.RunStepsView))
     async def steps(run: str, summaries: bool = False) -> Response:
         """Return the step results of finished jobs. With `summaries`, include the Markdown step summaries."""
-        return json_answer(views.RunStepsView(await daemon.steps(run, summaries)))
+        return build_json_response(views.RunStepsView(await daemon.fetch_steps(run, summaries)))
 
-    @router.get("/v1/workflows/{run}/artifacts", **answers(views.ArtifactsView))
+    @router.get("/v1/workflows/{run}/artifacts", **describe_response(views.ArtifactsView))
     async def artifacts(run: str) -> Response:
         """List the artifacts that a run has produced so far."""
-        return json_answer(views.ArtifactsView(daemon.artifacts(run)))
+        return build_json_response(views.ArtifactsView(daemon.list_artifacts(run)))
 
-    @router.get("/v1/health", **answers(Health))
+    @router.get("/v1/health", **describe_response(Health))
     async def health() -> Response:
         """Check that the daemon is serving requests."""
-        return json_answer(Health(daemon.isolation))
+        return build_json_response(Health(daemon.isolation))
 
     @router.get("/metrics", response_class=PlainTextResponse)
     async def metrics() -> Response:
         """Return counters and gauges in the Prometheus text format."""
-        return Response(daemon.metrics(), media_type=CONTENT_TYPE_LATEST)
+        return Response(daemon.render_metrics(), media_type=CONTENT_TYPE_LATEST)
 
-    use(status, members, clock, runs, run, steps, artifacts, health, metrics)
+    mark_used(status, members, clock, runs, run, steps, artifacts, health, metrics)
     return router
 
 
-def _actions(daemon: Daemon, uploads: Uploads) -> APIRouter:
+def _build_action_router(daemon: Daemon, uploads: Uploads) -> APIRouter:
     router = APIRouter()
 
-    @router.post(SOURCES_PATH, **answers(Source, 201))
+    @router.post(SOURCES_PATH, **describe_response(Source, 201))
     async def upload(request: Request) -> Response:
         """Upload a source tree as a tar file, for use in one submission."""
         async with aclosing(request.stream()) as chunks:
             name, size = await uploads.receive(chunks)
-        return json_answer(Source(name, size), 201)
+        return build_json_response(Source(name, size), 201)
 
-    @router.post("/v1/workflows", **answers(views.RunView, 201))
+    @router.post("/v1/workflows", **describe_response(views.RunView, 201))
     async def submit(body: SubmitRequest) -> Response:
         """Plan and submit a run. Responds once the submission is durable."""
-        with uploads.taken(body.source) as source:
-            return json_answer(await daemon.submit(body, source), 201)
+        with uploads.consume(body.source) as source:
+            return build_json_response(await daemon.submit(body, source), 201)
 
-    @router.post("/v1/workflows/{run}/rerun", **answers(views.RunView, 201))
+    @router.post("/v1/workflows/{run}/rerun", **describe_response(views.RunView, 201))
     async def rerun(run: str, body: RerunRequest) -> Response:
         """Resubmit a finished run, and return the new run."""
-        return json_answer(await daemon.rerun(run, body), 201)
+        return build_json_response(await daemon.rerun(run, body), 201)
 
-    @router.post("/v1/workflows/{run}/cancel", **answers(views.RunView))
+    @router.post("/v1/workflows/{run}/cancel", **describe_response(views.RunView))
     async def cancel(run: str, body: bodies.CancelBody) -> Response:
         """Cancel a run: stop its running jobs and start no new ones. Has no effect on a finished run."""
-        return json_answer(await daemon.cancel(run, body.reason))
+        return build_json_response(await daemon.cancel(run, body.reason))
 
-    @router.post("/v1/workflows/{run}/approval", **answers(views.RunView))
+    @router.post("/v1/workflows/{run}/approval", **describe_response(views.RunView))
     async def approve(run: str, body: bodies.ApprovalBody) -> Response:
         """Approve or reject the jobs that are waiting for this peer's approval."""
-        return json_answer(await daemon.approve(run, body.job, body.reject, body.comment))
+        return build_json_response(await daemon.approve(run, body.job, body.reject, body.comment))
 
-    @router.post("/v1/workflows/{run}/keep", **answers(KeptRunView))
+    @router.post("/v1/workflows/{run}/keep", **describe_response(KeptRunView))
     async def keep(run: str, body: KeepBody) -> Response:
         """Pin or unpin a run. All members retain the data of a pinned run indefinitely."""
-        return json_answer(await daemon.keep(run, body.keep))
+        return build_json_response(await daemon.set_pinned(run, body.keep))
 
-    @router.post("/v1/invites", **answers(views.InviteView, 201))
+    @router.post("/v1/invites", **describe_response(views.InviteView, 201))
     async def invite(body: bodies.InviteBody) -> Response:
         """Create an invitation token."""
-        return json_answer(daemon.invite(body.roles, body.labels, body.uses, body.valid_s), 201)
+        return build_json_response(daemon.invite(body.roles, body.labels, body.uses, body.valid_s), 201)
 
-    @router.post("/v1/store/verify", **answers(views.VerifyView))
+    @router.post("/v1/store/verify", **describe_response(views.VerifyView))
     async def verify() -> Response:
         """Verify every stored event, rebuild the derived state and compare the digests."""
-        return json_answer(await daemon.verify())
+        return build_json_response(await daemon.verify())
 
-    @router.post("/v1/stop", **answers(Stopping, 202))
+    @router.post("/v1/stop", **describe_response(Stopping, 202))
     async def stop() -> Response:
         """Start a graceful shutdown after this response has been sent."""
-        response = json_answer(Stopping(os.getpid()), 202)
+        response = build_json_response(Stopping(os.getpid()), 202)
         response.background = BackgroundTask(_stop, daemon)
         return response
 
-    use(upload, submit, rerun, cancel, approve, keep, invite, verify, stop)
+    mark_used(upload, submit, rerun, cancel, approve, keep, invite, verify, stop)
     return router
 
 
-def _streams(daemon: Daemon) -> APIRouter:
+def _build_stream_router(daemon: Daemon) -> APIRouter:
     router = APIRouter()
 
     @router.get(
@@ -215,7 +231,7 @@ def _streams(daemon: Daemon) -> APIRouter:
     )
     async def events(run: str | None = None) -> StreamResponse:
         """Stream `run` events (coterie.run/1) and `coterie` events (coterie.status/1)."""
-        return StreamResponse(lambda: event_stream(daemon, run), EVENT_STREAM, {"cache-control": "no-store"})
+        return StreamResponse(lambda: open_event_stream(daemon, run), EVENT_STREAM, {"cache-control": "no-store"})
 
     @router.get(
         "/v1/workflows/{run}/logs/{job:path}",
@@ -235,7 +251,7 @@ def _streams(daemon: Daemon) -> APIRouter:
         A negative `offset` counts from the current end of the log. `attempt` defaults to the attempt that determines
         the job's result.
         """
-        return StreamResponse(lambda: daemon.logs(run, job, attempt, offset, follow), "text/plain; charset=utf-8")
+        return StreamResponse(lambda: daemon.open_log(run, job, attempt, offset, follow), "text/plain; charset=utf-8")
 
     @router.get(
         "/v1/workflows/{run}/artifacts/{name}",
@@ -245,9 +261,9 @@ def _streams(daemon: Daemon) -> APIRouter:
     )
     async def artifact(run: str, name: str) -> StreamResponse:
         """Download an artifact as a zip file, fetching it from another peer if necessary."""
-        return StreamResponse(lambda: daemon.artifact(run, name), "application/zip")
+        return StreamResponse(lambda: daemon.open_artifact(run, name), "application/zip")
 
-    use(events, logs, artifact)
+    mark_used(events, logs, artifact)
     return router
 
 
@@ -255,15 +271,15 @@ async def _stop(daemon: Daemon) -> None:
     daemon.stop()
 
 
-async def _invalid(_: Request, error: Exception) -> Response:
+async def _handle_validation_error(_: Request, error: Exception) -> Response:
     assert isinstance(error, RequestValidationError)
-    return _problem_response(422, sentence_of(error.errors()))
+    return _build_problem_response(422, format_validation_errors(error.errors()))
 
 
-async def _plain(_: Request, error: Exception) -> Response:
+async def _handle_http_error(_: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
-    return _problem_response(error.status_code, str(error.detail))
+    return _build_problem_response(error.status_code, str(error.detail))
 
 
-def _problem_response(status: int, detail: str) -> Response:
-    return Response(body_of(problem_of_status(status, detail)), status, media_type=MEDIA_TYPE)
+def _build_problem_response(status: int, detail: str) -> Response:
+    return Response(encode_problem(build_http_problem(status, detail)), status, media_type=MEDIA_TYPE)

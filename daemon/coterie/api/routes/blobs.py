@@ -9,9 +9,9 @@ from fastapi import APIRouter, Request
 from pydantic import Field
 from starlette.responses import Response
 
-from coterie.api.answers import answers, json_answer, use
+from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.api.streams import StreamResponse
-from coterie.api.uploads import in_time
+from coterie.api.uploads import read_with_timeout
 from coterie.client.calls.client import SIZE_HEADER
 from coterie.cluster.shared_blobs import SharedBlobs
 
@@ -34,20 +34,20 @@ class RemoveBody:
     cid: Annotated[str, Field(max_length=256)]
 
 
-def blob_routes(blobs: SharedBlobs) -> APIRouter:
+def build_blob_router(blobs: SharedBlobs) -> APIRouter:
     """Create the routes under /v1/blobs."""
     router = APIRouter()
 
-    @router.post(BLOBS_PATH, **answers(BlobView, 201))
+    @router.post(BLOBS_PATH, **describe_response(BlobView, 201))
     async def put(request: Request) -> Response:
         """Store the request body as a blob, and return its CID."""
-        async with aclosing(request.stream()) as request_stream, aclosing(in_time(request_stream)) as chunks:
-            return json_answer(BlobView(*await blobs.add(chunks)), 201)
+        async with aclosing(request.stream()) as request_stream, aclosing(read_with_timeout(request_stream)) as chunks:
+            return build_json_response(BlobView(*await blobs.add(chunks)), 201)
 
-    @router.post(f"{BLOBS_PATH}/remove", **answers(BlobView))
+    @router.post(f"{BLOBS_PATH}/remove", **describe_response(BlobView))
     async def remove(body: RemoveBody) -> Response:
         """Remove a file that was added with `coterie blob put`."""
-        return json_answer(BlobView(*await blobs.remove(body.cid)))
+        return build_json_response(BlobView(*await blobs.remove(body.cid)))
 
     @router.get(
         f"{BLOBS_PATH}/{{cid:path}}",
@@ -71,5 +71,5 @@ def blob_routes(blobs: SharedBlobs) -> APIRouter:
         response = StreamResponse(download, "application/octet-stream")
         return response
 
-    use(put, remove, get)
+    mark_used(put, remove, get)
     return router

@@ -7,8 +7,8 @@ from fastapi import APIRouter
 from pydantic import BaseModel, ConfigDict, Field
 from starlette.responses import Response
 
-from coterie.api.answers import answers, json_answer, use
 from coterie.api.guard import Application
+from coterie.api.responses import build_json_response, describe_response, mark_used
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class AddressBody(BaseModel):
     url: Annotated[str, Field(max_length=256)]
 
 
-class Page(Protocol):
+class DashboardService(Protocol):
     """The web dashboard, as used by the API."""
 
     async def run(self, api: Application) -> None:
@@ -48,24 +48,24 @@ class Page(Protocol):
         """Return a sign-in URL. Raise UserError if the dashboard cannot be served."""
         ...
 
-    async def entered(self, url: str) -> bool:
+    async def wait_for_sign_in(self, url: str) -> bool:
         """Wait briefly for a browser to sign in with `url`, and return whether one did."""
         ...
 
 
-def dashboard_routes(dashboard: Page) -> APIRouter:
+def build_dashboard_router(dashboard: DashboardService) -> APIRouter:
     """Create the routes under /v1/dashboard."""
     router = APIRouter()
 
-    @router.post("/v1/dashboard", **answers(DashboardView, 201))
+    @router.post("/v1/dashboard", **describe_response(DashboardView, 201))
     async def open_() -> Response:
         """Start serving the dashboard on the loopback interface if necessary, and return a single-use sign-in URL."""
-        return json_answer(await dashboard.open(), 201)
+        return build_json_response(await dashboard.open(), 201)
 
-    @router.post("/v1/dashboard/entered", **answers(EnteredView))
+    @router.post("/v1/dashboard/entered", **describe_response(EnteredView))
     async def entered(body: AddressBody) -> Response:
         """Wait until a browser has signed in with the URL, or for a few seconds at most."""
-        return json_answer(EnteredView(await dashboard.entered(body.url)))
+        return build_json_response(EnteredView(await dashboard.wait_for_sign_in(body.url)))
 
-    use(open_, entered)
+    mark_used(open_, entered)
     return router

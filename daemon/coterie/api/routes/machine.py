@@ -7,44 +7,44 @@ import trio
 from fastapi import APIRouter, Query
 from starlette.responses import Response
 
-from coterie.api.answers import answers, json_answer, use
-from coterie.cluster.audit_log import ServedJob, ServedJobs
-from coterie.monitoring.health_checks import Checks, ChecksView
-from coterie.monitoring.notifications.views import NotificationsView, NotificationTestView, Notifying
-from coterie.retention.disk import Disk
+from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.cluster.audit_log import JobAuditLog, ServedJob
+from coterie.monitoring.health_checks import ChecksView, HealthChecks
+from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, NotificationTestView
+from coterie.retention.disk import DiskService
 from coterie.retention.views import DiskView, FreeBody, FreedView
 
 JOBS_MAX: Final = 10_000
 
 
-def check_routes(checks: Checks) -> APIRouter:
+def build_check_router(checks: HealthChecks) -> APIRouter:
     """Create the route /v1/checks."""
     router = APIRouter()
 
-    @router.get("/v1/checks", **answers(ChecksView))
+    @router.get("/v1/checks", **describe_response(ChecksView))
     async def look() -> Response:
         """Run health checks on the daemon and its coterie, and suggest a fix for each problem."""
-        return json_answer(checks.look())
+        return build_json_response(checks.run_checks())
 
-    use(look)
+    mark_used(look)
     return router
 
 
-def disk_routes(disk: Disk) -> APIRouter:
+def build_disk_router(disk: DiskService) -> APIRouter:
     """Create the routes under /v1/disk."""
     router = APIRouter()
 
-    @router.get("/v1/disk", **answers(DiskView))
+    @router.get("/v1/disk", **describe_response(DiskView))
     async def usage() -> Response:
         """Return this machine's disk usage by kind of data and by workflow."""
-        return json_answer(await disk.usage())
+        return build_json_response(await disk.measure_usage())
 
-    @router.post("/v1/disk/free", **answers(FreedView))
+    @router.post("/v1/disk/free", **describe_response(FreedView))
     async def free(body: FreeBody) -> Response:
         """Delete the files that exceed the retention limits, then more files until `bytes` bytes have been freed."""
-        return json_answer(await disk.free(body.bytes, body.try_only))
+        return build_json_response(await disk.free(body.bytes, body.try_only))
 
-    use(usage, free)
+    mark_used(usage, free)
     return router
 
 
@@ -57,35 +57,35 @@ class ServedJobsView:
     schema: Literal["coterie.served-jobs/1"] = "coterie.served-jobs/1"
 
 
-def policy_routes(audit_log: ServedJobs) -> APIRouter:
+def build_policy_router(audit_log: JobAuditLog) -> APIRouter:
     """Create the route /v1/policy/log."""
     router = APIRouter()
 
-    @router.get("/v1/policy/log", **answers(ServedJobsView))
+    @router.get("/v1/policy/log", **describe_response(ServedJobsView))
     async def log(
         since: Annotated[str, Query(max_length=32)] = "", limit: Annotated[int, Query(ge=1, le=JOBS_MAX)] = JOBS_MAX
     ) -> Response:
         """List the jobs that ran on this machine, with owners and secret names. `since` is an RFC 3339 UTC time."""
-        jobs = await trio.to_thread.run_sync(audit_log.newest, since, limit)
-        return json_answer(ServedJobsView(audit_log.kept_since(), jobs))
+        jobs = await trio.to_thread.run_sync(audit_log.list_recent, since, limit)
+        return build_json_response(ServedJobsView(audit_log.read_start_time(), jobs))
 
-    use(log)
+    mark_used(log)
     return router
 
 
-def notify_routes(notifier: Notifying) -> APIRouter:
+def build_notification_router(notifier: NotificationsApi) -> APIRouter:
     """Create the routes under /v1/notifications."""
     router = APIRouter()
 
-    @router.get("/v1/notifications", **answers(NotificationsView))
+    @router.get("/v1/notifications", **describe_response(NotificationsView))
     async def notifications() -> Response:
         """List this machine's notification targets (abbreviated), the member that sends to each, and any problems."""
-        return json_answer(notifier.status())
+        return build_json_response(notifier.status())
 
-    @router.post("/v1/notifications/test", **answers(NotificationTestView))
+    @router.post("/v1/notifications/test", **describe_response(NotificationTestView))
     async def test() -> Response:
         """Send a test message to every target. Responds once each delivery has succeeded or failed."""
-        return json_answer(await notifier.test())
+        return build_json_response(await notifier.test())
 
-    use(notifications, test)
+    mark_used(notifications, test)
     return router

@@ -8,23 +8,23 @@ from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from coterie.api import bodies
-from coterie.api.answers import answers, json_answer, use
+from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.cluster.members import views
-from coterie.cluster.members.membership import Membership
-from coterie.formats.request_fields import Short
+from coterie.cluster.members.membership import MembershipService
+from coterie.formats.request_fields import ShortString
 from coterie_protocols.clock.ops import Role
 
 
 class MemberBody(bodies.NoBody):
     """The name or ID of a member."""
 
-    member: Short
+    member: ShortString
 
 
 class RemovalBody(MemberBody):
     """The member to remove. If `since` (an event or run) is set, its events from that point on are invalidated."""
 
-    since: Short = ""
+    since: ShortString = ""
     reason: bodies.Reason = ""
 
 
@@ -40,7 +40,7 @@ class DrainBody(bodies.NoBody):
     With `keep`, the drain persists across restarts.
     """
 
-    member: Short = ""
+    member: ShortString = ""
     on: bool = True
     keep: bool = False
 
@@ -51,51 +51,51 @@ class LeaveBody(bodies.NoBody):
     reason: bodies.Reason = ""
 
 
-def member_routes(membership: Membership) -> APIRouter:
+def build_member_router(membership: MembershipService) -> APIRouter:
     """Create the routes under /v1/members/."""
     router = APIRouter()
 
-    @router.post("/v1/members/remove", **answers(views.RemovalView))
+    @router.post("/v1/members/remove", **describe_response(views.RemovalView))
     async def remove(body: RemovalBody) -> Response:
         """Remove a member, and list the secrets that it had access to."""
-        return json_answer(await membership.remove(body.member, body.since, body.reason))
+        return build_json_response(await membership.remove(body.member, body.since, body.reason))
 
-    @router.post("/v1/members/replace", **answers(views.ReplacementView))
+    @router.post("/v1/members/replace", **describe_response(views.ReplacementView))
     async def replace(body: RemovalBody) -> Response:
         """Remove a member, and create an invitation for a replacement machine."""
-        return json_answer(await membership.replace(body.member, body.since, body.reason))
+        return build_json_response(await membership.replace(body.member, body.since, body.reason))
 
-    @router.post("/v1/members/roles", **answers(views.RolesView))
+    @router.post("/v1/members/roles", **describe_response(views.RolesView))
     async def set_roles(body: RolesBody) -> Response:
         """Replace the roles of a member."""
-        return json_answer(await membership.set_roles(body.member, body.roles))
+        return build_json_response(await membership.set_roles(body.member, body.roles))
 
-    @router.post("/v1/members/heir", **answers(views.HeirView))
+    @router.post("/v1/members/heir", **describe_response(views.HeirView))
     async def name_heir(body: MemberBody) -> Response:
         """Make an admin this machine's successor, ranked directly after it."""
-        return json_answer(await membership.name_heir(body.member))
+        return build_json_response(await membership.name_successor(body.member))
 
-    @router.post("/v1/members/drain", **answers(views.DrainView))
+    @router.post("/v1/members/drain", **describe_response(views.DrainView))
     async def drain(body: DrainBody) -> Response:
         """Drain a machine: it finishes its tasks and claims no new ones. With `keep`, this survives restarts."""
-        return json_answer(await membership.drain(body.member, body.on, body.keep))
+        return build_json_response(await membership.drain(body.member, body.on, body.keep))
 
-    @router.get("/v1/members/drain", **answers(views.DrainView))
-    async def held_by(member: Short = "") -> Response:
+    @router.get("/v1/members/drain", **describe_response(views.DrainView))
+    async def held_by(member: ShortString = "") -> Response:
         """List the tasks that a machine is still running."""
-        return json_answer(membership.held_by(member))
+        return build_json_response(membership.get_drain_status(member))
 
-    @router.post("/v1/members/recovery", **answers(views.RecoveryView))
+    @router.post("/v1/members/recovery", **describe_response(views.RecoveryView))
     async def make_recovery_key(body: bodies.NoBody) -> Response:
         """Create a recovery key, an invitation that restores admin access if all admins are lost."""
-        return json_answer(await membership.make_recovery_key())
+        return build_json_response(await membership.make_recovery_key())
 
-    @router.post("/v1/members/leave", **answers(views.LeavingView))
+    @router.post("/v1/members/leave", **describe_response(views.LeavingView))
     async def leave(body: LeaveBody) -> Response:
         """Remove this machine from the coterie. The daemon then rejects further requests."""
-        response = json_answer(await membership.leave(body.reason))
-        response.background = BackgroundTask(membership.go)
+        response = build_json_response(await membership.leave(body.reason))
+        response.background = BackgroundTask(membership.shut_down)
         return response
 
-    use(remove, replace, set_roles, name_heir, drain, held_by, make_recovery_key, leave)
+    mark_used(remove, replace, set_roles, name_heir, drain, held_by, make_recovery_key, leave)
     return router

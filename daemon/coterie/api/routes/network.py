@@ -7,15 +7,15 @@ from typing import Literal, Protocol
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from coterie.api.answers import answers, json_answer, use
+from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.cluster.interface import Daemon
-from coterie.network.bootstrap.search import Outcome, Try
+from coterie.network.bootstrap.search import BootstrapAttempt, Outcome
 from coterie.network.report import NetworkReport
-from coterie.network.verdict import Verdict, judge
-from coterie.system.wall_clock import rfc3339
+from coterie.network.verdict import Verdict, build_verdict
+from coterie.system.wall_clock import format_rfc3339
 
 
-class Reporting(Protocol):
+class NetworkReporter(Protocol):
     """A network that reports its state."""
 
     def report(self) -> NetworkReport:
@@ -33,28 +33,28 @@ class NetworkView:
     schema: Literal["coterie.network/1"] = "coterie.network/1"
 
 
-def network_routes(daemon: Daemon, reporter: Reporting) -> APIRouter:
+def build_network_router(daemon: Daemon, reporter: NetworkReporter) -> APIRouter:
     """Create the route /v1/network."""
     router = APIRouter()
 
-    @router.get("/v1/network", **answers(NetworkView))
+    @router.get("/v1/network", **describe_response(NetworkView))
     async def network() -> Response:
         """Report whether and how other peers can reach this one, and suggest fixes if they cannot."""
-        report, others = reporter.report(), len(daemon.members()) - 1
-        return json_answer(NetworkView(judge(report, others), report, others))
+        report, others = reporter.report(), len(daemon.list_members()) - 1
+        return build_json_response(NetworkView(build_verdict(report, others), report, others))
 
-    use(network)
+    mark_used(network)
     return router
 
 
-class Searching(Protocol):
+class PeerDiscovery(Protocol):
     """The network component that discovers peers."""
 
-    def tries(self) -> Sequence[Try]:
+    def tries(self) -> Sequence[BootstrapAttempt]:
         """Return the recent discovery attempts, oldest first."""
         ...
 
-    async def look_for_peers(self) -> Sequence[Try]:
+    async def look_for_peers(self) -> Sequence[BootstrapAttempt]:
         """Search for missing peers with every discovery method, and return the attempts."""
         ...
 
@@ -80,29 +80,29 @@ class TriesView:
     schema: Literal["coterie.bootstrap/1"] = "coterie.bootstrap/1"
 
 
-def bootstrap_routes(discovery: Searching) -> APIRouter:
+def build_bootstrap_router(discovery: PeerDiscovery) -> APIRouter:
     """Create the routes at /v1/bootstrap."""
     router = APIRouter()
 
-    @router.get("/v1/bootstrap", **answers(TriesView))
+    @router.get("/v1/bootstrap", **describe_response(TriesView))
     async def history() -> Response:
         """List the recent attempts to discover peers."""
-        return json_answer(_view(discovery.tries()))
+        return build_json_response(_build_attempts_view(discovery.tries()))
 
-    @router.post("/v1/bootstrap", **answers(TriesView))
+    @router.post("/v1/bootstrap", **describe_response(TriesView))
     async def run() -> Response:
         """Search for missing peers for up to 30 seconds, and return the attempts."""
-        return json_answer(_view(await discovery.look_for_peers()))
+        return build_json_response(_build_attempts_view(await discovery.look_for_peers()))
 
-    use(history, run)
+    mark_used(history, run)
     return router
 
 
-def _view(attempts: Iterable[Try]) -> TriesView:
+def _build_attempts_view(attempts: Iterable[BootstrapAttempt]) -> TriesView:
     return TriesView(
         tuple(
             TryView(
-                at=rfc3339(attempt.at_ms),
+                at=format_rfc3339(attempt.at_ms),
                 method=attempt.method,
                 peer=attempt.peer or None,
                 address=attempt.address or None,

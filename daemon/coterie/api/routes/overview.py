@@ -5,27 +5,27 @@ from typing import Annotated, Final, Literal
 from fastapi import APIRouter, Query
 from starlette.responses import Response
 
-from coterie.api.answers import answers, json_answer, use
-from coterie.api.feed import feed
+from coterie.api.feed import open_feed
+from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview import views
 from coterie.cluster.overview.log_pages import LINES_MAX
-from coterie.cluster.overview.overview import Overviews
+from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.overview.run_index import RunFilter
-from coterie.engine.service.service import Executions
+from coterie.engine.service.service import ExecutionService
 
 ROWS_MAX: Final = 200
 
-Wish = Annotated[str, Query(max_length=256)]
+FilterText = Annotated[str, Query(max_length=256)]
 Attempt = Annotated[int | None, Query(ge=1)]
 Status = Literal["", "queued", "running", "success", "failure", "cancelled"]
 
 
-def overview_routes(overview: Overviews, daemon: Daemon, executions: Executions | None) -> APIRouter:
+def build_overview_router(overview: OverviewQueries, daemon: Daemon, executions: ExecutionService | None) -> APIRouter:
     router = APIRouter()
-    _lists(router, overview)
-    _logs(router, overview)
+    _add_list_routes(router, overview)
+    _add_log_routes(router, overview)
 
     @router.get(
         "/v1/feed",
@@ -35,46 +35,48 @@ def overview_routes(overview: Overviews, daemon: Daemon, executions: Executions 
     )
     async def changes() -> StreamResponse:
         """Stream `changes` events, which list the changed runs and executions and flag other changes in the coterie."""
-        return StreamResponse(lambda: feed(daemon, executions), EVENT_STREAM, {"cache-control": "no-store"})
+        return StreamResponse(lambda: open_feed(daemon, executions), EVENT_STREAM, {"cache-control": "no-store"})
 
-    use(changes)
+    mark_used(changes)
     return router
 
 
-def _lists(router: APIRouter, overview: Overviews) -> None:
-    @router.get("/v1/now", **answers(views.NowView))
+def _add_list_routes(router: APIRouter, overview: OverviewQueries) -> None:
+    @router.get("/v1/now", **describe_response(views.NowView))
     async def now() -> Response:
         """Return the running jobs and their machines, recent failures, and waiting jobs with their reasons."""
-        return json_answer(await overview.now())
+        return build_json_response(await overview.get_snapshot())
 
-    @router.get("/v1/runs", **answers(views.RunRowsView))
+    @router.get("/v1/runs", **describe_response(views.RunRowsView))
     async def rows(
         status: Status = "",
-        workflow: Wish = "",
-        branch: Wish = "",
-        tag: Wish = "",
-        text: Wish = "",
-        before: Wish = "",
+        workflow: FilterText = "",
+        branch: FilterText = "",
+        tag: FilterText = "",
+        text: FilterText = "",
+        before: FilterText = "",
         limit: Annotated[int, Query(ge=1, le=ROWS_MAX)] = 50,
     ) -> Response:
         """List run summaries, newest first. To get the next page, pass the response's `next` as `before`."""
-        return json_answer(await overview.rows(RunFilter(status, workflow, branch, tag, text), before, limit))
+        return build_json_response(
+            await overview.list_rows(RunFilter(status, workflow, branch, tag, text), before, limit)
+        )
 
-    @router.get("/v1/runs/{run}", **answers(views.RunRow))
+    @router.get("/v1/runs/{run}", **describe_response(views.RunRow))
     async def row(run: str) -> Response:
         """Return the summary of a run by its ID or a unique ID prefix."""
-        return json_answer(await overview.row(run))
+        return build_json_response(await overview.get_row(run))
 
-    @router.get("/v1/workflows/{run}/explain", **answers(views.ExplainView))
+    @router.get("/v1/workflows/{run}/explain", **describe_response(views.ExplainView))
     async def explain(run: str) -> Response:
         """Explain why the jobs of a run are waiting, and what prevents each machine from running them."""
-        return json_answer(overview.explain(run))
+        return build_json_response(overview.explain(run))
 
-    use(now, rows, row, explain)
+    mark_used(now, rows, row, explain)
 
 
-def _logs(router: APIRouter, overview: Overviews) -> None:
-    @router.get("/v1/workflows/{run}/lines/{job:path}", **answers(views.LogLinesView))
+def _add_log_routes(router: APIRouter, overview: OverviewQueries) -> None:
+    @router.get("/v1/workflows/{run}/lines/{job:path}", **describe_response(views.LogLinesView))
     async def lines(
         run: str,
         job: str,
@@ -83,9 +85,9 @@ def _logs(router: APIRouter, overview: Overviews) -> None:
         count: Annotated[int, Query(ge=0, le=LINES_MAX)] = 1000,
     ) -> Response:
         """Return a range of lines from a job's log. A negative `from` counts from the end."""
-        return json_answer(await overview.logs.lines(run, job, attempt, first, count))
+        return build_json_response(await overview.logs.read_lines(run, job, attempt, first, count))
 
-    @router.get("/v1/workflows/{run}/search/{job:path}", **answers(views.LogMatchesView))
+    @router.get("/v1/workflows/{run}/search/{job:path}", **describe_response(views.LogMatchesView))
     async def search(
         run: str,
         job: str,
@@ -94,6 +96,6 @@ def _logs(router: APIRouter, overview: Overviews) -> None:
         after: Annotated[int, Query(ge=0)] = 0,
     ) -> Response:
         """Return the numbers of the lines in a job's log that contain `text`, ignoring case."""
-        return json_answer(await overview.logs.search(run, job, attempt, text, after))
+        return build_json_response(await overview.logs.search(run, job, attempt, text, after))
 
-    use(lines, search)
+    mark_used(lines, search)

@@ -4,78 +4,78 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from coterie.api import bodies
-from coterie.api.answers import answers, json_answer, use
+from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.api.uploads import Uploads
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
 from coterie.cluster.triggers import views
-from coterie.cluster.triggers.polling_views import Discovering, DiscoveryView
+from coterie.cluster.triggers.polling_views import DiscoveryView, ForgeStatusProvider
 
 
-def trigger_routes(triggers: views.Triggers, uploads: Uploads) -> APIRouter:
+def build_trigger_router(triggers: views.TriggerServices, uploads: Uploads) -> APIRouter:
     """Create the routes under /v1/registrations, /v1/triggers, /v1/repositories and /v1/github."""
     router = APIRouter()
-    _registrations(router, triggers.registering, uploads)
-    _repositories(router, triggers.watching)
-    if triggers.discovering is not None:
-        _discovery(router, triggers.discovering)
+    _add_registration_routes(router, triggers.registry, uploads)
+    _add_repository_routes(router, triggers.watcher)
+    if triggers.forge_status is not None:
+        _add_forge_routes(router, triggers.forge_status)
     return router
 
 
-def _registrations(router: APIRouter, registry: views.Registering, uploads: Uploads) -> None:
-    @router.get("/v1/registrations", **answers(views.RegistrationsView))
+def _add_registration_routes(router: APIRouter, registry: views.RegistrationService, uploads: Uploads) -> None:
+    @router.get("/v1/registrations", **describe_response(views.RegistrationsView))
     async def registrations() -> Response:
         """List the registered workflows, which start automatically."""
-        return json_answer(views.RegistrationsView(registry.registered()))
+        return build_json_response(views.RegistrationsView(registry.list_registrations()))
 
-    @router.get("/v1/registrations/inputs", **answers(views.InputsView))
+    @router.get("/v1/registrations/inputs", **describe_response(views.InputsView))
     async def inputs(name: str) -> Response:
         """List the inputs that a registered workflow accepts when it is started manually."""
-        return json_answer(await registry.inputs(name))
+        return build_json_response(await registry.fetch_inputs(name))
 
-    @router.post("/v1/registrations", **answers(views.RegistrationView, 201))
+    @router.post("/v1/registrations", **describe_response(views.RegistrationView, 201))
     async def register(body: RegisterRequest) -> Response:
         """Register a workflow, replacing any with the same name. Responds once the registration is durable."""
-        with uploads.taken(body.submit.source) as source:
-            return json_answer(await registry.register(body, source), 201)
+        with uploads.consume(body.submit.source) as source:
+            return build_json_response(await registry.register(body, source), 201)
 
-    @router.post("/v1/registrations/remove", **answers(views.RegistrationsView))
+    @router.post("/v1/registrations/remove", **describe_response(views.RegistrationsView))
     async def unregister(body: bodies.UnregisterBody) -> Response:
         """Unregister a workflow, and list the remaining registrations."""
         await registry.unregister(body.name)
-        return json_answer(views.RegistrationsView(registry.registered()))
+        return build_json_response(views.RegistrationsView(registry.list_registrations()))
 
-    @router.post("/v1/triggers", **answers(views.OutcomesView, 201))
+    @router.post("/v1/triggers", **describe_response(views.OutcomesView, 201))
     async def trigger(body: TriggerRequest) -> Response:
         """Send an event to one or all registered workflows, and start those whose triggers and filters match."""
-        return json_answer(views.OutcomesView(await registry.trigger(body)), 201)
+        return build_json_response(views.OutcomesView(await registry.trigger(body)), 201)
 
-    use(registrations, inputs, register, unregister, trigger)
+    mark_used(registrations, inputs, register, unregister, trigger)
 
 
-def _repositories(router: APIRouter, watcher: views.Watching) -> None:
-    @router.get("/v1/repositories", **answers(views.RepositoriesView))
+def _add_repository_routes(router: APIRouter, watcher: views.RepositoryWatchService) -> None:
+    @router.get("/v1/repositories", **describe_response(views.RepositoriesView))
     async def repositories() -> Response:
         """List the git repositories that this daemon watches."""
-        return json_answer(views.RepositoriesView(watcher.watched()))
+        return build_json_response(views.RepositoriesView(watcher.list_watched()))
 
-    @router.post("/v1/repositories", **answers(views.RepositoryView, 201))
+    @router.post("/v1/repositories", **describe_response(views.RepositoryView, 201))
     async def watch(body: bodies.WatchBody) -> Response:
         """Start watching a git repository."""
-        return json_answer(await watcher.watch(body.directory, body.name, body.branches), 201)
+        return build_json_response(await watcher.watch(body.directory, body.name, body.branches), 201)
 
-    @router.post("/v1/repositories/remove", **answers(views.RepositoriesView))
+    @router.post("/v1/repositories/remove", **describe_response(views.RepositoriesView))
     async def unwatch(body: bodies.UnwatchBody) -> Response:
         """Stop watching a git repository, and list the remaining ones."""
         await watcher.unwatch(body.directory)
-        return json_answer(views.RepositoriesView(watcher.watched()))
+        return build_json_response(views.RepositoriesView(watcher.list_watched()))
 
-    use(repositories, watch, unwatch)
+    mark_used(repositories, watch, unwatch)
 
 
-def _discovery(router: APIRouter, forge_status: Discovering) -> None:
-    @router.get("/v1/github", **answers(DiscoveryView))
+def _add_forge_routes(router: APIRouter, forge_status: ForgeStatusProvider) -> None:
+    @router.get("/v1/github", **describe_response(DiscoveryView))
     async def github() -> Response:
         """Report which members poll GitHub, Gitea and Forgejo repositories, the next poll times, and any problems."""
-        return json_answer(forge_status.status())
+        return build_json_response(forge_status.status())
 
-    use(github)
+    mark_used(github)

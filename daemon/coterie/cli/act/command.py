@@ -7,7 +7,15 @@ from typing import Any, Final
 
 import click
 
-from coterie.cli.act.options import ACT_VERSION, FLAGS, WORKFLOWS, options_document, rc_files, rc_options, written_out
+from coterie.cli.act.options import (
+    ACT_VERSION,
+    FLAGS,
+    WORKFLOWS,
+    build_options_document,
+    list_rc_files,
+    normalize_arguments,
+    read_rc_options,
+)
 from coterie_protocols.errors import UserError
 
 EXIT_FAILED: Final = 1
@@ -32,17 +40,17 @@ class ActCommand(click.Command):
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
         """Prepend the options from .actrc files to the command-line arguments."""
-        with _codes_of_act():
-            defaults = [option for path in rc_files() for option in rc_options(path)]
-            return super().make_context(info_name, list(written_out([*defaults, *args])), parent, **extra)
+        with _use_act_exit_codes():
+            defaults = [option for path in list_rc_files() for option in read_rc_options(path)]
+            return super().make_context(info_name, list(normalize_arguments([*defaults, *args])), parent, **extra)
 
     def invoke(self, ctx: click.Context) -> Any:
-        with _codes_of_act():
+        with _use_act_exit_codes():
             return super().invoke(ctx)
 
 
 @contextmanager
-def _codes_of_act() -> Generator[None]:
+def _use_act_exit_codes() -> Generator[None]:
     try:
         yield
     except click.UsageError as error:
@@ -72,7 +80,7 @@ def _complete(context: click.Context, parameter: click.Parameter, incomplete: st
     epilog=EPILOG,
     params=[
         click.Argument(["event"], required=False, shell_complete=_complete),
-        *(flag.option(_complete if flag.name == "job" else None) for flag in FLAGS),
+        *(flag.build_option(_complete if flag.name == "job" else None) for flag in FLAGS),
     ],
 )
 @click.pass_context
@@ -83,12 +91,12 @@ def act(context: click.Context, /, event: str | None, **options: Any) -> None:
 
     act's options for images, containers and servers are accepted, and reported as having no effect.
     """
-    if _tell(context, options):
+    if _print_info(context, options):
         return
-    context.exit(EXIT_FAILED if _act(event, Path(options["directory"]).resolve(), options) else 0)
+    context.exit(EXIT_FAILED if _run_act(event, Path(options["directory"]).resolve(), options) else 0)
 
 
-def _tell(context: click.Context, options: Mapping[str, Any]) -> bool:
+def _print_info(context: click.Context, options: Mapping[str, Any]) -> bool:
     """Handle --version and the other informational options. Return whether one was set."""
     if options["version"]:
         from importlib.metadata import version
@@ -104,22 +112,28 @@ def _tell(context: click.Context, options: Mapping[str, Any]) -> bool:
     elif options["list_options"]:
         import json
 
-        print(json.dumps(options_document(), ensure_ascii=False))
+        print(json.dumps(build_options_document(), ensure_ascii=False))
     else:
         return False
     return True
 
 
-def _act(event: str | None, directory: Path, options: Mapping[str, Any]) -> bool:
+def _run_act(event: str | None, directory: Path, options: Mapping[str, Any]) -> bool:
     """List, draw, validate or run the workflows. Return whether anything failed. Raise UserError on invalid input."""
     if not (options["validate"] or options["list"] or options["graph"]):
         from coterie.cli.act.run import run_workflows
 
         return run_workflows(event, directory, options)
-    from coterie.cli.act.workflows import find_workflows, meant, print_graph, print_jobs, usual_event
+    from coterie.cli.act.workflows import (
+        choose_default_event,
+        find_workflows,
+        print_graph,
+        print_jobs,
+        select_workflows,
+    )
 
     workflows, valid = find_workflows(directory / options["workflows"], not options["no_recurse"])
-    listed_event = event or (usual_event(workflows, detect=True) if options["detect_event"] else None)
+    listed_event = event or (choose_default_event(workflows, detect=True) if options["detect_event"] else None)
     if not options["validate"]:
-        (print_jobs if options["list"] else print_graph)(meant(workflows, listed_event, options["job"]))
+        (print_jobs if options["list"] else print_graph)(select_workflows(workflows, listed_event, options["job"]))
     return not valid

@@ -37,7 +37,7 @@ class Flag:
     kind: Kind = "string"
     short: str = ""
     default: str = ""
-    idle: bool = False
+    ignored: bool = False
     always: bool = False
 
     @property
@@ -45,7 +45,7 @@ class Flag:
         """The name of the option's parameter."""
         return self.name.replace("-", "_")
 
-    def option(self, complete: Complete | None = None) -> click.Option:
+    def build_option(self, complete: Complete | None = None) -> click.Option:
         """Build the click option. Booleans take a value, as in --bind=false; `normalize_arguments` supplies it."""
         names = [f"--{self.name}", self.key, *([f"-{self.short}"] if self.short else [])]
         help_text = f"{self.help}  [default: {self.default}]" if self.default else self.help
@@ -56,7 +56,7 @@ class Flag:
                 default=self.default == "true",
                 metavar="",
                 help=self.help,
-                hidden=self.idle or self.always,
+                hidden=self.ignored or self.always,
             )
         return click.Option(
             names,
@@ -65,7 +65,7 @@ class Flag:
             default=self.default or None,
             metavar=_METAVARS.get(self.name),
             help=help_text,
-            hidden=self.idle or self.always,
+            hidden=self.ignored or self.always,
             shell_complete=complete,
         )
 
@@ -134,43 +134,43 @@ FLAGS: Final = (
     Flag("strict", "Workflows are always validated against GitHub's schema.", "bool", always=True),
     Flag("action-offline-mode", "Downloaded actions are always reused.", "bool", always=True),
     Flag("log-prefix-job-id", "Log lines always start with the job ID.", "bool", always=True),
-    Flag("insecure-secrets", "Secrets are never shown.", "bool", idle=True),
-    Flag("no-skip-checkout", "actions/checkout always provides the working tree.", "bool", idle=True),
-    Flag("use-gitignore", "Files that git ignores are never copied into jobs.", "bool", default="true", idle=True),
-    Flag("action-cache-path", "Use the setting action_cache.", idle=True),
-    Flag("github-instance", "Use the setting action_url.", idle=True),
-    Flag("replace-ghe-action-with-github-com", "Use --local-repository.", "stringArray", idle=True),
-    Flag("replace-ghe-action-token-with-github-com", "Use --local-repository.", idle=True),
-    Flag("container-architecture", _NO_IMAGES, idle=True),
-    Flag("container-cap-add", _NO_IMAGES, "stringArray", idle=True),
-    Flag("container-cap-drop", _NO_IMAGES, "stringArray", idle=True),
-    Flag("container-daemon-socket", _NO_IMAGES, idle=True),
-    Flag("container-options", _NO_IMAGES, idle=True),
-    Flag("network", _NO_IMAGES, idle=True),
-    Flag("privileged", _NO_IMAGES, "bool", idle=True),
-    Flag("pull", _NO_IMAGES, "bool", "p", "true", idle=True),
-    Flag("rebuild", _NO_IMAGES, "bool", default="true", idle=True),
-    Flag("reuse", _NO_IMAGES, "bool", "r", idle=True),
-    Flag("rm", _NO_IMAGES, "bool", idle=True),
-    Flag("userns", _NO_IMAGES, idle=True),
-    Flag("artifact-server-addr", _NO_SERVERS, idle=True),
-    Flag("artifact-server-port", _NO_SERVERS, idle=True),
-    Flag("cache-server-addr", _NO_SERVERS, idle=True),
-    Flag("cache-server-external-url", _NO_SERVERS, idle=True),
-    Flag("cache-server-path", _NO_SERVERS, idle=True),
-    Flag("cache-server-port", _NO_SERVERS, "uint16", idle=True),
-    Flag("no-cache-server", _NO_SERVERS, "bool", idle=True),
-    Flag("use-new-action-cache", _NO_SERVERS, "bool", idle=True),
+    Flag("insecure-secrets", "Secrets are never shown.", "bool", ignored=True),
+    Flag("no-skip-checkout", "actions/checkout always provides the working tree.", "bool", ignored=True),
+    Flag("use-gitignore", "Files that git ignores are never copied into jobs.", "bool", default="true", ignored=True),
+    Flag("action-cache-path", "Use the setting action_cache.", ignored=True),
+    Flag("github-instance", "Use the setting action_url.", ignored=True),
+    Flag("replace-ghe-action-with-github-com", "Use --local-repository.", "stringArray", ignored=True),
+    Flag("replace-ghe-action-token-with-github-com", "Use --local-repository.", ignored=True),
+    Flag("container-architecture", _NO_IMAGES, ignored=True),
+    Flag("container-cap-add", _NO_IMAGES, "stringArray", ignored=True),
+    Flag("container-cap-drop", _NO_IMAGES, "stringArray", ignored=True),
+    Flag("container-daemon-socket", _NO_IMAGES, ignored=True),
+    Flag("container-options", _NO_IMAGES, ignored=True),
+    Flag("network", _NO_IMAGES, ignored=True),
+    Flag("privileged", _NO_IMAGES, "bool", ignored=True),
+    Flag("pull", _NO_IMAGES, "bool", "p", "true", ignored=True),
+    Flag("rebuild", _NO_IMAGES, "bool", default="true", ignored=True),
+    Flag("reuse", _NO_IMAGES, "bool", "r", ignored=True),
+    Flag("rm", _NO_IMAGES, "bool", ignored=True),
+    Flag("userns", _NO_IMAGES, ignored=True),
+    Flag("artifact-server-addr", _NO_SERVERS, ignored=True),
+    Flag("artifact-server-port", _NO_SERVERS, ignored=True),
+    Flag("cache-server-addr", _NO_SERVERS, ignored=True),
+    Flag("cache-server-external-url", _NO_SERVERS, ignored=True),
+    Flag("cache-server-path", _NO_SERVERS, ignored=True),
+    Flag("cache-server-port", _NO_SERVERS, "uint16", ignored=True),
+    Flag("no-cache-server", _NO_SERVERS, "bool", ignored=True),
+    Flag("use-new-action-cache", _NO_SERVERS, "bool", ignored=True),
 )
 
 
-def options_document() -> list[dict[str, Any]]:
+def build_options_document() -> list[dict[str, Any]]:
     """Build the output of `--list-options`, which editor integrations read."""
     flags = [*FLAGS, Flag("help", "Show this help.", "bool", "h")]
     return [
         {
             "name": flag.name,
-            "default": flag.default or _NOTHING.get(flag.kind, ""),
+            "default": flag.default or _ZERO_VALUES.get(flag.kind, ""),
             "type": flag.kind,
             "description": flag.help,
         }
@@ -178,12 +178,12 @@ def options_document() -> list[dict[str, Any]]:
     ]
 
 
-_NOTHING: Final[Mapping[str, str]] = {"bool": "false", "stringArray": "[]", "int": "0", "uint16": "0"}
-_LONG: Final = {flag.name: flag for flag in FLAGS}
-_SHORT: Final = {flag.short: flag for flag in FLAGS if flag.short}
+_ZERO_VALUES: Final[Mapping[str, str]] = {"bool": "false", "stringArray": "[]", "int": "0", "uint16": "0"}
+_FLAGS_BY_NAME: Final = {flag.name: flag for flag in FLAGS}
+_FLAGS_BY_LETTER: Final = {flag.short: flag for flag in FLAGS if flag.short}
 
 
-def rc_files(environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
+def list_rc_files(environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
     """Return the actrc paths in the configuration, home and working directories. Later files take precedence."""
     home = Path(environ.get("HOME") or Path.home())
     default_dir = home / ("Library/Application Support" if platform.system() == "Darwin" else ".config")
@@ -192,13 +192,13 @@ def rc_files(environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
     return tuple(dict.fromkeys((config_dir / "act" / "actrc", home / RC_NAME, Path.cwd() / RC_NAME)))
 
 
-def rc_options(path: Path, environ: Mapping[str, str] = os.environ) -> list[str]:
+def read_rc_options(path: Path, environ: Mapping[str, str] = os.environ) -> list[str]:
     """Read the options in a file, one per line. Other lines are comments. A missing file has no options."""
-    from coterie.system.given_file import read_given
+    from coterie.system.input_files import read_input_file
 
     if not path.is_file():
         return []
-    text = read_given(path, RC_BYTES_MAX, "use one option per line").decode("utf-8-sig", "replace")
+    text = read_input_file(path, RC_BYTES_MAX, "use one option per line").decode("utf-8-sig", "replace")
     options: list[str] = []
     for line in text.splitlines():
         option = _VARIABLE.sub(lambda match: environ.get(match[1] or match[2] or "", ""), line.strip())
@@ -207,7 +207,7 @@ def rc_options(path: Path, environ: Mapping[str, str] = os.environ) -> list[str]
     return options
 
 
-def written_out(arguments: Sequence[str]) -> Iterator[str]:
+def normalize_arguments(arguments: Sequence[str]) -> Iterator[str]:
     """Rewrite every option as `--name=value`, the only form that act and click parse identically.
 
     Unknown options are passed through for click to reject.
@@ -218,34 +218,34 @@ def written_out(arguments: Sequence[str]) -> Iterator[str]:
             yield from ("--", *remaining)
         elif argument.startswith("--"):
             name, equals, _ = argument[2:].partition("=")
-            flag = _LONG.get(name)
+            flag = _FLAGS_BY_NAME.get(name)
             if flag is None or equals:
                 yield argument
             else:
-                yield _with_value(name, "true" if flag.kind == "bool" else next(remaining, None))
+                yield _format_option(name, "true" if flag.kind == "bool" else next(remaining, None))
         elif argument.startswith("-") and len(argument) > 1:
-            yield from _bundle(argument[1:], remaining)
+            yield from _expand_short_options(argument[1:], remaining)
         else:
             yield argument
 
 
-def _bundle(letters: str, remaining: Iterator[str]) -> Iterator[str]:
+def _expand_short_options(letters: str, remaining: Iterator[str]) -> Iterator[str]:
     """Expand short options such as `-vn`, `-jtest`, `-j=test`, `-vj test` and `-b=false`."""
     while letters:
         letter, letters = letters[0], letters[1:]
-        flag = _SHORT.get(letter)
+        flag = _FLAGS_BY_LETTER.get(letter)
         if flag is None:
             yield f"-{letter}{letters}"
             return
         if letters.startswith("="):
-            yield _with_value(flag.name, letters[1:])
+            yield _format_option(flag.name, letters[1:])
             return
         if flag.kind != "bool":
-            yield _with_value(flag.name, letters or next(remaining, None))
+            yield _format_option(flag.name, letters or next(remaining, None))
             return
-        yield _with_value(flag.name, "true")
+        yield _format_option(flag.name, "true")
 
 
-def _with_value(name: str, value: str | None) -> str:
+def _format_option(name: str, value: str | None) -> str:
     """Format an option as one argument. If `value` is None, click will report the missing value."""
     return f"--{name}" if value is None else f"--{name}={value}"

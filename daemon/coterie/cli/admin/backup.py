@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from coterie.cli.options import json_option
-from coterie.cli.render.output import paint, print_json, say
+from coterie.cli.render.output import colorize, print_json, print_message
 
 data_dir_option = click.option(
     "--data-dir",
@@ -26,25 +26,25 @@ def backup(as_json: bool, data_dir: Path | None, without_files: bool, archive: P
     The archive includes settings and secrets, so anyone who has it can impersonate this machine. The daemon can keep
     running during the backup.
     """
-    from coterie.admin.backup.contents import require_own, settings_path
-    from coterie.admin.backup.writing import write_backup
+    from coterie.admin.backup.contents import find_settings_path, require_user_daemon
+    from coterie.admin.backup.create import write_backup
     from coterie.settings.settings import load_settings
     from coterie.settings.settings_file import SettingsFile, read_settings_file
-    from coterie.system.wall_clock import rfc3339, unix_ms
+    from coterie.system.wall_clock import format_rfc3339, unix_ms
 
-    path = settings_path()
+    path = find_settings_path()
     settings = read_settings_file(path) if path.exists() else SettingsFile(path)
     directory = data_dir or load_settings().data_dir
     if data_dir is None:
-        require_own(directory)
-    manifest = write_backup(directory, settings, archive, not without_files, rfc3339(unix_ms()))
+        require_user_daemon(directory)
+    manifest = write_backup(directory, settings, archive, not without_files, format_rfc3339(unix_ms()))
     size = archive.stat().st_size
     if as_json:
         print_json({"schema": "coterie.backup/1", "archive": str(archive), "bytes": size, "peer": manifest.peer})
         return
     print(archive)
-    say(f"{paint('✓', 'green')} {manifest.peer} in {manifest.coterie_name}, {size / 1024**2:.1f} MiB")
-    say("store the archive securely: it contains this machine's key and secrets")
+    print_message(f"{colorize('✓', 'green')} {manifest.peer} in {manifest.coterie_name}, {size / 1024**2:.1f} MiB")
+    print_message("store the archive securely: it contains this machine's key and secrets")
 
 
 @click.command("restore", epilog="Example:  sudo coterie restore office.tar.gz && sudo coterie service install")
@@ -58,21 +58,24 @@ def restore(as_json: bool, data_dir: Path | None, replace: bool, archive: Path) 
     Stop the daemon first. Settings are restored too, unless --data-dir is set. On its next start, the daemon fetches
     newer events from other members before it writes any.
     """
-    from coterie.admin.backup.contents import data_dir_of, put_settings, settings_path
-    from coterie.admin.backup.restoring import read_manifest, restore_backup
+    from coterie.admin.backup.contents import find_settings_path, resolve_restore_dir, restore_settings
+    from coterie.admin.backup.restore import read_manifest, restore_backup
 
-    directory = data_dir or data_dir_of(read_manifest(archive))
+    directory = data_dir or resolve_restore_dir(read_manifest(archive))
     restored = restore_backup(archive, directory, replace)
     manifest, settings_message = restored.manifest, ""
     if restored.settings is not None and data_dir is None:
-        settings_message = put_settings(restored.settings, settings_path())
+        settings_message = restore_settings(restored.settings, find_settings_path())
     if as_json:
         print_json({"schema": "coterie.restored/1", "data_dir": str(directory), "peer": manifest.peer})
         return
     print(directory)
-    say(f"{paint('✓', 'green')} {manifest.peer} in {manifest.coterie_name}, as of {manifest.made}")
+    print_message(f"{colorize('✓', 'green')} {manifest.peer} in {manifest.coterie_name}, as of {manifest.made}")
     if settings_message:
-        say(f"{paint('✓', 'green')} {settings_message}")
-    if restored.has_moved:
-        say(f"{paint('!', 'yellow')} do not start the old machine again: two machines with the same key accept no work")
-    say("next: coterie up, or sudo coterie service install")
+        print_message(f"{colorize('✓', 'green')} {settings_message}")
+    if restored.is_new_machine:
+        print_message(
+            f"{colorize('!', 'yellow')} do not start the old machine again: two machines with the same key "
+            f"accept no work"
+        )
+    print_message("next: coterie up, or sudo coterie service install")

@@ -28,7 +28,9 @@ class ExplainedSetting:
 
 
 def _complete(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
-    return [setting.name for setting in _explained(_text()) if setting.name.startswith(incomplete)]
+    return [
+        setting.name for setting in _parse_settings(_read_settings_template()) if setting.name.startswith(incomplete)
+    ]
 
 
 @click.command(
@@ -48,8 +50,8 @@ def config(as_json: bool, names: Sequence[str], current: bool, file: Path | None
     Prints all settings, or only each NAME. The output is a valid settings file: save your changes in
     ~/.config/coterie/coterie.yaml, or in /etc/coterie/coterie.yaml for the system daemon. Does not need a daemon.
     """
-    text = _text()
-    selected = _chosen(list(_explained(text)), names)
+    text = _read_settings_template()
+    selected = _select_settings(list(_parse_settings(text)), names)
     if current or file is not None:
         _print_current(selected, file, as_json)
     elif as_json:
@@ -57,23 +59,23 @@ def config(as_json: bool, names: Sequence[str], current: bool, file: Path | None
 
         defaults = yaml.safe_load(text)
         _print_document(
-            [{"name": setting.name, "default": defaults[setting.name], **_about(setting)} for setting in selected]
+            [{"name": setting.name, "default": defaults[setting.name], **_describe(setting)} for setting in selected]
         )
     else:
         print("\n".join(setting.text.rstrip() for setting in selected) if names else text.rstrip())
 
 
-def _text() -> str:
+def _read_settings_template() -> str:
     return files("coterie.settings").joinpath("settings.yaml").read_text(encoding="utf-8")
 
 
-def _explained(text: str) -> Iterator[ExplainedSetting]:
+def _parse_settings(text: str) -> Iterator[ExplainedSetting]:
     for match in _BLOCK.finditer(text):
         comment = " ".join(line.removeprefix("#").strip() for line in match[1].splitlines())
         yield ExplainedSetting(match[2], comment, match[0])
 
 
-def _chosen(settings: Sequence[ExplainedSetting], names: Sequence[str]) -> Sequence[ExplainedSetting]:
+def _select_settings(settings: Sequence[ExplainedSetting], names: Sequence[str]) -> Sequence[ExplainedSetting]:
     by_name = {setting.name: setting for setting in settings}
     for name in names:
         if name not in by_name:
@@ -85,10 +87,10 @@ def _chosen(settings: Sequence[ExplainedSetting], names: Sequence[str]) -> Seque
 
 
 def _print_current(selected: Sequence[ExplainedSetting], file: Path | None, as_json: bool) -> None:
-    from coterie.settings.settings import load_settings, origins
+    from coterie.settings.settings import find_setting_origins, load_settings
 
     values = load_settings(file).model_dump(mode="json")
-    sources = origins(file)
+    sources = find_setting_origins(file)
     if as_json:
         _print_document(
             [
@@ -96,17 +98,20 @@ def _print_current(selected: Sequence[ExplainedSetting], file: Path | None, as_j
                     "name": setting.name,
                     "value": values[setting.name],
                     "from": sources.get(setting.name, "default"),
-                    **_about(setting),
+                    **_describe(setting),
                 }
                 for setting in selected
             ]
         )
         return
-    rows = [[setting.name, sources.get(setting.name, "default"), _shown(values[setting.name])] for setting in selected]
+    rows = [
+        [setting.name, sources.get(setting.name, "default"), _format_value(values[setting.name])]
+        for setting in selected
+    ]
     print_table(["setting", "source", "value"], rows)
 
 
-def _about(setting: ExplainedSetting) -> dict[str, str]:
+def _describe(setting: ExplainedSetting) -> dict[str, str]:
     return {"comment": setting.comment}
 
 
@@ -114,7 +119,7 @@ def _print_document(settings: Sequence[Mapping[str, Any]]) -> None:
     print_json({"schema": "coterie.settings/1", "settings": settings})
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     if isinstance(value, list):
         return ", ".join(map(str, value))
     return value if isinstance(value, str) else json.dumps(value)

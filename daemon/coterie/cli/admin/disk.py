@@ -5,15 +5,15 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.cluster.clock import history_told
+from coterie.cli.cluster.clock import format_history
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.formatting import count, short_run
-from coterie.cli.render.output import paint, print_json, print_table, say, show
-from coterie.cli.render.terminal_text import text_alone
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import format_count, shorten_run_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
+from coterie.cli.render.terminal_text import sanitize_document
 from coterie.formats.documents import DiskDocument, WorkflowSizeDocument
-from coterie.formats.quantities import size_bytes
-from coterie.sandbox.processes.limits import size_text
+from coterie.formats.quantities import parse_size_bytes
+from coterie.sandbox.processes.limits import format_binary_size
 
 
 class Size(click.ParamType[int, str]):
@@ -23,7 +23,7 @@ class Size(click.ParamType[int, str]):
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> int:
         try:
-            return size_bytes(value)
+            return parse_size_bytes(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
 
@@ -38,13 +38,13 @@ def disk(context: click.Context, /, socket: Path | None, as_json: bool) -> None:
     settings.
     """
     if context.invoked_subcommand is None:
-        client = client_of(socket)
+        client = get_client(socket)
         document = client.disk()
         if as_json:
             print_json(document)
         else:
-            _show(text_alone(document))
-            show(f"history: {history_told(client.clock())}")
+            _print_usage(sanitize_document(document))
+            print_text(f"history: {format_history(client.clock())}")
 
 
 @disk.command("free", epilog="Example:  coterie disk free 5GiB --dry-run")
@@ -57,38 +57,49 @@ def free(socket: Path | None, as_json: bool, size: int | None, dry_run: bool) ->
     The oldest and largest files are deleted first. Files of active runs and of runs pinned with `coterie workflow keep`
     are never deleted. After this command, the `keep` setting also applies to files left by earlier versions.
     """
-    document = client_of(socket).free_disk(size or 0, dry_run)
+    document = get_client(socket).free_disk(size or 0, dry_run)
     if as_json:
         print_json(document)
         return
     for deletion in document["gone"]:
         verb = "would delete" if dry_run else "deleted"
-        show(f"{verb} {count(deletion['files'], 'file')} ({size_text(deletion['bytes'])}) {deletion['why']}")
+        print_text(
+            f"{verb} {format_count(deletion['files'], 'file')} ({format_binary_size(deletion['bytes'])}) "
+            f"{deletion['why']}"
+        )
     total = sum(deletion["bytes"] for deletion in document["gone"])
     if total < (size or 0):
-        say("cannot free more: the remaining files belong to active or pinned runs, or were used recently")
+        print_message("cannot free more: the remaining files belong to active or pinned runs, or were used recently")
     elif not document["gone"]:
-        say("nothing has expired; to delete files early, pass a size: coterie disk free 5GiB")
+        print_message("nothing has expired; to delete files early, pass a size: coterie disk free 5GiB")
 
 
-def _show(disk: DiskDocument) -> None:
-    show(f"{paint(disk['data_dir'], 'bold')}: {size_text(disk['free_bytes'])} free")
+def _print_usage(disk: DiskDocument) -> None:
+    print_text(f"{colorize(disk['data_dir'], 'bold')}: {format_binary_size(disk['free_bytes'])} free")
     rows = [
-        [part["name"], size_text(part["bytes"]), "" if part["files"] is None else str(part["files"]), part["bound"]]
+        [
+            part["name"],
+            format_binary_size(part["bytes"]),
+            "" if part["files"] is None else str(part["files"]),
+            part["bound"],
+        ]
         for part in disk["parts"]
     ]
     print_table(["category", "size", "files", "limit"], rows)
-    _show_workflows(disk["workflows"])
+    _print_workflow_sizes(disk["workflows"])
     if disk["kept_runs"]:
-        show(f"pinned runs: {', '.join(map(short_run, disk['kept_runs']))}")
+        print_text(f"pinned runs: {', '.join(map(shorten_run_id, disk['kept_runs']))}")
     if disk["found_bytes"]:
-        show(
-            f"{size_text(disk['found_bytes'])} from earlier runs is not subject to retention yet; run `coterie "
+        print_text(
+            f"{format_binary_size(disk['found_bytes'])} from earlier runs is not subject to retention yet; run "
+            f"`coterie "
             "disk free` to let it expire too"
         )
 
 
-def _show_workflows(workflows: Sequence[WorkflowSizeDocument]) -> None:
+def _print_workflow_sizes(workflows: Sequence[WorkflowSizeDocument]) -> None:
     if workflows:
-        show("")
-        print_table(["workflow", "size"], [[usage["workflow"], size_text(usage["bytes"])] for usage in workflows])
+        print_text("")
+        print_table(
+            ["workflow", "size"], [[usage["workflow"], format_binary_size(usage["bytes"])] for usage in workflows]
+        )

@@ -5,9 +5,9 @@ from pathlib import Path
 import click
 
 from coterie.cli.options import config_option, daemon_options
-from coterie.cli.render.output import folded, paint, print_json, show
+from coterie.cli.render.output import colorize, print_json, print_text, wrap_to_terminal
 
-SIGNS = {"ok": ("✓", "green"), "warn": ("!", "yellow"), "fail": ("✗", "red")}
+LEVEL_SYMBOLS = {"ok": ("✓", "green"), "warn": ("!", "yellow"), "fail": ("✗", "red")}
 EXIT_UNHEALTHY = 1
 
 
@@ -24,16 +24,18 @@ def doctor(
     Suggests a fix for each problem. Works without a daemon. Exits with 1 if a check fails; warnings do not affect the
     exit code.
     """
-    from coterie.cli.admin.doctor_checks import examine
+    from coterie.cli.admin.doctor_checks import run_checks
 
-    checks = examine(socket or context.find_root().params.get("socket"), data_dir, config)
+    checks = run_checks(socket or context.find_root().params.get("socket"), data_dir, config)
     if as_json:
         print_json({"schema": "coterie.doctor/1", "checks": [check.as_document() for check in checks]})
     else:
         width = max(len(check.name) for check in checks)
         for check in checks:
-            symbol, color = SIGNS[check.level]
-            show(f"{paint(symbol, color)} {check.name.ljust(width)}  {folded(check.value, width + 4)}")
+            symbol, color = LEVEL_SYMBOLS[check.level]
+            print_text(
+                f"{colorize(symbol, color)} {check.name.ljust(width)}  {wrap_to_terminal(check.value, width + 4)}"
+            )
             if check.fix:
-                show(f"  {' ' * width}  {paint('fix:', 'cyan')} {folded(check.fix, width + 9)}")
+                print_text(f"  {' ' * width}  {colorize('fix:', 'cyan')} {wrap_to_terminal(check.fix, width + 9)}")
     context.exit(EXIT_UNHEALTHY if any(check.level == "fail" for check in checks) else 0)

@@ -15,26 +15,26 @@ from typing import Final, Literal
 
 from coterie.cli.admin.doctor_machine import (
     Check,
-    containers_check,
-    data_checks,
-    isolation_check,
-    private_check,
-    runners_check,
-    toolchains_check,
+    check_container_engine,
+    check_data_dir,
+    check_job_isolation,
+    check_permissions,
+    check_runner_programs,
+    check_toolchains,
 )
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
-from coterie.client.calls.client import Client, DaemonNotRunning, Refused, find_client
+from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
 from coterie.formats.documents import MemberDocument, StatusDocument
-from coterie.settings.policy_setting import PolicyKeys
+from coterie.settings.policy_setting import PolicyConfig
 from coterie.settings.settings import Settings, load_settings
 from coterie.settings.settings_file import read_network_key
-from coterie.system.locations import default_data_dir
+from coterie.system.locations import get_default_data_dir
 from coterie_protocols.errors import UserError
 
 OPEN_FILES_WARN = 4096
 OPEN_FILES_FAIL = 256
 IMPORT_TIMEOUT_S = 60.0
-LIBP2P_LOADS = """
+LIBP2P_IMPORT_SCRIPT = """
 from coterie.app.name_servers import do_without_name_servers
 do_without_name_servers()
 import libp2p, fastecdsa.curve
@@ -43,48 +43,48 @@ import libp2p, fastecdsa.curve
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
 
 
-def examine(socket: Path | None, data_dir: Path | None, config: Path | None) -> list[Check]:
+def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) -> list[Check]:
     """Run all checks. The data directory defaults to the one that the running daemon reports."""
     client = find_client(socket)
-    status, daemon_dir, daemon = _daemon(client)
-    settings_check, settings = _settings(config)
-    configured_dir = default_data_dir() if settings is None else settings.data_dir
+    status, daemon_dir, daemon = _check_daemon(client)
+    settings_check, settings = _check_settings(config)
+    configured_dir = get_default_data_dir() if settings is None else settings.data_dir
     directory = data_dir or daemon_dir or configured_dir
     return [
         settings_check,
-        *data_checks(directory, running=status is not None),
+        *check_data_dir(directory, running=status is not None),
         # It may be running but failing requests.
-        *_socket(client, running=status is not None or daemon.level == "fail"),
+        *_check_socket(client, running=status is not None or daemon.level == "fail"),
         daemon,
-        *([] if status is None else _told_by(client)),
-        _open_files(),
-        *([] if settings is None else _jobs(settings, running=status is not None)),
-        *([] if settings is None else policy_check(settings.policy, client.members()["members"] if status else ())),
-        *_tools(),
-        toolchains_check(),
-        _libp2p(),
+        *([] if status is None else _fetch_daemon_checks(client)),
+        _check_open_files(),
+        *([] if settings is None else _check_job_settings(settings, running=status is not None)),
+        *([] if settings is None else check_policy(settings.policy, client.members()["members"] if status else ())),
+        *_check_tools(),
+        check_toolchains(),
+        _check_libp2p(),
     ]
 
 
-def _told_by(client: Client) -> Iterator[Check]:
+def _fetch_daemon_checks(client: Client) -> Iterator[Check]:
     """Yield the daemon's checks of itself and its coterie. Older daemons have none."""
     try:
         yield from (Check(**fields) for fields in client.checks()["checks"])
-    except Refused as error:
+    except RequestRejected as error:
         if error.problem.get("status") != HTTP_NOT_FOUND:
             raise
 
 
-def _jobs(settings: Settings, running: bool) -> Iterator[Check]:
-    yield from network_key_check(settings)
-    yield from name_server_check(settings)
+def _check_job_settings(settings: Settings, running: bool) -> Iterator[Check]:
+    yield from check_network_key(settings)
+    yield from check_name_server(settings)
     if not running:
-        yield isolation_check(settings)
-    yield containers_check(settings)
-    yield from runners_check(settings)
+        yield check_job_isolation(settings)
+    yield check_container_engine(settings)
+    yield from check_runner_programs(settings)
 
 
-def _settings(config: Path | None) -> tuple[Check, Settings | None]:
+def _check_settings(config: Path | None) -> tuple[Check, Settings | None]:
     try:
         settings = load_settings(config)
     except UserError as error:
@@ -97,23 +97,23 @@ def _settings(config: Path | None) -> tuple[Check, Settings | None]:
     return Check("settings", "ok", str(config) if config else "valid"), settings
 
 
-def _socket(client: Client, running: bool) -> Iterator[Check]:
+def _check_socket(client: Client, running: bool) -> Iterator[Check]:
     if not os.access(client.path, os.W_OK):
         return  # The daemon check reports this.
     if not running:
         yield Check("socket", "warn", f"{client.path} is stale", "`coterie up` replaces it")
         return
-    yield private_check("socket", client.path, 0o660)  # `socket_group` grants group access
+    yield check_permissions("socket", client.path, 0o660)  # `socket_group` grants group access
 
 
-def _daemon(client: Client) -> tuple[StatusDocument | None, Path | None, Check]:
+def _check_daemon(client: Client) -> tuple[StatusDocument | None, Path | None, Check]:
     """Return the daemon's status and data directory, if available, and the resulting check."""
     try:
         status = client.status()
     except DaemonNotRunning as error:
         return None, None, Check("daemon", "warn", error.message, error.hint)
     except UserError as error:
-        reported_dir = error.problem.get("data_dir") if isinstance(error, Refused) else None
+        reported_dir = error.problem.get("data_dir") if isinstance(error, RequestRejected) else None
         return None, Path(reported_dir) if reported_dir else None, Check("daemon", "fail", error.message, error.hint)
     cli_version, daemon_version, data_dir = version("coterie"), status["version"], Path(status["data_dir"])
     if daemon_version != cli_version:
@@ -125,7 +125,7 @@ def _daemon(client: Client) -> tuple[StatusDocument | None, Path | None, Check]:
     return status, data_dir, Check("daemon", "ok", f"process {status['pid']}, version {cli_version}")
 
 
-def _open_files() -> Check:
+def _check_open_files() -> Check:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft >= OPEN_FILES_WARN:
         return Check("open files", "ok", f"{soft} allowed")
@@ -133,7 +133,7 @@ def _open_files() -> Check:
     return Check("open files", level, f"{soft} allowed", f"ulimit -n {hard}, or LimitNOFILE= in the unit")
 
 
-def _tools() -> Iterator[Check]:
+def _check_tools() -> Iterator[Check]:
     for tool, fix in (
         ("sh", "install a POSIX shell"),
         ("bash", "apt install bash (the default shell for steps)"),
@@ -145,10 +145,10 @@ def _tools() -> Iterator[Check]:
         yield Check(tool, level, path or "not found", "" if path else fix)
 
 
-def _libp2p() -> Check:
+def _check_libp2p() -> Check:
     try:
         process = subprocess.run(
-            [sys.executable, "-c", LIBP2P_LOADS],
+            [sys.executable, "-c", LIBP2P_IMPORT_SCRIPT],
             capture_output=True,
             text=True,
             timeout=IMPORT_TIMEOUT_S,
@@ -164,19 +164,19 @@ def _libp2p() -> Check:
     return Check("libp2p", "ok", f"{version('libp2p')}, Python {sys.version.split()[0]}")
 
 
-def network_key_check(settings: Settings) -> Iterator[Check]:
+def check_network_key(settings: Settings) -> Iterator[Check]:
     """Check the private network key, if one is configured."""
-    if (file := settings.network_key_file()) is None:
+    if (file := settings.find_network_key_file()) is None:
         return
     try:
         read_network_key(file)
     except UserError as error:
         yield Check("network key", "fail", error.message, error.hint or "copy the key file from another member")
     else:
-        yield private_check("network key", file, 0o600)
+        yield check_permissions("network key", file, 0o600)
 
 
-def name_server_check(settings: Settings, file: Path = RESOLV_CONF) -> Iterator[Check]:
+def check_name_server(settings: Settings, file: Path = RESOLV_CONF) -> Iterator[Check]:
     """Check that a name server is configured. A machine without one is probably offline."""
     if settings.dns_server is not None:
         return
@@ -191,7 +191,7 @@ def name_server_check(settings: Settings, file: Path = RESOLV_CONF) -> Iterator[
         yield Check("name server", "warn", f"none in {file}: members can be reached only by IP address", fix)
 
 
-def policy_check(policy: PolicyKeys, members: Sequence[MemberDocument]) -> Iterator[Check]:
+def check_policy(policy: PolicyConfig, members: Sequence[MemberDocument]) -> Iterator[Check]:
     """Report the configured policy keys, and warn about `submitters` that do not match exactly one member.
 
     Submitters are not checked if `members` is empty.

@@ -12,15 +12,15 @@ from typing import Literal
 
 from coterie.client.calls.client import Document
 from coterie.settings.settings import Settings
-from coterie.system.disk import can_be_written
+from coterie.system.disk import is_writable_dir
 from coterie_protocols.errors import UserError
 
-FSYNCS = 20
+FSYNC_SAMPLES = 20
 FSYNC_WARN_MS = 5.0
 FREE_WARN_BYTES = 2 * 1024**3
 FREE_FAIL_BYTES = 100 * 1024**2
-KEY_FILE, FOUNDING_FILE, STORE_FILE, REMOVAL_FILE = "identity.key", "founding.cbor", "coterie.db", "removal.txt"
-ENTER = "coterie init, or coterie join TOKEN"
+KEY_FILE, MEMBERSHIP_FILE, STORE_FILE, REMOVAL_FILE = "identity.key", "founding.cbor", "coterie.db", "removal.txt"
+JOIN_HINT = "coterie init, or coterie join TOKEN"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,14 +37,14 @@ class Check:
         return asdict(self)
 
 
-def data_checks(data_dir: Path, running: bool) -> Iterator[Check]:
+def check_data_dir(data_dir: Path, running: bool) -> Iterator[Check]:
     """Check the data directory's owner, contents and disk. `running` means that a daemon is using it."""
-    if can_be_written(data_dir):
+    if is_writable_dir(data_dir):
         if data_dir.is_dir():
-            yield from _data(data_dir)
+            yield from _check_data_files(data_dir)
         else:
-            yield Check("data directory", "warn", f"{data_dir} does not exist", ENTER)
-        yield from _disk(data_dir)
+            yield Check("data directory", "warn", f"{data_dir} does not exist", JOIN_HINT)
+        yield from _check_disk(data_dir)
     elif running:  # This user may use the daemon but not its files.
         yield Check("data directory", "ok", f"{data_dir} (not accessible to this user)")
     else:
@@ -53,24 +53,24 @@ def data_checks(data_dir: Path, running: bool) -> Iterator[Check]:
         yield Check("data directory", "fail", f"{data_dir} is not writable by this user", fix)
 
 
-def _data(data_dir: Path) -> Iterator[Check]:
-    yield private_check("data directory", data_dir, 0o700)
+def _check_data_files(data_dir: Path) -> Iterator[Check]:
+    yield check_permissions("data directory", data_dir, 0o700)
     if (data_dir / KEY_FILE).exists():
-        yield private_check("key", data_dir / KEY_FILE, 0o600)
+        yield check_permissions("key", data_dir / KEY_FILE, 0o600)
     else:
-        yield Check("key", "warn", "none yet", ENTER)
+        yield Check("key", "warn", "none yet", JOIN_HINT)
     if (data_dir / REMOVAL_FILE).exists():
         yield Check("coterie", "warn", "no longer a member", "to rejoin: coterie join TOKEN")
-    elif (data_dir / FOUNDING_FILE).exists():
+    elif (data_dir / MEMBERSHIP_FILE).exists():
         yield Check("coterie", "ok", "member")
     else:
-        yield Check("coterie", "warn", "not a member", ENTER)
+        yield Check("coterie", "warn", "not a member", JOIN_HINT)
     store = data_dir / STORE_FILE
     size = f"{store.stat().st_size / 1024**2:.1f} MiB" if store.exists() else "created on first start"
     yield Check("store", "ok", size)
 
 
-def private_check(name: str, path: Path, max_mode: int) -> Check:
+def check_permissions(name: str, path: Path, max_mode: int) -> Check:
     """Check that the file grants no permissions beyond `max_mode`."""
     mode = stat.S_IMODE(path.stat().st_mode)
     if mode & ~max_mode:
@@ -78,7 +78,7 @@ def private_check(name: str, path: Path, max_mode: int) -> Check:
     return Check(name, "ok", f"{path} (mode {mode:04o})")
 
 
-def _disk(data_dir: Path) -> Iterator[Check]:
+def _check_disk(data_dir: Path) -> Iterator[Check]:
     existing_dir = next(directory for directory in (data_dir, *data_dir.parents) if directory.is_dir())
     free = shutil.disk_usage(existing_dir).free
     level: Literal["ok", "warn", "fail"] = "ok"
@@ -86,66 +86,66 @@ def _disk(data_dir: Path) -> Iterator[Check]:
         level = "fail" if free < FREE_FAIL_BYTES else "warn"
     yield Check("disk free", level, f"{free / 1024**3:.1f} GiB", "" if level == "ok" else "coterie disk free 5GiB")
     try:
-        latency_ms = _fsync_ms(existing_dir)
+        latency_ms = _measure_fsync_ms(existing_dir)
     except OSError as error:
         yield Check("fsync", "fail", f"{existing_dir}: {error.strerror}", "choose a writable directory with --data-dir")
         return
     slow = latency_ms > FSYNC_WARN_MS
     fix = "every job result waits for an fsync: move the data directory to a faster disk" if slow else ""
-    yield Check("fsync", "warn" if slow else "ok", f"{latency_ms:.2f} ms (median of {FSYNCS})", fix)
+    yield Check("fsync", "warn" if slow else "ok", f"{latency_ms:.2f} ms (median of {FSYNC_SAMPLES})", fix)
 
 
-def _fsync_ms(directory: Path) -> float:
+def _measure_fsync_ms(directory: Path) -> float:
     durations: list[float] = []
     with tempfile.TemporaryFile(dir=directory) as file:
-        for _ in range(FSYNCS):
+        for _ in range(FSYNC_SAMPLES):
             file.write(b"x" * 4096)
             file.flush()
             start = time.perf_counter()
             os.fsync(file.fileno())
             durations.append(time.perf_counter() - start)
-    return sorted(durations)[FSYNCS // 2] * 1000
+    return sorted(durations)[FSYNC_SAMPLES // 2] * 1000
 
 
-def isolation_check(settings: Settings) -> Check:
+def check_job_isolation(settings: Settings) -> Check:
     """Probe the isolation level that a daemon would give its jobs."""
-    from coterie.app.runner_settings import isolation_here, isolation_view
-    from coterie.monitoring.health_checks import isolation_check as rate_isolation
+    from coterie.app.runner_settings import build_isolation_view, probe_isolation
+    from coterie.monitoring.health_checks import check_isolation as rate_isolation
 
     try:
-        return Check(**asdict(rate_isolation(isolation_view(isolation_here(settings), settings.slots))))
+        return Check(**asdict(rate_isolation(build_isolation_view(probe_isolation(settings), settings.slots))))
     except UserError as error:
         return Check("isolation", "fail", error.message, error.hint)
 
 
-def toolchains_check() -> Check:
+def check_toolchains() -> Check:
     """List the version managers in this user's home directory whose tools are available to jobs."""
-    from coterie.app.runner_settings import toolchains_here
+    from coterie.app.runner_settings import list_local_toolchains
 
-    summary = ", ".join(toolchains_here()) or "none in the home directory; jobs use the programs on PATH"
+    summary = ", ".join(list_local_toolchains()) or "none in the home directory; jobs use the programs on PATH"
     return Check("toolchains", "ok", summary)
 
 
-def containers_check(settings: Settings) -> Check:
+def check_container_engine(settings: Settings) -> Check:
     """Check the container engine. Only jobs that use containers need one."""
-    from coterie.app.runner_settings import containers_here
+    from coterie.app.runner_settings import detect_container_engine
 
     if settings.container_engine == "none":
         return Check("containers", "ok", "disabled by container_engine")
     try:
-        return Check("containers", "ok", containers_here(settings))
+        return Check("containers", "ok", detect_container_engine(settings))
     except UserError as error:
         return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
 
 
-def runners_check(settings: Settings) -> Iterator[Check]:
+def check_runner_programs(settings: Settings) -> Iterator[Check]:
     """Check for the self-hosted runner programs of GitHub and other forges."""
-    from coterie.app.runner_settings import runner_programs_here
+    from coterie.app.runner_settings import list_runner_kinds
 
     directory = settings.github.runner_dir
     if directory is None:
         return
-    programs = runner_programs_here(settings)
+    programs = list_runner_kinds(settings)
     fix = "" if programs else "extract actions/runner into that directory: github.com/actions/runner/releases"
     summary = f"{directory} has runners for {', '.join(programs)}" if programs else f"{directory} has none"
     if (directory / ".credentials").exists():

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.formatting import age, peer_names, short_peer
-from coterie.cli.render.output import folded, paint, print_json, print_table, say, show
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import format_age, map_peer_names, shorten_peer_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text, wrap_to_terminal
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from coterie.formats.documents import AnswerDocument, PingDocument, TargetDocument
 
 EXIT_NOT_SENT = 1
-NOBODY = "no notification targets are configured; see `coterie config notify`"
+NO_TARGETS_MESSAGE = "no notification targets are configured; see `coterie config notify`"
 
 
 @click.group("notify", cls=CommandGroup, invoke_without_command=True)
@@ -38,16 +38,16 @@ def list_(socket: Path | None, as_json: bool) -> None:
 
     If several machines have the same target, only one of them sends to it.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.notifications()
     if as_json:
         print_json(document)
         return
     if not document["targets"] and not document["pings"]:
-        say(NOBODY)
+        print_message(NO_TARGETS_MESSAGE)
         return
     if document["targets"]:
-        _print_targets(document["targets"], peer_names(client.members()))
+        _print_targets(document["targets"], map_peer_names(client.members()))
     if document["targets"] and document["pings"]:
         print()
     if document["pings"]:
@@ -55,7 +55,7 @@ def list_(socket: Path | None, as_json: bool) -> None:
     for hint in dict.fromkeys(
         target["hint"] for target in (*document["targets"], *document["pings"]) if target["hint"]
     ):
-        say(f"{paint('hint:', 'cyan')} {hint}")
+        print_message(f"{colorize('hint:', 'cyan')} {hint}")
 
 
 def _print_targets(targets: "Sequence[TargetDocument]", names: "Mapping[str, str]") -> None:
@@ -64,8 +64,8 @@ def _print_targets(targets: "Sequence[TargetDocument]", names: "Mapping[str, str
             target["target"],
             "this machine"
             if target["is_here"]
-            else names.get(target["member"], short_peer(target["member"])) or "none",
-            _when(target["told_at"]),
+            else names.get(target["member"], shorten_peer_id(target["member"])) or "none",
+            _format_age(target["told_at"]),
             target["problem"],
         ]
         for target in targets
@@ -74,12 +74,12 @@ def _print_targets(targets: "Sequence[TargetDocument]", names: "Mapping[str, str
 
 
 def _print_pings(pings: "Sequence[PingDocument]") -> None:
-    rows = [[ping["about"], ping["target"], _when(ping["pinged_at"]), ping["problem"]] for ping in pings]
+    rows = [[ping["about"], ping["target"], _format_age(ping["pinged_at"]), ping["problem"]] for ping in pings]
     print_table(["ping for", "target", "last sent", "problem"], rows)
 
 
-def _when(time: str | None) -> str:
-    return age(time) if time else "never"
+def _format_age(time: str | None) -> str:
+    return format_age(time) if time else "never"
 
 
 @notify.command("test", epilog="Example:  coterie notify test && echo all targets are reachable")
@@ -89,20 +89,23 @@ def test(socket: Path | None, as_json: bool) -> int:
 
     Exits with 1 if any message was not delivered.
     """
-    document = client_of(socket).test_notifications()
+    document = get_client(socket).test_notifications()
     failed = [result for result in document["answers"] if result["problem"]]
     if as_json:
         print_json(document)
     elif not document["answers"]:
-        say(NOBODY)
+        print_message(NO_TARGETS_MESSAGE)
     else:
         for result in document["answers"]:
-            _print_answer(result, max(len(other["target"]) for other in document["answers"]))
+            _print_test_result(result, max(len(other["target"]) for other in document["answers"]))
     return EXIT_NOT_SENT if failed else 0
 
 
-def _print_answer(result: "AnswerDocument", width: int) -> None:
-    symbol = paint("✗", "red") if result["problem"] else paint("✓", "green")
-    show(f"{symbol} {result['target'].ljust(width)}  {folded(result['problem'] or result['answer'], width + 4)}")
+def _print_test_result(result: "AnswerDocument", width: int) -> None:
+    symbol = colorize("✗", "red") if result["problem"] else colorize("✓", "green")
+    print_text(
+        f"{symbol} {result['target'].ljust(width)}  "
+        f"{wrap_to_terminal(result['problem'] or result['answer'], width + 4)}"
+    )
     if result["hint"]:
-        show(f"  {' ' * width}  {paint('fix:', 'cyan')} {folded(result['hint'], width + 9)}")
+        print_text(f"  {' ' * width}  {colorize('fix:', 'cyan')} {wrap_to_terminal(result['hint'], width + 9)}")

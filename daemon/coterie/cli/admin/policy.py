@@ -8,12 +8,12 @@ from typing import Any, Final
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import WorkflowPath, client_of, config_option, daemon_options, json_option
-from coterie.cli.render.formatting import peer_names, short_peer, short_run
-from coterie.cli.render.output import paint, print_json, print_table, say, show
-from coterie.cli.render.terminal_text import text_alone
+from coterie.cli.options import WorkflowPath, config_option, daemon_options, get_client, json_option
+from coterie.cli.render.formatting import map_peer_names, shorten_peer_id, shorten_run_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
+from coterie.cli.render.terminal_text import sanitize_document
 
-EXIT_REFUSED: Final = 1
+EXIT_DENIED: Final = 1
 UNITS: Final = {"m": "minutes", "h": "hours", "d": "days"}
 
 
@@ -59,22 +59,22 @@ def check(context: click.Context, /, as_json: bool, config: Path | None, **optio
     Exits with 1 if any job is denied. Reads the settings and does not need a daemon. To see whether any machine has a
     job's labels, use `coterie workflow explain` on a run.
     """
-    from coterie.cli.admin.policy_check import judge_file
+    from coterie.cli.admin.policy_check import check_workflow_file
     from coterie.settings.settings import load_settings
 
-    result = judge_file(load_settings(config), **options)
+    result = check_workflow_file(load_settings(config), **options)
     jobs = result.jobs
     if as_json:
         job_documents = [{"id": job, "allowed": not reason, "why": reason} for job, reason in jobs.items()]
         print_json({"schema": "coterie.policy-check/1", "jobs": job_documents, "registers": result.registers})
     else:
         for job, reason in jobs.items():
-            symbol = paint("✗", "red") if reason else paint("✓", "green")
-            show(f"{symbol} {job}: {reason or 'allowed'}")
+            symbol = colorize("✗", "red") if reason else colorize("✓", "green")
+            print_text(f"{symbol} {job}: {reason or 'allowed'}")
         if result.registers is not None:
             outcome = "registered" if result.registers else "ignored, because `allow` does not list it"
-            show(f"if the daemon discovers this workflow at {result.place}, it will be {outcome}")
-    context.exit(EXIT_REFUSED if any(jobs.values()) else 0)
+            print_text(f"if the daemon discovers this workflow at {result.location}, it will be {outcome}")
+    context.exit(EXIT_DENIED if any(jobs.values()) else 0)
 
 
 @policy.command("log", epilog="Example:  coterie policy log --since 7d")
@@ -88,30 +88,32 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
     The newest job is listed first. About 10,000 jobs are retained. Jobs that ran before the audit log existed are not
     included.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.served_jobs(since or "")
     if as_json:
         print_json(document)
         return
-    names, audit_log = text_alone(peer_names(client.members())), text_alone(document)
+    names, audit_log = sanitize_document(map_peer_names(client.members())), sanitize_document(document)
     if audit_log["jobs"]:
         rows = [
             [
-                _local_time(job["at"]),
-                " for ".join(names.get(owner, short_peer(owner)) for owner in job["owners"]),
+                _format_local_time(job["at"]),
+                " for ".join(names.get(owner, shorten_peer_id(owner)) for owner in job["owners"]),
                 " ".join(filter(None, (job["repository"], job["ref"]))),
                 job["job"],
-                short_run(job["run"]),
+                shorten_run_id(job["run"]),
                 ", ".join(job["secrets"]),
             ]
             for job in audit_log["jobs"]
         ]
         print_table(["started", "submitter", "repository", "job", "run", "secrets"], rows)
     else:
-        say("no jobs have run on this machine")
+        print_message("no jobs have run on this machine")
     if (since or "") < audit_log["kept_since"]:
-        say(f"the audit log starts at {_local_time(audit_log['kept_since'])}; earlier jobs are not recorded")
+        print_message(
+            f"the audit log starts at {_format_local_time(audit_log['kept_since'])}; earlier jobs are not recorded"
+        )
 
 
-def _local_time(timestamp: str) -> str:
+def _format_local_time(timestamp: str) -> str:
     return datetime.fromisoformat(timestamp).astimezone().strftime("%Y-%m-%d %H:%M:%S")

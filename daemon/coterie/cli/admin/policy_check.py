@@ -5,23 +5,23 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from coterie.cli.options import client_of, is_engine_workflow
-from coterie.cli.workflow.file import git_facts, read_workflow, workflows_beside
+from coterie.cli.options import get_client, is_engine_workflow
+from coterie.cli.workflow.file import read_called_workflows, read_git_facts, read_workflow
 from coterie.settings.settings import Settings
-from coterie.source.git.git_command import source_root
-from coterie.source.git.repository_names import repository_name
+from coterie.source.git.git_command import find_source_root
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import TaskFacts, allows_found, refusal
-from coterie_protocols.scheduling.task_facts import tags_of
-from coterie_protocols.workflow.known_contexts import ORIGIN
+from coterie_protocols.policy import TaskFacts, allows_discovered_workflows, find_policy_violation
+from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 from coterie_protocols.workflow.tags import read_tags_untrusted
-from coterie_protocols.workflow.task_specs import run_facts
+from coterie_protocols.workflow.task_specs import build_run_facts
 
 
 @dataclass(frozen=True, slots=True)
-class JudgedFile:
+class PolicyCheckResult:
     """The result for one file. `jobs` maps each job to the reason it is denied, which is empty if it is allowed.
 
     `registers` is whether the daemon would register the file on discovering it at `location` on its forge. It is None
@@ -30,56 +30,56 @@ class JudgedFile:
 
     jobs: dict[str, str]
     registers: bool | None
-    place: str
+    location: str
 
 
-def judge_file(
+def check_workflow_file(
     settings: Settings, file: Path, event: str | None, repository: str | None, ref: str | None, submitter: str | None
-) -> JudgedFile:
+) -> PolicyCheckResult:
     """Evaluate the file in the working tree. Raise UserError if it is not a valid GitHub Actions workflow."""
     if is_engine_workflow(file):
         raise UserError(f"{file} is not a GitHub Actions workflow", "policies apply only to jobs that members submit")
-    policy, git = settings.policy.policy(), _facts(file, repository, ref)
+    policy, git = settings.policy.to_policy(), _read_git_facts(file, repository, ref)
     workflow = read_workflow(file, event, {}, False, git)
-    files = {**workflows_beside(source_root(file), workflow.text), workflow.plan.file: workflow.text}
-    run_info = run_facts(Submission(workflow.plan, workflow.event, {}, {}, git, files), "job")
+    files = {**read_called_workflows(find_source_root(file), workflow.text), workflow.plan.file: workflow.text}
+    run_info = build_run_facts(Submission(workflow.plan, workflow.event, {}, {}, git, files), "job")
     facts = TaskFacts(
-        (_submitter(submitter, settings),), workflow.event, frozenset(), run_info.repository, run_info.ref
+        (_resolve_submitter(submitter, settings),), workflow.event, frozenset(), run_info.repository, run_info.ref
     )
     jobs = {
-        job.id: refusal(
+        job.id: find_policy_violation(
             policy,
             replace(
                 facts,
                 labels=frozenset(label.lower() for label in job.labels),
                 actions=(run_info.actions or {}).get(job.job, ()),
                 steps=not job.deferred,
-                tags=tags_of(run_info, job.job),
+                tags=get_job_tags(run_info, job.job),
             ),
         )
         for job in workflow.plan.jobs
     }
-    origin, branch = git.get(ORIGIN, ""), git.get("ref", "")
+    origin, branch = git.get(ORIGIN_KEY, ""), git.get("ref", "")
     is_tagged = read_tags_untrusted(workflow.text).route != "github"
-    allowed = allows_found(settings.policy.allow, origin, branch, git.get("default_branch", ""))
+    allowed = allows_discovered_workflows(settings.policy.allow, origin, branch, git.get("default_branch", ""))
     location = f"{origin}@{branch.removeprefix('refs/heads/')}"
-    return JudgedFile(jobs, allowed if is_tagged and origin and branch else None, location)
+    return PolicyCheckResult(jobs, allowed if is_tagged and origin and branch else None, location)
 
 
-def _facts(file: Path, repository: str | None, ref: str | None) -> Mapping[str, str]:
-    git = git_facts(file.absolute().parent)
+def _read_git_facts(file: Path, repository: str | None, ref: str | None) -> Mapping[str, str]:
+    git = read_git_facts(file.absolute().parent)
     if repository is not None:
-        git = {**git, ORIGIN: repository_name(repository) if "/" in repository else repository.lower()}
+        git = {**git, ORIGIN_KEY: normalize_repository_name(repository) if "/" in repository else repository.lower()}
     if ref is not None:
         git = {**git, "ref": ref if ref.startswith("refs/") else f"refs/heads/{ref}"}
     return git
 
 
-def _submitter(name: str | None, settings: Settings) -> PeerId:
+def _resolve_submitter(name: str | None, settings: Settings) -> PeerId:
     """Return the submitter's name or peer ID, whichever the policy uses. A running daemon maps one to the other."""
     members = []
     with suppress(UserError):  # The check also works without a daemon.
-        members = client_of(None).members()["members"]
+        members = get_client(None).members()["members"]
     identifiers = {name or settings.name}
     for member in members:
         if name in (member["name"], member["peer"]) or (name is None and member["state"] == "self"):

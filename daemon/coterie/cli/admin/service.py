@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coterie.cli.cluster.init import tell_reach
+from coterie.cli.cluster.init import print_network_exposure
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import json_option
-from coterie.cli.render.output import paint, print_fields, print_json, say
+from coterie.cli.render.output import colorize, print_fields, print_json, print_message
 from coterie_protocols.errors import NotAllowed, UserError
 
 if TYPE_CHECKING:
-    from coterie.admin.install.place import ServicePlace
+    from coterie.admin.install.paths import ServicePaths
 
 EXIT_NOT_RUNNING = 69
 
@@ -49,25 +49,27 @@ def install(as_json: bool, user: bool, token: str | None, name: str, later: bool
     """
     from coterie.admin.install.install import InstallOptions
     from coterie.admin.install.install import install as install_service
-    from coterie.admin.install.systemd import next_steps
+    from coterie.admin.install.systemd import list_next_steps
     from coterie.cli.cluster.init import read_token
     from coterie.settings.settings import load_settings
 
-    paths = _place(user)
+    paths = _get_service_paths(user)
     if token == "-":
         token = read_token()
     actions: list[str] = []
     has_settings = paths.settings.exists()
-    membership = install_service(paths, InstallOptions(token, name, later, containers), _teller(actions, as_json))
-    steps = next_steps(paths, membership)
+    membership = install_service(
+        paths, InstallOptions(token, name, later, containers), _make_action_reporter(actions, as_json)
+    )
+    steps = list_next_steps(paths, membership)
     if as_json:
         print_json({"schema": "coterie.service-change/1", "done": actions, "next": [command for command, _ in steps]})
         return
     if not has_settings:
-        tell_reach(load_settings(paths.settings), "the daemon does", paths.settings)
-    say("next:")
+        print_network_exposure(load_settings(paths.settings), "the daemon does", paths.settings)
+    print_message("next:")
     for command, effect in steps:
-        say(f"  {command}\n      {effect}")
+        print_message(f"  {command}\n      {effect}")
 
 
 @service.command("uninstall", epilog="Example:  sudo coterie service uninstall")
@@ -79,7 +81,7 @@ def uninstall(as_json: bool, user: bool, purge: bool) -> None:
     from coterie.admin.install.install import uninstall as uninstall_service
 
     actions: list[str] = []
-    uninstall_service(_place(user), purge, _teller(actions, as_json))
+    uninstall_service(_get_service_paths(user), purge, _make_action_reporter(actions, as_json))
     if as_json:
         print_json({"schema": "coterie.service-change/1", "done": actions, "next": []})
 
@@ -93,10 +95,10 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
 
     Exits with 69 if it is not running.
     """
-    from coterie.admin.install.place import MACHINE, own_place
-    from coterie.admin.install.systemd import report_on
+    from coterie.admin.install.paths import SYSTEM_SERVICE_PATHS, get_user_service_paths
+    from coterie.admin.install.systemd import describe_service
 
-    report = report_on(own_place() if user else MACHINE)
+    report = describe_service(get_user_service_paths() if user else SYSTEM_SERVICE_PATHS)
     if as_json:
         print_json({"schema": "coterie.service/1", **report})
     else:
@@ -104,9 +106,9 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
     context.exit(0 if report["state"] == "active" else EXIT_NOT_RUNNING)
 
 
-def _place(user: bool) -> "ServicePlace":
+def _get_service_paths(user: bool) -> "ServicePaths":
     """Return the installation paths. The system service requires root, and a per-user service forbids it."""
-    from coterie.admin.install.place import MACHINE, own_place
+    from coterie.admin.install.paths import SYSTEM_SERVICE_PATHS, get_user_service_paths
 
     is_root = os.geteuid() == 0
     if user and is_root:
@@ -116,15 +118,15 @@ def _place(user: bool) -> "ServicePlace":
         raise NotAllowed(
             "managing the system service requires root", f"run `{command}`, or add --user for a per-user service"
         )
-    return own_place() if user else MACHINE
+    return get_user_service_paths() if user else SYSTEM_SERVICE_PATHS
 
 
-def _teller(actions: list[str], as_json: bool) -> Callable[[str], None]:
+def _make_action_reporter(actions: list[str], as_json: bool) -> Callable[[str], None]:
     """Return a callback that records each completed action, and prints it unless the output is JSON."""
 
     def report(step: str) -> None:
         actions.append(step)
         if not as_json:
-            say(f"{paint('✓', 'green', sys.stderr)} {step}")
+            print_message(f"{colorize('✓', 'green', sys.stderr)} {step}")
 
     return report

@@ -6,9 +6,9 @@ from typing import Any
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import WorkflowPath, json_option, workflow_or_folder
-from coterie.cli.render.formatting import short_digest, short_peer
-from coterie.cli.render.output import paint, print_json, print_table, say
+from coterie.cli.options import WorkflowPath, json_option, resolve_workflow_path
+from coterie.cli.render.formatting import shorten_digest, shorten_peer_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.client.calls.client import Document
 
 PEERS_MAX = 64
@@ -45,12 +45,14 @@ def testnet() -> None:
 @lease_option
 def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lease_s: float | None) -> None:
     """Start the daemons, form a coterie, and wait until they are in sync."""
-    from coterie.admin.testnet import running, state
+    from coterie.admin.testnet import lifecycle, state
 
-    started = running.start(directory or state.default_dir(), peers, _overrides(slots, lease_s), say)
-    _show(running.describe(started), as_json)
+    started = lifecycle.start(
+        directory or state.get_default_dir(), peers, _build_overrides(slots, lease_s), print_message
+    )
+    _print_testnet(lifecycle.describe(started), as_json)
     first = started.peers[0]
-    say(f"to use it: export COTERIE_SOCKET={first.socket}")
+    print_message(f"to use it: export COTERIE_SOCKET={first.socket}")
 
 
 @testnet.command("status", epilog="Example:  coterie testnet status --json | jq -r '.peers[].digest'")
@@ -62,10 +64,10 @@ def status(context: click.Context, /, as_json: bool, directory: Path | None) -> 
 
     Exits with 1 if any of them is dead.
     """
-    from coterie.admin.testnet import running, state
+    from coterie.admin.testnet import lifecycle, state
 
-    document = running.describe(state.load_state(directory or state.default_dir()))
-    _show(document, as_json)
+    document = lifecycle.describe(state.load_state(directory or state.get_default_dir()))
+    _print_testnet(document, as_json)
     context.exit(0 if all(peer["alive"] for peer in document["peers"]) else EXIT_DEAD)
 
 
@@ -74,18 +76,18 @@ def status(context: click.Context, /, as_json: bool, directory: Path | None) -> 
 @dir_option
 def down(as_json: bool, directory: Path | None) -> None:
     """Stop the testnet's daemons and delete its files."""
-    from coterie.admin.testnet import running, state
+    from coterie.admin.testnet import lifecycle, state
 
-    stopped, killed = running.stop(directory or state.default_dir())
+    stopped, killed = lifecycle.stop(directory or state.get_default_dir())
     if as_json:
         names = [peer.name for peer in stopped.peers]
         print_json(
             {"schema": "coterie.testnet-down/1", "dir": str(stopped.dir), "stopped": names, "killed": list(killed)}
         )
         return
-    say(f"stopped {len(stopped.peers)} peers in {stopped.dir}")
+    print_message(f"stopped {len(stopped.peers)} peers in {stopped.dir}")
     if killed:
-        say(f"{paint('warning:', 'yellow')} killed after failing to stop: {', '.join(killed)}")
+        print_message(f"{colorize('warning:', 'yellow')} killed after failing to stop: {', '.join(killed)}")
 
 
 @testnet.command("run", epilog="Example:  coterie testnet run ci.yml --peers 3 --json | tail -1 | jq .jobs")
@@ -106,35 +108,37 @@ def run(context: click.Context, /, as_json: bool, file: Path | None, **options: 
 
     Uses the running testnet if there is one. Otherwise, starts a temporary one.
     """
-    from coterie.admin.testnet import running, state
-    from coterie.cli.workflow.file import git_facts, read_workflow
+    from coterie.admin.testnet import lifecycle, state
+    from coterie.cli.workflow.file import read_git_facts, read_workflow
 
-    directory: Path = options["directory"] or state.default_dir()
-    inputs, event, path = options["inputs"], options["event"], workflow_or_folder(file)
+    directory: Path = options["directory"] or state.get_default_dir()
+    inputs, event, path = options["inputs"], options["event"], resolve_workflow_path(file)
     files: list[Path] = []
 
     def check(workflow_file: Path) -> int:
-        read_workflow(workflow_file, event, {}, False, git_facts(workflow_file.absolute().parent))
+        read_workflow(workflow_file, event, {}, False, read_git_facts(workflow_file.absolute().parent))
         files.append(workflow_file)
         return 0
 
     if path.is_dir():
-        from coterie.cli.workflow.directory import PUSH, for_each_started
+        from coterie.cli.workflow.directory import PUSH, process_triggered_workflows
 
         event = event or PUSH
-        code = for_each_started(path, event, None, check, as_json)
+        code = process_triggered_workflows(path, event, None, check, as_json)
     else:
         code = check(path)
     is_temporary = bool(files) and not (directory / state.STATE_FILE).exists()
     if is_temporary:
-        running.start(directory, options["peers"], _overrides(options["slots"], options["lease_s"]), say)
+        lifecycle.start(
+            directory, options["peers"], _build_overrides(options["slots"], options["lease_s"]), print_message
+        )
     try:
         for workflow_file in files:
-            client = running.alive_client(state.load_state(directory))
+            client = lifecycle.find_live_client(state.load_state(directory))
             code = max(code, _run(client, workflow_file, inputs, event, as_json))
     finally:
         if is_temporary:
-            running.stop(directory)
+            lifecycle.stop(directory)
     context.exit(code)
 
 
@@ -146,29 +150,31 @@ def _run(client: Any, file: Path, inputs: tuple[str, ...], event: str | None, as
     return show_run(client, submitted["run"], as_json, final_only=True)
 
 
-def _overrides(slots: int | None, lease_s: float | None) -> dict[str, object]:
+def _build_overrides(slots: int | None, lease_s: float | None) -> dict[str, object]:
     overrides = {"slots": slots, "lease_s": lease_s}
     return {name: value for name, value in overrides.items() if value is not None}
 
 
-def _show(document: Document, as_json: bool) -> None:
+def _print_testnet(document: Document, as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
-    print_table(["name", "peer", "pid", "state", "connected", "digest", "socket"], list(map(_row, document["peers"])))
+    print_table(
+        ["name", "peer", "pid", "state", "connected", "digest", "socket"], list(map(_format_row, document["peers"]))
+    )
 
 
-def _row(peer: Document) -> list[str]:
+def _format_row(peer: Document) -> list[str]:
     if not peer["alive"]:
-        state = paint("dead", "red")
+        state = colorize("dead", "red")
     else:
-        state = paint("unresponsive", "yellow") if peer["digest"] is None else paint("alive", "green")
+        state = colorize("unresponsive", "yellow") if peer["digest"] is None else colorize("alive", "green")
     return [
         peer["name"],
-        short_peer(peer["peer"]),
+        shorten_peer_id(peer["peer"]),
         str(peer["pid"]),
         state,
         "" if peer["connected"] is None else str(peer["connected"]),
-        short_digest(peer["digest"] or ""),
+        shorten_digest(peer["digest"] or ""),
         peer["socket"],
     ]

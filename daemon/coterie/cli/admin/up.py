@@ -7,11 +7,11 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import client_of, config_option, daemon_options, data_dir_option
-from coterie.cli.render.output import print_json, say
+from coterie.cli.options import config_option, daemon_options, data_dir_option, get_client
+from coterie.cli.render.output import print_json, print_message
 from coterie_protocols.errors import TryLater
 
-END_S_MAX = 20.0
+STOP_TIMEOUT_S = 20.0
 """How long `coterie down` waits for the daemon to exit."""
 
 
@@ -41,19 +41,19 @@ def up(context: click.Context, /, config: Path | None, **options: object) -> Non
     which override the settings file.
     """
     gc.disable()  # Importing 2,000 modules creates no garbage, and collecting would take 10% of startup.
-    from coterie.app.name_servers import do_without_name_servers
+    from coterie.app.name_servers import patch_dns_resolver
 
-    do_without_name_servers()  # before libp2p is imported
+    patch_dns_resolver()  # before libp2p is imported
     from coterie.app.app import run_daemon
-    from coterie.settings.settings import hidden_settings, load_settings
+    from coterie.settings.settings import find_inaccessible_settings, load_settings
 
     gc.freeze()
     gc.enable()
     options["socket"] = options["socket"] or context.find_root().params.get("socket")
     overrides = {key: value for key, value in options.items() if value is not None and value != ()}
     settings = load_settings(config, overrides)
-    if config is None and (hidden := hidden_settings()):
-        say(f"warning: ignoring {hidden}, if it exists: permission denied on its directory")
+    if config is None and (hidden := find_inaccessible_settings()):
+        print_message(f"warning: ignoring {hidden}, if it exists: permission denied on its directory")
     context.exit(run_daemon(settings))
 
 
@@ -64,25 +64,25 @@ def down(socket: Path | None, as_json: bool) -> None:
 
     Waits for the daemon to exit. Running tasks are released or finished, depending on its settings.
     """
-    document = client_of(socket).stop()
-    _wait_for_end(document["pid"])
+    document = get_client(socket).stop()
+    _wait_for_exit(document["pid"])
     if as_json:
         print_json(document)
     else:
-        say("stopped")
+        print_message("stopped")
 
 
-def _wait_for_end(pid: int) -> None:
+def _wait_for_exit(pid: int) -> None:
     try:
         process = os.pidfd_open(pid)
     except ProcessLookupError:
         return
     try:
-        exited, _, _ = select.select([process], [], [], END_S_MAX)
+        exited, _, _ = select.select([process], [], [], STOP_TIMEOUT_S)
     finally:
         os.close(process)
     if not exited:
         raise TryLater(
-            f"the daemon (process {pid}) is still running after {END_S_MAX:g} s",
+            f"the daemon (process {pid}) is still running after {STOP_TIMEOUT_S:g} s",
             "check its log; it may be finishing tasks",
         )

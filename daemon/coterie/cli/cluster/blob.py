@@ -13,15 +13,15 @@ from typing import IO, Final
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import AdvisedCommand, client_of, daemon_options
-from coterie.cli.render.formatting import count
-from coterie.cli.render.output import print_json, say
+from coterie.cli.options import AdvisedCommand, daemon_options, get_client
+from coterie.cli.render.formatting import format_count
+from coterie.cli.render.output import print_json, print_message
 from coterie.client.calls.client import StreamEnded
-from coterie.system.disk import disk_errors
+from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import UserError
 
 MEGA: Final = 1e6
-SHOWN_EVERY_S: Final = 0.2
+PROGRESS_INTERVAL_S: Final = 0.2
 
 
 @click.group("blob", cls=CommandGroup)
@@ -49,20 +49,20 @@ def get(socket: Path | None, as_json: bool, cid: str, output: Path | None, sourc
     """
     if output is None and (as_json or sys.stdout.isatty()):
         raise UserError("cannot print a file to the terminal or as JSON", "use -o FILE, or pipe the output")
-    _tell("searching ...")
+    _show_progress("searching ...")
     try:
-        with client_of(socket).blob(cid, source) as (size, chunks), _file_for(output) as file:
+        with get_client(socket).blob(cid, source) as (size, chunks), _open_output(output) as file:
             size_bytes = _save(chunks, size, file)
     except StreamEnded:
         raise StreamEnded("the transfer was interrupted", "nothing was written; try again") from None
     finally:
-        _tell("")
+        _show_progress("")
     if output is not None and as_json:
         print_json(
             {"schema": "coterie.blob-file/1", "cid": cid, "size_bytes": size_bytes, "file": str(output.resolve())}
         )
     elif output is not None:
-        say(f"{output}: {count(size_bytes, 'byte')}")
+        print_message(f"{output}: {format_count(size_bytes, 'byte')}")
 
 
 @blob.command("put", epilog="Example:  coterie blob put model.bin")
@@ -70,7 +70,7 @@ def get(socket: Path | None, as_json: bool, cid: str, output: Path | None, sourc
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 def put(socket: Path | None, as_json: bool, file: Path) -> None:
     """Store FILE on this machine and print its CID, which any member can fetch."""
-    document = client_of(socket).put_blob(file)
+    document = get_client(socket).put_blob(file)
     if as_json:
         print_json(document)
     else:
@@ -82,18 +82,18 @@ def put(socket: Path | None, as_json: bool, file: Path) -> None:
 @click.argument("cid")
 def remove(socket: Path | None, as_json: bool, cid: str) -> None:
     """Remove a file that was stored with `put`. Other machines may still have a copy."""
-    document = client_of(socket).remove_blob(cid)
+    document = get_client(socket).remove_blob(cid)
     if as_json:
         print_json(document)
     else:
-        say(f"removed {count(document['size_bytes'], 'byte')}")
+        print_message(f"removed {format_count(document['size_bytes'], 'byte')}")
 
 
 @contextmanager
-def _file_for(output: Path | None) -> Generator[IO[bytes]]:
+def _open_output(output: Path | None) -> Generator[IO[bytes]]:
     """Yield a temporary file. On success, rename it to `output`, or copy it to stdout if `output` is None."""
     if output is None:
-        with disk_errors(Path(tempfile.gettempdir())), tempfile.TemporaryFile() as file:
+        with translate_disk_errors(Path(tempfile.gettempdir())), tempfile.TemporaryFile() as file:
             yield file
             file.seek(0)
             shutil.copyfileobj(file, sys.stdout.buffer)
@@ -104,7 +104,7 @@ def _file_for(output: Path | None) -> Generator[IO[bytes]]:
     except OSError as error:
         raise UserError(f"cannot write {output}: {error.strerror}", "choose another path with -o") from None
     try:
-        with disk_errors(output), opened:
+        with translate_disk_errors(output), opened:
             yield opened
         part.replace(output)
     finally:
@@ -116,13 +116,13 @@ def _save(chunks: Iterator[bytes], size: int, file: IO[bytes]) -> int:
     written, last_shown = 0, monotonic()
     for chunk in chunks:
         written += file.write(chunk)
-        if monotonic() - last_shown >= SHOWN_EVERY_S:
+        if monotonic() - last_shown >= PROGRESS_INTERVAL_S:
             last_shown = monotonic()
-            _tell(f"{written / MEGA:,.1f} MB" + (f" of {size / MEGA:,.1f} MB" if size else ""))
+            _show_progress(f"{written / MEGA:,.1f} MB" + (f" of {size / MEGA:,.1f} MB" if size else ""))
     return written
 
 
-def _tell(progress: str) -> None:
+def _show_progress(progress: str) -> None:
     """Show a progress line on the terminal. The next output overwrites it."""
     if sys.stderr.isatty():
         print(f"\r{progress}\x1b[K\r", end="", file=sys.stderr, flush=True)

@@ -5,12 +5,12 @@ from pathlib import Path
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.formatting import NEWEST_RUNS, count, peer_names, short_digest
-from coterie.cli.render.output import paint, print_fields, print_json, print_table, say, show
-from coterie.cli.render.terminal_text import one_line
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, map_peer_names, shorten_digest
+from coterie.cli.render.output import colorize, print_fields, print_json, print_message, print_table, print_text
+from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.documents import ClockDocument
-from coterie.sandbox.processes.limits import size_text
+from coterie.sandbox.processes.limits import format_binary_size
 
 EXIT_DAMAGED = 1
 
@@ -23,7 +23,7 @@ def clock(socket: Path | None, as_json: bool) -> None:
     Two peers with the same digest have identical state. Digests can differ while one peer still has older runs, as is
     usual in a machine's first week.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.clock()
     if as_json:
         print_json(document)
@@ -33,24 +33,24 @@ def clock(socket: Path | None, as_json: bool) -> None:
             "coterie": document["coterie"],
             "digest": document["digest"],
             "events": f"{document['events']:,}" + (f" and {document['pending']:,} pending" * bool(document["pending"])),
-            "size": size_text(document["bytes"]),
-            "history": history_told(document),
+            "size": format_binary_size(document["bytes"]),
+            "history": format_history(document),
             "heads": f"\n{'':11}".join(document["heads"]),
         }
     )
-    names = peer_names(client.members())
+    names = map_peer_names(client.members())
     rows = [[names.get(author, author), str(seq), cid] for author, (seq, cid) in sorted(document["frontier"].items())]
     print()
     print_table(["author", "seq", "last event"], rows)
 
 
-def history_told(clock: ClockDocument) -> str:
+def format_history(clock: ClockDocument) -> str:
     """Describe how far back the run history goes, and what blocks further pruning."""
     until, blocker = clock.get("forgotten_until"), clock.get("held_up_by")
     if clock.get("is_excerpt"):
-        return NEWEST_RUNS
+        return PARTIAL_HISTORY
     extent = f"runs since {until[:10]}" if until else "all runs"
-    return f"{extent}; pruning is blocked: {one_line(blocker)}" if blocker else extent
+    return f"{extent}; pruning is blocked: {flatten_line(blocker)}" if blocker else extent
 
 
 @click.group("store", cls=CommandGroup)
@@ -66,15 +66,17 @@ def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
 
     Exits with 1 if a problem is found.
     """
-    document = client_of(socket).verify()
+    document = get_client(socket).verify()
     problems: list[str] = document["problems"]
     if as_json:
         print_json(document)
     elif not problems:
-        events = count(document["events"], "event")
-        show(f"{paint('✓', 'green')} {events}, all valid; digest {short_digest(document['rebuilt_digest'])}")
+        events = format_count(document["events"], "event")
+        print_text(f"{colorize('✓', 'green')} {events}, all valid; digest {shorten_digest(document['rebuilt_digest'])}")
     else:
         for problem in problems:
-            show(f"{paint('✗', 'red')} {problem}")
-        say(f"{paint('hint:', 'cyan')} stop the daemon and restore coterie.db, or rejoin and sync from other members")
+            print_text(f"{colorize('✗', 'red')} {problem}")
+        print_message(
+            f"{colorize('hint:', 'cyan')} stop the daemon and restore coterie.db, or rejoin and sync from other members"
+        )
     context.exit(EXIT_DAMAGED if problems else 0)

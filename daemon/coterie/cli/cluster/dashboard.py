@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.output import print_json, say, show
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie_protocols.errors import UserError
 
@@ -31,32 +31,34 @@ def dashboard(socket: Path | None, as_json: bool, no_browser: bool) -> None:
     The dashboard is served only to this machine. The printed sign-in URL works in one browser and expires after five
     minutes. After signing in, you can bookmark dashboard URLs and share them with other signed-in users.
     """
-    client = client_of(socket)
-    sign_in = opened_by(client)
+    client = get_client(socket)
+    sign_in = request_sign_in_url(client)
     if as_json:
         print_json(sign_in)
         return
-    show(sign_in["url"])
-    if tunnel := ssh_tunnel(sign_in["address"]):
-        say(f"run this on your local machine first:  {tunnel}")
+    print_text(sign_in["url"])
+    if tunnel := format_ssh_tunnel(sign_in["address"]):
+        print_message(f"run this on your local machine first:  {tunnel}")
     elif not no_browser and has_display():
         import webbrowser
 
         try:
-            with way_to(sign_in["url"]) as file:
-                if not webbrowser.open(file.as_uri()) or not client.page_entered(sign_in["url"]):
-                    say("could not open a browser; open the URL manually")
+            with create_redirect_file(sign_in["url"]) as file:
+                if not webbrowser.open(file.as_uri()) or not client.wait_for_dashboard_login(sign_in["url"]):
+                    print_message("could not open a browser; open the URL manually")
         except OSError as error:
-            say(f"cannot write a redirect file to your home directory ({error.strerror}); open the URL manually")
+            print_message(
+                f"cannot write a redirect file to your home directory ({error.strerror}); open the URL manually"
+            )
 
 
-def opened_by(client: "Client") -> "DashboardDocument":
+def request_sign_in_url(client: "Client") -> "DashboardDocument":
     """Request a sign-in URL. Raise UserError if the daemon is too old to have a dashboard."""
-    from coterie.client.calls.client import Refused
+    from coterie.client.calls.client import RequestRejected
 
     try:
         return client.open_dashboard()
-    except Refused as error:
+    except RequestRejected as error:
         if error.problem.get("status") != HTTP_NOT_FOUND:
             raise
         raise UserError(
@@ -69,7 +71,7 @@ def has_display() -> bool:
 
 
 @contextmanager
-def way_to(url: str) -> Generator[Path]:
+def create_redirect_file(url: str) -> Generator[Path]:
     """Yield an HTML file that redirects to `url`, because any local user can read the browser's command line.
 
     The file is created directly in the home directory, because sandboxed browsers cannot read hidden directories.
@@ -81,7 +83,7 @@ def way_to(url: str) -> Generator[Path]:
         yield Path(file.name)
 
 
-def ssh_tunnel(address: str) -> str:
+def format_ssh_tunnel(address: str) -> str:
     """Return the ssh command that forwards the dashboard to the SSH client's machine, or "" outside SSH."""
     connection = os.environ.get("SSH_CONNECTION", "").split()  # client address and port, server address and port
     if len(connection) != 4:

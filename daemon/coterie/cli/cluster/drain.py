@@ -6,17 +6,17 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.formatting import short_run
-from coterie.cli.render.output import print_json, say
-from coterie.cli.render.terminal_text import one_line
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.output import print_json, print_message
+from coterie.cli.render.terminal_text import flatten_line
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
     from coterie.formats.documents import DrainDocument
 
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 
 
 @click.command("drain", epilog="Example:  coterie peer drain && sudo reboot")
@@ -32,36 +32,38 @@ def drain(socket: Path | None, as_json: bool, no_wait: bool, keep: bool, end: bo
     """
     if end and (keep or no_wait):
         raise UserError("--end cannot be combined with --keep or --no-wait", "coterie peer drain --end")
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.drain(name, on=not end, keep=keep)
     if not as_json:
-        say(f"{document['name']} is {'accepting work again' if end else 'draining'}")
+        print_message(f"{document['name']} is {'accepting work again' if end else 'draining'}")
     if not end and not no_wait:
-        document = _await_the_end(client, document, as_json)
+        document = _wait_until_idle(client, document, as_json)
     if as_json:
         print_json(document)
     elif not end:
-        _tell(document)
+        _print_running_tasks(document)
 
 
-def _await_the_end(client: "Client", document: "DrainDocument", as_json: bool) -> "DrainDocument":
+def _wait_until_idle(client: "Client", document: "DrainDocument", as_json: bool) -> "DrainDocument":
     """Poll until the member has no running tasks, and print the tasks whenever they change."""
     last_printed = None
     while document["running"]:
         if document["running"] != last_printed and not as_json:
-            _tell(document)
+            _print_running_tasks(document)
             last_printed = document["running"]
-        time.sleep(LOOK_S)
-        document = client.held_by(document["peer"])
+        time.sleep(POLL_INTERVAL_S)
+        document = client.get_drain_status(document["peer"])
         if not document["draining"]:
             raise UserError(f"{document['name']} is no longer draining: the drain was ended or its daemon restarted")
     return document
 
 
-def _tell(document: "DrainDocument") -> None:
+def _print_running_tasks(document: "DrainDocument") -> None:
     if not document["running"]:
-        say(f"{document['name']} has no running tasks")
+        print_message(f"{document['name']} has no running tasks")
         return
-    say(f"{document['name']} is still running:")
+    print_message(f"{document['name']} is still running:")
     for task in document["running"]:
-        say(f"  {one_line(task['workflow'])}  {one_line(task['task'])}  {short_run(task['run'])}")
+        print_message(
+            f"  {flatten_line(task['workflow'])}  {flatten_line(task['task'])}  {shorten_run_id(task['run'])}"
+        )

@@ -8,14 +8,14 @@ import click
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import (
     AdvisedCommand,
-    client_of,
     daemon_options,
-    given_repository,
+    get_client,
+    parse_repository_option,
     repository_option,
     text_argument,
 )
-from coterie.cli.render.formatting import peer_names, short_peer
-from coterie.cli.render.output import paint, print_json, print_table, say
+from coterie.cli.render.formatting import map_peer_names, shorten_peer_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.formats.documents import EnvironmentDocument
 
 
@@ -63,25 +63,30 @@ def set_(
     With --branch or --tag, jobs on any other branch or tag fail and cannot read the environment's secrets and
     variables. PATTERN uses the GitHub Actions filter syntax; pull requests match `refs/pull/*/merge`.
     """
-    client = client_of(socket)
-    rules = {"repository": given_repository(repository), "branches": branches, "tags": tags, "approvers": approvers}
+    client = get_client(socket)
+    rules = {
+        "repository": parse_repository_option(repository),
+        "branches": branches,
+        "tags": tags,
+        "approvers": approvers,
+    }
     document = client.set_environment(name, rules)
     if as_json:
         print_json(document)
         return
     members = client.members()
     local_peer = members["members"][0]["peer"]
-    refs, approver_names = _refs(document), _approvers(document, peer_names(members))
+    refs, approver_names = _format_refs(document), _format_approvers(document, map_peer_names(members))
     scope = f" of {document['repository']}" if document["repository"] else ""
-    say(f"{paint('✓', 'green', sys.stderr)} environment {document['name']}{scope} allows {refs}")
+    print_message(f"{colorize('✓', 'green', sys.stderr)} environment {document['name']}{scope} allows {refs}")
     if approver_names:
-        say(f"  its jobs require approval from {approver_names}")
+        print_message(f"  its jobs require approval from {approver_names}")
     if any(registration["registered_by"] == local_peer for registration in client.registrations()["registrations"]):
-        say("  registered workflows still use the previous rules; to update them:")
-        say("  coterie repository watch DIRECTORY, or coterie workflow register FILE")
+        print_message("  registered workflows still use the previous rules; to update them:")
+        print_message("  coterie repository watch DIRECTORY, or coterie workflow register FILE")
 
 
-def _refs(environment: EnvironmentDocument) -> str:
+def _format_refs(environment: EnvironmentDocument) -> str:
     kinds = (("branch", "branches", environment["branches"]), ("tag", "tags", environment["tags"]))
     phrases = [
         f"the {plural if patterns[1:] else singular} {', '.join(patterns)}"
@@ -91,29 +96,29 @@ def _refs(environment: EnvironmentDocument) -> str:
     return " and ".join(phrases) or "all branches and tags"
 
 
-def _approvers(environment: EnvironmentDocument, names: dict[str, str]) -> str:
-    return " or ".join(names.get(peer, short_peer(peer)) for peer in environment["approvers"])
+def _format_approvers(environment: EnvironmentDocument, names: dict[str, str]) -> str:
+    return " or ".join(names.get(peer, shorten_peer_id(peer)) for peer in environment["approvers"])
 
 
 @environment.command("list", epilog="Example:  coterie environment list")
 @daemon_options
 def list_(socket: Path | None, as_json: bool) -> None:
     """List the environments that have rules on this machine."""
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.environments()
     if as_json:
         print_json(document)
         return
     if not document["environments"]:
-        say("no environment has rules; add rules with: coterie environment set NAME --branch main")
+        print_message("no environment has rules; add rules with: coterie environment set NAME --branch main")
         return
-    names = peer_names(client.members())
+    names = map_peer_names(client.members())
     rows = [
         [
             rules["name"],
             ", ".join(rules["branches"]) or ("(none)" if rules["tags"] else "(all)"),
             ", ".join(rules["tags"]) or ("(none)" if rules["branches"] else "(all)"),
-            _approvers(rules, names) or "(none)",
+            _format_approvers(rules, names) or "(none)",
             rules["repository"] or "(all)",
         ]
         for rules in document["environments"]
@@ -127,8 +132,8 @@ def list_(socket: Path | None, as_json: bool) -> None:
 @text_argument("name")
 def remove(socket: Path | None, as_json: bool, repository: str | None, name: str) -> None:
     """Remove the rules of the environment NAME, so that any branch can use it. Its secrets are kept."""
-    document = client_of(socket).remove_environment(name, given_repository(repository))
+    document = get_client(socket).remove_environment(name, parse_repository_option(repository))
     if as_json:
         print_json(document)
     else:
-        say(f"{paint('✓', 'green', sys.stderr)} removed the rules of environment {name}")
+        print_message(f"{colorize('✓', 'green', sys.stderr)} removed the rules of environment {name}")

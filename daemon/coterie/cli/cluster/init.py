@@ -9,12 +9,12 @@ import click
 from click.core import ParameterSource
 
 from coterie.cli.options import AdvisedCommand, config_option, data_dir_option, json_option
-from coterie.cli.render.output import print_error, print_json, say
-from coterie.system.locations import default_data_dir, usual_config_files
+from coterie.cli.render.output import print_error, print_json, print_message
+from coterie.system.locations import get_default_data_dir, list_default_config_files
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.app.founding import Founding
+    from coterie.app.init_and_join import MembershipRecord
     from coterie.settings.settings import Settings
 
 TOKEN_CHARS_MAX = 1024 * 1024
@@ -42,19 +42,19 @@ def init(as_json: bool, name: str, data_dir: Path | None, config: Path | None) -
 
     Generates this machine's key. Does not need a daemon.
     """
-    from coterie.app.founding import found, found_with_recovery_key
+    from coterie.app.init_and_join import init_coterie, init_coterie_with_recovery_key
 
-    settings = _settings(config)
-    directory = data_dir or (settings.data_dir if settings else default_data_dir())
+    settings = _try_load_settings(config)
+    directory = data_dir or (settings.data_dir if settings else get_default_data_dir())
     recovery_key = ""
     if as_json or sys.stderr.isatty():  # Otherwise the recovery key could end up in a script's log.
-        membership, recovery_key = found_with_recovery_key(directory, name)
+        membership, recovery_key = init_coterie_with_recovery_key(directory, name)
     else:
-        membership = found(directory, name)
-    show_founding(membership, directory, as_json, "created", settings, recovery_key)
+        membership = init_coterie(directory, name)
+    print_membership(membership, directory, as_json, "created", settings, recovery_key)
 
 
-def _settings(config: Path | None) -> "Settings | None":
+def _try_load_settings(config: Path | None) -> "Settings | None":
     """Load the daemon's settings. If the default ones are invalid, print the error and return None."""
     from coterie.settings.settings import load_settings
 
@@ -67,8 +67,8 @@ def _settings(config: Path | None) -> "Settings | None":
         return None
 
 
-def show_founding(
-    membership: "Founding",
+def print_membership(
+    membership: "MembershipRecord",
     data_dir: Path,
     as_json: bool,
     verb: str,
@@ -91,26 +91,30 @@ def show_founding(
         return
     print(membership.peer)
     coterie = f"{membership.coterie_name or 'a coterie'} ({membership.coterie})"
-    say(f"{verb} {coterie}; roles: {', '.join(membership.roles)}; data directory: {data_dir}")
+    print_message(f"{verb} {coterie}; roles: {', '.join(membership.roles)}; data directory: {data_dir}")
     if settings is not None:
-        tell_reach(settings, file=click.get_current_context().params["config"])
+        print_network_exposure(settings, file=click.get_current_context().params["config"])
     if recovery_key:
-        say(recovery_key)
-        tell_recovery_key()
+        print_message(recovery_key)
+        print_recovery_key_advice()
     elif verb == "created":
-        say("once the daemon is running, create a recovery key in case all admins are lost: coterie recovery new")
+        print_message(
+            "once the daemon is running, create a recovery key in case all admins are lost: coterie recovery new"
+        )
     if membership.used_recovery_key:
-        say("that recovery key is now used up; once the daemon is running, create another: coterie recovery new")
-    say(f"next: {_start_command()}")
+        print_message(
+            "that recovery key is now used up; once the daemon is running, create another: coterie recovery new"
+        )
+    print_message(f"next: {_format_start_command()}")
 
 
-def tell_recovery_key() -> None:
+def print_recovery_key_advice() -> None:
     """Explain how to store and use the recovery key that was just printed."""
-    say("this recovery key is shown only once: write it down and store it safely")
-    say("use it on any machine to regain admin access if all admins are lost: coterie join KEY && coterie up")
+    print_message("this recovery key is shown only once: write it down and store it safely")
+    print_message("use it on any machine to regain admin access if all admins are lost: coterie join KEY && coterie up")
 
 
-def _start_command() -> str:
+def _format_start_command() -> str:
     """Return `coterie up` with the --config and --data-dir options of the current command."""
     context = click.get_current_context()
     explicit_names = (
@@ -134,21 +138,21 @@ def join(as_json: bool, token: tuple[str, ...], config: Path | None, **options: 
     TOKEN may be quoted, split by whitespace, or pasted with surrounding text. Use `-` to read it from stdin, which
     keeps it out of the process list and shell history. Does not need a daemon.
     """
-    from coterie.app import founding
+    from coterie.app import init_and_join
     from coterie.settings.settings import load_settings
-    from coterie_protocols.membership.invitation import holds_token
+    from coterie_protocols.membership.invitation import contains_token
 
     settings = load_settings(
         config, {key: value for key, value in options.items() if value is not None and value != ()}
     )
-    if len(token) > 1 and holds_token(token[0]):
+    if len(token) > 1 and contains_token(token[0]):
         raise UserError("expected only a TOKEN", "use --name NAME to name this machine")
     text = read_token() if token == ("-",) else " ".join(token)
     if not text.strip():
         raise UserError("the token is empty", "paste the token printed by `coterie invite`")
-    labels = settings.offered_labels()
-    joined = founding.join(settings.data_dir, text, settings.given_name, labels, settings.slots)
-    show_founding(joined, settings.data_dir, as_json, "joined" if joined.is_let_in else "invited to", settings)
+    labels = settings.list_offered_labels()
+    joined = init_and_join.join(settings.data_dir, text, settings.explicit_name, labels, settings.slots)
+    print_membership(joined, settings.data_dir, as_json, "joined" if joined.is_admitted else "invited to", settings)
 
 
 @click.command("renew", epilog="Example:  coterie down && coterie peer renew && coterie up")
@@ -166,24 +170,28 @@ def renew(as_json: bool, token: tuple[str, ...], config: Path | None, data_dir: 
     Unless this machine joined as an admin, pass a TOKEN from an admin's `coterie invite`. Use `-` to read it from
     stdin.
     """
-    from coterie.app import renewing
+    from coterie.app import key_rotation
     from coterie.settings.settings import load_settings
 
     overrides = {"data_dir": data_dir, "name": name}
     settings = load_settings(config, {key: value for key, value in overrides.items() if value is not None})
     text = read_token() if token == ("-",) else " ".join(token)
-    renewed = renewing.renew(settings.data_dir, text, settings.given_name, settings.offered_labels(), settings.slots)
-    show_founding(renewed, settings.data_dir, as_json, "invited to", settings)
+    renewed = key_rotation.renew_key(
+        settings.data_dir, text, settings.explicit_name, settings.list_offered_labels(), settings.slots
+    )
+    print_membership(renewed, settings.data_dir, as_json, "invited to", settings)
 
 
 def read_token() -> str:
     """Read the token from stdin, with a prompt if it is a terminal."""
     if sys.stdin.isatty():
-        say("paste the token, then press Enter and Ctrl-D")
+        print_message("paste the token, then press Enter and Ctrl-D")
     return sys.stdin.read(TOKEN_CHARS_MAX)
 
 
-def tell_reach(settings: "Settings", subject: str = "`coterie up` will do", file: Path | None = None) -> None:
+def print_network_exposure(
+    settings: "Settings", subject: str = "`coterie up` will do", file: Path | None = None
+) -> None:
     """Print how the daemon will use the network, and the setting that disables each behavior."""
     is_open = not all(address.startswith(LOOPBACK) for address in settings.listen)
     behaviors = {
@@ -192,15 +200,13 @@ def tell_reach(settings: "Settings", subject: str = "`coterie up` will do", file
         "advertise itself on the local network": "local_discovery: false"
         if is_open and settings.local_discovery
         else "",
-        "discover members through public IPFS nodes": "public_network: false"
-        if settings.speaks_with_strangers()
-        else "",
+        "discover members through public IPFS nodes": "public_network: false" if settings.uses_public_network() else "",
     }
     enabled = {behavior: opt_out for behavior, opt_out in behaviors.items() if opt_out}
     if not enabled:
         return
     width = max(map(len, enabled))
-    say(f"{subject} the following; to disable an item, use the setting next to it:")
+    print_message(f"{subject} the following; to disable an item, use the setting next to it:")
     for behavior, opt_out in enabled.items():
-        say(f"  {behavior.ljust(width)}  {opt_out}")
-    say(f"settings are read from {file or next(iter(usual_config_files()))}; see `coterie config`")
+        print_message(f"  {behavior.ljust(width)}  {opt_out}")
+    print_message(f"settings are read from {file or next(iter(list_default_config_files()))}; see `coterie config`")

@@ -7,29 +7,29 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coterie.cli.options import Command, client_of, daemon_options, text_argument
-from coterie.cli.render.formatting import count
-from coterie.cli.render.output import print_json, say, show
+from coterie.cli.options import Command, daemon_options, get_client, text_argument
+from coterie.cli.render.formatting import format_count
+from coterie.cli.render.output import print_json, print_message, print_text
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.formats.documents import RemovalDocument, RolesDocument
 
 ROLES = ("admin", "submit", "work", "observe")
-_yes = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
-_reason = click.option("--reason", default="", help="Reason, which is sent with the removal notice.")
-_since = click.option(
+_yes_option = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
+_reason_option = click.option("--reason", default="", help="Reason, which is sent with the removal notice.")
+_since_option = click.option(
     "--since", default="", metavar="EVENT", help="Invalidate the member's actions from this event or run onward."
 )
 
 
-def _removal_options(command: Command) -> Command:
+def _add_removal_options(command: Command) -> Command:
     """Add the options shared by the commands that remove a member."""
-    return daemon_options(_since(_reason(_yes(text_argument("name")(command)))))
+    return daemon_options(_since_option(_reason_option(_yes_option(text_argument("name")(command)))))
 
 
 @click.command("remove", epilog="Example:  coterie peer remove laptop --reason 'stolen on Monday'")
-@_removal_options
+@_add_removal_options
 def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
     """Remove the member NAME immediately and permanently.
 
@@ -38,55 +38,59 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
 
     Prints the secrets it had access to. Rotate them, because it may still have copies.
     """
-    client = client_of(socket)
-    _ask(f"Remove {name}? It will need a new invitation to rejoin.", yes)
+    client = get_client(socket)
+    _confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
     document = client.remove_member(name, since, reason)
     if as_json:
         print_json(document)
         return
-    say(f"removed {document['name']}")
-    _tell_unaware(document)
-    _tell_secrets(document)
+    print_message(f"removed {document['name']}")
+    _warn_outdated_members(document)
+    _print_exposed_secrets(document)
 
 
 @click.command("replace", epilog="Example:  coterie peer replace laptop | ssh new-laptop coterie join -")
-@_removal_options
+@_add_removal_options
 def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
     """Remove the member NAME and print an invitation for its replacement.
 
     The new machine inherits the name, roles and labels that NAME was invited with.
     """
-    client = client_of(socket)
-    _ask(f"Remove {name} and invite a replacement?", yes)
+    client = get_client(socket)
+    _confirm(f"Remove {name} and invite a replacement?", yes)
     document = client.replace_member(name, since, reason)
     if as_json:
         print_json(document)
         return
     print(document["token"])
     removal = document["removal"]
-    say(f"removed {removal['name']}")
-    say(f"on the new machine, before {document['expires_at']}: coterie join TOKEN && coterie up")
-    _tell_unaware(removal)
-    _tell_secrets(removal, say)
+    print_message(f"removed {removal['name']}")
+    print_message(f"on the new machine, before {document['expires_at']}: coterie join TOKEN && coterie up")
+    _warn_outdated_members(removal)
+    _print_exposed_secrets(removal, print_message)
 
 
-def _tell_secrets(document: "RemovalDocument", show: Callable[[str], None] = show) -> None:
+def _print_exposed_secrets(document: "RemovalDocument", show: Callable[[str], None] = print_text) -> None:
     """Print the secrets that the removed member had access to and that must be rotated."""
     if document["secrets"]:
-        say("it had access to these secrets; rotate them:")
+        print_message("it had access to these secrets; rotate them:")
     for secret in document["secrets"]:
         scope = f" (environment {secret['environment']})" if secret["environment"] else ""
         show(f"{secret['name']}{scope}, set on {', '.join(secret['of'])}")
     if document["unnamed"]:
-        runs = count(document["unnamed"], "run")
-        say(f"also rotate the secrets of {runs} that this machine cannot decrypt; check on the submitting machines")
+        runs = format_count(document["unnamed"], "run")
+        print_message(
+            f"also rotate the secrets of {runs} that this machine cannot decrypt; check on the submitting machines"
+        )
     if not document["secrets"] and not document["unnamed"]:
-        say("it had no access to any known secrets")
+        print_message("it had no access to any known secrets")
 
 
-def _tell_unaware(document: "RemovalDocument | RolesDocument") -> None:
+def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:
     if document["unaware"]:
-        say(f"{', '.join(document['unaware'])}: running an older release, which ignores this change until upgraded")
+        print_message(
+            f"{', '.join(document['unaware'])}: running an older release, which ignores this change until upgraded"
+        )
 
 
 @click.command("role", epilog="Example:  coterie peer role laptop submit work")
@@ -98,14 +102,14 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
 
     The new roles apply to everything it does from now on.
     """
-    document = client_of(socket).set_roles(name, roles)
+    document = get_client(socket).set_roles(name, roles)
     if as_json:
         print_json(document)
         return
-    say(f"{document['name']} now has the roles {', '.join(document['roles'])}")
+    print_message(f"{document['name']} now has the roles {', '.join(document['roles'])}")
     if "admin" in document["roles"] and not document["invites"]:
-        say("this machine cannot grant the right to invite; an admin that has it must assign the role again")
-    _tell_unaware(document)
+        print_message("this machine cannot grant the right to invite; an admin that has it must assign the role again")
+    _warn_outdated_members(document)
 
 
 @click.command("heir", epilog="Example:  coterie peer heir desk")
@@ -117,33 +121,33 @@ def heir(socket: Path | None, as_json: bool, name: str) -> None:
     If admins remove each other, the higher-ranking one stays. To hand over a coterie that you created, name a successor
     and then run `coterie leave`.
     """
-    document = client_of(socket).name_heir(name)
+    document = get_client(socket).set_successor(name)
     if as_json:
         print_json(document)
     else:
-        say(f"{document['name']} is now the next-ranking admin after this machine")
+        print_message(f"{document['name']} is now the next-ranking admin after this machine")
 
 
 @click.command("leave", epilog="Example:  coterie leave")
 @daemon_options
-@_reason
-@_yes
+@_reason_option
+@_yes_option
 def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
     """Remove this machine from the coterie.
 
     Its finished results are kept. Its key can never be used again; `coterie join TOKEN` generates a new one.
     """
-    client = client_of(socket)
-    _ask("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
+    client = get_client(socket)
+    _confirm("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
     document = client.leave(reason)
     if as_json:
         print_json(document)
         return
-    say(f"this machine has left {document['coterie_name']}; its data is still in {document['data_dir']}")
-    say("next: coterie down; then, to join another coterie: coterie join TOKEN")
+    print_message(f"this machine has left {document['coterie_name']}; its data is still in {document['data_dir']}")
+    print_message("next: coterie down; then, to join another coterie: coterie join TOKEN")
 
 
-def _ask(question: str, yes: bool) -> None:
+def _confirm(question: str, yes: bool) -> None:
     """Prompt for confirmation. Raise UserError if the user declines or stdin is not a terminal."""
     if yes:
         return

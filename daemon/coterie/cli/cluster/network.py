@@ -7,9 +7,9 @@ from typing import Final
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.formatting import age, count, duration, peer_names, short_peer
-from coterie.cli.render.output import folded, paint, print_json, print_table, say, show
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import format_age, format_count, format_duration, map_peer_names, shorten_peer_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text, wrap_to_terminal
 from coterie.formats.documents import (
     BootstrapReportDocument,
     DhtReportDocument,
@@ -22,15 +22,15 @@ from coterie.formats.documents import (
     TryDocument,
 )
 
-COLOURS: Final = {"anywhere": "green", "likely": "green", "relayed": "yellow", "nearby": "yellow", "nobody": "red"}
-SOURCES: Final = {
+REACH_COLORS: Final = {"anywhere": "green", "likely": "green", "relayed": "yellow", "nearby": "yellow", "nobody": "red"}
+ADDRESS_SOURCES: Final = {
     "configured": "set in `announce`",
     "mapped": "forwarded by the router",
     "observed": "observed by several peers",
     "listened": "local interface",
     "relayed": "relay",
 }
-NATS: Final = {
+NAT_DESCRIPTIONS: Final = {
     "unknown": "",
     "open": "",
     "cone": "cone NAT: hole punching is possible",
@@ -42,8 +42,8 @@ MEMBERS_SHOWN_MAX: Final = 5
 
 Line = tuple[str, str]
 """A heading and its text. The heading is empty on continuation lines."""
-EXIT_NOBODY: Final = 1
-OUTCOMES: Final = {"connected": "green", "failed": "red", "timeout": "yellow"}
+EXIT_NO_PEERS: Final = 1
+OUTCOME_COLORS: Final = {"connected": "green", "failed": "red", "timeout": "yellow"}
 
 
 @click.group("network", cls=CommandGroup)
@@ -55,77 +55,77 @@ def network() -> None:
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
     """Show whether and how other peers can reach this one, and how to fix problems."""
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.network()
     if as_json:
         print_json(document)
     else:
-        _show(document, peer_names(client.members()))
+        _print_network(document, map_peer_names(client.members()))
 
 
-def _show(document: NetworkDocument, names: Mapping[str, str]) -> None:
+def _print_network(document: NetworkDocument, names: Mapping[str, str]) -> None:
     verdict, report = document["verdict"], document["report"]
     summary = verdict["how"][0].upper() + verdict["how"][1:]
-    show(f"{paint('●', COLOURS[verdict['reach']])} {folded(summary, 2)}")
+    print_text(f"{colorize('●', REACH_COLORS[verdict['reach']])} {wrap_to_terminal(summary, 2)}")
     lines = [
-        *_addresses(report["addresses"], names),
-        *_router(report["mapping"], report["nat"], report["public_ip"]),
-        *_members(report, document["others"], names),
-        *_search(report["bootstrap"], report["dht"]),
+        *_format_addresses(report["addresses"], names),
+        *_format_router(report["mapping"], report["nat"], report["public_ip"]),
+        *_format_members(report, document["others"], names),
+        *_format_discovery(report["bootstrap"], report["dht"]),
     ]
     width = max(len(heading) for heading, _ in lines)
     for heading, text in lines:
-        show(f"  {paint(heading.ljust(width), 'dim')}  {folded(text, width + 4)}")
+        print_text(f"  {colorize(heading.ljust(width), 'dim')}  {wrap_to_terminal(text, width + 4)}")
     for problem in verdict["troubles"]:
-        show(f"{paint('!', 'yellow')} {folded(problem['what'], 2)}")
-        show(f"  {paint('fix:', 'cyan')} {folded(problem['fix'], 7)}")
+        print_text(f"{colorize('!', 'yellow')} {wrap_to_terminal(problem['what'], 2)}")
+        print_text(f"  {colorize('fix:', 'cyan')} {wrap_to_terminal(problem['fix'], 7)}")
 
 
-def _addresses(addresses: Sequence[OwnAddressDocument], names: Mapping[str, str]) -> Iterator[Line]:
-    formatted = [place_of(address["address"], names) for address in addresses[:ADDRESSES_SHOWN_MAX]]
+def _format_addresses(addresses: Sequence[OwnAddressDocument], names: Mapping[str, str]) -> Iterator[Line]:
+    formatted = [format_address(address["address"], names) for address in addresses[:ADDRESSES_SHOWN_MAX]]
     width = max(map(len, formatted), default=0)
     for number, (address, text) in enumerate(zip(addresses, formatted, strict=False)):
         detail = f", {address['detail']}" if address["source"] == "mapped" else ""
-        yield "" if number else "addresses", f"{text.ljust(width)}  {SOURCES[address['source']]}{detail}"
+        yield "" if number else "addresses", f"{text.ljust(width)}  {ADDRESS_SOURCES[address['source']]}{detail}"
     if len(addresses) > len(formatted):
         yield "", f"and {len(addresses) - len(formatted)} more; use --json to see all"
 
 
-def place_of(address: str, names: Mapping[str, str]) -> str:
+def format_address(address: str, names: Mapping[str, str]) -> str:
     """Format a multiaddr as host and port (192.0.2.7:7411), or as the name of its relay."""
     parts = address.split("/")[1:]
     if "p2p-circuit" in parts and "p2p" in parts:
         relay = parts[parts.index("p2p") + 1]
-        return f"via {names.get(relay) or short_peer(relay)}"
+        return f"via {names.get(relay) or shorten_peer_id(relay)}"
     if len(parts) < 4:
         return address
     host = f"[{parts[1]}]" if parts[0] == "ip6" else parts[1]
     return " ".join([f"{host}:{parts[3]}", *parts[4:]])
 
 
-def _router(
+def _format_router(
     mapping: MappingReportDocument | None, nat: NatReportDocument | None, public_ip: PublicIpReportDocument | None
 ) -> Iterator[Line]:
     lines: list[str] = []
     if mapping and mapping["external"]:
-        expiry = f"for {duration(mapping['ends_in_s'] or 0.0)} unless renewed"
+        expiry = f"for {format_duration(mapping['ends_in_s'] or 0.0)} unless renewed"
         lines.append(f"{mapping['gateway']} forwards {mapping['external']}, {expiry}")
     elif mapping and mapping["gateway"]:
         state = "has no port mapping" if mapping["reason"] else "has a pending port mapping request"
         lines += [f"{mapping['gateway']} {state}", *filter(None, mapping["reason"].split("; "))]
-    if nat and NATS[nat["nat"]]:
-        lines.append(NATS[nat["nat"]])
+    if nat and NAT_DESCRIPTIONS[nat["nat"]]:
+        lines.append(NAT_DESCRIPTIONS[nat["nat"]])
     yield from zip(["router", *[""] * len(lines)], lines, strict=False)
     if public_ip:
         addresses = [address for address in (public_ip["ipv4"], public_ip["ipv6"]) if address]
         yield "public IP", ", ".join(addresses) or f"unknown: {public_ip['reason']}"
 
 
-def _members(report: NetworkReportDocument, others: int, names: Mapping[str, str]) -> Iterator[Line]:
+def _format_members(report: NetworkReportDocument, others: int, names: Mapping[str, str]) -> Iterator[Line]:
     connected: Sequence[str] = report["connections"]["members"]
     relayed = set(report["relay"]["peers"]) if report["relay"] else set[str]()
     shown = [
-        names.get(peer, short_peer(peer)) + (" (relayed)" if peer in relayed else "")
+        names.get(peer, shorten_peer_id(peer)) + (" (relayed)" if peer in relayed else "")
         for peer in connected[:MEMBERS_SHOWN_MAX]
     ]
     if len(connected) > len(shown):
@@ -133,21 +133,25 @@ def _members(report: NetworkReportDocument, others: int, names: Mapping[str, str
     summary = f"{len(connected)} of {others} connected" if others else "no other members yet"
     yield "members", ": ".join(filter(None, [summary, ", ".join(shown)]))
     if non_members := report["connections"]["strangers"]:
-        yield "non-members", f"{count(non_members, 'peer')} of other networks, used to discover members"
+        yield "non-members", f"{format_count(non_members, 'peer')} of other networks, used to discover members"
     if report["relay"] and report["relay"]["serving"]:
-        yield "relaying", f"for {count(report['relay']['serving'], 'peer')}"
+        yield "relaying", f"for {format_count(report['relay']['serving'], 'peer')}"
 
 
-def _search(bootstrap: BootstrapReportDocument | None, dht: DhtReportDocument | None) -> Iterator[Line]:
+def _format_discovery(bootstrap: BootstrapReportDocument | None, dht: DhtReportDocument | None) -> Iterator[Line]:
     lines: list[str] = []
     if bootstrap and bootstrap["state"] == "running":
         lines.append("searching for peers")
     elif bootstrap and bootstrap["last"]:
-        next_attempt = "" if bootstrap["next_in_s"] is None else f"; next attempt in {duration(bootstrap['next_in_s'])}"
+        next_attempt = (
+            "" if bootstrap["next_in_s"] is None else f"; next attempt in {format_duration(bootstrap['next_in_s'])}"
+        )
         lines.append(f"{bootstrap['last']}{next_attempt}")
     if dht and dht["peers"]:
-        announced = "" if dht["provided_age_s"] is None else f", last announced {duration(dht['provided_age_s'])} ago"
-        lines.append(f"{count(dht['peers'], 'node')} in the public DHT{announced}")
+        announced = (
+            "" if dht["provided_age_s"] is None else f", last announced {format_duration(dht['provided_age_s'])} ago"
+        )
+        lines.append(f"{format_count(dht['peers'], 'node')} in the public DHT{announced}")
     yield from zip(["discovery", *[""] * len(lines)], lines, strict=False)
 
 
@@ -166,50 +170,52 @@ def run(socket: Path | None, as_json: bool) -> int:
 
     Exits with 1 if every attempt failed.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     if not as_json:
-        say("searching for peers (up to 30 seconds) ...")
+        print_message("searching for peers (up to 30 seconds) ...")
     document = client.bootstrap()
     attempts = document["tries"]
     reached = {attempt["peer"] for attempt in attempts if attempt["outcome"] == "connected"}
     if as_json:
         print_json(document)
     elif attempts:
-        _print(attempts)
-        say(f"reached {count(len(reached), 'peer')}")
+        _print_attempts(attempts)
+        print_message(f"reached {format_count(len(reached), 'peer')}")
     else:
-        say("no peers are missing, or no discovery method is available; see `coterie network status`")
-    return EXIT_NOBODY if attempts and not reached else 0
+        print_message("no peers are missing, or no discovery method is available; see `coterie network status`")
+    return EXIT_NO_PEERS if attempts and not reached else 0
 
 
 @bootstrap.command("history", epilog="Example:  coterie bootstrap history --json | jq '.tries[-1]'")
 @daemon_options
 def history(socket: Path | None, as_json: bool) -> None:
     """Show past discovery attempts, oldest first, including those before the last restart."""
-    document = client_of(socket).bootstrap_history()
+    document = get_client(socket).bootstrap_history()
     if as_json:
         print_json(document)
     elif document["tries"]:
-        _print(document["tries"])
+        _print_attempts(document["tries"])
     else:
-        say("no attempts yet: no peers were missing, or no discovery method is available")
+        print_message("no attempts yet: no peers were missing, or no discovery method is available")
 
 
-def _print(attempts: Sequence[TryDocument]) -> None:
-    print_table(["when", "method", "peer", "duration", "outcome", "address"], [_row(attempt) for attempt in attempts])
+def _print_attempts(attempts: Sequence[TryDocument]) -> None:
+    print_table(
+        ["when", "method", "peer", "duration", "outcome", "address"], [_format_row(attempt) for attempt in attempts]
+    )
 
 
-def _row(attempt: TryDocument) -> list[str]:
-    outcome = paint(attempt["outcome"], OUTCOMES.get(attempt["outcome"], "dim"))
+def _format_row(attempt: TryDocument) -> list[str]:
+    outcome = colorize(attempt["outcome"], OUTCOME_COLORS.get(attempt["outcome"], "dim"))
     address, reason = (attempt["address"] or "").partition("/p2p/")[0], attempt["reason"]
     reason_has_host = (
         bool(address) and address.split("/")[2] in reason
     )  # the reason alone is enough, and fits the terminal
     return [
-        age(attempt["at"]),
+        format_age(attempt["at"]),
         attempt["method"],
-        short_peer(attempt["peer"]),
-        duration(attempt["duration_s"]),
+        shorten_peer_id(attempt["peer"]),
+        format_duration(attempt["duration_s"]),
         outcome,
         reason if reason_has_host else ": ".join(filter(None, [address, reason])),
     ]

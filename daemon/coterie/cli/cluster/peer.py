@@ -7,18 +7,18 @@ from typing import TYPE_CHECKING
 import click
 
 from coterie.cli.cluster.drain import drain
-from coterie.cli.cluster.init import renew, tell_recovery_key
+from coterie.cli.cluster.init import print_recovery_key_advice, renew
 from coterie.cli.cluster.membership import ROLES, heir, remove, replace, role
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.formatting import age, ago, count, peer_names, short_peer
-from coterie.cli.render.output import paint, print_json, print_table, say, show
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import format_age, format_ago, format_count, map_peer_names, shorten_peer_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
 
 if TYPE_CHECKING:
     from coterie.cli.cluster.top_document import TopMachineDocument
     from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument
 
-COLOURS = {"self": "green", "alive": "green", "suspect": "yellow", "gone": "red", "unknown": "dim"}
+MEMBER_STATE_COLORS = {"self": "green", "alive": "green", "suspect": "yellow", "gone": "red", "unknown": "dim"}
 MEMBER_STATE_LABELS = {"alive": "online", "gone": "offline"}
 USES_MAX = 1_000_000
 VALID_S_MAX = 366 * 86_400
@@ -36,56 +36,59 @@ def peer() -> None:
 @click.option("--all", "with_former", is_flag=True, help="Include members that left or were removed.")
 def list_(socket: Path | None, as_json: bool, with_former: bool) -> None:
     """List the members as seen by this peer, starting with itself."""
-    document = client_of(socket).members()
+    document = get_client(socket).members()
     if as_json:
         print_json(document)
         return
     print_table(
         ["name", "peer", "state", "seen", "slots", "roles", "labels"],
         [
-            *(_row(member) for member in document["members"]),
-            *(_former_row(former, document) for former in document.get("former", ()) if with_former),
+            *(_format_row(member) for member in document["members"]),
+            *(_format_former_row(former, document) for former in document.get("former", ()) if with_former),
         ],
         spare=["roles"],
     )
-    names = peer_names(document)
+    names = map_peer_names(document)
     for shared in document.get("shared_invitations", ()):
-        show(_shared(shared["uses"], [names[peer] for peer in shared["members"]]))
+        print_text(_format_overused_invitation(shared["uses"], [names[peer] for peer in shared["members"]]))
 
 
-def _shared(uses: int, names: list[str]) -> str:
+def _format_overused_invitation(uses: int, names: list[str]) -> str:
     limit = "1 machine" if uses == 1 else f"{uses} machines"
     return f"an invitation for {limit} admitted {len(names)} during a network partition: {', '.join(names)}"
 
 
-def state_of(member: "MemberDocument | TopMachineDocument") -> str:
+def format_member_state(member: "MemberDocument | TopMachineDocument") -> str:
     """Return a member's state for display."""
     is_draining = member.get("draining", False) and member["state"] in ("self", "alive")
     label = MEMBER_STATE_LABELS.get(member["state"], member["state"])
     return f"{label}, draining" if is_draining else label
 
 
-def _row(member: "MemberDocument") -> list[str]:
+def _format_row(member: "MemberDocument") -> list[str]:
     is_disconnected = member["state"] == "alive" and not member["connected"]
     return [
         member["name"],
-        short_peer(member["peer"]),
-        paint(state_of(member) + " (not connected)" * is_disconnected, COLOURS.get(member["state"], "dim")),
-        "" if member["seen_s"] is None else ago(member["seen_s"]),
+        shorten_peer_id(member["peer"]),
+        colorize(
+            format_member_state(member) + " (not connected)" * is_disconnected,
+            MEMBER_STATE_COLORS.get(member["state"], "dim"),
+        ),
+        "" if member["seen_s"] is None else format_ago(member["seen_s"]),
         "" if member["state"] == "unknown" else f"{member['free']}/{member['slots']}",
         ",".join(member["roles"]),
         ", ".join(member["labels"]),
     ]
 
 
-def _former_row(former: "FormerMemberDocument", document: "MembersDocument") -> list[str]:
+def _format_former_row(former: "FormerMemberDocument", document: "MembersDocument") -> list[str]:
     """Format a former member: when it left, or when and by whom it was removed."""
-    departure = "left" if former["by"] == former["peer"] else f"removed by {peer_names(document)[former['by']]}"
+    departure = "left" if former["by"] == former["peer"] else f"removed by {map_peer_names(document)[former['by']]}"
     return [
         former["name"],
-        short_peer(former["peer"]),
-        paint(departure, "dim"),
-        age(former["at"]),
+        shorten_peer_id(former["peer"]),
+        colorize(departure, "dim"),
+        format_age(former["at"]),
         "",
         "",
         former["reason"],
@@ -139,17 +142,19 @@ def invite(
     Anyone who has the token can use it, so treat it like a password.
     """
     request = {"roles": roles or ("submit", "work"), "labels": labels, "uses": uses, "valid_s": valid}
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.invite(request)
     if as_json:
         print_json(document)
         return
     print((long and document.get("long_token")) or document["token"])  # older daemons have only the long token
-    machines, allowed = count(document["uses"], "machine"), ", ".join(document["roles"])
-    say("on the new machine: coterie join TOKEN && coterie up")
-    say(f"the token admits {machines} with the roles {allowed}, and expires at {document['expires_at']}")
+    machines, allowed = format_count(document["uses"], "machine"), ", ".join(document["roles"])
+    print_message("on the new machine: coterie join TOKEN && coterie up")
+    print_message(f"the token admits {machines} with the roles {allowed}, and expires at {document['expires_at']}")
     if client.network()["verdict"]["reach"] in ("nearby", "nobody"):
-        say("this machine is currently reachable only from the local network, if at all; see `coterie network status`")
+        print_message(
+            "this machine is currently reachable only from the local network, if at all; see `coterie network status`"
+        )
 
 
 @click.group("recovery", cls=CommandGroup)
@@ -165,12 +170,12 @@ def new(socket: Path | None, as_json: bool) -> None:
     A machine that joins with it becomes an admin that ranks just above this one. A key created on the highest-ranking
     admin can therefore remove all other admins. Store it offline, for example on paper.
     """
-    document = client_of(socket).make_recovery_key()
+    document = get_client(socket).make_recovery_key()
     if as_json:
         print_json(document)
         return
     print(document["token"])
-    tell_recovery_key()
+    print_recovery_key_advice()
 
 
 for command in (drain, renew, remove, replace, role, heir):

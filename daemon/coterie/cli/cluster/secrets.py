@@ -11,25 +11,25 @@ import click
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import (
     AdvisedCommand,
-    client_of,
     daemon_options,
-    given_repository,
+    get_client,
+    parse_repository_option,
     repository_option,
     text_argument,
 )
-from coterie.cli.render.formatting import age
-from coterie.cli.render.output import paint, print_json, print_table, say
-from coterie.cli.workflow.secret_options import GivenValues, ask_secret, warn_of_unset
+from coterie.cli.render.formatting import format_age
+from coterie.cli.render.output import colorize, print_json, print_message, print_table
+from coterie.cli.workflow.secret_options import SecretsAndVariables, prompt_secret, warn_unset_secrets
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
-from coterie.client.calls.client import Client, Refused, ValueKind
+from coterie.client.calls.client import Client, RequestRejected, ValueKind
 from coterie.formats.documents import EnvironmentDocument, ValueDocument
-from coterie.system.given_file import STDIN
+from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.value_names import TOKEN_NAME, VALUE_BYTES_MAX, checked_name
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME, VALUE_BYTES_MAX, validate_name
 
 Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
 Kind = Literal["secret", "variable"]
-NO_ARGUMENT = (
+SECRET_ARGUMENT_ERROR = (
     "do not pass a secret as an argument: it would appear in the shell history and the process list",
     "`coterie secret set NAME` prompts for the value, or reads it from --file or stdin: coterie secret set NAME < FILE",
 )
@@ -58,7 +58,7 @@ def variable() -> None:
 @secret.command(
     "set",
     cls=AdvisedCommand,
-    advice=NO_ARGUMENT,
+    advice=SECRET_ARGUMENT_ERROR,
     epilog="""\b
 Example:   coterie secret set TOKEN                              prompts for the value
            coterie secret set DEPLOY_KEY < ~/.ssh/id_deploy
@@ -77,13 +77,13 @@ def set_secret(
 ) -> None:
     """Set the secret NAME from a file, stdin or a hidden prompt."""
     if "=" in name:
-        raise UserError(*NO_ARGUMENT)
-    scope = environment, given_repository(repository)
+        raise UserError(*SECRET_ARGUMENT_ERROR)
+    scope = environment, parse_repository_option(repository)
     if repository is not None:  # Reject an invalid repository before prompting for the value.
-        from coterie.source.git.repository_names import repository_name
+        from coterie.source.git.repository_names import normalize_repository_name
 
-        repository_name(scope[1])
-    _set("secret", socket, as_json, scope, name, _value(checked_name(name), file))
+        normalize_repository_name(scope[1])
+    _set_value("secret", socket, as_json, scope, name, _read_value(validate_name(name), file))
 
 
 @variable.command(
@@ -117,53 +117,55 @@ def set_variable(
         name, _, value = name.partition("=")
     if value is not None and file is not None:
         raise UserError("VALUE and --file cannot be used together", "pass only one of them")
-    scope = environment, given_repository(repository)
-    _set("variable", socket, as_json, scope, name, _value(checked_name(name), file) if value is None else value)
+    scope = environment, parse_repository_option(repository)
+    _set_value(
+        "variable", socket, as_json, scope, name, _read_value(validate_name(name), file) if value is None else value
+    )
 
 
-def _set(kind: Kind, socket: Path | None, as_json: bool, scope: tuple[str, str], name: str, value: str) -> None:
+def _set_value(kind: Kind, socket: Path | None, as_json: bool, scope: tuple[str, str], name: str, value: str) -> None:
     environment, repository = scope
-    client = client_of(socket)
-    document = client.keep_value(kind, name, environment, value, repository)
+    client = get_client(socket)
+    document = client.set_value(kind, name, environment, value, repository)
     if as_json:
         print_json(document)
         return
-    say(f"{paint('✓', 'green', sys.stderr)} {kind} {document['name']}{_place(document)} is set")
+    print_message(f"{colorize('✓', 'green', sys.stderr)} {kind} {document['name']}{_format_scope(document)} is set")
     if kind == "secret":
-        _say_who_reads(client, document)
+        _warn_repository_access(client, document)
 
 
-def _say_who_reads(client: Client, secret: ValueDocument) -> None:
+def _warn_repository_access(client: Client, secret: ValueDocument) -> None:
     """Warn if runs of any repository can read a secret with this name."""
-    _say_which_branches(client, secret)
+    _warn_branch_access(client, secret)
     if not secret.get("repository"):
-        say("  runs of any repository can read it; use --repository REPO to restrict it")
+        print_message("  runs of any repository can read it; use --repository REPO to restrict it")
         return
-    for existing in client.kept_values("secret")["values"]:
+    for existing in client.list_values("secret")["values"]:
         if existing["name"] == secret["name"] and not existing["repository"]:
             option = f" --environment {shlex.quote(existing['environment'])}" if existing["environment"] else ""
-            say(
+            print_message(
                 "  other repositories can still read an older value; to remove it: coterie secret remove "
                 f"{existing['name']}{option}"
             )
 
 
-def _say_which_branches(client: Client, secret: ValueDocument) -> None:
+def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
     """Warn if the secret belongs to an environment that has no rules."""
     environment = secret["environment"]
     protected_repositories = [
-        rules["repository"] for rules in ruled_environments(client) if rules["name"] == environment
+        rules["repository"] for rules in list_protected_environments(client) if rules["name"] == environment
     ]
     if environment and not {"", secret.get("repository", "")}.intersection(protected_repositories):
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
-        say(f"  jobs of any branch can read it; to restrict it: {command}")
+        print_message(f"  jobs of any branch can read it; to restrict it: {command}")
 
 
-def _value(name: str, file: Path | None) -> str:
+def _read_value(name: str, file: Path | None) -> str:
     """Read a value from `file`, stdin or a prompt, and strip the trailing newline that editors and `echo` add."""
     file = None if file == STDIN else file
     if file is None and sys.stdin.isatty():
-        return ask_secret(name)
+        return prompt_secret(name)
     try:
         if file is None:
             data = sys.stdin.buffer.read(VALUE_BYTES_MAX + 3)
@@ -181,17 +183,17 @@ def _value(name: str, file: Path | None) -> str:
         ) from None
 
 
-def _remove(
+def _remove_value(
     kind: Kind, socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str
 ) -> None:
-    document = client_of(socket).forget_value(kind, name, environment, given_repository(repository))
+    document = get_client(socket).remove_value(kind, name, environment, parse_repository_option(repository))
     if as_json:
         print_json(document)
     else:
-        say(f"{paint('✓', 'green', sys.stderr)} removed {kind} {checked_name(name)}")
+        print_message(f"{colorize('✓', 'green', sys.stderr)} removed {kind} {validate_name(name)}")
 
 
-def _place(value: ValueDocument) -> str:
+def _format_scope(value: ValueDocument) -> str:
     environment = f" for environment {value['environment']}" if value["environment"] else ""
     return environment + (f" of {value['repository']}" if value.get("repository") else "")
 
@@ -223,7 +225,7 @@ def remove_secret(socket: Path | None, as_json: bool, environment: str, reposito
     Without --repository, removes the secret that applies to all repositories. Runs that are already submitted keep
     their copy.
     """
-    _remove("secret", socket, as_json, environment, repository, name)
+    _remove_value("secret", socket, as_json, environment, repository, name)
 
 
 @variable.command("remove", epilog="Example:  coterie variable remove REGION --environment prod")
@@ -236,17 +238,19 @@ def remove_variable(socket: Path | None, as_json: bool, environment: str, reposi
 
     Without --repository, removes the variable that applies to all repositories.
     """
-    _remove("variable", socket, as_json, environment, repository, name)
+    _remove_value("variable", socket, as_json, environment, repository, name)
 
 
 def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository: str | None) -> None:
     """Print the stored secrets or variables, optionally only those of one repository."""
-    document = client_of(socket).kept_values(kind)
+    document = get_client(socket).list_values(kind)
     if repository is not None:
-        from coterie.source.git.repository_names import repository_name
+        from coterie.source.git.repository_names import normalize_repository_name
 
         repositories = {entry.get("repository") for entry in document["values"]} - {""}
-        name = repository if repository in repositories else repository_name(given_repository(repository))
+        name = (
+            repository if repository in repositories else normalize_repository_name(parse_repository_option(repository))
+        )
         document["values"] = [entry for entry in document["values"] if entry.get("repository") == name]
     if as_json:
         print_json(document)
@@ -254,14 +258,14 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
     values = document["values"]
     if not values:
         scope, option = (" for this repository", f" --repository {shlex.quote(repository)}") if repository else ("", "")
-        say(f"no {kind}s{scope}; set one with: coterie {kind} set NAME{option}")
+        print_message(f"no {kind}s{scope}; set one with: coterie {kind} set NAME{option}")
         return
     rows = [
         [
             entry["name"],
             entry["environment"] or "(all jobs)",
-            *_shown(entry),
-            age(entry["updated_at"]),
+            *_format_value_cells(entry),
+            format_age(entry["updated_at"]),
             entry.get("repository") or "(all)",
         ]
         for entry in values
@@ -269,7 +273,7 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
     print_table(["name", "environment", *(["value"] if kind == "variable" else []), "updated", "repository"], rows)
 
 
-def _shown(value: ValueDocument) -> list[str]:
+def _format_value_cells(value: ValueDocument) -> list[str]:
     """Return a variable's value as a one-line table cell, or no cell for a secret."""
     if value["value"] is None:
         return []
@@ -277,51 +281,53 @@ def _shown(value: ValueDocument) -> list[str]:
     return [f"{first[:VALUE_CHARS_SHOWN]}…" if newline or len(first) > VALUE_CHARS_SHOWN else first]
 
 
-def kept_for(
-    client: Client, directory: Path, workflow: str, supplied: GivenValues
+def load_workflow_variables(
+    client: Client, directory: Path, workflow: str, supplied: SecretsAndVariables
 ) -> tuple[Mapping[str, str], tuple[str, ...]]:
     """Return the variables for all jobs of a workflow in `directory`, and the names of its repository.
 
     The names are empty unless a secret, variable or environment is bound to a repository. Also warn about secrets that
     the workflow reads but that are not set.
     """
-    from coterie.source.git.repository_names import names_around  # Not needed by the commands in this module.
-    from coterie_protocols.workflow.values_used import ALL, values_used
+    from coterie.source.git.repository_names import find_repository_names  # Not needed by the commands in this module.
+    from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
 
-    secrets = client.kept_values("secret")["values"]
-    variables = client.kept_values("variable")["values"]
-    is_bound = any(entry.get("repository") for entry in (*secrets, *variables, *ruled_environments(client)))
-    names = names_around(directory) if is_bound else ()  # 0.1.0 daemons reject the names
-    missing = values_used([workflow]).secrets - supplied.secrets.keys() - {ALL, TOKEN_NAME}
-    missing -= {entry["name"] for entry in readable(secrets, names)}
-    warn_of_unset(missing, "coterie secret set ", _options_by_secret(workflow) if missing else {})
+    secrets = client.list_values("secret")["values"]
+    variables = client.list_values("variable")["values"]
+    is_bound = any(entry.get("repository") for entry in (*secrets, *variables, *list_protected_environments(client)))
+    names = find_repository_names(directory) if is_bound else ()  # 0.1.0 daemons reject the names
+    missing = find_secret_usage([workflow]).secrets - supplied.secrets.keys() - {ALL, TOKEN_NAME}
+    missing -= {entry["name"] for entry in filter_by_repository(secrets, names)}
+    warn_unset_secrets(missing, "coterie secret set ", _build_secret_hints(workflow) if missing else {})
     return {
-        entry["name"]: entry["value"] or "" for entry in readable(variables, names) if not entry["environment"]
+        entry["name"]: entry["value"] or ""
+        for entry in filter_by_repository(variables, names)
+        if not entry["environment"]
     }, names
 
 
-def _options_by_secret(workflow: str) -> Mapping[str, str]:
+def _build_secret_hints(workflow: str) -> Mapping[str, str]:
     """Return a hint for each secret that only jobs with an environment read: set it for that environment only."""
-    from coterie_protocols.workflow.values_used import environments_by_secret
+    from coterie_protocols.workflow.secret_usage import find_environments_by_secret
 
     prefix = "; to limit it to the job's environment: coterie secret set"
     return {
         secret: f"{prefix} {secret} -e {' or '.join(map(shlex.quote, sorted(names)))}"
-        for secret, names in environments_by_secret(workflow).items()
+        for secret, names in find_environments_by_secret(workflow).items()
         if names
     }
 
 
-def ruled_environments(client: Client) -> list[EnvironmentDocument]:
+def list_protected_environments(client: Client) -> list[EnvironmentDocument]:
     """Return the environments that have rules on this machine."""
     try:
         return list(client.environments()["environments"])
-    except Refused as error:
+    except RequestRejected as error:
         if error.problem.get("status") == HTTP_NOT_FOUND:
             return []  # Older daemons do not support environment rules.
         raise
 
 
-def readable(values: Sequence[Scoped], names: Sequence[str]) -> list[Scoped]:
+def filter_by_repository(values: Sequence[Scoped], names: Sequence[str]) -> list[Scoped]:
     """Return the entries visible to the repository with these names. For duplicate names, the last entry wins."""
     return [entry for name in ("", *names) for entry in values if entry.get("repository", "") == name]

@@ -6,19 +6,19 @@ from typing import Any
 
 import click
 
-from coterie.cli.options import client_of, daemon_options, optional_run
-from coterie.cli.render.formatting import NEWEST_RUNS, count, duration, short_digest, short_run
-from coterie.cli.render.output import folded, paint, print_fields, print_json, show
-from coterie.cli.render.terminal_text import one_line
+from coterie.cli.options import daemon_options, get_client, optional_run_argument
+from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, format_duration, shorten_digest, shorten_run_id
+from coterie.cli.render.output import colorize, print_fields, print_json, print_text, wrap_to_terminal
+from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.documents import IsolationDocument, KeptDocument, StatusDocument
 
 MEMBERS_SHOWN_MAX = 5
-ORDER = ("running", "queued", "success", "failure", "cancelled")
+STATUS_ORDER = ("running", "queued", "success", "failure", "cancelled")
 
 
 @click.command("status", epilog="Example:  coterie status --json")
 @daemon_options
-@optional_run
+@optional_run_argument
 @click.option("--all", "everything", is_flag=True, help="With RUN, show all steps.")
 @click.pass_context
 def status(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None, everything: bool) -> None:
@@ -31,54 +31,56 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
 
         context.invoke(status_of_run, socket=socket, as_json=as_json, run=run, everything=everything)
         return
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.status()
     if as_json:
         print_json(document)
     else:
-        _show(document, client.network()["verdict"]["how"])
+        _print_status(document, client.network()["verdict"]["how"])
 
 
-def _show(status: StatusDocument, network: str) -> None:
+def _print_status(status: StatusDocument, network: str) -> None:
     is_only_member = status["members"] == 1
     connections = (
         "no other members"
         if is_only_member
         else f"{status['connected']} of {status['members'] - 1} other members connected"
     )
-    free = f"{status['free']} of {count(status['slots'], 'slot')} free"
-    show(folded(f"{paint('●', 'green')} {paint(status['name'], 'bold')} is up: {connections}, {free}", 2))
+    free = f"{status['free']} of {format_count(status['slots'], 'slot')} free"
+    print_text(
+        wrap_to_terminal(f"{colorize('●', 'green')} {colorize(status['name'], 'bold')} is up: {connections}, {free}", 2)
+    )
     print_fields(
         {
-            "coterie": f"{status['coterie_name']}  {paint(status['coterie'], 'dim')}",
+            "coterie": f"{status['coterie_name']}  {colorize(status['coterie'], 'dim')}",
             "draining": "not accepting new work until `coterie peer drain --end`" if status.get("draining") else "",
-            "duplicate key": one_line(status.get("twin", "")),
+            "duplicate key": flatten_line(status.get("twin", "")),
             "peer": status["peer"],
             "roles": ", ".join(status["roles"]),
             "labels": ", ".join(status["labels"]),
             "addresses": "  ".join(status["addresses"]),
             "network": network,
-            "clock": f"{count(status['events'], 'event')}, digest {short_digest(status['digest'])}",
-            "runs": _runs(status["runs"]) or "none yet",
-            "history": NEWEST_RUNS if status.get("is_excerpt") else "",
-            "tasks": _runs(status.get("tasks", {})),
+            "clock": f"{format_count(status['events'], 'event')}, digest {shorten_digest(status['digest'])}",
+            "runs": _format_counts(status["runs"]) or "none yet",
+            "history": PARTIAL_HISTORY if status.get("is_excerpt") else "",
+            "tasks": _format_counts(status.get("tasks", {})),
             "workers": f"{status['workers']} local" if status.get("workers") else "",
             "singleton tasks": ", ".join(status.get("duties", ())),
             "dashboard": status.get("dashboard", ""),
-            **_isolation(status.get("isolation")),
-            "to approve": ", ".join(f"coterie approve {short_run(run)}" for run in status.get("approvals", ())),
-            "running": ", ".join(_task(task) for task in status["running"]),
-            "stored for": _kept(status.get("kept_for", ()), status.get("kept_bytes_max", 0)),
-            "old files": _found(status.get("found_bytes", 0)),
-            "old runs": _old_runs(status.get("old_runs", "")),
-            "update": "; ".join(map(one_line, status.get("outdated", ()))),
+            **_format_isolation(status.get("isolation")),
+            "to approve": ", ".join(f"coterie approve {shorten_run_id(run)}" for run in status.get("approvals", ())),
+            "running": ", ".join(_format_task(task) for task in status["running"]),
+            "stored for": _format_member_usage(status.get("kept_for", ()), status.get("kept_bytes_max", 0)),
+            "old files": _format_old_files(status.get("found_bytes", 0)),
+            "old runs": _format_pruning_blocker(status.get("old_runs", "")),
+            "update": "; ".join(map(flatten_line, status.get("outdated", ()))),
             "data": status["data_dir"],
-            "process": f"{status['pid']}, up {duration(status['uptime_s'])}, version {status['version']}",
+            "process": f"{status['pid']}, up {format_duration(status['uptime_s'])}, version {status['version']}",
         }
     )
 
 
-def _isolation(isolation: IsolationDocument | None) -> dict[str, str]:
+def _format_isolation(isolation: IsolationDocument | None) -> dict[str, str]:
     if isolation is None:  # older daemons do not report it
         return {}
     if not isolation["problem"]:
@@ -86,35 +88,38 @@ def _isolation(isolation: IsolationDocument | None) -> dict[str, str]:
     return {"isolation": f"{isolation['level']}: {isolation['problem']}", "fix": isolation["remedy"]}
 
 
-def _kept(members: Sequence[KeptDocument], bytes_max: int) -> str:
+def _format_member_usage(members: Sequence[KeptDocument], bytes_max: int) -> str:
     """Format the disk space that each other member uses on this machine, and the quota."""
     if not members:
         return ""
-    from coterie.sandbox.processes.limits import size_text
+    from coterie.sandbox.processes.limits import format_binary_size
 
-    shown = [f"{one_line(member['name'])} {size_text(member['size_bytes'])}" for member in members[:MEMBERS_SHOWN_MAX]]
+    shown = [
+        f"{flatten_line(member['name'])} {format_binary_size(member['size_bytes'])}"
+        for member in members[:MEMBERS_SHOWN_MAX]
+    ]
     overflow = [f"{len(members) - MEMBERS_SHOWN_MAX} more"] if len(members) > MEMBERS_SHOWN_MAX else []
-    return f"{', '.join([*shown, *overflow])} (limit: {size_text(bytes_max)} each)"
+    return f"{', '.join([*shown, *overflow])} (limit: {format_binary_size(bytes_max)} each)"
 
 
-def _found(size: int) -> str:
+def _format_old_files(size: int) -> str:
     """Describe the files left by an earlier version, and how to let them expire."""
     if not size:
         return ""
-    from coterie.sandbox.processes.limits import size_text
+    from coterie.sandbox.processes.limits import format_binary_size
 
-    return f"{size_text(size)} from earlier runs is not subject to retention yet: coterie disk free"
-
-
-def _old_runs(blocker: str) -> str:
-    return f"pruning is blocked: {one_line(blocker)}" if blocker else ""
+    return f"{format_binary_size(size)} from earlier runs is not subject to retention yet: coterie disk free"
 
 
-def _runs(counts: dict[str, Any]) -> str:
-    statuses = [name for name in ORDER if counts.get(name)]
+def _format_pruning_blocker(blocker: str) -> str:
+    return f"pruning is blocked: {flatten_line(blocker)}" if blocker else ""
+
+
+def _format_counts(counts: dict[str, Any]) -> str:
+    statuses = [name for name in STATUS_ORDER if counts.get(name)]
     return ", ".join(f"{counts[name]} {name}" for name in statuses)
 
 
-def _task(task: str) -> str:
+def _format_task(task: str) -> str:
     run, slash, job = task.partition("/")
-    return f"{short_run(run)}{slash}{job}"
+    return f"{shorten_run_id(run)}{slash}{job}"

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import client_of, daemon_options, text_argument
-from coterie.cli.render.formatting import age, short_run
-from coterie.cli.render.output import give, print_fields, print_json, print_table, say, status_sign
+from coterie.cli.options import daemon_options, get_client, text_argument
+from coterie.cli.render.formatting import format_age, shorten_run_id
+from coterie.cli.render.output import format_status, print_fields, print_json, print_message, print_raw, print_table
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.formats.documents import TaskDocument
 
-EXIT_NONE: Final = 75
-TAG: Final = r"[A-Za-z0-9._+:-]{1,64}"
-FOR_EVER: Final = float("inf")
+EXIT_NO_TASK: Final = 75
+TAG_PATTERN: Final = r"[A-Za-z0-9._+:-]{1,64}"
+FOREVER: Final = float("inf")
 
 
 class Tag(click.ParamType[str, str]):
@@ -28,7 +28,7 @@ class Tag(click.ParamType[str, str]):
     name = "tag"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        if not re.fullmatch(TAG, value):
+        if not re.fullmatch(TAG_PATTERN, value):
             self.fail(f"invalid tag {value!r}: use up to 64 letters, digits and . _ + : -", param, ctx)
         return value
 
@@ -78,9 +78,9 @@ def submit(
     wait: bool,
 ) -> int:
     """Submit a task and print its ID."""
-    client = client_of(socket)
+    client = get_client(socket)
     request = {"name": name, "tags": tags, "priority": priority, "retries": retries, "care": care, "key": key}
-    document = client.submit_task({**request, "input": _json(json_text, "--input")})
+    document = client.submit_task({**request, "input": _parse_json(json_text, "--input")})
     if not wait:
         print_json(document) if as_json else print(document["task"])
         return 0
@@ -91,11 +91,11 @@ def submit(
         submitted.wait()
     except TaskFailed as error:
         code = 1
-        say(str(error))
+        print_message(str(error))
     if as_json:
         print_json(submitted.document)
     elif code == 0:
-        give(_text(submitted.output))
+        print_raw(_format_json(submitted.output))
     return code
 
 
@@ -104,7 +104,7 @@ def submit(
 @click.option(
     "--wait",
     is_flag=False,
-    flag_value=FOR_EVER,
+    flag_value=FOREVER,
     default=0.0,
     type=click.FloatRange(0.0),
     metavar="[SECONDS]",
@@ -125,14 +125,14 @@ def next_(socket: Path | None, as_json: bool, wait: float, tags: tuple[str, ...]
     """
     from coterie.client.worker_task import next_task
 
-    claimed = next_task(client_of(socket), tags, None if wait == FOR_EVER else wait, lease, for_parent=True)
+    claimed = next_task(get_client(socket), tags, None if wait == FOREVER else wait, lease, for_parent=True)
     if as_json:
         print_json({"schema": "coterie.next-task/1", "task": None if claimed is None else claimed.document})
     elif claimed is not None:
-        give(f"{claimed.id} {_text(claimed.input)}")
+        print_raw(f"{claimed.id} {_format_json(claimed.input)}")
     else:
-        say("no task is available for this worker")
-    return EXIT_NONE if claimed is None else 0
+        print_message("no task is available for this worker")
+    return EXIT_NO_TASK if claimed is None else 0
 
 
 @task.command(epilog="Example:  coterie task heartbeat 3kq0x7v2m9tb || exit")
@@ -140,7 +140,7 @@ def next_(socket: Path | None, as_json: bool, wait: float, tags: tuple[str, ...]
 @text_argument("name", metavar="TASK")
 def heartbeat(socket: Path | None, as_json: bool, name: str) -> None:
     """Renew the lease on a task. Fails if this worker no longer holds it."""
-    document = client_of(socket).keep_task(name)
+    document = get_client(socket).heartbeat_task(name)
     if as_json:
         print_json(document)
 
@@ -151,7 +151,7 @@ def heartbeat(socket: Path | None, as_json: bool, name: str) -> None:
 @click.option("--output", "json_text", default="null", metavar="JSON", help="Result of the task; use - for stdin.")
 def complete(socket: Path | None, as_json: bool, name: str, json_text: str) -> None:
     """Record the result of a task held by a worker on this machine."""
-    document = client_of(socket).complete_task(name, _json(json_text, "--output"))
+    document = get_client(socket).complete_task(name, _parse_json(json_text, "--output"))
     if as_json:
         print_json(document)
 
@@ -163,7 +163,7 @@ def complete(socket: Path | None, as_json: bool, name: str, json_text: str) -> N
 @click.option("--retry", is_flag=True, help="Let another worker retry the task.")
 def fail(socket: Path | None, as_json: bool, name: str, reason: str, retry: bool) -> None:
     """Mark a task as failed."""
-    document = client_of(socket).fail_task(name, reason, retry)
+    document = get_client(socket).fail_task(name, reason, retry)
     if as_json:
         print_json(document)
 
@@ -175,26 +175,26 @@ def fail(socket: Path | None, as_json: bool, name: str, reason: str, retry: bool
 )
 def list_(socket: Path | None, as_json: bool, limit: int) -> None:
     """List the coterie's tasks, newest first."""
-    document = client_of(socket).tasks(limit)
+    document = get_client(socket).tasks(limit)
     if as_json:
         print_json(document)
         return
     if not document["tasks"]:
-        say("no tasks yet; submit one with: coterie task submit --name NAME --input JSON")
+        print_message("no tasks yet; submit one with: coterie task submit --name NAME --input JSON")
         return
     headings = ["status", "task", "name", "tags", "worker", "submitted"]
-    print_table(headings, [_row(entry) for entry in document["tasks"]], spare=["tags"])
+    print_table(headings, [_format_row(entry) for entry in document["tasks"]], spare=["tags"])
 
 
-def _row(entry: "TaskDocument") -> list[str]:
+def _format_row(entry: "TaskDocument") -> list[str]:
     worker = entry["worker_name"] or ""
     return [
-        status_sign(entry["status"]),
-        short_run(entry["task"]),
+        format_status(entry["status"]),
+        shorten_run_id(entry["task"]),
         entry["name"],
         ", ".join(entry["tags"]),
         worker,
-        age(entry["submitted_at"]),
+        format_age(entry["submitted_at"]),
     ]
 
 
@@ -203,28 +203,28 @@ def _row(entry: "TaskDocument") -> list[str]:
 @text_argument("name", metavar="TASK")
 def show(socket: Path | None, as_json: bool, name: str) -> None:
     """Show a task with its input and output."""
-    document = client_of(socket).task(name)
+    document = get_client(socket).task(name)
     if as_json:
         print_json(document)
         return
-    say(f"{status_sign(document['status'])}  {document['name']}")
+    print_message(f"{format_status(document['status'])}  {document['name']}")
     print_fields(
         {
             "task": document["task"],
             "key": document["key"],
             "tags": ", ".join(document["tags"]),
             "worker": document["worker_name"] or "",
-            "priority": _priority(document),
+            "priority": _format_priority(document),
             "attempt": str(document["attempt"]),
             "last attempt": document["setback"],
             "reason": document["reason"],
-            "input": _text(document["input"]),
-            "output": _text(document["output"]) if document["status"] == "success" else "",
+            "input": _format_json(document["input"]),
+            "output": _format_json(document["output"]) if document["status"] == "success" else "",
         }
     )
 
 
-def _priority(task: "TaskDocument") -> str:
+def _format_priority(task: "TaskDocument") -> str:
     current, initial = task["priority_now"], task["priority"]
     return f"{initial:g}" if current is None or current >= initial else f"{initial:g}, now {current:g} after waiting"
 
@@ -238,12 +238,12 @@ task.add_command(show, "status")
 @click.option("--reason", default="", help="Reason, shown to the worker.")
 def cancel(socket: Path | None, as_json: bool, name: str, reason: str) -> None:
     """Cancel a task. Its worker is notified at its next heartbeat."""
-    document = client_of(socket).cancel_task(name, reason)
+    document = get_client(socket).cancel_task(name, reason)
     if as_json:
         print_json(document)
 
 
-def _json(text: str, option: str) -> Any:
+def _parse_json(text: str, option: str) -> Any:
     if text == "-":
         text = sys.stdin.read()
     try:
@@ -254,6 +254,6 @@ def _json(text: str, option: str) -> Any:
         ) from None
 
 
-def _text(value: object) -> str:
+def _format_json(value: object) -> str:
     """Format a value as compact JSON."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))

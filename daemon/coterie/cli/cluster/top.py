@@ -6,10 +6,17 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.cluster.peer import COLOURS, state_of
-from coterie.cli.cluster.top_document import RUNS_MAX, TopDocument, headline, overview, queue_rows, running_rows
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.output import paint, print_json, print_table, show
+from coterie.cli.cluster.peer import MEMBER_STATE_COLORS, format_member_state
+from coterie.cli.cluster.top_document import (
+    RUNS_MAX,
+    TopDocument,
+    build_overview,
+    format_headline,
+    format_queue_rows,
+    format_running_rows,
+)
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.output import colorize, print_json, print_table, print_text
 
 MACHINE_HEADINGS = ("machine", "state", "free", "runs")
 RUNNING_HEADINGS = ("running", "job", "run", "machine", "time", "step")
@@ -24,25 +31,25 @@ def top(socket: Path | None, as_json: bool) -> None:
     Press q or Ctrl-C to quit. With --json or in a pipe, prints once and exits. Covers the newest 1,000 runs. The
     current step is shown only for jobs on this machine.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     if not as_json and sys.stdout.isatty() and os.environ.get("TERM") != "dumb":
         from coterie.cli.cluster.top_live import watch_coterie_live
 
         watch_coterie_live(client)
         return
-    document = overview(client, client.runs(RUNS_MAX)["runs"])
+    document = build_overview(client, client.runs(RUNS_MAX)["runs"])
     if as_json:
         print_json(document)
     else:
-        _print(document)
+        _print_overview(document)
 
 
-def _print(document: TopDocument) -> None:
-    show(f"{paint(document['coterie'], 'bold')}: {headline(document)}")
+def _print_overview(document: TopDocument) -> None:
+    print_text(f"{colorize(document['coterie'], 'bold')}: {format_headline(document)}")
     machines = [
         [
             machine["name"],
-            paint(state_of(machine), COLOURS.get(machine["state"], "dim")),
+            colorize(format_member_state(machine), MEMBER_STATE_COLORS.get(machine["state"], "dim")),
             f"{machine['free']}/{machine['slots']}",
             str(machine["running"]),
         ]
@@ -50,8 +57,8 @@ def _print(document: TopDocument) -> None:
     ]
     tables = (
         (MACHINE_HEADINGS, machines),
-        (RUNNING_HEADINGS, running_rows(document)),
-        (QUEUE_HEADINGS, queue_rows(document)),
+        (RUNNING_HEADINGS, format_running_rows(document)),
+        (QUEUE_HEADINGS, format_queue_rows(document)),
     )
     for headings, rows in tables:
         if rows:

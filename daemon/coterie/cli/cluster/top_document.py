@@ -3,17 +3,17 @@
 from collections.abc import Iterable
 from typing import Literal, TypedDict
 
-from coterie.cli.render.execution_table import steps_done
-from coterie.cli.render.formatting import age, count, peer_names, ran_for, short_run
-from coterie.cli.workflow.targets import executions_of
+from coterie.cli.render.execution_table import format_step_progress
+from coterie.cli.render.formatting import format_age, format_count, format_run_time, map_peer_names, shorten_run_id
+from coterie.cli.workflow.targets import list_executions
 from coterie.client.calls.client import Client
 from coterie.formats.documents import ExecutionDocument, JobDocument, MemberDocument, RunDocument
 
-GOING_ON = frozenset({"queued", "running"})
+ACTIVE_STATUSES = frozenset({"queued", "running"})
 RUNS_MAX = 1000
 """How many of the newest runs are included."""
 EXECUTIONS_MAX = 100
-PRESENT = frozenset({"self", "alive"})
+ONLINE_STATES = frozenset({"self", "alive"})
 
 
 class TopMachineDocument(TypedDict):
@@ -63,20 +63,20 @@ class TopDocument(TypedDict):
     executions: list[ExecutionDocument]
 
 
-def overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
+def build_overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
     """Build the coterie.top/1 document from the jobs of the active runs in `runs`.
 
     `queue` lists the jobs that are ready to start or waiting for approval, in scheduling order. Jobs that wait for
     other jobs are only counted, in `waiting`.
     """
     members = client.members()
-    names = peer_names(members)
-    jobs = [_job(run, job, names) for run in runs if run["status"] in GOING_ON for job in run["jobs"]]
+    names = map_peer_names(members)
+    jobs = [_describe_job(run, job, names) for run in runs if run["status"] in ACTIVE_STATUSES for job in run["jobs"]]
     running = [job for job in jobs if job["status"] == "running"]
     queue = [job for job in jobs if job["status"] == "queued" or job["asks"]]
     busy = [job["peer"] for job in running]
-    machines = [_machine(member, names, busy.count(member["peer"])) for member in members["members"]]
-    online = [machine for machine in machines if machine["state"] in PRESENT]
+    machines = [_describe_machine(member, names, busy.count(member["peer"])) for member in members["members"]]
+    online = [machine for machine in machines if machine["state"] in ONLINE_STATES]
     return {
         "schema": "coterie.top/1",
         "coterie": client.status()["coterie_name"],
@@ -87,12 +87,12 @@ def overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
         "queue": sorted(queue, key=lambda job: (-(job["priority"] or 0.0), job["submitted_at"])),
         "waiting": sum(job["status"] == "waiting" and not job["asks"] for job in jobs),
         "executions": [
-            execution for execution in executions_of(client, EXECUTIONS_MAX) if execution["status"] == "running"
+            execution for execution in list_executions(client, EXECUTIONS_MAX) if execution["status"] == "running"
         ],
     }
 
 
-def _machine(member: MemberDocument, names: dict[str, str], running: int) -> TopMachineDocument:
+def _describe_machine(member: MemberDocument, names: dict[str, str], running: int) -> TopMachineDocument:
     return {
         "peer": member["peer"],
         "state": member["state"],
@@ -106,7 +106,7 @@ def _machine(member: MemberDocument, names: dict[str, str], running: int) -> Top
     }
 
 
-def _job(run: RunDocument, job: JobDocument, names: dict[str, str]) -> TopJobDocument:
+def _describe_job(run: RunDocument, job: JobDocument, names: dict[str, str]) -> TopJobDocument:
     return {
         "run": run["run"],
         "workflow": run["workflow"],
@@ -125,14 +125,14 @@ def _job(run: RunDocument, job: JobDocument, names: dict[str, str]) -> TopJobDoc
     }
 
 
-def headline(document: TopDocument) -> str:
+def format_headline(document: TopDocument) -> str:
     """Summarize the numbers of machines, slots and jobs."""
     machines = document["machines"]
-    online = sum(machine["state"] in PRESENT for machine in machines)
+    online = sum(machine["state"] in ONLINE_STATES for machine in machines)
     online_note = f" ({online} online)" if online < len(machines) else ""
     parts = [
-        f"{count(len(machines), 'machine')}{online_note}",
-        f"{document['free']:,} of {count(document['slots'], 'slot')} free",
+        f"{format_count(len(machines), 'machine')}{online_note}",
+        f"{document['free']:,} of {format_count(document['slots'], 'slot')} free",
         f"{len(document['running']):,} running",
         f"{len(document['queue']):,} queued",
         *([f"{document['waiting']:,} waiting for other jobs"] if document["waiting"] else []),
@@ -140,28 +140,35 @@ def headline(document: TopDocument) -> str:
     return ", ".join(parts)
 
 
-def running_rows(document: TopDocument) -> list[list[str]]:
+def format_running_rows(document: TopDocument) -> list[list[str]]:
     """Return the running jobs and this machine's executions as rows for RUNNING_HEADINGS."""
     jobs = [
-        [job["workflow"], job["job"], short_run(job["run"]), job["machine"], ran_for(job), job["step"] or ""]
+        [
+            job["workflow"],
+            job["job"],
+            shorten_run_id(job["run"]),
+            job["machine"],
+            format_run_time(job),
+            job["step"] or "",
+        ]
         for job in document["running"]
     ]
     return jobs + [
         [
             execution["workflow"],
             "",
-            short_run(execution["id"]),
+            shorten_run_id(execution["id"]),
             "local",
-            ran_for(execution),
-            steps_done(execution["counts"]),
+            format_run_time(execution),
+            format_step_progress(execution["counts"]),
         ]
         for execution in document["executions"]
     ]
 
 
-def queue_rows(document: TopDocument) -> list[list[str]]:
+def format_queue_rows(document: TopDocument) -> list[list[str]]:
     """Return the queued jobs as rows for QUEUE_HEADINGS."""
     return [
-        [job["workflow"], job["job"], short_run(job["run"]), age(job["submitted_at"]), job["reason"]]
+        [job["workflow"], job["job"], shorten_run_id(job["run"]), format_age(job["submitted_at"]), job["reason"]]
         for job in document["queue"]
     ]

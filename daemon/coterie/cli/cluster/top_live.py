@@ -15,32 +15,38 @@ from rich.text import Text
 
 from coterie.cli.cluster.peer import MEMBER_STATE_LABELS
 from coterie.cli.cluster.top_document import (
-    GOING_ON,
-    PRESENT,
+    ACTIVE_STATUSES,
+    ONLINE_STATES,
     RUNS_MAX,
     TopDocument,
     TopMachineDocument,
-    headline,
-    overview,
-    queue_rows,
-    running_rows,
+    build_overview,
+    format_headline,
+    format_queue_rows,
+    format_running_rows,
 )
 from coterie.cli.render.live import TICK_S, draw
-from coterie.cli.render.terminal_text import cut, one_line, padded, text_alone, visible_width
+from coterie.cli.render.terminal_text import (
+    flatten_line,
+    pad_to_width,
+    sanitize_document,
+    truncate_middle,
+    visible_width,
+)
 from coterie.cli.workflow.follow import ChangeCounter
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RunDocument
 
-LOOK_S = 0.5
+REFRESH_INTERVAL_S = 0.5
 """The minimum interval between member queries, regardless of the event rate."""
 MACHINE_CHARS_MAX = 32
 GAP = 2
-WIDE = 120
+WIDE_SCREEN_COLUMNS = 120
 """Run IDs are omitted on narrower screens."""
 RUN_COLUMN = 2
-NAMES = 4  # workflow, job and machine names each get at most a quarter of the width
-QUIT = frozenset({b"q", b"Q", b""})
-STATES = {"suspect": ("?", "yellow"), "gone": ("✗", "red"), "unknown": ("·", "bright_black")}
+NAME_WIDTH_DIVISOR = 4  # workflow, job and machine names each get at most a quarter of the width
+QUIT_KEYS = frozenset({b"q", b"Q", b""})
+STATE_STYLES = {"suspect": ("?", "yellow"), "gone": ("✗", "red"), "unknown": ("·", "bright_black")}
 
 
 class CoterieFollower:
@@ -50,36 +56,36 @@ class CoterieFollower:
         self._client = client
         self._changes = ChangeCounter()
         self._runs: dict[str, RunDocument] = {}
-        self.is_left = False
-        self._changes.read(self._follow)
+        self.quit_requested = False
+        self._changes.start_reader(self._follow)
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, list[RunDocument]]:
+    def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, list[RunDocument]]:
         """Return (version, runs) once the version exceeds `seen`, or after `timeout_s`.
 
         Raise the error that ended the event stream, if any.
         """
-        version, error = self._changes.after(seen, timeout_s)
+        version, error = self._changes.wait_for_change(seen, timeout_s)
         if error is not None:
             raise error
-        return version, self._changes.look(lambda: list(self._runs.values()))
+        return version, self._changes.read_locked(lambda: list(self._runs.values()))
 
-    def leave(self) -> None:
-        self.is_left = True
-        self._changes.change()
+    def request_quit(self) -> None:
+        self.quit_requested = True
+        self._changes.notify()
 
     def _follow(self) -> None:
         events = self._client.events()
         next(events, None)  # once subscribed, no change can be missed
-        self._changes.change(partial(self._now, self._client.runs(RUNS_MAX)["runs"]))
+        self._changes.notify(partial(self._update_runs, self._client.runs(RUNS_MAX)["runs"]))
         for event, document in events:
             if event == "run":
-                self._changes.change(partial(self._now, [document]))
+                self._changes.notify(partial(self._update_runs, [document]))
             else:
-                self._changes.change()
+                self._changes.notify()
 
-    def _now(self, runs: Sequence[RunDocument]) -> None:
+    def _update_runs(self, runs: Sequence[RunDocument]) -> None:
         for run in runs:
-            if run["status"] in GOING_ON:
+            if run["status"] in ACTIVE_STATUSES:
                 self._runs[run["run"]] = run
             else:
                 self._runs.pop(run["run"], None)
@@ -93,18 +99,18 @@ def watch_coterie_live(client: Client) -> None:
 
     def next_frame(seen: int) -> tuple[int, RenderableType | None, bool | None]:
         nonlocal refreshed_at
-        seen, runs = follower.after(seen, TICK_S)
-        if follower.is_left or monotonic() - refreshed_at < LOOK_S:
-            return seen, None, follower.is_left or None
+        seen, runs = follower.wait_for_change(seen, TICK_S)
+        if follower.quit_requested or monotonic() - refreshed_at < REFRESH_INTERVAL_S:
+            return seen, None, follower.quit_requested or None
         refreshed_at = monotonic()
-        return seen, screen(text_alone(overview(client, runs)), console.width, console.height), None
+        return seen, render_screen(sanitize_document(build_overview(client, runs)), console.width, console.height), None
 
-    with _keys(follower):
+    with _listen_for_quit(follower):
         draw(console, next_frame, screen=True)
 
 
 @contextmanager
-def _keys(follower: CoterieFollower) -> Generator[None]:
+def _listen_for_quit(follower: CoterieFollower) -> Generator[None]:
     """Read unbuffered keys and stop the follower on q, if stdin is a terminal."""
     if not sys.stdin.isatty():
         yield
@@ -113,9 +119,9 @@ def _keys(follower: CoterieFollower) -> Generator[None]:
     saved_mode = termios.tcgetattr(terminal)
 
     def listen() -> None:
-        while os.read(terminal, 1) not in QUIT:
+        while os.read(terminal, 1) not in QUIT_KEYS:
             pass
-        follower.leave()
+        follower.request_quit()
 
     tty.setcbreak(terminal)
     try:
@@ -125,29 +131,33 @@ def _keys(follower: CoterieFollower) -> Generator[None]:
         termios.tcsetattr(terminal, termios.TCSADRAIN, saved_mode)
 
 
-def screen(document: TopDocument, width: int, height: int) -> RenderableType:
+def render_screen(document: TopDocument, width: int, height: int) -> RenderableType:
     """Render the view in at most `height` lines, dividing them among the sections if they do not all fit."""
-    cells = _machine_cells(document["machines"])
+    cells = _render_machine_cells(document["machines"])
     per_row = max(width // (max((cell.cell_len for cell in cells.values()), default=0) + GAP), 1)
-    running, queue = running_rows(document), queue_rows(document)
+    running, queue = format_running_rows(document), format_queue_rows(document)
     parts = [-(-len(cells) // per_row), len(running), len(queue)]
     available = height - 1 - sum(2 for part in parts if part)  # the headline, plus two lines per section
-    shown = shares(parts, max(available, 0))
-    title = Text.assemble((one_line(document["coterie"]), "bold"), "  ", headline(document))
+    shown = allocate_lines(parts, max(available, 0))
+    title = Text.assemble((flatten_line(document["coterie"]), "bold"), "  ", format_headline(document))
     title.no_wrap, title.overflow = True, "ellipsis"
     lines: list[RenderableType] = [title]
     if shown[0]:
-        machines = _busiest(document["machines"], shown[0] * per_row)
+        machines = _select_busiest(document["machines"], shown[0] * per_row)
         row = [cells[machine["peer"]] for machine in machines]
-        lines += ["", _heading("machines", len(cells), len(row), "machines")]
-        lines += [_joined(row[start : start + per_row]) for start in range(0, len(row), per_row)]
+        lines += ["", _render_heading("machines", len(cells), len(row), "machines")]
+        lines += [_join_cells(row[start : start + per_row]) for start in range(0, len(row), per_row)]
     for name, rows, rows_max in (("running", running, shown[1]), ("queue", queue, shown[2])):
         if rows_max:
-            lines += ["", _heading(name, len(rows), rows_max, "jobs"), *_job_lines(rows[:rows_max], width)]
+            lines += [
+                "",
+                _render_heading(name, len(rows), rows_max, "jobs"),
+                *_render_job_lines(rows[:rows_max], width),
+            ]
     return Group(*lines)
 
 
-def shares(requested: Sequence[int], available: int) -> list[int]:
+def allocate_lines(requested: Sequence[int], available: int) -> list[int]:
     """Divide `available` lines fairly: small requests are met in full, and the others share the remainder."""
     allocated = [0] * len(requested)
     for rank, index in enumerate(sorted(range(len(requested)), key=requested.__getitem__)):
@@ -156,51 +166,59 @@ def shares(requested: Sequence[int], available: int) -> list[int]:
     return allocated
 
 
-def _heading(name: str, total: int, shown: int, noun: str) -> Text:
+def _render_heading(name: str, total: int, shown: int, noun: str) -> Text:
     suffix = f"  {shown:,} of {total:,} {noun}" if shown < total else ""
     return Text(name.upper() + suffix, "bright_black", no_wrap=True, overflow="ellipsis")
 
 
-def _busiest(machines: Sequence[TopMachineDocument], limit: int) -> list[TopMachineDocument]:
+def _select_busiest(machines: Sequence[TopMachineDocument], limit: int) -> list[TopMachineDocument]:
     """Return the `limit` busiest machines, sorted by name so that their positions stay stable."""
     by_use = sorted(
-        machines, key=lambda machine: (machine["state"] not in PRESENT, -machine["running"], machine["name"])
+        machines, key=lambda machine: (machine["state"] not in ONLINE_STATES, -machine["running"], machine["name"])
     )
-    return sorted(by_use[:limit], key=lambda machine: (machine["state"] not in PRESENT, machine["name"]))
+    return sorted(by_use[:limit], key=lambda machine: (machine["state"] not in ONLINE_STATES, machine["name"]))
 
 
-def _machine_cells(machines: Sequence[TopMachineDocument]) -> dict[str, Text]:
+def _render_machine_cells(machines: Sequence[TopMachineDocument]) -> dict[str, Text]:
     """Render an equally wide cell for each machine, keyed by peer ID."""
-    names = [cut(one_line(machine["name"]), MACHINE_CHARS_MAX) for machine in machines]
+    names = [truncate_middle(flatten_line(machine["name"]), MACHINE_CHARS_MAX) for machine in machines]
     widest = max(map(visible_width, names), default=0)
     return {
-        machine["peer"]: _machine(machine, padded(name, widest)) for machine, name in zip(machines, names, strict=True)
+        machine["peer"]: _render_machine(machine, pad_to_width(name, widest))
+        for machine, name in zip(machines, names, strict=True)
     }
 
 
-def _joined(cells: Sequence[Text]) -> Text:
+def _join_cells(cells: Sequence[Text]) -> Text:
     line = Text(" " * GAP).join(cells)
     line.no_wrap, line.overflow = True, "ellipsis"
     return line
 
 
-def _machine(machine: TopMachineDocument, name: str) -> Text:
+def _render_machine(machine: TopMachineDocument, name: str) -> Text:
     state = machine["state"]
-    symbol, color = STATES.get(state, ("●", "cyan") if machine["running"] else ("○", "green"))
-    label = f"{machine['free']}/{machine['slots']} free" if state in PRESENT else MEMBER_STATE_LABELS.get(state, state)
-    label = "draining" if machine.get("draining") and state in PRESENT else label
+    symbol, color = STATE_STYLES.get(state, ("●", "cyan") if machine["running"] else ("○", "green"))
+    label = (
+        f"{machine['free']}/{machine['slots']} free"
+        if state in ONLINE_STATES
+        else MEMBER_STATE_LABELS.get(state, state)
+    )
+    label = "draining" if machine.get("draining") and state in ONLINE_STATES else label
     return Text.assemble((f"{symbol} ", color), name, (f"  {label:<8}", color))
 
 
-def _job_lines(rows: Sequence[Sequence[str]], width: int) -> list[Text]:
+def _render_job_lines(rows: Sequence[Sequence[str]], width: int) -> list[Text]:
     """Render one line per job. Names are truncated to a share of the width, and the last column gets the rest."""
-    if width < WIDE:
+    if width < WIDE_SCREEN_COLUMNS:
         rows = [[*row[:RUN_COLUMN], *row[RUN_COLUMN + 1 :]] for row in rows]
     *names, notes = zip(*rows, strict=True)
-    columns = [[cut(one_line(cell), max(width // NAMES, 1)) for cell in column] for column in names]
+    columns = [
+        [truncate_middle(flatten_line(cell), max(width // NAME_WIDTH_DIVISOR, 1)) for cell in column]
+        for column in names
+    ]
     widths = [max(map(visible_width, column)) for column in columns]
     lines = [
-        Text("  ".join(map(padded, cells, widths)), no_wrap=True, overflow="ellipsis")
+        Text("  ".join(map(pad_to_width, cells, widths)), no_wrap=True, overflow="ellipsis")
         for cells in zip(*columns, strict=True)
     ]
-    return [line.append(f"  {one_line(text)}", "bright_black") for line, text in zip(lines, notes, strict=True)]
+    return [line.append(f"  {flatten_line(text)}", "bright_black") for line, text in zip(lines, notes, strict=True)]

@@ -5,9 +5,9 @@ from pathlib import Path
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import AdvisedCommand, client_of, daemon_options
-from coterie.cli.render.formatting import age
-from coterie.cli.render.output import give, paint, print_json, print_table, say
+from coterie.cli.options import AdvisedCommand, daemon_options, get_client
+from coterie.cli.render.formatting import format_age
+from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument
 
@@ -40,36 +40,38 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
     changes are ignored.
     """
     request = {"directory": str(directory.absolute()), "branches": branches, "name": name}
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.watch_repository(request)
     if as_json:
         print_json(document)
         return
-    give(document["repository"])
-    say(f"default branch: {document['default_branch'] or 'none yet'}; see `coterie workflow registered`")
-    _say_what_pushes_read(client, document)
+    print_raw(document["repository"])
+    print_message(f"default branch: {document['default_branch'] or 'none yet'}; see `coterie workflow registered`")
+    _print_readable_secrets(client, document)
 
 
-def _say_what_pushes_read(client: Client, repository: RepositoryDocument) -> None:
-    from coterie.cli.cluster.secrets import readable, ruled_environments
+def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> None:
+    from coterie.cli.cluster.secrets import filter_by_repository, list_protected_environments
 
     names = repository.get("bound_names", ())
-    secrets = readable(client.kept_values("secret")["values"], names)
-    protected_environments = {entry["name"] for entry in readable(ruled_environments(client), names)}
+    secrets = filter_by_repository(client.list_values("secret")["values"], names)
+    protected_environments = {
+        entry["name"] for entry in filter_by_repository(list_protected_environments(client), names)
+    }
     protected = sorted({entry["name"] for entry in secrets if entry["environment"] in protected_environments})
     unprotected = [entry for entry in secrets if entry["environment"] not in protected_environments]
     scoped = sorted({entry["name"] for entry in unprotected if entry.get("repository")})
     unscoped = sorted({entry["name"] for entry in unprotected if not entry.get("repository")} - {*scoped})
     if not secrets:
-        say("pushes to this repository cannot read any secrets stored on this machine")
+        print_message("pushes to this repository cannot read any secrets stored on this machine")
         return
-    say("anyone who can push to this repository can read these secrets:")
+    print_message("anyone who can push to this repository can read these secrets:")
     if scoped:
-        say(f"  set for this repository: {', '.join(scoped)}")
+        print_message(f"  set for this repository: {', '.join(scoped)}")
     if unscoped:
-        say(f"  set for all repositories: {', '.join(unscoped)}; see: coterie secret set --help")
+        print_message(f"  set for all repositories: {', '.join(unscoped)}; see: coterie secret set --help")
     if protected:
-        say(f"  subject to environment rules: {', '.join(protected)}; see: coterie environment list")
+        print_message(f"  subject to environment rules: {', '.join(protected)}; see: coterie environment list")
 
 
 @repository.command("unwatch", epilog="Example:  coterie repository unwatch /srv/git/app.git")
@@ -77,34 +79,34 @@ def _say_what_pushes_read(client: Client, repository: RepositoryDocument) -> Non
 @click.argument("directory", type=click.Path(path_type=Path))
 def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
     """Stop watching the repository in DIRECTORY and unregister its workflows."""
-    document = client_of(socket).unwatch_repository(str(directory.absolute()))
+    document = get_client(socket).unwatch_repository(str(directory.absolute()))
     if as_json:
         print_json(document)
     else:
-        say(f"{directory} is no longer watched")
+        print_message(f"{directory} is no longer watched")
 
 
 @repository.command("list", epilog="Example:  coterie repository list")
 @daemon_options
 def list_(socket: Path | None, as_json: bool) -> None:
     """List the watched git repositories."""
-    document = client_of(socket).repositories()
+    document = get_client(socket).repositories()
     if as_json:
         print_json(document)
         return
     if not document["repositories"]:
-        say("no repositories are watched; add one with: coterie repository watch DIR")
+        print_message("no repositories are watched; add one with: coterie repository watch DIR")
         return
     headings = ["repository", "default branch", "branches", "last polled", "directory"]
-    print_table(headings, [_row(watched) for watched in document["repositories"]])
+    print_table(headings, [_format_row(watched) for watched in document["repositories"]])
 
 
-def _row(watched: RepositoryDocument) -> list[str]:
+def _format_row(watched: RepositoryDocument) -> list[str]:
     problem = watched["problem"]
     return [
         watched["repository"],
         watched["default_branch"],
         ",".join(watched["branches"]) or "all",
-        paint(problem, "red") if problem else age(watched["looked_at"]),
+        colorize(problem, "red") if problem else format_age(watched["looked_at"]),
         watched["directory"],
     ]

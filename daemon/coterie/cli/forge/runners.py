@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.output import print_json, say
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.output import print_json, print_message
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
-    from coterie.forge.runners.keeper import KeeperReport
+    from coterie.forge.runners.autoscaler import AutoscalerStatus
 
 RUNNERS_MAX: Final = 1024
 SCHEMA: Final = "coterie.github-runners/1"
@@ -66,18 +66,22 @@ def runners(
 
     The token is read from GH_TOKEN or `gh auth token`. Organizations require the admin:org scope.
     """
-    from coterie.forge.runners.places import LentRunners
-    from coterie.local.lending import Telling, lend_here
+    from coterie.forge.runners.scopes import RunnerConfig
+    from coterie.local.runner_host import RunnerCallbacks, host_runners
 
     slots = runners_max or os.cpu_count() or 1
-    runner_spec = LentRunners(owner, label, slots, shares=not no_p2p, allows_public=allow_public)
-    count_other_jobs = partial(jobs_of_daemon, client_of(socket))
+    runner_spec = RunnerConfig(owner, label, slots, shares_slots=not no_p2p, allows_public=allow_public)
+    count_other_jobs = partial(count_daemon_jobs, get_client(socket))
     program = runner_dir and runner_dir.resolve()
-    callbacks = Telling(print_runner, _print_report) if as_json else Telling(say_runner, _say_report)
-    lend_here(runner_spec, program, slots, count_other_jobs, callbacks)
+    callbacks = (
+        RunnerCallbacks(print_runner_json, _print_report_json)
+        if as_json
+        else RunnerCallbacks(print_runner_text, _print_report_text)
+    )
+    host_runners(runner_spec, program, slots, count_other_jobs, callbacks)
 
 
-def jobs_of_daemon(client: "Client") -> int:
+def count_daemon_jobs(client: "Client") -> int:
     """Count the local daemon's running and queued jobs. Return 0 if no daemon is running."""
     try:
         status = client.status()
@@ -86,24 +90,24 @@ def jobs_of_daemon(client: "Client") -> int:
     return len(status["running"]) + int(status["runs"].get("queued", 0))
 
 
-def say_runner(name: str, event: str, last_lines: Sequence[str]) -> None:
-    say(f"{name}: {event}")
+def print_runner_text(name: str, event: str, last_lines: Sequence[str]) -> None:
+    print_message(f"{name}: {event}")
     for line in last_lines:
-        say(f"    {line}")
+        print_message(f"    {line}")
 
 
-def _say_report(report: "KeeperReport") -> None:
+def _print_report_text(report: "AutoscalerStatus") -> None:
     if report.problem or not report.listening:
-        say(f"waiting: {report.problem or 'querying the queue'}")
+        print_message(f"waiting: {report.problem or 'querying the queue'}")
     else:
-        say(f"listening: {report.demand} jobs, {report.running} runners, capacity {report.capacity}")
+        print_message(f"listening: {report.demand} jobs, {report.running} runners, capacity {report.capacity}")
 
 
-def print_runner(name: str, event: str, last_lines: Sequence[str]) -> None:
+def print_runner_json(name: str, event: str, last_lines: Sequence[str]) -> None:
     print_json({"schema": SCHEMA, "runner": name, "event": event, "last_lines": list(last_lines)})
 
 
-def _print_report(report: "KeeperReport") -> None:
+def _print_report_json(report: "AutoscalerStatus") -> None:
     from dataclasses import asdict
 
     print_json({"schema": SCHEMA, "queue": asdict(report)})

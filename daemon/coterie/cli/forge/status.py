@@ -5,11 +5,11 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.formatting import age, peer_names, short_peer, short_run
-from coterie.cli.render.output import print_json, print_table, say, show
-from coterie.cli.render.terminal_text import text_alone
-from coterie.cli.workflow.registrations import until
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import format_age, map_peer_names, shorten_peer_id, shorten_run_id
+from coterie.cli.render.output import print_json, print_message, print_table, print_text
+from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.workflow.registrations import format_time_until
 from coterie.formats.documents import LookedAfterDocument, OwnerDocument, RunnerQueueDocument
 
 
@@ -20,17 +20,19 @@ def status(socket: Path | None, as_json: bool) -> None:
 
     One member polls on behalf of the coterie. The next poll time and any errors are shown only on that member.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.github()
     if as_json:
         print_json(document)
         return
-    sanitized = text_alone(document)
+    sanitized = sanitize_document(document)
     if not sanitized["owners"] and not sanitized["runner_queues"]:
-        say("no owners are configured; see `coterie config github`")
+        print_message("no owners are configured; see `coterie config github`")
     elif sanitized["owners"] and not sanitized["allow"]:
-        say("no workflows start automatically: `allow` in the `policy` setting lists no repositories")
-    names = text_alone(peer_names(client.members())) if sanitized["owners"] or sanitized["runner_queues"] else {}
+        print_message("no workflows start automatically: `allow` in the `policy` setting lists no repositories")
+    names = (
+        sanitize_document(map_peer_names(client.members())) if sanitized["owners"] or sanitized["runner_queues"] else {}
+    )
     if sanitized["owners"]:
         _print_owners(sanitized["owners"], names)
     if sanitized["repositories"]:
@@ -39,10 +41,10 @@ def status(socket: Path | None, as_json: bool) -> None:
     if hook := sanitized["webhook"]:
         print()
         counts = f"{hook['taken']} accepted at {hook['address']}, {hook['refused']} rejected"
-        show(f"webhook deliveries: {hook['problem'] or counts}")
+        print_text(f"webhook deliveries: {hook['problem'] or counts}")
     if sanitized["unreported"]:
         print()
-        rows = [[short_run(run), reason] for run, reason in sanitized["unreported"].items()]
+        rows = [[shorten_run_id(run), reason] for run, reason in sanitized["unreported"].items()]
         print_table(["unreported run", "problem"], rows)
     if sanitized["runner_queues"]:
         if sanitized["owners"]:
@@ -54,8 +56,8 @@ def _print_owners(owners: Sequence[OwnerDocument], names: Mapping[str, str]) -> 
     rows = [
         [
             owner["owner"],
-            _who(owner["is_here"], owner["member"], names),
-            f"in {until(owner['next_at'])}" if owner["next_at"] else "",
+            _format_member(owner["is_here"], owner["member"], names),
+            f"in {format_time_until(owner['next_at'])}" if owner["next_at"] else "",
             str(owner["repositories"]) if owner["looked_at"] else "",
             ", ".join(f"{limit['remaining']} of {limit['limit']}" for limit in owner["limits"]),
             owner["problem"],
@@ -66,8 +68,8 @@ def _print_owners(owners: Sequence[OwnerDocument], names: Mapping[str, str]) -> 
     print_table(headings, rows, spare=["repositories"])
 
 
-def _who(is_here: bool, peer: str, names: Mapping[str, str]) -> str:
-    return "this machine" if is_here else names.get(peer, short_peer(peer)) or "none"
+def _format_member(is_here: bool, peer: str, names: Mapping[str, str]) -> str:
+    return "this machine" if is_here else names.get(peer, shorten_peer_id(peer)) or "none"
 
 
 def _print_repositories(repositories: Sequence[LookedAfterDocument]) -> None:
@@ -75,9 +77,10 @@ def _print_repositories(repositories: Sequence[LookedAfterDocument]) -> None:
         [
             repository["repository"],
             repository["default_branch"],
-            age(repository["looked_at"]) if repository["looked_at"] else "",
+            format_age(repository["looked_at"]) if repository["looked_at"] else "",
             ", ".join(
-                f"{due['workflow'].rpartition('/')[2]} in {until(due['next_at'])}" for due in repository["schedules"]
+                f"{due['workflow'].rpartition('/')[2]} in {format_time_until(due['next_at'])}"
+                for due in repository["schedules"]
             ),
             repository["problem"],
         ]
@@ -91,7 +94,7 @@ def _print_queues(queues: Sequence[RunnerQueueDocument], names: Mapping[str, str
     rows = [
         [
             f"{queue['place']} ({queue['label']})",
-            _who(queue["is_here"], queue["listener"], names),
+            _format_member(queue["is_here"], queue["listener"], names),
             *("" if number is None else str(number) for number in (queue["jobs"], queue["running"], queue["capacity"])),
             (f"not read for {(queue['silent_s'] or 0) // 60:.0f} min; " if queue["is_unread"] else "")
             + queue["problem"],

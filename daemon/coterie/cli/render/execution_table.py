@@ -2,23 +2,30 @@
 
 from collections.abc import Mapping, Sequence
 
-from coterie.cli.render.formatting import age, clock_time, count, ran_for, short_run, state_line
-from coterie.cli.render.output import paint, print_fields, print_table, say, show, status_sign
-from coterie.cli.render.terminal_text import text_alone
+from coterie.cli.render.formatting import (
+    format_age,
+    format_clock_time,
+    format_count,
+    format_run_time,
+    format_state_line,
+    shorten_run_id,
+)
+from coterie.cli.render.output import colorize, format_status, print_fields, print_message, print_table, print_text
+from coterie.cli.render.terminal_text import sanitize_document
 from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument
 
-STEP_ENDED = frozenset({"completed", "failed", "skipped", "cancelled"})
+STEP_FINISHED = frozenset({"completed", "failed", "skipped", "cancelled"})
 WAITING = frozenset({"pending", "ready"})
 ORDER = ("running", "completed", "failed", "skipped", "cancelled", "ready", "pending")
 
 
-def steps_done(counts: Mapping[str, int]) -> str:
+def format_step_progress(counts: Mapping[str, int]) -> str:
     """Return `9 steps` or `4 of 9 steps`."""
     total = sum(counts.values())
     if not total:
         return ""  # not known yet
-    done = sum(number for state, number in counts.items() if state in STEP_ENDED)
-    return count(total, "step") if done == total else f"{done:,} of {count(total, 'step')}"
+    done = sum(number for state, number in counts.items() if state in STEP_FINISHED)
+    return format_count(total, "step") if done == total else f"{done:,} of {format_count(total, 'step')}"
 
 
 def get_display_status(execution: ExecutionDocument) -> str:
@@ -26,20 +33,20 @@ def get_display_status(execution: ExecutionDocument) -> str:
     return "waiting for input" if execution["asks"] and execution["status"] == "running" else execution["status"]
 
 
-def step_took(step: ExecutionStepDocument) -> str:
+def format_step_duration(step: ExecutionStepDocument) -> str:
     """Return the duration of the current or last attempt, or "" while the step waits for its next one."""
-    return "" if step["state"] in WAITING else ran_for(step)
+    return "" if step["state"] in WAITING else format_run_time(step)
 
 
-def step_note(step: ExecutionStepDocument) -> str:
+def format_step_note(step: ExecutionStepDocument) -> str:
     """Return the reason why a step failed, was skipped, or is waiting."""
     if step["state"] == "pending" and (due_at := step.get("due_at")):
         suffix = f": {step['reason']}" if step["reason"] else ""
-        return f"retrying at {clock_time(due_at)}{suffix}"
+        return f"retrying at {format_clock_time(due_at)}{suffix}"
     return step["reason"]
 
 
-def in_order(steps: Sequence[ExecutionStepDocument]) -> list[ExecutionStepDocument]:
+def sort_steps(steps: Sequence[ExecutionStepDocument]) -> list[ExecutionStepDocument]:
     """Sort steps by position, with the children of a map step (`resize[3]`) directly after it."""
     positions = {step["id"]: step["position"] for step in steps}
 
@@ -50,38 +57,38 @@ def in_order(steps: Sequence[ExecutionStepDocument]) -> list[ExecutionStepDocume
     return sorted(steps, key=sort_key)
 
 
-def step_line(step: ExecutionStepDocument) -> str:
+def format_step_line(step: ExecutionStepDocument) -> str:
     """Describe a step's state in one line."""
-    elapsed = step_took(step) if step["state"] in STEP_ENDED and step["state"] != "skipped" else ""
-    return state_line(step["state"], step["attempt"], elapsed, first_line(step_note(step)))
+    elapsed = format_step_duration(step) if step["state"] in STEP_FINISHED and step["state"] != "skipped" else ""
+    return format_state_line(step["state"], step["attempt"], elapsed, get_first_line(format_step_note(step)))
 
 
-def first_line(text: str) -> str:
+def get_first_line(text: str) -> str:
     return text.strip().partition("\n")[0]
 
 
-def asked_for(ask: AskDocument) -> str:
+def format_input_request(ask: AskDocument) -> str:
     """Describe an `input` step's prompt and fields in one line."""
     form = ask["form"]
     fields = ", ".join(form.get("properties", {}))
     prompt = str(form.get("title") or "")
-    deadline_note = f", until {clock_time(deadline)}" if (deadline := ask.get("deadline_at")) else ""
+    deadline_note = f", until {format_clock_time(deadline)}" if (deadline := ask.get("deadline_at")) else ""
     return f"{prompt} ({fields}){deadline_note}" if prompt else f"{fields}{deadline_note}"
 
 
-def answer_command(execution: ExecutionDocument, ask: AskDocument) -> str:
+def format_answer_command(execution: ExecutionDocument, ask: AskDocument) -> str:
     """Return the command that answers an input request."""
-    return f"coterie workflow answer {short_run(execution['id'])} {ask['step']}"
+    return f"coterie workflow answer {shorten_run_id(execution['id'])} {ask['step']}"
 
 
-def next_command(execution: ExecutionDocument) -> tuple[str, str] | None:
+def suggest_next_command(execution: ExecutionDocument) -> tuple[str, str] | None:
     """Return a label and the command for the most likely next action, if any."""
-    name = short_run(execution["id"])
+    name = shorten_run_id(execution["id"])
     if execution.get("folder"):  # a local run
         is_resumable = execution["status"] in ("failed", "cancelled", "paused")
         return ("resume", f"coterie workflow run --resume {name}") if is_resumable else None
     if execution["asks"]:
-        return "answer", answer_command(execution, execution["asks"][0])
+        return "answer", format_answer_command(execution, execution["asks"][0])
     match execution["status"]:
         case "failed":
             return "explain", f"coterie workflow explain {name}; then retry: coterie workflow retry {name}"
@@ -97,31 +104,33 @@ def next_command(execution: ExecutionDocument) -> tuple[str, str] | None:
 
 def print_execution(execution: ExecutionDocument, steps: Sequence[ExecutionStepDocument], hidden: int) -> None:
     """Print an execution with its steps, input requests and failure reason. The next command goes to stderr."""
-    execution, steps = text_alone(execution), text_alone(steps)
-    show(f"{status_sign(get_display_status(execution))}  {paint(execution['name'], 'bold')}  {execution['id']}")
-    show(paint(f"  {_circumstances(execution)}", "dim"))
+    execution, steps = sanitize_document(execution), sanitize_document(steps)
+    print_text(
+        f"{format_status(get_display_status(execution))}  {colorize(execution['name'], 'bold')}  {execution['id']}"
+    )
+    print_text(colorize(f"  {_format_details(execution)}", "dim"))
     if execution["reason"]:
-        show(f"  {execution['reason']}")
+        print_text(f"  {execution['reason']}")
     print()
     awaiting_input = {ask["step"] for ask in execution["asks"]}
-    rows = [_row(step, step["id"] in awaiting_input) for step in in_order(steps)]
+    rows = [_format_row(step, step["id"] in awaiting_input) for step in sort_steps(steps)]
     if rows:
         print_table(["step", "status", "type", "attempt", "duration", "note"], rows)
     if hidden:
-        show(paint(f"... and {hidden:,} more; use --all to see all steps", "dim"))
-    _print_asks(execution)
+        print_text(colorize(f"... and {hidden:,} more; use --all to see all steps", "dim"))
+    _print_input_requests(execution)
     print_outputs(execution)
-    _say_rest(execution)
+    _print_hints(execution)
 
 
-def _circumstances(execution: ExecutionDocument) -> str:
+def _format_details(execution: ExecutionDocument) -> str:
     parts = [execution["workflow"] if execution["workflow"] != execution["name"] else ""]
     submitter = execution["submitter"].partition(":")[2] or execution["submitter"]
     suffix = f" by {submitter}" if submitter else ""
-    parts.append(f"submitted {age(execution['created_at'])}{suffix}")
+    parts.append(f"submitted {format_age(execution['created_at'])}{suffix}")
     if execution["started_at"]:
-        parts.append(f"{'took' if execution['ended_at'] else 'running for'} {ran_for(execution)}")
-    parts.append(steps_done(execution["counts"]))
+        parts.append(f"{'took' if execution['ended_at'] else 'running for'} {format_run_time(execution)}")
+    parts.append(format_step_progress(execution["counts"]))
     if execution["origin"]:
         parts.append(f"rerun of {execution['origin']}")
     if execution["key"]:
@@ -129,24 +138,27 @@ def _circumstances(execution: ExecutionDocument) -> str:
     return ", ".join(filter(None, parts))
 
 
-def _row(step: ExecutionStepDocument, awaits_input: bool) -> list[str]:
+def _format_row(step: ExecutionStepDocument, awaits_input: bool) -> list[str]:
     attempt = str(step["attempt"]) if step["attempt"] > 1 else ""
-    note = first_line(step_note(step))
+    note = get_first_line(format_step_note(step))
     return [
         step["id"],
-        status_sign("waiting for input" if awaits_input else step["state"]),
+        format_status("waiting for input" if awaits_input else step["state"]),
         step["type"],
         attempt,
-        step_took(step),
+        format_step_duration(step),
         note,
     ]
 
 
-def _print_asks(execution: ExecutionDocument) -> None:
+def _print_input_requests(execution: ExecutionDocument) -> None:
     for ask in execution["asks"]:
         print()
-        show(f"{paint('?', 'yellow')} {paint(ask['step'], 'bold')} is waiting for input: {asked_for(ask)}")
-        show(f"  to answer: {answer_command(execution, ask)}")
+        print_text(
+            f"{colorize('?', 'yellow')} {colorize(ask['step'], 'bold')} is waiting for input: "
+            f"{format_input_request(ask)}"
+        )
+        print_text(f"  to answer: {format_answer_command(execution, ask)}")
 
 
 def print_outputs(execution: ExecutionDocument) -> None:
@@ -159,10 +171,10 @@ def print_outputs(execution: ExecutionDocument) -> None:
         print_fields(fields)
 
 
-def _say_rest(execution: ExecutionDocument) -> None:
+def _print_hints(execution: ExecutionDocument) -> None:
     if execution["code_changed"]:
         names = ", ".join(execution["code_changed"])
-        say(f"{paint('warning:', 'yellow')} the code of {names} has changed since submission")
-    suggestion = next_command(execution)
+        print_message(f"{colorize('warning:', 'yellow')} the code of {names} has changed since submission")
+    suggestion = suggest_next_command(execution)
     if suggestion is not None and not execution["asks"]:
-        say(f"{suggestion[0]}: {suggestion[1]}")
+        print_message(f"{suggestion[0]}: {suggestion[1]}")

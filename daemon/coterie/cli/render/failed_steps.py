@@ -5,9 +5,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from coterie.cli.render.log_blocks import lines_of
-from coterie.cli.render.log_text import readable
-from coterie.cli.render.output import paint, show
+from coterie.cli.render.log_blocks import split_lines
+from coterie.cli.render.log_text import format_log_line
+from coterie.cli.render.output import colorize, print_text
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 FAILURE_LINES: Final = 20
 FAILURES_MAX: Final = 8
-END_BYTES: Final = 256 * 1024
+LOG_TAIL_BYTES: Final = 256 * 1024
 """How much of the end of a log is searched for the failed step."""
 
 
@@ -31,12 +31,14 @@ class FailedStep:
 def print_failures(failed: Mapping[str, FailedStep]) -> None:
     """Print the last lines of each job's failed step."""
     for job, failure in list(failed.items())[:FAILURES_MAX]:
-        show(f"\n{paint('✗', 'red')} {paint(f'{job}: {failure.title}', 'bold')}")
+        print_text(f"\n{colorize('✗', 'red')} {colorize(f'{job}: {failure.title}', 'bold')}")
         for line in failure.lines:
-            show(line)
+            print_text(line)
 
 
-def failures_of(client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDocument]") -> dict[str, FailedStep]:
+def fetch_failed_steps(
+    client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDocument]"
+) -> dict[str, FailedStep]:
     """Return the failed step of each job of a coterie run, given the step records in `jobs`.
 
     Jobs whose log is unavailable are skipped.
@@ -44,7 +46,7 @@ def failures_of(client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDo
     if "folder" in run:  # A local run has already printed them in its own terminal.
         return {}
     from coterie.cluster.diagnosis.failures import diagnose_failure, extract_step_output, find_failed_jobs
-    from coterie.cluster.view_parsing import parse_run, parse_steps  # slow to import, and needed only after a failure
+    from coterie.cluster.view_parsers import parse_run, parse_steps  # slow to import, and needed only after a failure
 
     view, records = parse_run(run), parse_steps(jobs)
     failed = {job.id: job for job in find_failed_jobs(view)}
@@ -54,8 +56,8 @@ def failures_of(client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDo
         if failure.step is None:
             continue
         with suppress(UserError):
-            log = lines_of(client.log(view.run, job.id, None, False, -END_BYTES))
-            output = map(readable, extract_step_output(view, failure, log))
+            log = split_lines(client.log(view.run, job.id, None, False, -LOG_TAIL_BYTES))
+            output = map(format_log_line, extract_step_output(view, failure, log))
             if lines := [f"  {text}" for text in output if text is not None]:
                 failed_steps[job.id] = FailedStep(failure.step_name, tuple(lines[-FAILURE_LINES:]))
         if len(failed_steps) == FAILURES_MAX:

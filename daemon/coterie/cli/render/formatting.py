@@ -4,43 +4,43 @@ from datetime import UTC, datetime
 from typing import Final, TypedDict
 
 from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument
-from coterie.formats.humanize import count as count
-from coterie.formats.humanize import duration as duration
+from coterie.formats.humanize import format_count as format_count
+from coterie.formats.humanize import format_duration as format_duration
 
 RUN_CHARS = 12
 EXECUTION_CHARS = 16  # `ex-`, nine characters of timestamp, and four random ones
 EXECUTION_PREFIX = "ex-"
 PEER_CHARS = 8
 DIGEST_CHARS = 12
-NEWEST_RUNS: Final = "recent runs only; older runs are still syncing"
+PARTIAL_HISTORY: Final = "recent runs only; older runs are still syncing"
 """The history of a machine that has just joined."""
 
 
-def short_run(run: str) -> str:
+def shorten_run_id(run: str) -> str:
     """Return an identifying prefix of a run or execution ID. The IDs of local runs are already short."""
     if run.isdecimal():
         return run
     return run[: EXECUTION_CHARS if run.startswith(EXECUTION_PREFIX) else RUN_CHARS]
 
 
-def short_peer(peer: str | None) -> str:
+def shorten_peer_id(peer: str | None) -> str:
     """Return the end of a peer ID, because all Ed25519 peer IDs share a prefix."""
     return f"…{peer[-PEER_CHARS:]}" if peer else ""
 
 
-def short_digest(digest: str) -> str:
+def shorten_digest(digest: str) -> str:
     """Return a prefix of a digest or CID that is long enough to compare by eye."""
     return f"{digest[:DIGEST_CHARS]}…" if len(digest) > DIGEST_CHARS + 1 else digest
 
 
-def age(timestamp: str | None, now: datetime | None = None) -> str:
+def format_age(timestamp: str | None, now: datetime | None = None) -> str:
     """Format the time since an RFC 3339 timestamp in its largest unit: 20 s ago, 3 min ago."""
-    return ago(seconds_between(timestamp, None, now)) if timestamp else ""
+    return format_ago(seconds_between(timestamp, None, now)) if timestamp else ""
 
 
-def ago(seconds: float) -> str:
+def format_ago(seconds: float) -> str:
     """Format an age in seconds in its largest unit."""
-    number, unit, *_ = duration(max(round(seconds), 0)).split(" ")
+    number, unit, *_ = format_duration(max(round(seconds), 0)).split(" ")
     return f"{float(number):.0f} {unit} ago"
 
 
@@ -59,33 +59,34 @@ class Timed(TypedDict):
     ended_at: str | None
 
 
-def ran_for(document: Timed) -> str:
+def format_run_time(document: Timed) -> str:
     """Format the elapsed time of a job, step or execution, or return "" if it has not started."""
     started_at = document["started_at"]
-    return duration(seconds_between(started_at, document["ended_at"])) if started_at else ""
+    return format_duration(seconds_between(started_at, document["ended_at"])) if started_at else ""
 
 
-def state_line(state: str, attempt: int, elapsed: str, note: str) -> str:
+def format_state_line(state: str, attempt: int, elapsed: str, note: str) -> str:
     """Format a line like `failed (attempt 2) after 3.2 s: reason`, omitting empty parts."""
     text = state + (f" (attempt {attempt})" if attempt > 1 else "") + (f" after {elapsed}" if elapsed else "")
     return f"{text}: {note}" if note else text
 
 
-def clock_time(timestamp: str) -> str:
+def format_clock_time(timestamp: str) -> str:
     """Format an RFC 3339 timestamp as local time of day: 14:31:05."""
     return datetime.fromisoformat(timestamp).astimezone().strftime("%H:%M:%S")
 
 
-def peer_names(members: MembersDocument) -> dict[str, str]:
+def map_peer_names(members: MembersDocument) -> dict[str, str]:
     """Map the peer IDs of current and former members to names. Duplicate names get an ID suffix."""
     all_members: list[MemberDocument | FormerMemberDocument] = [*members["members"], *members.get("former", ())]
     names = [member["name"] for member in all_members]
     return {
-        member["peer"]: _call(member["name"], member["peer"], names.count(member["name"])) for member in all_members
+        member["peer"]: _disambiguate_name(member["name"], member["peer"], names.count(member["name"]))
+        for member in all_members
     }
 
 
-def _call(name: str, peer: str, name_count: int) -> str:
+def _disambiguate_name(name: str, peer: str, name_count: int) -> str:
     if not name:
-        return short_peer(peer)
-    return name if name_count == 1 else f"{name} {short_peer(peer)}"
+        return shorten_peer_id(peer)
+    return name if name_count == 1 else f"{name} {shorten_peer_id(peer)}"

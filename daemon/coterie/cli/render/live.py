@@ -11,23 +11,30 @@ from rich.text import Text
 from rich.tree import Tree
 
 from coterie.cli.render.execution_table import (
-    answer_command,
-    asked_for,
-    first_line,
+    format_answer_command,
+    format_input_request,
+    format_step_duration,
+    format_step_note,
+    format_step_progress,
     get_display_status,
-    step_note,
-    step_took,
-    steps_done,
+    get_first_line,
 )
-from coterie.cli.render.formatting import duration, peer_names, ran_for, seconds_between
-from coterie.cli.render.log_text import END_GROUP, GROUP, without_time
-from coterie.cli.render.output import SIGNS
-from coterie.cli.render.terminal_text import padded, text_alone, visible_width
-from coterie.cli.workflow.follow import RUN_ENDED, ExecutionFollower, ExecutionSource, OnAsk, RunFollower, new_asks
-from coterie.cli.workflow.logs import JobLogSource, followed_lines
-from coterie.cli.workflow.status import job_note, peer_of
+from coterie.cli.render.formatting import format_duration, format_run_time, map_peer_names, seconds_between
+from coterie.cli.render.log_text import END_GROUP, GROUP, strip_timestamp
+from coterie.cli.render.output import STATUS_STYLES
+from coterie.cli.render.terminal_text import pad_to_width, sanitize_document, visible_width
+from coterie.cli.workflow.follow import (
+    RUN_FINISHED,
+    ExecutionFollower,
+    ExecutionSource,
+    InputHandler,
+    RunFollower,
+    collect_new_input_requests,
+)
+from coterie.cli.workflow.logs import JobLogSource, follow_lines
+from coterie.cli.workflow.status import format_job_note, format_job_peer
 from coterie.client.calls.client import Client
-from coterie.client.calls.client_executions import ENDED
+from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument, JobDocument, RunDocument
 from coterie_protocols.errors import UserError
 
@@ -43,48 +50,50 @@ STEP_URGENCY = {"failed": 0, "running": 1, "cancelled": 2, "ready": 3, "complete
 URGENT_MAX = 3
 FINAL_ROWS_MAX = 60
 """The maximum number of steps left on the terminal at the end."""
-STYLES = {name: (symbol, "bright_black" if color == "dim" else color) for name, (symbol, color) in SIGNS.items()}
+STYLES = {
+    name: (symbol, "bright_black" if color == "dim" else color) for name, (symbol, color) in STATUS_STYLES.items()
+}
 
 
 def watch_run_live(client: Client, follower: RunFollower) -> RunDocument:
     """Show a live view of a run until it finishes, and leave the last frame on the terminal."""
     console = Console()
     logs = JobLogSource(client, follower.run, follower)
-    tails = LogTails(lambda job: followed_lines(logs, job), follower.touch)
-    names = peer_names(client.members())
+    tails = LogTails(lambda job: follow_lines(logs, job), follower.wake_waiters)
+    names = map_peer_names(client.members())
 
     def next_frame(seen: int) -> tuple[int, Tree, RunDocument | None]:
         nonlocal names
-        seen, run = follower.after(seen, TICK_S)
-        finished = run["status"] in RUN_ENDED
+        seen, run = follower.wait_for_change(seen, TICK_S)
+        finished = run["status"] in RUN_FINISHED
         if any(job["peer"] and job["peer"] not in names for job in run["jobs"]):
-            names = peer_names(client.members())
+            names = map_peer_names(client.members())
         tails.follow(job["id"] for job in run["jobs"] if job["status"] == "running")
         rows = None if finished else max(console.height - 2, 4)
-        return seen, run_tree(run, names, tails.last, rows), run if finished else None
+        return seen, render_run(run, names, tails.last, rows), run if finished else None
 
     return draw(console, next_frame)
 
 
-def watch_execution_live(source: ExecutionSource, on_ask: OnAsk | None = None) -> ExecutionDocument:
+def watch_execution_live(source: ExecutionSource, on_ask: InputHandler | None = None) -> ExecutionDocument:
     """Show a live view of an execution until it finishes, and leave the last frame on the terminal.
 
     The view is suspended while the user is prompted for input.
     """
     console = Console()
     follower = ExecutionFollower(source)
-    tails = LogTails(source.lines, follower.touch)
+    tails = LogTails(source.lines, follower.wake_waiters)
     prompted = set[str]()
 
     def next_frame(seen: int) -> tuple[int, Tree | None, tuple[ExecutionDocument, list[AskDocument]] | None]:
-        seen, execution, steps = follower.after(seen, TICK_S)
+        seen, execution, steps = follower.wait_for_change(seen, TICK_S)
         if execution is None:
             return seen, None, None
-        finished = execution["status"] in ENDED
-        asks = [] if on_ask is None else new_asks(execution, prompted)
+        finished = execution["status"] in FINISHED_STATUSES
+        asks = [] if on_ask is None else collect_new_input_requests(execution, prompted)
         tails.follow(step["id"] for step in steps if step["state"] == "running")
         rows = FINAL_ROWS_MAX if finished else max(console.height - 2, 4)
-        tree = execution_tree(execution, steps, {**tails.last, **follower.last}, rows, on_ask is None)
+        tree = render_execution(execution, steps, {**tails.last, **follower.last}, rows, on_ask is None)
         return seen, tree, (execution, asks) if finished or asks else None
 
     while True:
@@ -133,7 +142,7 @@ class LogTails:
     def _read(self, name: str) -> None:
         try:
             for line in self._lines(name):
-                text = without_time(line).strip()
+                text = strip_timestamp(line).strip()
                 if text and not text.startswith(END_GROUP):
                     self.last[name] = text.removeprefix(GROUP)
                     self._touch()
@@ -142,32 +151,36 @@ class LogTails:
         self._reading.discard(name)
 
 
-def run_tree(run: RunDocument, names: Mapping[str, str], last_lines: Mapping[str, str], rows_max: int | None) -> Tree:
+def render_run(run: RunDocument, names: Mapping[str, str], last_lines: Mapping[str, str], rows_max: int | None) -> Tree:
     """Render a run. If it exceeds `rows_max` rows, finished and waiting jobs are collapsed into a count."""
-    run, names, last_lines = text_alone(run), text_alone(names), text_alone(last_lines)
+    run, names, last_lines = sanitize_document(run), sanitize_document(names), sanitize_document(last_lines)
     jobs = run["jobs"]
-    elapsed = duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    tree = _tree(run["workflow"], run["status"], f"{elapsed}  {run['run']}")
+    elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
+    tree = _render_root(run["workflow"], run["status"], f"{elapsed}  {run['run']}")
     lines = {
         job["id"]: last_lines[job["id"]] for job in jobs if job["status"] == "running" and last_lines.get(job["id"])
     }
     shown = (
-        jobs if rows_max is None else _most_urgent(jobs, lambda job: JOB_URGENCY[job["status"]], lines, rows_max - 2)
+        jobs
+        if rows_max is None
+        else _select_most_urgent(jobs, lambda job: JOB_URGENCY[job["status"]], lines, rows_max - 2)
     )
-    name = _width(job["id"] for job in shown)
-    peer = _width(peer_of(job, names) for job in shown)
+    name = _measure_width(job["id"] for job in shown)
+    peer = _measure_width(format_job_peer(job, names) for job in shown)
     for job in shown:
-        row = _row(job["status"], padded(job["id"], name))
-        row.append(f"  {padded(peer_of(job, names), peer)}", "blue")
-        node = tree.add(_end(row, ran_for(job), job["attempt"], job_note(job), job["status"] == "failure"))
+        row = _render_row(job["status"], pad_to_width(job["id"], name))
+        row.append(f"  {pad_to_width(format_job_peer(job, names), peer)}", "blue")
+        node = tree.add(
+            _append_details(row, format_run_time(job), job["attempt"], format_job_note(job), job["status"] == "failure")
+        )
         if job["id"] in lines:
-            node.add(_quiet(lines[job["id"]]))
+            node.add(_render_dim(lines[job["id"]]))
     if hidden := len(jobs) - len(shown):
         tree.add(Text(f"… {hidden} more", "bright_black"))
     return tree
 
 
-def execution_tree(
+def render_execution(
     execution: ExecutionDocument,
     steps: Sequence[ExecutionStepDocument],
     last_lines: Mapping[str, str],
@@ -178,75 +191,75 @@ def execution_tree(
 
     With `show_answer_command`, each input request is followed by the command that answers it.
     """
-    execution, steps, last_lines = text_alone(execution), text_alone(steps), text_alone(last_lines)
-    details = filter(None, (ran_for(execution), steps_done(execution["counts"]), execution["id"]))
-    tree = _tree(execution["name"], get_display_status(execution), "  ".join(details))
+    execution, steps, last_lines = sanitize_document(execution), sanitize_document(steps), sanitize_document(last_lines)
+    details = filter(None, (format_run_time(execution), format_step_progress(execution["counts"]), execution["id"]))
+    tree = _render_root(execution["name"], get_display_status(execution), "  ".join(details))
     asks = {ask["step"]: ask for ask in execution["asks"]}
     lines = {
         step["id"]: last_lines[step["id"]]
         for step in steps
         if step["state"] == "running" and last_lines.get(step["id"])
     }
-    shown = _most_urgent(steps, _step_urgency, lines, rows_max - 2 * len(asks) - 3)
-    width = _width(step["id"] for step in shown)
+    shown = _select_most_urgent(steps, _rank_step, lines, rows_max - 2 * len(asks) - 3)
+    width = _measure_width(step["id"] for step in shown)
     for step in shown:
         ask = asks.get(step["id"])
-        node = tree.add(_step(step, padded(step["id"], width), ask))
+        node = tree.add(_render_step(step, pad_to_width(step["id"], width), ask))
         if ask is not None and show_answer_command:
-            node.add(Text(answer_command(execution, ask), "yellow", no_wrap=True))
+            node.add(Text(format_answer_command(execution, ask), "yellow", no_wrap=True))
         elif step["id"] in lines:
-            node.add(_quiet(lines[step["id"]]))
+            node.add(_render_dim(lines[step["id"]]))
     if hidden := sum(execution["counts"].values()) - len(shown):
         tree.add(Text(f"… {hidden:,} more", "bright_black"))
     if execution["reason"]:
-        tree.add(Text(first_line(execution["reason"]), "red" if execution["status"] == "failed" else "yellow"))
+        tree.add(Text(get_first_line(execution["reason"]), "red" if execution["status"] == "failed" else "yellow"))
     return tree
 
 
-def _step(step: ExecutionStepDocument, name: str, ask: AskDocument | None) -> Text:
+def _render_step(step: ExecutionStepDocument, name: str, ask: AskDocument | None) -> Text:
     if ask is None:
-        row = _row(step["state"], name)
-        note = first_line(step_note(step))
-        return _end(row, step_took(step), step["attempt"], note, step["state"] == "failed")
-    row = _end(_row("waiting for input", name), step_took(step), step["attempt"])
-    return row.append(f"  {asked_for(ask)}", "yellow")
+        row = _render_row(step["state"], name)
+        note = get_first_line(format_step_note(step))
+        return _append_details(row, format_step_duration(step), step["attempt"], note, step["state"] == "failed")
+    row = _append_details(_render_row("waiting for input", name), format_step_duration(step), step["attempt"])
+    return row.append(f"  {format_input_request(ask)}", "yellow")
 
 
-def _step_urgency(step: ExecutionStepDocument) -> int:
+def _rank_step(step: ExecutionStepDocument) -> int:
     """Rank failed and running steps first, and inactive children of map steps last."""
     urgency = STEP_URGENCY[step["state"]]
     return urgency + len(STEP_URGENCY) if urgency >= URGENT_MAX and step["id"].endswith("]") else urgency
 
 
-def _tree(name: str, status: str, details: str) -> Tree:
+def _render_root(name: str, status: str, details: str) -> Tree:
     symbol, color = STYLES[status]
     head = Text.assemble((f"{symbol} ", color), (name, "bold"), "  ", (status, color))
     return Tree(head.append(f"  {details}", "bright_black"), guide_style="bright_black")
 
 
-def _row(state: str, name: str) -> Text:
+def _render_row(state: str, name: str) -> Text:
     symbol, color = STYLES[state]
     return (
         Text(no_wrap=True, overflow="ellipsis").append(f"{symbol} ", color).append(name).append(f"  {state:<9}", color)
     )
 
 
-def _end(row: Text, elapsed: str, attempt: int, note: str = "", failed: bool = False) -> Text:
+def _append_details(row: Text, elapsed: str, attempt: int, note: str = "", failed: bool = False) -> Text:
     row.append(f"  {elapsed:>8}")
     if attempt > 1:
         row.append(f"  attempt {attempt}", "yellow")
     return row.append(f"  {note}", "red" if failed else "bright_black") if note else row
 
 
-def _quiet(line: str) -> Text:
+def _render_dim(line: str) -> Text:
     return Text(line, "bright_black", no_wrap=True, overflow="ellipsis")
 
 
-def _width(texts: Iterable[str]) -> int:
+def _measure_width(texts: Iterable[str]) -> int:
     return max(map(visible_width, texts), default=0)
 
 
-def _most_urgent(
+def _select_most_urgent(
     rows: Sequence[Row], urgency: Callable[[Row], int], lines: Collection[str], available: int
 ) -> list[Row]:
     """Select the most urgent rows that fit, in their original order. Rows in `lines` take two lines."""

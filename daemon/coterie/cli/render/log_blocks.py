@@ -6,18 +6,18 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from coterie.cli.render.log_text import TIMESTAMP_CHARS, readable, without_time
-from coterie.cli.render.output import harmless, paint
-from coterie.cli.render.terminal_text import one_line, padded
+from coterie.cli.render.log_text import TIMESTAMP_CHARS, format_log_line, strip_timestamp
+from coterie.cli.render.output import colorize, sanitize_output
+from coterie.cli.render.terminal_text import flatten_line, pad_to_width
 
 LINE_BYTES_MAX: Final = 256 * 1024
 _TIME: Final = re.compile(r"\n(.{10}T.{12}Z).?")
-_MARKED: Final = re.compile(r"(\n(?:.{10}T.{12}Z.)?)(##\[.*)")
-Print = Callable[[str, str], None]
+_MARKER_LINE: Final = re.compile(r"(\n(?:.{10}T.{12}Z.)?)(##\[.*)")
+LogPrinter = Callable[[str, str], None]
 """A callback that prints log lines: (job or step name, lines)."""
 
 
-def blocks_of(chunks: Iterable[bytes], offset: int = 0) -> Iterator[tuple[int, str]]:
+def split_blocks(chunks: Iterable[bytes], offset: int = 0) -> Iterator[tuple[int, str]]:
     """Yield (end offset, text) for the complete lines in each chunk. Overlong lines are split."""
     pending = b""
     for chunk in chunks:
@@ -36,18 +36,18 @@ def blocks_of(chunks: Iterable[bytes], offset: int = 0) -> Iterator[tuple[int, s
         yield offset + len(pending), pending.decode(errors="replace")
 
 
-def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
-    return (line for _, block in blocks_of(chunks) for line in block.split("\n"))
+def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:
+    return (line for _, block in split_blocks(chunks) for line in block.split("\n"))
 
 
-def printer(run: str, as_json: bool, timestamps: bool, width: int) -> Print:
+def make_log_printer(run: str, as_json: bool, timestamps: bool, width: int) -> LogPrinter:
     """Return a thread-safe printer for the logs of `run`. If `width` is nonzero, prefix each line with its job."""
     lock = threading.Lock()
 
     def show(job: str, lines: str) -> None:
-        text = _as_json(run, job, lines) if as_json else _readable_block(lines, timestamps)
+        text = _format_json_lines(run, job, lines) if as_json else _format_block(lines, timestamps)
         if width and not as_json:
-            text = text.replace("\n", f"\n{paint(padded(one_line(job), width) + ' |', 'dim')} ")
+            text = text.replace("\n", f"\n{colorize(pad_to_width(flatten_line(job), width) + ' |', 'dim')} ")
         if text:
             with lock:
                 print(text[1:], flush=True)
@@ -55,26 +55,26 @@ def printer(run: str, as_json: bool, timestamps: bool, width: int) -> Print:
     return show
 
 
-def _readable_block(lines: str, timestamps: bool) -> str:
+def _format_block(lines: str, timestamps: bool) -> str:
     """Format lines for display, each preceded by a newline. Lines with nothing to display are dropped."""
     text = f"\n{lines}"
     if "##[" in text:
-        text = _MARKED.sub(_marked, text)
-    time = f"\n{paint('@', 'dim')} ".replace("@", r"\1") if timestamps else "\n"
-    return harmless(_TIME.sub(time, text))
+        text = _MARKER_LINE.sub(_format_marker, text)
+    time = f"\n{colorize('@', 'dim')} ".replace("@", r"\1") if timestamps else "\n"
+    return sanitize_output(_TIME.sub(time, text))
 
 
-def _marked(match: re.Match[str]) -> str:
-    text = readable(match[2])
+def _format_marker(match: re.Match[str]) -> str:
+    text = format_log_line(match[2])
     return "" if text is None else match[1] + text
 
 
-def _as_json(run: str, job: str, lines: str) -> str:
+def _format_json_lines(run: str, job: str, lines: str) -> str:
     """Format each line as a JSON object preceded by a newline."""
     head = json.dumps({"schema": "coterie.log/1", "run": run, "job": job})[:-1]
     objects: list[str] = []
     for line in lines.split("\n"):
-        bare = without_time(line)
+        bare = strip_timestamp(line)
         time = None if bare is line else line[: TIMESTAMP_CHARS - 1]
         objects.append(f'\n{head}, "time": {json.dumps(time)}, "line": {json.dumps(bare)}}}')
     return "".join(objects)

@@ -3,20 +3,20 @@
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from coterie.cli.render.terminal_text import Painted, cut, padded, visible_width, wrapped
+from coterie.cli.render.terminal_text import ColoredText, pad_to_width, truncate_middle, visible_width, wrap_words
 
 GAP: Final = 2
-WHOLE_MAX: Final = 16
+UNTRUNCATED_WIDTH_MAX: Final = 16
 """Columns up to this width are never truncated, so that IDs stay intact."""
-FOLDED_MIN: Final = 24
+WRAP_WIDTH_MIN: Final = 24
 """Text with less width than this is more readable on separate lines."""
-BELOW: Final = 4
+CONTINUATION_INDENT: Final = 4
 """The indentation of continuation lines."""
 
 Row = Sequence[str]
 
 
-def table_lines(rows: Sequence[Row], max_width: int | None, spare: Collection[int] = ()) -> Iterator[str]:
+def layout_table(rows: Sequence[Row], max_width: int | None, spare: Collection[int] = ()) -> Iterator[str]:
     """Yield the lines of a table with left-aligned columns two spaces apart. The first row holds the headings.
 
     To fit `max_width`, drop the empty columns, then the `spare` columns in order, and then truncate the widest columns
@@ -25,63 +25,72 @@ def table_lines(rows: Sequence[Row], max_width: int | None, spare: Collection[in
     columns = list(zip(*rows, strict=True))
     widths = [max(map(visible_width, column)) for column in columns]
     visible = list(range(len(widths)))
-    if max_width is not None and _taken(widths, visible) > max_width:
+    if max_width is not None and _total_width(widths, visible) > max_width:
         visible = [column for column in visible if any(columns[column][1:])]
-    wraps_last = max_width is not None and widths[visible[-1]] > FOLDED_MIN
+    wraps_last = max_width is not None and widths[visible[-1]] > WRAP_WIDTH_MIN
     if max_width is not None:
         for column in spare:
             inline = visible[: -1 if wraps_last else None]
-            if column in inline and _taken([min(width, FOLDED_MIN) for width in widths], inline) > max_width:
+            if column in inline and _total_width([min(width, WRAP_WIDTH_MIN) for width in widths], inline) > max_width:
                 visible.remove(column)
-        _narrow(widths, visible[: -1 if wraps_last else None], max_width)
+        _shrink_columns(widths, visible[: -1 if wraps_last else None], max_width)
     for row in rows:
-        yield from filter(None, _row_lines(row, widths, visible, max_width, wraps_last))
+        yield from filter(None, _layout_row(row, widths, visible, max_width, wraps_last))
 
 
-def _taken(widths: Sequence[int], columns: Sequence[int]) -> int:
+def _total_width(widths: Sequence[int], columns: Sequence[int]) -> int:
     return sum(widths[column] for column in columns) + GAP * (len(columns) - 1)
 
 
-def _narrow(widths: list[int], columns: Sequence[int], max_width: int) -> None:
+def _shrink_columns(widths: list[int], columns: Sequence[int], max_width: int) -> None:
     """Shrink the widest columns until all fit. If they cannot, restore the widths: rows then span several lines."""
-    original = [min(width, max_width - BELOW) for width in widths]
-    while (excess := _taken(widths, columns) - max_width) > 0:
-        widest, second, *_ = [*sorted({widths[column] for column in columns}, reverse=True), WHOLE_MAX]
-        if widest <= WHOLE_MAX:
+    original = [min(width, max_width - CONTINUATION_INDENT) for width in widths]
+    while (excess := _total_width(widths, columns) - max_width) > 0:
+        widest, second, *_ = [*sorted({widths[column] for column in columns}, reverse=True), UNTRUNCATED_WIDTH_MAX]
+        if widest <= UNTRUNCATED_WIDTH_MAX:
             widths[:] = original
             return
         tied = [column for column in columns if widths[column] == widest]
         for column in tied:
-            widths[column] = max(widest - -(-excess // len(tied)), second, WHOLE_MAX)
+            widths[column] = max(widest - -(-excess // len(tied)), second, UNTRUNCATED_WIDTH_MAX)
 
 
-def _row_lines(
+def _layout_row(
     row: Row, widths: Sequence[int], visible: Sequence[int], max_width: int | None, wraps_last: bool
 ) -> Iterator[str]:
     """Lay out one row, moving the columns that do not fit to continuation lines."""
     line, position = "", 0
     for column in visible:
         if wraps_last and column == visible[-1]:
-            text = folded(row[column], position, max_width)
-            yield line.rstrip() + text if text.startswith("\n") else f"{padded(line, position)}{text}".rstrip()
+            text = wrap_column(row[column], position, max_width)
+            yield line.rstrip() + text if text.startswith("\n") else f"{pad_to_width(line, position)}{text}".rstrip()
             return
-        if max_width is not None and position > BELOW and position + widths[column] > max_width:
+        if max_width is not None and position > CONTINUATION_INDENT and position + widths[column] > max_width:
             yield line.rstrip()
-            line, position = " " * BELOW, BELOW
-        line = padded(line, position) + _cut(row[column], widths[column])
+            line, position = " " * CONTINUATION_INDENT, CONTINUATION_INDENT
+        line = pad_to_width(line, position) + _truncate_cell(row[column], widths[column])
         position += widths[column] + GAP
     yield line.rstrip()
 
 
-def _cut(cell: str, width: int) -> str:
-    return str(Painted(cut(cell.bare, width), cell.code)) if isinstance(cell, Painted) else cut(cell, width)
+def _truncate_cell(cell: str, width: int) -> str:
+    return (
+        str(ColoredText(truncate_middle(cell.plain, width), cell.code))
+        if isinstance(cell, ColoredText)
+        else truncate_middle(cell, width)
+    )
 
 
-def folded(text: str, indent: int, max_width: int | None) -> str:
+def wrap_column(text: str, indent: int, max_width: int | None) -> str:
     """Wrap text that starts at column `indent`, or move it to the next line if too little width remains."""
-    if not text or max_width is None or max_width < FOLDED_MIN + BELOW or visible_width(text) <= max_width - indent:
+    if (
+        not text
+        or max_width is None
+        or max_width < WRAP_WIDTH_MIN + CONTINUATION_INDENT
+        or visible_width(text) <= max_width - indent
+    ):
         return text
     longest = max(map(visible_width, text.split()))
-    if max_width - indent < max(FOLDED_MIN, min(longest, max_width - BELOW)):
-        return ("\n" + " " * BELOW).join(["", *wrapped(text, max_width - BELOW)])
-    return ("\n" + " " * indent).join(wrapped(text, max_width - indent))
+    if max_width - indent < max(WRAP_WIDTH_MIN, min(longest, max_width - CONTINUATION_INDENT)):
+        return ("\n" + " " * CONTINUATION_INDENT).join(["", *wrap_words(text, max_width - CONTINUATION_INDENT)])
+    return ("\n" + " " * indent).join(wrap_words(text, max_width - indent))

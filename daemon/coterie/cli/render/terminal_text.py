@@ -6,77 +6,92 @@ from collections.abc import Iterator, Mapping
 from io import TextIOWrapper
 from typing import Final, TextIO, TypeVar, cast
 
-from coterie.formats.lines import COMMANDS, DIRECTIONS
+from coterie.formats.lines import BIDI_CONTROLS, TERMINAL_CONTROLS
 
 T = TypeVar("T")
 
 # The patterns are compiled on first use, because most commands need none of them.
-_COLOUR: Final = r"\x1b\[[0-9;:]*m"
+_COLOR: Final = r"\x1b\[[0-9;:]*m"
 _CONTROL: Final = r"[\x00-\x08\x0b-\x1f\x7f-\x9f]"
 """The characters that start a control sequence; much faster to search for than whole sequences."""
 _BREAK: Final = r"[\t\n\u2028\u2029]+"
 _NARROW: Final = r"[ -~\xa0-\u02ff‐-‧■●○✓✗]*"
 """Characters that are one column wide. Most text has no others, and needs no width table."""
-_LIKE: Final = {"✓": "+", "✗": "x", "■": "#", "●": "*", "○": "o", "·": ".", "–": "-", "‖": "=", "▸": ">", "…": "..."}
+_ASCII_FALLBACKS: Final = {
+    "✓": "+",
+    "✗": "x",
+    "■": "#",
+    "●": "*",
+    "○": "o",
+    "·": ".",
+    "–": "-",
+    "‖": "=",
+    "▸": ">",
+    "…": "...",
+}
 """ASCII replacements for the CLI's symbols, for terminals that do not use UTF-8."""
 
 
-class Painted(str):
+class ColoredText(str):
     """Text wrapped in color codes, which have no display width."""
 
-    __slots__ = ("bare", "code")
-    bare: str
+    __slots__ = ("code", "plain")
+    plain: str
     code: str
 
-    def __new__(cls, bare: str, code: str) -> "Painted":
+    def __new__(cls, bare: str, code: str) -> "ColoredText":
         """`code` is an ECMA-48 SGR parameter."""
         painted = super().__new__(cls, f"\x1b[{code}m{bare}\x1b[0m")
-        painted.bare, painted.code = bare, code
+        painted.plain, painted.code = bare, code
         return painted
 
 
-def take_all_text(stream: TextIO) -> None:
+def install_encoding_fallback(stream: TextIO) -> None:
     """Make `stream` replace characters that it cannot encode.
 
     Otherwise, a Latin-1 terminal or an undecodable file name would abort a run.
     """
     if isinstance(stream, TextIOWrapper) and (stream.encoding.lower(), stream.errors) != ("utf-8", "surrogateescape"):
-        codecs.register_error("coterie", _shown_alike)
+        codecs.register_error("coterie", _replace_with_ascii)
         stream.reconfigure(errors="coterie")
 
 
-def _shown_alike(error: UnicodeError) -> tuple[str, int]:
+def _replace_with_ascii(error: UnicodeError) -> tuple[str, int]:
     assert isinstance(error, UnicodeEncodeError)
-    return "".join(_LIKE.get(character, "?") for character in error.object[error.start : error.end]), error.end
+    return "".join(
+        _ASCII_FALLBACKS.get(character, "?") for character in error.object[error.start : error.end]
+    ), error.end
 
 
-def without_commands(text: str, colours: bool = False) -> str:
+def strip_control_sequences(text: str, keep_colors: bool = False) -> str:
     """Remove sequences that could move the cursor, set the window title or access the clipboard.
 
     With `keep_colors`, color codes are preserved.
     """
     if text.isprintable() or not re.search(_CONTROL, text):
         return text
-    return re.sub(COMMANDS, lambda match: match[0] if colours and re.fullmatch(_COLOUR, match[0]) else "", text)
+    return re.sub(
+        TERMINAL_CONTROLS, lambda match: match[0] if keep_colors and re.fullmatch(_COLOR, match[0]) else "", text
+    )
 
 
-def text_alone(document: T) -> T:
+def sanitize_document(document: T) -> T:
     """Recursively strip control sequences from the strings in a daemon response."""
     if isinstance(document, str):
-        return cast(T, without_commands(document))
+        return cast(T, strip_control_sequences(document))
     if isinstance(document, Mapping):
-        return cast(T, {text_alone(key): text_alone(value) for key, value in document.items()})
-    return cast(T, list(map(text_alone, document))) if isinstance(document, (list, tuple)) else document
+        return cast(T, {sanitize_document(key): sanitize_document(value) for key, value in document.items()})
+    return cast(T, list(map(sanitize_document, document))) if isinstance(document, (list, tuple)) else document
 
 
-def one_line(text: str) -> str:
+def flatten_line(text: str) -> str:
     """Reduce a name to one line, without control sequences or direction marks."""
-    return text if text.isprintable() else re.sub(DIRECTIONS, "", re.sub(_BREAK, " ", without_commands(text)))
+    return text if text.isprintable() else re.sub(BIDI_CONTROLS, "", re.sub(_BREAK, " ", strip_control_sequences(text)))
 
 
 def visible_width(text: str) -> int:
     """Return the width of `text` in terminal columns, ignoring color codes."""
-    bare = re.sub(_COLOUR, "", text) if "\x1b" in text else text
+    bare = re.sub(_COLOR, "", text) if "\x1b" in text else text
     if re.fullmatch(_NARROW, bare):
         return len(bare)
     from rich.cells import cell_len  # Loads a large width table that few commands need.
@@ -84,12 +99,12 @@ def visible_width(text: str) -> int:
     return cell_len(bare)
 
 
-def padded(text: str, width: int) -> str:
+def pad_to_width(text: str, width: int) -> str:
     """Pad `text` with spaces to `width` columns."""
     return text + " " * (width - visible_width(text))
 
 
-def cut(text: str, width: int) -> str:
+def truncate_middle(text: str, width: int) -> str:
     """Truncate `text` to `width` columns by removing its middle, because names tend to differ at the ends."""
     if visible_width(text) <= width:
         return text
@@ -102,17 +117,17 @@ def cut(text: str, width: int) -> str:
     return f"{head}…{tail}"
 
 
-def wrapped(text: str, width: int) -> list[str]:
+def wrap_words(text: str, width: int) -> list[str]:
     """Wrap `text` at word boundaries to `width` columns. Unbreakable words overflow."""
     lines = [""]
-    for word in _words(text, width):
+    for word in _split_words(text, width):
         if lines[-1] and visible_width((lines[-1] + word).rstrip()) > width:
             lines.append("")
         lines[-1] += word
     return [line.rstrip() for line in lines]
 
 
-def _words(text: str, width: int) -> Iterator[str]:
+def _split_words(text: str, width: int) -> Iterator[str]:
     for word in re.findall(r"\S+\s*", text):
         if re.fullmatch(_NARROW, word) or visible_width(word.rstrip()) <= width:
             yield word

@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from coterie.cli.options import daemon_options, run_argument, text_argument
-from coterie.cli.render.output import print_json, print_table, say
+from coterie.cli.render.output import print_json, print_message, print_table
 from coterie.cli.workflow.targets import find_run, is_execution
 from coterie.client.calls.client import Client
 from coterie_protocols.errors import NotFound, UserError
@@ -17,7 +17,7 @@ from coterie_protocols.errors import NotFound, UserError
 @run_argument
 def artifacts(socket: Path | None, as_json: bool, run: str) -> None:
     """List the artifacts uploaded by RUN."""
-    client, run_id = _run_of(socket, run)
+    client, run_id = _find_actions_run(socket, run)
     response = client.artifacts(run_id)
     if as_json:
         print_json(response)
@@ -27,7 +27,7 @@ def artifacts(socket: Path | None, as_json: bool, run: str) -> None:
         ]
         print_table(["name", "bytes", "blob"], rows)
     else:
-        say("the run has no artifacts")
+        print_message("the run has no artifacts")
 
 
 @click.command("download", epilog="Example:  coterie workflow download 3fk2 built -o dist")
@@ -42,11 +42,11 @@ def download(socket: Path | None, as_json: bool, run: str, name: str | None, out
 
     Artifacts are fetched from any peer that has them. Without NAME, each is extracted into its own subdirectory.
     """
-    from coterie.formats.artifact_file import artifact_folders
+    from coterie.formats.artifact_file import plan_artifact_dirs
 
-    client, run_id = _run_of(socket, run)
+    client, run_id = _find_actions_run(socket, run)
     names = [] if name else [artifact["name"] for artifact in client.artifacts(run_id)["artifacts"]]
-    directories = {name: output} if name else artifact_folders(names, output)
+    directories = {name: output} if name else plan_artifact_dirs(names, output)
     if not directories:
         raise NotFound("the run has no artifacts", "jobs can upload files with actions/upload-artifact")
     counts = {artifact: _fetch(client, run_id, artifact, directory) for artifact, directory in directories.items()}
@@ -54,10 +54,10 @@ def download(socket: Path | None, as_json: bool, run: str, name: str | None, out
         print_json({"schema": "coterie.download/1", "folder": str(output.resolve()), "files": counts})
         return
     for artifact, count in counts.items():
-        say(f"{artifact}: {count} file{'' if count == 1 else 's'} in {directories[artifact]}")
+        print_message(f"{artifact}: {count} file{'' if count == 1 else 's'} in {directories[artifact]}")
 
 
-def _run_of(socket: Path | None, name: str) -> tuple[Client, str]:
+def _find_actions_run(socket: Path | None, name: str) -> tuple[Client, str]:
     client, document = find_run(socket, name)
     if is_execution(document):
         raise UserError("only runs of GitHub Actions workflows have artifacts", "see: coterie workflow status")

@@ -5,15 +5,15 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import client_of, daemon_options, optional_run, run_argument, text_argument
-from coterie.cli.render.formatting import age, short_run
-from coterie.cli.render.output import give, print_json, say
+from coterie.cli.options import daemon_options, get_client, optional_run_argument, run_argument, text_argument
+from coterie.cli.render.formatting import format_age, shorten_run_id
+from coterie.cli.render.output import print_json, print_message, print_raw
 from coterie.cli.workflow.targets import find_execution, find_target, is_execution
 from coterie.client.calls.client import Client, Document
 from coterie.formats.documents import ExecutionDocument, RunOrExecutionDocument
 from coterie_protocols.errors import NotFound, UserError
 
-GOES_ON = frozenset({"queued", "pending", "running", "paused"})
+ACTIVE_STATUSES = frozenset({"queued", "pending", "running", "paused"})
 
 
 @click.command("cancel", epilog="Example:  coterie workflow cancel 3fk2 --reason 'wrong branch'")
@@ -28,27 +28,27 @@ def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
 
     Only the submitting machine or an admin can cancel a run.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     target = find_target(client, run)
     name = target["id"] if is_execution(target) else target["run"]
-    if target["status"] not in GOES_ON:
-        document, message = target, _ended(target, name)
+    if target["status"] not in ACTIVE_STATUSES:
+        document, message = target, _format_already_finished(target, name)
     elif is_execution(target):
         document = client.command(name, "cancel", {"reason": reason})
-        message = f"{document['status']}; to continue: coterie workflow retry {short_run(name)}"
+        message = f"{document['status']}; to continue: coterie workflow retry {shorten_run_id(name)}"
     else:
         document = client.cancel(name, reason)
-        message = f"cancelled; to watch it stop: coterie workflow watch {short_run(name)}"
+        message = f"cancelled; to watch it stop: coterie workflow watch {shorten_run_id(name)}"
     if as_json:
         print_json(document)
     else:
-        give(name)
-        say(message)
+        print_raw(name)
+        print_message(message)
 
 
-def _ended(target: RunOrExecutionDocument, name: str) -> str:
-    hint = f"to rerun: coterie workflow rerun {short_run(name)}"
-    return f"nothing to cancel: it finished {age(target['ended_at'])} ({target['status']}); {hint}"
+def _format_already_finished(target: RunOrExecutionDocument, name: str) -> str:
+    hint = f"to rerun: coterie workflow rerun {shorten_run_id(name)}"
+    return f"nothing to cancel: it finished {format_age(target['ended_at'])} ({target['status']}); {hint}"
 
 
 @click.command("keep", epilog="Example:  coterie workflow keep last")
@@ -60,23 +60,23 @@ def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
 
     Otherwise, its logs, artifacts and source tree eventually expire according to each machine's `keep` setting.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     target = find_target(client, run)
     if is_execution(target):
         raise UserError(
             "only runs of GitHub Actions workflows can be pinned",
             "the retention of executions is set by engine_keep_days",
         )
-    document = client.keep_run(target["run"], not undo)
+    document = client.pin_run(target["run"], not undo)
     if as_json:
         print_json(document)
     else:
-        say(f"{'unpinned' if undo else 'pinned'} {short_run(document['run'])}")
+        print_message(f"{'unpinned' if undo else 'pinned'} {shorten_run_id(document['run'])}")
 
 
 @click.command("approve", epilog="Example:  coterie workflow approve 3fk2 --job deploy --comment 'after the freeze'")
 @daemon_options
-@optional_run
+@optional_run_argument
 @click.option("--job", help="Apply only to this job  [default: all that this machine can approve]")
 @click.option("--reject", is_flag=True, help="Reject the jobs, which fails them.")
 @click.option("--comment", default="", help="Comment, shown to other members.")
@@ -86,19 +86,21 @@ def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None
     RUN can be omitted if only one run is waiting for this machine's approval. Configure approvers with `coterie
     environment set NAME --approver MEMBER`.
     """
-    client = client_of(socket)
-    target = find_target(client, run or _waiting(client))
+    client = get_client(socket)
+    target = find_target(client, run or _find_run_awaiting_approval(client))
     if is_execution(target):
         raise UserError("executions do not use approvals", "to answer an `input` step: coterie workflow answer")
     document = client.approve(target["run"], job, reject, comment)
     if as_json:
         print_json(document)
         return
-    give(target["run"])
-    say(f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {short_run(target['run'])}")
+    print_raw(target["run"])
+    print_message(
+        f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
+    )
 
 
-def _waiting(client: Client) -> str:
+def _find_run_awaiting_approval(client: Client) -> str:
     """Return the only run waiting for this machine's approval. Raise NotFound if none, UserError if several."""
     runs: list[str] = client.status().get("approvals", [])
     if not runs:
@@ -106,7 +108,7 @@ def _waiting(client: Client) -> str:
             "no run is waiting for this machine's approval", "to see runs waiting for other approvers: coterie list"
         )
     if len(runs) > 1:
-        names = " or ".join(map(short_run, runs))  # No commands to copy: a user who meant to reject might approve.
+        names = " or ".join(map(shorten_run_id, runs))  # No commands to copy: a user who meant to reject might approve.
         raise UserError(
             f"{len(runs)} runs are waiting for this machine's approval",
             f"specify one: {names}; to inspect a run: coterie status RUN",
@@ -114,23 +116,23 @@ def _waiting(client: Client) -> str:
     return runs[0]
 
 
-def _change(socket: Path | None, as_json: bool, run: str, verb: str, body: Document | None = None) -> None:
+def _send_command(socket: Path | None, as_json: bool, run: str, verb: str, body: Document | None = None) -> None:
     """Send a command to an execution and print the result."""
-    client = client_of(socket)
+    client = get_client(socket)
     target = find_execution(client, run, verb)
-    show(client.command(target["id"], verb, body), as_json)
+    print_command_result(client.command(target["id"], verb, body), as_json)
 
 
-def show(document: ExecutionDocument, as_json: bool) -> None:
+def print_command_result(document: ExecutionDocument, as_json: bool) -> None:
     """Print the execution as JSON, or its ID on stdout and its status and next command on stderr."""
-    from coterie.cli.render.execution_table import next_command  # Not needed by `cancel` and `approve`.
+    from coterie.cli.render.execution_table import suggest_next_command  # Not needed by `cancel` and `approve`.
 
     if as_json:
         print_json(document)
         return
-    give(document["id"])
-    suggestion = next_command(document)
-    say(document["status"] + (f"; {suggestion[0]}: {suggestion[1]}" if suggestion else ""))
+    print_raw(document["id"])
+    suggestion = suggest_next_command(document)
+    print_message(document["status"] + (f"; {suggestion[0]}: {suggestion[1]}" if suggestion else ""))
 
 
 @click.command("pause", epilog="Example:  coterie workflow pause ex-01kajq")
@@ -138,7 +140,7 @@ def show(document: ExecutionDocument, as_json: bool) -> None:
 @run_argument
 def pause(socket: Path | None, as_json: bool, run: str) -> None:
     """Pause an execution: running steps continue, but no new ones start."""
-    _change(socket, as_json, run, "pause")
+    _send_command(socket, as_json, run, "pause")
 
 
 @click.command("resume", epilog="Example:  coterie workflow resume ex-01kajq")
@@ -146,7 +148,7 @@ def pause(socket: Path | None, as_json: bool, run: str) -> None:
 @run_argument
 def resume(socket: Path | None, as_json: bool, run: str) -> None:
     """Resume a paused execution."""
-    _change(socket, as_json, run, "resume")
+    _send_command(socket, as_json, run, "resume")
 
 
 @click.command("skip", epilog="Example:  coterie workflow skip ex-01kajq publish --reason 'done manually'")
@@ -159,7 +161,7 @@ def skip(socket: Path | None, as_json: bool, run: str, step: str, reason: str) -
 
     If the step is running, it is stopped.
     """
-    _change(socket, as_json, run, "skip", {"step": step, "reason": reason})
+    _send_command(socket, as_json, run, "skip", {"step": step, "reason": reason})
 
 
 @click.command("retry", epilog="Example:  coterie workflow retry @last-failed && coterie workflow watch @last")
@@ -172,7 +174,7 @@ def retry(socket: Path | None, as_json: bool, run: str, step: str | None) -> Non
     Completed steps are not rerun. The execution uses its original source tree, so submit it again to pick up code
     changes.
     """
-    _change(socket, as_json, run, "retry", {} if step is None else {"step": step})
+    _send_command(socket, as_json, run, "retry", {} if step is None else {"step": step})
 
 
 @click.command("signal", epilog="""Example:  coterie workflow signal ex-01kajq approved --data '{"by": "ada"}'""")
@@ -185,10 +187,10 @@ def signal(socket: Path | None, as_json: bool, run: str, name: str, data: str | 
 
     If no step is waiting for the signal yet, it is queued until one is.
     """
-    _change(socket, as_json, run, "signal", {"name": name, "data": _parsed(data)})
+    _send_command(socket, as_json, run, "signal", {"name": name, "data": _parse_data(data)})
 
 
-def _parsed(data: str | None) -> object:
+def _parse_data(data: str | None) -> object:
     try:
         return None if data is None else json.loads(data)
     except ValueError as error:

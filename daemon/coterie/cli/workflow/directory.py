@@ -4,13 +4,13 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.cli.render.output import print_error, say
-from coterie.cli.workflow.file import git_facts
+from coterie.cli.render.output import print_error, print_message
+from coterie.cli.workflow.file import read_git_facts
 from coterie.cli.workflow.secret_options import read_payload
 from coterie.local.preparation import NotInWorkflow, NotTriggered
-from coterie.system.given_file import workflow_content
-from coterie_protocols.errors import UserError, names_like
-from coterie_protocols.workflow.expressions.values import fold
+from coterie.system.input_files import read_workflow_bytes
+from coterie_protocols.errors import UserError, suggest_names
+from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.trigger_filters import decide
 
@@ -19,7 +19,7 @@ PUSH: Final = "push"
 EXIT_INTERRUPTED: Final = 130
 
 
-def files_in(directory: Path) -> list[Path]:
+def list_workflow_files(directory: Path) -> list[Path]:
     """Return the workflow files in a directory. Raise UserError if there are none."""
     files = sorted(file for file in directory.iterdir() if file.suffix in (".yml", ".yaml"))
     if not files:
@@ -27,7 +27,7 @@ def files_in(directory: Path) -> list[Path]:
     return files
 
 
-def for_each(files: Collection[Path], call: Callable[[Path], int], as_json: bool) -> int:
+def process_workflows(files: Collection[Path], call: Callable[[Path], int], as_json: bool) -> int:
     """Call `call` for each file and return the highest exit code. An error is printed and does not stop the loop.
 
     Files that the command's options do not select are skipped. Raise UserError if all files are skipped.
@@ -39,7 +39,7 @@ def for_each(files: Collection[Path], call: Callable[[Path], int], as_json: bool
         try:
             codes.append(call(file))
         except NotInWorkflow as error:
-            say(f"skipping {file}: {error.message}")
+            print_message(f"skipping {file}: {error.message}")
             skipped.append(error)
         except UserError as error:
             if len(files) == 1:
@@ -56,47 +56,49 @@ def for_each(files: Collection[Path], call: Callable[[Path], int], as_json: bool
     raise UserError("no workflow matches", hints.pop() if len(hints) == 1 else "pass a FILE or another --event")
 
 
-def for_each_started(
+def process_triggered_workflows(
     directory: Path, event: str, payload: Path | None, call: Callable[[Path], int], as_json: bool
 ) -> int:
     """Call `call` for each workflow in a directory that `event` triggers. `payload` is the event payload file."""
-    git = git_facts(directory)
+    git = read_git_facts(directory)
     event_payload = {} if payload is None else read_payload(payload)
 
     def start(file: Path) -> int:
-        _require_start(file, event, event_payload, git)
+        _require_trigger(file, event, event_payload, git)
         return call(file)
 
-    return for_each(files_in(directory), start, as_json)
+    return process_workflows(list_workflow_files(directory), start, as_json)
 
 
-def jobs_by_file(files: Collection[Path], requested: Collection[str]) -> dict[Path, tuple[str, ...]]:
+def group_jobs_by_file(files: Collection[Path], requested: Collection[str]) -> dict[Path, tuple[str, ...]]:
     """Map each file to the requested jobs that it contains, omitting files that contain none.
 
     Jobs found in no file are attributed to the unreadable files. Raise UserError if there are no such files.
     """
-    keys_by_file = {file: _jobs_in(file) for file in files}
+    keys_by_file = {file: _read_job_keys(file) for file in files}
     all_keys = {name for names in keys_by_file.values() for name in names or ()}
-    missing = tuple(name for name in requested if fold(name) not in {fold(key) for key in all_keys})
+    missing = tuple(name for name in requested if fold_case(name) not in {fold_case(key) for key in all_keys})
     if missing and None not in keys_by_file.values():
-        raise UserError(f"no workflow has a job {missing[0]!r}", names_like(missing[0], sorted(all_keys)))
+        raise UserError(f"no workflow has a job {missing[0]!r}", suggest_names(missing[0], sorted(all_keys)))
     if missing:
-        say(f"no readable workflow has a job {missing[0]!r}")
+        print_message(f"no readable workflow has a job {missing[0]!r}")
     matches = {
-        file: missing if names is None else tuple(name for name in requested if fold(name) in map(fold, names))
+        file: missing
+        if names is None
+        else tuple(name for name in requested if fold_case(name) in map(fold_case, names))
         for file, names in keys_by_file.items()
     }
     return {file: names for file, names in matches.items() if names}
 
 
-def _jobs_in(file: Path) -> list[str] | None:
-    workflow, _ = parse_workflow_untrusted(workflow_content(file))
+def _read_job_keys(file: Path) -> list[str] | None:
+    workflow, _ = parse_workflow_untrusted(read_workflow_bytes(file))
     return None if workflow is None else [job.key for job in workflow.jobs]
 
 
-def _require_start(file: Path, event: str, payload: Mapping[str, Any], git: Mapping[str, str]) -> None:
+def _require_trigger(file: Path, event: str, payload: Mapping[str, Any], git: Mapping[str, str]) -> None:
     """Raise NotTriggered if the event does not trigger the workflow. Parse errors are reported elsewhere."""
-    workflow, _ = parse_workflow_untrusted(workflow_content(file))
+    workflow, _ = parse_workflow_untrusted(read_workflow_bytes(file))
     if workflow is None:
         return
     if event == PUSH and "ref" in git:

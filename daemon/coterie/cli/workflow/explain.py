@@ -7,17 +7,17 @@ from typing import Any
 import click
 
 from coterie.cli.options import daemon_options, run_argument, text_argument
-from coterie.cli.render.execution_table import first_line
-from coterie.cli.render.formatting import clock_time, peer_names
-from coterie.cli.render.output import folded, paint, print_json, show, status_sign
-from coterie.cli.render.terminal_text import text_alone
+from coterie.cli.render.execution_table import get_first_line
+from coterie.cli.render.formatting import format_clock_time, map_peer_names
+from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
+from coterie.cli.render.terminal_text import sanitize_document
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
 from coterie.client.calls.client import Document
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
 
 DETAIL_LINES_MAX = 20
-UNTOLD = frozenset({"expanded"})
+HIDDEN_HISTORY_KINDS = frozenset({"expanded"})
 """The kinds of history entries that are not worth showing."""
 
 
@@ -51,21 +51,21 @@ def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None
         selected = [job for job in jobs if job["id"] == name]
     else:
         selected = [job for job in jobs if job["status"] != "success" or job["attempt"] > 1]
-    steps = [_explained(job, jobs, members, run["priority"]) for job in selected]
+    steps = [_explain_job(job, jobs, members, run["priority"]) for job in selected]
     return {"schema": "coterie.run-explanation/1", "run": run["run"], "steps": steps}
 
 
-def _explained(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument, priority: float) -> Document:
+def _explain_job(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument, priority: float) -> Document:
     return {
         "step": job["id"],
         "state": job["status"],
         "attempt": job["attempt"],
-        "why": _why(job, jobs, members) + _risen(job, priority),
+        "why": _format_reason(job, jobs, members) + _format_priority_change(job, priority),
         "history": [],
     }
 
 
-def _risen(job: JobDocument, priority: float) -> str:
+def _format_priority_change(job: JobDocument, priority: float) -> str:
     """Describe how waiting has raised a job's priority, or return ""."""
     current = job.get("priority_now")  # older daemons do not report it
     return (
@@ -75,8 +75,8 @@ def _risen(job: JobDocument, priority: float) -> str:
     )
 
 
-def _why(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument) -> str:
-    names = peer_names(members)
+def _format_reason(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument) -> str:
+    names = map_peer_names(members)
     location = f" on {names.get(job['peer'], job['peer'])}" if job["peer"] else ""
     attempt_note = (
         f", attempt {job['attempt']} (an earlier one failed or its peer was lost)" if job["attempt"] > 1 else ""
@@ -85,7 +85,7 @@ def _why(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument
         case "waiting" | "queued":
             return explain_waiting(job, jobs, names)
         case "running":
-            since = f" since {clock_time(job['started_at'])}" if job["started_at"] else ""
+            since = f" since {format_clock_time(job['started_at'])}" if job["started_at"] else ""
             step_note = f", at step {job['step']!r}" if job["step"] else ""
             return f"running{location}{since}{step_note}{attempt_note}"
         case "skipped":
@@ -98,59 +98,61 @@ def _why(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument
 def print_explanation(steps: list[ExplainedStepDocument]) -> None:
     """Print each step's state, reason and history."""
     if not steps:
-        show("every step completed on its first attempt")
-    for step in text_alone(steps):
+        print_text("every step completed on its first attempt")
+    for step in sanitize_document(steps):
         attempt = f"  attempt {step['attempt']}" if step["attempt"] > 1 else ""
-        show(f"{status_sign(step['state'])}  {paint(step['step'], 'bold')}{paint(attempt, 'yellow')}")
+        print_text(f"{format_status(step['state'])}  {colorize(step['step'], 'bold')}{colorize(attempt, 'yellow')}")
         reason = str(step["why"]).removeprefix(f"{step['state']}: ")
         for line in () if reason == step["state"] else reason.splitlines():
-            show(f"    {folded(line, 4)}")
+            print_text(f"    {wrap_to_terminal(line, 4)}")
         for entry in step["history"]:
-            if entry["kind"] in UNTOLD:
+            if entry["kind"] in HIDDEN_HISTORY_KINDS:
                 continue
-            for line in history_lines(entry):
-                show(f"    {paint(folded(line, 4), 'dim')}")
+            for line in format_history_entry(entry):
+                print_text(f"    {colorize(wrap_to_terminal(line, 4), 'dim')}")
 
 
-def history_lines(note: Mapping[str, Any]) -> list[str]:
+def format_history_entry(note: Mapping[str, Any]) -> list[str]:
     """Format a history entry as lines: its time, its description and its details."""
-    formatter = _WORDS.get(note["kind"])
+    formatter = _HISTORY_FORMATTERS.get(note["kind"])
     description = formatter(note) if formatter else str(note["kind"])
     detail = str(note.get("detail") or "").strip().splitlines()
     if len(detail) > DETAIL_LINES_MAX:
         detail = ["...", *detail[-DETAIL_LINES_MAX:]]
-    return [f"{clock_time(note['at'])}  {description}", *(f"          {line}" for line in detail)]
+    return [f"{format_clock_time(note['at'])}  {description}", *(f"          {line}" for line in detail)]
 
 
-def _failed(note: Mapping[str, Any]) -> str:
+def _format_failure(note: Mapping[str, Any]) -> str:
     retry_at = note.get("retry_at")
     reason = note.get("no_retry")
-    suffix = f"; retrying at {clock_time(retry_at)}" if retry_at else f"; not retried: {reason}" if reason else ""
-    return f"attempt {note.get('attempt', '?')} failed ({note.get('class', 'failure')}): {_message(note)}{suffix}"
+    suffix = (
+        f"; retrying at {format_clock_time(retry_at)}" if retry_at else f"; not retried: {reason}" if reason else ""
+    )
+    return f"attempt {note.get('attempt', '?')} failed ({note.get('class', 'failure')}): {_format_error(note)}{suffix}"
 
 
-def _message(note: Mapping[str, Any]) -> str:
+def _format_error(note: Mapping[str, Any]) -> str:
     """Return the error message, prefixed with the exception type if that is informative: `KeyError: 'x'`."""
-    message = first_line(str(note.get("message") or note.get("reason") or "no message"))
+    message = get_first_line(str(note.get("message") or note.get("reason") or "no message"))
     include_type = note.get("class") == "failure" and note.get("type") and note["type"] != "ExitFailed"
     return f"{note['type']}: {message}" if include_type else message
 
 
-def _because(verb: str) -> Callable[[Mapping[str, Any]], str]:
+def _make_reason_formatter(verb: str) -> Callable[[Mapping[str, Any]], str]:
     return lambda note: verb if note.get("reason") in (None, "", verb) else f"{verb}: {note['reason']}"
 
 
-_WORDS: dict[str, Callable[[Mapping[str, Any]], str]] = {
-    "failed": _failed,
+_HISTORY_FORMATTERS: dict[str, Callable[[Mapping[str, Any]], str]] = {
+    "failed": _format_failure,
     "lost": lambda note: f"attempt {note.get('attempt', '?')} was interrupted by an engine crash; rerunning",
-    "skipped": _because("skipped manually"),
-    "cancelled": _because("cancelled"),
+    "skipped": _make_reason_formatter("skipped manually"),
+    "cancelled": _make_reason_formatter("cancelled"),
     "reset": lambda note: "retried manually",
     "asked": lambda note: "waiting for input",
     "answered": lambda note: "answered",
     "received": lambda note: "received a signal",
     "waiting": lambda note: (
-        f"waiting until {clock_time(note['until'])}" if note.get("until") else "waiting for a timer"
+        f"waiting until {format_clock_time(note['until'])}" if note.get("until") else "waiting for a timer"
     ),
     "compensated": lambda note: f"compensated: {note.get('state', '')} {note.get('message', '')}".rstrip(": "),
     "code-changed": lambda note: f"resumed with changed code: {', '.join(note.get('functions', ()))}",

@@ -9,24 +9,24 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from coterie.cli.render.output import paint, say
-from coterie.source.git.git_command import ask_git, repository_in
-from coterie.source.git.repository_names import names_of, repository_facts
-from coterie.system.given_file import text_in, workflow_content
-from coterie_protocols.workflow.calls import HERE, CalledTexts
-from coterie_protocols.workflow.diagnostics import problem_line
+from coterie.cli.render.output import colorize, print_message
+from coterie.source.git.git_command import parse_repository_slug, query_git
+from coterie.source.git.repository_names import build_repository_facts, list_repository_names
+from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
+from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector
+from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.inputs import DISPATCH
-from coterie_protocols.workflow.known_contexts import git_of, known_github
 from coterie_protocols.workflow.model import Plan
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.plan import plan_workflow, usual_event
-from coterie_protocols.workflow.pull_requests import pull_request_payload
+from coterie_protocols.workflow.plan import choose_default_event, plan_workflow
+from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.static_contexts import build_static_github_context, merge_git_metadata
 
-_NONE: Mapping[str, str] = {}
+_NO_VARIABLES: Mapping[str, str] = {}
 TITLE_CHARS_MAX: Final = 256
 """GitHub's limit on the length of titles."""
 _LOCAL, _REMOTE = "refs/heads/", "refs/remotes/origin/"
-_QUESTIONS: Final = {
+_GIT_QUERIES: Final = {
     "commit": ("log", "--max-count=1", "--no-show-signature", "--format=%H%n%P%n%s"),
     "ref": ("symbolic-ref", "-q", "HEAD"),
     "config": ("config", "--get-regexp", r"^(remote\.origin\.url|user\.name)$"),
@@ -35,7 +35,7 @@ _QUESTIONS: Final = {
         *(f"{kind}{name}" for kind in (_LOCAL, _REMOTE) for name in ("main", "master")),
     ),
 }
-_TAG: Final = ("describe", "--tags", "--exact-match")
+_TAG_QUERY: Final = ("describe", "--tags", "--exact-match")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,34 +54,34 @@ def read_workflow(
     inputs: Mapping[str, str],
     require_inputs: bool,
     github: Mapping[str, str],
-    variables: Mapping[str, str] = _NONE,
+    variables: Mapping[str, str] = _NO_VARIABLES,
 ) -> LocalWorkflow:
     """Read and plan a workflow file, and print its warnings. `github` holds the git metadata.
 
     Raise UserError if the file is unreadable, and InvalidWorkflow with all validation errors.
     """
-    content = workflow_content(path)
-    event = event or _usual_event(content, bool(inputs))
-    payload = pull_request_payload(event, {}, github)
+    content = read_workflow_bytes(path)
+    event = event or _choose_default_event(content, bool(inputs))
+    payload = build_pull_request_payload(event, {}, github)
     plan = plan_workflow(
         str(path),
         content,
         event=event,
         inputs=inputs,
-        github=known_github(event, payload, git_of(event, payload, github)),
+        github=build_static_github_context(event, payload, merge_git_metadata(event, payload, github)),
         variables=variables,
         require_inputs=require_inputs,
     )
     for problem in plan.warnings:
-        say(f"{paint('warning:', 'yellow')} {problem_line(str(path), problem).replace('warning: ', '')}")
+        print_message(f"{colorize('warning:', 'yellow')} {format_problem(str(path), problem).replace('warning: ', '')}")
     return LocalWorkflow(path, content.decode("utf-8", "replace"), plan, event)
 
 
-def _usual_event(content: bytes, has_inputs: bool) -> str:
+def _choose_default_event(content: bytes, has_inputs: bool) -> str:
     """Return the default event. For an unparsable file any event will do, because planning reports the error."""
     workflow, _ = parse_workflow_untrusted(content)
     events = [trigger.event for trigger in workflow.triggers] if workflow else []
-    return usual_event(events or [DISPATCH], has_inputs)
+    return choose_default_event(events or [DISPATCH], has_inputs)
 
 
 def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
@@ -90,53 +90,53 @@ def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
     `called` holds the texts of reusable workflows. Any `uses:` in them counts.
     """
     uses = (step.uses or "" for job in plan.jobs for step in job.steps)
-    return any(name.startswith(("actions/checkout@", *HERE)) for name in uses) or any(
+    return any(name.startswith(("actions/checkout@", *LOCAL_PREFIXES)) for name in uses) or any(
         "uses:" in text for text in called
     )
 
 
-def workflows_beside(root: Path, text: str) -> dict[str, str]:
+def read_called_workflows(root: Path, text: str) -> dict[str, str]:
     """Return the texts of the local reusable workflows that a workflow calls, transitively, by reference.
 
     Missing files are omitted; the daemon reports them with their position.
     """
-    called = CalledTexts(text if any(prefix in text for prefix in HERE) else "")
-    for name in called.wanted():
-        called_text = text_in(root, name) if name.startswith("./") else None
+    called = CalledWorkflowCollector(text if any(prefix in text for prefix in LOCAL_PREFIXES) else "")
+    for name in called.iter_pending():
+        called_text = read_workflow_in_tree(root, name) if name.startswith("./") else None
         if called_text is not None:
-            called.take(name, called_text)
-    return called.texts
+            called.add(name, called_text)
+    return called.sources
 
 
-def git_facts(directory: Path) -> dict[str, str]:
+def read_git_facts(directory: Path) -> dict[str, str]:
     """Query git for sha, ref, ref_name, ref_type, repository, origin (or `folder`), default_branch and actor.
 
     Also return the title and base_sha that a pull request for the commit would have. Outside a working tree, only
     `folder` is returned.
     """
-    queries = dict(_QUESTIONS)
+    queries = dict(_GIT_QUERIES)
     root = os.path.realpath(directory)
     if not (directory / ".git").exists():
         queries["folder"] = ("rev-parse", "--show-toplevel")
     with ThreadPoolExecutor(len(queries)) as pool:  # process startup dominates each query
-        outputs = pool.map(partial(_answer, directory), queries.values())
+        outputs = pool.map(partial(_run_query, directory), queries.values())
     results = dict(zip(queries, outputs, strict=True))
     root = results.get("folder") or root
     config = dict(line.partition(" ")[::2] for line in results["config"].splitlines())  # the last value of a key wins
     url = config.get("remote.origin.url", "")
-    names = repository_facts(names_of(root, url))
+    names = build_repository_facts(list_repository_names(root, url))
     if not results["commit"]:
         return {name: value for name, value in names.items() if value}
     sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]
-    default, base = _default_branch(results["branches"])
+    default, base = _find_default_branch(results["branches"])
     ref = results["ref"]
-    tag = "" if ref else ask_git(directory, *_TAG)
+    tag = "" if ref else query_git(directory, *_TAG_QUERY)
     facts = {
         "sha": sha,
         "ref": ref or (f"refs/tags/{tag}" if tag else ""),
         "ref_name": ref.removeprefix("refs/heads/") or tag,
         "ref_type": "branch" if ref else "tag" if tag else "",
-        "repository": repository_of(url, root),
+        "repository": derive_repository_name(url, root),
         **names,
         "default_branch": default,
         "base_sha": base if base != sha else parents.partition(" ")[0],  # ensures a non-empty diff
@@ -146,7 +146,7 @@ def git_facts(directory: Path) -> dict[str, str]:
     return {name: value for name, value in facts.items() if value}
 
 
-def _default_branch(ref_listing: str) -> tuple[str, str]:
+def _find_default_branch(ref_listing: str) -> tuple[str, str]:
     """Return the name and head commit of the origin's default branch, or else of a local main or master."""
     refs = {name: (target, commit) for name, target, commit in (line.split(" ") for line in ref_listing.splitlines())}
     target, commit = refs.get(f"{_REMOTE}HEAD", ("", ""))
@@ -157,10 +157,10 @@ def _default_branch(ref_listing: str) -> tuple[str, str]:
     return name, refs[f"{_REMOTE}{name}" if f"{_REMOTE}{name}" in refs else local_ref][1] if local_ref else ""
 
 
-def _answer(directory: Path, query: tuple[str, ...]) -> str:
-    return ask_git(directory, *query)
+def _run_query(directory: Path, query: tuple[str, ...]) -> str:
+    return query_git(directory, *query)
 
 
-def repository_of(url: str, directory: str) -> str:
+def derive_repository_name(url: str, directory: str) -> str:
     """Return `owner/name` for an origin such as git@host:owner/name.git, or else the directory's name."""
-    return repository_in(url) or directory.rsplit("/", 1)[-1]
+    return parse_repository_slug(url) or directory.rsplit("/", 1)[-1]

@@ -8,22 +8,22 @@ from functools import partial
 from itertools import islice
 from typing import Any, Protocol, TypeVar
 
-from coterie.cli.render.execution_table import STEP_ENDED, in_order
-from coterie.cli.render.log_blocks import lines_of
+from coterie.cli.render.execution_table import STEP_FINISHED, sort_steps
+from coterie.cli.render.log_blocks import split_lines
 from coterie.client.calls.client import Client
-from coterie.client.calls.client_executions import ENDED
+from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument, RunDocument
 from coterie_protocols.errors import TryLater, UserError
 
 T = TypeVar("T")
-RUN_ENDED = frozenset({"success", "failure", "cancelled"})
-JOB_ENDED = RUN_ENDED | {"skipped"}
-LOOK_S = 1.0  # how often a follower rechecks when there are no events
-STEPS_FIRST_MAX = 1000
-STEPS_KEPT_MAX = 5000
+RUN_FINISHED = frozenset({"success", "failure", "cancelled"})
+JOB_FINISHED = RUN_FINISHED | {"skipped"}
+POLL_INTERVAL_S = 1.0  # how often a follower rechecks when there are no events
+INITIAL_STEPS_MAX = 1000
+TRACKED_STEPS_MAX = 5000
 
 
-OnAsk = Callable[[AskDocument], None]
+InputHandler = Callable[[AskDocument], None]
 """A callback that answers an input request: {step, form, deadline_at}."""
 
 
@@ -37,7 +37,7 @@ class ChangeCounter:
         self._version = 1
         self._error: UserError | None = None
 
-    def change(self, action: Callable[[], None] | None = None, error: UserError | None = None) -> None:
+    def notify(self, action: Callable[[], None] | None = None, error: UserError | None = None) -> None:
         """Call `action` under the lock and wake all waiters. An error, once set, is never cleared."""
         with self._lock:
             if action is not None:
@@ -48,12 +48,12 @@ class ChangeCounter:
                 waiter.put(None)
             self._waiting.clear()
 
-    def look(self, action: Callable[[], T]) -> T:
+    def read_locked(self, action: Callable[[], T]) -> T:
         """Call `action` under the lock and return its result."""
         with self._lock:
             return action()
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, UserError | None]:
+    def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, UserError | None]:
         """Wait up to `timeout_s` for a version after `seen`. Return the version and the stream's error, if any."""
         waiter = queue.SimpleQueue[None]()
         with self._lock:
@@ -68,18 +68,18 @@ class ChangeCounter:
                 self._waiting.remove(waiter)
             return self._version, self._error
 
-    def read(self, follow: Callable[[], None]) -> None:
+    def start_reader(self, follow: Callable[[], None]) -> None:
         """Run `follow` on a daemon thread, and pass any error to the waiters."""
 
         def run() -> None:
             try:
                 follow()
             except UserError as error:
-                self.change(error=error)
+                self.notify(error=error)
             except Exception as error:  # noqa: BLE001 - passed to the waiting thread with its traceback
                 bug = TryLater(f"following the run failed: {error!r}", "this is a bug; please report it")
                 bug.__cause__ = error
-                self.change(error=bug)
+                self.notify(error=bug)
 
         threading.Thread(target=run, daemon=True).start()
 
@@ -91,35 +91,35 @@ class RunFollower:
         self._client = client
         self._changes = ChangeCounter()
         self._run = client.run(run)
-        self._changes.read(self._follow)
+        self._changes.start_reader(self._follow)
 
     @property
     def run(self) -> RunDocument:
         """The latest run document."""
         return self._run
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, RunDocument]:
+    def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, RunDocument]:
         """Wait up to `timeout_s` for a version after `seen`, and return (version, run).
 
         Raise the UserError that ended the event stream, unless the run has finished.
         """
-        version, error = self._changes.after(seen, timeout_s)
-        if error is not None and self._run["status"] not in RUN_ENDED:
+        version, error = self._changes.wait_for_change(seen, timeout_s)
+        if error is not None and self._run["status"] not in RUN_FINISHED:
             raise error
         return version, self._run
 
-    def touch(self) -> None:
+    def wake_waiters(self) -> None:
         """Wake the waiters, for example because a log has a new line."""
-        self._changes.change()
+        self._changes.notify()
 
     def _follow(self) -> None:
         for event, document in self._client.events(self._run["run"]):
             if event == "run":
-                self._changes.change(partial(self._now, document))
-                if document["status"] in RUN_ENDED:
+                self._changes.notify(partial(self._set_run, document))
+                if document["status"] in RUN_FINISHED:
                     return
 
-    def _now(self, run: RunDocument) -> None:
+    def _set_run(self, run: RunDocument) -> None:
         self._run = run
 
 
@@ -151,15 +151,15 @@ class DaemonSource:
         return self._client.execution_events(self.execution)
 
     def steps(self) -> Iterator[ExecutionStepDocument]:
-        return islice(self._client.all_steps(self.execution), STEPS_FIRST_MAX)
+        return islice(self._client.all_steps(self.execution), INITIAL_STEPS_MAX)
 
     def lines(self, step: str) -> Iterator[str]:
         """Yield the step's output. The daemon rejects the request if there is no log."""
         chunks = self._client.step_log(self.execution, step, None, True)
-        return lines_of(chunks)
+        return split_lines(chunks)
 
 
-def new_asks(execution: ExecutionDocument, seen_steps: set[str]) -> list[AskDocument]:
+def collect_new_input_requests(execution: ExecutionDocument, seen_steps: set[str]) -> list[AskDocument]:
     """Return the input requests whose steps are not in `seen_steps`, and update that set."""
     new = [ask for ask in execution["asks"] if ask["step"] not in seen_steps]
     seen_steps.clear()
@@ -179,40 +179,42 @@ class ExecutionFollower:
         self._steps: dict[str, ExecutionStepDocument] = {}
         self._execution: ExecutionDocument | None = None
         self.last: dict[str, str] = {}
-        self._changes.read(self._follow)
+        self._changes.start_reader(self._follow)
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, ExecutionDocument | None, list[ExecutionStepDocument]]:
+    def wait_for_change(
+        self, seen: int, timeout_s: float
+    ) -> tuple[int, ExecutionDocument | None, list[ExecutionStepDocument]]:
         """Wait up to `timeout_s` for a version after `seen`, and return (version, execution, sorted steps).
 
         The execution is None before the first event. Raise the UserError that ended the event stream.
         """
-        version, error = self._changes.after(seen, timeout_s)
+        version, error = self._changes.wait_for_change(seen, timeout_s)
         execution = self._execution
-        if error is not None and (execution is None or execution["status"] not in ENDED):
+        if error is not None and (execution is None or execution["status"] not in FINISHED_STATUSES):
             raise error
-        return version, execution, in_order(self._changes.look(lambda: list(self._steps.values())))
+        return version, execution, sort_steps(self._changes.read_locked(lambda: list(self._steps.values())))
 
-    def touch(self) -> None:
+    def wake_waiters(self) -> None:
         """Wake the waiters, for example because a log has a new line."""
-        self._changes.change()
+        self._changes.notify()
 
     def _follow(self) -> None:
         for event, document in self._source.events():
             if event == "execution":
                 steps = list(self._source.steps()) if self._execution is None else []
-                self._changes.change(partial(self._now, document, steps))
+                self._changes.notify(partial(self._update, document, steps))
             elif event == "step":
-                self._changes.change(partial(self._now, None, [document]))
+                self._changes.notify(partial(self._update, None, [document]))
             elif event == "line" and document["text"].strip():
                 self.last[document["step"]] = document["text"].strip()
-                self.touch()
+                self.wake_waiters()
 
-    def _now(self, execution: ExecutionDocument | None, steps: list[ExecutionStepDocument]) -> None:
+    def _update(self, execution: ExecutionDocument | None, steps: list[ExecutionStepDocument]) -> None:
         for step in steps:
             self._steps.pop(step["id"], None)  # keeps the steps ordered by last change
             self._steps[step["id"]] = step
-        if len(self._steps) > STEPS_KEPT_MAX:
-            finished = (name for name, step in self._steps.items() if step["state"] in STEP_ENDED)
-            for name in list(finished)[: len(self._steps) - STEPS_KEPT_MAX]:
+        if len(self._steps) > TRACKED_STEPS_MAX:
+            finished = (name for name, step in self._steps.items() if step["state"] in STEP_FINISHED)
+            for name in list(finished)[: len(self._steps) - TRACKED_STEPS_MAX]:
                 del self._steps[name]
         self._execution = execution or self._execution

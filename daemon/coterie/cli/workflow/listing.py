@@ -5,11 +5,18 @@ from pathlib import Path
 import click
 
 from coterie.cli.local.local_client import LocalClient
-from coterie.cli.options import client_of, daemon_options
-from coterie.cli.render.execution_table import steps_done
-from coterie.cli.render.formatting import age, count, duration, ran_for, seconds_between, short_run
-from coterie.cli.render.output import print_json, print_table, say, status_sign
-from coterie.cli.workflow.targets import executions_of, is_execution
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.execution_table import format_step_progress
+from coterie.cli.render.formatting import (
+    format_age,
+    format_count,
+    format_duration,
+    format_run_time,
+    seconds_between,
+    shorten_run_id,
+)
+from coterie.cli.render.output import format_status, print_json, print_message, print_table
+from coterie.cli.workflow.targets import is_execution, list_executions
 from coterie.client.calls.client import DaemonNotRunning
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
@@ -26,57 +33,57 @@ def list_(socket: Path | None, as_json: bool, limit: int) -> None:
     Includes the coterie's runs, this machine's executions, and the local runs of `coterie run`. Local runs are listed
     even without a daemon. With --json, executions are in `executions`, and local runs and executions in `local`.
     """
-    local = LocalClient().newest(limit)
+    local = LocalClient().list_newest(limit)
     try:
-        client = client_of(socket)
-        document, executions = client.runs(limit), executions_of(client, limit)
+        client = get_client(socket)
+        document, executions = client.runs(limit), list_executions(client, limit)
     except DaemonNotRunning as error:
         if not local:
             raise
-        say(f"{error.message}; showing only local runs")
+        print_message(f"{error.message}; showing only local runs")
         document, executions = {"runs": [], "schema": "coterie.runs/1"}, []
     if as_json:
         print_json({**document, "executions": executions, "local": local})
         return
     documents: list[RunOrExecutionDocument] = [*document["runs"], *executions, *local]
-    rows = sorted(map(_row, documents), reverse=True)[:limit]
+    rows = sorted(map(_format_row, documents), reverse=True)[:limit]
     if not rows:
-        say("no runs yet; submit one: coterie workflow submit FILE --watch")
+        print_message("no runs yet; submit one: coterie workflow submit FILE --watch")
         return
     headings = ["run", "kind", "status", "workflow", "event", "done", "submitted", "duration"]
     print_table(headings, [row for _, row in rows], spare=["done", "event", "duration", "kind"])
 
 
-def _row(document: RunOrExecutionDocument) -> tuple[str, list[str]]:
+def _format_row(document: RunOrExecutionDocument) -> tuple[str, list[str]]:
     """Return the submission time, for sorting, and the row's cells."""
     if is_execution(document):
-        return document["created_at"], _execution(document)
-    return document["submitted_at"], _run(document)
+        return document["created_at"], _format_execution(document)
+    return document["submitted_at"], _format_run(document)
 
 
-def _run(run: RunDocument) -> list[str]:
+def _format_run(run: RunDocument) -> list[str]:
     jobs = run["jobs"]
     finished = sum(job["ended_at"] is not None or job["status"] == "skipped" for job in jobs)
     return [
-        short_run(run["run"]),
+        shorten_run_id(run["run"]),
         "local" if "folder" in run else "run",
-        status_sign("waiting for approval" if is_waiting_for_approval(run) else run["status"]),
+        format_status("waiting for approval" if is_waiting_for_approval(run) else run["status"]),
         f"{run['workflow']} (attempt {run['run_attempt']})" if run.get("rerun_of") else run["workflow"],
         run["event"],
-        count(len(jobs), "job") if finished == len(jobs) else f"{finished} of {count(len(jobs), 'job')}",
-        age(run["submitted_at"]),
-        duration(seconds_between(run["submitted_at"], run["ended_at"])),
+        format_count(len(jobs), "job") if finished == len(jobs) else f"{finished} of {format_count(len(jobs), 'job')}",
+        format_age(run["submitted_at"]),
+        format_duration(seconds_between(run["submitted_at"], run["ended_at"])),
     ]
 
 
-def _execution(execution: ExecutionDocument) -> list[str]:
+def _format_execution(execution: ExecutionDocument) -> list[str]:
     return [
-        short_run(execution["id"]),
+        shorten_run_id(execution["id"]),
         "local" if "folder" in execution else "execution",
-        status_sign("waiting for input" if execution["waiting for input"] else execution["status"]),
+        format_status("waiting for input" if execution["asks"] else execution["status"]),
         execution["workflow"],
         "",
-        steps_done(execution["counts"]),
-        age(execution["created_at"]),
-        ran_for(execution),
+        format_step_progress(execution["counts"]),
+        format_age(execution["created_at"]),
+        format_run_time(execution),
     ]

@@ -8,22 +8,29 @@ from typing import NamedTuple, Protocol
 import click
 
 from coterie.cli.options import daemon_options, run_argument, text_argument
-from coterie.cli.render.execution_table import STEP_ENDED
-from coterie.cli.render.log_blocks import Print, blocks_of, printer
-from coterie.cli.render.log_text import print_markdown, summaries_text
-from coterie.cli.render.output import print_json, say
-from coterie.cli.render.terminal_text import one_line, visible_width
-from coterie.cli.workflow.follow import JOB_ENDED, LOOK_S, RUN_ENDED, DaemonSource, ExecutionFollower, RunFollower
+from coterie.cli.render.execution_table import STEP_FINISHED
+from coterie.cli.render.log_blocks import LogPrinter, make_log_printer, split_blocks
+from coterie.cli.render.log_text import join_summaries, print_markdown
+from coterie.cli.render.output import print_json, print_message
+from coterie.cli.render.terminal_text import flatten_line, visible_width
+from coterie.cli.workflow.follow import (
+    JOB_FINISHED,
+    POLL_INTERVAL_S,
+    RUN_FINISHED,
+    DaemonSource,
+    ExecutionFollower,
+    RunFollower,
+)
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
-from coterie.client.calls.client import Client, Refused
-from coterie.client.calls.client_executions import ENDED
+from coterie.client.calls.client import Client, RequestRejected
+from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import ExecutionDocument, ExecutionStepDocument, RunDocument
 from coterie_protocols.errors import TryLater, UserError
 
 FOLLOWED_MAX = 32  # logs that are followed concurrently
 RETRY_S = 0.5  # retry interval while the peer has not opened the log yet
 NOT_FOUND = 5
-PASSING = (NOT_FOUND, 75)  # not-found and try-later
+TRANSIENT_EXIT_CODES = (NOT_FOUND, 75)  # not-found and try-later
 
 
 @click.command("logs", epilog="Example:  coterie workflow logs 3fk2 build -f")
@@ -77,21 +84,21 @@ def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> No
         return
     for entry in jobs:
         if entry["missing"]:
-            say(f"{entry['id']}: {entry['missing']}")
+            print_message(f"{entry['id']}: {entry['missing']}")
     summaries = {entry["id"]: [step["summary"] or "" for step in entry["steps"]] for entry in jobs}
-    text = summaries_text(summaries, named=len(jobs) > 1)
+    text = join_summaries(summaries, named=len(jobs) > 1)
     if text:
         print_markdown(text)
     else:
-        say("no step wrote a summary")
+        print_message("no step wrote a summary")
 
 
 class LoggedPart(NamedTuple):
     """A job or a step. `attempt` is its latest attempt, or 0 before the first. Only a `started` one can have a log."""
 
     attempt: int
-    begun: bool
-    ended: bool
+    started: bool
+    finished: bool
 
 
 LoggedParts = Mapping[str, LoggedPart]
@@ -105,13 +112,13 @@ class LogSource(Protocol):
     """
 
     id: str
-    unsaid: Collection[int]
+    ignored_exit_codes: Collection[int]
 
-    def parts(self) -> LoggedParts:
+    def get_parts(self) -> LoggedParts:
         """Return the current jobs or steps."""
         ...
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
+    def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
         """Wait up to `timeout_s` for a version after `seen`, and return (version, parts, finished)."""
         ...
 
@@ -126,7 +133,7 @@ class LogSource(Protocol):
 class JobLogSource:
     """The logs of a run's jobs."""
 
-    unsaid: Collection[int] = ()
+    ignored_exit_codes: Collection[int] = ()
 
     def __init__(self, client: Client, run: RunDocument, follower: RunFollower | None = None) -> None:
         self.id = run["run"]
@@ -134,15 +141,15 @@ class JobLogSource:
         self._run = run
         self._follower = follower
 
-    def parts(self) -> LoggedParts:
+    def get_parts(self) -> LoggedParts:
         """Return the jobs as of when the run was fetched."""
-        return _jobs(self._run)
+        return _index_jobs(self._run)
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
+    def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
         """Wait for the jobs to change. Raise the UserError that ended the event stream."""
         self._follower = self._follower or RunFollower(self._client, self.id)
-        seen, run = self._follower.after(seen, timeout_s)
-        return seen, _jobs(run), run["status"] in RUN_ENDED
+        seen, run = self._follower.wait_for_change(seen, timeout_s)
+        return seen, _index_jobs(run), run["status"] in RUN_FINISHED
 
     def read(self, part: str, attempt: int | None, follow: bool, offset: int = 0) -> Iterable[bytes]:
         """Read a job's log from the peer that has it."""
@@ -152,39 +159,39 @@ class JobLogSource:
 class StepLogSource:
     """The logs of an execution's steps. Most steps produce no output and have no log."""
 
-    unsaid: Collection[int] = (NOT_FOUND,)
+    ignored_exit_codes: Collection[int] = (NOT_FOUND,)
 
     def __init__(self, client: Client, execution: ExecutionDocument) -> None:
         self.id = execution["id"]
         self._client = client
         self._follower: ExecutionFollower | None = None
 
-    def parts(self) -> LoggedParts:
-        return _steps(self._client.all_steps(self.id))
+    def get_parts(self) -> LoggedParts:
+        return _index_steps(self._client.all_steps(self.id))
 
-    def after(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
+    def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
         """Wait for the steps to change. Very large executions report only some of their steps.
 
         Raise the UserError that ended the event stream.
         """
         self._follower = self._follower or ExecutionFollower(DaemonSource(self._client, self.id))
-        seen, execution, steps = self._follower.after(seen, timeout_s)
-        return seen, _steps(steps), execution is not None and execution["status"] in ENDED
+        seen, execution, steps = self._follower.wait_for_change(seen, timeout_s)
+        return seen, _index_steps(steps), execution is not None and execution["status"] in FINISHED_STATUSES
 
     def read(self, part: str, attempt: int | None, follow: bool, offset: int = 0) -> Iterable[bytes]:
         """Read a step's log from the daemon, or from a local run's directory."""
         return self._client.step_log(self.id, part, attempt, follow, offset)
 
 
-def _jobs(run: RunDocument) -> LoggedParts:
-    return {job["id"]: _part(job["attempt"], job["status"], JOB_ENDED) for job in run["jobs"]}
+def _index_jobs(run: RunDocument) -> LoggedParts:
+    return {job["id"]: _make_part(job["attempt"], job["status"], JOB_FINISHED) for job in run["jobs"]}
 
 
-def _steps(steps: Iterable[ExecutionStepDocument]) -> LoggedParts:
-    return {step["id"]: _part(step["attempt"], step["state"], STEP_ENDED) for step in steps}
+def _index_steps(steps: Iterable[ExecutionStepDocument]) -> LoggedParts:
+    return {step["id"]: _make_part(step["attempt"], step["state"], STEP_FINISHED) for step in steps}
 
 
-def _part(attempt: int, state: str, final_states: Collection[str]) -> LoggedPart:
+def _make_part(attempt: int, state: str, final_states: Collection[str]) -> LoggedPart:
     return LoggedPart(attempt, state == "running" or state in final_states, state in final_states)
 
 
@@ -193,59 +200,59 @@ def print_logs(
 ) -> None:
     """Print the log of one job or step, or all logs with name prefixes."""
     if part is None:
-        parts = logs.parts()
-        width = max((visible_width(one_line(name)) for name in parts), default=0)
-        show = printer(logs.id, as_json, timestamps, width)
+        parts = logs.get_parts()
+        width = max((visible_width(flatten_line(name)) for name in parts), default=0)
+        show = make_log_printer(logs.id, as_json, timestamps, width)
         if follow:
             _follow_all(logs, show)
         else:
             _print_all(logs, parts, show)
         return
-    show = printer(logs.id, as_json, timestamps, 0)
+    show = make_log_printer(logs.id, as_json, timestamps, 0)
     if follow and attempt is None:
-        blocks = _followed(logs, part)
+        blocks = _follow_blocks(logs, part)
     else:
-        blocks = (block for _, block in blocks_of(logs.read(part, attempt, follow)))
+        blocks = (block for _, block in split_blocks(logs.read(part, attempt, follow)))
     for block in blocks:
         show(part, block)
 
 
-def followed_lines(logs: LogSource, part: str) -> Iterator[str]:
+def follow_lines(logs: LogSource, part: str) -> Iterator[str]:
     """Yield the log lines of the current and any later attempts, until the job or step finishes."""
-    return (line for block in _followed(logs, part) for line in block.split("\n"))
+    return (line for block in _follow_blocks(logs, part) for line in block.split("\n"))
 
 
-def _followed(logs: LogSource, part: str) -> Iterator[str]:
+def _follow_blocks(logs: LogSource, part: str) -> Iterator[str]:
     """Yield blocks of a log as they arrive.
 
     If the log does not exist yet or its peer is unreachable, retry for as long as the job or step is running.
     """
     seen = attempt = last_read_attempt = offset = 0
     while True:
-        seen, parts, finished = logs.after(seen, RETRY_S)
+        seen, parts, finished = logs.wait_for_change(seen, RETRY_S)
         current = parts.get(part)
         if current is None:
             if finished:  # untracked or nonexistent: let the daemon decide
-                yield from (block for _, block in blocks_of(logs.read(part, None, False)))
+                yield from (block for _, block in split_blocks(logs.read(part, None, False)))
                 return
             continue
-        finished = finished or current.ended
+        finished = finished or current.finished
         if current.attempt > attempt:
             attempt, offset = current.attempt, 0
-        if attempt > last_read_attempt and current.begun:
+        if attempt > last_read_attempt and current.started:
             try:
-                for position, block in blocks_of(logs.read(part, attempt, True, offset), offset):
+                for position, block in split_blocks(logs.read(part, attempt, True, offset), offset):
                     offset = position  # the resume point if the stream breaks
                     yield block
                 last_read_attempt, seen = attempt, 0  # recheck immediately
             except UserError as error:
-                if error.exit_code not in PASSING or finished:
+                if error.exit_code not in TRANSIENT_EXIT_CODES or finished:
                     raise
         elif finished:
             return
 
 
-def _follow_all(logs: LogSource, show: Print) -> None:
+def _follow_all(logs: LogSource, show: LogPrinter) -> None:
     """Stream all logs, each on its own thread."""
     slots = threading.Semaphore(FOLLOWED_MAX)
     readers: dict[str, threading.Thread] = {}
@@ -253,35 +260,35 @@ def _follow_all(logs: LogSource, show: Print) -> None:
     def read(name: str) -> None:
         with slots:
             try:
-                for block in _followed(logs, name):
+                for block in _follow_blocks(logs, name):
                     show(name, block)
             except UserError as error:
-                if error.exit_code not in logs.unsaid:
-                    say(f"{name}: {error.message}")
+                if error.exit_code not in logs.ignored_exit_codes:
+                    print_message(f"{name}: {error.message}")
 
     seen, finished = 0, False
     while not finished:
-        seen, parts, finished = logs.after(seen, LOOK_S)
+        seen, parts, finished = logs.wait_for_change(seen, POLL_INTERVAL_S)
         for name, part in parts.items():
-            if part.begun and part.attempt and name not in readers:
+            if part.started and part.attempt and name not in readers:
                 readers[name] = threading.Thread(target=read, args=(name,), daemon=True)
                 readers[name].start()
     for reader in readers.values():
         reader.join()
 
 
-def _print_all(logs: LogSource, parts: LoggedParts, show: Print) -> None:
+def _print_all(logs: LogSource, parts: LoggedParts, show: LogPrinter) -> None:
     """Print all logs. Report unavailable ones immediately, and through the exit code."""
     exit_code = 0
     for name, part in parts.items():
-        if not part.begun or not part.attempt:
+        if not part.started or not part.attempt:
             continue
         try:
-            for _, block in blocks_of(logs.read(name, None, False)):
+            for _, block in split_blocks(logs.read(name, None, False)):
                 show(name, block)
-        except Refused as error:
-            if error.exit_code not in logs.unsaid:
-                say(f"{name}: {error.message}")
+        except RequestRejected as error:
+            if error.exit_code not in logs.ignored_exit_codes:
+                print_message(f"{name}: {error.message}")
                 exit_code = error.exit_code
     if exit_code:
         raise SystemExit(exit_code)

@@ -5,9 +5,17 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import client_of, daemon_options, run_argument
-from coterie.cli.render.formatting import count, duration
-from coterie.cli.render.output import give, paint, print_fields, print_json, print_table, say, show
+from coterie.cli.options import daemon_options, get_client, run_argument
+from coterie.cli.render.formatting import format_count, format_duration
+from coterie.cli.render.output import (
+    colorize,
+    print_fields,
+    print_json,
+    print_message,
+    print_raw,
+    print_table,
+    print_text,
+)
 from coterie.cli.workflow.targets import find_execution
 from coterie.formats.documents import MetricsDocument, StepMetricsDocument
 from coterie_protocols.errors import UserError
@@ -24,7 +32,7 @@ STEPS_SHOWN_MAX = 30
 @click.option("-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Output file  [default: stdout]")
 def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Path | None) -> None:
     """Show when each step of an execution waited, ran and finished."""
-    client = client_of(socket)
+    client = get_client(socket)
     execution = find_execution(client, run, "timeline")["id"]
     if as_json:
         print_json(client.timeline(execution))
@@ -32,13 +40,13 @@ def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Pa
     columns = min(max(shutil.get_terminal_size().columns, COLUMNS_MIN), COLUMNS_MAX)
     text = client.timeline_text(execution, "svg" if svg else "text", columns)
     if output is None:
-        give(text, end="" if text.endswith("\n") else "\n")
+        print_raw(text, end="" if text.endswith("\n") else "\n")
         return
     try:
         output.write_text(text)
     except OSError as error:
         raise UserError(f"cannot write {output}: {error.strerror}", "choose another file with -o") from None
-    say(f"wrote {output}")
+    print_message(f"wrote {output}")
 
 
 @click.command("metrics", epilog="Example:  coterie workflow metrics @last --json | jq .parallel_efficiency")
@@ -46,7 +54,7 @@ def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Pa
 @run_argument
 def metrics(socket: Path | None, as_json: bool, run: str) -> None:
     """Show the durations, waits, retries and parallelism of an execution."""
-    client = client_of(socket)
+    client = get_client(socket)
     document = client.execution_metrics(find_execution(client, run, "metrics")["id"])
     if as_json:
         print_json(document)
@@ -59,38 +67,40 @@ def print_metrics(metrics: MetricsDocument) -> None:
     efficiency = metrics["parallel_efficiency"]
     print_fields(
         {
-            "duration": duration(metrics["wall_s"]),
-            "work": f"{duration(metrics['work_s'])} if run sequentially",
+            "duration": format_duration(metrics["wall_s"]),
+            "work": f"{format_duration(metrics['work_s'])} if run sequentially",
             "parallelism": "" if efficiency is None else f"{efficiency:.2f} (work / duration)",
-            "queue wait": f"{duration(metrics['queue_wait_max_s'])} maximum, {_total(metrics)} total",
-            "retries": _retries(metrics),
+            "queue wait": (
+                f"{format_duration(metrics['queue_wait_max_s'])} maximum, {_format_total_wait(metrics)} total"
+            ),
+            "retries": _format_retries(metrics),
             "steps": f"{metrics['steps']:,}",
         }
     )
-    _print_path(metrics)
+    _print_critical_path(metrics)
     _print_steps(metrics)
 
 
-def _total(metrics: MetricsDocument) -> str:
-    return duration(metrics["queue_wait_s"])
+def _format_total_wait(metrics: MetricsDocument) -> str:
+    return format_duration(metrics["queue_wait_s"])
 
 
-def _retries(metrics: MetricsDocument) -> str:
-    lost = f", {count(metrics['lost'], 'attempt')} lost when the daemon stopped" if metrics["lost"] else ""
+def _format_retries(metrics: MetricsDocument) -> str:
+    lost = f", {format_count(metrics['lost'], 'attempt')} lost when the daemon stopped" if metrics["lost"] else ""
     return f"{metrics['retries']:,}{lost}"
 
 
-def _print_path(metrics: MetricsDocument) -> None:
+def _print_critical_path(metrics: MetricsDocument) -> None:
     path = metrics["critical_path"]
     if len(path) < 2:
         return
     print()
-    show(f"critical path: {duration(metrics['critical_path_s'])}")
+    print_text(f"critical path: {format_duration(metrics['critical_path_s'])}")
     for step in path[:PATH_SHOWN_MAX]:
-        waited = f", waited {duration(step['queue_wait_s'])}" if step["queue_wait_s"] >= 0.1 else ""
-        show(f"  {step['step']}  {paint(duration(step['duration_s']) + waited, 'dim')}")
+        waited = f", waited {format_duration(step['queue_wait_s'])}" if step["queue_wait_s"] >= 0.1 else ""
+        print_text(f"  {step['step']}  {colorize(format_duration(step['duration_s']) + waited, 'dim')}")
     if len(path) > PATH_SHOWN_MAX:
-        show(paint(f"  ... and {len(path) - PATH_SHOWN_MAX:,} more", "dim"))
+        print_text(colorize(f"  ... and {len(path) - PATH_SHOWN_MAX:,} more", "dim"))
 
 
 def _print_steps(metrics: MetricsDocument) -> None:
@@ -99,14 +109,14 @@ def _print_steps(metrics: MetricsDocument) -> None:
     if not steps:
         return
     print()
-    rows = [_row(step) for step in steps[:STEPS_SHOWN_MAX]]
+    rows = [_format_row(step) for step in steps[:STEPS_SHOWN_MAX]]
     print_table(["step", "items", "time p50", "time max", "wait p50", "wait max", "retries"], rows)
     if metrics["steps"] > len(rows):
-        show(paint(f"... and {metrics['steps'] - len(rows):,} more; use --json to see all", "dim"))
+        print_text(colorize(f"... and {metrics['steps'] - len(rows):,} more; use --json to see all", "dim"))
 
 
-def _row(step: StepMetricsDocument) -> list[str]:
+def _format_row(step: StepMetricsDocument) -> list[str]:
     items = f"{step['items']:,}" if step["items"] > 1 else ""
     times = (step["duration_p50_s"], step["duration_max_s"], step["queue_wait_p50_s"], step["queue_wait_max_s"])
     retries = str(step["retries"]) if step["retries"] else ""
-    return [step["step"], items, *("" if seconds is None else duration(seconds) for seconds in times), retries]
+    return [step["step"], items, *("" if seconds is None else format_duration(seconds) for seconds in times), retries]

@@ -8,20 +8,29 @@ from typing import TYPE_CHECKING, Literal, cast
 
 import click
 
-from coterie.cli.options import WorkflowPath, is_engine_workflow, json_option, workflow_or_folder
-from coterie.cli.render.formatting import count
-from coterie.cli.render.output import folded, give, paint, print_fields, print_json, print_table, say, show
+from coterie.cli.options import WorkflowPath, is_engine_workflow, json_option, resolve_workflow_path
+from coterie.cli.render.formatting import format_count
+from coterie.cli.render.output import (
+    colorize,
+    print_fields,
+    print_json,
+    print_message,
+    print_raw,
+    print_table,
+    print_text,
+    wrap_to_terminal,
+)
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.engine.pictures.drawing import Drawing
     from coterie.engine.planning.plan import ExecutionPlan
+    from coterie.engine.rendering.diagram import Diagram
     from coterie_protocols.workflow.model import Plan
 
 IDS_SHOWN_MAX = 8
 """How many steps per batch the summary lists. `--json` and `--graph` include all."""
 
-Form = Literal["text", "dot", "svg"]
+GraphFormat = Literal["text", "dot", "svg"]
 
 
 @click.command(
@@ -37,7 +46,12 @@ Example:   coterie workflow plan .github/workflows/ci.yml --json | jq .stages
 @click.option("-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Write the graph to this file.")
 @click.pass_context
 def plan(
-    context: click.Context, as_json: bool, file: Path | None, event: str | None, graph: Form | None, output: Path | None
+    context: click.Context,
+    as_json: bool,
+    file: Path | None,
+    event: str | None,
+    graph: GraphFormat | None,
+    output: Path | None,
 ) -> None:
     """Show what a run of FILE would do.
 
@@ -51,49 +65,55 @@ def plan(
         raise UserError("--graph and --json cannot be used together", "pass only one of them")
     if output is not None and graph is None:
         raise UserError("-o requires --graph", "add --graph text, dot or svg")
-    path = workflow_or_folder(file)
+    path = resolve_workflow_path(file)
     if not path.is_dir():
-        context.exit(_plan(path, event, as_json, graph, output))
+        context.exit(_show_plan(path, event, as_json, graph, output))
     if output is not None:
         raise UserError(f"-o requires a single file, but {path} is a directory", "pass a FILE")
-    from coterie.cli.workflow.directory import files_in, for_each, for_each_started
+    from coterie.cli.workflow.directory import list_workflow_files, process_triggered_workflows, process_workflows
 
     def plan_one(workflow_file: Path) -> int:
-        return _plan(workflow_file, event, as_json, graph, None)
+        return _show_plan(workflow_file, event, as_json, graph, None)
 
     context.exit(
-        for_each_started(path, event, None, plan_one, as_json) if event else for_each(files_in(path), plan_one, as_json)
+        process_triggered_workflows(path, event, None, plan_one, as_json)
+        if event
+        else process_workflows(list_workflow_files(path), plan_one, as_json)
     )
 
 
-def _plan(file: Path, event: str | None, as_json: bool, graph: Form | None, output: Path | None) -> int:
+def _show_plan(file: Path, event: str | None, as_json: bool, graph: GraphFormat | None, output: Path | None) -> int:
     if is_engine_workflow(file):
-        _engine_plan(file, event, as_json, graph, output)
+        _show_engine_plan(file, event, as_json, graph, output)
     else:
-        _actions_plan(file, event, as_json, graph, output)
+        _show_actions_plan(file, event, as_json, graph, output)
     return 0
 
 
-def _actions_plan(file: Path, event: str | None, as_json: bool, graph: Form | None, output: Path | None) -> None:
-    from coterie.cli.workflow.file import git_facts, read_workflow
-    from coterie_protocols.workflow.diagnostics import problem_line
+def _show_actions_plan(
+    file: Path, event: str | None, as_json: bool, graph: GraphFormat | None, output: Path | None
+) -> None:
+    from coterie.cli.workflow.file import read_git_facts, read_workflow
+    from coterie_protocols.workflow.diagnostics import format_problem
     from coterie_protocols.workflow.plan_report import plan_to_json
-    from coterie_protocols.workflow.script_injection import script_injections
+    from coterie_protocols.workflow.script_injection import find_script_injections
 
-    workflow_plan = read_workflow(file, event, {}, False, git_facts(file.absolute().parent)).plan
-    for problem in script_injections(workflow_plan):
-        say(f"{paint('warning:', 'yellow')} {problem_line(str(file), problem).replace('warning: ', '')}")
+    workflow_plan = read_workflow(file, event, {}, False, read_git_facts(file.absolute().parent)).plan
+    for problem in find_script_injections(workflow_plan):
+        print_message(f"{colorize('warning:', 'yellow')} {format_problem(str(file), problem).replace('warning: ', '')}")
     if graph:
-        from coterie.engine.pictures.drawing import drawing_of_actions_plan
+        from coterie.engine.rendering.diagram import build_actions_diagram
 
-        _draw(drawing_of_actions_plan(workflow_plan), graph, output)
+        _write_graph(build_actions_diagram(workflow_plan), graph, output)
     elif as_json:
         print_json(cast("dict[str, object]", plan_to_json(workflow_plan)))
     else:
         _print_actions_plan(workflow_plan)
 
 
-def _engine_plan(file: Path, event: str | None, as_json: bool, graph: Form | None, output: Path | None) -> None:
+def _show_engine_plan(
+    file: Path, event: str | None, as_json: bool, graph: GraphFormat | None, output: Path | None
+) -> None:
     from coterie.engine.files.reader import read_workflow_file
     from coterie.engine.planning.plan import make_plan
     from coterie.engine.steps.factory import StepExecutorFactory
@@ -104,66 +124,66 @@ def _engine_plan(file: Path, event: str | None, as_json: bool, graph: Form | Non
         )
     workflow_plan = make_plan(read_workflow_file(file), check_step=StepExecutorFactory.check_step, file=str(file))
     if graph:
-        from coterie.engine.pictures.drawing import drawing_of_plan
+        from coterie.engine.rendering.diagram import build_plan_diagram
 
-        _draw(drawing_of_plan(workflow_plan.spec, workflow_plan.order), graph, output)
+        _write_graph(build_plan_diagram(workflow_plan.spec, workflow_plan.order), graph, output)
     elif as_json:
         print_json(workflow_plan.to_json())
     else:
         _print_engine_plan(workflow_plan)
 
 
-def _draw(drawing: "Drawing", graph_format: Form, output: Path | None) -> None:
-    rendered = _drawn(drawing, graph_format, to_file=output is not None)
+def _write_graph(drawing: "Diagram", graph_format: GraphFormat, output: Path | None) -> None:
+    rendered = _render_graph(drawing, graph_format, to_file=output is not None)
     if output is None:
-        give(rendered, end="")
+        print_raw(rendered, end="")
         return
     try:
         output.write_text(rendered, encoding="utf-8")
     except OSError as error:
         raise UserError(f"cannot write {output}: {error.strerror}", "choose another file with -o") from None
-    say(f"wrote {output}")
+    print_message(f"wrote {output}")
 
 
-def _drawn(drawing: "Drawing", graph_format: Form, to_file: bool) -> str:
+def _render_graph(drawing: "Diagram", graph_format: GraphFormat, to_file: bool) -> str:
     if graph_format == "text":
-        from coterie.engine.pictures.text import text
+        from coterie.engine.rendering.text import render_text
 
-        ascii_only = not to_file and "utf" not in _stdout_encoding().lower()
-        return text(drawing, shutil.get_terminal_size((80, 24)).columns, ascii_only)
+        ascii_only = not to_file and "utf" not in _get_stdout_encoding().lower()
+        return render_text(drawing, shutil.get_terminal_size((80, 24)).columns, ascii_only)
     if graph_format == "dot":
-        from coterie.engine.pictures.drawing import dot
+        from coterie.engine.rendering.diagram import render_dot
 
-        return dot(drawing)
-    from coterie.engine.pictures.svg import svg
+        return render_dot(drawing)
+    from coterie.engine.rendering.svg import render_svg
 
-    return svg(drawing)
+    return render_svg(drawing)
 
 
-def _stdout_encoding() -> str:
+def _get_stdout_encoding() -> str:
     return sys.stdout.encoding or ""
 
 
 def _print_engine_plan(workflow_plan: "ExecutionPlan") -> None:
     steps, batches, widest = workflow_plan.steps, workflow_plan.batches, workflow_plan.widest
-    show(paint(workflow_plan.spec.name or workflow_plan.spec.id, "bold"))
-    show(f"{count(steps, 'step')} in {len(batches):,} {'batch' if len(batches) == 1 else 'batches'}")
+    print_text(colorize(workflow_plan.spec.name or workflow_plan.spec.id, "bold"))
+    print_text(f"{format_count(steps, 'step')} in {len(batches):,} {'batch' if len(batches) == 1 else 'batches'}")
     print()
     print_table(
         ["batch", "size", "steps"],
-        [[str(number + 1), str(len(batch)), _listed(batch, ", ")] for number, batch in enumerate(batches)],
+        [[str(number + 1), str(len(batch)), _join_abbreviated(batch, ", ")] for number, batch in enumerate(batches)],
     )
     print()
     print_fields(
         {
-            "critical path": _listed(workflow_plan.critical_path, " -> "),
-            "widest batch": f"{widest.batch + 1}, with {count(widest.steps, 'step')}",
+            "critical path": _join_abbreviated(workflow_plan.critical_path, " -> "),
+            "widest batch": f"{widest.batch + 1}, with {format_count(widest.steps, 'step')}",
             "plan hash": workflow_plan.plan_hash,
         }
     )
 
 
-def _listed(ids: tuple[str, ...], separator: str) -> str:
+def _join_abbreviated(ids: tuple[str, ...], separator: str) -> str:
     """Join the IDs, omitting the middle of a long list."""
     if len(ids) <= IDS_SHOWN_MAX:
         return separator.join(ids)
@@ -172,8 +192,12 @@ def _listed(ids: tuple[str, ...], separator: str) -> str:
 
 def _print_actions_plan(workflow_plan: "Plan") -> None:
     jobs, stages = workflow_plan.jobs, 1 + max(job.stage for job in workflow_plan.jobs)
-    show(folded(f"{paint(workflow_plan.name, 'bold')}  {paint('on ' + ', '.join(workflow_plan.events), 'dim')}", 2))
-    show(f"{count(len(jobs), 'job')} in {count(stages, 'stage')}")
+    print_text(
+        wrap_to_terminal(
+            f"{colorize(workflow_plan.name, 'bold')}  {colorize('on ' + ', '.join(workflow_plan.events), 'dim')}", 2
+        )
+    )
+    print_text(f"{format_count(len(jobs), 'job')} in {format_count(stages, 'stage')}")
     print()
     print_table(
         ["stage", "job", "runs on", "steps", "needs", "if"],
@@ -198,9 +222,9 @@ def schema(as_json: bool) -> None:
 
     Editors can use it for completion and validation. Does not need a daemon.
     """
-    from coterie.engine.files.file_model import file_schema
+    from coterie.engine.files.file_model import build_file_schema
 
-    document = file_schema()
+    document = build_file_schema()
     if as_json:
         print_json(document)
     else:

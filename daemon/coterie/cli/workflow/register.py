@@ -5,13 +5,13 @@ from typing import Any
 
 import click
 
-from coterie.cli.options import AdvisedCommand, WorkflowPath, client_of, daemon_options, is_engine_workflow
-from coterie.cli.render.output import give, print_json, say
-from coterie.cli.workflow.registrations import next_time_in_words
+from coterie.cli.options import AdvisedCommand, WorkflowPath, daemon_options, get_client, is_engine_workflow
+from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.cli.workflow.registrations import format_next_start
 from coterie.cli.workflow.secret_options import value_options
-from coterie.cli.workflow.submission import submission
-from coterie.cli.workflow.submit import given_to_schedule, task_options
-from coterie.cli.workflow.typed_values import typed_inputs
+from coterie.cli.workflow.submission import build_submission
+from coterie.cli.workflow.submit import check_schedule_options, task_options
+from coterie.cli.workflow.typed_values import parse_inputs
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RegistrationDocument
 from coterie_protocols.errors import UserError
@@ -73,40 +73,40 @@ def register(
 
     A `coterie: 1` file contains no schedule: pass one, such as --cron '0 3 * * *'. It runs on this machine.
     """
-    client = client_of(socket)
+    client = get_client(socket)
     if is_engine_workflow(file):
         document = _register_engine_file(client, file, name, cron, missed, overlap, options)
     elif cron:
         raise UserError("--cron applies only to `coterie: 1` files", f"add the schedule to {file} under `on: schedule`")
     else:
         # Required workflow_dispatch inputs are supplied at dispatch time.
-        submit = submission(client, file, require_inputs=False, **options)
+        submit = build_submission(client, file, require_inputs=False, **options)
         document = client.register({"name": name, "missed": missed, "overlap": overlap, "submit": submit})
     if as_json:
         print_json(document)
         return
-    give(document["name"])
-    say(next_time_in_words(document))
+    print_raw(document["name"])
+    print_message(format_next_start(document))
 
 
 def _register_engine_file(
     client: Client, file: Path, name: str, cron: tuple[str, ...], missed: Any, overlap: Any, options: dict[str, Any]
 ) -> RegistrationDocument:
-    from coterie.client.registering import register_scheduled
+    from coterie.client.registration import register_scheduled
     from coterie.client.request import prepare_file
-    from coterie.client.schedule import schedule_of
+    from coterie.client.schedule import parse_schedule
 
     if not cron:
         raise UserError(f"{file} has no schedule", "add --cron, such as --cron '0 3 * * *' for 03:00 UTC every day")
-    explicit_options = given_to_schedule(click.get_current_context())
+    explicit_options = check_schedule_options(click.get_current_context())
     prepared = prepare_file(file)
     return register_scheduled(
         client,
         name or prepared.spec.id,
         prepared,
-        typed_inputs(prepared.spec, options["inputs"]),
-        schedule_of({"cron": cron, "missed": missed, "overlap": overlap}),
+        parse_inputs(prepared.spec, options["inputs"]),
+        parse_schedule({"cron": cron, "missed": missed, "overlap": overlap}),
         priority=options["priority"] if "priority" in explicit_options else None,
         with_source=not options["no_source"],
-        say=say,
+        on_warning=print_message,
     )

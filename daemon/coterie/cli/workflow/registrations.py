@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from coterie.cli.options import client_of, daemon_options, text_argument
-from coterie.cli.render.formatting import age, duration, seconds_between, short_run
-from coterie.cli.render.output import print_json, print_table, say, status_sign
+from coterie.cli.options import daemon_options, get_client, text_argument
+from coterie.cli.render.formatting import format_age, format_duration, seconds_between, shorten_run_id
+from coterie.cli.render.output import format_status, print_json, print_message, print_table
 
 if TYPE_CHECKING:
     from coterie.formats.documents import RegistrationDocument
@@ -23,30 +23,30 @@ def registered(socket: Path | None, as_json: bool) -> None:
 
     Shows when each one runs next, and the result of its last run.
     """
-    document = client_of(socket).registrations()
+    document = get_client(socket).registrations()
     if as_json:
         print_json(document)
         return
     if not document["registrations"]:
-        say("no workflows are registered; add one with: coterie workflow register FILE")
+        print_message("no workflows are registered; add one with: coterie workflow register FILE")
         return
     headings = ["name", "next", "in", "schedule", "events", "last run", "status", "when"]
-    rows = [_row(registration) for registration in document["registrations"]]
+    rows = [_format_row(registration) for registration in document["registrations"]]
     print_table(headings, rows, spare=["when", "in", "last run", "events"])
 
 
-def _row(registration: "RegistrationDocument") -> list[str]:
-    timestamp = next_at(registration)
+def _format_row(registration: "RegistrationDocument") -> list[str]:
+    timestamp = find_next_start(registration)
     zones = [(schedule["cron"], schedule["timezone"]) for schedule in registration["schedules"]]
     return [
         registration["name"],
-        local_time(timestamp).rpartition(" ")[0] if timestamp else "",  # omit the local time zone
-        until(timestamp) if timestamp else "",
+        format_local_time(timestamp).rpartition(" ")[0] if timestamp else "",  # omit the local time zone
+        format_time_until(timestamp) if timestamp else "",
         "; ".join(cron if zone == "UTC" else f"{cron} {zone}" for cron, zone in zones),
         ",".join(event for event in registration["events"] if event != "schedule"),
-        short_run(registration["last_run"] or ""),
-        status_sign(registration["last_status"]) if registration["last_status"] else "",
-        age(registration["last_at"]),
+        shorten_run_id(registration["last_run"] or ""),
+        format_status(registration["last_status"]) if registration["last_status"] else "",
+        format_age(registration["last_at"]),
     ]
 
 
@@ -58,46 +58,48 @@ def unregister(socket: Path | None, as_json: bool, name: str) -> None:
 
     Runs that have already started continue.
     """
-    document = client_of(socket).unregister(name)
+    document = get_client(socket).unregister(name)
     if as_json:
         print_json(document)
     else:
-        say(f"{name} is no longer registered")
+        print_message(f"{name} is no longer registered")
 
 
-def next_at(registration: "RegistrationDocument") -> str | None:
+def find_next_start(registration: "RegistrationDocument") -> str | None:
     """Return the next scheduled start as RFC 3339 in UTC, or None."""
     times: list[str] = [schedule["next_at"] for schedule in registration["schedules"] if schedule["next_at"]]
     return min(times, default=None)
 
 
-def next_time_in_words(registration: "RegistrationDocument") -> str:
+def format_next_start(registration: "RegistrationDocument") -> str:
     """Return `next run at 2026-12-18 05:00 +0000, in 3 h 5 min`, or the events that trigger the workflow."""
-    timestamp = next_at(registration)
+    timestamp = find_next_start(registration)
     if timestamp is None:
         events = [event for event in registration["events"] if event != "schedule"]
         return f"triggered by {', '.join(events)}" if events else "its schedule never fires"
-    return f"next run at {local_time(timestamp)}, in {until(timestamp)}"
+    return f"next run at {format_local_time(timestamp)}, in {format_time_until(timestamp)}"
 
 
-def occasion_in_words(trigger_key: str | None) -> str:
+def format_trigger(trigger_key: str | None) -> str:
     """Describe a trigger key, as in `schedule 0 5 * * *, due 2026-12-18 05:00 +0000`. Return "" for other runs."""
     kind, _, remainder = (trigger_key or "").partition("/")
     source, _, instance = remainder.rpartition("/")
     if kind == "schedule" and instance.isdigit():
-        return f"schedule {source}, due {local_time(datetime.fromtimestamp(int(instance) / 1000, UTC).isoformat())}"
+        return (
+            f"schedule {source}, due {format_local_time(datetime.fromtimestamp(int(instance) / 1000, UTC).isoformat())}"
+        )
     if kind == "push" and source:
         return f"push of {instance[:COMMIT_CHARS]} to {source}"
     if kind == "workflow_run" and source:
-        return f"workflow_run, because {short_run(source)} was {instance}"
+        return f"workflow_run, because {shorten_run_id(source)} was {instance}"
     return ""
 
 
-def local_time(timestamp: str) -> str:
+def format_local_time(timestamp: str) -> str:
     """Format an RFC 3339 timestamp in local time."""
     return datetime.fromisoformat(timestamp).astimezone().strftime("%Y-%m-%d %H:%M %z")
 
 
-def until(timestamp: str | None) -> str:
+def format_time_until(timestamp: str | None) -> str:
     """Format the time remaining until `timestamp`."""
-    return duration(-seconds_between(timestamp, None))
+    return format_duration(-seconds_between(timestamp, None))

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import client_of, daemon_options, run_argument, text_argument
-from coterie.cli.render.formatting import short_run
-from coterie.cli.render.output import give, print_json, say
-from coterie.cli.workflow.control import show
-from coterie.cli.workflow.secret_options import given_values, secret_options
-from coterie.cli.workflow.targets import find_target, id_of, is_execution
+from coterie.cli.options import daemon_options, get_client, run_argument, text_argument
+from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.cli.workflow.control import print_command_result
+from coterie.cli.workflow.secret_options import read_value_options, secret_options
+from coterie.cli.workflow.targets import find_target, get_target_id, is_execution
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RunOrExecutionDocument
 from coterie_protocols.errors import UserError
@@ -57,7 +57,7 @@ def rerun(
     part = step if job is None else job
     if failed and part is not None:
         raise UserError("--failed cannot be combined with a job or step", "pass only one of them")
-    client = client_of(socket)
+    client = get_client(socket)
     target = find_target(client, run)
     document: RunOrExecutionDocument
     if is_execution(target):
@@ -65,20 +65,22 @@ def rerun(
             raise UserError("executions do not use secrets", "omit --secret and --secret-file")
         document = client.command(target["id"], "rerun", {"failed": failed} if part is None else {"step": part})
     else:
-        secrets = given_values(secret, secret_file, (), ()).secrets
+        secrets = read_value_options(secret, secret_file, (), ()).secrets
         document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets)})
     if watching:
         context.exit(_watch(client, document, as_json))
     elif is_execution(document):
-        show(document, as_json)
+        print_command_result(document, as_json)
     elif as_json:
         print_json(document)
     else:
-        give(document["run"])
-        say(f"attempt {document['run_attempt']}; to watch it: coterie workflow watch {short_run(document['run'])}")
+        print_raw(document["run"])
+        print_message(
+            f"attempt {document['run_attempt']}; to watch it: coterie workflow watch {shorten_run_id(document['run'])}"
+        )
 
 
 def _watch(client: Client, document: RunOrExecutionDocument, as_json: bool) -> int:
     from coterie.cli.workflow.submit import watch
 
-    return watch(client, id_of(document), as_json)
+    return watch(client, get_target_id(document), as_json)

@@ -11,15 +11,15 @@ from coterie.cli.options import (
     WorkflowPath,
     is_engine_workflow,
     json_option,
-    refuse_empty,
-    refuse_options,
-    workflow_or_folder,
+    reject_empty,
+    reject_options,
+    resolve_workflow_path,
 )
 from coterie.cli.workflow.secret_options import value_options
 from coterie_protocols.errors import UserError
 
-FOR_ENGINE = frozenset({"answers", "store"})
-FOR_BOTH = frozenset({"inputs", "resume", "file", "as_json"})
+ENGINE_OPTIONS = frozenset({"answers", "store"})
+COMMON_OPTIONS = frozenset({"inputs", "resume", "file", "as_json"})
 
 EPILOG = """\b
 Example:   coterie workflow run .github/workflows/ci.yml
@@ -43,7 +43,7 @@ Example:   coterie workflow run .github/workflows/ci.yml
 )
 @click.option("--matrix", multiple=True, metavar="K:V", help="Run only jobs with this matrix value (repeatable).")
 @click.option(
-    "--resume", callback=refuse_empty, metavar="RUN|last", help="Rerun the failed and unstarted jobs of an earlier run."
+    "--resume", callback=reject_empty, metavar="RUN|last", help="Rerun the failed and unstarted jobs of an earlier run."
 )
 @click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow input (repeatable).")
 @value_options
@@ -129,14 +129,14 @@ def run(context: click.Context, /, file: Path | None, resume: str | None, as_jso
             "--input cannot be used with --resume: a resumed run keeps its original inputs", "omit the option"
         )
     if _is_for_engine(file, resume, options["store"]):
-        refuse_options(explicit_options - FOR_ENGINE - FOR_BOTH, "GitHub Actions workflows")
+        reject_options(explicit_options - ENGINE_OPTIONS - COMMON_OPTIONS, "GitHub Actions workflows")
         context.exit(_run_engine(file, resume, options["store"], options["inputs"], options["answers"], as_json))
-    refuse_options(explicit_options & FOR_ENGINE, "`coterie: 1` files")
+    reject_options(explicit_options & ENGINE_OPTIONS, "`coterie: 1` files")
     from coterie.cli.local.actions_run import resume_actions_run, run_actions_files
 
     if resume is not None:
         context.exit(resume_actions_run(resume, file, as_json, explicit_options, options))
-    context.exit(run_actions_files(workflow_or_folder(file), as_json, options))
+    context.exit(run_actions_files(resolve_workflow_path(file), as_json, options))
 
 
 def _is_for_engine(file: Path | None, resume: str | None, store: Path | None) -> bool:
@@ -144,9 +144,9 @@ def _is_for_engine(file: Path | None, resume: str | None, store: Path | None) ->
         return not file.is_dir() and is_engine_workflow(file)
     if resume is None or store is not None:
         return resume is not None
-    from coterie.local.store.directories import find_local
+    from coterie.local.store.directories import find_local_run
 
-    return not find_local(resume).is_actions_run()
+    return not find_local_run(resume).is_actions_run()
 
 
 def _run_engine(

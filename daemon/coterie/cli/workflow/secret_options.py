@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar, cast
 
 import click
 
-from coterie.system.given_file import json_in, read_given
+from coterie.system.input_files import parse_json_file, read_input_file
 from coterie_protocols.errors import UserError
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -28,7 +28,7 @@ _DEFAULT_TYPES: Final = {"pull_request": "opened", "pull_request_target": "opene
 
 
 @dataclass(frozen=True, slots=True)
-class GivenValues:
+class SecretsAndVariables:
     """Secrets and variables from the command line, keyed by upper-case name."""
 
     secrets: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
@@ -59,54 +59,58 @@ def secret_options(command: Command) -> Command:
     return single(file(command))
 
 
-def given_values(
+def read_value_options(
     secret: Iterable[str], secret_file: Iterable[Path], var: Iterable[str], var_file: Iterable[Path]
-) -> GivenValues:
+) -> SecretsAndVariables:
     """Merge the options: individual values override files, and later files override earlier ones.
 
     Raise UserError on invalid input.
     """
-    return GivenValues(_values(secret, secret_file, _secret_of), _values(var, var_file, _variable_of))
+    return SecretsAndVariables(
+        _merge_values(secret, secret_file, _resolve_secret), _merge_values(var, var_file, _resolve_variable)
+    )
 
 
-def _values(assignments: Iterable[str], files: Iterable[Path], resolve_value: Callable[[str], str]) -> dict[str, str]:
-    from coterie_protocols.workflow.value_names import checked_name, checked_value
+def _merge_values(
+    assignments: Iterable[str], files: Iterable[Path], resolve_value: Callable[[str], str]
+) -> dict[str, str]:
+    from coterie_protocols.workflow.secret_validation import validate_name, validate_value
 
     merged: dict[str, str] = {}
     for path in files:
-        merged.update({checked_name(name): value for name, value in read_dotenv(path).items()})
+        merged.update({validate_name(name): value for name, value in read_dotenv(path).items()})
     for text in assignments:
         name, equals, value = text.partition("=")
-        merged[checked_name(name)] = value if equals else resolve_value(name)
-    return {name: checked_value(name, value) for name, value in merged.items()}
+        merged[validate_name(name)] = value if equals else resolve_value(name)
+    return {name: validate_value(name, value) for name, value in merged.items()}
 
 
-def _secret_of(name: str) -> str:
-    return os.environ[name] if name in os.environ else ask_secret(name)
+def _resolve_secret(name: str) -> str:
+    return os.environ[name] if name in os.environ else prompt_secret(name)
 
 
-def _variable_of(name: str) -> str:
+def _resolve_variable(name: str) -> str:
     if name not in os.environ:
         raise UserError(f"--var {name} has no value", f"use --var {name}=value, or set {name} in the environment")
     return os.environ[name]
 
 
-def warn_of_unset(
+def warn_unset_secrets(
     secrets: Iterable[str], command: str, hint_suffixes: Mapping[str, str] = MappingProxyType({})
 ) -> None:
     """Warn about secrets that a workflow reads but that are not set.
 
     Each hint consists of `command`, the secret's name, and its entry in `hint_suffixes`.
     """
-    from coterie.cli.render.output import paint, say
+    from coterie.cli.render.output import colorize, print_message
 
     for name in sorted(secrets):
         message = f"secret {name} is used by the workflow but not set; it will be empty"
-        say(f"{paint('warning:', 'yellow', sys.stderr)} {message}")
-        say(f"{paint('hint:', 'cyan', sys.stderr)} {command}{name}{hint_suffixes.get(name, '')}")
+        print_message(f"{colorize('warning:', 'yellow', sys.stderr)} {message}")
+        print_message(f"{colorize('hint:', 'cyan', sys.stderr)} {command}{name}{hint_suffixes.get(name, '')}")
 
 
-def ask_secret(name: str) -> str:
+def prompt_secret(name: str) -> str:
     """Prompt for a secret without echoing it. Raise UserError if stdin is not a terminal."""
     if not sys.stdin.isatty():
         raise UserError(
@@ -124,13 +128,13 @@ def read_dotenv(path: Path, expand: bool = False) -> dict[str, str]:
     """
     hint = "pass a file of NAME=value lines"
     try:
-        text = read_given(path, FILE_BYTES_MAX, hint).decode("utf-8-sig")
+        text = read_input_file(path, FILE_BYTES_MAX, hint).decode("utf-8-sig")
     except UnicodeDecodeError:
         raise UserError(f"{path} is not valid UTF-8", hint) from None
-    return _yaml(path, text) if path.suffix in (".yml", ".yaml") else _lines(path, text, expand)
+    return _parse_yaml(path, text) if path.suffix in (".yml", ".yaml") else _parse_dotenv(path, text, expand)
 
 
-def _lines(path: Path, text: str, expand: bool) -> dict[str, str]:
+def _parse_dotenv(path: Path, text: str, expand: bool) -> dict[str, str]:
     from dotenv.parser import parse_stream  # Imported lazily: most runs have no such file.
 
     values: dict[str, str] = {}
@@ -145,11 +149,11 @@ def _lines(path: Path, text: str, expand: bool) -> dict[str, str]:
             raise UserError(f"{path}:{line}: expected NAME=value", "quote values that span several lines")
         if binding.key is not None and binding.value is not None:
             literal = not expand or _SINGLE_QUOTED.match(binding.original.string)
-            values[binding.key] = binding.value if literal else _expanded(binding.value, values)
+            values[binding.key] = binding.value if literal else _expand_references(binding.value, values)
     return values
 
 
-def _expanded(value: str, variables: Mapping[str, str]) -> str:
+def _expand_references(value: str, variables: Mapping[str, str]) -> str:
     """Expand variable references. Unknown names expand to "", and a backslash escapes $."""
 
     def substitute(match: re.Match[str]) -> str:
@@ -159,7 +163,7 @@ def _expanded(value: str, variables: Mapping[str, str]) -> str:
     return _REFERENCE.sub(substitute, value)
 
 
-def _yaml(path: Path, text: str) -> dict[str, str]:
+def _parse_yaml(path: Path, text: str) -> dict[str, str]:
     import yaml
 
     try:
@@ -178,13 +182,13 @@ def _yaml(path: Path, text: str) -> dict[str, str]:
 
 def read_payload(path: Path) -> dict[str, object]:
     """Read an event payload. Raise UserError unless the file contains a JSON object."""
-    value = json_in(path, read_given(path, PAYLOAD_BYTES_MAX, "pass a JSON file with --payload"))
+    value = parse_json_file(path, read_input_file(path, PAYLOAD_BYTES_MAX, "pass a JSON file with --payload"))
     if not isinstance(value, dict):
         raise UserError(f"{path}: expected a JSON object", "the object is used as github.event")
     return cast("dict[str, object]", value)
 
 
-def payload_of(event: str, payload: Path | None, ref: str | None, type_: str | None) -> dict[str, object]:
+def build_payload(event: str, payload: Path | None, ref: str | None, type_: str | None) -> dict[str, object]:
     """Build `github.event` from a payload file and the --ref and --type options. Raise UserError if invalid."""
     event_payload = {} if payload is None else read_payload(payload)
     if ref is not None:

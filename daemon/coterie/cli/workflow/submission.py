@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from coterie.cli.render.output import say
-from coterie.cli.workflow.secret_options import given_values, read_payload
-from coterie.cli.workflow.typed_values import pairs
+from coterie.cli.render.output import print_message
+from coterie.cli.workflow.secret_options import read_payload, read_value_options
+from coterie.cli.workflow.typed_values import parse_pairs
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RunDocument
 
@@ -19,10 +19,12 @@ PRIORITIES = {"critical": 1.0, "high": 2.0, "normal": 3.0, "low": 4.0, "backgrou
 
 def submit_file(client: Client, file: Path, *, payload: Path | None = None, **options: Any) -> RunDocument:
     """Submit a run of a workflow file. `options` are passed to `build_submission`, and so are its errors."""
-    return client.submit(submission(client, file, payload={} if payload is None else read_payload(payload), **options))
+    return client.submit(
+        build_submission(client, file, payload={} if payload is None else read_payload(payload), **options)
+    )
 
 
-def submission(
+def build_submission(
     client: Client,
     file: Path,
     *,
@@ -44,21 +46,23 @@ def submission(
 
     Raise UserError if the workflow or an option is invalid.
     """
-    from coterie.cli.cluster.secrets import kept_for
-    from coterie.cli.workflow.file import git_facts, needs_source, read_workflow, workflows_beside
+    from coterie.cli.cluster.secrets import load_workflow_variables
+    from coterie.cli.workflow.file import needs_source, read_called_workflows, read_git_facts, read_workflow
     from coterie.client.request import upload_tree
-    from coterie.source.git.git_command import source_root
-    from coterie.system.given_file import workflow_text
-    from coterie_protocols.workflow.known_contexts import git_of
+    from coterie.source.git.git_command import find_source_root
+    from coterie.system.input_files import read_workflow_text
+    from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
-    input_values = pairs(inputs, "--input ")
-    git = git_facts(file.absolute().parent)
-    values = given_values(secret, secret_file, var, var_file)
-    stored_variables, repositories = kept_for(client, file.absolute().parent, workflow_text(file), values)
+    input_values = parse_pairs(inputs, "--input ")
+    git = read_git_facts(file.absolute().parent)
+    values = read_value_options(secret, secret_file, var, var_file)
+    stored_variables, repositories = load_workflow_variables(
+        client, file.absolute().parent, read_workflow_text(file), values
+    )
     workflow = read_workflow(file, event, input_values, require_inputs, git, {**stored_variables, **values.variables})
-    root, path = source_root(file), file.resolve()
-    called = workflows_beside(root, workflow.text)
-    event_payload = _payload(workflow, root, called, git, payload or {})
+    root, path = find_source_root(file), file.resolve()
+    called = read_called_workflows(root, workflow.text)
+    event_payload = _build_payload(workflow, root, called, git, payload or {})
     request: dict[str, object] = {
         "file": path.relative_to(root).as_posix() if path.is_relative_to(root) else path.name,
         "text": workflow.text,
@@ -69,18 +73,18 @@ def submission(
         "placement": placement,
         "care": care,
         "retries": retries,
-        "git": git_of(workflow.event, event_payload, git),
+        "git": merge_git_metadata(workflow.event, event_payload, git),
         "secrets": dict(values.secrets),
         "variables": dict(values.variables),
         "files": called,
         **({"repositories": repositories} if repositories else {}),
     }
     if needs_source(workflow.plan, called.values()) and not no_source:
-        request["source"] = upload_tree(client, root, say, workflow.text)
+        request["source"] = upload_tree(client, root, print_message, workflow.text)
     return request
 
 
-def _payload(
+def _build_payload(
     workflow: "LocalWorkflow",
     root: Path,
     called: Mapping[str, str],
@@ -88,10 +92,10 @@ def _payload(
     supplied: Mapping[str, object],
 ) -> dict[str, "Json"]:
     """Return the event payload: the supplied one, or else one derived from git."""
-    from coterie.source.git.changes import push_payload
-    from coterie_protocols.workflow.pull_requests import pull_request_payload
+    from coterie.source.git.changes import build_push_payload
+    from coterie_protocols.workflow.pull_requests import build_pull_request_payload
 
     payload = cast("dict[str, Json]", dict(supplied))
     if workflow.event == "push" and not payload and git.get("sha"):
-        payload = push_payload(root, (workflow.text, *called.values()))
-    return pull_request_payload(workflow.event, payload, git, workflow.plan.triggers)
+        payload = build_push_payload(root, (workflow.text, *called.values()))
+    return build_pull_request_payload(workflow.event, payload, git, workflow.plan.triggers)

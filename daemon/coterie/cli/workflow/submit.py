@@ -8,19 +8,19 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from coterie.cli.options import AdvisedCommand, Command, WorkflowPath, client_of, daemon_options, workflow_or_folder
-from coterie.cli.render.formatting import short_run
-from coterie.cli.render.output import give, paint, print_json, say
+from coterie.cli.options import AdvisedCommand, Command, WorkflowPath, daemon_options, get_client, resolve_workflow_path
+from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_raw
 from coterie.cli.workflow.secret_options import value_options
 from coterie.cli.workflow.submission import PRIORITIES, submit_file
-from coterie.cli.workflow.targets import id_of, is_execution, names_execution
-from coterie.cli.workflow.typed_values import typed_inputs
+from coterie.cli.workflow.targets import get_target_id, is_execution, is_execution_name
+from coterie.cli.workflow.typed_values import parse_inputs
 from coterie.client.calls.client import Client, Document
 from coterie.formats.documents import RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 
-FOR_ACTIONS = frozenset({"event", "payload", "retries", "care", "secret", "secret_file", "var", "var_file"})
-FOR_ENGINE = frozenset({"key", "retry"})
+ACTIONS_OPTIONS = frozenset({"event", "payload", "retries", "care", "secret", "secret_file", "var", "var_file"})
+ENGINE_OPTIONS = frozenset({"key", "retry"})
 
 
 class PriorityType(click.ParamType[float, str]):
@@ -108,20 +108,20 @@ def submit(context: click.Context, /, socket: Path | None, as_json: bool, watchi
 
     Secrets and variables on the command line override those set with `coterie secret` and `coterie variable`.
     """
-    client = client_of(socket)
-    explicit_options = _said(context)
-    path, names = workflow_or_folder(options["file"]), list[str]()
+    client = get_client(socket)
+    explicit_options = _get_explicit_options(context)
+    path, names = resolve_workflow_path(options["file"]), list[str]()
 
     def submit_one(file: Path) -> int:
         names.append(_submit(client, {**options, "file": file}, explicit_options, as_json, watching))
         return 0
 
     if path.is_dir():
-        from coterie.cli.workflow.directory import PUSH, for_each_started
+        from coterie.cli.workflow.directory import PUSH, process_triggered_workflows
 
         client.health()  # reports a missing daemon once, not per file
         options["event"] = options["event"] or PUSH
-        code = for_each_started(path, options["event"], options["payload"], submit_one, as_json)
+        code = process_triggered_workflows(path, options["event"], options["payload"], submit_one, as_json)
     else:
         code = submit_one(path)
     context.exit(max([code, *(watch(client, name, as_json) for name in names if watching)]))
@@ -134,101 +134,103 @@ def _submit(
     from coterie.cli.options import is_engine_workflow
 
     if is_engine_workflow(options["file"]):
-        document = _execute(client, options, explicit_options)
+        document = _submit_engine_file(client, options, explicit_options)
     else:
-        _refuse(explicit_options & FOR_ENGINE, "`coterie: 1` files")
-        document = submit_file(client, **{key: value for key, value in options.items() if key not in FOR_ENGINE})
+        _reject(explicit_options & ENGINE_OPTIONS, "`coterie: 1` files")
+        document = submit_file(client, **{key: value for key, value in options.items() if key not in ENGINE_OPTIONS})
         if not as_json:
-            from coterie.cli.workflow.tags import warn_of_github_tags
+            from coterie.cli.workflow.tags import warn_github_tags
 
-            warn_of_github_tags(options["file"])
-    name = id_of(document)
+            warn_github_tags(options["file"])
+    name = get_target_id(document)
     if not as_json:
         if not is_execution(document):
-            _warn_of_refusals(client, document)
-        _warn_of_isolation(client, name)
+            _warn_rejections(client, document)
+        _warn_isolation(client, name)
     if watching:
         return name
     if as_json:
         print_json(document)
     else:
-        give(name)
-        say(f"to watch it: coterie workflow watch {short_run(name)}")
+        print_raw(name)
+        print_message(f"to watch it: coterie workflow watch {shorten_run_id(name)}")
     return name
 
 
-def _warn_of_refusals(client: Client, run: RunDocument) -> None:
+def _warn_rejections(client: Client, run: RunDocument) -> None:
     """Warn about jobs that no member can run, and about machines that are declining this submitter's jobs."""
     if run.get("limits") or any(job.get("refused_by") for job in run["jobs"]):
-        from coterie.cli.render.formatting import peer_names
-        from coterie.cli.workflow.status import refused_jobs
+        from coterie.cli.render.formatting import map_peer_names
+        from coterie.cli.workflow.status import format_rejected_jobs
 
-        names = peer_names(client.members())
-        lines = list(refused_jobs(run, names))
+        names = map_peer_names(client.members())
+        lines = list(format_rejected_jobs(run, names))
         if not lines:
             lines = [f"{names[peer]} is not accepting your jobs: {reason}" for peer, reason in run["limits"].items()]
         for line in lines:
-            say(line if line.startswith(" ") else f"{paint('warning:', 'yellow', sys.stderr)} {line}")
+            print_message(line if line.startswith(" ") else f"{colorize('warning:', 'yellow', sys.stderr)} {line}")
 
 
-def _warn_of_isolation(client: Client, name: str) -> None:
+def _warn_isolation(client: Client, name: str) -> None:
     """Warn about isolation problems on this machine. Executions have no jobs and are not affected."""
-    isolation = None if names_execution(name) else client.health().get("isolation")
+    isolation = None if is_execution_name(name) else client.health().get("isolation")
     if isolation and isolation["problem"]:
-        say(f"{paint('warning:', 'yellow', sys.stderr)} {isolation['problem']}")
-        say(f"{paint('fix:', 'cyan', sys.stderr)} {isolation['remedy']}")
+        print_message(f"{colorize('warning:', 'yellow', sys.stderr)} {isolation['problem']}")
+        print_message(f"{colorize('fix:', 'cyan', sys.stderr)} {isolation['remedy']}")
 
 
-def _said(context: click.Context) -> set[str]:
+def _get_explicit_options(context: click.Context) -> set[str]:
     return {name for name in context.params if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
 
 
-def given_to_schedule(context: click.Context) -> set[str]:
+def check_schedule_options(context: click.Context) -> set[str]:
     """Return the explicit options of `register` for a `coterie: 1` file. Raise UserError for unsupported ones."""
-    explicit_options = _said(context)
-    _refuse(explicit_options & {*FOR_ACTIONS, "placement"}, "GitHub Actions workflows")
+    explicit_options = _get_explicit_options(context)
+    _reject(explicit_options & {*ACTIONS_OPTIONS, "placement"}, "GitHub Actions workflows")
     return explicit_options
 
 
-def _refuse(options: set[str], file_kind: str) -> None:
+def _reject(options: set[str], file_kind: str) -> None:
     if options:
         raise UserError(f"--{min(options).replace('_', '-')} applies only to {file_kind}", "omit the option")
 
 
-def _execute(client: Client, options: Mapping[str, Any], explicit_options: set[str]) -> RunOrExecutionDocument:
+def _submit_engine_file(
+    client: Client, options: Mapping[str, Any], explicit_options: set[str]
+) -> RunOrExecutionDocument:
     """Submit a `coterie: 1` file, with its source tree if a step needs it. Raise InvalidWorkflow or UserError."""
+    from coterie.client.distributed import submit_distributed
     from coterie.client.request import prepare_file, upload_tree
-    from coterie.client.spread import submit_spread
 
-    _refuse(explicit_options & FOR_ACTIONS, "GitHub Actions workflows")
+    _reject(explicit_options & ACTIONS_OPTIONS, "GitHub Actions workflows")
     prepared = prepare_file(options["file"])
     key, with_source = options["key"], not options["no_source"]
     priority = options["priority"] if "priority" in explicit_options else None
     if "placement" in explicit_options:
         if key is not None:
             raise UserError("--key applies only to executions on this machine", "omit --key or --placement")
-        inputs = typed_inputs(prepared.spec, options["inputs"])
-        run = submit_spread(client, prepared, inputs, options["placement"], priority, with_source, say)
+        inputs = parse_inputs(prepared.spec, options["inputs"])
+        run = submit_distributed(client, prepared, inputs, options["placement"], priority, with_source, print_message)
         for note in run.notes:
-            say(f"note: {note}")
+            print_message(f"note: {note}")
         return run.document
-    request: Document = {"document": prepared.document, "inputs": typed_inputs(prepared.spec, options["inputs"])}
+    request: Document = {"document": prepared.document, "inputs": parse_inputs(prepared.spec, options["inputs"])}
     request |= {} if key is None else {"key": key}
     request |= {"retry": True} if options["retry"] else {}
     request |= {} if priority is None else {"priority": priority}
     if prepared.root is not None and with_source:
-        request["source"] = upload_tree(client, prepared.root, say)
+        request["source"] = upload_tree(client, prepared.root, print_message)
     document = client.execute(request)
     if key is not None and document["status"] in ("failed", "cancelled"):
         state = {"cancelled": "was cancelled"}.get(document["status"], f"has {document['status']}")
-        say(f"the execution with this key {state}; nothing was started")
-        say("to resume it with the current workflow, add --retry")
+        print_message(f"the execution with this key {state}; nothing was started")
+        print_message("to resume it with the current workflow, add --retry")
     return document
 
 
 def watch(client: Client, name: str, as_json: bool) -> int:
     """Watch a run or an execution until it finishes, and return the exit code."""
-    if names_execution(name):
+    if is_execution_name(name):
         from coterie.cli.workflow.watch import watch_execution
 
         return watch_execution(client, name, as_json, final_only=True)

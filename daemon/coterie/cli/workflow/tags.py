@@ -8,15 +8,22 @@ from typing import Final
 import click
 
 from coterie.cli.options import WorkflowPath, json_option
-from coterie.cli.render.output import paint, print_json, print_table, say
-from coterie.system.given_file import workflow_content
+from coterie.cli.render.output import colorize, print_json, print_message, print_table
+from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import InvalidWorkflow, UserError
-from coterie_protocols.workflow.diagnostics import problem_line
+from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.model import Position, Problem
-from coterie_protocols.workflow.tags import BROKEN, TAGS, Route, WorkflowTags, read_tags_untrusted, tags_to_json
+from coterie_protocols.workflow.tags import (
+    INVALID_WORKFLOW_REASON,
+    TAGS,
+    Route,
+    WorkflowTags,
+    read_tags_untrusted,
+    tags_to_json,
+)
 
-FOLDERS: Final = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
-ROUTES: Final[dict[Route, str]] = {"p2p": "peer to peer", "github": "on GitHub", "either": "either"}
+WORKFLOW_DIRS: Final = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
+ROUTE_LABELS: Final[dict[Route, str]] = {"p2p": "peer to peer", "github": "on GitHub", "either": "either"}
 
 
 @click.command(
@@ -37,8 +44,8 @@ def tags(context: click.Context, as_json: bool, paths: Sequence[Path]) -> None:
 
     Invalid files are listed with the others and cause exit code 65. Runs nothing and does not need a daemon.
     """
-    files = [file for path in paths or (Path(),) for file in _files(path)]
-    tags_by_file = {file: _read(file) for file in dict.fromkeys(files)}
+    files = [file for path in paths or (Path(),) for file in _expand_path(path)]
+    tags_by_file = {file: _read_tags(file) for file in dict.fromkeys(files)}
     if as_json:
         print_json(
             {
@@ -47,38 +54,40 @@ def tags(context: click.Context, as_json: bool, paths: Sequence[Path]) -> None:
             }
         )
     else:
-        _print(tags_by_file)
+        _print_tags(tags_by_file)
     broken = any(problem.severity == "error" for file_tags in tags_by_file.values() for problem in file_tags.problems)
     context.exit(InvalidWorkflow.exit_code if broken else 0)
 
 
-def _files(path: Path) -> Iterator[Path]:
+def _expand_path(path: Path) -> Iterator[Path]:
     """Yield the workflow files at a path. Raise UserError for a directory that has none."""
     if not path.is_dir():
         yield path
         return
-    directories = [path / name for name in FOLDERS if (path / name).is_dir()] or [path]
+    directories = [path / name for name in WORKFLOW_DIRS if (path / name).is_dir()] or [path]
     files = [
         file for directory in directories for file in sorted(directory.iterdir()) if file.suffix in (".yml", ".yaml")
     ]
     if not files:
-        raise UserError(f"{path} has no workflow files", f"workflows belong in {path / FOLDERS[0]}")
+        raise UserError(f"{path} has no workflow files", f"workflows belong in {path / WORKFLOW_DIRS[0]}")
     yield from files
 
 
-def _read(file: Path) -> WorkflowTags:
+def _read_tags(file: Path) -> WorkflowTags:
     """Read a file's tags. A read error is returned as a problem instead of being raised."""
     try:
-        return read_tags_untrusted(workflow_content(file))
+        return read_tags_untrusted(read_workflow_bytes(file))
     except UserError as error:
-        return WorkflowTags(why=BROKEN, problems=(Problem(error.message.removeprefix(f"{file}: "), Position(1, 1)),))
+        return WorkflowTags(
+            why=INVALID_WORKFLOW_REASON, problems=(Problem(error.message.removeprefix(f"{file}: "), Position(1, 1)),)
+        )
 
 
-def _print(tags_by_file: dict[Path, WorkflowTags]) -> None:
+def _print_tags(tags_by_file: dict[Path, WorkflowTags]) -> None:
     rows = [
         [
             str(file),
-            "nowhere" if file_tags.why == BROKEN else ROUTES[file_tags.route],
+            "nowhere" if file_tags.why == INVALID_WORKFLOW_REASON else ROUTE_LABELS[file_tags.route],
             ", ".join(f"{tag.name} (line {tag.line})" for tag in file_tags.tags),
             file_tags.why,
         ]
@@ -86,17 +95,19 @@ def _print(tags_by_file: dict[Path, WorkflowTags]) -> None:
     ]
     print_table(["file", "runs", "tags", "reason"], rows, spare=["tags"])
     for file, file_tags in tags_by_file.items():
-        for problem in file_tags.warnings():
-            say(problem_line(str(file), problem))
+        for problem in file_tags.collect_warnings():
+            print_message(format_problem(str(file), problem))
 
 
-def warn_of_github_tags(file: Path) -> None:
+def warn_github_tags(file: Path) -> None:
     """Warn if a workflow is tagged for GitHub. It can still be run on the coterie."""
-    content = workflow_content(file)
+    content = read_workflow_bytes(file)
     github_tags = [tag for tag, route in TAGS.items() if route == "github" and tag.encode() in content.lower()]
     if not github_tags:
         return
     for tag in read_tags_untrusted(content).tags:
         if tag.name in github_tags:
             location = f"{file}:{tag.line}"
-            say(f"{paint('warning:', 'yellow', sys.stderr)} {location}: the tag `{tag.name}` marks it as GitHub-only")
+            print_message(
+                f"{colorize('warning:', 'yellow', sys.stderr)} {location}: the tag `{tag.name}` marks it as GitHub-only"
+            )

@@ -3,26 +3,26 @@
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from coterie.cli.options import client_of
-from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, short_run
-from coterie.client.calls.client import Client, DaemonNotRunning, Refused
+from coterie.cli.options import get_client
+from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, shorten_run_id
+from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
-from coterie.local.store.directories import matching
-from coterie_protocols.errors import NotFound, UserError, names_like, some
+from coterie.local.store.directories import find_matching_runs
+from coterie_protocols.errors import NotFound, UserError, format_truncated_list, suggest_names
 
 if TYPE_CHECKING:
     from typing_extensions import TypeIs
 
 NOT_FOUND = 5
 USAGE = 2
-NOT_THERE = (NOT_FOUND, DaemonNotRunning.exit_code)
+MISSING_EXIT_CODES = (NOT_FOUND, DaemonNotRunning.exit_code)
 HTTP_NOT_FOUND = 404
 LAST = "last"
-LOOKED_THROUGH = (20, 1000)
+SEARCH_LIMITS = (20, 1000)
 """How many of the newest runs to search for one submitted by this machine: a few first, then many."""
 
 
-class OnlyForExecutions(UserError):
+class ExecutionRequired(UserError):
     """The command applies only to executions."""
 
     code = "for-executions"
@@ -38,24 +38,26 @@ def find_run(socket: Path | None, name: str) -> tuple[Client, RunOrExecutionDocu
 
     Raise the errors of `find_target`, or DaemonNotRunning.
     """
-    return find_run_with(client_of(socket), name)
+    return find_run_with(get_client(socket), name)
 
 
 def find_run_with(client: Client, name: str) -> tuple[Client, RunOrExecutionDocument]:
     """Find a run like `find_run`, using an existing daemon client."""
-    if not matching(name):
+    if not find_matching_runs(name):
         return client, find_target(client, name)
     from coterie.cli.local.local_client import LocalClient
 
     local = LocalClient()
-    if name == LAST or (names_execution(name) and len(name) < EXECUTION_CHARS):  # IDs from the same day share a prefix
+    if name == LAST or (
+        is_execution_name(name) and len(name) < EXECUTION_CHARS
+    ):  # IDs from the same day share a prefix
         try:
-            daemon_run = _known(client, name)
-        except (DaemonNotRunning, NotFound, Refused) as error:
-            if error.exit_code not in NOT_THERE:
+            daemon_run = _find_in_daemon(client, name)
+        except (DaemonNotRunning, NotFound, RequestRejected) as error:
+            if error.exit_code not in MISSING_EXIT_CODES:
                 raise
         else:
-            if name != LAST or created_at(daemon_run) > created_at(local.find(name)):
+            if name != LAST or get_creation_time(daemon_run) > get_creation_time(local.find(name)):
                 return client, daemon_run
     return local, local.find(name)
 
@@ -67,17 +69,21 @@ def find_target(client: Client, name: str) -> RunOrExecutionDocument:
     UserError if `name` is a local run.
     """
     try:
-        target = _known(client, name)
-    except (DaemonNotRunning, NotFound, Refused) as error:
-        if error.exit_code not in NOT_THERE or not matching(name):
-            if isinstance(error, DaemonNotRunning) and matching(LAST):
+        target = _find_in_daemon(client, name)
+    except (DaemonNotRunning, NotFound, RequestRejected) as error:
+        if error.exit_code not in MISSING_EXIT_CODES or not find_matching_runs(name):
+            if isinstance(error, DaemonNotRunning) and find_matching_runs(LAST):
                 error.hint += f"; no local run starts with {name!r} either (see `coterie list`)"
             raise
         if name == LAST:
             error.hint += "; to resume the last local run: coterie workflow run --resume last"
             raise
     else:
-        if name != LAST or not (local_matches := matching(name)) or created_at(target) > created_at(_kept_here(name)):
+        if (
+            name != LAST
+            or not (local_matches := find_matching_runs(name))
+            or get_creation_time(target) > get_creation_time(_find_local(name))
+        ):
             return target
         name = local_matches[0].id
     raise UserError(
@@ -86,26 +92,26 @@ def find_target(client: Client, name: str) -> RunOrExecutionDocument:
     )
 
 
-def _kept_here(name: str) -> RunOrExecutionDocument:
+def _find_local(name: str) -> RunOrExecutionDocument:
     from coterie.cli.local.local_client import LocalClient
 
     return LocalClient().find(name)
 
 
-def _known(client: Client, name: str) -> RunOrExecutionDocument:
+def _find_in_daemon(client: Client, name: str) -> RunOrExecutionDocument:
     if name == LAST:
-        return _last(client)
-    if names_execution(name):
+        return _find_last(client)
+    if is_execution_name(name):
         return client.execution(name)
     try:
         return client.run(name)
-    except Refused as error:
+    except RequestRejected as error:
         if error.exit_code != NOT_FOUND:
             raise
-        return _newest_of_workflow(client, name, error)
+        return _find_newest_execution(client, name, error)
 
 
-def names_execution(name: str) -> bool:
+def is_execution_name(name: str) -> bool:
     """Return whether the name can only refer to an execution."""
     return name.startswith((EXECUTION_PREFIX, "@"))
 
@@ -114,7 +120,7 @@ def find_execution(client: Client, name: str, verb: str) -> ExecutionDocument:
     """Return the execution `name`. Raise ExecutionRequired for a run, or the daemon's error if nothing matches."""
     document = find_target(client, "@last" if name == LAST else name)
     if not is_execution(document):
-        _for_executions(document, verb)
+        _raise_execution_required(document, verb)
     return document
 
 
@@ -125,55 +131,57 @@ def find_job(run: RunDocument, name: str) -> str:
     if len(matches) == 1:
         return matches[0]
     if matches:
-        raise NotFound(f"{name!r} is ambiguous; it matches {some(matches)}", "pass the full job ID in quotes")
-    raise NotFound(f"the run has no job {name!r}", names_like(name, ids))
+        raise NotFound(
+            f"{name!r} is ambiguous; it matches {format_truncated_list(matches)}", "pass the full job ID in quotes"
+        )
+    raise NotFound(f"the run has no job {name!r}", suggest_names(name, ids))
 
 
-def executions_of(client: Client, limit: int) -> list[ExecutionDocument]:
+def list_executions(client: Client, limit: int) -> list[ExecutionDocument]:
     """Return the newest executions."""
     try:
         return client.executions(limit)
-    except Refused as error:
+    except RequestRejected as error:
         if error.problem.get("status") == HTTP_NOT_FOUND:
             return []  # older daemons have no executions
         raise
 
 
-def _last(client: Client) -> RunOrExecutionDocument:
+def _find_last(client: Client) -> RunOrExecutionDocument:
     """Return the newest run or execution started from this machine, ignoring those of other members."""
     local_peer = client.status()["peer"]
-    for limit in LOOKED_THROUGH:
+    for limit in SEARCH_LIMITS:
         own_runs = [run for run in client.runs(limit)["runs"] if run["submitter"] == local_peer][:1]
         if own_runs:
             break
-    candidates: list[RunOrExecutionDocument] = [*own_runs, *executions_of(client, 1)]
+    candidates: list[RunOrExecutionDocument] = [*own_runs, *list_executions(client, 1)]
     if not candidates:
         raise NotFound("no run has been started from this machine yet", "to see other members' runs: coterie list")
-    return max(candidates, key=created_at)
+    return max(candidates, key=get_creation_time)
 
 
-def id_of(document: RunOrExecutionDocument) -> str:
+def get_target_id(document: RunOrExecutionDocument) -> str:
     """Return the ID of a run or an execution."""
     return document["id"] if is_execution(document) else document["run"]
 
 
-def created_at(document: RunOrExecutionDocument) -> str:
+def get_creation_time(document: RunOrExecutionDocument) -> str:
     """Return when a run was submitted or an execution was created."""
     return document["created_at"] if is_execution(document) else document["submitted_at"]
 
 
-def _newest_of_workflow(client: Client, name: str, error: Refused) -> ExecutionDocument:
+def _find_newest_execution(client: Client, name: str, error: RequestRejected) -> ExecutionDocument:
     try:
         return client.execution(name)
-    except Refused as execution_error:
+    except RequestRejected as execution_error:
         if execution_error.exit_code not in (NOT_FOUND, USAGE):
             raise
     raise error from None
 
 
-def _for_executions(run: RunDocument, verb: str) -> NoReturn:
-    name = short_run(run["run"])
-    raise OnlyForExecutions(
+def _raise_execution_required(run: RunDocument, verb: str) -> NoReturn:
+    name = shorten_run_id(run["run"])
+    raise ExecutionRequired(
         f"{verb} applies only to executions (IDs that start with {EXECUTION_PREFIX}), but {name} is a run",
         f"runs support: coterie workflow status, watch, logs, explain, rerun, cancel {name}",
     )

@@ -6,11 +6,11 @@ from typing import Any, cast
 
 import click
 
-from coterie.cli.options import WORKFLOWS, client_of, daemon_options
-from coterie.cli.render.formatting import short_run
-from coterie.cli.render.output import paint, print_json, say, show
-from coterie.cli.workflow.secret_options import payload_of
-from coterie.cli.workflow.typed_values import pairs
+from coterie.cli.options import WORKFLOWS, daemon_options, get_client
+from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_text
+from coterie.cli.workflow.secret_options import build_payload
+from coterie.cli.workflow.typed_values import parse_pairs
 from coterie.client.calls.client import Client
 from coterie.formats.documents import OutcomeDocument
 from coterie_protocols.errors import UserError
@@ -52,10 +52,10 @@ def trigger(
         raise UserError(
             "--workflow and --directory cannot be used together", "to run one file, use `coterie workflow submit`"
         )
-    client = client_of(socket)
-    event_payload = payload_of(event, payload, ref, type_)
+    client = get_client(socket)
+    event_payload = build_payload(event, payload, ref, type_)
     if directory is None:
-        request = {"event": event, "payload": event_payload, "inputs": pairs(inputs, "--input ")}
+        request = {"event": event, "payload": event_payload, "inputs": parse_pairs(inputs, "--input ")}
         if workflow:
             request["workflow"] = workflow
         document = client.trigger(request)
@@ -68,39 +68,41 @@ def trigger(
         print_json(document)
         return
     if not document["outcomes"]:
-        say("no workflows to start" if directory else "no workflows are registered; register one or pass --directory")
+        print_message(
+            "no workflows to start" if directory else "no workflows are registered; register one or pass --directory"
+        )
     for outcome in document["outcomes"]:
-        show(_line(outcome))
+        print_text(_format_outcome(outcome))
 
 
-def _line(outcome: OutcomeDocument) -> str:
+def _format_outcome(outcome: OutcomeDocument) -> str:
     if outcome["run"] is None:
-        return f"{paint('–', 'dim')} {outcome['workflow']}: not started: {outcome['reason']}"
-    return f"{paint('✓', 'green')} {outcome['workflow']}: run {short_run(outcome['run'])} ({outcome['reason']})"
+        return f"{colorize('–', 'dim')} {outcome['workflow']}: not started: {outcome['reason']}"
+    return f"{colorize('✓', 'green')} {outcome['workflow']}: run {shorten_run_id(outcome['run'])} ({outcome['reason']})"
 
 
 def _trigger_directory(
     client: Client, directory: Path, event: str, payload: Mapping[str, object], inputs: Sequence[str]
 ) -> list[OutcomeDocument]:
     """Start the workflows of a directory for an event, and return their outcomes as in coterie.trigger/1."""
-    from coterie.cli.workflow.file import git_facts
-    from coterie.source.git.changes import changed_paths
-    from coterie_protocols.workflow.pull_requests import pull_request_payload
+    from coterie.cli.workflow.file import read_git_facts
+    from coterie.source.git.changes import find_changed_paths
+    from coterie_protocols.workflow.pull_requests import build_pull_request_payload
 
     workflows_dir = directory / WORKFLOWS
     files = sorted(path for path in workflows_dir.glob("*") if path.suffix in (".yml", ".yaml"))
     if not files:
         raise UserError(f"{workflows_dir} has no workflows", "pass the repository root to --directory")
-    git = git_facts(directory.absolute())
+    git = read_git_facts(directory.absolute())
     event_payload = cast("dict[str, Any]", dict(payload))
     if event == "push":
         event_payload = {"ref": git.get("ref", ""), "after": git.get("sha", ""), **event_payload}
-    event_payload = pull_request_payload(event, event_payload, git)
-    changed = changed_paths(directory, event, event_payload)
-    return [_outcome(client, file, event, event_payload, changed, inputs) for file in files]
+    event_payload = build_pull_request_payload(event, event_payload, git)
+    changed = find_changed_paths(directory, event, event_payload)
+    return [_trigger_file(client, file, event, event_payload, changed, inputs) for file in files]
 
 
-def _outcome(
+def _trigger_file(
     client: Client,
     file: Path,
     event: str,
@@ -108,16 +110,16 @@ def _outcome(
     changed: Sequence[str] | None,
     inputs: Sequence[str],
 ) -> OutcomeDocument:
-    from coterie.cli.workflow.submission import submission
-    from coterie.system.given_file import workflow_content
-    from coterie_protocols.workflow.plan import triggers_in
+    from coterie.cli.workflow.submission import build_submission
+    from coterie.system.input_files import read_workflow_bytes
+    from coterie_protocols.workflow.plan import parse_triggers
     from coterie_protocols.workflow.trigger_filters import decide
 
     try:
-        decision = decide(triggers_in(str(file), workflow_content(file)), event, payload, changed)
+        decision = decide(parse_triggers(str(file), read_workflow_bytes(file)), event, payload, changed)
         run = None
         if decision.starts:
-            run = client.submit(submission(client, file, event=event, payload=payload, inputs=inputs))["run"]
+            run = client.submit(build_submission(client, file, event=event, payload=payload, inputs=inputs))["run"]
     except UserError as error:
         return {"workflow": file.name, "run": None, "reason": error.message}
     return {"workflow": file.name, "run": run, "reason": decision.reason}

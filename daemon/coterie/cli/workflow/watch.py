@@ -12,25 +12,41 @@ from typing import TypeVar
 
 import click
 
-from coterie.cli.options import client_of, daemon_options, optional_run
+from coterie.cli.options import daemon_options, get_client, optional_run_argument
 from coterie.cli.render.execution_table import (
     WAITING,
-    answer_command,
-    asked_for,
-    first_line,
-    step_line,
-    steps_done,
+    format_answer_command,
+    format_input_request,
+    format_step_line,
+    format_step_progress,
+    get_first_line,
 )
-from coterie.cli.render.failed_steps import failures_of, print_failures
-from coterie.cli.render.formatting import age, duration, peer_names, ran_for, seconds_between, short_run, state_line
-from coterie.cli.render.log_text import readable
-from coterie.cli.render.output import print_json, say, show
-from coterie.cli.render.terminal_text import text_alone
-from coterie.cli.workflow.follow import LOOK_S, RUN_ENDED, DaemonSource, ExecutionSource, OnAsk, RunFollower, new_asks
-from coterie.cli.workflow.status import job_note, peer_of, print_steps, rerun_command
-from coterie.cli.workflow.targets import created_at, executions_of, find_run, id_of, is_execution
+from coterie.cli.render.failed_steps import fetch_failed_steps, print_failures
+from coterie.cli.render.formatting import (
+    format_age,
+    format_duration,
+    format_run_time,
+    format_state_line,
+    map_peer_names,
+    seconds_between,
+    shorten_run_id,
+)
+from coterie.cli.render.log_text import format_log_line
+from coterie.cli.render.output import print_json, print_message, print_text
+from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.workflow.follow import (
+    POLL_INTERVAL_S,
+    RUN_FINISHED,
+    DaemonSource,
+    ExecutionSource,
+    InputHandler,
+    RunFollower,
+    collect_new_input_requests,
+)
+from coterie.cli.workflow.status import format_job_note, format_job_peer, format_rerun_command, print_steps
+from coterie.cli.workflow.targets import find_run, get_creation_time, get_target_id, is_execution, list_executions
 from coterie.client.calls.client import Client, DaemonNotRunning, StreamEnded
-from coterie.client.calls.client_executions import ENDED
+from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import (
     AskDocument,
     ExecutionDocument,
@@ -44,15 +60,15 @@ from coterie_protocols.errors import NotFound, UserError
 State = TypeVar("State", bound=RunOrExecutionDocument)
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
-BEGUN_SHOWN_MAX = 50
-BEGUN = frozenset({"running", "completed", "failed", "cancelled"})
-LOOKED_THROUGH = 200
-GO_ON = frozenset({"queued", "pending", "running"})
+STARTED_SHOWN_MAX = 50
+STARTED_STATES = frozenset({"running", "completed", "failed", "cancelled"})
+SEARCH_LIMIT = 200
+ACTIVE_STATUSES = frozenset({"queued", "pending", "running"})
 
 
 @click.command("watch", epilog="Example:  coterie workflow watch 3fk2 && echo passed")
 @daemon_options
-@optional_run
+@optional_run_argument
 @click.pass_context
 def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None) -> None:
     """Watch RUN until it finishes, and exit with its result.
@@ -60,13 +76,13 @@ def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: st
     Without RUN, watches the active run. Exits with 0 on success and 1 otherwise. Ctrl-C stops watching but does not
     cancel the run. With --json, prints the run as one object per line whenever it changes.
     """
-    client, target = _the_one_that_runs(socket, as_json) if run is None else find_run(socket, run)
+    client, target = _choose_active_run(socket, as_json) if run is None else find_run(socket, run)
     if is_execution(target):
         context.exit(watch_execution(client, target["id"], as_json))
     context.exit(watch_run(client, target["run"], as_json))
 
 
-def _the_one_that_runs(socket: Path | None, as_json: bool) -> tuple[Client, RunOrExecutionDocument]:
+def _choose_active_run(socket: Path | None, as_json: bool) -> tuple[Client, RunOrExecutionDocument]:
     """Return the active run, prompting if there are several.
 
     Raise NotFound if there is none, and UserError if there are several and prompting is impossible.
@@ -75,15 +91,15 @@ def _the_one_that_runs(socket: Path | None, as_json: bool) -> tuple[Client, RunO
 
     local = LocalClient()
     running: list[tuple[Client, RunOrExecutionDocument]] = [
-        (local, document) for document in local.newest(LOOKED_THROUGH) if _runs(document)
+        (local, document) for document in local.list_newest(SEARCH_LIMIT) if _is_active(document)
     ]
-    client = client_of(socket)
+    client = get_client(socket)
     try:
         daemon_runs: list[RunOrExecutionDocument] = [
-            *client.runs(LOOKED_THROUGH)["runs"],
-            *executions_of(client, LOOKED_THROUGH),
+            *client.runs(SEARCH_LIMIT)["runs"],
+            *list_executions(client, SEARCH_LIMIT),
         ]
-        running += [(client, document) for document in daemon_runs if _runs(document)]
+        running += [(client, document) for document in daemon_runs if _is_active(document)]
     except DaemonNotRunning:
         if not running:
             raise
@@ -91,32 +107,32 @@ def _the_one_that_runs(socket: Path | None, as_json: bool) -> tuple[Client, RunO
         raise NotFound("no runs are in progress", "to see the most recent run: coterie status last")
     if len(running) == 1:
         return running[0]
-    if as_json or not somebody_sits_here():
-        names = ", ".join(_called(document) for _, document in running)
+    if as_json or not is_interactive():
+        names = ", ".join(_format_name(document) for _, document in running)
         raise UserError(f"{len(running)} runs are in progress: {names}", "specify one: coterie watch RUN")
     for number, (_, document) in enumerate(running, 1):
-        say(f"{number}  {_called(document)}, {age(created_at(document))}")
+        print_message(f"{number}  {_format_name(document)}, {format_age(get_creation_time(document))}")
     chosen: int = click.prompt("Select a run", type=click.IntRange(1, len(running)), default=1, err=True)
     return running[chosen - 1]
 
 
-def somebody_sits_here() -> bool:
+def is_interactive() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def _runs(document: RunOrExecutionDocument) -> bool:
-    return document["status"] in GO_ON
+def _is_active(document: RunOrExecutionDocument) -> bool:
+    return document["status"] in ACTIVE_STATUSES
 
 
-def _called(document: RunOrExecutionDocument) -> str:
-    return f"{short_run(id_of(document))} ({document['workflow']})"
+def _format_name(document: RunOrExecutionDocument) -> str:
+    return f"{shorten_run_id(get_target_id(document))} ({document['workflow']})"
 
 
-def _leave(subject: str, run: str) -> int:
+def _report_detached(subject: str, run: str) -> int:
     """After Ctrl-C, explain that the run continues and how to cancel it."""
-    name = short_run(run)
-    say(f"{subject} continues; to watch it again: coterie workflow watch {name}")
-    say(f"to cancel it: coterie workflow cancel {name}")
+    name = shorten_run_id(run)
+    print_message(f"{subject} continues; to watch it again: coterie workflow watch {name}")
+    print_message(f"to cancel it: coterie workflow cancel {name}")
     return EXIT_INTERRUPTED
 
 
@@ -129,10 +145,10 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False)
     try:
         code = show_run(client, run, as_json, final_only)
     except KeyboardInterrupt:
-        return _leave("the run", run)
+        return _report_detached("the run", run)
     if code == EXIT_FAILED and not as_json:
-        say(f"to see the logs: coterie workflow logs {short_run(run)}")
-        say(f"to rerun the failed jobs: {rerun_command(client.run(run))}")
+        print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)}")
+        print_message(f"to rerun the failed jobs: {format_rerun_command(client.run(run))}")
     return code
 
 
@@ -143,26 +159,26 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool) -> int:
     """
     follower = RunFollower(client, run)
     if as_json:
-        final = _print_states(_states(follower), final_only)
+        final = _print_states(_iter_states(follower), final_only)
     elif _can_draw():
         from coterie.cli.render.live import watch_run_live
 
         final = watch_run_live(client, follower)
     else:
-        final = _run_as_lines(client, follower)
+        final = _print_run_lines(client, follower)
     if final["status"] == "failure" and not as_json:
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)
-        print_failures(failures_of(client, final, jobs))
+        print_failures(fetch_failed_steps(client, final, jobs))
     return 0 if final["status"] == "success" else EXIT_FAILED
 
 
-def _states(follower: RunFollower) -> Iterator[RunDocument]:
+def _iter_states(follower: RunFollower) -> Iterator[RunDocument]:
     seen = 0
     while True:
-        seen, run = follower.after(seen, LOOK_S)
+        seen, run = follower.wait_for_change(seen, POLL_INTERVAL_S)
         yield run
-        if run["status"] in RUN_ENDED:
+        if run["status"] in RUN_FINISHED:
             return
 
 
@@ -170,40 +186,42 @@ def _print_states(states: Iterable[State], final_only: bool) -> State:
     """Print each new state, or only the final one, and return the final state."""
     previous: State | None = None
     for state in states:
-        if state != previous and (not final_only or state["status"] in RUN_ENDED | ENDED):
+        if state != previous and (not final_only or state["status"] in RUN_FINISHED | FINISHED_STATUSES):
             print_json(state)
         previous = state
-    return _ended(previous)
+    return _require_state(previous)
 
 
-def _run_as_lines(client: Client, follower: RunFollower) -> RunDocument:
+def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
     """Print a line for each state change of a job."""
     printed = dict[str, str]()
-    names = peer_names(client.members())
+    names = map_peer_names(client.members())
     run = follower.run
-    for run in _states(follower):
-        for job in text_alone(run["jobs"]):
+    for run in _iter_states(follower):
+        for job in sanitize_document(run["jobs"]):
             if job["peer"] and job["peer"] not in names:
-                names = {**names, **_names(client)}
-            line = job_line(job, names)
+                names = {**names, **_fetch_peer_names(client)}
+            line = format_job_line(job, names)
             if printed.get(job["id"]) != line:
                 printed[job["id"]] = line
-                show(f"{job['id']}: {line}")
-    elapsed = duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    show(f"{run['run']}: {run['status']} after {elapsed}")
+                print_text(f"{job['id']}: {line}")
+    elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
+    print_text(f"{run['run']}: {run['status']} after {elapsed}")
     return run
 
 
-def job_line(job: JobDocument, names: dict[str, str]) -> str:
+def format_job_line(job: JobDocument, names: dict[str, str]) -> str:
     """Describe a job's state in one line."""
     placed = job["status"] not in ("waiting", "queued", "skipped") and job["peer"]
-    state = f"{job['status']} on {peer_of(job, names)}" if placed else job["status"]
-    return state_line(state, job["attempt"], ran_for(job) if job["ended_at"] else "", job_note(job))
+    state = f"{job['status']} on {format_job_peer(job, names)}" if placed else job["status"]
+    return format_state_line(
+        state, job["attempt"], format_run_time(job) if job["ended_at"] else "", format_job_note(job)
+    )
 
 
-def _names(client: Client) -> dict[str, str]:
+def _fetch_peer_names(client: Client) -> dict[str, str]:
     try:
-        return peer_names(client.members())
+        return map_peer_names(client.members())
     except UserError:
         return {}  # the event stream will report a disconnected daemon
 
@@ -213,12 +231,12 @@ def watch_execution(client: Client, execution: str, as_json: bool, final_only: b
     try:
         final = show_execution(DaemonSource(client, execution), as_json, final_only)
     except KeyboardInterrupt:
-        return _leave("the execution", execution)
+        return _report_detached("the execution", execution)
     return 0 if final["status"] == "completed" else EXIT_FAILED
 
 
 def show_execution(
-    source: ExecutionSource, as_json: bool, final_only: bool, on_ask: OnAsk | None = None
+    source: ExecutionSource, as_json: bool, final_only: bool, on_ask: InputHandler | None = None
 ) -> ExecutionDocument:
     """Show an execution until it finishes, and return its final state.
 
@@ -226,72 +244,75 @@ def show_execution(
     Without it, the command that answers the request is printed.
     """
     if as_json:
-        return _print_states(_states_answered(source, on_ask), final_only)
+        return _print_states(_iter_execution_states(source, on_ask), final_only)
     if _can_draw():
         from coterie.cli.render.live import watch_execution_live
 
         return watch_execution_live(source, on_ask)
-    return _execution_as_lines(source, on_ask)
+    return _print_execution_lines(source, on_ask)
 
 
-def _states_answered(source: ExecutionSource, on_ask: OnAsk | None) -> Iterator[ExecutionDocument]:
+def _iter_execution_states(source: ExecutionSource, on_ask: InputHandler | None) -> Iterator[ExecutionDocument]:
     prompted = set[str]()
     for event, document in source.events():
         if event == "execution":
-            for ask in new_asks(document, prompted):
+            for ask in collect_new_input_requests(document, prompted):
                 if on_ask is not None:
                     on_ask(ask)
             yield document
 
 
-def _execution_as_lines(source: ExecutionSource, on_ask: OnAsk | None) -> ExecutionDocument:
+def _print_execution_lines(source: ExecutionSource, on_ask: InputHandler | None) -> ExecutionDocument:
     """Print a line for each state change of a step."""
     printed = dict[str, str]()
     prompted = set[str]()
     last: ExecutionDocument | None = None
     for event, document in source.events():
         if event == "step":
-            _tell(document, printed)
+            _print_step_change(document, printed)
         elif event == "execution":
             if last is None:
-                _tell_begun(source, printed)
-            for ask in new_asks(document, prompted):
-                _tell_asked(document, ask, on_ask)
+                _print_started_steps(source, printed)
+            for ask in collect_new_input_requests(document, prompted):
+                _handle_input_request(document, ask, on_ask)
             last = document
         elif event == "line":
-            show(f"{document['step']} | {readable(document['text']) or ''}")
-    final = _ended(last)
-    reason = f": {first_line(final['reason'])}" if final["reason"] else ""
-    elapsed = f" after {ran_for(final)}" if final["started_at"] else ""
-    show(f"{final['id']}: {final['status']}{elapsed}, {steps_done(final['counts'])}{reason}")
+            print_text(f"{document['step']} | {format_log_line(document['text']) or ''}")
+    final = _require_state(last)
+    reason = f": {get_first_line(final['reason'])}" if final["reason"] else ""
+    elapsed = f" after {format_run_time(final)}" if final["started_at"] else ""
+    print_text(f"{final['id']}: {final['status']}{elapsed}, {format_step_progress(final['counts'])}{reason}")
     return final
 
 
-def _tell(step: ExecutionStepDocument, printed: dict[str, str]) -> None:
-    line = step_line(step)
+def _print_step_change(step: ExecutionStepDocument, printed: dict[str, str]) -> None:
+    line = format_step_line(step)
     if printed.get(step["id"]) != line and not (step["state"] in WAITING and not step["attempt"]):
         printed[step["id"]] = line
-        show(f"{step['id']}: {line}")
+        print_text(f"{step['id']}: {line}")
 
 
-def _tell_begun(source: ExecutionSource, printed: dict[str, str]) -> None:
+def _print_started_steps(source: ExecutionSource, printed: dict[str, str]) -> None:
     """Print the steps that started before the watch command did."""
-    started = [step for step in source.steps() if step["state"] in BEGUN]
-    for step in islice(started, BEGUN_SHOWN_MAX):
-        _tell(step, printed)
-    if len(started) > BEGUN_SHOWN_MAX:
-        show(f"... and {len(started) - BEGUN_SHOWN_MAX} more started steps")
+    started = [step for step in source.steps() if step["state"] in STARTED_STATES]
+    for step in islice(started, STARTED_SHOWN_MAX):
+        _print_step_change(step, printed)
+    if len(started) > STARTED_SHOWN_MAX:
+        print_text(f"... and {len(started) - STARTED_SHOWN_MAX} more started steps")
 
 
-def _tell_asked(execution: ExecutionDocument, ask: AskDocument, on_ask: OnAsk | None) -> None:
+def _handle_input_request(execution: ExecutionDocument, ask: AskDocument, on_ask: InputHandler | None) -> None:
     if on_ask is not None:
-        show(f"{ask['step']}: waiting for input: {asked_for(ask)}")
+        print_text(f"{ask['step']}: waiting for input: {format_input_request(ask)}")
         on_ask(ask)
         return
-    show(f"{ask['step']}: waiting for input: {asked_for(ask)}; to answer: {answer_command(execution, ask)}")
+    print_text(
+        f"{ask['step']}: waiting for input: {format_input_request(ask)}; to answer: "
+        f"{format_answer_command(execution, ask)}"
+    )
 
 
-def _ended(execution: State | None) -> State:
+def _require_state(execution: State | None) -> State:
     if execution is None:
         raise StreamEnded("the daemon sent no state for the execution", "check the daemon's log, or try again")
     return execution

@@ -16,11 +16,11 @@ from coterie.client.calls.client_tasks import TaskCalls
 from coterie.client.calls.connection import (
     DaemonNotRunning,
     Document,
-    Refused,
+    RequestRejected,
     StreamEnded,
-    chunks_of,
-    segment,
-    with_query,
+    add_query,
+    iter_chunks,
+    quote_segment,
 )
 from coterie.formats.documents import (
     ArtifactsDocument,
@@ -60,9 +60,9 @@ from coterie.formats.documents import (
     ValuesDocument,
     VerifyDocument,
 )
-from coterie.system.locations import client_sockets, may_be_there
+from coterie.system.locations import list_client_sockets, may_exist
 
-__all__ = ["Client", "DaemonNotRunning", "Document", "Refused", "StreamEnded", "find_client"]
+__all__ = ["Client", "DaemonNotRunning", "Document", "RequestRejected", "StreamEnded", "find_client"]
 
 ValueKind = Literal["secret", "variable"]
 VERIFY_TIMEOUT_S = 1800.0  # verifies every stored event
@@ -127,19 +127,23 @@ class Client(ExecutionCalls, TaskCalls):
 
     def run(self, prefix: str) -> RunDocument:
         """Return a run by its ID or a unique prefix."""
-        return self._call("GET", f"/v1/workflows/{segment(prefix)}")
+        return self._call("GET", f"/v1/workflows/{quote_segment(prefix)}")
 
     def run_steps(self, prefix: str, summaries: bool = False) -> RunStepsDocument:
         """Return the outcomes of a run's steps."""
-        return self._call("GET", f"/v1/workflows/{segment(prefix)}/steps?summaries={'true' if summaries else 'false'}")
+        return self._call(
+            "GET", f"/v1/workflows/{quote_segment(prefix)}/steps?summaries={'true' if summaries else 'false'}"
+        )
 
     def artifacts(self, prefix: str) -> ArtifactsDocument:
         """Return the artifacts of a run's jobs."""
-        return self._call("GET", f"/v1/workflows/{segment(prefix)}/artifacts")
+        return self._call("GET", f"/v1/workflows/{quote_segment(prefix)}/artifacts")
 
     def artifact(self, prefix: str, name: str) -> Generator[bytes]:
         """Stream an artifact's zip file. The daemon may first fetch it from another peer."""
-        return self._stream(f"/v1/workflows/{segment(prefix)}/artifacts/{segment(name)}", ARTIFACT_TIMEOUT_S)
+        return self._stream(
+            f"/v1/workflows/{quote_segment(prefix)}/artifacts/{quote_segment(name)}", ARTIFACT_TIMEOUT_S
+        )
 
     def upload(self, tar: Path) -> str:
         """Upload a source tree and return a single-use name to pass to `submit`."""
@@ -154,16 +158,16 @@ class Client(ExecutionCalls, TaskCalls):
 
     def rerun(self, prefix: str, request: Mapping[str, object]) -> RunDocument:
         """Rerun a finished run as a new run. `request` is the body of the rerun route."""
-        return self._post(f"/v1/workflows/{segment(prefix)}/rerun", request, RERUN_TIMEOUT_S)
+        return self._post(f"/v1/workflows/{quote_segment(prefix)}/rerun", request, RERUN_TIMEOUT_S)
 
     def cancel(self, prefix: str, reason: str) -> RunDocument:
         """Request cancellation of a run."""
-        return self._post(f"/v1/workflows/{segment(prefix)}/cancel", {"reason": reason})
+        return self._post(f"/v1/workflows/{quote_segment(prefix)}/cancel", {"reason": reason})
 
     def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunDocument:
         """Approve or reject jobs that are waiting for this peer's approval."""
         request = {"job": job, "reject": reject, "comment": comment}
-        return self._post(f"/v1/workflows/{segment(prefix)}/approval", request)
+        return self._post(f"/v1/workflows/{quote_segment(prefix)}/approval", request)
 
     def environments(self) -> EnvironmentsDocument:
         """Return the environments that have protection rules on this machine."""
@@ -172,12 +176,12 @@ class Client(ExecutionCalls, TaskCalls):
     def set_environment(self, name: str, rules: Mapping[str, object]) -> EnvironmentDocument:
         """Replace an environment's rules. `rules` has the fields of `EnvironmentBody`."""
         headers = {"Content-Type": "application/json"}
-        return self._call("PUT", f"/v1/environments/{segment(name)}", json.dumps(rules).encode(), headers)
+        return self._call("PUT", f"/v1/environments/{quote_segment(name)}", json.dumps(rules).encode(), headers)
 
     def remove_environment(self, name: str, repository: str) -> EnvironmentsDocument:
         """Remove an environment's rules and return the remaining environments."""
         query = urlencode({"repository": repository})
-        return self._call("DELETE", f"/v1/environments/{segment(name)}?{query}")
+        return self._call("DELETE", f"/v1/environments/{quote_segment(name)}?{query}")
 
     def invite(self, request: Mapping[str, object]) -> InviteDocument:
         """Create an invitation. `request` has the fields of `InviteBody` in coterie.api.bodies."""
@@ -200,7 +204,7 @@ class Client(ExecutionCalls, TaskCalls):
         """Start or stop draining a member. A draining member accepts no new work."""
         return self._post("/v1/members/drain", {"member": member, "on": on, "keep": keep})
 
-    def held_by(self, member: str = "") -> DrainDocument:
+    def get_drain_status(self, member: str = "") -> DrainDocument:
         """Return the work that a member is still running."""
         return self._get("/v1/members/drain", member=member)
 
@@ -208,7 +212,7 @@ class Client(ExecutionCalls, TaskCalls):
         """Create a recovery key, an invitation for regaining admin access."""
         return self._post("/v1/members/recovery", {})
 
-    def name_heir(self, member: str) -> HeirDocument:
+    def set_successor(self, member: str) -> HeirDocument:
         """Make `member` the next-ranking admin after this machine."""
         return self._post("/v1/members/heir", {"member": member})
 
@@ -216,22 +220,22 @@ class Client(ExecutionCalls, TaskCalls):
         """Leave the coterie (coterie.leaving/1)."""
         return self._post("/v1/members/leave", {"reason": reason})
 
-    def kept_values(self, kind: ValueKind) -> ValuesDocument:
+    def list_values(self, kind: ValueKind) -> ValuesDocument:
         """Return the secrets or variables stored on this machine."""
         return self._call("GET", f"/v1/{kind}s")
 
-    def keep_value(
+    def set_value(
         self, kind: ValueKind, name: str, environment: str, value: str, repository: str = ""
     ) -> ValueDocument:
         """Set a secret or variable. An empty `environment` or `repository` matches all."""
         scope = {"repository": repository} if repository else {}
         body = json.dumps({"environment": environment, "value": value, **scope}).encode()
-        return self._call("PUT", f"/v1/{kind}s/{segment(name)}", body, {"Content-Type": "application/json"})
+        return self._call("PUT", f"/v1/{kind}s/{quote_segment(name)}", body, {"Content-Type": "application/json"})
 
-    def forget_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValuesDocument:
+    def remove_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValuesDocument:
         """Remove a secret or variable and return the remaining ones."""
         query = urlencode({"environment": environment, "repository": repository})
-        return self._call("DELETE", f"/v1/{kind}s/{segment(name)}?{query}")
+        return self._call("DELETE", f"/v1/{kind}s/{quote_segment(name)}?{query}")
 
     def verify(self) -> VerifyDocument:
         """Rebuild the derived state from the stored events and compare it with the current state."""
@@ -241,7 +245,7 @@ class Client(ExecutionCalls, TaskCalls):
         """Start the dashboard and return a single-use login URL."""
         return self._post("/v1/dashboard", {})
 
-    def page_entered(self, url: str) -> bool:
+    def wait_for_dashboard_login(self, url: str) -> bool:
         """Wait a few seconds for a browser to open the login URL, and return whether one did."""
         return bool(self._post("/v1/dashboard/entered", {"url": url})["entered"])
 
@@ -256,11 +260,11 @@ class Client(ExecutionCalls, TaskCalls):
         """
         query = "" if run is None else f"?{urlencode({'run': run})}"
         yield from self._events(f"/v1/events{query}", within_s)
-        raise self._stopped()
+        raise self._build_stopped_error()
 
     def log(self, run: str, job: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """Stream a job's log. With `follow`, continue until the job ends, reconnecting after idle timeouts."""
-        return self._log(f"/v1/workflows/{segment(run)}/logs/{segment(job)}", attempt, follow, offset)
+        return self._log(f"/v1/workflows/{quote_segment(run)}/logs/{quote_segment(job)}", attempt, follow, offset)
 
     def registrations(self) -> RegistrationsDocument:
         """Return the registered workflows."""
@@ -316,20 +320,20 @@ class Client(ExecutionCalls, TaskCalls):
         """Free disk space now or, with `dry_run`, report what would be deleted."""
         return self._post("/v1/disk/free", {"bytes": bytes_to_free, "try_only": dry_run}, DISK_TIMEOUT_S)
 
-    def keep_run(self, prefix: str, keep: bool) -> KeptRunDocument:
+    def pin_run(self, prefix: str, keep: bool) -> KeptRunDocument:
         """Pin or unpin a run's data on all members."""
-        return self._post(f"/v1/workflows/{segment(prefix)}/keep", {"keep": keep})
+        return self._post(f"/v1/workflows/{quote_segment(prefix)}/keep", {"keep": keep})
 
     @contextmanager
     def blob(self, cid: str, source: str | None) -> Generator[tuple[int, Iterator[bytes]]]:
         """Yield a blob's size (0 if unknown) and its chunks. Raise StreamEnded if the stream is interrupted."""
-        target = with_query(f"/v1/blobs/{segment(cid)}", {"source": source})
-        with self._answered("GET", target, timeout_s=BLOB_TIMEOUT_S) as response:
-            yield int(response.getheader(SIZE_HEADER, "0")), chunks_of(response)
+        target = add_query(f"/v1/blobs/{quote_segment(cid)}", {"source": source})
+        with self._request("GET", target, timeout_s=BLOB_TIMEOUT_S) as response:
+            yield int(response.getheader(SIZE_HEADER, "0")), iter_chunks(response)
 
 
 def find_client(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> Client:
     """Return a client for the socket `explicit`, else COTERIE_SOCKET, else the user or system service."""
-    tried = client_sockets(explicit, environ)
-    path = next((path for path in tried if may_be_there(path)), tried[0])
+    tried = list_client_sockets(explicit, environ)
+    path = next((path for path in tried if may_exist(path)), tried[0])
     return Client(path, tried)

@@ -6,7 +6,7 @@
 from collections.abc import Generator, Mapping
 from typing import Any
 
-from coterie.client.calls.connection import Connection, Document, segment
+from coterie.client.calls.connection import Connection, Document, quote_segment
 from coterie.formats.documents import (
     ExecutionDocument,
     ExecutionStepDocument,
@@ -17,7 +17,7 @@ from coterie.formats.documents import (
 
 STEPS_PAGE = 1000
 END_TIMEOUT_S = 120.0  # cancel responds only after running steps have exited, which may take SIGTERM and SIGKILL
-ENDED = frozenset({"completed", "failed", "cancelled"})
+FINISHED_STATUSES = frozenset({"completed", "failed", "cancelled"})
 
 
 class ExecutionCalls(Connection):
@@ -32,11 +32,11 @@ class ExecutionCalls(Connection):
         return self._get("/v1/executions", limit=limit, workflow=workflow)["executions"]
 
     def execution(self, name: str) -> ExecutionDocument:
-        return self._get(_target(name))
+        return self._get(_build_path(name))
 
     def steps(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> ExecutionStepsDocument:
         """Return a page of `steps` from position `start`. `next` is the start of the next page, or None."""
-        return self._get(f"{_target(name)}/steps", start=start, limit=limit)
+        return self._get(f"{_build_path(name)}/steps", start=start, limit=limit)
 
     def all_steps(self, name: str) -> Generator[ExecutionStepDocument]:
         """Yield every step, fetching one page at a time."""
@@ -48,27 +48,27 @@ class ExecutionCalls(Connection):
 
     def result(self, name: str, step: str) -> Any:
         """Return the result of a step. Raise RequestRejected (not-found) if it has not completed."""
-        return self._get(f"{_target(name)}/steps/{segment(step)}/result")["result"]
+        return self._get(f"{_build_path(name)}/steps/{quote_segment(step)}/result")["result"]
 
     def step_log(self, name: str, step: str, attempt: int | None, follow: bool, offset: int = 0) -> Generator[bytes]:
         """Stream a step's log. With `follow`, continue until the step ends, reconnecting after idle timeouts."""
-        return self._log(f"{_target(name)}/logs/{segment(step)}", attempt, follow, offset)
+        return self._log(f"{_build_path(name)}/logs/{quote_segment(step)}", attempt, follow, offset)
 
     def execution_metrics(self, name: str, start: int = 0, limit: int = STEPS_PAGE) -> MetricsDocument:
         """Return durations, wait times, retries and parallel efficiency. `by_step` is paginated."""
-        return self._get(f"{_target(name)}/metrics", start=start, limit=limit)
+        return self._get(f"{_build_path(name)}/metrics", start=start, limit=limit)
 
     def explain(self, name: str, step: str | None = None) -> ExplanationDocument:
         """Explain the states of steps. Each entry of `steps` has step, state, attempt, why and history."""
-        return self._get(f"{_target(name)}/explain", step=step)
+        return self._get(f"{_build_path(name)}/explain", step=step)
 
     def timeline(self, name: str, start: int = 0) -> Document:
         """Return a page of the times at which each step attempt became ready, started and finished."""
-        return self._get(f"{_target(name)}/timeline", format="json", start=start)
+        return self._get(f"{_build_path(name)}/timeline", format="json", start=start)
 
     def timeline_text(self, name: str, format: str, columns: int | None = None) -> str:
         """Render the timeline as `text` (at most `columns` wide) or `svg`."""
-        return self._text(f"{_target(name)}/timeline", format=format, columns=columns)
+        return self._get_text(f"{_build_path(name)}/timeline", format=format, columns=columns)
 
     def execution_events(self, name: str, within_s: float | None = None) -> Generator[tuple[str, Any]]:
         """Yield ("execution", coterie.execution/1) and ("step", step) for each change until the execution finishes.
@@ -76,29 +76,29 @@ class ExecutionCalls(Connection):
         The current state comes first. Raise StreamEnded if the daemon stops, and TimeoutError after `within_s` seconds.
         """
         status = ""
-        for event, document in self._events(f"{_target(name)}/events", within_s):
+        for event, document in self._events(f"{_build_path(name)}/events", within_s):
             if event == "execution":
                 status = document["status"]
             yield event, document
-        if status not in ENDED:
-            raise self._stopped()
+        if status not in FINISHED_STATUSES:
+            raise self._build_stopped_error()
 
     def command(self, name: str, verb: str, body: Mapping[str, object] | None = None) -> ExecutionDocument:
         """Send cancel, pause, resume, retry, rerun, skip, signal or answer.
 
         Return the updated execution or, for rerun, the new one.
         """
-        return self._post(f"{_target(name)}/{verb}", body or {}, END_TIMEOUT_S)
+        return self._post(f"{_build_path(name)}/{verb}", body or {}, END_TIMEOUT_S)
 
     def execution_plan(self, workflow: str) -> Document:
         """Return the plan of a workflow's latest execution (coterie.execution-plan/1)."""
-        return self._get(f"/v1/workflows/{segment(workflow)}/execution-plan")
+        return self._get(f"/v1/workflows/{quote_segment(workflow)}/execution-plan")
 
     def validate_dependencies(self, workflow: str, document: Mapping[str, object] | None = None) -> Document:
         """Validate `document` or, if it is None, the workflow with that ID (coterie.validation/1)."""
         body = {} if document is None else {"document": document}
-        return self._post(f"/v1/workflows/{segment(workflow)}/validate-dependencies", body)
+        return self._post(f"/v1/workflows/{quote_segment(workflow)}/validate-dependencies", body)
 
 
-def _target(name: str) -> str:
-    return f"/v1/executions/{segment(name)}"
+def _build_path(name: str) -> str:
+    return f"/v1/executions/{quote_segment(name)}"

@@ -6,11 +6,11 @@
 from collections.abc import Mapping
 from typing import Final
 
-from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, segment
+from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, quote_segment
 from coterie.formats.documents import TaskDocument, TasksDocument
 from coterie_protocols.errors import NotFound
 
-LOOK_S: Final = 20.0
+LONG_POLL_S: Final = 20.0
 """The longest that one request waits for a task to finish."""
 
 
@@ -27,31 +27,31 @@ class TaskCalls(Connection):
 
     def task(self, name: str, wait_s: float = 0.0) -> TaskDocument:
         """Return a task by ID, unique prefix or key. Wait up to `wait_s` (at most LONG_POLL_S) for it to finish."""
-        return self._get(_path(name), wait_s=min(wait_s, LOOK_S) or None)
+        return self._get(_build_path(name), wait_s=min(wait_s, LONG_POLL_S) or None)
 
     def next_task(self, request: Mapping[str, object], wait_s: float = 0.0) -> TaskDocument | None:
         """Claim the next task, or return None after `wait_s`. `request` has the fields of `NextRequest`."""
         response = self._post("/v1/tasks/next", {**request, "wait_s": wait_s}, wait_s + REQUEST_TIMEOUT_S)
         return response["task"]
 
-    def keep_task(self, name: str) -> TaskDocument:
+    def heartbeat_task(self, name: str) -> TaskDocument:
         """Renew the worker's lease. Raise RequestRejected if the worker no longer holds the task."""
-        return self._post(f"{_path(name)}/heartbeat", {})
+        return self._post(f"{_build_path(name)}/heartbeat", {})
 
     def complete_task(self, name: str, output: object) -> TaskDocument:
         """Complete a task with its output."""
-        return self._post(f"{_path(name)}/complete", {"output": output})
+        return self._post(f"{_build_path(name)}/complete", {"output": output})
 
     def fail_task(self, name: str, reason: str, retry: bool) -> TaskDocument:
         """Report that a task failed. With `retry`, another worker may attempt it."""
-        return self._post(f"{_path(name)}/fail", {"reason": reason, "retry": retry})
+        return self._post(f"{_build_path(name)}/fail", {"reason": reason, "retry": retry})
 
     def cancel_task(self, name: str, reason: str) -> TaskDocument:
         """Cancel a task. This has no effect on a finished task."""
-        return self._post(f"{_path(name)}/cancel", {"reason": reason})
+        return self._post(f"{_build_path(name)}/cancel", {"reason": reason})
 
 
-def _path(name: str) -> str:
+def _build_path(name: str) -> str:
     if not name:  # e.g. an unset shell variable
         raise NotFound("the task ID is empty", "see: coterie task list")
-    return f"/v1/tasks/{segment(name)}"
+    return f"/v1/tasks/{quote_segment(name)}"

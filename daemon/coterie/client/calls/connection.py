@@ -23,9 +23,9 @@ REQUEST_TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 10
 STREAM_TIMEOUT_S = 45.0  # three heartbeats of /v1/events
 TIMEOUT_S_MIN = 0.001  # 0 would make the socket non-blocking
-ANSWER_BYTES_MAX = 64 * 1024 * 1024
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 CHUNK_BYTES = 64 * 1024
-_AS_OWNER = "run the command as the daemon's user or as root"
+_RUN_AS_OWNER_HINT = "run the command as the daemon's user or as root"
 
 
 class DaemonNotRunning(UserError):
@@ -35,7 +35,7 @@ class DaemonNotRunning(UserError):
     exit_code = 69
 
 
-class Refused(UserError):
+class RequestRejected(UserError):
     """The daemon rejected a request. `problem` is the complete RFC 9457 problem document."""
 
     def __init__(self, problem: Document) -> None:
@@ -87,16 +87,16 @@ class Connection:
         self._tried = tried or (path,)
 
     def _get(self, target: str, **query: object) -> Any:
-        return self._call("GET", with_query(target, query))
+        return self._call("GET", add_query(target, query))
 
     def _post(self, target: str, document: Mapping[str, object], timeout_s: float = REQUEST_TIMEOUT_S) -> Any:
         body = json.dumps(document).encode()
         return self._call("POST", target, body, {"Content-Type": "application/json"}, timeout_s)
 
-    def _text(self, target: str, **query: object) -> str:
+    def _get_text(self, target: str, **query: object) -> str:
         """Return a response body as text."""
-        with self._answered("GET", with_query(target, query)) as response:
-            return _whole(response).decode()
+        with self._request("GET", add_query(target, query)) as response:
+            return _read_body(response).decode()
 
     def _events(self, target: str, within_s: float | None = None) -> Generator[tuple[str, Document]]:
         """Yield server-sent events as (event, document) until the daemon ends the stream.
@@ -104,22 +104,22 @@ class Connection:
         Raise TimeoutError after `within_s` seconds, and StreamEnded if the daemon's heartbeats stop.
         """
         deadline = None if within_s is None else monotonic() + within_s
-        timeout_s = STREAM_TIMEOUT_S if within_s is None else _bounded(within_s)
+        timeout_s = STREAM_TIMEOUT_S if within_s is None else _clamp_timeout(within_s)
         with self._open("GET", target, timeout_s=timeout_s) as response:
             try:
-                yield from _server_sent_events(response, deadline)
+                yield from _iter_server_sent_events(response, deadline)
             except TimeoutError:
                 if deadline is not None and monotonic() >= deadline:
                     raise
-                raise self._stopped() from None
+                raise self._build_stopped_error() from None
 
     def _log(self, target: str, attempt: int | None, follow: bool, offset: int) -> Generator[bytes]:
         """Stream a log from byte `offset`. With `follow`, reconnect at the current offset after an idle timeout."""
         while True:
             query = {"offset": offset, "follow": follow, "attempt": attempt}
             try:
-                with self._open("GET", with_query(target, query), timeout_s=STREAM_TIMEOUT_S) as response:
-                    for chunk in chunks_of(response):
+                with self._open("GET", add_query(target, query), timeout_s=STREAM_TIMEOUT_S) as response:
+                    for chunk in iter_chunks(response):
                         offset += len(chunk)
                         yield chunk
                     return
@@ -129,19 +129,21 @@ class Connection:
 
     def _stream(self, target: str, timeout_s: float) -> Generator[bytes]:
         """Stream a response body. `timeout_s` applies to each chunk."""
-        with self._answered("GET", target, timeout_s=timeout_s) as response:
-            yield from chunks_of(response)
+        with self._request("GET", target, timeout_s=timeout_s) as response:
+            yield from iter_chunks(response)
 
-    def _unreachable(self, error: OSError) -> DaemonNotRunning:
+    def _build_unreachable_error(self, error: OSError) -> DaemonNotRunning:
         if isinstance(error, PermissionError):
-            return DaemonNotRunning(f"permission denied for the daemon's socket {self.path}", _way_in(self.path))
+            return DaemonNotRunning(
+                f"permission denied for the daemon's socket {self.path}", _format_access_hint(self.path)
+            )
         paths = " and ".join(str(path) for path in self._tried)
         is_service = SYSTEM_SOCKET in self._tried and (SYSTEM_UNITS / UNIT_NAME).exists()
         start_command = "sudo coterie service install" if is_service else "coterie up"
         hint = f"start it with `{start_command}`, or specify its socket with --socket PATH"
         return DaemonNotRunning(f"no daemon is listening on {paths}", hint)
 
-    def _stopped(self) -> StreamEnded:
+    def _build_stopped_error(self) -> StreamEnded:
         hint = f"check whether it is running: coterie --socket {self.path} status"
         return StreamEnded("the daemon has stopped", hint)
 
@@ -153,11 +155,11 @@ class Connection:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> Any:
-        with self._answered(method, target, body, headers, timeout_s) as response:
-            return _document(response)
+        with self._request(method, target, body, headers, timeout_s) as response:
+            return _read_document(response)
 
     @contextmanager
-    def _answered(
+    def _request(
         self,
         method: str,
         target: str,
@@ -186,13 +188,13 @@ class Connection:
             try:
                 connection.connect()
             except OSError as error:
-                raise self._unreachable(error) from None
+                raise self._build_unreachable_error(error) from None
             try:
                 response = _exchange(connection, method, target, body, headers or {})
                 if warning := response.headers.get("Coterie-Warning"):
                     self.on_warning(unquote(warning))
                 if response.status >= 400:
-                    raise Refused(_document(response))
+                    raise RequestRejected(_read_document(response))
                 yield response
             except TimeoutError:
                 raise
@@ -214,7 +216,7 @@ def _exchange(
     return cast("_Response", connection.getresponse())
 
 
-def _way_in(path: Path) -> str:
+def _format_access_hint(path: Path) -> str:
     """Return a hint on how this user can get access to the socket."""
     import grp  # imported here to keep command startup fast
     import pwd
@@ -223,16 +225,16 @@ def _way_in(path: Path) -> str:
         socket_stat = path.stat()
         group, user = grp.getgrgid(socket_stat.st_gid), pwd.getpwuid(os.geteuid()).pw_name
     except (OSError, KeyError):
-        return _AS_OWNER
+        return _RUN_AS_OWNER_HINT
     if not socket_stat.st_mode & stat.S_IWGRP:
-        return _AS_OWNER
+        return _RUN_AS_OWNER_HINT
     if user in group.gr_mem:
         return f"log in again: this session started before you were added to the group {group.gr_name}"
     return f"join its group with `sudo usermod -aG {group.gr_name} {user}` and log in again, or run the command as root"
 
 
-def _document(response: http.client.HTTPResponse) -> Document:
-    raw = _whole(response)
+def _read_document(response: http.client.HTTPResponse) -> Document:
+    raw = _read_body(response)
     try:
         value: object = json.loads(raw)
     except ValueError:
@@ -242,20 +244,20 @@ def _document(response: http.client.HTTPResponse) -> Document:
     return value  # json.loads makes string keys
 
 
-def _whole(response: http.client.HTTPResponse) -> bytes:
-    raw = response.read(ANSWER_BYTES_MAX)
+def _read_body(response: http.client.HTTPResponse) -> bytes:
+    raw = response.read(RESPONSE_BYTES_MAX)
     if response.length:  # truncated, or larger than the limit
         raise http.client.IncompleteRead(raw, response.length)
     return raw
 
 
-def chunks_of(response: http.client.HTTPResponse) -> Iterator[bytes]:
+def iter_chunks(response: http.client.HTTPResponse) -> Iterator[bytes]:
     """Yield the response body in chunks as they arrive."""
     while chunk := response.read1(CHUNK_BYTES):  # raises IncompleteRead if the stream is interrupted
         yield chunk
 
 
-def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
+def iter_lines(chunks: Iterable[bytes]) -> Iterator[str]:
     """Yield each line as soon as it is complete, replacing invalid UTF-8."""
     partial_line = b""
     for chunk in chunks:
@@ -265,9 +267,9 @@ def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
         yield partial_line.decode(errors="replace")
 
 
-def _server_sent_events(response: _Response, deadline: float | None) -> Iterator[tuple[str, Document]]:
+def _iter_server_sent_events(response: _Response, deadline: float | None) -> Iterator[tuple[str, Document]]:
     event, data = "message", ""
-    while raw := _line(response, deadline):
+    while raw := _read_line(response, deadline):
         line = raw.decode().rstrip("\r\n")
         if line.startswith("event: "):
             event = line.removeprefix("event: ")
@@ -278,25 +280,25 @@ def _server_sent_events(response: _Response, deadline: float | None) -> Iterator
             event, data = "message", ""
 
 
-def _line(response: _Response, deadline: float | None) -> bytes:
+def _read_line(response: _Response, deadline: float | None) -> bytes:
     if deadline is not None and response.channel is not None:
         remaining_s = deadline - monotonic()
         if remaining_s <= 0:
             raise TimeoutError
-        response.channel.settimeout(_bounded(remaining_s))
+        response.channel.settimeout(_clamp_timeout(remaining_s))
     return response.readline()
 
 
-def _bounded(seconds: float) -> float:
+def _clamp_timeout(seconds: float) -> float:
     return min(max(seconds, TIMEOUT_S_MIN), STREAM_TIMEOUT_S)
 
 
-def segment(text: str) -> str:
+def quote_segment(text: str) -> str:
     """Percent-encode text as a single URL path segment."""
     return quote(text, safe="")
 
 
-def with_query(target: str, query: Mapping[str, object]) -> str:
+def add_query(target: str, query: Mapping[str, object]) -> str:
     """Append the parameters that are not None as a query string. Booleans become `true` and `false`."""
     booleans = {True: "true", False: "false"}
     parameters = {

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from coterie.formats.log_lines import lines_of_step
+from coterie.formats.log_lines import extract_step_lines
 
 if TYPE_CHECKING:
     from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
@@ -77,4 +77,4 @@ def extract_step_output(run: "RunView", failure: JobFailure, log: Iterable[str])
     if failure.step is None:
         return []
     prefix = f"{failure.job.id} | " if run.placement == "run" else ""  # all jobs of such a run share one log
-    return lines_of_step(log, failure.step.started_at, failure.step.ended_at, prefix)
+    return extract_step_lines(log, failure.step.started_at, failure.step.ended_at, prefix)

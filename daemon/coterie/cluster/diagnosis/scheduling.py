@@ -5,22 +5,22 @@ from dataclasses import replace
 from typing import Final
 
 from coterie.cluster.views import ObstacleView
-from coterie.formats.humanize import NAMES_MAX, listed
-from coterie.sandbox.processes.limits import size_text
+from coterie.formats.humanize import NAMES_MAX, format_names
+from coterie.sandbox.processes.limits import format_binary_size
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.approval import gate_of
+from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView
-from coterie_protocols.scheduling.workers import Tags, is_for_workers, tags_of
+from coterie_protocols.scheduling.workers import Tags, get_worker_tags, is_for_workers
 from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 
-TAKES_NONE: Final = "is not accepting jobs: run `coterie status` on it"
+NOT_ACCEPTING_JOBS: Final = "is not accepting jobs: run `coterie status` on it"
 
 
-def refusals(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, ...]:
+def find_rejections(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, ...]:
     """Return why each member with the `work` role rejects a task.
 
     The result is empty if some member may run the task, or if no member is accepting jobs at all. It is also empty for
@@ -29,11 +29,11 @@ def refusals(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, 
     if is_for_workers(run):
         return ()
     reasons = list[tuple[PeerId, str]]()
-    for peer, reason in _refusal_by_each(spec, replica, run):
-        if not reason and (replica.capacity.slots_of(peer) or replica.capacity.is_draining(peer)):
+    for peer, reason in _check_workers(spec, replica, run):
+        if not reason and (replica.capacity.get_slots(peer) or replica.capacity.is_draining(peer)):
             return ()
-        reasons.append((peer, reason or TAKES_NONE))
-    return _group_obstacles(reasons) if any(reason != TAKES_NONE for _, reason in reasons) else ()
+        reasons.append((peer, reason or NOT_ACCEPTING_JOBS))
+    return _group_obstacles(reasons) if any(reason != NOT_ACCEPTING_JOBS for _, reason in reasons) else ()
 
 
 def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, int]) -> tuple[ObstacleView, ...]:
@@ -41,15 +41,17 @@ def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, 
     spec = run.specs.get(task)
     if spec is None:  # The job belongs to a run that is claimed as a single task.
         return ()
-    reasons = _refusal_by_each(spec, replica, run)
-    return _group_obstacles((peer, reason or _obstacle(replica, peer, free.get(peer, 0))) for peer, reason in reasons)
+    reasons = _check_workers(spec, replica, run)
+    return _group_obstacles(
+        (peer, reason or _explain_unavailable(replica, peer, free.get(peer, 0))) for peer, reason in reasons
+    )
 
 
-def _obstacle(replica: Replica, peer: PeerId, free: int) -> str:
+def _explain_unavailable(replica: Replica, peer: PeerId, free: int) -> str:
     """Return why an eligible machine cannot run a job now, or an empty string if it can."""
     if not replica.members.is_online(peer):
         return "is offline"
-    slots = replica.capacity.slots_of(peer)
+    slots = replica.capacity.get_slots(peer)
     if not slots:
         return "is not accepting jobs"
     return "" if free > 0 else f"has no free slots ({slots} in use)"
@@ -65,104 +67,109 @@ def _group_obstacles(reasons: Iterable[tuple[PeerId, str]]) -> tuple[ObstacleVie
     )
 
 
-def _refusal_by_each(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple[PeerId, str]]:
+def _check_workers(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple[PeerId, str]]:
     """Yield each member with the `work` role and its reason for rejecting the task, which is empty if it has none."""
-    if gate_of(spec) is not None:
+    if get_gate(spec) is not None:
         spec = replace(spec, labels=())  # These labels name the approvers; the job's own labels apply after approval.
-    facts = replica.capacity.facts_of(run, spec)
-    return ((peer, _refusal_by(peer, spec, facts, replica, run)) for peer in replica.members.with_role("work"))
+    facts = replica.capacity.get_task_facts(run, spec)
+    return (
+        (peer, _explain_rejection(peer, spec, facts, replica, run)) for peer in replica.members.find_with_role("work")
+    )
 
 
-def _refusal_by(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: Replica, run: Run) -> str:
+def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: Replica, run: Run) -> str:
     assert run.submission is not None, "only submitted runs are shown"
     capacity = replica.capacity
     missing_labels = [label for label in spec.labels if not capacity.offers(peer, [label])]
     if missing_labels:
-        has_status = peer == replica.me or replica.members.status(peer).version is not None
+        has_status = peer == replica.me or replica.members.get_status(peer).version is not None
         return f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"
-    reason = capacity.policy_rejection(peer, facts)
-    reached_limits = capacity.limits_at(peer, run.submission.header.author, DISK)
-    return f"policy: {reason}" if reason else limits_in_words(reached_limits)
+    reason = capacity.get_policy_rejection(peer, facts)
+    reached_limits = capacity.get_reached_limits(peer, run.submission.header.author, DISK)
+    return f"policy: {reason}" if reason else format_limits(reached_limits)
 
 
-def limits_in_words(reached: Iterable[MemberUsage]) -> str:
+def format_limits(reached: Iterable[MemberUsage]) -> str:
     """Format the limits that a member has reached on a machine. Return an empty string if there are none."""
-    return ", ".join(map(_limit_in_words, reached))
+    return ", ".join(map(_format_limit, reached))
 
 
-def _limit_in_words(reached: MemberUsage) -> str:
+def _format_limit(reached: MemberUsage) -> str:
     if reached.limit == DISK:
-        return f"{size_text(reached.used)} of the per-member disk quota of {size_text(reached.most)} is used"
-    return f"{reached.used:,} tasks are {reached.limit}, and the per-member limit is {reached.most:,}"
+        return (
+            f"{format_binary_size(reached.used)} of the per-member disk quota of "
+            f"{format_binary_size(reached.quota)} is used"
+        )
+    return f"{reached.used:,} tasks are {reached.limit}, and the per-member limit is {reached.quota:,}"
 
 
-def why_queued(view: TaskView, replica: Replica, run: Run, *, is_refused: bool = False) -> str:
+def explain_queued(view: TaskView, replica: Replica, run: Run, *, is_rejected: bool = False) -> str:
     """Explain why an open task has not been claimed, based on this peer's state."""
     if not view.ready:
         return ""
     assert run.submission is not None, "only submitted runs are shown"
-    if (tags := tags_of(run.submission.op)) is not None:
-        return _worker_awaited(tags, view, replica, run)
-    workers = replica.members.with_role("work")
+    if (tags := get_worker_tags(run.submission.op)) is not None:
+        return _explain_worker_wait(tags, view, replica, run)
+    workers = replica.members.find_with_role("work")
     if not workers:
         return "no member has the `work` role: invite a machine with that role"
     if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
         return f"no member offers the labels {', '.join(view.spec.labels)}"
-    if is_refused:
+    if is_rejected:
         return f"no member may run it: see `coterie workflow explain {run.id}`"
-    eligible = [peer for peer, reason in _refusal_by_each(view.spec, replica, run) if not reason]
-    return _why_they_wait(eligible, replica, run)
+    eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]
+    return _explain_unclaimed(eligible, replica, run)
 
 
-def _why_they_wait(eligible: Sequence[PeerId], replica: Replica, run: Run) -> str:
+def _explain_unclaimed(eligible: Sequence[PeerId], replica: Replica, run: Run) -> str:
     """Explain why no eligible member has claimed a task. Return an empty string if one is about to."""
-    capacity, name_of = replica.capacity, replica.members.name_of
-    accepting = [peer for peer in eligible if capacity.slots_of(peer)]
+    capacity, name_of = replica.capacity, replica.members.get_name
+    accepting = [peer for peer in eligible if capacity.get_slots(peer)]
     if not accepting:
         draining = [name_of(peer) for peer in eligible if capacity.is_draining(peer)]
         if draining:
-            return f"{listed(draining)} could run it, but is draining: run `coterie status` there"
+            return f"{format_names(draining)} could run it, but is draining: run `coterie status` there"
         return "no eligible member is accepting jobs: run `coterie status` on each"
     online = [peer for peer in accepting if replica.members.is_online(peer)]
-    reason = _why_busy(online, replica, run) if online else "all eligible members are offline"
+    reason = _explain_busy(online, replica, run) if online else "all eligible members are offline"
     offline = [name_of(peer) for peer in accepting if peer not in online] if reason else []
-    return f"{reason}{'; offline' if online else ''}: {listed(offline)}" if offline else reason
+    return f"{reason}{'; offline' if online else ''}: {format_names(offline)}" if offline else reason
 
 
-def _why_busy(online: Sequence[PeerId], replica: Replica, run: Run) -> str:
+def _explain_busy(online: Sequence[PeerId], replica: Replica, run: Run) -> str:
     """Explain why the given online members cannot claim another task now."""
     assert run.submission is not None, "only submitted runs are shown"
     capacity, submission = replica.capacity, run.submission
-    if capacity.is_blocked_by_isolation(at_most_once=submission.op.care != "normal"):
+    if capacity.is_blocked_by_isolation(at_most_once=submission.op.guarantee != "normal"):
         return "can start only while another member is reachable"
-    slots = capacity.free_slots()
+    slots = capacity.count_free_slots()
     free = [peer for peer in online if slots.get(peer, 0) > 0]
     if not free:
-        machines = replica.members.name_of(online[0]) if len(online) == 1 else f"the {len(online)} eligible members"
+        machines = replica.members.get_name(online[0]) if len(online) == 1 else f"the {len(online)} eligible members"
         return f"no free slots on {machines}"
-    if all(capacity.limits_at(peer, submission.header.author, RUNNING) for peer in free):
+    if all(capacity.get_reached_limits(peer, submission.header.author, RUNNING) for peer in free):
         return "the submitter has reached its limit of running tasks on every machine with a free slot"
-    if (reason := capacity.ineligibility(run.id)) is not None:
+    if (reason := capacity.get_ineligibility_reason(run.id)) is not None:
         return f"another member must run it: {reason}"
     return ""
 
 
-def _worker_awaited(tags: Tags, view: TaskView, replica: Replica, run: Run) -> str:
+def _explain_worker_wait(tags: Tags, view: TaskView, replica: Replica, run: Run) -> str:
     """Explain which worker a task is waiting for."""
-    capacity, name_of = replica.capacity, replica.members.name_of
+    capacity, name_of = replica.capacity, replica.members.get_name
     online = replica.members.online
     matching = [peer for peer in online if capacity.has_worker(peer, tags, free=True)]
-    facts = capacity.facts_of(run, view.spec)
-    rejections = {peer: reason for peer in matching if (reason := capacity.policy_rejection(peer, facts))}
+    facts = capacity.get_task_facts(run, view.spec)
+    rejections = {peer: reason for peer in matching if (reason := capacity.get_policy_rejection(peer, facts))}
     if matching and len(rejections) < len(matching):
         free = [name_of(peer) for peer in matching if peer not in rejections]
-        return f"waiting to be claimed by a worker on {listed(free)}"
+        return f"waiting to be claimed by a worker on {format_names(free)}"
     if rejections:
         return "; ".join(
             f"{name_of(peer)} has a worker, but its policy rejects the task: {reason}"
             for peer, reason in rejections.items()
         )
     if busy := [name_of(peer) for peer in online if capacity.has_worker(peer, tags)]:
-        return f"waiting for a worker: the workers on {listed(busy)} are busy"
+        return f"waiting for a worker: the workers on {format_names(busy)} are busy"
     tag_options = "".join(f" --tag {tag}" for tag in sorted(tags))
     return f"waiting for a worker, but none is connected: coterie task next --wait{tag_options}"

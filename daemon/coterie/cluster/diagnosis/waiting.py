@@ -6,7 +6,7 @@ Functions that the CLI shares with the daemon take JSON documents, because the v
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from coterie.formats.humanize import listed
+from coterie.formats.humanize import format_names
 
 if TYPE_CHECKING:
     from coterie.cluster.views import JobView
@@ -54,7 +54,7 @@ def explain_skipped(job: "JobDocument", jobs: "Sequence[JobDocument]") -> str:
 def describe_rejections(job: "JobDocument", names: Mapping[str, str]) -> list[str]:
     """Return one line for each reason why members cannot run the job, with the names of those members."""
     return [
-        f"{listed([names.get(peer, peer) for peer in obstacle['peers']], obstacle['count'])}: {obstacle['why']}"
+        f"{format_names([names.get(peer, peer) for peer in obstacle['peers']], obstacle['count'])}: {obstacle['why']}"
         for obstacle in job.get("refused_by", ())
     ]
 
@@ -66,4 +66,4 @@ def _find_dependencies(job: "JobDocument", jobs: "Sequence[JobDocument]") -> "li
 
 
 def _format_jobs(jobs: "Iterable[JobDocument]") -> str:
-    return listed([f"{job['id']} ({job['status']})" for job in jobs])
+    return format_names([f"{job['id']} ({job['status']})" for job in jobs])

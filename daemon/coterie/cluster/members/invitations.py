@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from coterie.cluster.views import InviteView
 from coterie.network.addresses import CIRCUIT
 from coterie.ports.network import KnownPeer
-from coterie.system.wall_clock import rfc3339
-from coterie_protocols.clock.entering import (
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.clock.genesis_and_join import (
     ADDRESSES_MAX,
     LongToken,
     issue_certificate,
@@ -24,16 +24,16 @@ from coterie_protocols.membership.invitation import (
     Invitation,
     IssuerEntry,
     MemberContact,
+    derive_invite_key,
     invitation_from_text_untrusted,
     invitation_to_text,
-    invite_key,
-    shortened,
+    shorten_invitation,
 )
 from coterie_protocols.replica.replica import Replica
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class InvitationTerms:
     """The permissions and limits of an invitation. `expires_ms` is a Unix time."""
 
     roles: tuple[Role, ...]
@@ -43,7 +43,7 @@ class Terms:
 
 
 def make_invitation(
-    key: SigningKey, replica: Replica, terms: Terms, contacts: Sequence[MemberContact], invitee: str = ""
+    key: SigningKey, replica: Replica, terms: InvitationTerms, contacts: Sequence[MemberContact], invitee: str = ""
 ) -> InviteView:
     """Create an invitation signed with the admin's `key`. `invitee` is the name of the machine that it is for.
 
@@ -54,28 +54,32 @@ def make_invitation(
     certificate = issue_certificate(
         key,
         coterie=replica.coterie.id,
-        invite=invite_key(secret).peer_id,
+        invite=derive_invite_key(secret).peer_id,
         roles=tuple(role for role in ROLE_BITS if role in terms.roles),
         labels=terms.labels,
         expires_ms=expires_ms,
         uses=terms.uses,
     )
-    lineage = replica.coterie.inviting_lineage()
+    lineage = replica.coterie.get_issuer_lineage()
     entry = IssuerEntry(lineage[-1].cid, lineage[-1].header.lamport)
     local_addresses = tuple(contact.address for contact in contacts if contact.peer == replica.me)[:ADDRESSES_MAX]
     name, group_secret = replica.coterie.name, replica.coterie.group_secret
-    short_invitation = shortened(Invitation(certificate, secret, entry, name, tuple(contacts), invitee, group_secret))
+    short_invitation = shorten_invitation(
+        Invitation(certificate, secret, entry, name, tuple(contacts), invitee, group_secret)
+    )
     token = invitation_to_text(short_invitation)
-    long_token = token_to_text(LongToken(lineage, certificate, invite_key(secret).seed, local_addresses))
+    long_token = token_to_text(LongToken(lineage, certificate, derive_invite_key(secret).seed, local_addresses))
     try:
         invitation_from_text_untrusted(token)
         token_from_text_untrusted(long_token)
     except BadMessage as error:
         raise UserError(f"the invitation would be invalid: {error}", "use fewer or shorter labels") from None
-    return InviteView(token, terms.roles, terms.labels, terms.uses, rfc3339(expires_ms), long_token)
+    return InviteView(token, terms.roles, terms.labels, terms.uses, format_rfc3339(expires_ms), long_token)
 
 
-def contacts_of(local_peer: PeerId, addresses: Iterable[str], others: Iterable[KnownPeer]) -> tuple[MemberContact, ...]:
+def select_contacts(
+    local_peer: PeerId, addresses: Iterable[str], others: Iterable[KnownPeer]
+) -> tuple[MemberContact, ...]:
     """Return the addresses at which a joining peer can reach this peer and other members, in order of preference.
 
     A second member comes before this peer's additional addresses, because this peer may be offline when the invitation

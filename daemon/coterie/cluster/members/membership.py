@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from coterie.cluster.members.older_releases import OlderReleases
-from coterie.cluster.members.readable_secrets import readable_secrets, sealed_in
+from coterie.cluster.members.older_releases import OldReleaseTracker
+from coterie.cluster.members.readable_secrets import find_readable_secrets, list_sealed_blobs
 from coterie.cluster.members.views import (
     DrainView,
     HeirView,
@@ -21,7 +21,7 @@ from coterie.cluster.members.views import (
     RolesView,
 )
 from coterie.cluster.views import InviteView
-from coterie.peer.peer import TWIN_HINT, Peer
+from coterie.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.encoding import Cid, event_cid_from_text_untrusted
@@ -30,24 +30,24 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.invitation import (
     SECRET_BYTES,
     IssuerEntry,
+    create_recovery_invitation,
+    derive_invite_key,
     invitation_to_text,
-    invite_key,
-    recovery_invitation,
 )
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.workers import is_duty
+from coterie_protocols.scheduling.workers import is_singleton_task
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
 """Creates an invitation from roles, labels, number of uses, validity in seconds, and the invitee's name."""
-REPLACED_WITHIN_S: Final = 7 * 86_400.0
-HEEDED_S_MAX: Final = 10.0
+REPLACEMENT_VALID_S: Final = 7 * 86_400.0
+DRAIN_ACK_TIMEOUT_S: Final = 10.0
 """How long to wait for a member to acknowledge a drain request."""
-ID_CHARS_MIN = 6
+ID_SUFFIX_CHARS_MIN = 6
 """The minimum length of a suffix that identifies a peer ID."""
 
 
 @dataclass(frozen=True, slots=True)
-class Membership:
+class MembershipService:
     """Executes membership commands on behalf of the local peer, whose signing key is `key`."""
 
     peer: Peer
@@ -55,7 +55,7 @@ class Membership:
     key: SigningKey
     data_dir: Path
     invite: Invite
-    older_releases: OlderReleases
+    older_releases: OldReleaseTracker
 
     @property
     def _replica(self) -> Replica:
@@ -63,91 +63,98 @@ class Membership:
 
     async def remove(self, name: str, since: str, reason: str) -> RemovalView:
         """Remove a member, invalidating its events from the event or run `since` onward. May raise UserError."""
-        member = self._find(name, also_former=bool(since))
+        member = self._find_member(name, include_former=bool(since))
         if member == self._replica.me:
             raise UserError("cannot remove this machine with this command", "to leave the coterie, run: coterie leave")
-        member_name = self._replica.members.name_of(member)
-        await self.peer.remove(member, self._event(since, member) if since else None, reason)
-        names = {peer: self._replica.members.name_of(peer) for peer in self._replica.log.frontier}
-        sealed_blobs = await sealed_in(self._replica)
+        member_name = self._replica.members.get_name(member)
+        await self.peer.remove(member, self._find_event(since, member) if since else None, reason)
+        names = {peer: self._replica.members.get_name(peer) for peer in self._replica.log.frontier}
+        sealed_blobs = await list_sealed_blobs(self._replica)
         readable, unnamed = await trio.to_thread.run_sync(
-            readable_secrets, member, sealed_blobs, self.blobs, self.key, names, abandon_on_cancel=True
+            find_readable_secrets, member, sealed_blobs, self.blobs, self.key, names, abandon_on_cancel=True
         )
-        return RemovalView(member, member_name, readable, unnamed, self._unaware())
+        return RemovalView(member, member_name, readable, unnamed, self._list_outdated_names())
 
     async def replace(self, name: str, since: str, reason: str) -> ReplacementView:
         """Remove a member, and invite a replacement with the same name, roles and labels. May raise UserError."""
-        member = self._find(name)
-        record, member_name = self._replica.members[member], self._replica.members.name_of(member)
-        labels = self._replica.members.invited_labels(member)
-        invitation = self.invite(tuple(sorted(record.roles)), labels, 1, REPLACED_WITHIN_S, member_name)
+        member = self._find_member(name)
+        record, member_name = self._replica.members[member], self._replica.members.get_name(member)
+        labels = self._replica.members.get_invited_labels(member)
+        invitation = self.invite(tuple(sorted(record.roles)), labels, 1, REPLACEMENT_VALID_S, member_name)
         removal = await self.remove(member, since, reason or "replaced by another machine")
         return ReplacementView(invitation.token, invitation.expires_at, removal)
 
     async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:
         """Replace the roles of a member. May raise UserError."""
-        member = self._find(name)
+        member = self._find_member(name)
         await self.peer.set_roles(member, frozenset(roles))
         current_roles = self._replica.members[member].roles
         can_invite = "admin" in current_roles and (
-            self._replica.coterie.accepts_invitations_of(member) or self._replica.coterie.inviting_key() is not None
+            self._replica.coterie.is_valid_issuer(member) or self._replica.coterie.get_issuer_key() is not None
         )
         return RolesView(
-            member, self._replica.members.name_of(member), tuple(sorted(current_roles)), can_invite, self._unaware()
+            member,
+            self._replica.members.get_name(member),
+            tuple(sorted(current_roles)),
+            can_invite,
+            self._list_outdated_names(),
         )
 
-    async def name_heir(self, name: str) -> HeirView:
+    async def name_successor(self, name: str) -> HeirView:
         """Rank another admin directly after this one. May raise UserError."""
-        member = self._find(name)
-        await self.peer.name_heir(member)
-        return HeirView(member, self._replica.members.name_of(member))
+        member = self._find_member(name)
+        await self.peer.set_successor(member)
+        return HeirView(member, self._replica.members.get_name(member))
 
-    def warning(self) -> str:
+    def get_warning(self) -> str:
         """Return the warning that every command shows while another machine uses this key, or an empty string."""
         if not (machine := self._replica.local.duplicate_identity):
             return ""
-        return f"another machine is using this machine's key: {machine}; neither claims new tasks. {TWIN_HINT}"
+        return (
+            f"another machine is using this machine's key: {machine}; neither claims new tasks. "
+            f"{DUPLICATE_IDENTITY_HINT}"
+        )
 
     async def drain(self, name: str, on: bool, keep: bool) -> DrainView:
         """Start or stop draining a member, or this machine if `name` is empty. May raise UserError."""
-        member = self._find(name) if name else self._replica.me
-        with self.peer.changes.watch() as changes, trio.move_on_after(HEEDED_S_MAX):
+        member = self._find_member(name) if name else self._replica.me
+        with self.peer.changes.watch() as changes, trio.move_on_after(DRAIN_ACK_TIMEOUT_S):
             await self.peer.drain(member, on=on, keep=keep)
             while self._replica.capacity.is_draining(member) != on:
                 await anext(changes)
         if self._replica.capacity.is_draining(member) != on:
-            member_name = self._replica.members.name_of(member)
+            member_name = self._replica.members.get_name(member)
             raise TryLater(
                 f"{member_name} did not acknowledge the request: it may be running an older release",
                 "see: coterie peer list",
             )
-        return self.held_by(member)
+        return self.get_drain_status(member)
 
-    def held_by(self, name: str) -> DrainView:
+    def get_drain_status(self, name: str) -> DrainView:
         """Return the drain state and unfinished claims of a member, or of this machine if `name` is empty."""
-        member = self._find(name) if name else self._replica.me
+        member = self._find_member(name) if name else self._replica.me
         held = tuple(
             HeldTaskView(run.id, run.submission.op.workflow, task)
             for run in self._replica.runs.unfinished
-            if run.submission is not None and not is_duty(run.submission.op)
+            if run.submission is not None and not is_singleton_task(run.submission.op)
             for task in run.specs
-            if (state := self._replica.runs.task_state(run, task)).phase == "claimed"
+            if (state := self._replica.runs.get_task_state(run, task)).phase == "claimed"
             and state.claim is not None
             and state.claim.author == member
         )
         is_draining = self._replica.capacity.is_draining(member)
-        return DrainView(member, self._replica.members.name_of(member), is_draining, held)
+        return DrainView(member, self._replica.members.get_name(member), is_draining, held)
 
     async def make_recovery_key(self) -> RecoveryView:
         """Create an invitation that restores admin access if all admins are lost. May raise UserError."""
         secret = secrets.token_bytes(SECRET_BYTES)
-        await self.peer.make_recovery_key(invite_key(secret).peer_id)
-        key, entry = self._replica.coterie.inviting_key(), self._replica.coterie.inviting_lineage()[-1]
+        await self.peer.create_recovery_key(derive_invite_key(secret).peer_id)
+        key, entry = self._replica.coterie.get_issuer_key(), self._replica.coterie.get_issuer_lineage()[-1]
         assert key is not None, "the replica rejects recovery keys from peers that cannot invite"
         issuer = IssuerEntry(entry.cid, entry.header.lamport)
         name = self._replica.coterie.name
         return RecoveryView(
-            invitation_to_text(recovery_invitation(key, self._replica.coterie.id, issuer, secret, name))
+            invitation_to_text(create_recovery_invitation(key, self._replica.coterie.id, issuer, secret, name))
         )
 
     async def leave(self, reason: str) -> LeavingView:
@@ -155,35 +162,35 @@ class Membership:
         await self.peer.remove(self._replica.me, None, reason)
         return LeavingView(self._replica.coterie.name, str(self.data_dir))
 
-    async def go(self) -> None:
+    async def shut_down(self) -> None:
         """Stop participating in the coterie. Call this after the response to `leave` has been sent."""
         self.peer.removed.set()
 
-    def _find(self, text: str, *, also_former: bool = False) -> PeerId:
+    def _find_member(self, text: str, *, include_former: bool = False) -> PeerId:
         """Find a member by name, ID or ID suffix."""
         members, former = self._replica.members, self._replica.members.former
-        matches = self._called(text, (*members, *(former if also_former else ())))
+        matches = self._match_members(text, (*members, *(former if include_former else ())))
         if len(matches) == 1:
             return matches[0]
         if matches:
             raise NotFound(f"{len(matches)} members are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
-        if former_matches := self._called(text, tuple(former)):
+        if former_matches := self._match_members(text, tuple(former)):
             last = max((former[peer] for peer in former_matches), key=lambda removal: removal.time_ms)
             cause = (
                 "it left"
                 if last.by == last.member.peer
-                else f"it was removed by {self._replica.members.name_of(last.by)}"
+                else f"it was removed by {self._replica.members.get_name(last.by)}"
             )
             raise NotFound(f"{text} is no longer a member: {cause}", "see: coterie peer list --all")
         raise NotFound(f"member {text!r} not found", "see: coterie peer list")
 
-    def _called(self, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:
+    def _match_members(self, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:
         suffix = text.removeprefix("…")
-        return [peer for peer in candidates if text in (peer, self._replica.members.name_of(peer))] or [
-            peer for peer in candidates if len(suffix) >= ID_CHARS_MIN and peer.endswith(suffix)
+        return [peer for peer in candidates if text in (peer, self._replica.members.get_name(peer))] or [
+            peer for peer in candidates if len(suffix) >= ID_SUFFIX_CHARS_MIN and peer.endswith(suffix)
         ]
 
-    def _event(self, text: str, member: PeerId) -> Cid:
+    def _find_event(self, text: str, member: PeerId) -> Cid:
         """Resolve an event ID, or resolve a run ID to the member's first event in that run."""
         try:
             return event_cid_from_text_untrusted(text)
@@ -193,15 +200,15 @@ class Membership:
             raise NotFound(f"event or run {text!r} not found", "see: coterie workflow list")
         run = runs[0]
         submitted = [run.submission.header] if run.submission is not None else []
-        claimed = [claim.header for task in run.specs for claim in run.claims(task)]
+        claimed = [claim.header for task in run.specs for claim in run.get_claims(task)]
         member_headers = [header for header in (*submitted, *claimed) if header.author == member]
         if not member_headers:
             raise NotFound(
-                f"{self._replica.members.name_of(member)} did not submit or claim anything in run {run.id}",
+                f"{self._replica.members.get_name(member)} did not submit or claim anything in run {run.id}",
                 "specify another run",
             )
         return min(member_headers, key=lambda header: header.seq).cid
 
-    def _unaware(self) -> tuple[str, ...]:
+    def _list_outdated_names(self) -> tuple[str, ...]:
         """Return the names of the members whose release ignores removals and role changes."""
-        return tuple(sorted(self._replica.members.name_of(peer) for peer in self.older_releases.members()))
+        return tuple(sorted(self._replica.members.get_name(peer) for peer in self.older_releases.get_members()))

@@ -4,33 +4,33 @@ from typing import Final
 
 import structlog
 
-from coterie.cluster.members.left_behind import outdated
+from coterie.cluster.members.lagging_members import describe_outdated_members
 from coterie.peer.peer import Peer
 from coterie.ports.events import Store
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.messages import HEEDS_REMOVALS
+from coterie_protocols.sync.messages import REMOVALS_VERSION
 
 log = structlog.get_logger(__name__)
 
-NOTE: Final = "older-releases"
+METADATA_KEY: Final = "older-releases"
 
 
-class OlderReleases:
+class OldReleaseTracker:
     """Persists which members reported an old protocol version when they were last seen."""
 
     def __init__(self, peer: Peer, store: Store) -> None:
         self._peer = peer
         self._store = store
-        self._kept = frozenset(map(PeerId, (store.noted(NOTE) or "").split()))
+        self._saved = frozenset(map(PeerId, (store.get_metadata(METADATA_KEY) or "").split()))
 
-    def members(self) -> frozenset[PeerId]:
+    def get_members(self) -> frozenset[PeerId]:
         """Return the members that are known to run an old release."""
         members = self._peer.replica.members
-        versions = {peer: members.status(peer).version for peer in members}
+        versions = {peer: members.get_status(peer).version for peer in members}
         return frozenset(
             peer
             for peer, version in versions.items()
-            if (peer in self._kept if version is None else version < HEEDS_REMOVALS)
+            if (peer in self._saved if version is None else version < REMOVALS_VERSION)
         )
 
     async def run(self) -> None:
@@ -38,12 +38,12 @@ class OlderReleases:
         logged = set[PeerId]()
         with self._peer.changes.watch() as changes:
             while True:
-                messages = outdated(self._peer.replica)
+                messages = describe_outdated_members(self._peer.replica)
                 for member in messages.keys() - logged:
                     log.warning(messages[member], peer=member, hint="upgrade Coterie on that machine")
                 logged = set(messages)
-                if (members := self.members()) != self._kept:
-                    self._kept = members
-                    self._store.note(NOTE, " ".join(sorted(members)))
+                if (members := self.get_members()) != self._saved:
+                    self._saved = members
+                    self._store.set_metadata(METADATA_KEY, " ".join(sorted(members)))
                 changes.pending.clear()
                 await changes.wait()

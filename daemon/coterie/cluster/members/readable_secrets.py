@@ -17,47 +17,47 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.workflow.sealing import NotSealedForUs, open_sealed_untrusted, recipients_untrusted
+from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted, parse_recipients_untrusted
 
 BLOBS_READ_MAX: Final = 1_000
 """The number of recent runs to inspect. Reading this many takes a few seconds."""
 
 
 @dataclass(frozen=True, slots=True)
-class Sealed:
+class SealedBlob:
     """A blob that may contain secrets, and the peer that sealed them."""
 
     blob: Cid
     author: PeerId
 
 
-async def sealed_in(replica: Replica) -> list[Sealed]:
+async def list_sealed_blobs(replica: Replica) -> list[SealedBlob]:
     """Return the blobs of all registered workflows and the plans of recent runs."""
     sealed_blobs = [
-        Sealed(registration.op.workflow, registration.header.author)
+        SealedBlob(registration.op.workflow, registration.header.author)
         for registration in replica.coterie.registrations.values()
     ]
     for run in islice(reversed(replica.runs.all), BLOBS_READ_MAX):
         await trio.lowlevel.checkpoint()  # The records of an old run may have to be loaded from disk.
         if run.submission is not None:
-            sealed_blobs.append(Sealed(run.submission.op.plan, run.submission.header.author))
+            sealed_blobs.append(SealedBlob(run.submission.op.plan, run.submission.header.author))
     return sealed_blobs
 
 
-def readable_secrets(
-    member: PeerId, sealed_blobs: Iterable[Sealed], blobs: Blobs, key: SigningKey, names: dict[PeerId, str]
+def find_readable_secrets(
+    member: PeerId, sealed_blobs: Iterable[SealedBlob], blobs: Blobs, key: SigningKey, names: dict[PeerId, str]
 ) -> tuple[tuple[ReadableSecretView, ...], int]:
     """Return the secrets that `member` could read, and the number of its blobs that `key` cannot decrypt."""
     authors_by_secret: dict[tuple[str, str], set[str]] = {}
     unnamed = 0
     for sealed_blob in sealed_blobs:
-        sealed = _sealed_text(blobs, sealed_blob.blob)
+        sealed = _read_sealed_secrets(blobs, sealed_blob.blob)
         try:
-            if not sealed or member not in recipients_untrusted(sealed):
+            if not sealed or member not in parse_recipients_untrusted(sealed):
                 continue
-            for secret in _names_in(sealed, sealed_blob.author, key):
+            for secret in _read_secret_names(sealed, sealed_blob.author, key):
                 authors_by_secret.setdefault(secret, set()).add(names.get(sealed_blob.author, sealed_blob.author))
-        except NotSealedForUs:
+        except NotARecipient:
             unnamed += 1
         except BadMessage:
             continue  # The data is malformed, so no machine could have read it.
@@ -68,17 +68,17 @@ def readable_secrets(
     return views, unnamed
 
 
-def _names_in(sealed: str, author: PeerId, key: SigningKey) -> Iterator[tuple[str, str]]:
+def _read_secret_names(sealed: str, author: PeerId, key: SigningKey) -> Iterator[tuple[str, str]]:
     for environment, values in open_sealed_untrusted(sealed, author, key).items():
         yield from ((name, environment) for name in values)
 
 
-def _sealed_text(blobs: Blobs, cid: Cid) -> str:
+def _read_sealed_secrets(blobs: Blobs, cid: Cid) -> str:
     """Return the `secrets` field of a plan or registration, or an empty string if the blob is not stored locally."""
     if not blobs.has(cid):
         return ""
     try:
-        with blobs.opened(cid) as file:
+        with blobs.open_blob(cid) as file:
             document: Any = json.load(file)
     except (OSError, KeyError, ValueError, RecursionError):
         return ""

@@ -5,24 +5,24 @@ from typing import Final, NamedTuple
 from coterie.ports.blobs import Blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.workflow.document import decode_cause_untrusted
-from coterie_protocols.workflow.trigger_filters import text_at
+from coterie_protocols.workflow.document import decode_trigger_data_untrusted
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 TITLE_CHARS_MAX: Final = 200
 
 
-class AboutCommit(NamedTuple):
+class CommitInfo(NamedTuple):
     """A commit's SHA, and its subject line or pull request title. Unknown fields are empty."""
 
     sha: str = ""
     title: str = ""
 
 
-def commit_in(blobs: Blobs, plan: Cid) -> AboutCommit:
+def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
     """Read the commit from a plan blob. Return an empty result if the plan is missing or invalid."""
     try:
-        git, payload = decode_cause_untrusted(blobs.content(plan))
+        git, payload = decode_trigger_data_untrusted(blobs.read_bytes(plan))
     except (KeyError, OSError, BadMessage):
-        return AboutCommit()
-    title = text_at(payload, "pull_request", "title") or text_at(payload, "head_commit", "message")
-    return AboutCommit(git.get("sha", ""), title.strip().partition("\n")[0][:TITLE_CHARS_MAX])
+        return CommitInfo()
+    title = get_string_at(payload, "pull_request", "title") or get_string_at(payload, "head_commit", "message")
+    return CommitInfo(git.get("sha", ""), title.strip().partition("\n")[0][:TITLE_CHARS_MAX])

@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 
 from coterie.cluster.views import StepView
 from coterie_protocols.names import Status
-from coterie_protocols.policy import fits
+from coterie_protocols.policy import matches_pattern
 
-MARKS_KEPT_MAX: Final = 10_000
+MARKS_MAX: Final = 10_000
 """The maximum number of groups, and separately of errors, that are indexed per log."""
 LINE_BYTES_MAX: Final = 512 * 1024
 """Longer lines are truncated."""
-PLACES_APART_BYTES: Final = 64 * 1024
+CHECKPOINT_INTERVAL_BYTES: Final = 64 * 1024
 SKIPPED_MAX: Final = 20
 """The maximum number of consecutive skipped steps that title matching looks past."""
 
@@ -54,72 +54,72 @@ class LogIndex:
 
     def __init__(self, prefix: str = "") -> None:
         pattern = rb"^(.{10}T.{12}Z) %b##\[(group|endgroup|error)\](.*)$" % re.escape(prefix.encode())
-        self._marked = re.compile(pattern, re.MULTILINE)
+        self._marker_pattern = re.compile(pattern, re.MULTILINE)
         self.size_bytes = 0
         self.errors: list[Mark] = []
         self.folds: list[Fold] = []
-        self._ended = 0
+        self._complete_lines = 0
         """The number of newline-terminated lines."""
-        self._rest = b""
+        self._partial_line = b""
         """The start of the next, unterminated line."""
-        self._places = [(0, 0)]
+        self._checkpoints = [(0, 0)]
         """Periodic (number of complete lines, byte offset) pairs, used for seeking."""
 
     @property
     def total(self) -> int:
         """The number of lines, including an unterminated last line."""
-        return self._ended + bool(self._rest)
+        return self._complete_lines + bool(self._partial_line)
 
     def feed(self, chunk: bytes) -> None:
         """Index the next chunk of the log."""
         self.size_bytes += len(chunk)
         lines, newline, tail = chunk.rpartition(b"\n")
         if not newline:
-            self._rest += chunk[: LINE_BYTES_MAX - len(self._rest)]
+            self._partial_line += chunk[: LINE_BYTES_MAX - len(self._partial_line)]
             return
-        block = self._rest + lines
+        block = self._partial_line + lines
         if b"##[" in block:
-            self._note_marks(block)
-        self._ended += block.count(b"\n") + 1
-        self._rest = tail
-        if (offset := self.size_bytes - len(tail)) >= self._places[-1][1] + PLACES_APART_BYTES:
-            self._places.append((self._ended, offset))
+            self._index_marks(block)
+        self._complete_lines += block.count(b"\n") + 1
+        self._partial_line = tail
+        if (offset := self.size_bytes - len(tail)) >= self._checkpoints[-1][1] + CHECKPOINT_INTERVAL_BYTES:
+            self._checkpoints.append((self._complete_lines, offset))
 
-    def place_before(self, line: int) -> tuple[int, int]:
+    def find_checkpoint(self, line: int) -> tuple[int, int]:
         """Return the number and byte offset of a line at or before `line`."""
-        complete_lines, offset = self._places[
-            max(bisect_right(self._places, line - 1, key=lambda checkpoint: checkpoint[0]) - 1, 0)
+        complete_lines, offset = self._checkpoints[
+            max(bisect_right(self._checkpoints, line - 1, key=lambda checkpoint: checkpoint[0]) - 1, 0)
         ]
         return complete_lines + 1, offset
 
-    def _note_marks(self, block: bytes) -> None:
-        scanned_offset, line = 0, self._ended + 1
-        for match in self._marked.finditer(block):
+    def _index_marks(self, block: bytes) -> None:
+        scanned_offset, line = 0, self._complete_lines + 1
+        for match in self._marker_pattern.finditer(block):
             line += block.count(b"\n", scanned_offset, match.start())
             scanned_offset = match.start()
             kind, text = match[2], match[3].decode(errors="replace")
             mark = Mark(line, match[1].decode(errors="replace"), text)
             if kind == b"error":
-                if len(self.errors) < MARKS_KEPT_MAX:
+                if len(self.errors) < MARKS_MAX:
                     self.errors.append(mark)
                 continue
             if self.folds and not self.folds[-1].end:
                 self.folds[-1].end = line - (kind == b"group")
-            if kind == b"group" and len(self.folds) < MARKS_KEPT_MAX:
+            if kind == b"group" and len(self.folds) < MARKS_MAX:
                 self.folds.append(Fold(mark))
 
 
-class Title(NamedTuple):
+class TitlePattern(NamedTuple):
     """The expected log heading of a step, with `*` in place of each expression."""
 
     pattern: str
 
-    def fits(self, heading: str) -> bool:
+    def matches(self, heading: str) -> bool:
         """Return whether `heading` matches. A title that consists only of expressions never matches."""
-        return self.pattern.strip(" *") != "" and fits(self.pattern, heading)
+        return self.pattern.strip(" *") != "" and matches_pattern(self.pattern, heading)
 
 
-class _Begun(NamedTuple):
+class _StartedStep(NamedTuple):
     """A step that has printed its heading."""
 
     heading: Mark
@@ -127,29 +127,29 @@ class _Begun(NamedTuple):
     status: Status | None
 
 
-def groups_in(index: LogIndex, steps: Iterable[StepView], folds_max: int) -> tuple[LogGroup, ...]:
+def build_groups(index: LogIndex, steps: Iterable[StepView], folds_max: int) -> tuple[LogGroup, ...]:
     """Return the steps and folds of a log, ordered by first line. A step precedes the fold that starts with it."""
-    headings = ((step, _heading_of(step, index)) for step in steps)
-    return _grouped(
-        index, [_Begun(heading, step.number, step.conclusion) for step, heading in headings if heading], folds_max
+    headings = ((step, _find_heading(step, index)) for step in steps)
+    return _merge_groups(
+        index, [_StartedStep(heading, step.number, step.conclusion) for step, heading in headings if heading], folds_max
     )
 
 
-def groups_so_far(index: LogIndex, titles: Sequence[Title], folds_max: int) -> tuple[LogGroup, ...]:
+def build_groups_from_titles(index: LogIndex, titles: Sequence[TitlePattern], folds_max: int) -> tuple[LogGroup, ...]:
     """Return the groups of a running job's log by matching headings to step `titles`, allowing for skipped steps."""
-    started: list[_Begun] = []
+    started: list[_StartedStep] = []
     number = 0
     for fold in index.folds:
         candidates = range(number, min(number + SKIPPED_MAX, len(titles)))
         if (
-            position := next((position for position in candidates if titles[position].fits(fold.heading.text)), None)
+            position := next((position for position in candidates if titles[position].matches(fold.heading.text)), None)
         ) is not None:
             number = position + 1
-            started.append(_Begun(fold.heading, number, None))
-    return _grouped(index, started, folds_max)
+            started.append(_StartedStep(fold.heading, number, None))
+    return _merge_groups(index, started, folds_max)
 
 
-def _grouped(index: LogIndex, started: Sequence[_Begun], folds_max: int) -> tuple[LogGroup, ...]:
+def _merge_groups(index: LogIndex, started: Sequence[_StartedStep], folds_max: int) -> tuple[LogGroup, ...]:
     ends = [step.heading.line - 1 for step in started[1:]] + [index.total]
     groups = [
         LogGroup(step.heading.text, step.heading.line, end, step.number, step.status)
@@ -162,7 +162,7 @@ def _grouped(index: LogIndex, started: Sequence[_Begun], folds_max: int) -> tupl
     return tuple(sorted(groups, key=lambda group: (group.start, group.step is None)))
 
 
-def _heading_of(step: StepView, index: LogIndex) -> Mark | None:
+def _find_heading(step: StepView, index: LogIndex) -> Mark | None:
     """Find a step's heading, which the runner writes as the step's first line."""
     start = bisect_right(index.folds, step.started_at, key=lambda fold: fold.heading.time)
     while start and index.folds[start - 1].heading.time == step.started_at:
@@ -171,8 +171,8 @@ def _heading_of(step: StepView, index: LogIndex) -> Mark | None:
     return next((fold.heading for fold in candidates if fold.heading.text == step.name), None)
 
 
-def line_of_failure(index: LogIndex, step: StepView) -> int | None:
+def find_failure_line(index: LogIndex, step: StepView) -> int | None:
     """Return the line of the step's first error, or else of its heading."""
     errors = (mark.line for mark in index.errors if step.started_at <= mark.time <= step.ended_at)
-    heading = _heading_of(step, index)
+    heading = _find_heading(step, index)
     return next(errors, None if heading is None else heading.line)

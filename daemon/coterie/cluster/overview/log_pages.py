@@ -11,17 +11,17 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.log_index import (
     LINE_BYTES_MAX,
     LogIndex,
-    Title,
-    groups_in,
-    groups_so_far,
-    line_of_failure,
+    TitlePattern,
+    build_groups,
+    build_groups_from_titles,
+    find_failure_line,
 )
 from coterie.cluster.overview.views import LogLinesView, LogMatchesView
 from coterie.cluster.views import JobView, StepView
 from coterie.formats.log_lines import TIMESTAMP_CHARS
-from coterie.peer.serving import closing
+from coterie.peer.fetch_server import closing
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.errors import NotFound, names_like
+from coterie_protocols.errors import NotFound, suggest_names
 
 INDEXES_MAX: Final = 32
 """The maximum number of cached log indexes. The index of a 100 MB log takes a few hundred kilobytes."""
@@ -33,7 +33,7 @@ STEPS_WAIT_S: Final = 1.0
 """The timeout for fetching a job's step records from another machine. After it, the log is returned without them."""
 
 
-class _Wanted(NamedTuple):
+class _LogKey(NamedTuple):
     """Identifies the log of an attempt.
 
     If `attempt` is None, the effective attempt is meant, whose number is `latest`. `displayed_job` is the job itself or
@@ -43,19 +43,19 @@ class _Wanted(NamedTuple):
 
     run: str
     job: str
-    shown: str
+    displayed_job: str
     attempt: int | None
     latest: int
     prefix: str
 
 
 @dataclass(slots=True)
-class _Known:
+class _CachedLog:
     index: LogIndex
-    turn: trio.Lock = field(default_factory=trio.Lock)
-    is_whole: bool = False
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    is_complete: bool = False
     steps: tuple[StepView, ...] = ()
-    titles: Sequence[Title] = ()
+    titles: Sequence[TitlePattern] = ()
 
 
 class LogPages:
@@ -69,32 +69,32 @@ class LogPages:
         self,
         daemon: Daemon,
         has_local_log: Callable[[str, str], bool],
-        get_titles: Callable[[str, str], Sequence[Title]] = lambda *_: (),
+        get_titles: Callable[[str, str], Sequence[TitlePattern]] = lambda *_: (),
     ) -> None:
         self._daemon = daemon
-        self._is_here = has_local_log
-        self._titles_of = get_titles
-        self._known = BoundedCache[_Wanted, _Known](INDEXES_MAX, lru=False)
+        self._has_local_log = has_local_log
+        self._get_titles = get_titles
+        self._cache = BoundedCache[_LogKey, _CachedLog](INDEXES_MAX, lru=False)
 
-    async def lines(self, run: str, job: str, attempt: int | None, first: int, count: int) -> LogLinesView:
+    async def read_lines(self, run: str, job: str, attempt: int | None, first: int, count: int) -> LogLinesView:
         """Return `count` lines from line `first`, which counts from the end if negative. May raise NotFound or
         TryLater.
         """
-        key, view = self._find(run, job, attempt)
-        cached = await self._indexed(key, view)
+        key, view = self._resolve(run, job, attempt)
+        cached = await self._update_index(key, view)
         index = cached.index
-        if cached.is_whole and not cached.steps and key.attempt in (None, key.latest):
-            cached.steps = await self._steps(key)
+        if cached.is_complete and not cached.steps and key.attempt in (None, key.latest):
+            cached.steps = await self._fetch_steps(key)
         start = max(first if first > 0 else index.total + 1 + first, 1)
         if cached.steps:
-            groups = groups_in(index, cached.steps, FOLDS_MAX)
+            groups = build_groups(index, cached.steps, FOLDS_MAX)
         else:
-            cached.titles = cached.titles or self._titles_of(key.run, view.job)
-            groups = groups_so_far(index, cached.titles, FOLDS_MAX)
+            cached.titles = cached.titles or self._get_titles(key.run, view.job)
+            groups = build_groups_from_titles(index, cached.titles, FOLDS_MAX)
         return LogLinesView(
             first=start,
             total=index.total,
-            complete=cached.is_whole,
+            complete=cached.is_complete,
             lines=tuple(await self._read(key, index, start, min(count, LINES_MAX))),
             groups=tuple(
                 {"name": group.name, "from": group.start, "to": group.end, "step": group.step, "status": group.status}
@@ -105,11 +105,11 @@ class LogPages:
 
     async def search(self, run: str, job: str, attempt: int | None, text: str, after: int) -> LogMatchesView:
         """Find the lines after line `after` that contain `text`, ignoring case. May raise NotFound or TryLater."""
-        key, view = self._find(run, job, attempt)
-        index = (await self._indexed(key, view)).index
+        key, view = self._resolve(run, job, attempt)
+        index = (await self._update_index(key, view)).index
         matches: list[int] = []
         needle, prefix = text.casefold(), key.prefix.encode()
-        async with aclosing(self._blocks(key, index, after + 1)) as blocks:
+        async with aclosing(self._read_blocks(key, index, after + 1)) as blocks:
             async for number, block in blocks:
                 if needle not in block.decode(errors="replace").casefold():
                     continue
@@ -122,47 +122,47 @@ class LogPages:
                     break
         return LogMatchesView(tuple(matches[:MATCHES_MAX]), len(matches) > MATCHES_MAX)
 
-    async def line_of_failure(self, run: str, job: str, step: StepView) -> int | None:
+    async def locate_failure(self, run: str, job: str, step: StepView) -> int | None:
         """Return the line on which a step failed, or None if it is unknown or the log is on another machine."""
-        if not self._is_here(run, job):
+        if not self._has_local_log(run, job):
             return None
-        key, view = self._find(run, job, None)
-        return line_of_failure((await self._indexed(key, view)).index, step)
+        key, view = self._resolve(run, job, None)
+        return find_failure_line((await self._update_index(key, view)).index, step)
 
-    def _find(self, run: str, job: str, attempt: int | None) -> tuple[_Wanted, JobView]:
+    def _resolve(self, run: str, job: str, attempt: int | None) -> tuple[_LogKey, JobView]:
         view = self._daemon.run(run)
         jobs = {candidate.id: candidate for candidate in view.jobs}
         job_view = jobs.get(job) or next(
             (candidate for candidate in view.jobs if job.startswith(f"{candidate.id} / ")), None
         )
         if job_view is None:
-            raise NotFound(f"the run has no job {job!r}", names_like(job, jobs))
+            raise NotFound(f"the run has no job {job!r}", suggest_names(job, jobs))
         prefix = f"{job} | " if view.placement == "run" or job_view.id != job else ""
-        return _Wanted(view.run, job_view.id, job, attempt, job_view.attempt, prefix), job_view
+        return _LogKey(view.run, job_view.id, job, attempt, job_view.attempt, prefix), job_view
 
-    async def _steps(self, key: _Wanted) -> tuple[StepView, ...]:
+    async def _fetch_steps(self, key: _LogKey) -> tuple[StepView, ...]:
         with trio.move_on_after(STEPS_WAIT_S):
-            jobs = await self._daemon.steps(key.run, False)
-            return next((job.steps for job in jobs if job.id == key.shown), ())
+            jobs = await self._daemon.fetch_steps(key.run, False)
+            return next((job.steps for job in jobs if job.id == key.displayed_job), ())
         return ()
 
-    async def _indexed(self, key: _Wanted, view: JobView) -> _Known:
+    async def _update_index(self, key: _LogKey, view: JobView) -> _CachedLog:
         """Extend the index of a log to the log's current end."""
-        cached = self._known.get(key) or self._known.put(key, _Known(LogIndex(key.prefix)))
-        async with cached.turn:
-            if not cached.is_whole:
+        cached = self._cache.get(key) or self._cache.put(key, _CachedLog(LogIndex(key.prefix)))
+        async with cached.lock:
+            if not cached.is_complete:
                 has_finished = view.ended_at is not None or (key.attempt or key.latest) < key.latest
-                async with aclosing(self._bytes(key, cached.index.size_bytes)) as chunks:
+                async with aclosing(self._read_bytes(key, cached.index.size_bytes)) as chunks:
                     async for chunk in chunks:
                         cached.index.feed(chunk)
-                cached.is_whole = has_finished
+                cached.is_complete = has_finished
         return cached
 
-    async def _read(self, key: _Wanted, index: LogIndex, start: int, count: int) -> list[str]:
+    async def _read(self, key: _LogKey, index: LogIndex, start: int, count: int) -> list[str]:
         """Read up to `count` lines from line `start`, stopping early at PART_BYTES_MAX or the end of the log."""
         lines: list[bytes] = []
         size = 0
-        async with aclosing(self._blocks(key, index, start)) as blocks:
+        async with aclosing(self._read_blocks(key, index, start)) as blocks:
             async for number, block in blocks:
                 size += len(block)
                 lines += block.split(b"\n")[max(start - number, 0) :]
@@ -170,11 +170,11 @@ class LogPages:
                     break
         return [line.decode(errors="replace") for line in lines[:count]]
 
-    async def _blocks(self, key: _Wanted, index: LogIndex, line: int) -> AsyncGenerator[tuple[int, bytes]]:
+    async def _read_blocks(self, key: _LogKey, index: LogIndex, line: int) -> AsyncGenerator[tuple[int, bytes]]:
         """Yield blocks of whole lines, each with the number of its first line, starting at or before `line`."""
-        number, offset = index.place_before(line)
+        number, offset = index.find_checkpoint(line)
         partial_line = b""
-        async with aclosing(self._bytes(key, offset)) as chunks:
+        async with aclosing(self._read_bytes(key, offset)) as chunks:
             async for chunk in chunks:
                 lines, newline, end = chunk.rpartition(b"\n")
                 if not newline:
@@ -187,8 +187,8 @@ class LogPages:
         if partial_line:
             yield number, partial_line
 
-    async def _bytes(self, key: _Wanted, offset: int) -> AsyncGenerator[bytes]:
-        async with self._daemon.logs(key.run, key.job, key.attempt, offset, False) as source:
+    async def _read_bytes(self, key: _LogKey, offset: int) -> AsyncGenerator[bytes]:
+        async with self._daemon.open_log(key.run, key.job, key.attempt, offset, False) as source:
             async with closing(source) as chunks:
                 async for chunk in chunks:
                     yield chunk

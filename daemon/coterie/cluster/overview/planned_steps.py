@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from coterie.cluster.overview.log_index import Title
+from coterie.cluster.overview.log_index import TitlePattern
 from coterie.ports.blobs import Blobs
-from coterie.runner.plans import Plans
-from coterie.runner.steps.step_context import written_title
-from coterie.runner.steps.step_use import StepUse
+from coterie.runner.plans import RunPlanCache
+from coterie.runner.steps.step_context import format_raw_title
+from coterie.runner.steps.step_use import StepInstance
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.replica.queries.runs import RunQueries
@@ -24,12 +24,12 @@ class PlannedSteps:
 
     runs: RunQueries
     blobs: Blobs
-    _plans: Plans = field(init=False)
+    _plans: RunPlanCache = field(init=False)
 
     def __post_init__(self) -> None:
-        self._plans = Plans(self.blobs)
+        self._plans = RunPlanCache(self.blobs)
 
-    def titles(self, run: str, job: str) -> Sequence[Title]:
+    def get_titles(self, run: str, job: str) -> Sequence[TitlePattern]:
         """Return the titles of a job's steps in order, or an empty sequence if the plan is not stored locally."""
         submitted = self.runs.get(RunId(run))
         if submitted is None or submitted.submission is None or not self.blobs.has(submitted.submission.op.plan):
@@ -38,8 +38,10 @@ class PlannedSteps:
             plan = self._plans.read(submitted.submission.op.plan).submission.plan
         except BadMessage:
             return ()
-        return next((tuple(map(_title, planned.steps)) for planned in plan.jobs if planned.job == job), ())
+        return next(
+            (tuple(map(_build_title_pattern, planned.steps)) for planned in plan.jobs if planned.job == job), ()
+        )
 
 
-def _title(step: Step) -> Title:
-    return Title(_EXPRESSION.sub("*", written_title(StepUse(step), "main")))
+def _build_title_pattern(step: Step) -> TitlePattern:
+    return TitlePattern(_EXPRESSION.sub("*", format_raw_title(StepInstance(step), "main")))

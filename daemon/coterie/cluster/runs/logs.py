@@ -4,18 +4,18 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 
-from coterie.cluster.runs.missing_blobs import GoneFiles
-from coterie.cluster.view_building import spec_of
-from coterie.peer.copies import Copies
-from coterie.peer.serving import closing, read_blob
+from coterie.cluster.runs.missing_blobs import MissingBlobErrors
+from coterie.cluster.view_builders import find_task_specs
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.fetch_server import closing, read_blob
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Network, Unreachable
 from coterie.ports.tasks import Logs
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import NotFound, TryLater, names_like, some
+from coterie_protocols.errors import NotFound, TryLater, format_truncated_list, suggest_names
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.approval import gate_of
+from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord
 from coterie_protocols.sync.requests import LogRequest, encode_request
@@ -26,9 +26,9 @@ class RunLogs:
     """Reads the log of an attempt from a local log file, from a blob, or from the peer that is running it."""
 
     replica: Replica
-    logs_here: Logs
+    local_logs: Logs
     blobs: Blobs
-    copies: Copies
+    blob_fetcher: BlobFetcher
     network: Network
 
     @asynccontextmanager
@@ -36,48 +36,53 @@ class RunLogs:
         self, run: Run, job: str, attempt: int | None, offset: int, follow: bool
     ) -> AsyncGenerator[AsyncIterator[bytes]]:
         """Stream a job's log. If `attempt` is None, use the effective attempt. May raise NotFound."""
-        claim = self._attempt(run, self._task(run, job), attempt)
+        claim = self._find_claim(run, self._find_task(run, job), attempt)
         task, number = claim.op.task, claim.op.attempt
-        done = self.replica.runs.result(run, task)
-        log = _log_of(claim, done)
-        if done is not None and log is None and (spec := run.specs.get(task)) is not None and gate_of(spec) is not None:
+        done = self.replica.runs.get_result(run, task)
+        log = _get_log_blob(claim, done)
+        if (
+            done is not None
+            and log is None
+            and (spec := run.specs.get(task)) is not None
+            and get_gate(spec) is not None
+        ):
             raise NotFound(f"{spec.job} has no log because it never ran: {done.op.reason}")
         if self._is_in_file(run, claim, log):
-            async with closing(self.logs_here.read(run.id, task, number, offset, follow)) as chunks:
+            async with closing(self.local_logs.read(run.id, task, number, offset, follow)) as chunks:
                 yield chunks
         elif log is not None:
-            await self._bring(log, task, claim.author, run)
+            await self._fetch_log(log, task, claim.author, run)
             async with aclosing(read_blob(self.blobs, log, offset)) as chunks:
                 yield chunks
         else:
             request = LogRequest(run.id, task, number, max(offset, 0), follow)
-            async with aclosing(self._remote_log(claim.author, request)) as chunks:
+            async with aclosing(self._stream_remote_log(claim.author, request)) as chunks:
                 yield chunks
 
-    def is_here(self, run: Run, job: str) -> bool:
+    def is_local(self, run: Run, job: str) -> bool:
         """Return whether the log of the effective attempt is stored on this machine. May raise NotFound."""
-        claim = self._attempt(run, self._task(run, job), None)
-        log = _log_of(claim, self.replica.runs.result(run, claim.op.task))
+        claim = self._find_claim(run, self._find_task(run, job), None)
+        log = _get_log_blob(claim, self.replica.runs.get_result(run, claim.op.task))
         return (log is not None and self.blobs.has(log)) or self._is_in_file(run, claim, log)
 
     def _is_in_file(self, run: Run, claim: ClaimRecord, log: Cid | None) -> bool:
         """Return whether the log must be read from a local log file, because no local blob contains it."""
-        if not self._ran_here(run, claim) or (log is not None and self.blobs.has(log)):
+        if not self._ran_locally(run, claim) or (log is not None and self.blobs.has(log)):
             return False
-        return log is None or self.logs_here.finished(run.id, claim.op.task, claim.op.attempt) is not None
+        return log is None or self.local_logs.find_finished(run.id, claim.op.task, claim.op.attempt) is not None
 
-    async def _bring(self, log: Cid, task: str, worker: PeerId, run: Run) -> None:
+    async def _fetch_log(self, log: Cid, task: str, worker: PeerId, run: Run) -> None:
         submitter = () if run.submission is None else (run.submission.header.author,)
         try:
-            await self.copies.need((log,), (worker, *submitter))
+            await self.blob_fetcher.require((log,), (worker, *submitter))
         except TryLater:
-            missing_blobs = GoneFiles(self.replica, self.blobs, self.network)
-            raise missing_blobs.error(f"the log of {task}", log, (worker, *submitter)) from None
+            missing_blobs = MissingBlobErrors(self.replica, self.blobs, self.network)
+            raise missing_blobs.build_error(f"the log of {task}", log, (worker, *submitter)) from None
 
-    def _ran_here(self, run: Run, claim: ClaimRecord) -> bool:
-        return claim.author == self.replica.me and self.replica.runs.reused_from(run, claim.op.task) is None
+    def _ran_locally(self, run: Run, claim: ClaimRecord) -> bool:
+        return claim.author == self.replica.me and self.replica.runs.find_result_source(run, claim.op.task) is None
 
-    async def _remote_log(self, holder: PeerId, request: LogRequest) -> AsyncGenerator[bytes]:
+    async def _stream_remote_log(self, holder: PeerId, request: LogRequest) -> AsyncGenerator[bytes]:
         try:
             async with self.network.fetch(holder, encode_request(request)) as chunks:
                 async for chunk in chunks:
@@ -86,21 +91,24 @@ class RunLogs:
             message = f"cannot fetch the log from the peer that has it: {error}"
             raise TryLater(message, "try again in a moment; see: coterie peer list") from None
 
-    def _task(self, run: Run, job: str) -> str:
-        specs = spec_of(run, job)
+    def _find_task(self, run: Run, job: str) -> str:
+        specs = find_task_specs(run, job)
         if len(specs) == 1:
             return specs[0].id
         if run.submission is not None and run.submission.op.placement == "run":
             return next(iter(run.specs))
         if specs:
-            raise NotFound(f"several jobs match {job!r} in run {run.id}", f"jobs: {some(spec.id for spec in specs)}")
+            raise NotFound(
+                f"several jobs match {job!r} in run {run.id}",
+                f"jobs: {format_truncated_list(spec.id for spec in specs)}",
+            )
         raise NotFound(
-            f"job {job!r} not found in run {run.id}", names_like(job, [spec.id for spec in run.specs.values()])
+            f"job {job!r} not found in run {run.id}", suggest_names(job, [spec.id for spec in run.specs.values()])
         )
 
-    def _attempt(self, run: Run, task: str, attempt: int | None) -> ClaimRecord:
-        claims = run.claims(task)
-        state = self.replica.runs.task_state(run, task)
+    def _find_claim(self, run: Run, task: str, attempt: int | None) -> ClaimRecord:
+        claims = run.get_claims(task)
+        state = self.replica.runs.get_task_state(run, task)
         if attempt is None and state.claim is not None:
             ran = state.done is None or state.done.op.log is not None
             superseded = state.claim.op.supersedes  # If the job was abandoned, not retried, this claim has its log.
@@ -112,6 +120,6 @@ class RunLogs:
         return min(attempt_claims, key=lambda claim: claim.order)
 
 
-def _log_of(claim: ClaimRecord, done: DoneRecord | None) -> Cid | None:
+def _get_log_blob(claim: ClaimRecord, done: DoneRecord | None) -> Cid | None:
     """Return the log blob of an attempt, or None unless that attempt produced the task's result."""
     return done.op.log if done is not None and done.op.claim == claim.cid else None

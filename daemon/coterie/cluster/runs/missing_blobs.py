@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from coterie.peer.copies import in_words
+from coterie.peer.blob_fetcher import format_removal
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Network
 from coterie_protocols.encoding import Cid
@@ -19,28 +19,28 @@ class FileGone(NotFound):
 
 
 @dataclass(frozen=True, slots=True)
-class GoneFiles:
+class MissingBlobErrors:
     """Explains missing blobs, based on local deletion records and on which peers are connected."""
 
     replica: Replica
     blobs: Blobs
     network: Network
 
-    def error(self, description: str, blob: Cid, holders: Iterable[PeerId]) -> UserError:
+    def build_error(self, description: str, blob: Cid, holders: Iterable[PeerId]) -> UserError:
         """Return the error for a missing blob.
 
         `description` names the blob, as in "the log of build". `holders` are the peers that once had it, according to
         the clock.
         """
-        removal = self.blobs.removal_of(blob)
+        removal = self.blobs.get_removal(blob)
         message = (
             f"no reachable machine has {description}"
             if removal is None
-            else f"{description} was deleted from this machine {in_words(removal)}"
+            else f"{description} was deleted from this machine {format_removal(removal)}"
         )
         offline = [peer for peer in dict.fromkeys(holders) if peer not in (*self.network.connected(), self.replica.me)]
         if offline:
-            names = " and ".join(self.replica.members.name_of(peer) or peer for peer in offline)
+            names = " and ".join(self.replica.members.get_name(peer) or peer for peer in offline)
             return TryLater(f"{message}; {names} (offline) may still have it", "see: coterie peer list")
         if removal is None:
             return TryLater(

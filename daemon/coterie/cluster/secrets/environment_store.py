@@ -5,9 +5,9 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.cluster.secrets.value_file import ENVIRONMENTS_MAX, OPEN, REPOSITORIES_MAX
-from coterie.source.git.repository_names import repository_name
-from coterie.system.disk import disk_errors, require_known_format, write_file_durably
+from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ENVIRONMENTS_MAX, REPOSITORIES_MAX
+from coterie.source.git.repository_names import normalize_repository_name
+from coterie.system.disk import require_known_format, translate_disk_errors, write_file_durably
 from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.scheduling.approval import APPROVERS_MAX
@@ -15,11 +15,11 @@ from coterie_protocols.workflow.environments import (
     PATTERNS_MAX,
     EnvironmentRules,
     Rules,
-    rules_to_value,
-    rules_untrusted,
+    parse_rules_untrusted,
+    serialize_rules,
 )
-from coterie_protocols.workflow.filter_pattern import pattern_problem
-from coterie_protocols.workflow.value_names import BadValue, checked_environment
+from coterie_protocols.workflow.filter_pattern import validate_pattern
+from coterie_protocols.workflow.secret_validation import BadValue, validate_environment
 
 FORMAT: Final = "coterie.environments/1"
 NAME_CHARS_MAX: Final = 200
@@ -30,68 +30,72 @@ _NO_RULES: Final[Rules] = {}
 class EnvironmentStore:
     """Stores environment rules in the file `path`. Every change is durable when the call returns.
 
-    A repository can be given in any form that `repository_name` accepts, or as ALL_REPOSITORIES.
+    A repository can be given in any form that `normalize_repository_name` accepts, or as ALL_REPOSITORIES.
     """
 
     def __init__(self, path: Path) -> None:
         """Load the file. Raise UserError if it exists but cannot be read."""
         self._path = path
-        self._kept = _read(path)
+        self._rules = _read(path)
 
     def list(self) -> tuple[tuple[str, str, EnvironmentRules], ...]:
         """Return (repository, name, rules) for each environment, starting with those for all repositories."""
         return tuple(
             (repository, name, rules)
-            for repository, environments in sorted(self._kept.items())
+            for repository, environments in sorted(self._rules.items())
             for name, rules in sorted(environments.items())
         )
 
-    def applying(self, repositories: Iterable[str] = ()) -> Rules:
+    def get_rules(self, repositories: Iterable[str] = ()) -> Rules:
         """Return the rules for a repository with the given names.
 
         Repository rules override the rules for all repositories, and later names override earlier ones.
         """
         merged: dict[str, EnvironmentRules] = {}
-        for repository in (OPEN, *repositories):
-            merged.update(self._kept.get(repository, _NO_RULES))
+        for repository in (ALL_REPOSITORIES, *repositories):
+            merged.update(self._rules.get(repository, _NO_RULES))
         return merged
 
-    def names(self) -> frozenset[str]:
+    def get_names(self) -> frozenset[str]:
         """Return the names of the environments that have rules in any repository."""
-        return frozenset(name for environments in self._kept.values() for name in environments)
+        return frozenset(name for environments in self._rules.values() for name in environments)
 
     def set(self, name: str, repository: str, rules: EnvironmentRules) -> tuple[str, str]:
         """Replace the rules of an environment. May raise BadValue or DiskFailed.
 
         Return the normalized names of the repository and the environment.
         """
-        name, repository = _checked(name, rules), self._known(repository)
-        environments = self._kept.get(repository, _NO_RULES)
+        name, repository = _validate_environment(name, rules), self._normalize_repository(repository)
+        environments = self._rules.get(repository, _NO_RULES)
         if name not in environments and len(environments) >= ENVIRONMENTS_MAX:
             raise BadValue(
                 f"the limit of {ENVIRONMENTS_MAX} environments with rules has been reached",
                 "see: coterie environment list",
             )
-        if repository not in self._kept and len(self._kept) > REPOSITORIES_MAX:
+        if repository not in self._rules and len(self._rules) > REPOSITORIES_MAX:
             raise BadValue(
                 f"the limit of {REPOSITORIES_MAX} repositories with rules has been reached",
                 "see: coterie environment list",
             )
-        self._write({**self._kept, repository: {**environments, name: rules}})
+        self._write({**self._rules, repository: {**environments, name: rules}})
         return repository, name
 
-    def remove(self, name: str, repository: str = OPEN) -> None:
+    def remove(self, name: str, repository: str = ALL_REPOSITORIES) -> None:
         """Delete the rules of an environment. May raise NotFound or DiskFailed."""
-        name, repository = checked_environment(name), self._known(repository)
-        environments = dict(self._kept.get(repository, _NO_RULES))
+        name, repository = validate_environment(name), self._normalize_repository(repository)
+        environments = dict(self._rules.get(repository, _NO_RULES))
         if environments.pop(name, None) is None:
             repository_suffix = f" in the repository {repository}" if repository else ""
             raise NotFound(f"the environment {name} has no rules{repository_suffix}", "see: coterie environment list")
-        self._write({**self._kept, repository: environments})
+        self._write({**self._rules, repository: environments})
 
-    def _known(self, repository: str) -> str:
+    def _normalize_repository(self, repository: str) -> str:
         """Normalize a repository name. Names that `list` returns are accepted unchanged."""
-        return repository if repository == OPEN or repository in self._kept else repository_name(repository)
+        return (
+            repository
+            if repository == ALL_REPOSITORIES or repository in self._rules
+            else normalize_repository_name(repository)
+        )
 
     def _write(self, rules_by_repository: Mapping[str, Rules]) -> None:
         rules_by_repository = {
@@ -99,14 +103,14 @@ class EnvironmentStore:
         }
         document = {
             "format": FORMAT,
-            "repositories": {name: rules_to_value(rules) for name, rules in rules_by_repository.items()},
+            "repositories": {name: serialize_rules(rules) for name, rules in rules_by_repository.items()},
         }
         write_file_durably(self._path, json.dumps(document, indent=1).encode())
-        self._kept = rules_by_repository
+        self._rules = rules_by_repository
 
 
-def _checked(name: str, rules: EnvironmentRules) -> str:
-    name = checked_environment(name)
+def _validate_environment(name: str, rules: EnvironmentRules) -> str:
+    name = validate_environment(name)
     if not name or len(name) > NAME_CHARS_MAX:
         raise BadValue(f"invalid environment name {name[:80]!r}", f"use 1 to {NAME_CHARS_MAX} characters")
     if not (rules.branches or rules.tags or rules.approvers):
@@ -115,14 +119,14 @@ def _checked(name: str, rules: EnvironmentRules) -> str:
         limits = f"{APPROVERS_MAX} approvers, {PATTERNS_MAX} branch patterns and {PATTERNS_MAX} tag patterns"
         raise BadValue(f"the environment {name} has too many rules", f"the limits are {limits}")
     for pattern in (*rules.branches, *rules.tags):
-        if problem := pattern_problem(pattern):
+        if problem := validate_pattern(pattern):
             raise BadValue(problem, "see the filter pattern syntax of GitHub Actions")
     return name
 
 
 def _read(path: Path) -> Mapping[str, Rules]:
     try:
-        with disk_errors(path):
+        with translate_disk_errors(path):
             data = path.read_bytes()
     except FileNotFoundError:
         return {}
@@ -131,11 +135,11 @@ def _read(path: Path) -> Mapping[str, Rules]:
         require_known_format(path, fields.text("format"), FORMAT)
         if fields.text("format") != FORMAT:
             raise BadMessage("unsupported format")
-        return fields.mapping("repositories", REPOSITORIES_MAX + 1, _environments_of)
+        return fields.mapping("repositories", REPOSITORIES_MAX + 1, _parse_environments)
     except (ValueError, RecursionError, BadMessage):
         hint = "restore the file from a backup, or delete it and set the rules again"
         raise UserError(f"{path} is not a valid environment rules file", hint) from None
 
 
-def _environments_of(value: object) -> Rules:
-    return Fields({"names": value}, "environments").mapping("names", ENVIRONMENTS_MAX, rules_untrusted)
+def _parse_environments(value: object) -> Rules:
+    return Fields({"names": value}, "environments").mapping("names", ENVIRONMENTS_MAX, parse_rules_untrusted)

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-from coterie.system.disk import disk_errors, require_known_format
+from coterie.system.disk import require_known_format, translate_disk_errors
 from coterie_protocols.clock.ops import MS_MAX
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
-from coterie_protocols.workflow.value_names import VALUE_BYTES_MAX
+from coterie_protocols.workflow.secret_validation import VALUE_BYTES_MAX
 
 ValueKind = Literal["secret", "variable"]
 VALUES_MAX: Final = 100
@@ -18,49 +18,51 @@ VALUES_MAX: Final = 100
 ENVIRONMENTS_MAX: Final = 100
 """The maximum number of environments per repository, and of environments shared by all repositories."""
 REPOSITORIES_MAX: Final = 256
-OPEN: Final = ""
+ALL_REPOSITORIES: Final = ""
 """The repository key of values that apply to all repositories."""
 
 
 @dataclass(frozen=True, slots=True)
-class KeptValue:
+class StoredValue:
     """A value and the time of its last update."""
 
     value: str
     updated_ms: int
 
 
-Environments = Mapping[str, Mapping[str, KeptValue]]
+ValuesByEnvironment = Mapping[str, Mapping[str, StoredValue]]
 """Values by environment and name."""
-NONE: Final[Environments] = {}
+NO_VALUES: Final[ValuesByEnvironment] = {}
 
 
-def to_document(kind: ValueKind, stored: Mapping[str, Environments]) -> Mapping[str, object]:
+def to_document(kind: ValueKind, stored: Mapping[str, ValuesByEnvironment]) -> Mapping[str, object]:
     """Return the file's JSON document.
 
     Format 2 is used only if there are repository-scoped values. Releases that support only format 1 would lose those
     values, so the version makes them reject the file. Without such values, they can still read it.
     """
     repository_scoped = {
-        repository: _plain(environments) for repository, environments in stored.items() if repository != OPEN
+        repository: _serialize_environments(environments)
+        for repository, environments in stored.items()
+        if repository != ALL_REPOSITORIES
     }
-    values = _plain(stored.get(OPEN, NONE))
+    values = _serialize_environments(stored.get(ALL_REPOSITORIES, NO_VALUES))
     if not repository_scoped:
         return {"format": f"coterie.{kind}s/1", "values": values}
     return {"format": f"coterie.{kind}s/2", "values": values, "repositories": repository_scoped}
 
 
-def _plain(environments: Environments) -> Mapping[str, object]:
+def _serialize_environments(environments: ValuesByEnvironment) -> Mapping[str, object]:
     return {
         environment: {name: {"value": entry.value, "updated": entry.updated_ms} for name, entry in values.items()}
         for environment, values in environments.items()
     }
 
 
-def read_values(path: Path, kind: ValueKind) -> Mapping[str, Environments]:
+def read_values(path: Path, kind: ValueKind) -> Mapping[str, ValuesByEnvironment]:
     """Return the values by repository, or nothing if the file does not exist. Raise UserError if it is unreadable."""
     try:
-        with disk_errors(path):
+        with translate_disk_errors(path):
             data = path.read_bytes()
     except FileNotFoundError:
         return {}
@@ -69,21 +71,21 @@ def read_values(path: Path, kind: ValueKind) -> Mapping[str, Environments]:
         require_known_format(path, fields.text("format"), latest_format)
         if fields.text("format") not in (latest_format, f"coterie.{kind}s/1"):
             raise BadMessage("unsupported format")
-        repository_scoped = fields.mapping("repositories", REPOSITORIES_MAX, _environments_of)
-        return {**repository_scoped, OPEN: fields.mapping("values", ENVIRONMENTS_MAX + 1, _inner_of)}
+        repository_scoped = fields.mapping("repositories", REPOSITORIES_MAX, _parse_environments)
+        return {**repository_scoped, ALL_REPOSITORIES: fields.mapping("values", ENVIRONMENTS_MAX + 1, _parse_values)}
     except (ValueError, RecursionError, BadMessage):
         hint = "restore the file from a backup, or delete it and set the values again"
         raise UserError(f"{path} is not a valid {kind}s file", hint) from None
 
 
-def _environments_of(value: object) -> Environments:
-    return Fields({"values": value}, "values").mapping("values", ENVIRONMENTS_MAX + 1, _inner_of)
+def _parse_environments(value: object) -> ValuesByEnvironment:
+    return Fields({"values": value}, "values").mapping("values", ENVIRONMENTS_MAX + 1, _parse_values)
 
 
-def _inner_of(value: object) -> Mapping[str, KeptValue]:
-    return Fields({"names": value}, "names").mapping("names", VALUES_MAX, _kept_of)
+def _parse_values(value: object) -> Mapping[str, StoredValue]:
+    return Fields({"names": value}, "names").mapping("names", VALUES_MAX, _parse_value)
 
 
-def _kept_of(value: object) -> KeptValue:
+def _parse_value(value: object) -> StoredValue:
     fields = Fields(value, "value")
-    return KeptValue(fields.text("value", VALUE_BYTES_MAX), fields.integer("updated", 0, MS_MAX))
+    return StoredValue(fields.text("value", VALUE_BYTES_MAX), fields.integer("updated", 0, MS_MAX))

@@ -11,37 +11,37 @@ from pathlib import Path
 
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.value_file import (
+    ALL_REPOSITORIES,
     ENVIRONMENTS_MAX,
-    NONE,
-    OPEN,
+    NO_VALUES,
     REPOSITORIES_MAX,
     VALUES_MAX,
-    Environments,
-    KeptValue,
+    StoredValue,
     ValueKind,
+    ValuesByEnvironment,
     read_values,
     to_document,
 )
 from coterie.cluster.views import ValueView
-from coterie.source.git.repository_names import repository_name
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.disk import write_file_durably
-from coterie.system.wall_clock import rfc3339
+from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.workflow.sealing import RANDOM_BYTES, seal
-from coterie_protocols.workflow.value_names import (
+from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, seal
+from coterie_protocols.workflow.secret_usage import ScopedValues, SecretUsage
+from coterie_protocols.workflow.secret_validation import (
     BadValue,
-    checked_environment,
-    checked_name,
-    checked_value,
+    validate_environment,
+    validate_name,
+    validate_value,
 )
-from coterie_protocols.workflow.values_used import Scoped, ValuesUsed
 
 
 class ValueStore:
     """Stores secrets or variables in the file `path`. Every change is durable when the call returns.
 
-    A repository can be given in any form that `repository_name` accepts, or as ALL_REPOSITORIES.
+    A repository can be given in any form that `normalize_repository_name` accepts, or as ALL_REPOSITORIES.
     """
 
     def __init__(self, path: Path, kind: ValueKind, wall_ms: Callable[[], int]) -> None:
@@ -49,49 +49,59 @@ class ValueStore:
         self._path = path
         self._kind: ValueKind = kind
         self._wall_ms = wall_ms
-        self._kept = read_values(path, kind)
+        self._stored = read_values(path, kind)
 
     def list(self) -> tuple[ValueView, ...]:
         """Return all entries, starting with those for all repositories and jobs. The values of secrets are omitted."""
         return tuple(
-            self._view(repository, environment, name)
-            for repository, environments in sorted(self._kept.items())
+            self._build_view(repository, environment, name)
+            for repository, environments in sorted(self._stored.items())
             for environment, values in sorted(environments.items())
             for name in sorted(values)
         )
 
-    def scoped(self, repositories: Iterable[str] = ()) -> Scoped:
+    def get_values(self, repositories: Iterable[str] = ()) -> ScopedValues:
         """Return the values for a repository with the given names, by environment.
 
         Repository values override the values for all repositories, and later names override earlier ones.
         """
         merged: dict[str, dict[str, str]] = {}
-        for repository in (OPEN, *repositories):
-            for environment, values in self._kept.get(repository, NONE).items():
+        for repository in (ALL_REPOSITORIES, *repositories):
+            for environment, values in self._stored.get(repository, NO_VALUES).items():
                 merged.setdefault(environment, {}).update({name: entry.value for name, entry in values.items()})
         return merged
 
-    def bound_names(self) -> frozenset[str]:
+    def get_repository_scoped_names(self) -> frozenset[str]:
         """Return the names that have a repository-scoped value in any repository."""
-        repository_scoped = (environments for repository, environments in self._kept.items() if repository != OPEN)
+        repository_scoped = (
+            environments for repository, environments in self._stored.items() if repository != ALL_REPOSITORIES
+        )
         return frozenset(
             name for environments in repository_scoped for values in environments.values() for name in values
         )
 
-    def set(self, name: str, environment: str, value: str, repository: str = OPEN) -> ValueView:
+    def set(self, name: str, environment: str, value: str, repository: str = ALL_REPOSITORIES) -> ValueView:
         """Add or replace a value. May raise BadValue or DiskFailed, whose messages never include the value."""
-        name, environment, repository = checked_name(name), checked_environment(environment), self._known(repository)
-        environments = self._kept.get(repository, NONE)
+        name, environment, repository = (
+            validate_name(name),
+            validate_environment(environment),
+            self._normalize_repository(repository),
+        )
+        environments = self._stored.get(repository, NO_VALUES)
         values = environments.get(environment, {})
-        self._require_room(name, values, environment, environments, repository)
-        entry = KeptValue(checked_value(name, value), self._wall_ms())
-        self._write({**self._kept, repository: {**environments, environment: {**values, name: entry}}})
-        return self._view(repository, environment, name)
+        self._check_limits(name, values, environment, environments, repository)
+        entry = StoredValue(validate_value(name, value), self._wall_ms())
+        self._write({**self._stored, repository: {**environments, environment: {**values, name: entry}}})
+        return self._build_view(repository, environment, name)
 
-    def remove(self, name: str, environment: str, repository: str = OPEN) -> None:
+    def remove(self, name: str, environment: str, repository: str = ALL_REPOSITORIES) -> None:
         """Delete a value. May raise NotFound or DiskFailed."""
-        name, environment, repository = checked_name(name), checked_environment(environment), self._known(repository)
-        environments = self._kept.get(repository, NONE)
+        name, environment, repository = (
+            validate_name(name),
+            validate_environment(environment),
+            self._normalize_repository(repository),
+        )
+        environments = self._stored.get(repository, NO_VALUES)
         values = dict(environments.get(environment, {}))
         if values.pop(name, None) is None:
             environment_suffix = f" in the environment {environment}" if environment else ""
@@ -100,9 +110,9 @@ class ValueStore:
                 f"{self._kind} {name} not found{environment_suffix}{repository_suffix}",
                 f"see: coterie {self._kind} list",
             )
-        self._write({**self._kept, repository: {**environments, environment: values}})
+        self._write({**self._stored, repository: {**environments, environment: values}})
 
-    def _require_room(
+    def _check_limits(
         self, name: str, values: Collection[str], environment: str, environments: Collection[str], repository: str
     ) -> None:
         hint = f"see: coterie {self._kind} list"
@@ -110,30 +120,34 @@ class ValueStore:
             raise BadValue(f"the limit of {VALUES_MAX} {self._kind}s has been reached", hint)
         if environment not in environments and len(environments) > ENVIRONMENTS_MAX:
             raise BadValue(f"the limit of {ENVIRONMENTS_MAX} environments has been reached", hint)
-        if repository not in self._kept and len(self._kept.keys() - {OPEN}) >= REPOSITORIES_MAX:
+        if repository not in self._stored and len(self._stored.keys() - {ALL_REPOSITORIES}) >= REPOSITORIES_MAX:
             raise BadValue(f"the limit of {REPOSITORIES_MAX} repositories with {self._kind}s has been reached", hint)
 
-    def _known(self, repository: str) -> str:
+    def _normalize_repository(self, repository: str) -> str:
         """Normalize a repository name. Names that `list` returns are accepted unchanged."""
-        return repository if repository == OPEN or repository in self._kept else repository_name(repository)
+        return (
+            repository
+            if repository == ALL_REPOSITORIES or repository in self._stored
+            else normalize_repository_name(repository)
+        )
 
-    def _view(self, repository: str, environment: str, name: str) -> ValueView:
-        entry = self._kept[repository][environment][name]
+    def _build_view(self, repository: str, environment: str, name: str) -> ValueView:
+        entry = self._stored[repository][environment][name]
         visible_value = entry.value if self._kind == "variable" else None
-        return ValueView(name, environment, rfc3339(entry.updated_ms), visible_value, repository)
+        return ValueView(name, environment, format_rfc3339(entry.updated_ms), visible_value, repository)
 
-    def _write(self, stored: Mapping[str, Environments]) -> None:
+    def _write(self, stored: Mapping[str, ValuesByEnvironment]) -> None:
         non_empty = {
             repository: {environment: values for environment, values in environments.items() if values}
             for repository, environments in stored.items()
         }
         stored = {repository: environments for repository, environments in non_empty.items() if environments}
         write_file_durably(self._path, json.dumps(to_document(self._kind, stored), indent=1).encode())
-        self._kept = stored
+        self._stored = stored
 
 
 @dataclass(frozen=True, slots=True)
-class KeptValues:
+class ValueStores:
     """This machine's stores of secrets, variables and environment rules."""
 
     secrets: ValueStore
@@ -141,7 +155,7 @@ class KeptValues:
     environments: EnvironmentStore
 
     @classmethod
-    def below(cls, directory: Path, wall_ms: Callable[[], int]) -> "KeptValues":
+    def in_directory(cls, directory: Path, wall_ms: Callable[[], int]) -> "ValueStores":
         """Open the stores in a daemon's data directory. May raise UserError."""
         return cls(
             ValueStore(directory / "secrets.json", "secret", wall_ms),
@@ -149,24 +163,24 @@ class KeptValues:
             EnvironmentStore(directory / "environments.json"),
         )
 
-    def all_variables(self, overrides: Mapping[str, str], repositories: Iterable[str] = ()) -> Scoped:
+    def merge_variables(self, overrides: Mapping[str, str], repositories: Iterable[str] = ()) -> ScopedValues:
         """Return a repository's variables with the overrides of one submission applied."""
-        return _with_given(self.variables.scoped(repositories), overrides)
+        return _apply_overrides(self.variables.get_values(repositories), overrides)
 
-    def sealed_secrets(
+    def seal_secrets(
         self,
-        used: ValuesUsed,
+        used: SecretUsage,
         overrides: Mapping[str, str],
         submitter: PeerId,
         workers: Collection[PeerId],
-        base: Scoped | None = None,
+        base: ScopedValues | None = None,
     ) -> str:
         """Seal the secrets that a run can read for `workers`. Return an empty string if there are none.
 
         `overrides` are applied on top of `base`, which defaults to the stored secrets for all repositories.
         """
-        stored = self.secrets.scoped() if base is None else base
-        needed = used.needed_secrets(_with_given(stored, overrides))
+        stored = self.secrets.get_values() if base is None else base
+        needed = used.select_secrets(_apply_overrides(stored, overrides))
         if not needed:
             return ""
         if not workers:
@@ -174,9 +188,9 @@ class KeptValues:
         return seal(needed, submitter, workers, secrets.token_bytes(RANDOM_BYTES))
 
 
-def _with_given(stored: Scoped, overrides: Mapping[str, str]) -> Scoped:
+def _apply_overrides(stored: ScopedValues, overrides: Mapping[str, str]) -> ScopedValues:
     """Apply the overrides of one run. They take precedence in every environment."""
-    validated = {checked_name(name): checked_value(name, value) for name, value in overrides.items()}
+    validated = {validate_name(name): validate_value(name, value) for name, value in overrides.items()}
     scopes = {
         scope: {name: value for name, value in values.items() if name not in validated}
         for scope, values in stored.items()

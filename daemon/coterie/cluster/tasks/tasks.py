@@ -9,30 +9,30 @@ from typing import Final
 import trio
 from pydantic import JsonValue
 
-from coterie.cluster.diagnosis.scheduling import why_queued
+from coterie.cluster.diagnosis.scheduling import explain_queued
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskStatus, TaskView
-from coterie.peer.copies import Copies
+from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
-from coterie.peer.worker_tasks import INPUT, NO_PLAN, TakenTask
+from coterie.peer.worker_tasks import INPUT, NO_PLAN, AssignedTask
 from coterie.ports.blobs import Blobs
 from coterie.sandbox.processes.worker_process import watch
-from coterie.system.wall_clock import rfc3339
-from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, Occasion, RunId, Submit
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, RunId, Submit, TriggerKey
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView as Standing
-from coterie_protocols.scheduling.workers import TASK_EVENT, is_task, tags_of, worker_task
+from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task, get_worker_tags, is_user_task
 from coterie_protocols.stimuli import TaskResult
 
 INLINE_CHARS_MAX: Final = 4096
 """Inputs up to this size are stored in the submission. Larger inputs are stored as blobs."""
 OUTPUT: Final = "output"
-KEYS: Final = "coterie/task"
+KEYED_TASK_WORKFLOW: Final = "coterie/task"
 """The workflow name in the trigger keys of tasks that have a key. No real workflow can have this name."""
 
 
-class NotTheWorkers(UserError):
+class TaskNotHeld(UserError):
     """A worker referred to a task that it does not hold, or no longer holds."""
 
     code = "not-your-task"
@@ -40,12 +40,12 @@ class NotTheWorkers(UserError):
 
 
 @dataclass(frozen=True, slots=True)
-class Tasks:
+class TaskService:
     """Manages worker tasks through the local peer."""
 
     peer: Peer
     blobs: Blobs
-    copies: Copies
+    blob_fetcher: BlobFetcher
 
     # -- for submitters -------------------------------------------------------------------------------------------
 
@@ -61,19 +61,19 @@ class Tasks:
             inputs={INPUT: text} if is_inline else {},
             priority=request.priority,
             placement="job",
-            care=request.care,
+            guarantee=request.care,
             retries=request.retries,
-            tasks=(worker_task(tuple(dict.fromkeys(tag.lower() for tag in request.tags))),),
-            occasion=Occasion(KEYS, request.key) if request.key else None,
+            tasks=(build_worker_task(tuple(dict.fromkeys(tag.lower() for tag in request.tags))),),
+            trigger_key=TriggerKey(KEYED_TASK_WORKFLOW, request.key) if request.key else None,
         )
-        return await self._whole(self._find(await self.peer.submit(op)))
+        return await self._fetch_full_view(self._find(await self.peer.submit(op)))
 
     async def cancel(self, name: str, reason: str) -> TaskView:
         """Cancel a task unless it has finished, and notify its worker. May raise UserError."""
         run = self._find(name)
         if not self.peer.replica.runs.has_ended(run):
             await self.peer.cancel(run.id, reason)
-        return await self._whole(run)
+        return await self._fetch_full_view(run)
 
     async def show(self, name: str, wait_s: float = 0.0) -> TaskView:
         """Return a task with its input and output, waiting up to `wait_s` for it to finish. May raise NotFound."""
@@ -81,71 +81,71 @@ class Tasks:
         with self.peer.changes.watch() as changes, trio.move_on_after(wait_s):
             while wait_s and not self.peer.replica.runs.has_ended(run):
                 await anext(changes)
-        return await self._whole(run)
+        return await self._fetch_full_view(run)
 
-    def newest(self, limit: int) -> tuple[TaskView, ...]:
+    def list_recent(self, limit: int) -> tuple[TaskView, ...]:
         """Return up to `limit` tasks, newest first."""
-        runs = sorted(self._runs(), key=_submitted_ms, reverse=True)[:limit]
-        return tuple(self._view(run) for run in runs)
+        runs = sorted(self._list_runs(), key=_get_submitted_ms, reverse=True)[:limit]
+        return tuple(self._build_view(run) for run in runs)
 
     # -- for workers ----------------------------------------------------------------------------------------------
 
     @asynccontextmanager
-    async def next(self, request: NextRequest, client: int) -> AsyncGenerator[TaskView | None]:
+    async def claim_next(self, request: NextRequest, client: int) -> AsyncGenerator[TaskView | None]:
         """Wait for a task for the process with the ID `client`. May raise UserError.
 
         The worker holds the task if the context exits normally. Otherwise the task is released.
         """
         liveness = watch(client, is_command=request.for_parent) if request.lease_s is None else request.lease_s
         tags = frozenset(tag.lower() for tag in request.tags)
-        task = await self.peer.workers.next(tags, request.wait_s, liveness)
+        task = await self.peer.workers.acquire(tags, request.wait_s, liveness)
         if task is None:
             yield None
             return
         try:
-            yield replace(self._view(self._find(task.start.run)), input=json.loads(task.input))
+            yield replace(self._build_view(self._find(task.start.run)), input=json.loads(task.input))
         except BaseException:
-            task.give_back("the worker disconnected before receiving the task")
+            task.release("the worker disconnected before receiving the task")
             raise
 
     def heartbeat(self, name: str) -> TaskView:
         """Record a heartbeat from the task's worker. Raise TaskNotHeld if the worker no longer holds the task."""
-        run, task = self._taken(name)
-        task.hear()
-        return self._view(run)
+        run, task = self._get_held_task(name)
+        task.record_heartbeat()
+        return self._build_view(run)
 
     async def complete(self, name: str, output: JsonValue) -> TaskView:
         """Record that a task succeeded, and return once the result is durable. May raise UserError."""
         text = json.dumps(output, separators=(",", ":"), ensure_ascii=False)
         if len(text) <= OUTPUT_CHARS_MAX:
-            return await self._end(name, TaskResult("success", {OUTPUT: text}))
-        return await self._end(name, TaskResult("success", log=self.blobs.put(text.encode())))
+            return await self._finish(name, TaskResult("success", {OUTPUT: text}))
+        return await self._finish(name, TaskResult("success", log=self.blobs.put(text.encode())))
 
     async def fail(self, name: str, reason: str, retry: bool) -> TaskView:
         """Fail a task or, with `retry`, release it to another worker. May raise UserError."""
         if retry:
-            run, task = self._taken(name)
-            task.give_back(reason or "released by the worker")
-            return self._view(run)
-        return await self._end(name, TaskResult("failure", reason=reason))
+            run, task = self._get_held_task(name)
+            task.release(reason or "released by the worker")
+            return self._build_view(run)
+        return await self._finish(name, TaskResult("failure", reason=reason))
 
-    async def _end(self, name: str, result: TaskResult) -> TaskView:
-        run, task = self._taken(name)
+    async def _finish(self, name: str, result: TaskResult) -> TaskView:
+        run, task = self._get_held_task(name)
         with self.peer.changes.watch() as changes:
-            task.end(result)
+            task.complete(result)
             while self.peer.replica.local.holds(task.start.claim):
                 await anext(changes)
-        return self._view(run)
+        return self._build_view(run)
 
-    def _taken(self, name: str) -> tuple[Run, TakenTask]:
+    def _get_held_task(self, name: str) -> tuple[Run, AssignedTask]:
         run = self._find(name)
-        task = self.peer.workers.taken(run.id)
-        if task is None or task.over.is_set():
-            raise NotTheWorkers(*self._why_not_taken(run))
+        task = self.peer.workers.get_assigned(run.id)
+        if task is None or task.finished.is_set():
+            raise TaskNotHeld(*self._explain_not_held(run))
         return run, task
 
-    def _why_not_taken(self, run: Run) -> tuple[str, str]:
-        view = self._view(run)
+    def _explain_not_held(self, run: Run) -> tuple[str, str]:
+        view = self._build_view(run)
         if view.status in ("success", "failure", "cancelled"):
             detail = f": {view.reason}" if view.reason else ""
             return f"the task has finished: {view.status}{detail}", "stop working on it, and request the next task"
@@ -158,81 +158,81 @@ class Tasks:
 
     # -- queries --------------------------------------------------------------------------------------------------
 
-    def _runs(self) -> list[Run]:
-        return [run for run in self.peer.replica.runs.all if is_task(run)]
+    def _list_runs(self) -> list[Run]:
+        return [run for run in self.peer.replica.runs.all if is_user_task(run)]
 
     def _find(self, name: str) -> Run:
         """Find a task by ID, key or unique ID prefix."""
         exact = self.peer.replica.runs.get(RunId(name))
-        if exact is not None and is_task(exact):
+        if exact is not None and is_user_task(exact):
             return exact
-        keyed = self.peer.replica.runs.for_trigger(Occasion(KEYS, name))
+        keyed = self.peer.replica.runs.find_by_trigger(TriggerKey(KEYED_TASK_WORKFLOW, name))
         if keyed is not None:
             return keyed
-        matches = [run for run in self._runs() if run.id.startswith(name)] if name else []
+        matches = [run for run in self._list_runs() if run.id.startswith(name)] if name else []
         if len(matches) != 1:
             message = f"the prefix {name!r} matches {len(matches)} tasks" if matches else f"task {name!r} not found"
             raise NotFound(message, "use a longer prefix" if matches else "see: coterie task list")
         return matches[0]
 
-    async def _whole(self, run: Run) -> TaskView:
+    async def _fetch_full_view(self, run: Run) -> TaskView:
         """Return the task's view with its input and output, fetching them from other members if necessary."""
         assert run.submission is not None, "only submitted runs are shown"
-        op, done = run.submission.op, self._standing(run).done
-        view, input_json = self._view(run), op.inputs.get(INPUT)
+        op, done = run.submission.op, self._get_task_state(run).done
+        view, input_json = self._build_view(run), op.inputs.get(INPUT)
         if input_json is None:
-            await self.copies.need((op.plan,), (run.submission.header.author,))
-            input_json = self.blobs.content(op.plan).decode()
+            await self.blob_fetcher.require((op.plan,), (run.submission.header.author,))
+            input_json = self.blobs.read_bytes(op.plan).decode()
         output_json = "null" if done is None else done.op.outputs.get(OUTPUT, "null")
         if done is not None and done.op.log is not None:
-            await self.copies.need((done.op.log,), (done.header.author,))
-            output_json = self.blobs.content(done.op.log).decode()
+            await self.blob_fetcher.require((done.op.log,), (done.header.author,))
+            output_json = self.blobs.read_bytes(done.op.log).decode()
         return replace(view, input=json.loads(input_json), output=json.loads(output_json))
 
-    def _standing(self, run: Run) -> Standing:
-        return self.peer.replica.runs.task(run, next(iter(run.specs)))
+    def _get_task_state(self, run: Run) -> Standing:
+        return self.peer.replica.runs.get_task(run, next(iter(run.specs)))
 
-    def _setback(self, run: Run) -> str:
-        last = self.peer.replica.runs.last_setback(run, next(iter(run.specs)))
-        if last is None or self._standing(run).status is not None:
+    def _describe_setback(self, run: Run) -> str:
+        last = self.peer.replica.runs.get_last_failed_attempt(run, next(iter(run.specs)))
+        if last is None or self._get_task_state(run).status is not None:
             return ""
-        return f"{last[1]}, on {self.peer.replica.members.name_of(last[0].author)}"
+        return f"{last[1]}, on {self.peer.replica.members.get_name(last[0].author)}"
 
-    def _view(self, run: Run) -> TaskView:
+    def _build_view(self, run: Run) -> TaskView:
         submission, replica = run.submission, self.peer.replica
         assert submission is not None, "only submitted runs are shown"
-        view = self._standing(run)
-        claim, claimed = view.standing.claim, view.standing.phase != "open"
+        view = self._get_task_state(run)
+        claim, claimed = view.state.claim, view.state.phase != "open"
         worker = claim.author if claim is not None and claimed else None
-        ended_ms = replica.runs.ended_ms(run)
-        cancel = replica.runs.cancellation(run) if view.status == "cancelled" else None
+        ended_ms = replica.runs.get_ended_ms(run)
+        cancel = replica.runs.get_cancellation(run) if view.status == "cancelled" else None
         return TaskView(
             task=run.id,
             name=submission.op.workflow,
-            status=task_status(run, replica.runs),
-            tags=tuple(sorted(tags_of(submission.op) or ())),
+            status=get_task_status(run, replica.runs),
+            tags=tuple(sorted(get_worker_tags(submission.op) or ())),
             priority=submission.op.priority,
             submitter=submission.header.author,
-            submitted_at=rfc3339(submission.header.time_ms),
-            ended_at=None if ended_ms is None else rfc3339(ended_ms),
+            submitted_at=format_rfc3339(submission.header.time_ms),
+            ended_at=None if ended_ms is None else format_rfc3339(ended_ms),
             worker=worker,
-            worker_name=None if worker is None else replica.members.name_of(worker),
-            attempt=view.standing.attempt,
-            reason=view.reason or (cancel[1].reason if cancel is not None else why_queued(view, replica, run)),
-            key=submission.op.occasion.key if submission.op.occasion is not None else "",
-            setback=self._setback(run),
-            priority_now=replica.capacity.priority_now((run.id, view.spec.id), trio.current_time()),
+            worker_name=None if worker is None else replica.members.get_name(worker),
+            attempt=view.state.attempt,
+            reason=view.reason or (cancel[1].reason if cancel is not None else explain_queued(view, replica, run)),
+            key=submission.op.trigger_key.key if submission.op.trigger_key is not None else "",
+            setback=self._describe_setback(run),
+            priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), trio.current_time()),
         )
 
 
-def task_status(run: Run, runs: RunQueries) -> TaskStatus:
+def get_task_status(run: Run, runs: RunQueries) -> TaskStatus:
     """Return the status of a task. Unlike a run, a task returns to `queued` when no worker holds it."""
-    run_status = runs.status(run)
+    run_status = runs.get_status(run)
     if run_status not in ("queued", "running"):
         return run_status
-    view = runs.task(run, next(iter(run.specs)))
-    return "running" if view.standing.phase == "claimed" else "queued"
+    view = runs.get_task(run, next(iter(run.specs)))
+    return "running" if view.state.phase == "claimed" else "queued"
 
 
-def _submitted_ms(run: Run) -> int:
+def _get_submitted_ms(run: Run) -> int:
     return run.origin.submitted_ms if run.origin else 0

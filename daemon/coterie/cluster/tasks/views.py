@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar, Final, Literal
 from pydantic import ConfigDict, Field, JsonValue
 
 from coterie.formats.request_fields import Priority
-from coterie_protocols.clock.ops import REASON_CHARS_MAX, Care
+from coterie_protocols.clock.ops import REASON_CHARS_MAX, ExecutionGuarantee
 
 TAGS_MAX: Final = 16
 WAIT_S_MAX: Final = 86_400.0
@@ -33,7 +33,7 @@ class TaskRequest:
     tags: Annotated[tuple[Tag, ...], Field(max_length=TAGS_MAX)] = ()
     priority: Priority = 3.0
     retries: Annotated[int, Field(ge=0, le=100)] = 0
-    care: Care = "normal"
+    care: ExecutionGuarantee = "normal"
     key: Annotated[str, Field(max_length=256)] = ""
 
 

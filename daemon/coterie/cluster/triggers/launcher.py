@@ -7,10 +7,10 @@ from typing import Final
 import structlog
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.runs.submitting import SentValues, planned, with_event_facts
-from coterie.cluster.triggers.listeners import Listeners
+from coterie.cluster.runs.submission import RunValues, apply_event_context, plan_submission
+from coterie.cluster.triggers.listeners import ListenerCache
 from coterie.ports.blobs import Blobs
-from coterie.system.wall_clock import rfc3339
+from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
@@ -18,12 +18,12 @@ from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.reruns import attempt_of
+from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import access_of
+from coterie_protocols.workflow.environments import evaluate_access
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
-from coterie_protocols.workflow.sealing import RANDOM_BYTES, open_sealed_untrusted, seal
+from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, open_sealed_untrusted, seal
 from coterie_protocols.workflow.trigger_filters import decide
 
 SCHEDULE: Final = "schedule"
@@ -38,56 +38,56 @@ class WorkflowLauncher:
     def __init__(self, blobs: Blobs, key: SigningKey) -> None:
         self._blobs = blobs
         self._key = key
-        self._listeners = Listeners(blobs)
-        self._cause: tuple[Cid, Mapping[str, str]] | None = None
+        self._listeners = ListenerCache(blobs)
+        self._last_plan: tuple[Cid, Mapping[str, str]] | None = None
         """The last plan that was read and its git metadata. All workflows that one run triggers need the same plan."""
 
     def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
         """Return the op to submit, or None if the workflow's filters do not match. May raise UserError or
         BadMessage.
         """
-        payload = self._payload(start, replica)
+        payload = self._build_payload(start, replica)
         decision = decide(self._listeners.read(start.register.workflow).triggers, start.event, payload, None)
         if not decision.starts:
-            log.info("registered workflow not started", workflow=start.occasion.workflow, reason=decision.reason)
+            log.info("registered workflow not started", workflow=start.trigger_key.workflow, reason=decision.reason)
             return None
         workflow = read_registration(self._blobs, start.register.workflow)
-        request = request_for(workflow, start.event, payload, workflow.inputs)
-        run_values = sealed_anew(workflow, request, start.author, self._key, replica)
-        return planned(request, start.register.source, self._blobs, run_values, replica.runs, start.occasion)
+        request = build_request(workflow, start.event, payload, workflow.inputs)
+        run_values = reseal_values(workflow, request, start.author, self._key, replica)
+        return plan_submission(request, start.register.source, self._blobs, run_values, replica.runs, start.trigger_key)
 
-    def _payload(self, start: StartWorkflow, replica: Replica) -> Mapping[str, Json]:
+    def _build_payload(self, start: StartWorkflow, replica: Replica) -> Mapping[str, Json]:
         if start.event == SCHEDULE or start.plan is None:
             return {"schedule": start.subject}
-        if self._cause is None or self._cause[0] != start.plan:
-            self._cause = start.plan, decode_submission_untrusted(self._blobs.content(start.plan)).git
-        return run_event(start, replica.runs, self._cause[1])
+        if self._last_plan is None or self._last_plan[0] != start.plan:
+            self._last_plan = start.plan, decode_submission_untrusted(self._blobs.read_bytes(start.plan)).git
+        return build_workflow_run_event(start, replica.runs, self._last_plan[1])
 
 
 def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
     """Decode a registered workflow from a locally stored blob. May raise BadMessage."""
-    return decode_registration_untrusted(blobs.content(cid))
+    return decode_registration_untrusted(blobs.read_bytes(cid))
 
 
-def sealed_anew(
+def reseal_values(
     workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, replica: Replica
-) -> SentValues:
+) -> RunValues:
     """Return the secrets and variables that `author` registered, resealed for a run that this peer submits.
 
     Values of environments that the run may not use are omitted. Raise NotSealedForUs if this peer joined after the
     registration, in which case another peer must start the run.
     """
-    access = access_of(workflow.environments, request.event, request.payload, request.git)
-    variables = access.variables(workflow.variables)
-    values = access.secrets(open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {})
+    access = evaluate_access(workflow.environments, request.event, request.payload, request.git)
+    variables = access.filter_variables(workflow.variables)
+    values = access.filter_secrets(open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {})
     if not values:
-        return SentValues(variables, rules=workflow.environments)
-    workers = replica.members.with_role("work")
+        return RunValues(variables, rules=workflow.environments)
+    workers = replica.members.find_with_role("work")
     sealed = seal(values, key.peer_id, workers, secrets.token_bytes(RANDOM_BYTES))
-    return SentValues(variables, sealed, workflow.environments)
+    return RunValues(variables, sealed, workflow.environments)
 
 
-def request_for(
+def build_request(
     workflow: RegisteredWorkflow, event: str, payload: Mapping[str, Json], inputs: Mapping[str, str]
 ) -> SubmitRequest:
     """Build the request to run a registered workflow for an event, as if the user had submitted it."""
@@ -104,10 +104,10 @@ def request_for(
         git=workflow.git,
         files=workflow.files,
     )
-    return with_event_facts(request)
+    return apply_event_context(request)
 
 
-def run_event(start: StartWorkflow, runs: RunQueries, git: Mapping[str, str]) -> dict[str, Json]:
+def build_workflow_run_event(start: StartWorkflow, runs: RunQueries, git: Mapping[str, str]) -> dict[str, Json]:
     """Build `github.event` for a `workflow_run` event. `git` is the git metadata of the triggering run.
 
     Raise NotFound if that run's submission has been invalidated. Source: docs.github.com, "Webhook events and
@@ -123,11 +123,11 @@ def run_event(start: StartWorkflow, runs: RunQueries, git: Mapping[str, str]) ->
         "name": op.workflow,
         "event": op.event,
         "status": RUN_STATUSES[start.action],
-        "conclusion": runs.status(run) if completed else None,
+        "conclusion": runs.get_status(run) if completed else None,
         "head_branch": git.get("ref_name", ""),
         "head_sha": git.get("sha", ""),
-        "run_attempt": attempt_of(run),
-        "created_at": rfc3339(header.time_ms),
+        "run_attempt": get_run_attempt(run),
+        "created_at": format_rfc3339(header.time_ms),
         "actor": {"login": header.author, "type": "User"},
     }
     return {"action": start.action, "workflow_run": workflow_run, "workflow": {"name": op.workflow}}

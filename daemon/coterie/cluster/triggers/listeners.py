@@ -7,13 +7,13 @@ from typing import Final
 from coterie.ports.blobs import Blobs
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
-from coterie_protocols.workflow.known_contexts import complete_payload
 from coterie_protocols.workflow.model import Json, Trigger
-from coterie_protocols.workflow.plan import triggers_in
+from coterie_protocols.workflow.plan import parse_triggers
 from coterie_protocols.workflow.registration import decode_registration_untrusted
+from coterie_protocols.workflow.static_contexts import complete_payload
 from coterie_protocols.workflow.trigger_filters import TriggerDecision, decide
 
-KNOWN_MAX: Final = 10_000
+CACHED_MAX: Final = 10_000
 """The maximum number of cached workflows. Each takes about a kilobyte."""
 
 
@@ -31,22 +31,22 @@ class Listener:
         return decide(self.triggers, event, payload, changed)
 
 
-class Listeners:
+class ListenerCache:
     """Reads listeners from `blobs` and caches them."""
 
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
-        self._known = BoundedCache[Cid, Listener](KNOWN_MAX, lru=False)
+        self._cache = BoundedCache[Cid, Listener](CACHED_MAX, lru=False)
 
-    def knows(self, cid: Cid) -> bool:
+    def is_cached(self, cid: Cid) -> bool:
         """Return whether the workflow in the blob `cid` is cached."""
-        return cid in self._known
+        return cid in self._cache
 
     def read(self, cid: Cid) -> Listener:
         """Return the listener of the workflow in the blob `cid`. May raise BadMessage or UnplannableWorkflow."""
-        listener = self._known.get(cid)
+        listener = self._cache.get(cid)
         if listener is None:
-            workflow = decode_registration_untrusted(self._blobs.content(cid))
-            listener = Listener(workflow.file, workflow.git, triggers_in(workflow.file, workflow.text))
-            self._known.put(cid, listener)
+            workflow = decode_registration_untrusted(self._blobs.read_bytes(cid))
+            listener = Listener(workflow.file, workflow.git, parse_triggers(workflow.file, workflow.text))
+            self._cache.put(cid, listener)
         return listener

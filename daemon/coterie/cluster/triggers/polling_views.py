@@ -106,7 +106,7 @@ class DiscoveryView:
     schema: Literal["coterie.github/1"] = "coterie.github/1"
 
 
-class Discovering(Protocol):
+class ForgeStatusProvider(Protocol):
     """The service behind /v1/github."""
 
     def status(self) -> DiscoveryView:

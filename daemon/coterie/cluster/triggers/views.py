@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Literal, Protocol
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
-from coterie.cluster.triggers.polling_views import Discovering
-from coterie_protocols.clock.ops import Missed, Overlap
+from coterie.cluster.triggers.polling_views import ForgeStatusProvider
+from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,8 +25,8 @@ class RegistrationView:
     name: str
     events: tuple[str, ...]
     schedules: tuple[ScheduleView, ...]
-    missed: Missed
-    overlap: Overlap
+    missed: MissedRunPolicy
+    overlap: OverlapPolicy
     registered_by: str
     registered_at: str
     last_run: str | None
@@ -108,10 +108,10 @@ class RepositoriesView:
     schema: Literal["coterie.repositories/1"] = "coterie.repositories/1"
 
 
-class Registering(Protocol):
+class RegistrationService(Protocol):
     """The service behind the routes for registered workflows. Errors are UserErrors."""
 
-    def registered(self) -> tuple[RegistrationView, ...]:
+    def list_registrations(self) -> tuple[RegistrationView, ...]:
         """Return all registered workflows, ordered by name."""
         ...
 
@@ -123,7 +123,7 @@ class Registering(Protocol):
         """Unregister a workflow. Raise NotFound if it is not registered."""
         ...
 
-    async def inputs(self, name: str) -> InputsView:
+    async def fetch_inputs(self, name: str) -> InputsView:
         """Return the inputs of a registered workflow. Raise NotFound if it is not registered."""
         ...
 
@@ -132,10 +132,10 @@ class Registering(Protocol):
         ...
 
 
-class Watching(Protocol):
+class RepositoryWatchService(Protocol):
     """The service behind the routes for watched repositories. Errors are UserErrors."""
 
-    def watched(self) -> tuple[RepositoryView, ...]:
+    def list_watched(self) -> tuple[RepositoryView, ...]:
         """Return the watched git repositories."""
         ...
 
@@ -149,9 +149,9 @@ class Watching(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Triggers:
+class TriggerServices:
     """The services that start workflows automatically."""
 
-    registering: Registering
-    watching: Watching
-    discovering: Discovering | None = None
+    registry: RegistrationService
+    watcher: RepositoryWatchService
+    forge_status: ForgeStatusProvider | None = None

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from operator import itemgetter
 from typing import Final
 
-from coterie.engine.admission.limits import Capacity, Key, NeverFits, StepAccounts, shown
+from coterie.engine.admission.limits import Capacity, KeyLock, NeverFits, StepAccounts, format_amount
 from coterie.engine.admission.queues import Pool, StepRequest, Ticket
 
 __all__ = ["RESERVE_AFTER_S", "NeverFits", "StepAdmission", "StepRequest", "Ticket"]
@@ -47,7 +47,7 @@ class StepAdmission:
         self._accounts = StepAccounts(self._capacity.total)
         self._waiting: dict[Ticket, StepRequest] = {}
         self._running: dict[Ticket, StepRequest] = {}
-        self._keys: dict[str, Key] = {}
+        self._keys: dict[str, KeyLock] = {}
         self._offered = 0
         self._reserved: StepRequest | None = None
 
@@ -64,7 +64,7 @@ class StepAdmission:
     @property
     def used(self) -> Mapping[str, float]:
         """The amount of each resource held by running steps."""
-        return self._capacity.taken
+        return self._capacity.allocated
 
     # --- queueing and admission ---
 
@@ -75,13 +75,13 @@ class StepAdmission:
         """
         ticket = request.ticket
         if ticket in self._waiting or ticket in self._running:
-            raise ValueError(f"{_named(request)} is already queued or running")
+            raise ValueError(f"{_describe_request(request)} is already queued or running")
         if request.resources:
             self._capacity.check(request.resources)
         self._offered += 1
         request.number = self._offered
         request.order = request.priority * self._ageing_s + request.since_s
-        lane = request.lane = self._accounts.lane(
+        lane = request.lane = self._accounts.get_lane(
             request.workflow, request.execution, request.priority, request.resources
         )
         lane.account.waiting += 1
@@ -89,12 +89,12 @@ class StepAdmission:
         if request.key:
             key = self._keys.get(request.key)
             if key is None:
-                key = self._keys[request.key] = Key(request.key)
+                key = self._keys[request.key] = KeyLock(request.key)
             key.offer(request)
         else:
             lane.push(request)
 
-    def waits(self, ticket: Ticket) -> bool:
+    def is_waiting(self, ticket: Ticket) -> bool:
         """Return whether the request is queued."""
         return ticket in self._waiting
 
@@ -107,7 +107,7 @@ class StepAdmission:
         if request.key:
             key = self._keys[request.key]
             key.withdraw(request)
-            self._tidy(key)
+            self._remove_key_if_idle(key)
         else:
             request.lane.withdraw(request)
         return True
@@ -116,7 +116,7 @@ class StepAdmission:
         """Return the requests that may start now, in order. They count as running until released."""
         admitted: list[StepRequest] = []
         running, max_running = self._running, self.max_running
-        while len(running) < max_running and (request := self._next(now_s)) is not None:
+        while len(running) < max_running and (request := self._select_next(now_s)) is not None:
             self._start(request, now_s)
             admitted.append(request)
         return admitted
@@ -125,13 +125,13 @@ class StepAdmission:
         """Release the resources and key of a finished step. Raise KeyError if it was not admitted."""
         request = self._running.pop(ticket)
         if request.resources:
-            self._capacity.give_back(request.resources)
-        request.lane.account.ended()
-        request.lane.share.account.ended()
+            self._capacity.release(request.resources)
+        request.lane.account.record_finish()
+        request.lane.share.account.record_finish()
         if request.key:
             key = self._keys[request.key]
             key.release()
-            self._tidy(key)
+            self._remove_key_if_idle(key)
 
     # --- per-workflow and per-execution limits ---
 
@@ -147,21 +147,26 @@ class StepAdmission:
         """Resume admitting steps of a paused workflow or execution."""
         self._accounts.set_paused(name, False)
 
-    def forget(self, name: str) -> None:
+    def clear_limits(self, name: str) -> None:
         """Clear the limit and paused state of a finished execution."""
         self._accounts.set_limit(name, 0)
         self._accounts.set_paused(name, False)
 
     # --- wait reasons ---
 
-    def why(self, ticket: Ticket) -> str:
+    def explain_wait(self, ticket: Ticket) -> str:
         """Return why the request is waiting as of the last `admit`, or "" if it is not queued."""
         request = self._waiting.get(ticket)
         if request is None:
             return ""
-        return self._why_account(request) or self._why_key(request) or self._why_resources(request) or self._why_room()
+        return (
+            self._explain_account_wait(request)
+            or self._explain_key_wait(request)
+            or self._explain_resource_wait(request)
+            or self._explain_slot_wait()
+        )
 
-    def _why_account(self, request: StepRequest) -> str:
+    def _explain_account_wait(self, request: StepRequest) -> str:
         for kind, account in (("run", request.lane.account), ("workflow", request.lane.share.account)):
             if account.paused:
                 return f"waiting because {kind} {account.name} is paused"
@@ -172,90 +177,100 @@ class StepAdmission:
                 )
         return ""
 
-    def _why_key(self, request: StepRequest) -> str:
+    def _explain_key_wait(self, request: StepRequest) -> str:
         key = self._keys.get(request.key)
         if key is None:
             return ""
         if key.holder is not None:
-            return f"waiting for key {request.key!r}: held by {_named(key.holder)}"
+            return f"waiting for key {request.key!r}: held by {_describe_request(key.holder)}"
         first = key.queues[request.execution].candidate
-        return "" if first is None or first is request else f"waiting for key {request.key!r}: {_named(first)} is next"
-
-    def _why_resources(self, request: StepRequest) -> str:
-        requested, ahead, reservation_note = request.resources or {}, request.lane.pool.kept_for, ""
-        name = self._capacity.lacking(requested)
-        if name is None and ahead is not None and ahead.ticket in self._waiting:
-            name = self._capacity.lacking(requested, ahead.resources)
-            reservation_note = f" but reserved for {_named(ahead)}, which has waited longer"
-        if name is None:
-            return ""
-        free, total = shown(name, self._capacity.free(name)), shown(name, self._capacity.total[name])
         return (
-            f"waiting for {name}: requested {shown(name, requested[name])} of {total}, {free} is free{reservation_note}"
+            ""
+            if first is None or first is request
+            else f"waiting for key {request.key!r}: {_describe_request(first)} is next"
         )
 
-    def _why_room(self) -> str:
+    def _explain_resource_wait(self, request: StepRequest) -> str:
+        requested, ahead, reservation_note = request.resources or {}, request.lane.pool.reserved_for, ""
+        name = self._capacity.find_shortage(requested)
+        if name is None and ahead is not None and ahead.ticket in self._waiting:
+            name = self._capacity.find_shortage(requested, ahead.resources)
+            reservation_note = f" but reserved for {_describe_request(ahead)}, which has waited longer"
+        if name is None:
+            return ""
+        free, total = (
+            format_amount(name, self._capacity.get_free(name)),
+            format_amount(name, self._capacity.total[name]),
+        )
+        return (
+            f"waiting for {name}: requested {format_amount(name, requested[name])} of {total}, {free} is "
+            f"free{reservation_note}"
+        )
+
+    def _explain_slot_wait(self) -> str:
         if len(self._running) < self.max_running:
             return "waiting in the queue"
         return f"waiting for a free slot: {len(self._running)} of {self.max_running} steps running"
 
     # --- ordering ---
 
-    def _next(self, now_s: float) -> StepRequest | None:
+    def _select_next(self, now_s: float) -> StepRequest | None:
         candidates: list[StepRequest] = []
         for pool in self._accounts.pools.values():
-            if pool.shares.size and (first := self._first(pool)) is not None:
+            if pool.shares.size and (first := self._peek_pool(pool)) is not None:
                 candidates.append(first)
         self._reserved = None
         if len(candidates) < 2:  # common case: no choice to make and no reservation needed
-            return candidates[0] if candidates and self._finds_resources(candidates[0], now_s) else None
-        self._reserved = self._longest_blocked(candidates, now_s)
+            return candidates[0] if candidates and self._check_resources(candidates[0], now_s) else None
+        self._reserved = self._find_longest_blocked(candidates, now_s)
         ranked = [
-            (self._rank(request, now_s), request) for request in candidates if self._finds_resources(request, now_s)
+            (self._rank(request, now_s), request) for request in candidates if self._check_resources(request, now_s)
         ]
         return min(ranked, key=itemgetter(0))[1] if ranked else None
 
     def _rank(self, request: StepRequest, now_s: float) -> tuple[int, bool, int, float]:
         share = request.lane.share
         return (
-            share.pool.level(now_s, self._ageing_s),
+            share.pool.get_effective_class(now_s, self._ageing_s),
             request is not self._reserved,
             share.account.running,
             share.pool.served_s,
         )
 
-    def _longest_blocked(self, candidates: list[StepRequest], now_s: float) -> StepRequest | None:
+    def _find_longest_blocked(self, candidates: list[StepRequest], now_s: float) -> StepRequest | None:
         """Return the request to reserve resources for, if any."""
         blocked = [
-            (pool.level(now_s, self._ageing_s), pool.blocked_s, request)
+            (pool.get_effective_class(now_s, self._ageing_s), pool.blocked_s, request)
             for request in candidates
             if (pool := request.lane.pool).blocked_s is not None and now_s - pool.blocked_s >= RESERVE_AFTER_S
         ]
         return min(blocked, key=itemgetter(0, 1))[2] if blocked else None
 
-    def _finds_resources(self, request: StepRequest, now_s: float) -> bool:
+    def _check_resources(self, request: StepRequest, now_s: float) -> bool:
         if not request.resources:
             return True
         pool = request.lane.pool
-        if self._capacity.lacking(request.resources) is not None:
-            pool.blocked(now_s, None)
+        if self._capacity.find_shortage(request.resources) is not None:
+            pool.mark_blocked(now_s, None)
             return False
         reserved = self._reserved
         if (
             reserved is None
             or reserved is request
-            or self._capacity.lacking(request.resources, reserved.resources) is None
+            or self._capacity.find_shortage(request.resources, reserved.resources) is None
         ):
             return True
-        if pool.level(now_s, self._ageing_s) < reserved.lane.pool.level(now_s, self._ageing_s):
+        if pool.get_effective_class(now_s, self._ageing_s) < reserved.lane.pool.get_effective_class(
+            now_s, self._ageing_s
+        ):
             return True  # this pool outranks the reservation
-        pool.blocked(now_s, reserved)
+        pool.mark_blocked(now_s, reserved)
         return False
 
-    def _first(self, pool: Pool) -> StepRequest | None:
+    def _peek_pool(self, pool: Pool) -> StepRequest | None:
         """Return the next request of a pool, parking any whose key is held."""
         while pool.shares.size:
-            request = pool.shares.first().lanes.first().queue.first()
+            request = pool.shares.peek().lanes.peek().queue.peek()
             if not request.key or self._keys[request.key].holder is None:
                 return request
             self._keys[request.key].park(request)
@@ -266,19 +281,19 @@ class StepAdmission:
         self._running[request.ticket] = request
         lane = request.lane
         lane.take(request)
-        lane.pool.served(now_s)
+        lane.pool.mark_served(now_s)
         if request.key:
             self._keys[request.key].take(request)
         if request.resources:
-            self._capacity.take(request.resources)
+            self._capacity.allocate(request.resources)
         lane.account.waiting -= 1
-        lane.account.started()
-        lane.share.account.started()
+        lane.account.record_start()
+        lane.share.account.record_start()
 
-    def _tidy(self, key: Key) -> None:
+    def _remove_key_if_idle(self, key: KeyLock) -> None:
         if key.idle:
             del self._keys[key.name]
 
 
-def _named(request: StepRequest) -> str:
+def _describe_request(request: StepRequest) -> str:
     return f"run {request.ticket[0]} step {request.ticket[1]}"

@@ -15,11 +15,11 @@ from coterie.engine.admission.queues import (
     Share,
     StepAccount,
     StepRequest,
-    priority_class,
+    get_priority_class,
 )
 from coterie_protocols.errors import UserError
 
-ASKS_MAX: Final = 32
+EXACT_POOLS_MAX: Final = 32
 """The maximum number of pools for exact resource amounts. Beyond this, requests of similar size share a pool."""
 
 IDLE_MAX: Final = 64
@@ -28,10 +28,10 @@ IDLE_MAX: Final = 64
 Idle executions are cached because most submit another step immediately.
 """
 
-ROUNDING: Final = 1e-9
+ROUNDING_TOLERANCE: Final = 1e-9
 """The tolerance for floating-point error in sums of amounts, as a fraction of the resource's total."""
 
-_BYTES: Final = frozenset({"memory", "disk"})
+_BYTE_RESOURCES: Final = frozenset({"memory", "disk"})
 
 
 class StepAccounts:
@@ -46,18 +46,18 @@ class StepAccounts:
         self._paused: set[str] = set()
         self._sweep_at = IDLE_MAX
 
-    def lane(self, workflow: str, execution: str, priority: float, requested: Mapping[str, float] | None) -> Lane:
+    def get_lane(self, workflow: str, execution: str, priority: float, requested: Mapping[str, float] | None) -> Lane:
         """Return the lane for such a request, creating it if necessary."""
-        class_ = priority_class(priority)
-        key = (class_, self._size(class_, requested) if requested else ())
+        class_ = get_priority_class(priority)
+        key = (class_, self._get_size_key(class_, requested) if requested else ())
         account = self._executions.get(execution)
         if account is None:
             if len(self._executions) >= self._sweep_at:
                 self._sweep()
-            account = self._executions[execution] = StepAccount(execution, *self._limit(execution))
-        lane = account.places.get(key)
+            account = self._executions[execution] = StepAccount(execution, *self._get_limit(execution))
+        lane = account.memberships.get(key)
         if lane is None:
-            lane = account.places[key] = Lane(account, self._share(workflow, key))
+            lane = account.memberships[key] = Lane(account, self._get_share(workflow, key))
         return lane
 
     def set_limit(self, name: str, max_parallel: int) -> None:
@@ -73,29 +73,29 @@ class StepAccounts:
         (self._paused.add if paused else self._paused.discard)(name)
         self._apply(name)
 
-    def _limit(self, name: str) -> tuple[int, bool]:
+    def _get_limit(self, name: str) -> tuple[int, bool]:
         return self._limits.get(name, 0), name in self._paused
 
     def _apply(self, name: str) -> None:
         for account in (self._executions.get(name), self._workflows.get(name)):
             if account is not None:
-                account.limit(*self._limit(name))
+                account.set_limit(*self._get_limit(name))
 
-    def _share(self, workflow: str, key: PoolKey) -> Share:
+    def _get_share(self, workflow: str, key: PoolKey) -> Share:
         pool = self.pools.get(key)
         if pool is None:
             pool = self.pools[key] = Pool(key[0])
         account = self._workflows.get(workflow)
         if account is None:
-            account = self._workflows[workflow] = StepAccount(workflow, *self._limit(workflow))
-        share = account.places.get(key)
+            account = self._workflows[workflow] = StepAccount(workflow, *self._get_limit(workflow))
+        share = account.memberships.get(key)
         if share is None:
-            share = account.places[key] = Share(account, pool)
+            share = account.memberships[key] = Share(account, pool)
         return share
 
-    def _size(self, class_: int, requested: Mapping[str, float]) -> tuple[tuple[str, float], ...]:
+    def _get_size_key(self, class_: int, requested: Mapping[str, float]) -> tuple[tuple[str, float], ...]:
         size = tuple(sorted((name, amount) for name, amount in requested.items() if amount))
-        if (class_, size) in self.pools or len(self.pools) < ASKS_MAX:
+        if (class_, size) in self.pools or len(self.pools) < EXACT_POOLS_MAX:
             return size
         # Bucket by power-of-two fraction of the total. The offset keeps buckets distinct from real amounts.
         return tuple((name, math.frexp(amount / self._total[name])[1] - 2000.0) for name, amount in size)
@@ -105,13 +105,13 @@ class StepAccounts:
         self._executions = {
             name: account for name, account in self._executions.items() if account.running or account.waiting
         }
-        lanes = [lane for account in self._executions.values() for lane in account.places.values()]
+        lanes = [lane for account in self._executions.values() for lane in account.memberships.values()]
         workflows = {lane.share.account.name for lane in lanes}
         pools = {id(lane.share.pool) for lane in lanes}
         self._workflows = {name: account for name, account in self._workflows.items() if name in workflows}
         self.pools = {key: pool for key, pool in self.pools.items() if id(pool) in pools}
         for account in self._workflows.values():
-            account.places = {key: share for key, share in account.places.items() if key in self.pools}
+            account.memberships = {key: share for key, share in account.memberships.items() if key in self.pools}
         self._sweep_at = 2 * len(self._executions) + IDLE_MAX
 
 
@@ -124,15 +124,15 @@ class NeverFits(UserError):
 class Capacity:
     """The total and allocated amount of each resource."""
 
-    __slots__ = ("_takers", "taken", "total")
+    __slots__ = ("_holder_counts", "allocated", "total")
 
     def __init__(self, total: Mapping[str, float]) -> None:
         for name, amount in total.items():
             if not (math.isfinite(amount) and amount >= 0):
                 raise UserError(f"invalid engine capacity for {name}: {amount!r}", "use a finite, non-negative number")
         self.total = dict(total)
-        self.taken = dict.fromkeys(total, 0.0)
-        self._takers = dict.fromkeys(total, 0)
+        self.allocated = dict.fromkeys(total, 0.0)
+        self._holder_counts = dict.fromkeys(total, 0)
 
     def check(self, requested: Mapping[str, float]) -> None:
         """Raise RequestExceedsCapacity if the request can never be satisfied, or UserError if an amount is invalid."""
@@ -149,42 +149,43 @@ class Capacity:
                 )
             if total is not None and amount > total:
                 raise NeverFits(
-                    f"a step requests {shown(name, amount)} of {name}, but this engine has only {shown(name, total)}",
+                    f"a step requests {format_amount(name, amount)} of {name}, but this engine has only "
+                    f"{format_amount(name, total)}",
                     "request less, or increase the engine's resources",
                 )
 
-    def free(self, name: str) -> float:
-        return self.total.get(name, 0.0) - self.taken.get(name, 0.0)
+    def get_free(self, name: str) -> float:
+        return self.total.get(name, 0.0) - self.allocated.get(name, 0.0)
 
-    def lacking(self, requested: Mapping[str, float], reserved: Mapping[str, float] | None = None) -> str | None:
+    def find_shortage(self, requested: Mapping[str, float], reserved: Mapping[str, float] | None = None) -> str | None:
         """Return the first resource that cannot cover `requested` on top of `reserved`, or None."""
         for name, amount in requested.items():
             if amount == 0.0:
                 continue
             reserved_amount = 0.0 if reserved is None else reserved.get(name, 0.0)
-            if amount + reserved_amount > self.free(name) + ROUNDING * self.total[name]:
+            if amount + reserved_amount > self.get_free(name) + ROUNDING_TOLERANCE * self.total[name]:
                 return name
         return None
 
-    def take(self, requested: Mapping[str, float]) -> None:
+    def allocate(self, requested: Mapping[str, float]) -> None:
         """Allocate resources to a starting step."""
         for name, amount in requested.items():
             if amount:
-                self.taken[name] += amount
-                self._takers[name] += 1
+                self.allocated[name] += amount
+                self._holder_counts[name] += 1
 
-    def give_back(self, requested: Mapping[str, float]) -> None:
+    def release(self, requested: Mapping[str, float]) -> None:
         """Release the resources of a finished step."""
         for name, amount in requested.items():
             if amount:
-                self._takers[name] -= 1
+                self._holder_counts[name] -= 1
                 # Reset to exactly zero so that rounding errors do not accumulate.
-                self.taken[name] = self.taken[name] - amount if self._takers[name] else 0.0
+                self.allocated[name] = self.allocated[name] - amount if self._holder_counts[name] else 0.0
 
 
-def shown(name: str, amount: float) -> str:
+def format_amount(name: str, amount: float) -> str:
     """Format an amount for display, using GiB or MiB for memory and disk."""
-    if name not in _BYTES:
+    if name not in _BYTE_RESOURCES:
         return f"{amount:.6g}"
     return f"{amount / 2**30:.4g} GiB" if amount >= 2**30 else f"{amount / 2**20:.4g} MiB"
 
@@ -199,7 +200,7 @@ class KeyQueue:
         self.queue = RequestQueue()
 
 
-class Key:
+class KeyLock:
     """A mutual exclusion key, with its holder and the executions waiting for it.
 
     While the key is free, each waiting execution has one candidate in its lane, so normal fair sharing decides who gets
@@ -227,7 +228,7 @@ class Key:
         if candidate is not None and request.order < candidate.order:
             self._park(queue, candidate)
         queue.queue.push(request)
-        self._propose(queue)
+        self._promote_candidate(queue)
 
     def withdraw(self, request: StepRequest) -> None:
         """Remove a waiting request."""
@@ -237,8 +238,8 @@ class Key:
             request.lane.withdraw(request)
         else:
             queue.queue.withdraw(request)
-        self._propose(queue)
-        self._tidy(request.execution, queue)
+        self._promote_candidate(queue)
+        self._remove_queue_if_empty(request.execution, queue)
 
     def park(self, request: StepRequest) -> None:
         """Move a candidate out of its lane because another request holds the key."""
@@ -249,25 +250,25 @@ class Key:
         queue = self.queues[request.execution] = self.queues.pop(request.execution)  # move this execution to the back
         queue.candidate = None
         self.holder = request
-        self._tidy(request.execution, queue)
+        self._remove_queue_if_empty(request.execution, queue)
 
     def release(self) -> None:
         """Release the key. Takes O(executions waiting for it)."""
         self.holder = None
         for queue in self.queues.values():
-            self._propose(queue)
+            self._promote_candidate(queue)
 
     def _park(self, queue: KeyQueue, candidate: StepRequest) -> None:
         queue.candidate = None
         candidate.lane.withdraw(candidate)
         queue.queue.push(candidate)
 
-    def _propose(self, queue: KeyQueue) -> None:
+    def _promote_candidate(self, queue: KeyQueue) -> None:
         if self.holder is None and queue.candidate is None and queue.queue.waiting:
-            queue.candidate = queue.queue.first()
+            queue.candidate = queue.queue.peek()
             queue.queue.take(queue.candidate)
             queue.candidate.lane.push(queue.candidate)
 
-    def _tidy(self, execution: str, queue: KeyQueue) -> None:
+    def _remove_queue_if_empty(self, execution: str, queue: KeyQueue) -> None:
         if queue.candidate is None and queue.queue.waiting == 0:
             del self.queues[execution]

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from coterie.engine.admission.fair_turns import FairTurns
+from coterie.engine.admission.fair_share import FairShareQueue
 
 GARBAGE_MAX: Final = 32
 """How far the withdrawn entries of a queue may outnumber its waiting requests before it is compacted."""
@@ -14,7 +14,7 @@ GARBAGE_MAX: Final = 32
 Ticket = tuple[str, int]
 """An execution ID and the position of a step in that execution."""
 
-CLASSES: Final = 10
+PRIORITY_CLASSES: Final = 10
 """The number of priority classes. Priorities outside 0 to 9 are clamped."""
 
 PoolKey = tuple[int, tuple[tuple[str, float], ...]]
@@ -53,39 +53,39 @@ class RequestQueue:
     deleted lazily, when they reach the front or become too numerous.
     """
 
-    __slots__ = ("_early", "_steady", "waiting")
+    __slots__ = ("_in_order", "_out_of_order", "waiting")
 
     def __init__(self) -> None:
         self.waiting = 0
-        self._steady: deque[_Item] = deque()
-        self._early: list[_Item] = []
+        self._in_order: deque[_Item] = deque()
+        self._out_of_order: list[_Item] = []
 
     def push(self, request: StepRequest) -> None:
         item = (request.order, request.number, request)
-        if not self._steady or self._steady[-1] < item:
-            self._steady.append(item)
+        if not self._in_order or self._in_order[-1] < item:
+            self._in_order.append(item)
         else:
-            heappush(self._early, item)
+            heappush(self._out_of_order, item)
         request.queue = self
         self.waiting += 1
 
-    def first(self) -> StepRequest:
+    def peek(self) -> StepRequest:
         """Return the first waiting request without removing it. Raise IndexError if there is none."""
-        early, steady = self._early, self._steady
-        while steady and not self._waits(steady[0]):
+        early, steady = self._out_of_order, self._in_order
+        while steady and not self._is_waiting(steady[0]):
             steady.popleft()
         if not early:
             return steady[0][2]
-        while early and not self._waits(early[0]):
+        while early and not self._is_waiting(early[0]):
             heappop(early)
         return (early[0] if early and (not steady or early[0] < steady[0]) else steady[0])[2]
 
     def take(self, first: StepRequest) -> None:
         """Remove the request that `peek` just returned."""
-        if self._steady and self._steady[0][2] is first:
-            self._steady.popleft()
+        if self._in_order and self._in_order[0][2] is first:
+            self._in_order.popleft()
         else:
-            heappop(self._early)
+            heappop(self._out_of_order)
         self.waiting -= 1
         first.queue = None
 
@@ -93,19 +93,19 @@ class RequestQueue:
         """Remove a request from any position in the queue."""
         request.queue = None
         self.waiting -= 1
-        if len(self._steady) + len(self._early) > 2 * self.waiting + GARBAGE_MAX:
-            self._steady = deque(filter(self._waits, self._steady))
-            self._early = list(filter(self._waits, self._early))
-            heapify(self._early)
+        if len(self._in_order) + len(self._out_of_order) > 2 * self.waiting + GARBAGE_MAX:
+            self._in_order = deque(filter(self._is_waiting, self._in_order))
+            self._out_of_order = list(filter(self._is_waiting, self._out_of_order))
+            heapify(self._out_of_order)
 
-    def _waits(self, item: _Item) -> bool:
+    def _is_waiting(self, item: _Item) -> bool:
         # Compare the number too, because a withdrawn request may have been offered again.
         return item[2].queue is self and item[2].number == item[1]
 
 
-def priority_class(priority: float) -> int:
+def get_priority_class(priority: float) -> int:
     """Return the integer part of a priority, clamped to the valid classes."""
-    return int(priority) if 0.0 <= priority < CLASSES else 0 if priority < 0.0 else CLASSES - 1
+    return int(priority) if 0.0 <= priority < PRIORITY_CLASSES else 0 if priority < 0.0 else PRIORITY_CLASSES - 1
 
 
 class Pool:
@@ -115,44 +115,44 @@ class Pool:
     blocked on resources. `reserved_for` is the request for which those resources are reserved, if any.
     """
 
-    __slots__ = ("blocked_s", "kept_for", "priority_class", "served_s", "shares", "waiting")
+    __slots__ = ("blocked_s", "priority_class", "reserved_for", "served_s", "shares", "waiting")
 
     def __init__(self, class_: int) -> None:
         self.priority_class = class_
-        self.shares: FairTurns[Share] = FairTurns()
+        self.shares: FairShareQueue[Share] = FairShareQueue()
         self.waiting = 0
         self.served_s = 0.0
         self.blocked_s: float | None = None
-        self.kept_for: StepRequest | None = None
+        self.reserved_for: StepRequest | None = None
 
-    def level(self, now_s: float, ageing_s: float) -> int:
+    def get_effective_class(self, now_s: float, ageing_s: float) -> int:
         """Return the priority class minus one for each `ageing_s` since the pool was last served."""
         return self.priority_class - int(max(now_s - self.served_s, 0.0) / ageing_s)
 
-    def served(self, now_s: float) -> None:
+    def mark_served(self, now_s: float) -> None:
         """Record that one of the pool's requests started."""
         self.served_s = now_s
         self.blocked_s = None
 
-    def blocked(self, now_s: float, reserved_for: StepRequest | None) -> None:
+    def mark_blocked(self, now_s: float, reserved_for: StepRequest | None) -> None:
         """Record that the resources of the first request are in use or reserved for another request."""
         if self.blocked_s is None:
             self.blocked_s = now_s
-        self.kept_for = reserved_for
+        self.reserved_for = reserved_for
 
 
-class QueuePlace(Protocol):
+class PoolMembership(Protocol):
     """An account's entry in a pool: a share or a lane."""
 
     @property
-    def turns(self) -> FairTurns[Any]: ...
+    def fair_queue(self) -> FairShareQueue[Any]: ...
 
     def refresh(self) -> None:
         """Join the fair-share queue if a request is eligible to start, otherwise leave it."""
         ...
 
 
-P = TypeVar("P", bound=QueuePlace)
+P = TypeVar("P", bound=PoolMembership)
 
 
 class StepAccount(Generic[P]):
@@ -161,7 +161,7 @@ class StepAccount(Generic[P]):
     A `max_running` of 0 means unlimited. `open` is true if the account is neither paused nor at its limit.
     """
 
-    __slots__ = ("max_running", "name", "open", "paused", "places", "running", "waiting")
+    __slots__ = ("max_running", "memberships", "name", "open", "paused", "running", "waiting")
 
     def __init__(self, name: str, max_running: int, paused: bool) -> None:
         self.name = name
@@ -170,68 +170,68 @@ class StepAccount(Generic[P]):
         self.max_running = max_running
         self.paused = paused
         self.open = not paused
-        self.places: dict[PoolKey, P] = {}
+        self.memberships: dict[PoolKey, P] = {}
 
-    def limit(self, max_running: int, paused: bool) -> None:
+    def set_limit(self, max_running: int, paused: bool) -> None:
         """Set the concurrency limit and the paused state."""
         self.max_running, self.paused = max_running, paused
         self._refresh()
 
-    def started(self) -> None:
+    def record_start(self) -> None:
         self.running += 1
-        self._moved()
+        self._on_running_changed()
 
-    def ended(self) -> None:
+    def record_finish(self) -> None:
         self.running -= 1
-        self._moved()
+        self._on_running_changed()
 
-    def _moved(self) -> None:
+    def _on_running_changed(self) -> None:
         if self.open != (not self.max_running or self.running < self.max_running):
             self._refresh()
-        for membership in self.places.values():
-            if membership.turns.size > 1:
-                membership.turns.moved(membership)
+        for membership in self.memberships.values():
+            if membership.fair_queue.size > 1:
+                membership.fair_queue.mark_changed(membership)
 
     def _refresh(self) -> None:
         self.open = not self.paused and (self.max_running == 0 or self.running < self.max_running)
-        for membership in self.places.values():
+        for membership in self.memberships.values():
             membership.refresh()
 
 
 class Share:
     """One workflow's share of a pool."""
 
-    __slots__ = ("account", "lanes", "pool", "turns")
+    __slots__ = ("account", "fair_queue", "lanes", "pool")
 
     def __init__(self, account: "StepAccount[Share]", pool: Pool) -> None:
         self.account: StepAccount[Share] = account
         self.pool: Pool = pool
-        self.turns: FairTurns[Share] = pool.shares
-        self.lanes: FairTurns[Lane] = FairTurns()
+        self.fair_queue: FairShareQueue[Share] = pool.shares
+        self.lanes: FairShareQueue[Lane] = FairShareQueue()
 
     def refresh(self) -> None:
         """Join the pool's fair-share queue if any lane has an eligible request, otherwise leave it."""
         if self.lanes.size and self.account.open:
-            self.turns.join(self)
+            self.fair_queue.join(self)
         else:
-            self.turns.leave(self)
+            self.fair_queue.leave(self)
 
 
 class Lane:
     """One execution's request queue in a pool."""
 
-    __slots__ = ("account", "pool", "queue", "share", "turns")
+    __slots__ = ("account", "fair_queue", "pool", "queue", "share")
 
     def __init__(self, account: "StepAccount[Lane]", share: Share) -> None:
         self.account: StepAccount[Lane] = account
         self.share: Share = share
         self.pool: Pool = share.pool
-        self.turns: FairTurns[Lane] = share.lanes
+        self.fair_queue: FairShareQueue[Lane] = share.lanes
         self.queue = RequestQueue()
 
     def refresh(self) -> None:
         """Join the share's fair-share queue if any request is eligible, otherwise leave it."""
-        turns = self.turns
+        turns = self.fair_queue
         old_size = turns.size
         if self.queue.waiting and self.account.open:
             turns.join(self)
@@ -253,14 +253,14 @@ class Lane:
     def withdraw(self, request: StepRequest) -> None:
         """Remove a waiting request."""
         self.queue.withdraw(request)
-        self._left()
+        self._on_request_removed()
 
     def take(self, first: StepRequest) -> None:
         """Remove the first request, which has been admitted."""
         self.queue.take(first)
-        self._left()
+        self._on_request_removed()
 
-    def _left(self) -> None:
+    def _on_request_removed(self) -> None:
         pool = self.pool
         pool.waiting -= 1
         if pool.waiting == 0:

@@ -28,7 +28,7 @@ _TEMPLATE: Final[Mapping[str, Json]] = {
 }
 
 
-def _text_of(value: object) -> object:
+def _stringify_bool(value: object) -> object:
     """Convert a boolean to a string, because YAML parses `if: true` as a boolean."""
     return str(value).lower() if isinstance(value, bool) else value
 
@@ -58,7 +58,7 @@ class ResourcesFile(BaseModel):
     disk: Size | None = Field(default=None, description="Disk space: 512MB, 2GiB, or bytes.")
 
     @model_validator(mode="after")
-    def _amounts(self) -> "ResourcesFile":
+    def _validate_amounts(self) -> "ResourcesFile":
         for name, amount in (self.model_extra or {}).items():
             if isinstance(amount, bool) or not isinstance(amount, int | float) or not 0 <= amount < math.inf:
                 raise ValueError(f"'{name}' must be a non-negative number, not {amount!r}")
@@ -92,7 +92,7 @@ class StepFile(ChildFile):
     """A workflow step."""
 
     needs: str | list[str] = Field(default_factory=list[str], description="Steps that must finish before this one.")
-    if_: Annotated[str, BeforeValidator(_text_of)] = Field(
+    if_: Annotated[str, BeforeValidator(_stringify_bool)] = Field(
         default="", alias="if", description="An expression. The step is skipped if it is false."
     )
     merge: Merge = Field(default="none-failed", description="Which outcomes of `needs` allow the step to run.")
@@ -145,14 +145,14 @@ _KINDS: Final[Mapping[str, type[WorkFile]]] = {"Step": StepFile, "Child": ChildF
 Schema = dict[str, Any]
 
 
-def file_schema(types: Iterable[str] = tuple(BUILT_IN)) -> Schema:
+def build_file_schema(types: Iterable[str] = tuple(BUILT_IN)) -> Schema:
     """Build the JSON Schema of a workflow file with the given step types, by default the built-in ones."""
     return _SchemaBuilder(sorted(types)).build()
 
 
-def schema_text() -> str:
+def render_schema() -> str:
     """Return the contents of schema.json, which covers the built-in step types."""
-    return json.dumps(file_schema(), indent=1, ensure_ascii=False) + "\n"
+    return json.dumps(build_file_schema(), indent=1, ensure_ascii=False) + "\n"
 
 
 class _SchemaBuilder:
@@ -161,9 +161,9 @@ class _SchemaBuilder:
         self._definitions: Schema = {"Template": dict(_TEMPLATE)}
 
     def build(self) -> Schema:
-        head = self._schema_of(WorkflowFile)
+        head = self._build_model_schema(WorkflowFile)
         for kind, model in _KINDS.items():
-            self._definitions[kind] = {"oneOf": [self._step(model, type_) for type_ in self._types]}
+            self._definitions[kind] = {"oneOf": [self._build_step_schema(model, type_) for type_ in self._types]}
         return {
             "$schema": SCHEMA_ID,
             "title": "Coterie engine workflow",
@@ -171,25 +171,25 @@ class _SchemaBuilder:
             "$defs": dict(sorted(self._definitions.items())),
         }
 
-    def _schema_of(self, model: type[Any]) -> Schema:
+    def _build_model_schema(self, model: type[Any]) -> Schema:
         """Return a model's schema, moving the definitions that it references to the shared `$defs`."""
-        schema = cast(Schema, _without_titles(model.model_json_schema(by_alias=True)))
+        schema = cast(Schema, _strip_titles(model.model_json_schema(by_alias=True)))
         for name, definition in schema.pop("$defs", {}).items():
             if name in {kind.__name__ for kind in _KINDS.values()}:
                 continue
             existing = self._definitions.setdefault(name, definition)
             if existing != definition:
                 raise ValueError(f"two models are named {name}")
-        return cast(Schema, _renamed(schema))
+        return cast(Schema, _rewrite_refs(schema))
 
-    def _step(self, model: type[WorkFile], type_: str) -> Schema:
-        common = self._schema_of(model)["properties"]
-        type_schema = self._schema_of(StepExecutorFactory.executor_class(type_).config_model)
+    def _build_step_schema(self, model: type[WorkFile], type_: str) -> Schema:
+        common = self._build_model_schema(model)["properties"]
+        type_schema = self._build_model_schema(StepExecutorFactory.executor_class(type_).config_model)
         raw = StepExecutorFactory.executor_class(type_).raw_fields
         properties: Schema = {
-            **{name: self._shared("step", name, value) for name, value in common.items()},
+            **{name: self._share_field("step", name, value) for name, value in common.items()},
             **{
-                name: self._shared(type_, name, value if name in raw else _or_template(value))
+                name: self._share_field(type_, name, value if name in raw else _allow_template(value))
                 for name, value in type_schema["properties"].items()
             },
             "type": {"const": type_},
@@ -206,14 +206,14 @@ class _SchemaBuilder:
             "additionalProperties": False,
         }
 
-    def _shared(self, owner: str, name: str, value: Schema) -> Schema:
+    def _share_field(self, owner: str, name: str, value: Schema) -> Schema:
         """Define a field once for all kinds of step and return a reference to it."""
         key = f"{owner}.{name}"
         self._definitions.setdefault(key, value)
         return {"$ref": f"#/$defs/{key}"}
 
 
-def _or_template(schema: Schema) -> Schema:
+def _allow_template(schema: Schema) -> Schema:
     """Extend a schema to accept a template in place of its value."""
     description = {"description": schema["description"]} if "description" in schema else {}
     constraints = {key: value for key, value in schema.items() if key != "description"}
@@ -226,33 +226,33 @@ def _or_template(schema: Schema) -> Schema:
     )
 
 
-def _items(value: Json) -> list[Any]:
+def _to_list(value: Json) -> list[Any]:
     return list(value)
 
 
-def _renamed(value: Json) -> Json:
+def _rewrite_refs(value: Json) -> Json:
     """Redirect references to step models to the per-type definitions."""
     if isinstance(value, dict):
         return {
-            key: _NAMES.get(item, item) if key == "$ref" else _renamed(item)
+            key: _REF_REWRITES.get(item, item) if key == "$ref" else _rewrite_refs(item)
             for key, item in cast(Schema, value).items()
         }
-    return [_renamed(item) for item in _items(value)] if isinstance(value, list) else value
+    return [_rewrite_refs(item) for item in _to_list(value)] if isinstance(value, list) else value
 
 
-_NAMES: Final = {f"#/$defs/{model.__name__}": f"#/$defs/{kind}" for kind, model in _KINDS.items()}
+_REF_REWRITES: Final = {f"#/$defs/{model.__name__}": f"#/$defs/{kind}" for kind, model in _KINDS.items()}
 
 
-def _without_titles(value: Json, in_properties: bool = False) -> Json:
+def _strip_titles(value: Json, in_properties: bool = False) -> Json:
     """Remove the titles that pydantic adds to every field, but keep properties named `title`."""
     if isinstance(value, dict):
         return {
-            key: _without_titles(item, key in ("properties", "$defs"))
+            key: _strip_titles(item, key in ("properties", "$defs"))
             for key, item in cast(Schema, value).items()
             if in_properties or key != "title" or not isinstance(item, str)
         }
-    return [_without_titles(item) for item in _items(value)] if isinstance(value, list) else value
+    return [_strip_titles(item) for item in _to_list(value)] if isinstance(value, list) else value
 
 
 if __name__ == "__main__":
-    SCHEMA_FILE.write_text(schema_text(), encoding="utf-8")
+    SCHEMA_FILE.write_text(render_schema(), encoding="utf-8")

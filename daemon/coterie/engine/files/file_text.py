@@ -9,7 +9,7 @@ from coterie.engine.planning.spec_values import check_json
 from coterie.engine.templates import CONTEXTS
 from coterie_protocols.workflow.expressions.template import OPEN
 from coterie_protocols.workflow.model import Position, Problem
-from coterie_protocols.workflow.yaml_mistakes import NO_MERGE, is_merge
+from coterie_protocols.workflow.yaml_errors import MERGE_KEY_ERROR, is_merge
 from coterie_protocols.workflow.yaml_nodes import Mapping, MappingEntry, Node, Scalar, Sequence
 from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
 from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
@@ -34,36 +34,36 @@ class FileText:
         if not self._read_json():
             self._root, self.problems = read_yaml_untrusted(text)
             if self._root is not None:
-                self.value = self._value(self._root)
+                self.value = self._convert_node(self._root)
 
-    def position(self, path: Path, at_key: bool = False) -> Position:
+    def find_position(self, path: Path, at_key: bool = False) -> Position:
         """Return the position of the value or key at `path`, or of its deepest existing ancestor."""
-        node, position = self.node(()), START
+        node, position = self.find_node(()), START
         for index, part in enumerate(path):
-            entry = _entry(node, part)
+            entry = _find_entry(node, part)
             if entry is None:
                 break
             key, node = entry
             position = key if index == len(path) - 1 and at_key else node.position
         return position if path else START
 
-    def node(self, path: Path) -> Node:
+    def find_node(self, path: Path) -> Node:
         """Return the node at `path`, or its deepest existing ancestor."""
         if self._root is None:
             self._root = read_yaml_untrusted(self.text)[0] or Scalar(None, "", None, 1, 1)
         node = self._root
         for part in path:
-            entry = _entry(node, part)
+            entry = _find_entry(node, part)
             if entry is None:
                 break
             node = entry[1]
         return node
 
-    def fault_position(self, path: Path, otherwise: Position) -> Position:
+    def find_expression_error(self, path: Path, otherwise: Position) -> Position:
         """Return the position of the first invalid template or `if` expression at `path`, or `otherwise` if there is
         none.
         """
-        node, condition = self.node(path), path[-1] == "if"
+        node, condition = self.find_node(path), path[-1] == "if"
         if not isinstance(node, Scalar) or not (condition or OPEN in node.text):
             return otherwise
         from coterie_protocols.workflow import shapes
@@ -75,16 +75,18 @@ class FileText:
         check(
             diagnostics,
             node,
-            shapes.condition(ExpressionScope(CONTEXTS)) if condition else shapes.TEXT.within(ExpressionScope(CONTEXTS)),
+            shapes.condition(ExpressionScope(CONTEXTS))
+            if condition
+            else shapes.TEXT.with_scope(ExpressionScope(CONTEXTS)),
         )
         error_positions = [problem.position for problem in diagnostics.problems if problem.severity == "error"]
         return error_positions[0] if error_positions else otherwise
 
-    def places(self, path: Path) -> dict[str, Position]:
+    def get_key_positions(self, path: Path) -> dict[str, Position]:
         """Return the positions of the keys of the mapping at `path`. Empty for JSON, which is parsed without
         positions.
         """
-        node = self.node(path) if self._root is not None else None
+        node = self.find_node(path) if self._root is not None else None
         return {entry.key.text: entry.key.position for entry in node.entries} if isinstance(node, Mapping) else {}
 
     def _read_json(self) -> bool:
@@ -92,34 +94,38 @@ class FileText:
         if not self.text.lstrip("\ufeff \t\r\n").startswith("{") or len(self.text) > FILE_BYTES_MAX // 4:
             return False
         try:
-            self.value = json.loads(self.text.removeprefix("\ufeff"), object_pairs_hook=_unique, parse_constant=_refuse)
+            self.value = json.loads(
+                self.text.removeprefix("\ufeff"),
+                object_pairs_hook=_reject_duplicate_keys,
+                parse_constant=_reject_constant,
+            )
             check_json([self.value])
         except (ValueError, RecursionError):
             return False
         return True
 
-    def _value(self, node: Node) -> Json:
+    def _convert_node(self, node: Node) -> Json:
         match node:
             case Scalar(value=value):
                 if isinstance(value, float) and not math.isfinite(value):
-                    self._complain(node, f"'{node.text}' cannot be represented in JSON")
+                    self._report(node, f"'{node.text}' cannot be represented in JSON")
                 return value
             case Sequence(items=items):
-                return [self._value(item) for item in items]
+                return [self._convert_node(item) for item in items]
             case Mapping(entries=entries):
-                fields = {entry.key.text: self._value(entry.value) for entry in entries if not is_merge(entry)}
+                fields = {entry.key.text: self._convert_node(entry.value) for entry in entries if not is_merge(entry)}
                 for entry in filter(is_merge, entries):
-                    self._complain(entry.key, NO_MERGE)
-                    merged = self._value(entry.value)
+                    self._report(entry.key, MERGE_KEY_ERROR)
+                    merged = self._convert_node(entry.value)
                     # Merge anyway to avoid follow-up errors.
                     fields = {**merged, **fields} if isinstance(merged, dict) else fields
                 return fields
 
-    def _complain(self, node: Node, message: str) -> None:
+    def _report(self, node: Node, message: str) -> None:
         self.problems = (*self.problems, Problem(message, node.position))
 
 
-def _entry(node: Node, part: str | int) -> tuple[Position, Node] | None:
+def _find_entry(node: Node, part: str | int) -> tuple[Position, Node] | None:
     if isinstance(node, Mapping):
         match: MappingEntry | None = next((entry for entry in node.entries if entry.key.text == part), None)
         return None if match is None else (match.key.position, match.value)
@@ -128,12 +134,12 @@ def _entry(node: Node, part: str | int) -> tuple[Position, Node] | None:
     return None
 
 
-def _unique(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) != len(pairs):
         raise ValueError("duplicate key")
     return result
 
 
-def _refuse(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not valid JSON")

@@ -5,17 +5,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coterie.engine.files.file_reading import FileReading
 from coterie.engine.files.file_text import FileText
+from coterie.engine.files.parser import WorkflowFileParser
 from coterie.engine.model import WorkflowSpec
 from coterie.engine.planning.spec_values import ID_CHARS_MAX, InvalidSpec
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
 
-INCLUDED_MAX: Final = 10
+INCLUDE_DEPTH_MAX: Final = 10
 """The maximum nesting depth of included workflow files."""
 
-_NO_ID: Final = re.compile(r"[^A-Za-z0-9_-]+")
+_INVALID_ID_CHARS: Final = re.compile(r"[^A-Za-z0-9_-]+")
 
 
 class UnreadableFile(UserError):
@@ -31,7 +31,7 @@ def read_workflow_file(path: Path, root: Path | None = None) -> WorkflowSpec:
     Included files must be under `root`, which defaults to the file's directory. Raise UnreadableFile, or InvalidSpec
     listing all problems.
     """
-    return _read(path, str(path), _Included((), (root or path.parent).resolve()))
+    return _read(path, str(path), _IncludeContext((), (root or path.parent).resolve()))
 
 
 def read_workflow_text(text: str, name: str, base_dir: Path | None = None) -> WorkflowSpec:
@@ -39,27 +39,27 @@ def read_workflow_text(text: str, name: str, base_dir: Path | None = None) -> Wo
 
     `workflow` steps may include files only if `base_dir` is given, and only from under it. Raise InvalidSpec.
     """
-    included = None if base_dir is None else _Included((), base_dir.resolve())
-    return _spec(text, name, base_dir, included)
+    included = None if base_dir is None else _IncludeContext((), base_dir.resolve())
+    return _parse_spec(text, name, base_dir, included)
 
 
-def id_of_name(name: str) -> str:
+def derive_workflow_id(name: str) -> str:
     """Derive a workflow ID from a file name: `jobs/nightly etl.yml` becomes `nightly-etl`."""
-    stem = _NO_ID.sub("-", Path(name).stem).strip("-")
+    stem = _INVALID_ID_CHARS.sub("-", Path(name).stem).strip("-")
     if not stem:
         return "workflow"
     return (stem if stem[0].isalpha() or stem[0] == "_" else f"_{stem}")[:ID_CHARS_MAX]
 
 
 @dataclass(frozen=True, slots=True)
-class _Included:
+class _IncludeContext:
     """The chain of including files, and the directory that includes must stay under."""
 
     stack: tuple[Path, ...]
     root: Path
 
 
-def _read(path: Path, name: str, included: _Included) -> WorkflowSpec:
+def _read(path: Path, name: str, included: _IncludeContext) -> WorkflowSpec:
     try:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -69,24 +69,24 @@ def _read(path: Path, name: str, included: _Included) -> WorkflowSpec:
         text = data.decode("utf-8")
     except UnicodeDecodeError:
         raise UnreadableFile(f"{name} is not UTF-8 text") from None
-    nested = _Included((*included.stack, path.resolve()), included.root)
-    return _spec(text, name, path.parent, nested)
+    nested = _IncludeContext((*included.stack, path.resolve()), included.root)
+    return _parse_spec(text, name, path.parent, nested)
 
 
-def _spec(text: str, name: str, base_dir: Path | None, included: _Included | None) -> WorkflowSpec:
+def _parse_spec(text: str, name: str, base_dir: Path | None, included: _IncludeContext | None) -> WorkflowSpec:
     def include(file: str) -> WorkflowSpec | str:
         if base_dir is None or included is None:
             return "cannot include a file because this workflow has no base directory: refer to the workflow by 'id'"
         return _include(file, base_dir, included)
 
-    parser = FileReading(FileText(text), id_of_name(name), include)
+    parser = WorkflowFileParser(FileText(text), derive_workflow_id(name), include)
     spec = parser.read()
     if spec is None:
         raise InvalidSpec(parser.problems, name)
     return spec
 
 
-def _include(file: str, base_dir: Path, included: _Included) -> WorkflowSpec | str:
+def _include(file: str, base_dir: Path, included: _IncludeContext) -> WorkflowSpec | str:
     """Return the included workflow or an error message."""
     path = (base_dir / file).resolve()
     if not path.is_relative_to(included.root):
@@ -94,8 +94,8 @@ def _include(file: str, base_dir: Path, included: _Included) -> WorkflowSpec | s
     if path in included.stack:
         names = " -> ".join(ancestor.name for ancestor in (*included.stack[included.stack.index(path) :], path))
         return f"circular include: {names}"
-    if len(included.stack) >= INCLUDED_MAX:
-        return f"includes are nested more than {INCLUDED_MAX} files deep"
+    if len(included.stack) >= INCLUDE_DEPTH_MAX:
+        return f"includes are nested more than {INCLUDE_DEPTH_MAX} files deep"
     try:
         return _read(path, file, included)
     except UserError as error:

@@ -12,7 +12,7 @@ from inspect import Parameter, Signature
 from typing import Any, Final, cast
 
 from coterie.engine.failures import ConfigurationFailure
-from coterie.engine.functions.values import is_marked, restored
+from coterie.engine.functions.values import decode_value, is_marked
 
 SIGNATURES_MAX: Final = 4096
 PART_OF_ITEM: Final = "$python:item"
@@ -42,23 +42,23 @@ class Parameters:
         for parameter in signature.parameters.values():
             by_kind[parameter.kind].append(parameter)
         positional_only = by_kind[Parameter.POSITIONAL_ONLY]
-        self.positional = _needed(positional_only + by_kind[Parameter.POSITIONAL_OR_KEYWORD])
-        self.keyword_only = _needed(by_kind[Parameter.KEYWORD_ONLY])
+        self.positional = _list_names_and_required(positional_only + by_kind[Parameter.POSITIONAL_OR_KEYWORD])
+        self.keyword_only = _list_names_and_required(by_kind[Parameter.KEYWORD_ONLY])
         self.names = frozenset(name for name, _ in self.positional + self.keyword_only)
-        self.nameless = {parameter.name: parameter.default for parameter in positional_only}
-        self.takes_rest = Parameter.VAR_POSITIONAL in by_kind
-        self.takes_named_rest = Parameter.VAR_KEYWORD in by_kind
+        self.positional_only = {parameter.name: parameter.default for parameter in positional_only}
+        self.has_var_positional = Parameter.VAR_POSITIONAL in by_kind
+        self.has_var_keyword = Parameter.VAR_KEYWORD in by_kind
 
 
-def _needed(parameters: list[Parameter]) -> list[tuple[str, bool]]:
+def _list_names_and_required(parameters: list[Parameter]) -> list[tuple[str, bool]]:
     """Return a (name, is_required) pair for each parameter."""
     return [(parameter.name, parameter.default is Parameter.empty) for parameter in parameters]
 
 
-def parameters_of(function: Callable[..., Any]) -> Parameters | None:
+def get_parameters(function: Callable[..., Any]) -> Parameters | None:
     """Return a function's parameters, or None if it has no signature, like some C functions."""
     try:
-        return _known_parameters(function)
+        return _read_parameters_cached(function)
     except TypeError:
         return _read_parameters(function)  # an unhashable callable
 
@@ -74,10 +74,10 @@ def _read_parameters(function: Callable[..., Any]) -> Parameters | None:
         return Parameters(signature, signature)
 
 
-_known_parameters = lru_cache(maxsize=SIGNATURES_MAX)(_read_parameters)
+_read_parameters_cached = lru_cache(maxsize=SIGNATURES_MAX)(_read_parameters)
 
 
-def parameter_name(step: str) -> str:
+def to_parameter_name(step: str) -> str:
     """Return the parameter name that matches a step ID: `fetch_rows` for `fetch-rows`."""
     return step if step.isidentifier() else re.sub(r"\W", "_", step)
 
@@ -98,22 +98,22 @@ def bind_arguments(parameters: Parameters | None, results: Mapping[str, Any], it
     named: dict[str, Any] = {}
     others: list[str] = []
     for step in results:
-        name = parameter_name(step)
+        name = to_parameter_name(step)
         if name in parameters.names:
             named[name] = results[step]
         else:
             others.append(name)
             queue.append(results[step])
-    args, kwargs, taken = _fill(parameters, named, queue, items)
-    if parameters.takes_rest:
+    args, kwargs, taken = _fill_parameters(parameters, named, queue, items)
+    if parameters.has_var_positional:
         args += queue[taken:]
-    elif parameters.takes_named_rest:
+    elif parameters.has_var_keyword:
         passed = max(taken, items)
         kwargs.update(zip(others[passed - items :], queue[passed:], strict=True))
     return tuple(args), kwargs
 
 
-def _fill(
+def _fill_parameters(
     parameters: Parameters, named: Mapping[str, Any], queue: list[Any], items: int
 ) -> tuple[list[Any], dict[str, Any], int]:
     """Return args, kwargs, and the number of values used from `queue`, whose first `items` entries are the map item."""
@@ -125,14 +125,16 @@ def _fill(
     for name, required in parameters.positional:
         if name in named:
             value = named[name]
-        elif taken < len(queue) and (required or taken < items or parameters.takes_rest):
+        elif taken < len(queue) and (required or taken < items or parameters.has_var_positional):
             value = queue[taken]
             taken += 1
         elif required:
             missing.append(name)
             continue
-        elif name in parameters.nameless:
-            value = parameters.nameless[name]  # pass the default so that later positional parameters can be reached
+        elif name in parameters.positional_only:
+            value = parameters.positional_only[
+                name
+            ]  # pass the default so that later positional parameters can be reached
         else:
             gap = True
             continue
@@ -147,14 +149,14 @@ def _fill(
             missing.append(name)
     if missing:
         raise ConfigurationFailure(
-            f"no value for the function's parameter {_listed(missing)}: set it in `args` or `kwargs`, or add a "
+            f"no value for the function's parameter {_format_names(missing)}: set it in `args` or `kwargs`, or add a "
             "dependency",
             detail="",
         )
     return args, kwargs, taken
 
 
-def given_arguments(
+def resolve_arguments(
     parameters: Parameters | None,
     args: Sequence[Any] | None,
     kwargs: Mapping[str, Any] | None,
@@ -179,7 +181,7 @@ def given_arguments(
 
 def check_call(name: str, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
     """Raise TypeError, as a real call would, if the arguments do not match the function's signature."""
-    parameters = parameters_of(function)
+    parameters = get_parameters(function)
     if parameters is None:
         return
     try:
@@ -204,34 +206,34 @@ def resolve(value: Any, lookup: Lookup, item: Any = NO_ITEM) -> Any:
         case {"$result": str(step)} if len(mapping) == 1:
             return lookup(step)
         case {"$item": True} if len(mapping) == 1:
-            return _present(item)
+            return _require_item(item)
         case {"$python:item": int(part)} if len(mapping) == 1:
-            return _present(item)[part]
+            return _require_item(item)[part]
         case {"$value": literal} if len(mapping) == 1:
-            return _literal(literal, lookup, item)
+            return _resolve_escaped(literal, lookup, item)
         case _ if is_marked(mapping):
-            return restored(mapping, lambda entry: resolve(entry, lookup, item))
+            return decode_value(mapping, lambda entry: resolve(entry, lookup, item))
         case _:
             return {key: resolve(entry, lookup, item) for key, entry in mapping.items()}
 
 
-def _present(item: Any) -> Any:
+def _require_item(item: Any) -> Any:
     if item is NO_ITEM:
         raise ConfigurationFailure("the item is only available inside a map step", detail="")
     return item
 
 
-def _literal(value: Any, lookup: Lookup, item: Any) -> Any:
+def _resolve_escaped(value: Any, lookup: Lookup, item: Any) -> Any:
     """Resolve the values of an escaped mapping and keep its keys literal."""
     if not isinstance(value, dict):
         return value
     return {key: resolve(entry, lookup, item) for key, entry in cast("dict[str, Any]", value).items()}
 
 
-def references(value: Any) -> list[str]:
+def find_references(value: Any) -> list[str]:
     """Return the IDs of the steps that `resolve` will look up."""
     if isinstance(value, list | tuple):
-        return [step for entry in cast("Sequence[Any]", value) for step in references(entry)]
+        return [step for entry in cast("Sequence[Any]", value) for step in find_references(entry)]
     if not isinstance(value, dict):
         return []
     mapping = cast("dict[str, Any]", value)
@@ -239,11 +241,11 @@ def references(value: Any) -> list[str]:
         case {"$result": str(step)} if len(mapping) == 1:
             return [step]
         case {"$value": literal} if len(mapping) == 1:
-            return references(list(cast("dict[str, Any]", literal).values())) if isinstance(literal, dict) else []
+            return find_references(list(cast("dict[str, Any]", literal).values())) if isinstance(literal, dict) else []
         case _:
-            return references(list(mapping.values()))
+            return find_references(list(mapping.values()))
 
 
-def _listed(names: list[str]) -> str:
+def _format_names(names: list[str]) -> str:
     quoted = [f"'{name}'" for name in names]
     return quoted[0] if len(quoted) == 1 else ", ".join(quoted[:-1]) + f" and {quoted[-1]}"

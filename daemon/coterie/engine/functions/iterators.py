@@ -10,14 +10,14 @@ from typing import Any, Final, cast
 from coterie.engine.error_classes import ConfigurationFailure
 from coterie.engine.functions.values import is_json
 
-ITERATED_MAX: Final = 10_000_000
+ITERATOR_ITEMS_MAX: Final = 10_000_000
 """The maximum number of items read from an iterator, as a guard against infinite ones."""
 
 
 _ATOMS: Final[frozenset[type]] = frozenset({type(None), bool, int, float, str, bytes})
 
 
-def without_iterators(value: Any, ancestor_ids: tuple[int, ...] = ()) -> Any:
+def materialize_iterators(value: Any, ancestor_ids: tuple[int, ...] = ()) -> Any:
     """Replace iterators such as generators, `zip` and open files with lists, recursing into lists, tuples and dicts.
 
     Exceptions from the iterators propagate. Raise ConfigurationFailure if one exceeds ITERATOR_ITEMS_MAX.
@@ -27,33 +27,33 @@ def without_iterators(value: Any, ancestor_ids: tuple[int, ...] = ()) -> Any:
         return value
     ancestor_ids = (*ancestor_ids, id(value))
     if kind in (list, tuple):
-        entries = _changed(value, ancestor_ids)
+        entries = _materialize_entries(value, ancestor_ids)
         return value if entries is value else kind(entries)
     if kind is dict:
         fields = cast("dict[Any, Any]", value)
         values = list(fields.values())
-        entries = _changed(values, ancestor_ids)
+        entries = _materialize_entries(values, ancestor_ids)
         return value if entries is values else dict(zip(fields, entries, strict=True))
     if isinstance(value, Iterator | MappingView) and not _is_for_writing(value):
-        return _changed(listed(cast("Iterable[Any]", value)), ancestor_ids)
+        return _materialize_entries(collect_items(cast("Iterable[Any]", value)), ancestor_ids)
     return value
 
 
-async def gathered(value: AsyncIterator[Any]) -> list[Any]:
+async def collect_async_items(value: AsyncIterator[Any]) -> list[Any]:
     """Collect the items of an async iterator into a list."""
     entries: list[Any] = []
     async for item in value:
-        entries.append(without_iterators(item))
-        if len(entries) > ITERATED_MAX:
-            raise _endless(value)
+        entries.append(materialize_iterators(item))
+        if len(entries) > ITERATOR_ITEMS_MAX:
+            raise _build_too_many_items_error(value)
     return entries
 
 
-def _changed(entries: Sequence[Any], ancestor_ids: tuple[int, ...]) -> Sequence[Any]:
+def _materialize_entries(entries: Sequence[Any], ancestor_ids: tuple[int, ...]) -> Sequence[Any]:
     """Materialize the iterators in `entries`. Return the same object if there are none."""
     if set(map(type, entries)) <= _ATOMS:
         return entries
-    converted = [without_iterators(item, ancestor_ids) for item in entries]
+    converted = [materialize_iterators(item, ancestor_ids) for item in entries]
     return entries if all(new is old for new, old in zip(converted, entries, strict=True)) else converted
 
 
@@ -67,18 +67,18 @@ def _is_for_writing(value: object) -> bool:
     return callable(writable) and bool(writable())
 
 
-def listed(value: Iterable[Any]) -> list[Any]:
+def collect_items(value: Iterable[Any]) -> list[Any]:
     """Collect an iterator's items and close it. Raise ConfigurationFailure if it exceeds ITERATOR_ITEMS_MAX."""
-    entries = list(islice(value, ITERATED_MAX + 1))
+    entries = list(islice(value, ITERATOR_ITEMS_MAX + 1))
     if callable(close := getattr(value, "close", None)):
         close()
-    if len(entries) > ITERATED_MAX:
-        raise _endless(value)
+    if len(entries) > ITERATOR_ITEMS_MAX:
+        raise _build_too_many_items_error(value)
     return entries
 
 
-def _endless(value: object) -> ConfigurationFailure:
+def _build_too_many_items_error(value: object) -> ConfigurationFailure:
     return ConfigurationFailure(
-        f"a {type(value).__qualname__} yielded more than {ITERATED_MAX} items: pass a smaller slice",
+        f"a {type(value).__qualname__} yielded more than {ITERATOR_ITEMS_MAX} items: pass a smaller slice",
         detail="",
     )

@@ -16,54 +16,54 @@ from coterie_protocols.errors import UserError
 
 Function = Callable[..., Any]
 
-SOURCE_FOLDERS: Final = ("", "src")
+SOURCE_SUBDIRS: Final = ("", "src")
 """The directories of a source tree that are searched for modules."""
 
 FINGERPRINTS_MAX: Final = 4096
 
-_IMPORTED: Final[ContextVar[str]] = ContextVar("coterie_imported", default="")
+_IMPORTING_MODULE: Final[ContextVar[str]] = ContextVar("coterie_imported", default="")
 """The module currently being imported for a step."""
 
 
-def plain(function: Function) -> Function:
+def unwrap_task(function: Function) -> Function:
     """Return the function wrapped by `@task`, or `function` itself if it is not a task."""
     inner = getattr(function, "fn", None)
     return cast("Function", inner) if callable(inner) and hasattr(function, "task_name") else function
 
 
-def import_path_of(function: Function, source_root: Path | None = None) -> str:
+def get_import_path(function: Function, source_root: Path | None = None) -> str:
     """Return the `module:qualname` by which another process can import the function.
 
-    For a function in the main script, the module name is the script's path relative to `source_root` (by default the
+    For a function in the main script, the module name is the script's path relative to `find_source_root` (by default the
     script's directory): `etl:fetch` for etl.py. Raise UserError for lambdas, nested functions, bound methods and
     partials.
     """
-    function = plain(function)
+    function = unwrap_task(function)
     module, qualname = getattr(function, "__module__", None), getattr(function, "__qualname__", None)
     if not isinstance(module, str) or not isinstance(qualname, str) or not module or not qualname:
-        raise _unnamed(type(function).__qualname__, "it is not a module-level function")
+        raise _build_not_importable_error(type(function).__qualname__, "it is not a module-level function")
     name = f"{module}.{qualname}"
     if "<lambda>" in qualname:
-        raise _unnamed(name, "it is a lambda")
+        raise _build_not_importable_error(name, "it is a lambda")
     if "<locals>" in qualname:
-        raise _unnamed(name, "it is a nested function")
+        raise _build_not_importable_error(name, "it is a nested function")
     owner = getattr(function, "__self__", None)
     if owner is not None and not isinstance(owner, type | ModuleType):
-        raise _unnamed(name, "it is a bound method")
-    attribute = _attribute(sys.modules.get(module), qualname)
-    if not callable(attribute) or plain(attribute) != function:
-        raise _unnamed(name, "its name refers to a different object in its module")
-    return f"{_script_module(source_root) if module == '__main__' else module}:{qualname}"
+        raise _build_not_importable_error(name, "it is a bound method")
+    attribute = _resolve_qualname(sys.modules.get(module), qualname)
+    if not callable(attribute) or unwrap_task(attribute) != function:
+        raise _build_not_importable_error(name, "its name refers to a different object in its module")
+    return f"{_get_main_module_name(source_root) if module == '__main__' else module}:{qualname}"
 
 
-def _unnamed(name: str, reason: str) -> UserError:
+def _build_not_importable_error(name: str, reason: str) -> UserError:
     return UserError(
         f"{name} cannot be run in another process: {reason}",
         "define it with `def` at the top level of a module and pass its data as arguments",
     )
 
 
-def _script_module(source_root: Path | None) -> str:
+def _get_main_module_name(source_root: Path | None) -> str:
     """Return the importable module name of the main script."""
     main = sys.modules["__main__"]
     spec = getattr(main, "__spec__", None)
@@ -75,11 +75,11 @@ def _script_module(source_root: Path | None) -> str:
             "functions defined in an interactive session cannot be run in another process",
             "move them to a file and import it",
         )
-    return _module_at(file, None if source_root is None else source_root.resolve())
+    return _derive_module_name(file, None if source_root is None else source_root.resolve())
 
 
 @lru_cache(maxsize=1)
-def _module_at(file: str, source_root: Path | None) -> str:
+def _derive_module_name(file: str, source_root: Path | None) -> str:
     """Return the module name of a file. Cached, because file system access would dominate the cost of a task call."""
     path = Path(file).resolve()
     root = source_root or path.parent
@@ -94,34 +94,34 @@ def _module_at(file: str, source_root: Path | None) -> str:
     return ".".join(parts)
 
 
-def script_name() -> str | None:
+def find_script_name() -> str | None:
     """Return the importable module name of the main script, or None if there is none, as in a notebook."""
     try:
-        return _script_module(None)
+        return _get_main_module_name(None)
     except UserError:
         return None
 
 
-def module_of(function: Function) -> str:
+def get_module_name(function: Function) -> str:
     """Return the importable name of the function's module: `etl` rather than `__main__` when running etl.py."""
     module = str(function.__module__)
-    return (script_name() or module) if module == "__main__" else module
+    return (find_script_name() or module) if module == "__main__" else module
 
 
-def imported_module(name: str) -> ModuleType:
+def import_step_module(name: str) -> ModuleType:
     """Import a module. If `name` is the main script, return `__main__` instead of importing it a second time."""
-    if name == script_name():
+    if name == find_script_name():
         return sys.modules["__main__"]
-    token = _IMPORTED.set(name)
+    token = _IMPORTING_MODULE.set(name)
     try:
         return importlib.import_module(name)
     finally:
-        _IMPORTED.reset(token)
+        _IMPORTING_MODULE.reset(token)
 
 
-def check_no_import() -> None:
+def check_not_importing() -> None:
     """Raise ConfigurationFailure if a module starts a workflow while a step is importing it, which would recurse."""
-    if module := _IMPORTED.get():
+    if module := _IMPORTING_MODULE.get():
         raise ConfigurationFailure(
             f'{module} starts a workflow on import: move that code under `if __name__ == "__main__":`'
         )
@@ -138,7 +138,7 @@ def load_function(path: str, source_dir: Path | None = None) -> Function:
     if source_dir is not None:
         add_source(source_dir)
     try:
-        module = imported_module(module_name)
+        module = import_step_module(module_name)
     except ModuleNotFoundError as error:
         if error.name is None or not (module_name + ".").startswith(error.name + "."):
             raise  # the module exists, but one of its imports does not
@@ -146,25 +146,25 @@ def load_function(path: str, source_dir: Path | None = None) -> Function:
         raise ConfigurationFailure(
             f"cannot find module {error.name}{location} (for function {path})", detail=""
         ) from None
-    attribute = _attribute(module, qualname)
+    attribute = _resolve_qualname(module, qualname)
     if attribute is None:
         raise ConfigurationFailure(
-            f"module {module_name} has no function {qualname}{_near(module, qualname)}", detail=""
+            f"module {module_name} has no function {qualname}{_suggest_name(module, qualname)}", detail=""
         )
     if not callable(attribute):
         raise ConfigurationFailure(f"{path} is a {type(attribute).__name__}, not a function", detail="")
-    return plain(cast("Function", attribute))
+    return unwrap_task(cast("Function", attribute))
 
 
 def add_source(source_dir: Path) -> None:
     """Put a source tree at the front of `sys.path`."""
-    directories = [str(source_dir / subdir) for subdir in SOURCE_FOLDERS if (source_dir / subdir).is_dir()]
+    directories = [str(source_dir / subdir) for subdir in SOURCE_SUBDIRS if (source_dir / subdir).is_dir()]
     if sys.path[: len(directories)] != directories:
         sys.path[:] = directories + [entry for entry in sys.path if entry not in directories]
         importlib.invalidate_caches()
 
 
-def _attribute(owner: object, qualname: str) -> object | None:
+def _resolve_qualname(owner: object, qualname: str) -> object | None:
     for name in qualname.split("."):
         owner = getattr(owner, name, None)
         if owner is None:
@@ -172,7 +172,7 @@ def _attribute(owner: object, qualname: str) -> object | None:
     return owner
 
 
-def _near(module: ModuleType, name: str) -> str:
+def _suggest_name(module: ModuleType, name: str) -> str:
     from difflib import get_close_matches
 
     names = [
@@ -183,7 +183,7 @@ def _near(module: ModuleType, name: str) -> str:
 
 
 @lru_cache(maxsize=FINGERPRINTS_MAX)
-def fingerprint(function: Function) -> str:
+def fingerprint_function(function: Function) -> str:
     """Return the hex SHA-256 of the function's source, or of its bytecode if there is no source.
 
     The functions that it calls are not included.
@@ -191,24 +191,24 @@ def fingerprint(function: Function) -> str:
     import inspect
     import textwrap
 
-    function = inspect.unwrap(plain(function))
-    text = _code_text(function)
+    function = inspect.unwrap(unwrap_task(function))
+    text = _serialize_function(function)
     with suppress(OSError, TypeError):  # no source available
         if inspect.getfile(function) != "<string>":  # for code from `exec`, Python 3.13 returns the `python -c` source
             text = textwrap.dedent(inspect.getsource(function)).encode("utf-8", "surrogatepass")
     return hashlib.sha256(text).hexdigest()
 
 
-def _code_text(function: object) -> bytes:
+def _serialize_function(function: object) -> bytes:
     if isinstance(function, FunctionType):
-        return _code_bytes(function.__code__)
+        return _serialize_code(function.__code__)
     name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', type(function).__qualname__)}"
     return name.encode()
 
 
-def _code_bytes(code: CodeType) -> bytes:
+def _serialize_code(code: CodeType) -> bytes:
     """Serialize bytecode, constants and names. Recurse into nested code, whose repr contains a memory address."""
     constants = [
-        _code_bytes(value) if isinstance(value, CodeType) else repr(value).encode() for value in code.co_consts
+        _serialize_code(value) if isinstance(value, CodeType) else repr(value).encode() for value in code.co_consts
     ]
     return b"\0".join([code.co_code, *constants, *(name.encode() for name in code.co_names)])

@@ -8,7 +8,7 @@ from itertools import zip_longest
 from typing import Any, Final
 
 from coterie.engine.error_classes import ValidationFailure
-from coterie.engine.functions.binding import parameters_of
+from coterie.engine.functions.binding import get_parameters
 
 _MISSING: Final = object()
 
@@ -37,8 +37,8 @@ def together(names: Sequence[str], *lists: Iterable[Any]) -> list[tuple[Any, ...
     return calls
 
 
-def names_of(function: Callable[..., Any], count: int, passed: int) -> list[str]:
+def get_parameter_names(function: Callable[..., Any], count: int, passed: int) -> list[str]:
     """Return the names of `count` parameters after the first `passed`. Those in `*args` are numbered."""
-    parameters = parameters_of(function)
+    parameters = get_parameters(function)
     names = [] if parameters is None else [name for name, _ in parameters.positional][passed:]
     return [names[index] if index < len(names) else f"argument {index + 1}" for index in range(count)]

@@ -9,26 +9,26 @@ from typing import Any, Final
 
 HEADER_BYTES: Final = 8
 READ_BYTES: Final = 256 * 1024
-SLACK_BYTES: Final = 1024 * 1024
+OVERHEAD_BYTES: Final = 1024 * 1024
 """The space allowed in a message in addition to the result, for error text and names."""
 
 
-def body_of(message: dict[str, Any]) -> bytes:
+def encode_body(message: dict[str, Any]) -> bytes:
     """Encode a message as JSON. Raise TypeError or ValueError if it is not serializable."""
-    return text_of(message)
+    return encode_json_bytes(message)
 
 
-def text_of(value: Any) -> bytes:
+def encode_json_bytes(value: Any) -> bytes:
     """Encode a value as JSON. Raise TypeError or ValueError if it is not serializable."""
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "surrogatepass")
 
 
-def header_of(body: bytes) -> bytes:
+def encode_header(body: bytes) -> bytes:
     """Return the length prefix for a message body."""
     return len(body).to_bytes(HEADER_BYTES, "big")
 
 
-class Reader:
+class WorkerMessageReader:
     """An incremental parser that reassembles messages from stream chunks."""
 
     def __init__(self) -> None:

@@ -13,15 +13,15 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from coterie.engine.error_classes import ConfigurationFailure
-from coterie.engine.functions.location import imported_module, script_name
-from coterie.engine.functions.readable import readable
+from coterie.engine.functions.location import find_script_name, import_step_module
+from coterie.engine.functions.readable import to_readable_json
 
 Json = Any
 PICKLE: Final = "$python:pickle"
 OBJECT: Final = "$python:object"
 
 
-def pickled(value: Any) -> Json:
+def pickle_value(value: Any) -> Json:
     """Pickle a value into a JSON document. Raise ConfigurationFailure, naming its type, if that fails."""
     try:
         data = pickle.dumps(value, protocol=5)
@@ -33,16 +33,16 @@ def pickled(value: Any) -> Json:
             detail="",
         ) from None
     document: dict[str, Json] = {PICKLE: base64.b64encode(data).decode()}
-    if b"__main__" in data and (script := script_name()):
+    if b"__main__" in data and (script := find_script_name()):
         document["main"] = script
     return document
 
 
-def pickled_and_readable(value: Any) -> Json:
+def pickle_with_json(value: Any) -> Json:
     """Pickle a value and, if possible, add a JSON view for readers that must not execute its code."""
-    document = pickled(value)
+    document = pickle_value(value)
     with suppress(ConfigurationFailure):  # Python functions can still use the pickle
-        document["json"] = readable(value)
+        document["json"] = to_readable_json(value)
     return document
 
 
@@ -55,10 +55,10 @@ class _Unpickler(pickle.Unpickler):
 
     def find_class(self, module_name: str, global_name: str, /) -> Any:
         name = self._script if module_name == "__main__" and self._script else module_name
-        return super().find_class(imported_module(name).__name__, global_name)
+        return super().find_class(import_step_module(name).__name__, global_name)
 
 
-def unpickled(document: Mapping[str, Json]) -> Any:
+def unpickle_value(document: Mapping[str, Json]) -> Any:
     """Restore an object encoded by `pickle_value`. Raise ConfigurationFailure if that fails."""
     try:
         return _Unpickler(base64.b64decode(document[PICKLE]), document.get("main")).load()
@@ -68,27 +68,27 @@ def unpickled(document: Mapping[str, Json]) -> Any:
         ) from error
 
 
-class _Held:
+class _ObjectHolder:
     """A weakly referenceable wrapper for an object that is passed by reference."""
 
     def __init__(self, value: Any) -> None:
         self.value = value
 
 
-_HELD: Final[WeakValueDictionary[int, _Held]] = WeakValueDictionary()
+_OBJECTS_BY_NUMBER: Final[WeakValueDictionary[int, _ObjectHolder]] = WeakValueDictionary()
 _NUMBERS: Final = count(1)
 
 
-class ObjectsHere:
+class LocalObjects:
     """A registry of objects referenced by in-process JSON. References stay valid for the registry's lifetime."""
 
     def __init__(self) -> None:
-        self._held: list[_Held] = []
+        self._held: list[_ObjectHolder] = []
 
     def hold(self, value: Any) -> Json:
         """Retain an object and return a JSON reference to it."""
-        held, number = _Held(value), next(_NUMBERS)
-        _HELD[number] = held
+        held, number = _ObjectHolder(value), next(_NUMBERS)
+        _OBJECTS_BY_NUMBER[number] = held
         self._held.append(held)
         return {OBJECT: number}
 
@@ -96,9 +96,9 @@ class ObjectsHere:
         return bool(self._held)
 
 
-def held_object(number: int) -> Any:
+def get_local_object(number: int) -> Any:
     """Return the object with this reference number. Raise ConfigurationFailure if it has been released."""
-    held = _HELD.get(number)
+    held = _OBJECTS_BY_NUMBER.get(number)
     if held is None:
         raise ConfigurationFailure(
             "object is no longer available: an engine without a store retains objects only for recent executions",

@@ -18,27 +18,27 @@ from coterie.engine.error_classes import ConfigurationFailure
 Json = Any
 
 
-def readable(value: Any) -> Json:
+def to_readable_json(value: Any) -> Json:
     """Convert a value to JSON. Raise ConfigurationFailure, naming its type, if that is not possible."""
     try:
         from pydantic_core import PydanticSerializationError, to_jsonable_python
     except ImportError:
-        return _without_pydantic(value)
+        return _convert_without_pydantic(value)
     try:
-        return to_jsonable_python(value, bytes_mode="base64", inf_nan_mode="constants", fallback=_default)
+        return to_jsonable_python(value, bytes_mode="base64", inf_nan_mode="constants", fallback=_convert_non_json)
     except (PydanticSerializationError, UnicodeError, ValueError, TypeError, RecursionError) as error:
-        raise _refused(value, error) from None
+        raise _build_conversion_error(value, error) from None
 
 
-def _without_pydantic(value: Any) -> Json:
+def _convert_without_pydantic(value: Any) -> Json:
     """Convert the most common of the types that pydantic supports."""
     try:
-        return json.loads(json.dumps(value, default=_default))
+        return json.loads(json.dumps(value, default=_convert_non_json))
     except (TypeError, ValueError, RecursionError) as error:
-        raise _refused(value, error) from None
+        raise _build_conversion_error(value, error) from None
 
 
-def _default(value: Any) -> Any:
+def _convert_non_json(value: Any) -> Any:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     match value:
@@ -54,7 +54,7 @@ def _default(value: Any) -> Any:
             raise TypeError(f"{type(value).__qualname__} is not JSON serializable")
 
 
-def _refused(value: Any, error: Exception) -> ConfigurationFailure:
+def _build_conversion_error(value: Any, error: Exception) -> ConfigurationFailure:
     return ConfigurationFailure(
         f"cannot convert a {type(value).__qualname__} to JSON ({error}): only Python functions can use it", detail=""
     )

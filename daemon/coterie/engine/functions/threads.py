@@ -22,7 +22,7 @@ try:
     _inside: Any = _eventloop
 except ImportError:
     _inside = None
-OWN_THREADS: Final = hasattr(_inside, "threadlocals") and hasattr(_inside, "set_current_async_library")
+CAN_USE_DAEMON_THREADS: Final = hasattr(_inside, "threadlocals") and hasattr(_inside, "set_current_async_library")
 """`anyio.from_thread` needs these two internals to work in our threads. Without them, anyio's threads are used."""
 
 P = ParamSpec("P")
@@ -41,12 +41,14 @@ async def call_in_thread(call: Callable[[], Any], limiter: anyio.CapacityLimiter
     """
     async with limiter:
         loop = anyio.lowlevel.current_token().native_token
-        if not OWN_THREADS or not hasattr(loop, "call_soon_threadsafe"):  # trio's threads are already daemon threads
+        if not CAN_USE_DAEMON_THREADS or not hasattr(
+            loop, "call_soon_threadsafe"
+        ):  # trio's threads are already daemon threads
             unshared_limiter = anyio.CapacityLimiter(1)
             return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=unshared_limiter)
         with anyio.CancelScope() as scope:
             pending_call = _Call(call, scope)
-            thread = _idle_thread()
+            thread = _acquire_thread()
             thread.calls.put(pending_call)
             await pending_call.ended.wait()
         return pending_call.result()
@@ -65,7 +67,7 @@ class _Call:
         self._value: Any = None
         self._error: BaseException | None = None
 
-    def perform(self) -> None:
+    def execute(self) -> None:
         """Call the function. Runs in the worker thread."""
         thread_locals = _inside.threadlocals
         thread_locals.current_token, thread_locals.current_cancel_scope = self._token, self._scope
@@ -76,7 +78,7 @@ class _Call:
         finally:
             del thread_locals.current_token, thread_locals.current_cancel_scope
 
-    def tell(self) -> None:
+    def notify_loop(self) -> None:
         """Wake the waiting task. Runs in the worker thread, after the thread has been marked idle."""
         loop: Any = self._token.native_token
         try:
@@ -105,9 +107,9 @@ class _CallingThread(Thread):
                 if _IDLE.pop(self, False):
                     return
                 continue  # this thread was just claimed for a call
-            call.perform()
+            call.execute()
             _IDLE[self] = True
-            call.tell()
+            call.notify_loop()
             del call  # release the result
 
 
@@ -115,7 +117,7 @@ _IDLE: Final[dict[_CallingThread, bool]] = {}
 os.register_at_fork(after_in_child=_IDLE.clear)
 
 
-def _idle_thread() -> _CallingThread:
+def _acquire_thread() -> _CallingThread:
     try:
         return _IDLE.popitem()[0]
     except KeyError:
@@ -124,13 +126,13 @@ def _idle_thread() -> _CallingThread:
         return thread
 
 
-def leave_threads_behind() -> None:
+def install_daemon_executor() -> None:
     """Make `asyncio.to_thread` use daemon threads too. Call this only on an event loop that we created."""
     loop: Any = anyio.lowlevel.current_token().native_token
-    loop.set_default_executor(_LeftBehindExecutor())
+    loop.set_default_executor(_DaemonThreadExecutor())
 
 
-class _LeftBehindExecutor(ThreadPoolExecutor):
+class _DaemonThreadExecutor(ThreadPoolExecutor):
     """An executor for `asyncio.to_thread` that uses daemon threads.
 
     asyncio requires a ThreadPoolExecutor, but the base class joins its threads at exit.

@@ -16,8 +16,8 @@ from itertools import chain
 from typing import Any, Final
 
 from coterie.engine.error_classes import ConfigurationFailure
-from coterie.engine.functions.objects import OBJECT, held_object, pickled, unpickled
-from coterie.engine.functions.readable import readable
+from coterie.engine.functions.objects import OBJECT, get_local_object, pickle_value, unpickle_value
+from coterie.engine.functions.readable import to_readable_json
 
 Json = Any
 Leaf = Callable[[Any], Json]
@@ -26,8 +26,10 @@ Leaf = Callable[[Any], Json]
 _MARK: Final = "$python:"
 _BYTES: Final = "$python:bytes"
 _DICT: Final = "$python:dict"
-_LISTED: Final[Mapping[str, type[Any]]] = {f"{_MARK}{kind.__name__}": kind for kind in (tuple, set, frozenset)}
-_MARKS: Final[Mapping[type[Any], str]] = {kind: mark for mark, kind in _LISTED.items()}
+_CONTAINERS_BY_MARK: Final[Mapping[str, type[Any]]] = {
+    f"{_MARK}{kind.__name__}": kind for kind in (tuple, set, frozenset)
+}
+_MARKS: Final[Mapping[type[Any], str]] = {kind: mark for mark, kind in _CONTAINERS_BY_MARK.items()}
 _TEXT: Final[frozenset[type]] = frozenset({str})
 _CHECKED: Final[frozenset[type]] = frozenset({int, float, str})
 _ATOMS: Final[frozenset[type]] = _CHECKED | {type(None), bool}
@@ -40,17 +42,17 @@ INTEGER_BITS_MAX: Final = 1024
 """Larger integers are pickled, because Python cannot parse more than 4300 digits."""
 
 
-def kept(value: Any, leaf: Leaf, reserved: str = _MARK) -> Json:
+def encode_value(value: Any, leaf: Leaf, reserved: str = _MARK) -> Json:
     """Encode a value as JSON that `decode_value` turns back into an equal value. Exceptions from `leaf` propagate.
 
     In the output, only markers for `decode_value` have keys that start with `reserved`.
     """
-    return value if is_json(value, reserved) else _kept(value, leaf, reserved, ())
+    return value if is_json(value, reserved) else _encode_recursive(value, leaf, reserved, ())
 
 
-def _kept(value: Any, leaf: Leaf, reserved: str, ancestor_ids: tuple[int, ...]) -> Json:
+def _encode_recursive(value: Any, leaf: Leaf, reserved: str, ancestor_ids: tuple[int, ...]) -> Json:
     kind: type[Any] = type(value)
-    if kind in _ATOMS and _atoms_fit(kind, [value]):
+    if kind in _ATOMS and _are_json_atoms(kind, [value]):
         return value
     if kind is bytes:
         return {_BYTES: base64.urlsafe_b64encode(value).decode()}
@@ -58,15 +60,18 @@ def _kept(value: Any, leaf: Leaf, reserved: str, ancestor_ids: tuple[int, ...]) 
         return leaf(value)
     ancestor_ids = (*ancestor_ids, id(value))
     if kind is not dict:
-        entries = [_kept(item, leaf, reserved, ancestor_ids) for item in value]
+        entries = [_encode_recursive(item, leaf, reserved, ancestor_ids) for item in value]
         if kind in (set, frozenset):
             entries.sort(key=json.dumps)  # same order in every process
         return entries if kind is list else {_MARKS[kind]: entries}
-    if _keys_fit(value, reserved):
-        return {key: _kept(item, leaf, reserved, ancestor_ids) for key, item in value.items()}
+    if _are_plain_keys(value, reserved):
+        return {key: _encode_recursive(item, leaf, reserved, ancestor_ids) for key, item in value.items()}
     return {
         _DICT: [
-            [_kept(key, leaf, reserved, ancestor_ids), _kept(item, leaf, reserved, ancestor_ids)]
+            [
+                _encode_recursive(key, leaf, reserved, ancestor_ids),
+                _encode_recursive(item, leaf, reserved, ancestor_ids),
+            ]
             for key, item in value.items()
         ]
     }
@@ -76,40 +81,40 @@ def is_json(value: Any, reserved: str = _MARK) -> bool:
     """Return whether the value survives a JSON round trip unchanged. Checks one nesting level at a time, for speed."""
     level = [value]
     if type(value) in _ATOMS:
-        return type(value) not in _CHECKED or _atoms_fit(type(value), level)
+        return type(value) not in _CHECKED or _are_json_atoms(type(value), level)
     for _ in range(DEPTH_MAX):
         kinds: set[type[Any]] = set(map(type, level))
         if not kinds <= _JSON:
             return False
         for kind in kinds & _CHECKED:
-            if not _atoms_fit(kind, level if len(kinds) == 1 else [item for item in level if type(item) is kind]):
+            if not _are_json_atoms(kind, level if len(kinds) == 1 else [item for item in level if type(item) is kind]):
                 return False
         objects = [item for item in level if type(item) is dict] if dict in kinds else []
         lists = {id(item): item for item in level if type(item) is list} if list in kinds else {}
         if not objects and not lists:
             return True
-        if not _keys_fit({*chain.from_iterable(objects)}, reserved):
+        if not _are_plain_keys({*chain.from_iterable(objects)}, reserved):
             return False
         level = [*chain.from_iterable(map(dict[Any, Any].values, objects)), *chain.from_iterable(lists.values())]
     return False
 
 
-def _atoms_fit(kind: type, values: list[Any]) -> bool:
+def _are_json_atoms(kind: type, values: list[Any]) -> bool:
     if kind is float:
         return all(map(math.isfinite, values))
     if kind is int:
         return max(map(int.bit_length, values)) <= INTEGER_BITS_MAX
-    return kind is not str or _encodable("".join(values))
+    return kind is not str or _is_utf8_encodable("".join(values))
 
 
-def _keys_fit(keys: Collection[Any], reserved: str) -> bool:
+def _are_plain_keys(keys: Collection[Any], reserved: str) -> bool:
     if not set(map(type, keys)) <= _TEXT:
         return False
     text = "\n".join(keys)
-    return _encodable(text) and (reserved not in text or not any(key.startswith(reserved) for key in keys))
+    return _is_utf8_encodable(text) and (reserved not in text or not any(key.startswith(reserved) for key in keys))
 
 
-def _encodable(text: str) -> bool:
+def _is_utf8_encodable(text: str) -> bool:
     """Return False if the text contains a lone surrogate."""
     if text.isascii():
         return True
@@ -120,30 +125,30 @@ def _encodable(text: str) -> bool:
     return True
 
 
-def portable(document: Json) -> Json:
+def make_portable(document: Json) -> Json:
     """Replace references to in-process objects with pickles. Raise ConfigurationFailure if that fails."""
     if isinstance(document, dict):
         mapping: dict[str, Json] = document
         if OBJECT in mapping:
-            return pickled(held_object(mapping[OBJECT]))
-        return {key: portable(item) for key, item in mapping.items()}
-    return [portable(item) for item in document] if isinstance(document, list) else document
+            return pickle_value(get_local_object(mapping[OBJECT]))
+        return {key: make_portable(item) for key, item in mapping.items()}
+    return [make_portable(item) for item in document] if isinstance(document, list) else document
 
 
-def holds_values(document: Json) -> bool:
+def contains_markers(document: Json) -> bool:
     """Return whether the document contains an encoded non-JSON value at any depth."""
     if isinstance(document, dict):
-        return is_marked(document) or any(map(holds_values, document.values()))
-    return isinstance(document, list) and any(map(holds_values, document))
+        return is_marked(document) or any(map(contains_markers, document.values()))
+    return isinstance(document, list) and any(map(contains_markers, document))
 
 
 # --- decoding ---
 
 
-def entries_of(document: Json) -> list[Json] | None:
+def get_container_entries(document: Json) -> list[Json] | None:
     """Return the encoded elements of an encoded tuple or set, or None for any other document."""
     mark = next(iter(document), "") if isinstance(document, dict) else ""
-    return document[mark] if mark in _LISTED else None
+    return document[mark] if mark in _CONTAINERS_BY_MARK else None
 
 
 def is_marked(document: Json) -> bool:
@@ -152,34 +157,34 @@ def is_marked(document: Json) -> bool:
     return isinstance(first, str) and first.startswith(_MARK)
 
 
-def restored_text(document: bytes) -> Any:
+def decode_value_bytes(document: bytes) -> Any:
     """Decode a value from serialized JSON."""
     value = json.loads(document)
-    return restored(value) if _MARK.encode() in document else value
+    return decode_value(value) if _MARK.encode() in document else value
 
 
-def restored(document: Json, decode_child: Callable[[Json], Any] | None = None) -> Any:
+def decode_value(document: Json, decode_child: Callable[[Json], Any] | None = None) -> Any:
     """Reverse `encode_value`. `decode_child` decodes container elements and defaults to this function.
 
     Raise ConfigurationFailure if a referenced object or pickled class is no longer available.
     """
-    decode_child = decode_child or restored
+    decode_child = decode_child or decode_value
     if type(document) is list:
         return [decode_child(item) for item in document]
     if type(document) is not dict:
         return document
     mapping: dict[str, Json] = document
     match next(iter(mapping), ""):
-        case mark if mark in _LISTED:
-            return _LISTED[mark](map(decode_child, mapping[mark]))
+        case mark if mark in _CONTAINERS_BY_MARK:
+            return _CONTAINERS_BY_MARK[mark](map(decode_child, mapping[mark]))
         case "$python:dict":
             return {decode_child(key): decode_child(item) for key, item in mapping[_DICT]}
         case "$python:bytes":
             return base64.urlsafe_b64decode(mapping[_BYTES])
         case "$python:object":
-            return held_object(mapping[OBJECT])
+            return get_local_object(mapping[OBJECT])
         case "$python:pickle":
-            return unpickled(mapping)
+            return unpickle_value(mapping)
         case _:
             return {key: decode_child(item) for key, item in mapping.items()}
 
@@ -198,34 +203,36 @@ def as_json(value: Any) -> Json:
     if isinstance(value, list):
         return [as_json(item) for item in value]
     if not is_marked(value):
-        return {key: as_json(item) for key, item in value.items()} if _is_plain_object(value) else readable(value)
+        return (
+            {key: as_json(item) for key, item in value.items()} if _is_plain_object(value) else to_readable_json(value)
+        )
     match next(iter(value)):
-        case mark if mark in _LISTED:
+        case mark if mark in _CONTAINERS_BY_MARK:
             return as_json(value[mark])
         case "$python:dict":
             return {str(as_json(key)): as_json(item) for key, item in value[_DICT]}
         case "$python:bytes":
             return value[_BYTES]
         case "$python:object":
-            return readable(held_object(value[OBJECT]))
+            return to_readable_json(get_local_object(value[OBJECT]))
         case _ if "json" in value:
             return value["json"]
         case _:
             raise ConfigurationFailure("the value is not JSON: only Python functions can use it", detail="")
 
 
-def json_or_document(document: Json) -> Json:
+def to_json_or_document(document: Json) -> Json:
     """Convert a document to plain JSON, or return it unchanged if that is not possible."""
     with suppress(ConfigurationFailure):
         return as_json(document)
     return document
 
 
-def json_text(document: bytes) -> bytes:
+def to_plain_json_bytes(document: bytes) -> bytes:
     """Convert a serialized document to serialized plain JSON."""
     if _MARK.encode() not in document:
         return document
-    return json.dumps(json_or_document(json.loads(document)), separators=(",", ":")).encode()
+    return json.dumps(to_json_or_document(json.loads(document)), separators=(",", ":")).encode()
 
 
 def _is_plain_object(value: Any) -> bool:

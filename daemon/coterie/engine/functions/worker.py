@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, cast
 
 from coterie.engine.context import CONTEXT, ExecutionContext
-from coterie.engine.failures import Classifier, ConfigurationFailure, as_exception
+from coterie.engine.failures import Classifier, ConfigurationFailure, convert_to_exception
 from coterie.engine.functions import messages
-from coterie.engine.functions.binding import NO_ITEM, bind_arguments, given_arguments, parameters_of
-from coterie.engine.functions.iterators import gathered, without_iterators
+from coterie.engine.functions.binding import NO_ITEM, bind_arguments, get_parameters, resolve_arguments
+from coterie.engine.functions.iterators import collect_async_items, materialize_iterators
 from coterie.engine.functions.location import load_function
-from coterie.engine.functions.objects import pickled_and_readable
-from coterie.engine.functions.values import kept, restored
+from coterie.engine.functions.objects import pickle_with_json
+from coterie.engine.functions.values import decode_value, encode_value
 from coterie.engine.model import Json, StepState
 
 CHANNEL: Final = 3
@@ -37,15 +37,15 @@ def main() -> None:
     signal.signal(signal.SIGTERM, _terminate)
     for stream in (sys.stdout, sys.stderr):
         cast("Any", stream).reconfigure(line_buffering=True, errors="backslashreplace")
-    _show_logging()
+    _configure_logging()
     os.set_inheritable(CHANNEL, False)
     channel = WorkerChannel(socket.socket(fileno=CHANNEL))
     channel.send({"ready": os.getpid()})
     while (call := channel.receive()) is not None:
-        channel.send_body(_answer(channel, call))
+        channel.send_body(_handle_call(channel, call))
 
 
-def _show_logging() -> None:
+def _configure_logging() -> None:
     """Send log records of level INFO and above to the run's log, unless user code configures `logging` itself."""
     handler = logging.StreamHandler()
     handler.setFormatter(logging.Formatter("%(levelname)s %(name)s: %(message)s"))
@@ -63,16 +63,16 @@ class WorkerChannel:
 
     def __init__(self, stream: socket.socket) -> None:
         self._stream = stream
-        self._reader = messages.Reader()
+        self._reader = messages.WorkerMessageReader()
         self._lock = threading.RLock()
 
     def send(self, message: dict[str, Any]) -> None:
-        self.send_body(messages.body_of(message))
+        self.send_body(messages.encode_body(message))
 
     def send_body(self, body: bytes) -> None:
         """Send a message that is already encoded."""
         with self._lock:
-            self._stream.sendall(messages.header_of(body) + body)
+            self._stream.sendall(messages.encode_header(body) + body)
 
     def receive(self) -> dict[str, Any] | None:
         """Return the next message, or None if the engine closed the socket."""
@@ -83,11 +83,11 @@ class WorkerChannel:
             self._reader.feed(data)
         return message
 
-    def beat(self, text: str) -> None:
+    def send_heartbeat(self, text: str) -> None:
         """Send a heartbeat. There is no response."""
         self.send({"beat": text})
 
-    def ask(self, method: str, *arguments: Json) -> Json:
+    def query(self, method: str, *arguments: Json) -> Json:
         """Query the engine and return the response. Raise KeyError for an unknown step."""
         with self._lock:
             self.send({"ask": method, "arguments": list(arguments)})
@@ -99,7 +99,7 @@ class WorkerChannel:
         return response["answer"]
 
 
-class DistantRun:
+class RemoteRunReader:
     """A `RunReader` that forwards each call to the engine."""
 
     def __init__(self, channel: WorkerChannel) -> None:
@@ -107,34 +107,34 @@ class DistantRun:
 
     def needs(self, step: str) -> tuple[str, ...]:
         """Return the IDs of the step's dependencies."""
-        return tuple(self._channel.ask("needs", step))
+        return tuple(self._channel.query("needs", step))
 
     def state(self, step: str) -> StepState:
         """Return the state of a step."""
-        return cast("StepState", self._channel.ask("state", step))
+        return cast("StepState", self._channel.query("state", step))
 
     def result(self, step: str) -> Json:
         """Return the result of a step, or None if it has not completed."""
-        return restored(self._channel.ask("result", step))
+        return decode_value(self._channel.query("result", step))
 
     def parallel_results(self, step: str) -> list[Json]:
         """Return the results of a map step's children so far."""
-        return cast("list[Json]", restored(self._channel.ask("parallel_results", step)))
+        return cast("list[Json]", decode_value(self._channel.query("parallel_results", step)))
 
     def errors(self, step: str | None) -> list[Mapping[str, Json]]:
         """Return the failed attempts so far."""
-        return cast("list[Mapping[str, Json]]", self._channel.ask("errors", step))
+        return cast("list[Mapping[str, Json]]", self._channel.query("errors", step))
 
     def plan(self) -> Mapping[str, Json]:
         """Return the execution plan."""
-        return cast("Mapping[str, Json]", self._channel.ask("plan"))
+        return cast("Mapping[str, Json]", self._channel.query("plan"))
 
 
-def _answer(channel: WorkerChannel, call: dict[str, Any]) -> bytes:
+def _handle_call(channel: WorkerChannel, call: dict[str, Any]) -> bytes:
     """Execute one call and return the encoded response."""
     os.environ.update(call["env"])
     try:
-        result = messages.text_of(kept(_perform(channel, call), pickled_and_readable))
+        result = messages.encode_json_bytes(encode_value(_execute_call(channel, call), pickle_with_json))
         if len(result) > call["bytes_max"]:
             raise ConfigurationFailure(
                 f"the result is {len(result)} bytes of JSON, over the limit of {call['bytes_max']} "
@@ -145,22 +145,24 @@ def _answer(channel: WorkerChannel, call: dict[str, Any]) -> bytes:
     except BaseException as error:
         if isinstance(error, SystemExit) and error.code == TERMINATED:
             raise
-        return _failed(as_exception(error))
+        return _encode_failure(convert_to_exception(error))
     finally:
         sys.stdout.flush()
         sys.stderr.flush()
 
 
-def _perform(channel: WorkerChannel, call: dict[str, Any]) -> Any:
-    function = _function(call["function"], call["source_dir"])
-    context = ExecutionContext(**_typed(call["context"]), run=DistantRun(channel), progress=channel.beat)
+def _execute_call(channel: WorkerChannel, call: dict[str, Any]) -> Any:
+    function = _load_function_cached(call["function"], call["source_dir"])
+    context = ExecutionContext(
+        **_decode_context_fields(call["context"]), run=RemoteRunReader(channel), progress=channel.send_heartbeat
+    )
     item = context.item if context.index is not None else NO_ITEM
-    results: dict[str, Any] = restored(call["results"])
-    parameters = parameters_of(function)
+    results: dict[str, Any] = decode_value(call["results"])
+    parameters = get_parameters(function)
     if call["args"] is None and call["kwargs"] is None:
         args, kwargs = bind_arguments(parameters, results, item)
     else:
-        args, kwargs = given_arguments(parameters, call["args"], call["kwargs"], results.__getitem__, item)
+        args, kwargs = resolve_arguments(parameters, call["args"], call["kwargs"], results.__getitem__, item)
     token = CONTEXT.set(context)
     try:
         return _call(function, args, kwargs)
@@ -169,21 +171,21 @@ def _perform(channel: WorkerChannel, call: dict[str, Any]) -> Any:
 
 
 @lru_cache(maxsize=FUNCTIONS_MAX)
-def _function(path: str, source_dir: str | None) -> Callable[..., Any]:
+def _load_function_cached(path: str, source_dir: str | None) -> Callable[..., Any]:
     return load_function(path, None if source_dir is None else Path(source_dir))
 
 
-def _typed(fields: dict[str, Any]) -> dict[str, Any]:
+def _decode_context_fields(fields: dict[str, Any]) -> dict[str, Any]:
     directories = {name: None if fields[name] is None else Path(fields[name]) for name in ("source_dir", "work_dir")}
-    return {**fields, **directories, "item": restored(fields["item"])}
+    return {**fields, **directories, "item": decode_value(fields["item"])}
 
 
 def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     if iscoroutinefunction(function) and getattr(function, "coterie_backend", "asyncio") == "trio":
         import trio
 
-        return trio.run(lambda: _finished(function(*args, **kwargs)))
-    value = without_iterators(function(*args, **kwargs))
+        return trio.run(lambda: _await_result(function(*args, **kwargs)))
+    value = materialize_iterators(function(*args, **kwargs))
     if not isawaitable(value) and not isinstance(value, AsyncIterator):
         return value
     backend = getattr(function, "coterie_backend", "asyncio")
@@ -191,15 +193,15 @@ def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str,
         raise ConfigurationFailure(f"coterie_backend must be 'asyncio' or 'trio', got {backend!r}", detail="")
     import asyncio  # noqa: TID251 - the default backend for users' async functions
 
-    return asyncio.run(_finished(value))
+    return asyncio.run(_await_result(value))
 
 
-async def _finished(value: Any) -> Any:
+async def _await_result(value: Any) -> Any:
     """Await a coroutine, or collect the items of an async generator."""
     if isawaitable(value):
-        value = without_iterators(await value)
-    return await gathered(value) if isinstance(value, AsyncIterator) else value
+        value = materialize_iterators(await value)
+    return await collect_async_items(value) if isinstance(value, AsyncIterator) else value
 
 
-def _failed(error: Exception) -> bytes:
-    return messages.body_of({"failed": Classifier().classify(error).to_json()})
+def _encode_failure(error: Exception) -> bytes:
+    return messages.encode_body({"failed": Classifier().classify(error).to_json()})

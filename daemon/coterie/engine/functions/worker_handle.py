@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import anyio
 
-from coterie.engine.functions.messages import READ_BYTES, Reader, body_of, header_of
+from coterie.engine.functions.messages import READ_BYTES, WorkerMessageReader, encode_body, encode_header
 from coterie.sandbox.spawner import Exit, LineSplitter, Process, SpawnedCommand, Spawner, Stream, SupervisorLost
 
 START_S_MAX: Final = 30.0
@@ -25,25 +25,25 @@ class WorkerDied(Exception):
         self.exit = exit_
 
 
-class Worker:
+class WorkerProcess:
     """A worker process, with its message channel and captured output."""
 
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
-        self._ours: socket.socket | None = None
+        self._socket: socket.socket | None = None
         self._process: Process | None = None
-        self._reader = Reader()
+        self._reader = WorkerMessageReader()
         self._lines = LineSplitter()
         self._log: Callable[[str], None] | None = None
-        self._last: deque[str] = deque(maxlen=LAST_LINES_MAX)
+        self._recent_lines: deque[str] = deque(maxlen=LAST_LINES_MAX)
 
     @property
     def alive(self) -> bool:
         """Whether the process is running. The socket reveals an exit sooner than the supervisor does."""
-        if self._ours is None or self._process is None or self._process.ended:
+        if self._socket is None or self._process is None or self._process.has_ended:
             return False
         try:
-            return bool(self._ours.recv(1, socket.MSG_PEEK))
+            return bool(self._socket.recv(1, socket.MSG_PEEK))
         except BlockingIOError:
             return True
         except ConnectionResetError:
@@ -52,73 +52,73 @@ class Worker:
     @property
     def last_lines(self) -> list[str]:
         """The most recent lines of output."""
-        return list(self._last)
+        return list(self._recent_lines)
 
     async def start(self, spawner: Spawner, argv: tuple[str, ...], env: Mapping[str, str], cwd: Path) -> None:
         """Start the process and wait until it is ready. Raise CannotStart or WorkerDied."""
-        self._ours, child_socket = socket.socketpair()
-        self._ours.setblocking(False)
+        self._socket, child_socket = socket.socketpair()
+        self._socket.setblocking(False)
         with child_socket:
             command = SpawnedCommand(argv, env, cwd, channel=child_socket.fileno())
             try:
-                self._process = await spawner.start(command, self._take)
+                self._process = await spawner.start(command, self._on_output)
             except SupervisorLost:
                 raise WorkerDied(None) from None
         with anyio.fail_after(START_S_MAX):
             await self.receive(READY_BYTES_MAX)
 
     @contextmanager
-    def output_to(self, log: Callable[[str], None]) -> Generator[None]:
+    def redirect_output(self, log: Callable[[str], None]) -> Generator[None]:
         """Send the worker's output to `log` within this context, and flush it on exit."""
         self._lines = LineSplitter()
-        self._last.clear()
+        self._recent_lines.clear()
         self._log = log
         try:
             yield
         finally:
             if self._process is not None:
                 self._process.read_all()  # the worker wrote its output before responding
-            for line in self._lines.end():
-                self._tell(line)
+            for line in self._lines.finish():
+                self._emit_line(line)
             self._log = None
 
-    def _take(self, stream: Stream, data: bytes) -> None:
+    def _on_output(self, stream: Stream, data: bytes) -> None:
         for line in self._lines.feed(data):
-            self._tell(line)
+            self._emit_line(line)
 
-    def _tell(self, line: str) -> None:
-        self._last.append(line)
+    def _emit_line(self, line: str) -> None:
+        self._recent_lines.append(line)
         if self._log is not None:
             self._log(line)
 
     async def send(self, message: dict[str, Any]) -> None:
         """Send a message. Raise TypeError or ValueError if it is not JSON, or WorkerDied."""
-        assert self._ours is not None
-        body = body_of(message)
-        data = memoryview(header_of(body) + body)
+        assert self._socket is not None
+        body = encode_body(message)
+        data = memoryview(encode_header(body) + body)
         while data:
             try:
-                data = data[self._ours.send(data) :]
+                data = data[self._socket.send(data) :]
             except BlockingIOError:
-                await anyio.wait_writable(self._ours)
+                await anyio.wait_writable(self._socket)
             except (BrokenPipeError, ConnectionResetError):
-                await self._died()
+                await self._raise_worker_died()
 
     async def receive(self, bytes_max: int) -> dict[str, Any]:
         """Return the next message. Raise WorkerDied or CannotStart."""
-        assert self._ours is not None
+        assert self._socket is not None
         while (message := self._reader.next(bytes_max)) is None:
-            await anyio.wait_readable(self._ours)
+            await anyio.wait_readable(self._socket)
             try:
-                data = self._ours.recv(READ_BYTES)
+                data = self._socket.recv(READ_BYTES)
             except ConnectionResetError:
                 data = b""
             if not data:
-                await self._died()
+                await self._raise_worker_died()
             self._reader.feed(data)
         return message
 
-    async def _died(self) -> None:
+    async def _raise_worker_died(self) -> None:
         assert self._process is not None
         try:
             raise WorkerDied(await self._process.wait())
@@ -127,7 +127,7 @@ class Worker:
 
     async def close(self) -> None:
         """Stop the process. An idle worker exits by itself; a busy one gets SIGTERM and the grace period."""
-        if self._ours is not None:
-            self._ours.close()
+        if self._socket is not None:
+            self._socket.close()
         if self._process is not None:
             await self._process.stop()

@@ -16,8 +16,8 @@ import coterie
 import coterie_protocols
 from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import ConfigurationFailure, ErrorClass, StepFailed, TemporaryFailure
-from coterie.engine.functions.messages import SLACK_BYTES
-from coterie.engine.functions.worker_handle import START_S_MAX, Worker, WorkerDied
+from coterie.engine.functions.messages import OVERHEAD_BYTES
+from coterie.engine.functions.worker_handle import START_S_MAX, WorkerDied, WorkerProcess
 from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
 from coterie.sandbox.spawner import CannotStart, Exit, Spawner
@@ -28,7 +28,7 @@ IDLE_S: Final = 60.0
 _CONTEXT_FIELDS: Final = tuple(
     field.name for field in fields(ExecutionContext) if field.name not in ("run", "progress")
 )
-_QUESTIONS: Final = frozenset({"needs", "state", "result", "parallel_results", "errors", "plan"})
+_QUERY_METHODS: Final = frozenset({"needs", "state", "result", "parallel_results", "errors", "plan"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class WorkerCall:
     kwargs: Mapping[str, Json] | None = None
     python: str | None = None
 
-    def message(self, bytes_max: int) -> dict[str, Any]:
+    def to_message(self, bytes_max: int) -> dict[str, Any]:
         """Return the call as a protocol message."""
         context: dict[str, Any] = {name: getattr(self.context, name) for name in _CONTEXT_FIELDS}
         context.update(inputs=dict(self.context.inputs), variables=dict(self.context.variables))
@@ -65,10 +65,10 @@ class WorkerCall:
         }
 
 
-_Key = tuple[str, str | None]
+_WorkerKey = tuple[str, str | None]
 
 
-class FunctionWorkers:
+class FunctionWorkerPool:
     """An engine Resource that runs functions in worker processes, one call per process at a time.
 
     Each worker is tied to one interpreter and one source tree, so modules from different trees never mix.
@@ -77,16 +77,16 @@ class FunctionWorkers:
     def __init__(self, settings: EngineSettings) -> None:
         self._settings = settings
         self._limiter = anyio.CapacityLimiter(settings.max_concurrent_tasks)
-        self._idle: deque[tuple[float, _Key, Worker]] = deque()
-        self._idled = anyio.Event()
+        self._idle: deque[tuple[float, _WorkerKey, WorkerProcess]] = deque()
+        self._became_idle = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Stop workers that stay idle too long, and stop all idle workers on cancellation."""
         task_status.started()
         try:
             while True:
-                await self._idled.wait()
-                self._idled = anyio.Event()
+                await self._became_idle.wait()
+                self._became_idle = anyio.Event()
                 while self._idle:
                     since, _, worker = self._idle[0]
                     await anyio.sleep_until(since + IDLE_S)
@@ -118,43 +118,45 @@ class FunctionWorkers:
         finally:
             self._limiter.release()
         if "failed" in response:
-            raise function_failed(response["failed"])
+            raise build_function_error(response["failed"])
         return response["result"]
 
     async def _call(self, spawner: Spawner, call: WorkerCall, log: Callable[[str], None]) -> dict[str, Any]:
-        worker = await self._worker(spawner, call)
+        worker = await self._acquire_worker(spawner, call)
         try:
-            response = await self._conversation(worker, call, log)
+            response = await self._exchange_messages(worker, call, log)
         except WorkerDied as error:
             await worker.close()
-            raise _died(error.exit, worker.last_lines) from None
+            raise _build_worker_died_error(error.exit, worker.last_lines) from None
         except BaseException:  # includes cancellation: a worker interrupted mid-call cannot be reused
             await worker.close()
             raise
-        self._idle.append((anyio.current_time(), _key(call), worker))
-        self._idled.set()
+        self._idle.append((anyio.current_time(), _get_worker_key(call), worker))
+        self._became_idle.set()
         return response
 
-    async def _conversation(self, worker: Worker, call: WorkerCall, log: Callable[[str], None]) -> dict[str, Any]:
+    async def _exchange_messages(
+        self, worker: WorkerProcess, call: WorkerCall, log: Callable[[str], None]
+    ) -> dict[str, Any]:
         """Send a call and handle the worker's heartbeats and queries until its response arrives."""
         bytes_max = self._settings.result_bytes_max
-        with worker.output_to(log):
+        with worker.redirect_output(log):
             try:
-                await worker.send(call.message(bytes_max))
+                await worker.send(call.to_message(bytes_max))
             except (TypeError, ValueError) as error:
                 await worker.close()
                 raise ConfigurationFailure(f"cannot pass an argument that is not JSON: {error}", detail="") from None
             while True:
-                message = await worker.receive(bytes_max + SLACK_BYTES)
+                message = await worker.receive(bytes_max + OVERHEAD_BYTES)
                 if "beat" in message:
                     call.context.heartbeat(message["beat"])
                 elif "ask" in message:
-                    await worker.send(_reply(call.context, message["ask"], message["arguments"]))
+                    await worker.send(_handle_query(call.context, message["ask"], message["arguments"]))
                 else:
                     return message
 
-    async def _worker(self, spawner: Spawner, call: WorkerCall) -> Worker:
-        key = _key(call)
+    async def _acquire_worker(self, spawner: Spawner, call: WorkerCall) -> WorkerProcess:
+        key = _get_worker_key(call)
         for index in range(len(self._idle) - 1, -1, -1):
             if self._idle[index][1] == key:
                 worker = self._idle[index][2]
@@ -162,17 +164,17 @@ class FunctionWorkers:
                 if worker.alive:
                     return worker
                 await worker.close()
-                return await self._worker(spawner, call)
+                return await self._acquire_worker(spawner, call)
         if self._limiter.borrowed_tokens + len(self._idle) > self._limiter.total_tokens and self._idle:
             await self._idle.popleft()[2].close()
         return await self._start(spawner, call)
 
-    async def _start(self, spawner: Spawner, call: WorkerCall) -> Worker:
+    async def _start(self, spawner: Spawner, call: WorkerCall) -> WorkerProcess:
         python = call.python or sys.executable
         working_dir = call.context.source_dir or Path.cwd()
-        worker = Worker(self._settings.grace_s)
+        worker = WorkerProcess(self._settings.grace_s)
         try:
-            await worker.start(spawner, _argv(python), {**self._settings.env}, working_dir)
+            await worker.start(spawner, _build_argv(python), {**self._settings.env}, working_dir)
         except CannotStart as error:
             await worker.close()
             raise ConfigurationFailure(f"Python functions cannot be run with {python}: {error}", detail="") from None
@@ -191,12 +193,12 @@ class FunctionWorkers:
         return worker
 
 
-def _key(call: WorkerCall) -> _Key:
+def _get_worker_key(call: WorkerCall) -> _WorkerKey:
     source = call.context.source_dir
     return call.python or sys.executable, None if source is None else os.fspath(source)
 
 
-def _argv(python: str) -> tuple[str, ...]:
+def _build_argv(python: str) -> tuple[str, ...]:
     """Build the worker's command line.
 
     Our packages go last on `sys.path`, so that the interpreter's own take precedence, but are imported before user
@@ -214,8 +216,8 @@ def _argv(python: str) -> tuple[str, ...]:
     return python, "-c", code, json.dumps(paths)
 
 
-def _reply(context: ExecutionContext, method: str, arguments: list[Any]) -> dict[str, Any]:
-    if method not in _QUESTIONS:
+def _handle_query(context: ExecutionContext, method: str, arguments: list[Any]) -> dict[str, Any]:
+    if method not in _QUERY_METHODS:
         raise ValueError(f"unknown query from a worker: {method!r}")
     try:
         response = getattr(context.run, method)(*arguments)
@@ -224,7 +226,7 @@ def _reply(context: ExecutionContext, method: str, arguments: list[Any]) -> dict
     return {"answer": response}
 
 
-def _died(exit_: Exit | None, last_lines: list[str]) -> TemporaryFailure:
+def _build_worker_died_error(exit_: Exit | None, last_lines: list[str]) -> TemporaryFailure:
     cause = "was killed along with its supervisor" if exit_ is None else f"died during the call: {exit_}"
     hint = "; it may have been killed because the system ran out of memory" if exit_ and exit_.signal == 9 else ""
     return TemporaryFailure(f"the function's worker process {cause}{hint}", detail="\n".join(last_lines))
@@ -237,7 +239,7 @@ class FunctionFailed(StepFailed):
     """
 
 
-def function_failed(failure: dict[str, Any]) -> FunctionFailed:
+def build_function_error(failure: dict[str, Any]) -> FunctionFailed:
     """Rebuild an exception from the `Failure.to_json()` that a worker sent."""
     kind: type[FunctionFailed] = type(str(failure["type"]), (FunctionFailed,), {"__module__": __name__})
     error_class: ErrorClass = failure["class"]

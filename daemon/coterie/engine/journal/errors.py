@@ -4,11 +4,11 @@ import sqlite3
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from coterie.store.errors import explained, is_damage
+from coterie.store.errors import explain_sqlite_error, is_corruption
 from coterie.system.disk import DiskFailed
 from coterie_protocols.errors import UserError
 
-_NOT_WHAT_WAS_WRITTEN = ("Could not decode to UTF-8", "malformed JSON")  # SQLite has no error codes for these
+_CORRUPTION_MESSAGES = ("Could not decode to UTF-8", "malformed JSON")  # SQLite has no error codes for these
 
 
 class KeyTaken(UserError):
@@ -44,7 +44,7 @@ class JournalDamaged(JournalFailed):
 
 
 @contextmanager
-def journal_errors(location: str) -> Generator[None]:
+def translate_journal_errors(location: str) -> Generator[None]:
     """Convert disk, file and locking errors to `JournalFailed`. Programming errors propagate unchanged.
 
     `location` names the file in messages.
@@ -52,7 +52,7 @@ def journal_errors(location: str) -> Generator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        failure = failure_of(location, error)
+        failure = convert_sqlite_error(location, error)
         if failure is None:
             raise
         raise failure from error
@@ -63,7 +63,7 @@ def journal_errors(location: str) -> Generator[None]:
         ) from error
 
 
-def damaged(location: str, reason: str) -> JournalDamaged:
+def build_corruption_error(location: str, reason: str) -> JournalDamaged:
     return JournalDamaged(
         f"{location} is damaged or is not a journal: {reason}",
         "stop the engine, move away this file and all files that start with its name, and restore a backup if "
@@ -71,9 +71,9 @@ def damaged(location: str, reason: str) -> JournalDamaged:
     )
 
 
-def failure_of(location: str, error: sqlite3.Error) -> JournalFailed | None:
+def convert_sqlite_error(location: str, error: sqlite3.Error) -> JournalFailed | None:
     """Return a user-facing error for `error`, or None if it indicates a bug."""
-    if is_damage(error) or str(error).startswith(_NOT_WHAT_WAS_WRITTEN):
-        return damaged(location, str(error))
-    explanation = explained(location, error, "only one engine")
+    if is_corruption(error) or str(error).startswith(_CORRUPTION_MESSAGES):
+        return build_corruption_error(location, str(error))
+    explanation = explain_sqlite_error(location, error, "only one engine")
     return None if explanation is None else JournalFailed(*explanation)

@@ -10,9 +10,15 @@ from threading import Lock
 from typing import Any, Final, Literal
 from weakref import finalize
 
-from coterie.engine.journal.errors import JournalDamaged, JournalFailed, JournalInUse, damaged, journal_errors
+from coterie.engine.journal.errors import (
+    JournalDamaged,
+    JournalFailed,
+    JournalInUse,
+    build_corruption_error,
+    translate_journal_errors,
+)
+from coterie.store.database import check_schema_version, create_private_file, load_migrations, sync_directory, upgrade
 from coterie.store.errors import StoreFailed
-from coterie.store.opening import create_private, refuse_newer, shipped, sync_directory, upgrade
 
 Durability = Literal["strict", "relaxed", "none"]
 """The durability of a commit.
@@ -27,13 +33,13 @@ MIGRATIONS: Final = "coterie.engine.journal"
 """The package that contains the journal's migrations."""
 BUSY_TIMEOUT_S: Final = 0.25  # short, because it blocks the whole engine and no other process should hold the lock
 WAL_PAGES: Final = 1_000  # a commit that grows the write-ahead log (WAL) beyond this triggers a checkpoint
-LOG_COMMITS: Final = 32
+CHECKPOINT_COMMITS: Final = 32
 """The number of synced commits after which the WAL is checkpointed and reused from the start.
 
 Syncing a file that has grown takes twice as long as syncing one that was overwritten, because the file system must also
 commit metadata.
 """
-WAL_BYTES_KEPT: Final = 16 * 1024 * 1024  # a WAL that grew beyond this in a burst is truncated
+WAL_BYTES_MAX: Final = 16 * 1024 * 1024  # a WAL that grew beyond this in a burst is truncated
 WAL_IDLE_BYTES_MAX: Final = 256 * 1024  # maximum WAL size while the engine is idle
 CACHE_KIB: Final = 16 * 1024
 STATEMENTS_MAX: Final = 128
@@ -56,13 +62,13 @@ class JournalFile:
 
     def __init__(self, path: Path | None, durability: Durability) -> None:
         self.path = path
-        self.place = "the in-memory journal" if path is None else str(path)
+        self.location = "the in-memory journal" if path is None else str(path)
         self._closed = False
         self._commits = 0
-        self._reading = Lock()  # since Python 3.12, threads that run the same query can get each other's rows
+        self._read_lock = Lock()  # since Python 3.12, threads that run the same query can get each other's rows
         if path is not None and path.is_dir():
             raise JournalFailed(f"{path} is a directory", "specify a file path for the journal")
-        self._lock = None if path is None else _locked(path)
+        self._lock = None if path is None else _acquire_lock_file(path)
         try:
             self.durability = durability
             self.connection = self._open(durability)
@@ -71,24 +77,24 @@ class JournalFile:
             self._unlock()
             raise
 
-    def all(self, sql: str, values: Sequence[object] = ()) -> list[Row]:
+    def fetch_all(self, sql: str, values: Sequence[object] = ()) -> list[Row]:
         """Return all rows of a query, leaving no read transaction open. Also works after `close`, for reading
         results.
         """
-        with self._reading, journal_errors(self.place):
+        with self._read_lock, translate_journal_errors(self.location):
             if not self._closed or self.path is None:
                 return self.connection.execute(sql, values).fetchall()
             with closing(sqlite3.connect(f"{self.path.resolve().as_uri()}?mode=ro", uri=True)) as connection:
                 return connection.execute(sql, values).fetchall()
 
-    def one(self, sql: str, values: Sequence[object] = ()) -> Row | None:
+    def fetch_one(self, sql: str, values: Sequence[object] = ()) -> Row | None:
         """Return the first row of a query, or None."""
-        rows = self.all(sql, values)
+        rows = self.fetch_all(sql, values)
         return rows[0] if rows else None
 
-    def integer(self, sql: str, values: Sequence[object] = ()) -> int:
+    def fetch_int(self, sql: str, values: Sequence[object] = ()) -> int:
         """Return the first column of the first row of a query that always yields one."""
-        rows = self.all(sql, values)
+        rows = self.fetch_all(sql, values)
         return int(rows[0][0])
 
     @contextmanager
@@ -96,7 +102,7 @@ class JournalFile:
         """Run an atomic transaction. It is durable on exit or, without `sync`, once the next synced commit is."""
         connection = self.connection
         defer_sync = not sync and self.durability == "strict"
-        with journal_errors(self.place):
+        with translate_journal_errors(self.location):
             if defer_sync:  # a later synced commit flushes the entire WAL
                 connection.execute("PRAGMA synchronous = NORMAL")
             try:
@@ -109,11 +115,11 @@ class JournalFile:
                 if defer_sync:
                     connection.execute("PRAGMA synchronous = FULL")
             if sync and self.durability == "strict":
-                self._rewind_log()
+                self._checkpoint_periodically()
 
-    def _rewind_log(self) -> None:
+    def _checkpoint_periodically(self) -> None:
         self._commits += 1
-        if self._commits % LOG_COMMITS == 0:
+        if self._commits % CHECKPOINT_COMMITS == 0:
             self._checkpoint("PASSIVE")
 
     def _checkpoint(self, mode: str) -> None:
@@ -121,28 +127,28 @@ class JournalFile:
         with suppress(sqlite3.OperationalError):
             self.connection.execute(f"PRAGMA wal_checkpoint({mode})")
 
-    def used_bytes(self) -> int:
+    def get_used_bytes(self) -> int:
         """Return the size of the database, excluding free pages."""
-        pages = self.integer("PRAGMA page_count") - self.integer("PRAGMA freelist_count")
-        return pages * self.integer("PRAGMA page_size")
+        pages = self.fetch_int("PRAGMA page_count") - self.fetch_int("PRAGMA freelist_count")
+        return pages * self.fetch_int("PRAGMA page_size")
 
-    def tidy(self) -> bool:
+    def compact(self) -> bool:
         """Checkpoint a large WAL and release some free pages. Return whether more free pages remain."""
         if self.path is None:
             return False
-        free = self.integer("PRAGMA freelist_count")
+        free = self.fetch_int("PRAGMA freelist_count")
         if free > 0:
-            with journal_errors(self.place):  # executescript, because a cursor would stop after one page
+            with translate_journal_errors(self.location):  # executescript, because a cursor would stop after one page
                 self.connection.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES_MAX})")
-        has_more = self.integer("PRAGMA freelist_count") > 0
-        if (free > 0 and not has_more) or self._log_bytes() > WAL_IDLE_BYTES_MAX:
-            self.all("PRAGMA wal_checkpoint(TRUNCATE)")
+        has_more = self.fetch_int("PRAGMA freelist_count") > 0
+        if (free > 0 and not has_more) or self._get_wal_size() > WAL_IDLE_BYTES_MAX:
+            self.fetch_all("PRAGMA wal_checkpoint(TRUNCATE)")
         return has_more
 
     def quick_check(self) -> tuple[str, ...]:
         """Return up to PROBLEMS_MAX integrity problems, or an empty tuple. Reads every page."""
         try:
-            rows = self.all(f"PRAGMA quick_check({PROBLEMS_MAX})")
+            rows = self.fetch_all(f"PRAGMA quick_check({PROBLEMS_MAX})")
         except JournalDamaged as failure:
             return (failure.message,)
         return tuple(str(row[0]) for row in rows if row[0] != "ok")
@@ -161,9 +167,9 @@ class JournalFile:
             self._unlock()
 
     def _open(self, durability: Durability) -> sqlite3.Connection:
-        with journal_errors(self.place):
+        with translate_journal_errors(self.location):
             if self.path is not None:
-                create_private(self.path)
+                create_private_file(self.path)
             connection = sqlite3.connect(
                 ":memory:" if self.path is None else self.path,
                 timeout=BUSY_TIMEOUT_S,
@@ -182,9 +188,11 @@ class JournalFile:
         tables: int = connection.execute("SELECT count(*) FROM sqlite_schema").fetchone()[0]
         owner: int = connection.execute("PRAGMA application_id").fetchone()[0]
         if tables and owner != APPLICATION_ID:
-            raise JournalFailed(f"{self.place} is another program's database", "use a different file for the journal")
+            raise JournalFailed(
+                f"{self.location} is another program's database", "use a different file for the journal"
+            )
         try:
-            refuse_newer(connection, self.path or Path(self.place), shipped(MIGRATIONS))
+            check_schema_version(connection, self.path or Path(self.location), load_migrations(MIGRATIONS))
         except StoreFailed as failure:
             raise JournalFailed(failure.message, failure.hint) from failure
         connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # effective only before the first table is created
@@ -192,32 +200,32 @@ class JournalFile:
         connection.execute("PRAGMA cell_size_check = ON")  # detects corrupt pages as they are read
         connection.execute("PRAGMA trusted_schema = OFF")
         if self.path is not None:
-            self._write_ahead(connection, durability)
-            self._check(connection, self.path)
-        upgrade(connection, self.path or Path(self.place), shipped(MIGRATIONS))
+            self._enable_wal(connection, durability)
+            self._check_integrity(connection, self.path)
+        upgrade(connection, self.path or Path(self.location), load_migrations(MIGRATIONS))
         if self.path is not None:
             sync_directory(self.path.parent)
 
-    def _write_ahead(self, connection: sqlite3.Connection, durability: Durability) -> None:
+    def _enable_wal(self, connection: sqlite3.Connection, durability: Durability) -> None:
         mode: str = connection.execute(_WRITE_AHEAD).fetchone()[0]
         if mode != "wal":
             raise JournalFailed(
-                f"the file system of {self.place} does not support a write-ahead log",
+                f"the file system of {self.location} does not support a write-ahead log",
                 "put the journal on a local disk; network file systems are not supported",
             )
         connection.execute(f"PRAGMA synchronous = {_SYNCHRONOUS[durability]}")
         connection.execute(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
-        connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_KEPT}")
+        connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_MAX}")
 
-    def _check(self, connection: sqlite3.Connection, path: Path) -> None:
+    def _check_integrity(self, connection: sqlite3.Connection, path: Path) -> None:
         if path.stat().st_size <= QUICK_CHECK_BYTES_MAX:
             finding: str = connection.execute("PRAGMA quick_check(1)").fetchone()[0]
             if finding != "ok":
-                raise damaged(self.place, finding.splitlines()[-1])
+                raise build_corruption_error(self.location, finding.splitlines()[-1])
 
-    def _log_bytes(self) -> int:
+    def _get_wal_size(self) -> int:
         try:
-            return os.stat(f"{self.place}-wal").st_size
+            return os.stat(f"{self.location}-wal").st_size
         except FileNotFoundError:
             return 0
 
@@ -227,13 +235,13 @@ class JournalFile:
             self._lock = None
 
 
-def _locked(path: Path) -> int:
+def _acquire_lock_file(path: Path) -> int:
     """Lock a file next to `path` and return its descriptor. The lock lasts until it is closed or the process exits.
 
     The database itself is not used, because closing any descriptor to it would drop SQLite's locks.
     """
     lock_path = path.with_name(f"{path.name}.lock")
-    with journal_errors(str(lock_path)):
+    with translate_journal_errors(str(lock_path)):
         lock = os.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -80,7 +80,7 @@ class StepRow:
 
 
 @dataclass(frozen=True, slots=True)
-class KeptNote:
+class JournalNote:
     """A notable event in an execution's history. `position` is None for events of the whole execution."""
 
     at_ms: int
@@ -104,7 +104,7 @@ class ExecutionChange:
     counts: Mapping[str, int] | None = None
 
 
-def changed(record: ExecutionRecord, change: ExecutionChange | None) -> ExecutionRecord:
+def apply_change(record: ExecutionRecord, change: ExecutionChange | None) -> ExecutionRecord:
     """Return the record with the change applied."""
     updates = (
         {}
@@ -129,7 +129,7 @@ class Journal(Protocol):
         self,
         execution: str,
         rows: Sequence[StepRow] = (),
-        notes: Sequence[KeptNote] = (),
+        notes: Sequence[JournalNote] = (),
         change: ExecutionChange | None = None,
     ) -> None:
         """Write rows, notes and the change in one transaction. Rows replace existing ones. Raise DiskFailed."""
@@ -174,7 +174,7 @@ class Journal(Protocol):
         """Yield (position, result) for the steps in [start, start + count) that have a result, in order."""
         ...
 
-    def notes(self, execution: str, position: int | None = None, after: int = 0) -> list[tuple[int, KeptNote]]:
+    def notes(self, execution: str, position: int | None = None, after: int = 0) -> list[tuple[int, JournalNote]]:
         """Return (sequence number, note) pairs in order, optionally only those of the step at `position`."""
         ...
 

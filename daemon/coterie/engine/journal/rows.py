@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast, get_args
 
 from coterie.engine.journal.file import Row
-from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, KeptNote, NoteKind, StepRow
+from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, NoteKind, StepRow
 from coterie.engine.model import Json, RunState, StepState
 
 _STEP_STATES: Final[frozenset[str]] = frozenset(get_args(StepState))
@@ -20,13 +20,15 @@ _STEP_WRITTEN: Final = (
 _STEP_READ: Final = "position, " + _STEP_WRITTEN.removesuffix(", result")
 # Writing a completed row without a result preserves the stored result of the same attempt. Rows are read without their
 # results, and callers must be able to write them back.
-_KEPT: Final = "excluded.result IS NULL AND excluded.result_blob IS NULL AND excluded.state = 'completed' "
-_SAME: Final = "AND step.state = 'completed' AND step.attempt = excluded.attempt"
+_COMPLETED_WITHOUT_RESULT: Final = (
+    "excluded.result IS NULL AND excluded.result_blob IS NULL AND excluded.state = 'completed' "
+)
+_SAME_ATTEMPT: Final = "AND step.state = 'completed' AND step.attempt = excluded.attempt"
 PUT_STEP: Final = (
     f"INSERT INTO step (key, {_STEP_WRITTEN}) VALUES ({', '.join('?' * 14)}) ON CONFLICT DO UPDATE SET "
     + ", ".join(f"{name} = excluded.{name}" for name in _STEP_WRITTEN.split(", ")[:-2])
     + "".join(
-        f", {name} = CASE WHEN {_KEPT}{_SAME} THEN step.{name} ELSE excluded.{name} END"
+        f", {name} = CASE WHEN {_COMPLETED_WITHOUT_RESULT}{_SAME_ATTEMPT} THEN step.{name} ELSE excluded.{name} END"
         for name in ("result_blob", "result")
     )
 )
@@ -51,7 +53,7 @@ EXECUTIONS: Final = """
     FROM execution e JOIN submission s ON s.execution = e.number JOIN plan p ON p.number = e.plan """
 
 
-def step_row(row: Row) -> StepRow:
+def decode_step_row(row: Row) -> StepRow:
     """Decode the columns of `STEP`. Raise ValueError if they are invalid."""
     position, state, attempt, lost, ready, started, ended, due, arm, tolerated, reason, compensation, blob = row
     if state not in _STEP_STATES:
@@ -62,29 +64,29 @@ def step_row(row: Row) -> StepRow:
     )  # fmt: skip
 
 
-def note_values(execution: int, sequence: int, note: KeptNote) -> Row:
+def encode_note(execution: int, sequence: int, note: JournalNote) -> Row:
     """Return the parameters of `PUT_NOTE`."""
-    return (execution, sequence, note.at_ms, note.kind, note.position, json_text(note.body))
+    return (execution, sequence, note.at_ms, note.kind, note.position, encode_json_column(note.body))
 
 
-def numbered_note(row: Row) -> tuple[int, KeptNote]:
+def decode_note(row: Row) -> tuple[int, JournalNote]:
     """Decode the columns of `NOTES` into a sequence number and a note. Raise ValueError if they are invalid."""
     sequence, at_ms, kind, position, body = row
     if kind not in _NOTE_KINDS:
         raise ValueError(f"invalid note kind {kind!r}")
-    return sequence, KeptNote(at_ms, cast(NoteKind, kind), position, _mapping(body))
+    return sequence, JournalNote(at_ms, cast(NoteKind, kind), position, _decode_json_column(body))
 
 
-def execution_values(record: ExecutionRecord, plan: int) -> Row:
+def encode_execution(record: ExecutionRecord, plan: int) -> Row:
     """Return the parameters of `PUT_EXECUTION`."""
     return (
         record.id, plan, record.workflow, record.name, record.submitter, record.priority, record.key, record.origin,
-        record.source, record.created_ms, record.state, record.started_ms, record.ended_ms, storable(record.reason),
-        json_text(record.outputs), json_text(record.counts),
+        record.source, record.created_ms, record.state, record.started_ms, record.ended_ms, escape_surrogates(record.reason),
+        encode_json_column(record.outputs), encode_json_column(record.counts),
     )  # fmt: skip
 
 
-def execution_record(row: Row, document: bytes) -> ExecutionRecord:
+def decode_execution(row: Row, document: bytes) -> ExecutionRecord:
     """Decode the columns of `EXECUTIONS`. Raise ValueError if they are invalid."""
     (
         _, id_, workflow, name, plan_hash, created, state, inputs, submitter, priority, key, origin, source, code,
@@ -94,13 +96,13 @@ def execution_record(row: Row, document: bytes) -> ExecutionRecord:
         raise ValueError(f"invalid execution state {state!r}")
     return ExecutionRecord(
         id=id_, workflow=workflow, name=name, document=document, plan_hash=plan_hash, created_ms=created,
-        state=cast(RunState, state), inputs=_mapping(inputs), submitter=submitter, priority=priority, key=key,
-        origin=origin, source=source, code=_mapping(code), started_ms=started, ended_ms=ended, reason=reason,
-        outputs=_mapping(outputs), counts=_mapping(counts),
+        state=cast(RunState, state), inputs=_decode_json_column(inputs), submitter=submitter, priority=priority, key=key,
+        origin=origin, source=source, code=_decode_json_column(code), started_ms=started, ended_ms=ended, reason=reason,
+        outputs=_decode_json_column(outputs), counts=_decode_json_column(counts),
     )  # fmt: skip
 
 
-def change_statement(change: ExecutionChange) -> tuple[str, list[object]]:
+def build_update_statement(change: ExecutionChange) -> tuple[str, list[object]]:
     """Build an UPDATE of only the changed columns, which avoids index writes when the state is unchanged.
 
     The statement ends with `number = ?`, and the caller must append that value. It is empty if nothing changes.
@@ -111,27 +113,27 @@ def change_statement(change: ExecutionChange) -> tuple[str, list[object]]:
     if change.started_ms is not None:
         values["started_ms"] = change.started_ms
     if change.reason is not None:
-        values["reason"] = storable(change.reason)
+        values["reason"] = escape_surrogates(change.reason)
     if change.outputs is not None:
-        values["outputs"] = json_text(change.outputs)
+        values["outputs"] = encode_json_column(change.outputs)
     if change.counts is not None:
-        values["counts"] = json_text(change.counts)
+        values["counts"] = encode_json_column(change.counts)
     if not values:
         return "", []
     return f"UPDATE execution SET {', '.join(f'{name} = ?' for name in values)} WHERE number = ?", [*values.values()]
 
 
-def storable(text: str) -> str:
+def escape_surrogates(text: str) -> str:
     """Escape lone surrogates, such as those from file names that are not valid UTF-8."""
     return text if text.isascii() else text.encode("utf-8", "backslashreplace").decode("utf-8")
 
 
-def json_text(value: Mapping[str, Json]) -> str:
+def encode_json_column(value: Mapping[str, Json]) -> str:
     """Encode a mapping as compact ASCII JSON. Raise TypeError if it is not serializable."""
     return "{}" if not value else json.dumps(value, separators=(",", ":"))
 
 
-def _mapping(text: str) -> dict[str, Any]:
+def _decode_json_column(text: str) -> dict[str, Any]:
     if text == "{}":
         return {}
     value = json.loads(text)
@@ -140,10 +142,10 @@ def _mapping(text: str) -> dict[str, Any]:
     return cast(dict[str, Any], value)
 
 
-def step_values(execution: int, row: StepRow, result: bytes | None, blob: str | None) -> Sequence[object]:
+def encode_step_row(execution: int, row: StepRow, result: bytes | None, blob: str | None) -> Sequence[object]:
     """Return the parameters of `PUT_STEP`. The step's result is either inline in `result` or referenced by `blob`."""
     return (
         (execution << POSITION_BITS) + row.position, row.state, row.attempt, row.lost, row.ready_ms, row.started_ms,
-        row.ended_ms, row.due_ms, row.arm, row.tolerated, row.reason if row.reason.isascii() else storable(row.reason),
-        row.compensation if row.compensation.isascii() else storable(row.compensation), blob, result,
+        row.ended_ms, row.due_ms, row.arm, row.tolerated, row.reason if row.reason.isascii() else escape_surrogates(row.reason),
+        row.compensation if row.compensation.isascii() else escape_surrogates(row.compensation), blob, result,
     )  # fmt: skip

@@ -6,8 +6,8 @@ from typing import Final
 
 from coterie.engine.journal.executions import ExecutionRecords
 from coterie.engine.journal.file import Durability, JournalFile, Row
-from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, KeptNote, StepRow
-from coterie.engine.journal.retention import BlobsPort, Pruned, ResultFiles, Retention
+from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
+from coterie.engine.journal.retention import BlobsPort, PruneBatchResult, ResultFiles, Retention
 from coterie.engine.journal.rows import (
     AT_POSITION,
     NOTES,
@@ -15,13 +15,13 @@ from coterie.engine.journal.rows import (
     PUT_STEP,
     STEP,
     STEPS_FROM,
-    change_statement,
-    note_values,
-    numbered_note,
-    step_row,
-    step_values,
+    build_update_statement,
+    decode_note,
+    decode_step_row,
+    encode_note,
+    encode_step_row,
 )
-from coterie.engine.journal.timeline import AttemptRecord, StepTimes, Timeline, Totals, chunked
+from coterie.engine.journal.timeline import AttemptRecord, StepTimes, Timeline, Totals, iter_rows_in_chunks
 
 INLINE_BYTES_MAX: Final = 64 * 1024
 RESULT_ROWS: Final = 64  # results read per query, regardless of size
@@ -67,15 +67,15 @@ class SqliteJournal:
         file_refs: list[Row] = []
         with self._file.transaction(sync=sync) as connection:
             number = self._executions.add(record)
-            connection.executemany(PUT_STEP, self._values(number, rows, file_refs))
+            connection.executemany(PUT_STEP, self._encode_rows(number, rows, file_refs))
             connection.executemany(_NEEDS_FILE, file_refs)
-        self._executions.added(record, number)
+        self._executions.cache_added(record, number)
 
     def commit(
         self,
         execution: str,
         rows: Sequence[StepRow] = (),
-        notes: Sequence[KeptNote] = (),
+        notes: Sequence[JournalNote] = (),
         change: ExecutionChange | None = None,
     ) -> None:
         """Write rows, notes and the change in one transaction. Raise DiskFailed or NotFound.
@@ -83,18 +83,18 @@ class SqliteJournal:
         Rows replace existing ones, except that a completed row without a result or blob keeps the stored result of the
         same attempt. This lets callers write back rows that they read without results.
         """
-        number = self._executions.number(execution)
+        number = self._executions.get_number(execution)
         file_refs: list[Row] = []
-        values = self._values(number, rows, file_refs)  # large results must be on disk before their rows
+        values = self._encode_rows(number, rows, file_refs)  # large results must be on disk before their rows
         with self._file.transaction() as connection:
             connection.executemany(PUT_STEP, values)
             if file_refs:
                 connection.executemany(_NEEDS_FILE, file_refs)
             if notes:
-                numbered = enumerate(notes, self._file.integer(_LAST_NOTE, (number,)) + 1)
-                connection.executemany(PUT_NOTE, [note_values(number, sequence, note) for sequence, note in numbered])
+                numbered = enumerate(notes, self._file.fetch_int(_LAST_NOTE, (number,)) + 1)
+                connection.executemany(PUT_NOTE, [encode_note(number, sequence, note) for sequence, note in numbered])
             if change is not None:
-                self._change(number, change)
+                self._update_execution(number, change)
 
     def execution(self, id_: str) -> ExecutionRecord:
         """Return the execution with this ID. Raise NotFound."""
@@ -109,39 +109,39 @@ class SqliteJournal:
 
     def by_key(self, key: str) -> ExecutionRecord | None:
         """Return the execution submitted with `key`, if any."""
-        return self._executions.by_key(key)
+        return self._executions.find_by_key(key)
 
     def executions(self, limit: int, workflow: str | None = None) -> list[ExecutionRecord]:
         """Return executions, newest first, with empty documents."""
-        return self._executions.newest(limit, workflow)
+        return self._executions.list_newest(limit, workflow)
 
     def unfinished(self) -> list[ExecutionRecord]:
         """Return the unfinished executions, oldest first."""
-        return self._executions.unfinished()
+        return self._executions.list_unfinished()
 
     def sources(self) -> set[str]:
         """Return the source trees of all executions, finished or not."""
-        return self._executions.sources()
+        return self._executions.list_sources()
 
     def rows(self, execution: str, start: int = 0, limit: int | None = None) -> Iterator[StepRow]:
         """Yield step rows in position order from `start`, without their results (see `result`).
 
         Rows are read in chunks and may change between chunks.
         """
-        number = self._executions.number(execution)
-        return self._decoded(chunked(self._file, STEPS_FROM, number, start, limit))
+        number = self._executions.get_number(execution)
+        return self._decode_rows(iter_rows_in_chunks(self._file, STEPS_FROM, number, start, limit))
 
     def row(self, execution: str, position: int) -> StepRow | None:
         """Return one step row, without its result."""
-        row = self._file.one(STEP, (self._executions.number(execution), position))
+        row = self._file.fetch_one(STEP, (self._executions.get_number(execution), position))
         if row is None:
             return None
-        with self._executions.decoding():
-            return step_row(row)
+        with self._executions.translate_decode_errors():
+            return decode_step_row(row)
 
     def result(self, execution: str, position: int) -> bytes | None:
         """Return the JSON result of a completed step, whether inline or in a blob, or None if it has none."""
-        row = self._file.one(_RESULT, (self._executions.number(execution), position))
+        row = self._file.fetch_one(_RESULT, (self._executions.get_number(execution), position))
         if row is None:
             return None
         result, blob = row
@@ -149,17 +149,17 @@ class SqliteJournal:
 
     def results(self, execution: str, start: int, count: int) -> Iterator[tuple[int, bytes]]:
         """Yield (position, result) for the steps in [start, start + count) that have a result, in order."""
-        return self._results_between(self._executions.number(execution), start, start + count)
+        return self._iter_results(self._executions.get_number(execution), start, start + count)
 
-    def notes(self, execution: str, position: int | None = None, after: int = 0) -> list[tuple[int, KeptNote]]:
+    def notes(self, execution: str, position: int | None = None, after: int = 0) -> list[tuple[int, JournalNote]]:
         """Return (sequence number, note) pairs in order, optionally only those of the step at `position`."""
-        number = self._executions.number(execution)
+        number = self._executions.get_number(execution)
         position_filter, values = ("", ()) if position is None else (" AND position = ?", (position,))
-        rows = self._file.all(f"{NOTES}{position_filter} ORDER BY sequence", (number, after, *values))
-        with self._executions.decoding():
-            return [numbered_note(row) for row in rows]
+        rows = self._file.fetch_all(f"{NOTES}{position_filter} ORDER BY sequence", (number, after, *values))
+        with self._executions.translate_decode_errors():
+            return [decode_note(row) for row in rows]
 
-    def signals(self, execution: str, name: str) -> list[tuple[int, KeptNote]]:
+    def signals(self, execution: str, name: str) -> list[tuple[int, JournalNote]]:
         """Return the "signalled" notes with this signal name, in order."""
         return self._timeline.signals(execution, name)
 
@@ -191,23 +191,23 @@ class SqliteJournal:
         """
         count, has_more = 0, True
         while has_more:  # terminates: every batch deletes rows
-            batch = self.prune_piece(keep_bytes_max, keep_s, now_ms)
-            count, has_more = count + batch.executions, batch.more
-        while self.tidy():  # terminates: every call releases pages
+            batch = self.prune_batch(keep_bytes_max, keep_s, now_ms)
+            count, has_more = count + batch.executions, batch.has_more
+        while self.compact():  # terminates: every call releases pages
             pass
         return count
 
-    def prune_piece(self, keep_bytes_max: int, keep_s: float, now_ms: int) -> Pruned:
+    def prune_batch(self, keep_bytes_max: int, keep_s: float, now_ms: int) -> PruneBatchResult:
         """Run one batch of `prune`, which blocks for a few milliseconds. Repeat while the result has `has_more` set."""
-        return self._retention.piece(keep_bytes_max, keep_s, now_ms)
+        return self._retention.prune_batch(keep_bytes_max, keep_s, now_ms)
 
-    def tidy(self) -> bool:
+    def compact(self) -> bool:
         """Truncate a large WAL and release free pages. Return whether more work remains. Call this while idle."""
-        return self._file.tidy()
+        return self._file.compact()
 
-    def used_bytes(self) -> int:
+    def get_used_bytes(self) -> int:
         """Return the disk usage that `prune` compares with `keep_bytes_max`."""
-        return self._retention.used_bytes()
+        return self._retention.get_used_bytes()
 
     def quick_check(self) -> tuple[str, ...]:
         """Return the file's integrity problems, or an empty tuple. Reads every page."""
@@ -217,7 +217,7 @@ class SqliteJournal:
         """Flush pending writes and release the file. Idempotent."""
         self._file.close()
 
-    def _values(self, number: int, rows: Iterable[StepRow], file_refs: list[Row]) -> list[Sequence[object]]:
+    def _encode_rows(self, number: int, rows: Iterable[StepRow], file_refs: list[Row]) -> list[Sequence[object]]:
         """Encode rows, moving large results to files and appending the references to `file_refs`."""
         values: list[Sequence[object]] = []
         for row in rows:
@@ -227,22 +227,22 @@ class SqliteJournal:
                 file_refs.append((blob, number, len(result)))
                 result = None
             elif blob is not None:
-                file_refs.append((blob, number, self._results.size(blob)))
-            values.append(step_values(number, row, result, blob))
+                file_refs.append((blob, number, self._results.get_size(blob)))
+            values.append(encode_step_row(number, row, result, blob))
         return values
 
-    def _results_between(self, number: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
-        while rows := self._file.all(_RESULTS, (number, start, end, RESULT_ROWS)):
+    def _iter_results(self, number: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+        while rows := self._file.fetch_all(_RESULTS, (number, start, end, RESULT_ROWS)):
             for position, result, blob in rows:
                 yield position, result if blob is None else self._results.get(blob)
             start = rows[-1][0] + 1
 
-    def _change(self, number: int, change: ExecutionChange) -> None:
-        sql, values = change_statement(change)
+    def _update_execution(self, number: int, change: ExecutionChange) -> None:
+        sql, values = build_update_statement(change)
         if sql:
             self._file.connection.execute(sql, (*values, number))
 
-    def _decoded(self, rows: Iterator[Row]) -> Iterator[StepRow]:
-        with self._executions.decoding():
+    def _decode_rows(self, rows: Iterator[Row]) -> Iterator[StepRow]:
+        with self._executions.translate_decode_errors():
             for row in rows:
-                yield step_row(row)
+                yield decode_step_row(row)

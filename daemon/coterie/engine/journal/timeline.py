@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from coterie.engine.journal.executions import ExecutionRecords
 from coterie.engine.journal.file import JournalFile, Row
-from coterie.engine.journal.port import KeptNote
-from coterie.engine.journal.rows import FROM_POSITION, NOTES, OF_EXECUTION, numbered_note
+from coterie.engine.journal.port import JournalNote
+from coterie.engine.journal.rows import FROM_POSITION, NOTES, OF_EXECUTION, decode_note
 from coterie.engine.model import Json, StepState
 
 CHUNK_ROWS: Final = 1_000  # rows per query; no read transaction stays open between chunks
@@ -26,7 +26,7 @@ _BY_STEP: Final = f"""
         FROM execution e JOIN plan p ON p.number = e.plan WHERE p.hash = ? ORDER BY e.number DESC LIMIT ?)
     CROSS JOIN step ON key >= first AND key < behind
     GROUP BY position ORDER BY position"""
-_EARLIER: Final = """
+_RETRIED_DURATION: Final = """
     SELECT sum(coalesce(json_extract(n.body, '$.ended_ms'), n.at_ms) - json_extract(n.body, '$.started_ms'))
     FROM note n JOIN step s ON s.key = (n.execution << 32) + n.position
     WHERE n.execution = ? AND n.kind IN ('failed', 'lost') AND json_extract(n.body, '$.attempt') < s.attempt"""
@@ -88,8 +88,8 @@ class Timeline:
 
     def times(self, execution: str) -> Iterator[StepTimes]:
         """Yield each step's times in position order. Rows are read in chunks and may change between chunks."""
-        number = self._executions.number(execution)
-        return map(StepTimes._make, chunked(self._file, _TIMES, number, 0))
+        number = self._executions.get_number(execution)
+        return map(StepTimes._make, iter_rows_in_chunks(self._file, _TIMES, number, 0))
 
     def attempts(self, execution: str, position: int | None = None) -> Iterator[AttemptRecord]:
         """Yield the attempts of all steps, or of one, ordered by position and then by time.
@@ -97,40 +97,42 @@ class Timeline:
         Earlier attempts come from "failed" and "lost" notes, whose bodies hold `attempt`, `started_ms` and `ended_ms`.
         The note's timestamp is used if `ended_ms` is missing.
         """
-        number = self._executions.number(execution)
+        number = self._executions.get_number(execution)
         position_filter, values = ("", ()) if position is None else (" AND position = ?", (position,))
         notes: dict[int, list[AttemptRecord]] = {}
-        with self._executions.decoding():
-            for row in self._file.all(f"{_FAILURES}{position_filter} ORDER BY sequence", (number, 0, *values)):
-                attempt = _told(row)
+        with self._executions.translate_decode_errors():
+            for row in self._file.fetch_all(f"{_FAILURES}{position_filter} ORDER BY sequence", (number, 0, *values)):
+                attempt = _decode_attempt_note(row)
                 notes.setdefault(attempt.position, []).append(attempt)
         first, limit = (0, None) if position is None else (position, 1)
-        for row in chunked(self._file, _TIMES, number, first, limit):
+        for row in iter_rows_in_chunks(self._file, _TIMES, number, first, limit):
             if position in (None, row[0]):
-                yield from _attempts(StepTimes(*row), notes.get(row[0], []))
+                yield from _merge_attempts(StepTimes(*row), notes.get(row[0], []))
 
     def totals(self, execution: str) -> Totals:
         """Return totals over the steps of an execution, including map children."""
-        rows = self._file.all(_OF_EXECUTION, (self._executions.number(execution),))
-        return _totals(rows[0])
+        rows = self._file.fetch_all(_OF_EXECUTION, (self._executions.get_number(execution),))
+        return _decode_totals(rows[0])
 
     def step_totals(self, plan_hash: str, executions_max: int) -> dict[int, Totals]:
         """Return totals by step position over the newest executions of a plan."""
-        return {row[0]: _totals(row[1:]) for row in self._file.all(_BY_STEP, (plan_hash, executions_max))}
+        return {row[0]: _decode_totals(row[1:]) for row in self._file.fetch_all(_BY_STEP, (plan_hash, executions_max))}
 
     def repeated_ms(self, execution: str) -> int:
         """Return the milliseconds spent on attempts that were later retried."""
-        row = self._file.one(_EARLIER, (self._executions.number(execution),))
+        row = self._file.fetch_one(_RETRIED_DURATION, (self._executions.get_number(execution),))
         return 0 if row is None or row[0] is None else int(row[0])
 
-    def signals(self, execution: str, name: str) -> list[tuple[int, KeptNote]]:
+    def signals(self, execution: str, name: str) -> list[tuple[int, JournalNote]]:
         """Return the signals with this name and their sequence numbers, in order."""
-        rows = self._file.all(_SIGNALS, (self._executions.number(execution), 0, name))
-        with self._executions.decoding():
-            return [numbered_note(row) for row in rows]
+        rows = self._file.fetch_all(_SIGNALS, (self._executions.get_number(execution), 0, name))
+        with self._executions.translate_decode_errors():
+            return [decode_note(row) for row in rows]
 
 
-def chunked(file: JournalFile, sql: str, execution: int, start: int, limit: int | None = None) -> Iterator[Row]:
+def iter_rows_in_chunks(
+    file: JournalFile, sql: str, execution: int, start: int, limit: int | None = None
+) -> Iterator[Row]:
     """Yield the rows of `sql` in chunks.
 
     The query takes an execution, a start position and a row limit, and its first column must be the position.
@@ -138,7 +140,7 @@ def chunked(file: JournalFile, sql: str, execution: int, start: int, limit: int 
     remaining = limit
     while remaining is None or remaining > 0:
         size = CHUNK_ROWS if remaining is None else min(remaining, CHUNK_ROWS)
-        rows = file.all(sql, (execution, start, size))
+        rows = file.fetch_all(sql, (execution, start, size))
         yield from rows
         if len(rows) < size:
             return
@@ -146,25 +148,25 @@ def chunked(file: JournalFile, sql: str, execution: int, start: int, limit: int 
         remaining = None if remaining is None else remaining - size
 
 
-def _told(row: Row) -> AttemptRecord:
-    _, note = numbered_note(row)
+def _decode_attempt_note(row: Row) -> AttemptRecord:
+    _, note = decode_note(row)
     assert note.position is not None
-    attempt, started, ended = (_integer(note.body, name) for name in ("attempt", "started_ms", "ended_ms"))
+    attempt, started, ended = (_get_int(note.body, name) for name in ("attempt", "started_ms", "ended_ms"))
     return AttemptRecord(
         note.position, attempt or 0, note.kind, started, note.at_ms if ended is None else ended, note.body
     )
 
 
-def _attempts(row: StepTimes, noted_attempts: list[AttemptRecord]) -> Iterator[AttemptRecord]:
+def _merge_attempts(row: StepTimes, noted_attempts: list[AttemptRecord]) -> Iterator[AttemptRecord]:
     yield from noted_attempts
     if row.started_ms is not None and all(attempt.attempt != row.attempt for attempt in noted_attempts):
         yield AttemptRecord(row.position, row.attempt, row.state, row.started_ms, row.ended_ms)
 
 
-def _integer(body: Mapping[str, Json], name: str) -> int | None:
+def _get_int(body: Mapping[str, Json], name: str) -> int | None:
     value = body.get(name)
     return value if isinstance(value, int) else None
 
 
-def _totals(row: Row) -> Totals:
+def _decode_totals(row: Row) -> Totals:
     return Totals(*(value or 0 for value in row))

@@ -7,10 +7,10 @@ from itertools import repeat
 from typing import Final
 
 from coterie.engine.machine.execution_table import ExecutionTable
-from coterie.engine.machine.step_graph import Children, StepGraph, StepGroup
+from coterie.engine.machine.step_graph import ChildSettings, StepGraph, StepGroup
 
 NO_GROUP: Final = -1
-PLAIN: Final = Children()
+DEFAULT_CHILD_SETTINGS: Final = ChildSettings()
 
 
 class ActiveGroup:
@@ -19,7 +19,19 @@ class ActiveGroup:
     For the children of a map step, `owner` is the map step and `unfinished` counts the children that have not finished.
     """
 
-    __slots__ = ("fail_fast", "failed", "first", "index", "left", "limit", "members", "owner", "queue", "rule", "taken")
+    __slots__ = (
+        "fail_fast",
+        "failed",
+        "first",
+        "index",
+        "limit",
+        "members",
+        "owner",
+        "queue",
+        "rule",
+        "unfinished",
+        "used_slots",
+    )
 
     def __init__(
         self,
@@ -28,7 +40,7 @@ class ActiveGroup:
         members: Sequence[int],
         owner: int = NO_GROUP,
         first: int = 0,
-        rule: Children = PLAIN,
+        rule: ChildSettings = DEFAULT_CHILD_SETTINGS,
     ) -> None:
         self.index = index
         self.limit = group.max_concurrent
@@ -37,8 +49,8 @@ class ActiveGroup:
         self.owner = owner
         self.first = first
         self.rule = rule
-        self.left = len(members)
-        self.taken = 0
+        self.unfinished = len(members)
+        self.used_slots = 0
         self.failed = False
         self.queue: deque[int] = deque()
 
@@ -62,33 +74,37 @@ class StepGroups:
             for index, group in enumerate(graph.groups):
                 self.groups.append(ActiveGroup(index, group, members[index]))
 
-    def group(self, position: int) -> ActiveGroup | None:
+    def get_group(self, position: int) -> ActiveGroup | None:
         """Return the group that limits the step, if any."""
         if self._group_of is None:
             return None
         index = self._group_of[position]
         return None if index == NO_GROUP else self.groups[index]
 
-    def owner(self, position: int) -> int | None:
+    def get_owner(self, position: int) -> int | None:
         """Return the position of the step's parent map step, if any."""
         if position < self.size:
             return None
-        group = self.group(position)
+        group = self.get_group(position)
         assert group is not None
         return group.owner
 
-    def name(self, position: int) -> str:
+    def get_name(self, position: int) -> str:
         """Return the step's ID, such as `resize[3]` for the fourth child of `resize`."""
         indices = ""
-        while (owner := self.owner(position)) is not None:
+        while (owner := self.get_owner(position)) is not None:
             indices = f"[{position - self.maps[owner].first}]{indices}"
             position = owner
         return self.graph.ids[position] + indices
 
-    def grow(self, owner: int, count: int) -> ActiveGroup:
+    def add_children(self, owner: int, count: int) -> ActiveGroup:
         """Append `count` children for map step `owner`. They do not start until offered."""
-        rule = self.graph.children.get(owner, PLAIN) if owner < self.size else self._inner_rule(owner)
-        first = self.table.grow(count)
+        rule = (
+            self.graph.children.get(owner, DEFAULT_CHILD_SETTINGS)
+            if owner < self.size
+            else self._get_nested_settings(owner)
+        )
+        first = self.table.add_rows(count)
         if self._group_of is None:
             self._group_of = array("i", repeat(NO_GROUP, first))
         group = ActiveGroup(len(self.groups), rule.group, range(first, first + count), owner, first, rule)
@@ -97,6 +113,6 @@ class StepGroups:
         self.maps[owner] = group
         return group
 
-    def _inner_rule(self, owner: int) -> Children:
-        group = self.group(owner)
-        return PLAIN if group is None or group.rule.inner is None else group.rule.inner
+    def _get_nested_settings(self, owner: int) -> ChildSettings:
+        group = self.get_group(owner)
+        return DEFAULT_CHILD_SETTINGS if group is None or group.rule.inner is None else group.rule.inner

@@ -7,7 +7,7 @@ Each transition costs time proportional to the steps that it affects, so a whole
 from collections.abc import Iterable, Mapping
 
 from coterie.engine.journal.port import StepRow
-from coterie.engine.machine import execution_by_hand, execution_restore
+from coterie.engine.machine import execution_restore, manual_commands
 from coterie.engine.machine.execution_report import ExecutionReport
 from coterie.engine.machine.execution_table import (
     CANCELLED,
@@ -28,7 +28,7 @@ from coterie.engine.machine.step_graph import StepGraph
 from coterie_protocols.errors import UserError
 
 
-class BadTransition(RuntimeError):
+class InvalidTransition(RuntimeError):
     """The driver reported an event that is impossible in the step's current state. This indicates a bug."""
 
 
@@ -69,18 +69,18 @@ class ExecutionMachine(ExecutionReport):
 
     def begin(self, now_ms: int) -> None:
         """Start the execution, or continue it after `restore`. May be called only once."""
-        if self._begun:
-            raise BadTransition("the execution has already started")
-        self._begun = True
+        if self._started:
+            raise InvalidTransition("the execution has already started")
+        self._started = True
         flow = self._flow
         if self._cancel_reason is not None:
             flow.halt_all(StepEnding(CANCELLED, self._cancel_reason))
         flow.wake(now_ms)
-        code, missing, firsts = self._table.code, self._table.missing, flow.graph.firsts
+        code, missing, firsts = self._table.code, self._table.missing, flow.graph.merge_first_steps
         for position in range(flow.size):
             if not code[position] and (not missing[position] or position in firsts):
                 flow.decide(position)
-        self._go_on()
+        self._advance()
 
     def pause(self, now_ms: int) -> None:
         """Stop starting steps until `resume`. Running steps continue."""
@@ -91,7 +91,7 @@ class ExecutionMachine(ExecutionReport):
         """Resume a paused execution."""
         if self._flow.paused:
             self._flow.resume()
-            self._go_on()
+            self._advance()
 
     def cancel(self, reason: str, now_ms: int) -> None:
         """Cancel all unfinished steps, emitting `Stop` for running ones, and clear any pause.
@@ -100,13 +100,13 @@ class ExecutionMachine(ExecutionReport):
         """
         if self._cancel_reason is not None:
             return
-        if self._table.all_ended:
+        if self._table.all_finished:
             self.resume(now_ms)
             return
         self._cancel_reason = reason or "cancelled"
         self._flow.paused = False
         self._flow.halt_all(StepEnding(CANCELLED, self._cancel_reason))
-        self._go_on()
+        self._advance()
 
     def wake(self, now_ms: int) -> None:
         """Make the steps whose retries are due ready."""
@@ -118,50 +118,52 @@ class ExecutionMachine(ExecutionReport):
 
     # --- attempts ---
 
-    def started(self, position: int, now_ms: int) -> None:
+    def mark_started(self, position: int, now_ms: int) -> None:
         """Record that a ready step was admitted and is starting its next attempt."""
         table = self._table
         if table.code[position] != READY:
-            raise self._bad(position, "started")
-        table.put(position, RUNNING)
+            raise self._build_transition_error(position, "started")
+        table.set_code(position, RUNNING)
         table.attempt[position] += 1
         table.changed[position] = None
         if table.reason:
             table.reason.pop(position, None)
 
-    def completed(self, position: int, now_ms: int, *, arm: str | None = None) -> None:
+    def mark_completed(self, position: int, now_ms: int, *, arm: str | None = None) -> None:
         """Record that a step succeeded, even if it was being stopped. `arm` is the branch that a conditional chose."""
         if self._table.code[position] != RUNNING:
-            raise self._bad(position, "completed")
-        self._no_children_left(position, "completed")
+            raise self._build_transition_error(position, "completed")
+        self._check_children_finished(position, "completed")
         if arm is not None:
             self._table.arm[position] = arm
-        self._undo.completed(position, now_ms)
+        self._undo.record_completion(position, now_ms)
         self._flow.end(position, COMPLETED)
-        self._go_on()
+        self._advance()
 
-    def failed(self, position: int, reason: str, now_ms: int, *, tolerated: bool = False) -> None:
+    def mark_failed(self, position: int, reason: str, now_ms: int, *, tolerated: bool = False) -> None:
         """Record the final failure of a running step, or of a ready step that timed out in the queue.
 
         A `tolerated` failure counts as completed. A map step fails only after its children have been stopped.
         """
-        self._begun_and_not_ended(position, "failed")
+        self._check_active(position, "failed")
         code = TOLERATED if tolerated else FAILED
         ending = self._flow.stopping.get(position)
         group = self._flow.maps.get(position)
-        if group is not None and group.left:
+        if group is not None and group.unfinished:
             self._flow.halt(position, StepEnding(code, reason or "failed"))
         elif ending is not None and ending.code == WAIVED:
             self._flow.end(position, WAIVED, ending.reason)
         else:
             self._flow.end(position, code, reason)
-        self._go_on()
+        self._advance()
 
     def retry_at(self, position: int, due_ms: int, now_ms: int, *, reason: str = "") -> None:
         """Record a failed attempt and schedule a retry at `due_ms`. A step that was being stopped ends instead."""
-        self._begun_and_not_ended(position, "retry_at")
+        self._check_active(position, "retry_at")
         if position in self._flow.maps:
-            raise self._bad(position, "retried, because a map step's children are retried individually")
+            raise self._build_transition_error(
+                position, "retried, because a map step's children are retried individually"
+            )
         ending = self._flow.stopping.get(position)
         if ending is not None:
             self._flow.end(position, ending.code, ending.reason)
@@ -170,27 +172,27 @@ class ExecutionMachine(ExecutionReport):
             if reason:
                 self._table.reason[position] = reason
             self._flow.wait_until(position, due_ms)
-        self._go_on()
+        self._advance()
 
-    def skipped(self, position: int, reason: str, now_ms: int) -> None:
+    def mark_skipped(self, position: int, reason: str, now_ms: int) -> None:
         """Record that a step was skipped because its condition is false."""
-        self._begun_and_not_ended(position, "skipped")
-        self._no_children_left(position, "skipped")
+        self._check_active(position, "skipped")
+        self._check_children_finished(position, "skipped")
         self._flow.end(position, SKIPPED, reason)
-        self._go_on()
+        self._advance()
 
-    def cancelled(self, position: int, now_ms: int, *, reason: str = "") -> None:
+    def mark_cancelled(self, position: int, now_ms: int, *, reason: str = "") -> None:
         """Record that a running step has been stopped."""
         if self._table.code[position] != RUNNING:
-            raise self._bad(position, "cancelled")
-        self._no_children_left(position, "cancelled")
+            raise self._build_transition_error(position, "cancelled")
+        self._check_children_finished(position, "cancelled")
         ending = self._flow.stopping.get(position, StepEnding(CANCELLED, reason))
         self._flow.end(position, ending.code, ending.reason)
-        self._go_on()
+        self._advance()
 
     # --- children of map steps ---
 
-    def expanded(self, position: int, count: int, now_ms: int) -> int:
+    def expand(self, position: int, count: int, now_ms: int) -> int:
         """Create `count` children for a running map step and return the first of their consecutive positions.
 
         The map step stays running until `Gather`. The graph defines the children's concurrency limit and whether the
@@ -198,60 +200,60 @@ class ExecutionMachine(ExecutionReport):
         """
         flow = self._flow
         if self._table.code[position] != RUNNING or position in flow.maps:
-            raise self._bad(position, "expanded")
-        group = flow.grow(position, count)
+            raise self._build_transition_error(position, "expanded")
+        group = flow.add_children(position, count)
         self._table.changed[position] = None
         ending = flow.stopping.get(position)
         if ending is not None:
             for child in group.members:
                 flow.halt(child, StepEnding(CANCELLED, ending.reason))
-        flow.begin_children(group)
-        self._go_on()
+        flow.start_children(group)
+        self._advance()
         return group.first
 
     # --- manual commands ---
 
-    def skip_by_hand(self, position: int, reason: str, now_ms: int) -> None:
+    def skip_manually(self, position: int, reason: str, now_ms: int) -> None:
         """Make a failed, cancelled or unfinished step count as completed, without a result.
 
         A step with unfinished dependencies stays pending until they finish. Steps that were skipped or cancelled
         because of its failure become pending again. Raise UserError, without changing anything, if it cannot be
         skipped.
         """
-        self._can_go_back()
+        self._check_not_compensated()
         if self._cancel_reason is not None:
             raise UserError("the execution was cancelled", "retry its steps instead")
-        execution_by_hand.skip(self._flow, position, reason)
-        self._over = False
-        self._go_on()
+        manual_commands.skip(self._flow, position, reason)
+        self._finished = False
+        self._advance()
 
-    def retry_by_hand(self, position: int | None, now_ms: int) -> None:
+    def retry_manually(self, position: int | None, now_ms: int) -> None:
         """Reset one step, or all failed and cancelled steps, to pending, along with the dependents that they blocked.
 
         A finished execution is reopened, and completed steps stay completed. Raise UserError, without changing
         anything, if there is nothing to retry.
         """
-        self._can_go_back()
-        execution_by_hand.retry(self._flow, position)
+        self._check_not_compensated()
+        manual_commands.retry(self._flow, position)
         self._cancel_reason = None
-        self._over = False
-        self._go_on()
+        self._finished = False
+        self._advance()
 
-    def _can_go_back(self) -> None:
-        if self._undo.begun:
+    def _check_not_compensated(self) -> None:
+        if self._undo.has_started:
             raise UserError("steps of this execution were undone after it failed", "rerun it as a new execution")
 
     # --- compensation ---
 
-    def compensated(self, position: int, ok: bool, message: str, now_ms: int) -> None:
+    def mark_compensated(self, position: int, ok: bool, message: str, now_ms: int) -> None:
         """Record the outcome of a compensation. The next one starts whether or not this one succeeded."""
         if self._undo.current != position:
-            raise self._bad(position, "compensated")
-        self._undo.ended(ok)
+            raise self._build_transition_error(position, "compensated")
+        self._undo.finish_current(ok)
         self._table.changed[position] = None
         if not ok:
             self._table.reason[position] = message
-        self._go_on()
+        self._advance()
 
     # --- effects and changed rows ---
 
@@ -269,30 +271,30 @@ class ExecutionMachine(ExecutionReport):
 
     # --- internals ---
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Propagate outcomes and, once all steps have finished, compensate or end the execution."""
-        self._flow.spread()
+        self._flow.propagate()
         counts = self._table.counts
-        if counts[RUNNING] or counts[READY] or counts[QUEUED] or self._over or not self._table.all_ended:
+        if counts[RUNNING] or counts[READY] or counts[QUEUED] or self._finished or not self._table.all_finished:
             return
-        outcome = self._outcome()
+        outcome = self._compute_outcome()
         if outcome != "completed":
-            if self._undo.current is not None or (self._undo.left and self._flow.paused):
+            if self._undo.current is not None or (self._undo.has_remaining and self._flow.paused):
                 return
-            if self._undo.left:
-                self._flow.effects.append(Compensate(self._undo.next()))
+            if self._undo.has_remaining:
+                self._flow.effects.append(Compensate(self._undo.start_next()))
                 return
-        self._over = True
+        self._finished = True
         self._flow.effects.append(Ended(outcome))
 
-    def _begun_and_not_ended(self, position: int, transition: str) -> None:
+    def _check_active(self, position: int, transition: str) -> None:
         if self._table.code[position] not in (QUEUED, READY, RUNNING):
-            raise self._bad(position, transition)
+            raise self._build_transition_error(position, transition)
 
-    def _no_children_left(self, position: int, transition: str) -> None:
+    def _check_children_finished(self, position: int, transition: str) -> None:
         group = self._flow.maps.get(position)
-        if group is not None and group.left:
-            raise self._bad(position, f"{transition} with {group.left} unfinished children")
+        if group is not None and group.unfinished:
+            raise self._build_transition_error(position, f"{transition} with {group.unfinished} unfinished children")
 
-    def _bad(self, position: int, transition: str) -> BadTransition:
-        return BadTransition(f"{self.name(position)} ({self.why(position)}) cannot be {transition}")
+    def _build_transition_error(self, position: int, transition: str) -> InvalidTransition:
+        return InvalidTransition(f"{self.name(position)} ({self.explain(position)}) cannot be {transition}")

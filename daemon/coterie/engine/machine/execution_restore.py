@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from coterie.engine.journal.port import StepRow
 from coterie.engine.machine.execution_flow import ExecutionFlow
-from coterie.engine.machine.execution_report import skipped_by
+from coterie.engine.machine.execution_report import explain_skip
 from coterie.engine.machine.execution_table import (
     CANCELLED,
     COMPLETED,
@@ -13,11 +13,11 @@ from coterie.engine.machine.execution_table import (
     TOLERATED,
     WAIVED,
 )
-from coterie.engine.machine.execution_undo import Undo
+from coterie.engine.machine.execution_undo import CompensationTracker
 
 
 def restore(
-    flow: ExecutionFlow, undo: Undo, rows: Iterable[StepRow], expansions: Mapping[int, tuple[int, int]]
+    flow: ExecutionFlow, undo: CompensationTracker, rows: Iterable[StepRow], expansions: Mapping[int, tuple[int, int]]
 ) -> None:
     """Populate a new flow. Running steps become lost and due immediately; steps that were being stopped are ended.
 
@@ -26,20 +26,20 @@ def restore(
     for owner, (first, count) in sorted(expansions.items(), key=lambda expansion: expansion[1]):
         if first != len(flow.table.code):
             raise ValueError(f"the children of {owner} start at position {first}, expected {len(flow.table.code)}")
-        flow.grow(owner, count)
+        flow.add_children(owner, count)
     skip_reasons: list[tuple[int, str]] = []
     for row in sorted(rows, key=lambda row: (row.ended_ms or 0, row.position)):
-        _put(flow, undo, row)
+        _restore_row(flow, undo, row)
         if row.reason and row.state == "skipped":
             skip_reasons.append((row.position, row.reason))
-    _count(flow)
+    _restore_counters(flow)
     for position, reason in skip_reasons:
-        if reason != skipped_by(flow, position):
+        if reason != explain_skip(flow, position):
             flow.table.reason[position] = reason
     _set_failed_fast(flow)
 
 
-def _put(flow: ExecutionFlow, undo: Undo, row: StepRow) -> None:
+def _restore_row(flow: ExecutionFlow, undo: CompensationTracker, row: StepRow) -> None:
     table, position = flow.table, row.position
     table.attempt[position] = row.attempt
     if row.lost:
@@ -50,18 +50,18 @@ def _put(flow: ExecutionFlow, undo: Undo, row: StepRow) -> None:
         table.reason[position] = row.reason
     match row.state:
         case "completed":
-            table.put(position, COMPLETED)
-            undo.completed(position, row.ended_ms or 0)
+            table.set_code(position, COMPLETED)
+            undo.record_completion(position, row.ended_ms or 0)
             if row.compensation:
-                undo.done[position] = row.compensation
+                undo.outcomes[position] = row.compensation
         case "failed":
-            table.put(position, TOLERATED if row.tolerated else FAILED)
+            table.set_code(position, TOLERATED if row.tolerated else FAILED)
         case "skipped":
-            table.put(position, WAIVED if row.tolerated else SKIPPED)
+            table.set_code(position, WAIVED if row.tolerated else SKIPPED)
         case "cancelled":
-            table.put(position, CANCELLED)
+            table.set_code(position, CANCELLED)
         case "running":
-            _put_running(flow, row)
+            _restore_running_row(flow, row)
         case "pending" | "ready":
             if row.due_ms is not None:
                 flow.wait_until(position, row.due_ms)
@@ -71,11 +71,11 @@ def _put(flow: ExecutionFlow, undo: Undo, row: StepRow) -> None:
                 flow.waived[position] = row.reason
 
 
-def _put_running(flow: ExecutionFlow, row: StepRow) -> None:
+def _restore_running_row(flow: ExecutionFlow, row: StepRow) -> None:
     """Restore a running step. A reason means that it was being stopped, and `tolerated` that a user skipped it."""
     table, position = flow.table, row.position
     if row.reason:
-        table.put(position, WAIVED if row.tolerated else CANCELLED)
+        table.set_code(position, WAIVED if row.tolerated else CANCELLED)
         table.reason[position] = row.reason
         table.changed[position] = None
         return
@@ -85,7 +85,7 @@ def _put_running(flow: ExecutionFlow, row: StepRow) -> None:
     flow.wait_until(position, 0)
 
 
-def _count(flow: ExecutionFlow) -> None:
+def _restore_counters(flow: ExecutionFlow) -> None:
     """Recompute the dependency and group counters, and cancel the unfinished children of finished map steps."""
     table, code = flow.table, flow.table.code
     for group in flow.maps.values():  # outer maps come before nested ones
@@ -93,10 +93,10 @@ def _count(flow: ExecutionFlow) -> None:
             for child in group.members:
                 if code[child] < COMPLETED:
                     table.due.pop(child, None)
-                    table.put(child, CANCELLED)
-                    table.reason[child] = f"{flow.name(group.owner)} has finished"
+                    table.set_code(child, CANCELLED)
+                    table.reason[child] = f"{flow.get_name(group.owner)} has finished"
                     table.changed[child] = None
-        group.left = sum(1 for child in group.members if code[child] < COMPLETED)
+        group.unfinished = sum(1 for child in group.members if code[child] < COMPLETED)
     for position in range(flow.size):
         if code[position] >= COMPLETED:
             for dependent in flow.graph.dependents[position]:
@@ -106,7 +106,7 @@ def _count(flow: ExecutionFlow) -> None:
 def _set_failed_fast(flow: ExecutionFlow) -> None:
     """Mark fail-fast as already applied wherever a step has failed and nothing is left to stop."""
     code = flow.table.code
-    flow.failed_fast = flow.fails_fast and flow.table.all_ended and code.find(FAILED, 0, flow.size) >= 0
+    flow.failed_fast = flow.fail_fast_enabled and flow.table.all_finished and code.find(FAILED, 0, flow.size) >= 0
     for group in flow.groups:
         if group.fail_fast:
             codes = [code[member] for member in group.members]

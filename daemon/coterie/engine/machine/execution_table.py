@@ -68,7 +68,7 @@ class ExecutionTable:
         self.reason: dict[int, str] = {}
         self.changed: dict[int, None] = {}
 
-    def grow(self, count: int) -> int:
+    def add_rows(self, count: int) -> int:
         """Add `count` rows and return the position of the first."""
         first = len(self.code)
         self.code.extend(bytes(count))
@@ -76,7 +76,7 @@ class ExecutionTable:
         self.counts[PENDING] += count
         return first
 
-    def put(self, position: int, code: int) -> int:
+    def set_code(self, position: int, code: int) -> int:
         """Set a step's state code and return the previous one."""
         previous = self.code[position]
         self.code[position] = code
@@ -86,22 +86,22 @@ class ExecutionTable:
         return previous
 
     @property
-    def all_ended(self) -> bool:
+    def all_finished(self) -> bool:
         """Whether every step has finished."""
         return not any(self.counts[:COMPLETED])
 
-    def at(self, code: int) -> Iterator[int]:
+    def iter_positions(self, code: int) -> Iterator[int]:
         """Yield the positions with this state code, in order. The table may be modified during iteration."""
         position = self.code.find(code)
         while position >= 0:
             yield position
             position = self.code.find(code, position + 1)
 
-    def unended_needs(self, position: int) -> list[int]:
+    def get_unfinished_needs(self, position: int) -> list[int]:
         """Return the step's unfinished dependencies."""
         return [need for need in self.graph.needs[position] if self.code[need] < COMPLETED]
 
-    def verdict(self, position: int) -> Verdict:
+    def evaluate_merge(self, position: int) -> Verdict:
         """Decide from its merge rule and branches whether a plan step runs, is skipped, or must wait.
 
         Only the `first` rule can yield "run" before all dependencies have finished. No rule yields "skip" that early.
@@ -110,7 +110,7 @@ class ExecutionTable:
         needs = self.graph.needs[position]
         if not needs:
             return "run"
-        if position in self.graph.arms and not self.arms_chosen(position):
+        if position in self.graph.arms and not self.are_branches_chosen(position):
             return "skip" if all_finished else "wait"
         code = self.code
         match self.graph.merge[position]:
@@ -121,20 +121,20 @@ class ExecutionTable:
             case "ended":
                 runs = True
             case "none-failed":
-                best, worst = _span(code, needs)
+                best, worst = _get_code_range(code, needs)
                 runs = best < SKIPPED and worst < FAILED
             case "all":
-                runs = _span(code, needs)[1] < SKIPPED
+                runs = _get_code_range(code, needs)[1] < SKIPPED
             case "any":
-                runs = _span(code, needs)[0] < SKIPPED
+                runs = _get_code_range(code, needs)[0] < SKIPPED
         return "wait" if not all_finished else "run" if runs else "skip"
 
-    def arms_chosen(self, position: int) -> bool:
+    def are_branches_chosen(self, position: int) -> bool:
         """Return whether every conditional step chose the branch that this step requires."""
         return all(self.arm.get(need) == arm for need, arm in self.graph.arms[position])
 
 
-def _span(code: bytearray, needs: tuple[int, ...]) -> tuple[int, int]:
+def _get_code_range(code: bytearray, needs: tuple[int, ...]) -> tuple[int, int]:
     """Return the lowest (best) and highest (worst) state codes of the dependencies."""
     if len(needs) == 1:
         single = code[needs[0]]

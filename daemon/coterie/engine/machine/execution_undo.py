@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from coterie.engine.machine.execution_flow import ExecutionFlow
 
 
-class Undo:
+class CompensationTracker:
     """The progress of compensation. `outcomes` maps positions to "done" or "failed"; `current` is being undone."""
 
     def __init__(self, flow: ExecutionFlow, compensable: Iterable[int]) -> None:
@@ -17,53 +17,57 @@ class Undo:
         self._compensable = frozenset(compensable)
         self._completed: list[tuple[int, int]] = []
         self._plan: list[int] | None = None
-        self.done: dict[int, str] = {}
+        self.outcomes: dict[int, str] = {}
         self.current: int | None = None
 
     @property
-    def begun(self) -> bool:
+    def has_started(self) -> bool:
         """Whether any compensation has started."""
-        return self.current is not None or bool(self.done)
+        return self.current is not None or bool(self.outcomes)
 
     @property
-    def left(self) -> bool:
+    def has_remaining(self) -> bool:
         """Whether any step remains to be compensated."""
-        return len(self._completed) > len(self.done)
+        return len(self._completed) > len(self.outcomes)
 
-    def completed(self, position: int, ended_ms: int) -> None:
+    def record_completion(self, position: int, ended_ms: int) -> None:
         """Record a completed step for later compensation, if it is compensable."""
         if position < self._flow.size:
             compensable = position in self._compensable
         else:
-            group = self._flow.group(position)
+            group = self._flow.get_group(position)
             compensable = group is not None and group.rule.compensable
         if compensable:
             self._completed.append((ended_ms, position))
 
-    def next(self) -> int:
+    def start_next(self) -> int:
         """Start the next compensation and return its position. This is irreversible. Raise IndexError if none
         remain.
         """
         if self._plan is None:
-            self._plan = self._in_order()
+            self._plan = self._sort_remaining()
         self.current = self._plan.pop()
         return self.current
 
-    def ended(self, ok: bool) -> None:
+    def finish_current(self, ok: bool) -> None:
         """Record the outcome of the current compensation."""
         assert self.current is not None
-        self.done[self.current] = "done" if ok else "failed"
+        self.outcomes[self.current] = "done" if ok else "failed"
         self.current = None
 
-    def _in_order(self) -> list[int]:
+    def _sort_remaining(self) -> list[int]:
         flow = self._flow
-        rank = {position: index for index, position in enumerate(flow.graph.order())} if self._completed else {}
+        rank = (
+            {position: index for index, position in enumerate(flow.graph.sort_topologically())}
+            if self._completed
+            else {}
+        )
 
         def key(completion: tuple[int, int]) -> tuple[int, int, int]:
             ended_ms, position = completion
             root = position
-            while (owner := flow.owner(root)) is not None:
+            while (owner := flow.get_owner(root)) is not None:
                 root = owner
             return ended_ms, rank[root], -position  # children finish before their map step but have higher positions
 
-        return [position for _, position in sorted(self._completed, key=key) if position not in self.done]
+        return [position for _, position in sorted(self._completed, key=key) if position not in self.outcomes]

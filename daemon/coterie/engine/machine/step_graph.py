@@ -10,16 +10,16 @@ from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Final, cast, get_args
 
-from coterie.engine.model import Json, Merge, StepSpec, WorkflowSpec, fields_in_use
-from coterie.engine.planning.spec_document import nested_step
-from coterie.formats.humanize import listed
+from coterie.engine.model import Json, Merge, StepSpec, WorkflowSpec, get_fields_in_use
+from coterie.engine.planning.spec_document import parse_nested_step
+from coterie.formats.humanize import format_names
 
 MERGES: Final[frozenset[str]] = frozenset(get_args(Merge))
-_DEFAULT: Final[Merge] = "none-failed"
+_DEFAULT_MERGE: Final[Merge] = "none-failed"
 _NO_ITEM: Final = (None, None)
 
 
-class BadGraph(ValueError):
+class InvalidStepGraph(ValueError):
     """The steps do not form an executable graph. The message names the steps involved."""
 
 
@@ -35,12 +35,12 @@ class StepGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class Children:
+class ChildSettings:
     """Settings for a map step's children: their group, whether they are compensable, and those of nested children."""
 
     group: StepGroup = StepGroup()
     compensable: bool = False
-    inner: "Children | None" = None
+    inner: "ChildSettings | None" = None
 
 
 class StepGraph:
@@ -51,7 +51,18 @@ class StepGraph:
     the settings of map steps by position. IDs are converted to positions for storage. Raises InvalidStepGraph.
     """
 
-    __slots__ = ("arms", "children", "dependents", "firsts", "group_of", "groups", "ids", "merge", "needs", "position")
+    __slots__ = (
+        "arms",
+        "children",
+        "dependents",
+        "group_of",
+        "groups",
+        "ids",
+        "merge",
+        "merge_first_steps",
+        "needs",
+        "position",
+    )
 
     def __init__(
         self,
@@ -61,35 +72,35 @@ class StepGraph:
         arms: Mapping[int, Mapping[str, str]] | None = None,
         group_of: Sequence[int] | None = None,
         groups: Sequence[StepGroup] = (),
-        children: Mapping[int, Children] | None = None,
+        children: Mapping[int, ChildSettings] | None = None,
     ) -> None:
         self.ids: list[str] = list(ids)
         self.position: dict[str, int] = dict(zip(self.ids, range(len(self.ids)), strict=True))
         if len(self.position) != len(self.ids):
             repeated = [id_ for id_, times in Counter(self.ids).items() if times > 1]
-            raise BadGraph(f"more than one step has the ID {listed(repeated)}")
-        self.merge: list[Merge] = [_DEFAULT] * len(self.ids) if merge is None else list(merge)
+            raise InvalidStepGraph(f"more than one step has the ID {format_names(repeated)}")
+        self.merge: list[Merge] = [_DEFAULT_MERGE] * len(self.ids) if merge is None else list(merge)
         self.groups: tuple[StepGroup, ...] = tuple(groups)
         self.group_of: Sequence[int] | None = None if group_of is None else list(group_of)
-        self.children: Mapping[int, Children] = dict(children or {})
+        self.children: Mapping[int, ChildSettings] = dict(children or {})
         self.needs: list[tuple[int, ...]] = []
         self.dependents: list[tuple[int, ...] | list[int]] = [()] * len(self.ids)
         in_order = self._connect(needs)
-        self._check()
+        self._validate()
         self.arms: dict[int, tuple[tuple[int, str], ...]] = {
-            position: self._arms(position, named) for position, named in (arms or {}).items() if named
+            position: self._resolve_arms(position, named) for position, named in (arms or {}).items() if named
         }
-        self.firsts = frozenset(
+        self.merge_first_steps = frozenset(
             [position for position, rule in enumerate(self.merge) if rule == "first"] if "first" in self.merge else ()
         )
         if not in_order:
-            self._refuse_cycles()
+            self._check_acyclic()
 
     @classmethod
-    def of_spec(cls, spec: WorkflowSpec) -> "StepGraph":
+    def from_spec(cls, spec: WorkflowSpec) -> "StepGraph":
         """Build the graph of a workflow. Raise InvalidStepGraph, which cannot happen for a planned workflow."""
         steps = spec.steps
-        in_use = fields_in_use(steps).fields  # reading an unset field of a sparse step would dominate the cost here
+        in_use = get_fields_in_use(steps).fields  # reading an unset field of a sparse step would dominate the cost here
         arms = enumerate(map(attrgetter("arms"), steps)) if "arms" in in_use else ()
         maps = [index for index, type_ in enumerate(map(attrgetter("type"), steps)) if type_ == "map"]
         return cls(
@@ -98,12 +109,12 @@ class StepGraph:
             list(map(attrgetter("merge"), steps)) if "merge" in in_use else None,
             {index: named for index, named in arms if named},
             children={
-                index: _children_of(steps[index].config, spec.fail_fast and not steps[index].tolerated)
+                index: _parse_child_settings(steps[index].config, spec.fail_fast and not steps[index].tolerated)
                 for index in maps
             },
         )
 
-    def order(self) -> list[int]:
+    def sort_topologically(self) -> list[int]:
         """Return the positions in topological order (Kahn, 1962), omitting steps in or downstream of a cycle."""
         missing = list(map(len, self.needs))
         order = [position for position, count in enumerate(missing) if not count]
@@ -129,7 +140,7 @@ class StepGraph:
                 else:
                     need_positions = tuple(dict.fromkeys([position[need] for need in need_ids]))
             except KeyError as error:
-                raise BadGraph(f"{self.ids[index]} needs {error.args[0]}, which does not exist") from None
+                raise InvalidStepGraph(f"{self.ids[index]} needs {error.args[0]}, which does not exist") from None
             all_needs.append(need_positions)
             for need in need_positions:
                 if need >= index:
@@ -143,30 +154,32 @@ class StepGraph:
                     dependents[need] = [*existing, index]
         return in_order
 
-    def _check(self) -> None:
+    def _validate(self) -> None:
         count = len(self.ids)
         if len(self.needs) != count or len(self.merge) != count:
-            raise BadGraph(f"{count} steps, but {len(self.needs)} lists of needs and {len(self.merge)} merge rules")
+            raise InvalidStepGraph(
+                f"{count} steps, but {len(self.needs)} lists of needs and {len(self.merge)} merge rules"
+            )
         unknown = set(self.merge) - MERGES
         if unknown:
             index = next(index for index, rule in enumerate(self.merge) if rule in unknown)
-            raise BadGraph(f"{self.ids[index]} has the unknown merge rule {self.merge[index]}")
+            raise InvalidStepGraph(f"{self.ids[index]} has the unknown merge rule {self.merge[index]}")
         if self.group_of is not None:
             if len(self.group_of) != count:
-                raise BadGraph(f"{count} steps, but {len(self.group_of)} groups of steps")
+                raise InvalidStepGraph(f"{count} steps, but {len(self.group_of)} groups of steps")
             for index, group in enumerate(self.group_of):
                 if not -1 <= group < len(self.groups):
-                    raise BadGraph(f"{self.ids[index]} belongs to the unknown group {group}")
+                    raise InvalidStepGraph(f"{self.ids[index]} belongs to the unknown group {group}")
 
-    def _arms(self, position: int, branches: Mapping[str, str]) -> tuple[tuple[int, str], ...]:
+    def _resolve_arms(self, position: int, branches: Mapping[str, str]) -> tuple[tuple[int, str], ...]:
         resolved = tuple((self.position.get(step, -1), arm) for step, arm in branches.items())
         for step, (index, _) in zip(branches, resolved, strict=True):
             if index not in self.needs[position]:
-                raise BadGraph(f"{self.ids[position]} requires a branch of {step} but does not depend on it")
+                raise InvalidStepGraph(f"{self.ids[position]} requires a branch of {step} but does not depend on it")
         return resolved
 
-    def _refuse_cycles(self) -> None:
-        order = self.order()
+    def _check_acyclic(self) -> None:
+        order = self.sort_topologically()
         if len(order) == len(self.ids):
             return
         remaining = set(range(len(self.ids))).difference(order)
@@ -176,20 +189,22 @@ class StepGraph:
             visited[position] = None
             position = next(need for need in self.needs[position] if need in remaining)
         path = [*list(visited)[list(visited).index(position) :], position]
-        raise BadGraph("dependency cycle (each step needs the next): " + " -> ".join(self.ids[index] for index in path))
+        raise InvalidStepGraph(
+            "dependency cycle (each step needs the next): " + " -> ".join(self.ids[index] for index in path)
+        )
 
 
-def _children_of(config: Mapping[str, Json], fail_fast: bool) -> Children:
+def _parse_child_settings(config: Mapping[str, Json], fail_fast: bool) -> ChildSettings:
     """Read the child settings from a map step's max_parallel, fail_fast and step fields."""
     limit, template = config.get("max_parallel"), config.get("step")
     group = StepGroup(limit if isinstance(limit, int) else 0, fail_fast or config.get("fail_fast") is True)
     if not isinstance(template, Mapping):
-        return Children(group)
+        return ChildSettings(group)
     child = cast("Mapping[str, Json]", template)
     inner = None
     if child.get("type") == "map":
-        inner = _children_of(child.get("config") or {}, fail_fast and not child.get("tolerated"))
-    return Children(group, bool(child.get("compensate")), inner)
+        inner = _parse_child_settings(child.get("config") or {}, fail_fast and not child.get("tolerated"))
+    return ChildSettings(group, bool(child.get("compensate")), inner)
 
 
 class ExecutionSteps:
@@ -202,13 +217,13 @@ class ExecutionSteps:
     def __init__(self, spec: WorkflowSpec, graph: StepGraph) -> None:
         self._plan = spec.steps
         self._position = graph.position
-        self._firsts: list[int] = []
+        self._first_positions: list[int] = []
         self._maps: list[tuple[int, list[Json]]] = []
         self._templates: dict[int, StepSpec] = {}
 
     def expand(self, parent: int, first: int, items: list[Json]) -> None:
         """Record that the map step at `parent` has one child per item, starting at position `first`."""
-        self._firsts.append(first)
+        self._first_positions.append(first)
         self._maps.append((parent, items))
 
     def id(self, position: int) -> str:
@@ -225,7 +240,7 @@ class ExecutionSteps:
         parent, _ = self.parent(position)
         template = self._templates.get(parent)
         if template is None:
-            template = self._templates[parent] = nested_step(self.spec(parent).config["step"])
+            template = self._templates[parent] = parse_nested_step(self.spec(parent).config["step"])
         return replace(template, id=self.id(position))
 
     def position(self, step: str) -> int:
@@ -234,7 +249,7 @@ class ExecutionSteps:
             return self._position[step]
         outer, _, index = step[:-1].rpartition("[")
         parent = self.position(outer)
-        for first, (mapped, items) in zip(self._firsts, self._maps, strict=True):
+        for first, (mapped, items) in zip(self._first_positions, self._maps, strict=True):
             if mapped == parent and index.isdigit() and int(index) < len(items):
                 return first + int(index)
         raise KeyError(step)
@@ -244,7 +259,7 @@ class ExecutionSteps:
         if position < len(self._plan):
             return _NO_ITEM
         _, index = self.parent(position)
-        return self._maps[bisect_right(self._firsts, position) - 1][1][index], index
+        return self._maps[bisect_right(self._first_positions, position) - 1][1][index], index
 
     def root(self, position: int) -> int:
         """Return the position of the plan step that a child descends from."""
@@ -254,8 +269,8 @@ class ExecutionSteps:
 
     def parent(self, position: int) -> tuple[int, int]:
         """Return the position of a child's map step and the child's index in it."""
-        map_index = bisect_right(self._firsts, position) - 1
-        index = position - self._firsts[map_index]
+        map_index = bisect_right(self._first_positions, position) - 1
+        index = position - self._first_positions[map_index]
         parent, items = self._maps[map_index]
         if index >= len(items):
             raise IndexError(position)

@@ -10,18 +10,20 @@ SEARCH_EDGES_MAX: Final = 2_000_000
 Needs = Mapping[int, Sequence[int]]
 
 
-def cycles(needs: Needs) -> list[tuple[int, ...]]:
+def find_cycles(needs: Needs) -> list[tuple[int, ...]]:
     """Return a shortest cycle of each strongly connected component, sorted, as (a, b, c, a) from its smallest node.
 
     Edges to nodes that are not keys of `needs` are ignored. A cycle may not be the shortest if the search exceeds
     SEARCH_EDGES_MAX. Runs in O(nodes + edges), plus that search. Components are found with an iterative version of R.
     Tarjan, "Depth-first search and linear graph algorithms", 1972.
     """
-    shortest_cycles = [_from_least(_shortest(component, needs)) for component in components(needs)]
+    shortest_cycles = [
+        _normalize_cycle(_find_shortest_cycle(component, needs)) for component in find_cyclic_components(needs)
+    ]
     return sorted(shortest_cycles)
 
 
-def components(needs: Needs) -> list[list[int]]:
+def find_cyclic_components(needs: Needs) -> list[list[int]]:
     """Return the strongly connected components that contain a cycle: two or more nodes, or one with a self-loop."""
     index: dict[int, int] = {}
     low: dict[int, int] = {}
@@ -53,13 +55,13 @@ def components(needs: Needs) -> list[list[int]]:
                 if path:
                     low[path[-1][0]] = min(low[path[-1][0]], low[node])
                 if low[node] == index[node]:
-                    component = _closed(node, stack, on_stack)
+                    component = _pop_component(node, stack, on_stack)
                     if len(component) > 1 or node in needs[node]:
                         cyclic.append(component)
     return cyclic
 
 
-def _closed(root: int, stack: list[int], on_stack: set[int]) -> list[int]:
+def _pop_component(root: int, stack: list[int], on_stack: set[int]) -> list[int]:
     component: list[int] = []
     while not component or component[-1] != root:
         component.append(stack.pop())
@@ -67,13 +69,13 @@ def _closed(root: int, stack: list[int], on_stack: set[int]) -> list[int]:
     return component
 
 
-def _shortest(component: list[int], needs: Needs) -> list[int]:
+def _find_shortest_cycle(component: list[int], needs: Needs) -> list[int]:
     """Return the nodes of a shortest cycle, using breadth-first searches bounded by the best length so far."""
     candidates = set(component)
     best: list[int] = []
     edge_budget = SEARCH_EDGES_MAX
     for start in sorted(component):
-        cycle, edges_visited = _through(start, candidates, needs, len(best) or len(component) + 1)
+        cycle, edges_visited = _find_cycle_through(start, candidates, needs, len(best) or len(component) + 1)
         edge_budget -= edges_visited
         best = cycle or best
         if len(best) == 1 or edge_budget <= 0:
@@ -83,7 +85,7 @@ def _shortest(component: list[int], needs: Needs) -> list[int]:
     return best
 
 
-def _through(start: int, candidates: set[int], needs: Needs, limit: int) -> tuple[list[int], int]:
+def _find_cycle_through(start: int, candidates: set[int], needs: Needs, limit: int) -> tuple[list[int], int]:
     """Return the shortest cycle through `start` with fewer than `limit` nodes (or []), and the edges visited."""
     came_from = {start: start}
     depth = {start: 1}
@@ -95,7 +97,7 @@ def _through(start: int, candidates: set[int], needs: Needs, limit: int) -> tupl
         for need in needs[node]:
             edges_visited += 1
             if need == start:
-                return _path(start, node, came_from), edges_visited
+                return _trace_path(start, node, came_from), edges_visited
             if need in candidates and need not in came_from:
                 came_from[need] = node
                 depth[need] = depth[node] + 1
@@ -103,13 +105,13 @@ def _through(start: int, candidates: set[int], needs: Needs, limit: int) -> tupl
     return [], edges_visited
 
 
-def _path(start: int, end: int, came_from: Mapping[int, int]) -> list[int]:
+def _trace_path(start: int, end: int, came_from: Mapping[int, int]) -> list[int]:
     path = [end]
     while path[-1] != start:
         path.append(came_from[path[-1]])
     return path[::-1]
 
 
-def _from_least(cycle: list[int]) -> tuple[int, ...]:
+def _normalize_cycle(cycle: list[int]) -> tuple[int, ...]:
     first = cycle.index(min(cycle))
     return (*cycle[first:], *cycle[:first], cycle[first])

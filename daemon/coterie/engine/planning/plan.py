@@ -8,11 +8,11 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
-from coterie.engine.model import Json, StepSpec, WorkflowSpec, fields_in_use
+from coterie.engine.model import Json, StepSpec, WorkflowSpec, get_fields_in_use
 from coterie.engine.planning import plan_checks as checks
 from coterie.engine.planning.spec_document import spec_to_bytes
 from coterie.engine.planning.spec_values import InvalidSpec, SpecProblem, are_identifiers
-from coterie_protocols.workflow.garbage_collection import collection_paused
+from coterie_protocols.workflow.garbage_collection import pause_gc
 
 Batch = Sequence[int]
 """Positions of steps in their workflow, in ascending order."""
@@ -28,7 +28,7 @@ class Edges:
     counts: list[int]
 
 
-def edges_of(needs: Sequence[Collection[str]], ids: Iterable[str]) -> Edges:
+def build_edges(needs: Sequence[Collection[str]], ids: Iterable[str]) -> Edges:
     """Build the edges between steps from parallel lists of needs and IDs. Raise KeyError for an unknown need.
 
     Name lookups dominate the cost of planning, so each name is looked up only once: the lists are built by name, and
@@ -41,7 +41,7 @@ def edges_of(needs: Sequence[Collection[str]], ids: Iterable[str]) -> Edges:
     return Edges(list(dependents.values()), list(map(len, needs)))
 
 
-def batches_of(edges: Edges) -> list[Batch]:
+def compute_batches(edges: Edges) -> list[Batch]:
     """Group steps by the length of their longest chain of dependencies. Runs in O(steps + needs).
 
     Steps that are in a cycle, or depend on one, are left out. Source: A. B. Kahn, "Topological sorting of large
@@ -104,13 +104,13 @@ class ExecutionPlan:
     spec: WorkflowSpec
     order: tuple[Batch, ...]
     estimates: Mapping[str, float] | None = None
-    _known: dict[str, Any] = field(default_factory=dict[str, Any], repr=False, compare=False)
+    _cache: dict[str, Any] = field(default_factory=dict[str, Any], repr=False, compare=False)
 
     def __str__(self) -> str:
-        from coterie.engine.pictures.drawing import drawing_of_plan
-        from coterie.engine.pictures.text import text
+        from coterie.engine.rendering.diagram import build_plan_diagram
+        from coterie.engine.rendering.text import render_text
 
-        return text(drawing_of_plan(self.spec, self.order)).rstrip()
+        return render_text(build_plan_diagram(self.spec, self.order)).rstrip()
 
     @property
     def batches(self) -> tuple[tuple[str, ...], ...]:
@@ -143,14 +143,14 @@ class ExecutionPlan:
         """
         import hashlib
 
-        if "hash" not in self._known:
-            self._known["hash"] = hashlib.sha256(spec_to_bytes(self.spec)).hexdigest()
-        return str(self._known["hash"])
+        if "hash" not in self._cache:
+            self._cache["hash"] = hashlib.sha256(spec_to_bytes(self.spec)).hexdigest()
+        return str(self._cache["hash"])
 
     @property
     def critical_path(self) -> tuple[str, ...]:
         """The step IDs of the longest dependency chain: by `estimates` if available, otherwise by number of steps."""
-        return tuple(self.spec.steps[position].id for position in self._critical()[0])
+        return tuple(self.spec.steps[position].id for position in self._find_critical_path()[0])
 
     def estimated_s(self, workers: int) -> Estimate | None:
         """Estimate the duration of a run with at most `workers` parallel steps.
@@ -165,8 +165,10 @@ class ExecutionPlan:
             return None
         if workers < 1:
             raise ValueError("workers must be at least 1")
-        costs = self._costs()
-        return Estimate(workers, sum(costs), self._critical()[1], _elapsed(costs, self._edges(), workers))
+        costs = self._get_costs()
+        return Estimate(
+            workers, sum(costs), self._find_critical_path()[1], _simulate_duration(costs, self._build_edges(), workers)
+        )
 
     def to_json(self, workers: int = 1) -> dict[str, Json]:
         """Return the plan as a JSON object with the schema `coterie.execution-plan/1`.
@@ -195,20 +197,20 @@ class ExecutionPlan:
             }
         return document
 
-    def _costs(self) -> list[float]:
+    def _get_costs(self) -> list[float]:
         estimates = self.estimates
         if estimates is None:
             return [1.0] * self.steps
         return [estimates.get(step.id, 0.0) for step in self.spec.steps]
 
-    def _edges(self) -> Edges:
+    def _build_edges(self) -> Edges:
         steps = self.spec.steps
-        return edges_of([step.needs for step in steps], [step.id for step in steps])
+        return build_edges([step.needs for step in steps], [step.id for step in steps])
 
-    def _critical(self) -> tuple[list[int], float]:
-        if "critical" not in self._known:
-            self._known["critical"] = _longest(self._costs(), self._edges().dependents, self.order)
-        critical: tuple[list[int], float] = self._known["critical"]
+    def _find_critical_path(self) -> tuple[list[int], float]:
+        if "critical" not in self._cache:
+            self._cache["critical"] = _find_longest_path(self._get_costs(), self._build_edges().dependents, self.order)
+        critical: tuple[list[int], float] = self._cache["critical"]
         return critical
 
 
@@ -229,61 +231,63 @@ def make_plan(
         estimates: Expected durations in seconds, by step ID.
         file: The file name that precedes the line number in error messages.
     """
-    problems = checks.head_problems(spec)
-    with collection_paused():
-        batches = _planned(spec, problems, known_types)
+    problems = checks.check_workflow_fields(spec)
+    with pause_gc():
+        batches = _validate_and_batch(spec, problems, known_types)
     if check_step is not None:
-        problems += checks.step_problems((*spec.steps, *checks.compensations(spec.steps)), check_step)
+        problems += checks.check_steps((*spec.steps, *checks.get_compensations(spec.steps)), check_step)
     if problems:
         raise InvalidSpec(problems, file)
     return ExecutionPlan(spec, tuple(batches), estimates)
 
 
-def _planned(spec: WorkflowSpec, problems: list[SpecProblem], known_types: Collection[str] | None) -> list[Batch]:
+def _validate_and_batch(
+    spec: WorkflowSpec, problems: list[SpecProblem], known_types: Collection[str] | None
+) -> list[Batch]:
     steps = spec.steps
     ids: list[str] = list(map(attrgetter("id"), steps))
     needs: Sequence[Collection[str]] = list(map(attrgetter("needs"), steps))
-    in_use = fields_in_use(steps)
-    edges = _edges(steps, ids, needs, problems)
-    if len(edges.dependents) < len(ids) or not (in_use.sound or are_identifiers(ids)):
-        problems += checks.id_problems(steps, ids)
-        edges = _of_first(ids, edges)
-    problems += checks.field_problems(steps, in_use, known_types)
+    in_use = get_fields_in_use(steps)
+    edges = _build_checked_edges(steps, ids, needs, problems)
+    if len(edges.dependents) < len(ids) or not (in_use.prevalidated or are_identifiers(ids)):
+        problems += checks.check_ids(steps, ids)
+        edges = _assign_edges_to_first(ids, edges)
+    problems += checks.check_fields(steps, in_use, known_types)
     if "arms" in in_use.fields:
-        problems += checks.arm_problems(steps, _index(ids))
+        problems += checks.check_branches(steps, _index_ids(ids))
     if "compensate" in in_use.fields:
-        problems += checks.compensation_problems(steps, known_types)
-    batches = batches_of(edges)
+        problems += checks.check_compensations(steps, known_types)
+    batches = compute_batches(edges)
     if sum(map(len, batches)) < len(ids):
         stuck = sorted(set(range(len(ids))).difference(*batches))
-        problems += checks.self_need_problems(steps[position] for position in stuck)
-        problems += checks.cycle_problems(steps, stuck, _index(ids))
+        problems += checks.check_self_needs(steps[position] for position in stuck)
+        problems += checks.check_cycles(steps, stuck, _index_ids(ids))
     return batches
 
 
-def _index(ids: Sequence[str]) -> dict[str, int]:
+def _index_ids(ids: Sequence[str]) -> dict[str, int]:
     """Map each ID to its first position."""
     return dict(zip(reversed(ids), range(len(ids) - 1, -1, -1), strict=True))
 
 
-def _edges(
+def _build_checked_edges(
     steps: Sequence[StepSpec], ids: list[str], needs: Sequence[Collection[str]], problems: list[SpecProblem]
 ) -> Edges:
     try:
-        return edges_of(needs, ids)
+        return build_edges(needs, ids)
     except KeyError:
         id_set = set(ids)
-        problems += checks.unknown_need_problems(steps, id_set)
-        return edges_of([[need for need in step_needs if need in id_set] for step_needs in needs], ids)
+        problems += checks.check_unknown_needs(steps, id_set)
+        return build_edges([[need for need in step_needs if need in id_set] for step_needs in needs], ids)
 
 
-def _of_first(ids: Sequence[str], edges: Edges) -> Edges:
+def _assign_edges_to_first(ids: Sequence[str], edges: Edges) -> Edges:
     """Assign the dependents of a duplicate ID to its first step, so that cycles can still be detected."""
-    first, dependents = _index(ids), iter(edges.dependents)
+    first, dependents = _index_ids(ids), iter(edges.dependents)
     return Edges([next(dependents) if first[id_] == position else [] for position, id_ in enumerate(ids)], edges.counts)
 
 
-def _longest(
+def _find_longest_path(
     costs: list[float], dependents: Sequence[Sequence[int]], order: tuple[Batch, ...]
 ) -> tuple[list[int], float]:
     """Return the most expensive path and its cost. Ties go to the path with more steps, then to the earlier one."""
@@ -302,7 +306,7 @@ def _longest(
     return path[::-1], longest
 
 
-def _elapsed(costs: list[float], edges: Edges, workers: int) -> float:
+def _simulate_duration(costs: list[float], edges: Edges, workers: int) -> float:
     """Return the duration of a run in which a free worker always takes the first ready step."""
     missing = edges.counts.copy()
     ready = [position for position, remaining in enumerate(missing) if not remaining]

@@ -39,77 +39,77 @@ CANDIDATES_MAX: Final = 1000
 """Maximum number of names compared with a misspelled one. Each comparison takes about 10 microseconds."""
 
 NAME_CHARS_SHOWN_MAX: Final = 120
-NOWHERE: Final = Position(0, 0)
+NO_POSITION: Final = Position(0, 0)
 
 
 class UnexpectedValue(ValueError):
     """A value is invalid for its field. The message describes the expected value and completes "must be ..."."""
 
 
-def text(value: object, chars_max: int = TEXT_CHARS_MAX) -> str:
+def read_string(value: object, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Read a string that can be encoded as UTF-8."""
-    if not isinstance(value, str) or len(value) > chars_max or not encodable(value):
+    if not isinstance(value, str) or len(value) > chars_max or not is_utf8_encodable(value):
         raise UnexpectedValue(f"a string of at most {chars_max} characters")
     return value
 
 
-def identifier(value: object) -> str:
+def read_identifier(value: object) -> str:
     """Read a workflow or step ID."""
     if not isinstance(value, str) or not ID.fullmatch(value):
         raise UnexpectedValue(f"at most {ID_CHARS_MAX} letters, digits, '_' or '-', starting with a letter or '_'")
     return value
 
 
-def type_name(value: object) -> str:
+def read_type_name(value: object) -> str:
     """Read the name of a step type."""
     if not isinstance(value, str) or not TYPE.fullmatch(value):
         raise UnexpectedValue("the name of a step type")
     return value
 
 
-def flag(value: object) -> bool:
+def read_bool(value: object) -> bool:
     """Read a boolean. Numbers are not accepted."""
     if not isinstance(value, bool):
         raise UnexpectedValue("true or false")
     return value
 
 
-def number(value: object, low: float, high: float) -> float:
+def read_number(value: object, low: float, high: float) -> float:
     """Read a finite number within inclusive bounds."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not low <= value <= high:
         raise UnexpectedValue(f"a number from {low:g} to {high:g}")
     return float(value)
 
 
-def count(value: object, low: int = 0, high: int = COUNT_MAX) -> int:
+def read_integer(value: object, low: int = 0, high: int = COUNT_MAX) -> int:
     """Read an integer within inclusive bounds."""
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
         raise UnexpectedValue(f"an integer from {low} to {high}")
     return value
 
 
-def seconds(value: object) -> float | None:
+def read_timeout(value: object) -> float | None:
     """Read a duration in seconds. Null means no limit."""
-    return None if value is None else number(value, 0, SECONDS_MAX)
+    return None if value is None else read_number(value, 0, SECONDS_MAX)
 
 
-def choice(value: object, choices: Sequence[str]) -> str:
+def read_choice(value: object, choices: Sequence[str]) -> str:
     """Read a string that is one of `choices`."""
     if not isinstance(value, str) or value not in choices:
         raise UnexpectedValue(f"one of {', '.join(choices)}")
     return value
 
 
-def texts(value: object, entries_max: int = ENTRIES_MAX) -> tuple[str, ...]:
+def read_strings(value: object, entries_max: int = ENTRIES_MAX) -> tuple[str, ...]:
     """Read a list of strings."""
     if not isinstance(value, list) or len(cast("list[object]", value)) > entries_max:
         raise UnexpectedValue(f"a list of at most {entries_max} strings")
-    return tuple(text(item) for item in cast("list[object]", value))
+    return tuple(read_string(item) for item in cast("list[object]", value))
 
 
-def mapping(value: object, read: Callable[[object], T]) -> dict[str, T]:
+def read_mapping(value: object, read: Callable[[object], T]) -> dict[str, T]:
     """Read an object, applying `read` to each of its values."""
-    entries = json_object(value)
+    entries = read_json_object(value)
     if len(entries) > ENTRIES_MAX:
         raise UnexpectedValue(f"an object of at most {ENTRIES_MAX} entries")
     result: dict[str, T] = {}
@@ -117,11 +117,11 @@ def mapping(value: object, read: Callable[[object], T]) -> dict[str, T]:
         try:
             result[key] = read(item)
         except UnexpectedValue as error:
-            raise UnexpectedValue(f"an object in which {shown(key)} is {error}") from None
+            raise UnexpectedValue(f"an object in which {quote_name(key)} is {error}") from None
     return result
 
 
-def json_object(value: object) -> dict[str, Json]:
+def read_json_object(value: object) -> dict[str, Json]:
     """Read a JSON object."""
     if not isinstance(value, dict):
         raise UnexpectedValue("an object")
@@ -130,7 +130,7 @@ def json_object(value: object) -> dict[str, Json]:
     return document
 
 
-def json_value(value: object) -> Json:
+def read_json_value(value: object) -> Json:
     """Read any JSON value within the nesting limit."""
     check_json([value])
     return value
@@ -146,31 +146,31 @@ def check_json(values: Iterable[object]) -> None:
         kinds = set(map(type, level))
         if not kinds <= _JSON_KINDS:
             raise UnexpectedValue("valid JSON (null, booleans, numbers, strings, lists and objects)")
-        if float in kinds and not all(map(math.isfinite, _of_kind(float, kinds, level))):
+        if float in kinds and not all(map(math.isfinite, _filter_by_type(float, kinds, level))):
             raise UnexpectedValue("valid JSON, without NaN or infinity")
-        if str in kinds and not encodable("".join(_of_kind(str, kinds, level))):
+        if str in kinds and not is_utf8_encodable("".join(_filter_by_type(str, kinds, level))):
             raise UnexpectedValue("text that can be encoded as UTF-8")
         if dict not in kinds and list not in kinds:
             return
-        objects: list[dict[Any, object]] = _of_kind(dict, kinds, level)
-        lists: list[list[object]] = _of_kind(list, kinds, level)
+        objects: list[dict[Any, object]] = _filter_by_type(dict, kinds, level)
+        lists: list[list[object]] = _filter_by_type(list, kinds, level)
         _check_keys(set(chain.from_iterable(objects)))
         level = list(chain(chain.from_iterable(map(dict[Any, object].values, objects)), chain.from_iterable(lists)))
     raise UnexpectedValue(f"nested at most {DEPTH_MAX} levels deep")
 
 
-def _of_kind(kind: type, kinds: set[type], level: list[Any]) -> list[Any]:
+def _filter_by_type(kind: type, kinds: set[type], level: list[Any]) -> list[Any]:
     if kind not in kinds:
         return []
     return level if len(kinds) == 1 else [item for item in level if type(item) is kind]
 
 
 def _check_keys(keys: set[Any]) -> None:
-    if not set(map(type, keys)) <= {str} or not encodable("".join(keys)):
+    if not set(map(type, keys)) <= {str} or not is_utf8_encodable("".join(keys)):
         raise UnexpectedValue("an object with string keys")
 
 
-def encodable(value: str) -> bool:
+def is_utf8_encodable(value: str) -> bool:
     """Return whether a string can be encoded as UTF-8. JSON allows lone surrogates, which cannot."""
     if value.isascii():
         return True
@@ -202,7 +202,7 @@ class SpecProblem:
 
     message: str
     step: str = ""
-    position: Position = NOWHERE
+    position: Position = NO_POSITION
 
 
 class InvalidSpec(InvalidWorkflow):
@@ -211,30 +211,30 @@ class InvalidSpec(InvalidWorkflow):
     def __init__(self, problems: Iterable[SpecProblem], file: str = "") -> None:
         ordered = sorted(problems, key=lambda entry: (entry.position.line, entry.position.column))
         self.problems = tuple(ordered[:PROBLEMS_MAX])
-        lines = [_line(file, problem) for problem in self.problems]
+        lines = [_format_problem(file, problem) for problem in self.problems]
         if len(ordered) > PROBLEMS_MAX:
             lines.append(f"… and {len(ordered) - PROBLEMS_MAX} more problems")
         super().__init__("\n".join(lines))
 
 
-def problem_of(step: StepSpec, message: str) -> SpecProblem:
+def build_step_problem(step: StepSpec, message: str) -> SpecProblem:
     """Build a problem located at the source position of `step`."""
     return SpecProblem(message, step.id, Position(step.line, step.column))
 
 
-def suggestion(name: str, candidates: Iterable[str]) -> str:
+def format_suggestion(name: str, candidates: Iterable[str]) -> str:
     """Return a suffix such as `; did you mean 'fetch'?` for the closest candidate, or an empty string."""
     similar = (candidate for candidate in candidates if abs(len(candidate) - len(name)) <= 2 and candidate != name)
     matches = get_close_matches(name, list(islice(similar, CANDIDATES_MAX)), n=1)
     return f"; did you mean '{matches[0]}'?" if matches else ""
 
 
-def shown(name: str) -> str:
+def quote_name(name: str) -> str:
     """Quote a name for a message, truncating it if it is too long."""
     return f"'{name}'" if len(name) <= NAME_CHARS_SHOWN_MAX else f"'{name[:NAME_CHARS_SHOWN_MAX]}…'"
 
 
-def _line(file: str, problem: SpecProblem) -> str:
+def _format_problem(file: str, problem: SpecProblem) -> str:
     location = [file] if file else []
     if problem.position.line:
         location += [str(problem.position.line), str(problem.position.column)]

@@ -12,9 +12,9 @@ from typing import Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from coterie.engine.journal.port import ExecutionChange, KeptNote, StepRow
+from coterie.engine.executor.state import ExecutionState
+from coterie.engine.journal.port import ExecutionChange, JournalNote, StepRow
 from coterie.engine.model import RUN_ENDED, STEP_ENDED
-from coterie.engine.performing.state import ExecutionState
 
 WORKFLOWS_MAX: Final = 50
 OTHER: Final = "other"
@@ -38,7 +38,7 @@ class _Histogram:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
-    def buckets(self) -> list[tuple[str, float]]:
+    def get_buckets(self) -> list[tuple[str, float]]:
         """Return cumulative bucket counts, as the Prometheus exposition format requires."""
         cumulative: list[tuple[str, float]] = []
         total = 0
@@ -48,7 +48,7 @@ class _Histogram:
         return cumulative
 
 
-class _Series:
+class _WorkflowSeries:
     """The metric values of one workflow."""
 
     __slots__ = ("attempts", "compensations", "executions", "lost", "retries", "run_seconds", "steps", "wait_seconds")
@@ -68,7 +68,7 @@ class EngineMetrics(Collector):
     """An `ExecutionObserver` that collects metrics. Call `watch` to provide the executions for the gauges."""
 
     def __init__(self) -> None:
-        self._series: dict[str, _Series] = {}
+        self._series: dict[str, _WorkflowSeries] = {}
         self._live: Mapping[str, ExecutionState] | None = None
 
     def watch(self, live: Mapping[str, ExecutionState]) -> None:
@@ -78,22 +78,26 @@ class EngineMetrics(Collector):
     # --- ExecutionObserver ---
 
     def committed(
-        self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
+        self,
+        live: ExecutionState,
+        rows: Sequence[StepRow],
+        notes: Sequence[JournalNote],
+        change: ExecutionChange | None,
     ) -> None:
         """Update the metrics for a commit."""
-        series = self._series_of(live.record.workflow)
+        series = self._get_series(live.record.workflow)
         for row in rows:
-            self._row(series, row)
+            self._record_row(series, row)
         for note in notes:
-            self._note(series, note)
+            self._record_note(series, note)
         if change is not None and change.state in RUN_ENDED and change.ended_ms is not None:
             state = str(change.state)
-            _add(series.executions, state)
+            _increment(series.executions, state)
             start_ms = change.started_ms if change.started_ms is not None else live.record.created_ms
             histogram = series.run_seconds.setdefault(state, _Histogram(RUN_SECONDS))
             histogram.observe(max(0, change.ended_ms - start_ms) / MS)
 
-    def _row(self, series: _Series, row: StepRow) -> None:
+    def _record_row(self, series: _WorkflowSeries, row: StepRow) -> None:
         if row.started_ms is None:
             return
         if row.state == "running":
@@ -106,19 +110,19 @@ class EngineMetrics(Collector):
                 histogram = series.steps[row.state] = _Histogram(STEP_SECONDS)
             histogram.observe(max(0, row.ended_ms - row.started_ms) / MS)
 
-    def _note(self, series: _Series, note: KeptNote) -> None:
+    def _record_note(self, series: _WorkflowSeries, note: JournalNote) -> None:
         if note.kind == "lost":
             series.lost += 1
         elif note.kind == "failed" and note.body.get("retry_at_ms") is not None:
-            _add(series.retries, str(note.body.get("class", OTHER)))
+            _increment(series.retries, str(note.body.get("class", OTHER)))
         elif note.kind == "compensated":
-            _add(series.compensations, str(note.body.get("state", OTHER)))
+            _increment(series.compensations, str(note.body.get("state", OTHER)))
 
-    def _series_of(self, workflow: str) -> _Series:
+    def _get_series(self, workflow: str) -> _WorkflowSeries:
         series = self._series.get(workflow)
         if series is None:
             name = workflow if len(self._series) < WORKFLOWS_MAX else OTHER
-            series = self._series.setdefault(name, _Series())
+            series = self._series.setdefault(name, _WorkflowSeries())
         return series
 
     # --- Collector ---
@@ -129,12 +133,12 @@ class EngineMetrics(Collector):
 
     def collect(self) -> Iterable[Metric]:
         """Yield the current samples of all metrics."""
-        yield from self._totals()
-        yield from self._lengths()
+        yield from self._collect_counters()
+        yield from self._collect_histograms()
         if self._live is not None:
-            yield from _present(self._live.values())
+            yield from _collect_gauges(self._live.values())
 
-    def _totals(self) -> Iterable[Metric]:
+    def _collect_counters(self) -> Iterable[Metric]:
         attempts = CounterMetricFamily("coterie_engine_attempts", "Step attempts started", labels=["workflow"])
         lost = CounterMetricFamily(
             "coterie_engine_lost", "Step attempts lost when the daemon stopped", labels=["workflow"]
@@ -149,12 +153,12 @@ class EngineMetrics(Collector):
         for workflow, series in self._series.items():
             attempts.add_metric([workflow], series.attempts)
             lost.add_metric([workflow], series.lost)
-            _add_all(retries, workflow, series.retries)
-            _add_all(compensations, workflow, series.compensations)
-            _add_all(finished, workflow, series.executions)
+            _add_counters(retries, workflow, series.retries)
+            _add_counters(compensations, workflow, series.compensations)
+            _add_counters(finished, workflow, series.executions)
         return (attempts, lost, retries, compensations, finished)
 
-    def _lengths(self) -> Iterable[Metric]:
+    def _collect_histograms(self) -> Iterable[Metric]:
         steps = HistogramMetricFamily(
             "coterie_engine_step_seconds", "Duration of step attempts", labels=["workflow", "state"]
         )
@@ -165,17 +169,17 @@ class EngineMetrics(Collector):
             "coterie_engine_execution_seconds", "Duration of executions", labels=["workflow", "state"]
         )
         for workflow, series in self._series.items():
-            waits.add_metric([workflow], series.wait_seconds.buckets(), series.wait_seconds.sum)
-            _add_each(steps, workflow, series.steps)
-            _add_each(runs, workflow, series.run_seconds)
+            waits.add_metric([workflow], series.wait_seconds.get_buckets(), series.wait_seconds.sum)
+            _add_histograms(steps, workflow, series.steps)
+            _add_histograms(runs, workflow, series.run_seconds)
         return (steps, waits, runs)
 
 
-def _present(live_executions: Iterable[ExecutionState]) -> Iterable[Metric]:
+def _collect_gauges(live_executions: Iterable[ExecutionState]) -> Iterable[Metric]:
     executions: dict[str, int] = {"pending": 0, "running": 0, "paused": 0}
     running = waiting = 0
     for live in live_executions:
-        _add(executions, live.state)
+        _increment(executions, live.state)
         counts = live.machine.counts()
         running += counts.get("running", 0)
         waiting += counts.get("ready", 0)
@@ -189,15 +193,15 @@ def _present(live_executions: Iterable[ExecutionState]) -> Iterable[Metric]:
     yield GaugeMetricFamily("coterie_engine_steps_waiting", "Steps waiting for a free slot", value=waiting)
 
 
-def _add(counts: dict[str, int], name: str) -> None:
+def _increment(counts: dict[str, int], name: str) -> None:
     counts[name] = counts.get(name, 0) + 1
 
 
-def _add_all(family: CounterMetricFamily, workflow: str, counts: Mapping[str, int]) -> None:
+def _add_counters(family: CounterMetricFamily, workflow: str, counts: Mapping[str, int]) -> None:
     for label, count in counts.items():
         family.add_metric([workflow, label], count)
 
 
-def _add_each(family: HistogramMetricFamily, workflow: str, series: Mapping[str, _Histogram]) -> None:
+def _add_histograms(family: HistogramMetricFamily, workflow: str, series: Mapping[str, _Histogram]) -> None:
     for state, histogram in series.items():
-        family.add_metric([workflow, state], histogram.buckets(), histogram.sum)
+        family.add_metric([workflow, state], histogram.get_buckets(), histogram.sum)

@@ -12,24 +12,24 @@ from pydantic import ConfigDict, Field
 
 from coterie.engine import commands
 from coterie.engine.engine import WorkflowEngine
+from coterie.engine.executor.plan_cache import PlannedWorkflow
+from coterie.engine.executor.state import ExecutionObserver
+from coterie.engine.executor.submissions import ExecutionRequest
 from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.model import RUN_ENDED, Json
-from coterie.engine.performing.plans import Planned
-from coterie.engine.performing.state import Observer
-from coterie.engine.performing.submissions import ExecutionRequest
-from coterie.engine.service.cleanup import Cleanup, KeepLimits
-from coterie.engine.service.folders import ExecutionFolders, SourceBlobs
-from coterie.engine.service.following import Following, StepLogs, Watchers
-from coterie.engine.service.measuring import Measuring, Timelines
-from coterie.engine.service.performing import Performer, Prepare
-from coterie.engine.service.planning import Planning
-from coterie.engine.service.reading import Reading
+from coterie.engine.service.cleanup import ExecutionCleanup, RetentionLimits
+from coterie.engine.service.directories import ExecutionDirectories, SourceBlobs
+from coterie.engine.service.measurements import ExecutionMeasurer, Timelines
+from coterie.engine.service.plans import PlanQueries
+from coterie.engine.service.queries import ExecutionQueries
+from coterie.engine.service.streams import ExecutionStreams, ExecutionWatchers, StepLogs
+from coterie.engine.service.supervisor import ExecutionSupervisor, InitialCommand
 from coterie.engine.service.views import ExecutionView
 from coterie.engine.settings import EngineSettings
-from coterie.formats.request_fields import OPTIONAL, Priority, Short
+from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
 from coterie.sandbox.processes.client import STEP_NICENESS
-from coterie.sandbox.processes.tracking import kill_orphans, tracking_prefix
+from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
@@ -80,50 +80,52 @@ class ExecutionSubmission:
     reused.
     """
     priority: Priority | None = None
-    source: Short | None = None
+    source: ShortString | None = None
 
 
-class Executions:
+class ExecutionService:
     """Manages all executions of one daemon. Use it inside `async with service.open()`."""
 
-    def __init__(self, settings: ExecutionsSettings, blobs: SourceBlobs, observers: tuple[Observer, ...] = ()) -> None:
+    def __init__(
+        self, settings: ExecutionsSettings, blobs: SourceBlobs, observers: tuple[ExecutionObserver, ...] = ()
+    ) -> None:
         directory = settings.data_dir / DIRECTORY
-        self.folders = ExecutionFolders(directory, blobs)
-        self.watchers = Watchers()
-        self.logs = StepLogs(directory / "logs", settings.log_bytes_max, unix_ms, self.watchers.tell)
+        self.directories = ExecutionDirectories(directory, blobs)
+        self.watchers = ExecutionWatchers()
+        self.logs = StepLogs(directory / "logs", settings.log_bytes_max, unix_ms, self.watchers.notify)
         self._settings = settings
         self._work_dir = directory
         self.journal = SqliteJournal(settings.data_dir / JOURNAL_FILE, durability=settings.durability)
         self.engine = WorkflowEngine(
-            settings=_engine_settings(settings, directory),
+            settings=_build_engine_settings(settings, directory),
             journal=self.journal,
             output=self.logs,
             observers=(*observers, self.watchers),
         )
-        self.engine.submissions.folders = self.folders
-        self.reading = Reading(self.engine, self.journal)
-        self.engine.core.observers.append(self.reading)
-        self.following = Following(self.reading, self.journal, self.logs, self.watchers)
-        self.measuring = Measuring(self.reading, self.journal)
-        self.timelines = Timelines(self.reading, self.journal)
-        self.planning = Planning(self.engine, self.reading, self.journal)
-        retention = KeepLimits(settings.keep_s, settings.keep_bytes)
-        self._cleanup = Cleanup(self.engine, self.journal, self.folders, self.logs, retention)
-        self._performing = trio.CancelScope()
+        self.engine.submissions.directories = self.directories
+        self.queries = ExecutionQueries(self.engine, self.journal)
+        self.engine.core.observers.append(self.queries)
+        self.streams = ExecutionStreams(self.queries, self.journal, self.logs, self.watchers)
+        self.measurer = ExecutionMeasurer(self.queries, self.journal)
+        self.timelines = Timelines(self.queries, self.journal)
+        self.plans = PlanQueries(self.engine, self.queries, self.journal)
+        retention = RetentionLimits(settings.keep_s, settings.keep_bytes)
+        self._cleanup = ExecutionCleanup(self.engine, self.journal, self.directories, self.logs, retention)
+        self._run_scope = trio.CancelScope()
         self._all_stopped = trio.Event()
 
     @asynccontextmanager
-    async def opened(self) -> AsyncGenerator[None]:
+    async def open(self) -> AsyncGenerator[None]:
         """Resume unfinished executions and run new ones until the context exits.
 
         Executions that are unfinished at exit resume at the next startup.
         """
         try:
-            killed = await kill_orphans(tracking_prefix(self._work_dir))
+            killed = await kill_orphans(make_tracking_prefix(self._work_dir))
             if killed:
                 log.warning("killed orphaned processes of a previous daemon", processes=killed)
             async with self.engine, trio.open_nursery() as nursery:
-                await nursery.start(self._perform_all)
+                await nursery.start(self._run_all)
                 nursery.start_soon(self._cleanup.run)
                 yield
                 await self.stop()
@@ -131,7 +133,7 @@ class Executions:
         finally:
             self.close()
 
-    def sources(self) -> set[Cid]:
+    def list_sources(self) -> set[Cid]:
         """Return the source tree blobs of all stored executions, which are needed to rerun them."""
         return set(map(Cid, self.journal.sources()))
 
@@ -142,15 +144,17 @@ class Executions:
 
     async def stop(self) -> None:
         """Stop all steps, start no new ones, and wait until they have exited."""
-        self._performing.cancel()
+        self._run_scope.cancel()
         await self._all_stopped.wait()
 
-    async def _perform_all(self, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _run_all(self, *, task_status: trio.TaskStatus[None]) -> None:
         try:
-            with self._performing:
+            with self._run_scope:
                 async with trio.open_nursery() as nursery:
-                    self.performer = Performer(self.engine, self.folders, nursery, self._ended)
-                    self.engine.core.observers.append(self.performer)
+                    self.supervisor = ExecutionSupervisor(
+                        self.engine, self.directories, nursery, self._on_execution_end
+                    )
+                    self.engine.core.observers.append(self.supervisor)
                     self._resume()
                     task_status.started()
                     await trio.sleep_forever()
@@ -160,14 +164,14 @@ class Executions:
     def _resume(self) -> None:
         unfinished = {record.id: record for record in self.journal.unfinished()}
         for record in unfinished.values():
-            if parent_of(record) not in unfinished:  # a child execution is resumed by its parent step
-                self.performer.start(record)
+            if get_parent_id(record) not in unfinished:  # a child execution is resumed by its parent step
+                self.supervisor.start(record)
         if unfinished:
             log.info("executions resumed", count=len(unfinished))
 
-    def _ended(self, id_: str) -> None:
-        self._cleanup.one_ended()
-        self.watchers.tell(id_)
+    def _on_execution_end(self, id_: str) -> None:
+        self._cleanup.on_execution_finished()
+        self.watchers.notify(id_)
 
     # --- submitting ---
 
@@ -178,8 +182,8 @@ class Executions:
 
         Raise InvalidWorkflow, QueueFull, BadSource, DiskFailed, or UserError for invalid inputs.
         """
-        source = None if tree is None else await self.folders.keep(tree)
-        planned = await self._planned(submission.document)
+        source = None if tree is None else await self.directories.store_source(tree)
+        planned = await self._plan_document(submission.document)
         request = ExecutionRequest(
             planned.spec,
             submission.inputs,
@@ -189,18 +193,18 @@ class Executions:
             source=source,
             planned=planned,
         )
-        self._check_going()
+        self._check_not_stopping()
         async with self.engine.hosting() as host:
-            record = self.engine.submissions.begin(request, host)
+            record = self.engine.submissions.start(request, host)
         if submission.retry and record.state in ("failed", "cancelled"):
             record = commands.renew(self.engine.submissions, record, request)
         if record.state not in RUN_ENDED:
-            await self._begun(record, None)
-        return self.reading.view_of(record)
+            await self._start(record, None)
+        return self.queries.build_view(record)
 
-    async def _planned(self, document: object) -> Planned:
-        plan = self.engine.submissions.plans.of_document
-        if _steps_in(document) < LARGE_DOCUMENT_STEPS:
+    async def _plan_document(self, document: object) -> PlannedWorkflow:
+        plan = self.engine.submissions.plans.plan_document
+        if _count_steps(document) < LARGE_DOCUMENT_STEPS:
             return plan(document)
         return await trio.to_thread.run_sync(plan, document)
 
@@ -208,73 +212,73 @@ class Executions:
 
     async def cancel(self, id_: str, reason: str) -> ExecutionView:
         """Stop the running steps, start no new ones, and wait until the execution has finished."""
-        id_ = await self._commanded(id_)
+        id_ = await self._resolve_for_command(id_)
         await self.engine.cancel_workflow(id_, reason)
-        return self.reading.view(id_)
+        return self.queries.get_view(id_)
 
     async def pause(self, id_: str) -> ExecutionView:
         """Start no new steps until the execution is resumed. Running steps continue."""
-        id_ = await self._commanded(id_)
+        id_ = await self._resolve_for_command(id_)
         await self.engine.pause_workflow(id_)
-        return self.reading.view(id_)
+        return self.queries.get_view(id_)
 
     async def resume(self, id_: str) -> ExecutionView:
         """Resume a paused execution."""
-        id_ = await self._commanded(id_)
+        id_ = await self._resolve_for_command(id_)
         await self.engine.resume_workflow(id_)
-        return self.reading.view(id_)
+        return self.queries.get_view(id_)
 
     async def skip(self, id_: str, step: str, reason: str) -> ExecutionView:
         """Mark a step as done, without a result."""
-        id_ = await self._commanded(id_)
+        id_ = await self._resolve_for_command(id_)
         await self.engine.skip_step(id_, step, reason)
-        return self.reading.view(id_)
+        return self.queries.get_view(id_)
 
     async def signal(self, id_: str, name: str, data: Json) -> ExecutionView:
         """Send a signal for a `wait` step to receive."""
-        id_ = await self._commanded(id_)
+        id_ = await self._resolve_for_command(id_)
         await self.engine.signal(id_, name, data)
-        return self.reading.view(id_)
+        return self.queries.get_view(id_)
 
     async def answer(self, id_: str, step: str, value: Json) -> ExecutionView:
         """Answer an `input` step. Raise NotAsked or BadAnswer if the answer is not accepted."""
-        id_ = await self._commanded(id_)
+        id_ = await self._resolve_for_command(id_)
         await self.engine.answer(id_, step, value)
-        return self.reading.view(id_)
+        return self.queries.get_view(id_)
 
     async def retry(self, id_: str, step: str | None) -> ExecutionView:
         """Retry one step, or all failed and cancelled steps, in the same execution. Return once that is durable."""
-        id_ = await self._commanded(id_)
-        record, prepare = await commands.revival(self.engine.submissions, id_, step)
+        id_ = await self._resolve_for_command(id_)
+        record, prepare = await commands.prepare_retry(self.engine.submissions, id_, step)
         if prepare is not None:
-            await self._begun(record, prepare)
-        return self.reading.view(id_)
+            await self._start(record, prepare)
+        return self.queries.get_view(id_)
 
     async def rerun(self, id_: str, failed: bool, step: str | None) -> ExecutionView:
         """Run the same plan as a new execution, reusing results where possible (see `commands.rerun`)."""
-        await self.folders.prepare(self.reading.find(id_))
-        self._check_going()
-        record = commands.rerun(self.engine.submissions, self.reading.find(id_).id, failed=failed, step=step)
-        await self._begun(record, None)
-        return self.reading.view(record.id)
+        await self.directories.prepare(self.queries.find(id_))
+        self._check_not_stopping()
+        record = commands.rerun(self.engine.submissions, self.queries.find(id_).id, failed=failed, step=step)
+        await self._start(record, None)
+        return self.queries.get_view(record.id)
 
-    async def _begun(self, record: ExecutionRecord, prepare: Prepare | None) -> None:
-        progress = self.performer.start(record, prepare)
-        if not progress.begun.is_set():  # waiting on a set event would still yield to other tasks
-            await progress.begun.wait()
+    async def _start(self, record: ExecutionRecord, prepare: InitialCommand | None) -> None:
+        progress = self.supervisor.start(record, prepare)
+        if not progress.started.is_set():  # waiting on a set event would still yield to other tasks
+            await progress.started.wait()
         if prepare is not None:
             await progress.committed.wait()
 
-    def _check_going(self) -> None:
+    def _check_not_stopping(self) -> None:
         """Raise TryLater if the service is stopping."""
-        if self._performing.cancel_called:
+        if self._run_scope.cancel_called:
             raise TryLater("this daemon is stopping", "try again after it has restarted")
 
-    async def _commanded(self, id_: str) -> str:
+    async def _resolve_for_command(self, id_: str) -> str:
         """Return the full ID of an execution once it can accept commands. Raise NotFound or TryLater."""
-        self._check_going()
-        record = self.reading.find(id_)
-        progress = self.performer.of(record.id)
+        self._check_not_stopping()
+        record = self.queries.find(id_)
+        progress = self.supervisor.get_progress(record.id)
         if progress is not None and progress.interrupted:
             raise TryLater(
                 f"{record.id} is paused by a disk error", "free some disk space; see the daemon's log for details"
@@ -284,17 +288,17 @@ class Executions:
         return record.id
 
 
-def parent_of(record: ExecutionRecord) -> str | None:
+def get_parent_id(record: ExecutionRecord) -> str | None:
     """Return the parent execution's ID. A child's key is the idempotency key of the parent's step."""
     return None if record.key is None else record.key.partition("/")[0]
 
 
-def _steps_in(document: object) -> int:
+def _count_steps(document: object) -> int:
     steps = cast("Mapping[str, object]", document).get("steps") if isinstance(document, dict) else None
     return len(cast("list[object]", steps)) if isinstance(steps, list) else 0
 
 
-def _engine_settings(settings: ExecutionsSettings, directory: Path) -> EngineSettings:
+def _build_engine_settings(settings: ExecutionsSettings, directory: Path) -> EngineSettings:
     return EngineSettings(
         max_concurrent_tasks=settings.steps,
         threads_max=settings.steps,

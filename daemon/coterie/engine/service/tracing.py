@@ -9,9 +9,9 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from coterie.engine.journal.port import ExecutionChange, KeptNote, StepRow
+from coterie.engine.executor.state import ExecutionState
+from coterie.engine.journal.port import ExecutionChange, JournalNote, StepRow
 from coterie.engine.model import RUN_ENDED, STEP_ENDED
-from coterie.engine.performing.state import ExecutionState
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class TracingNotInstalled(UserError):
     code = "tracing-not-installed"
 
 
-class Tracing:
+class ExecutionTracer:
     """An `ExecutionObserver` that sends finished spans to `processor`."""
 
     def __init__(self, processor: "SpanProcessor", resource: Mapping[str, str]) -> None:
@@ -46,33 +46,37 @@ class Tracing:
         self._span_type, self._context_type = ReadableSpan, SpanContext
         self._flags = TraceFlags(TraceFlags.SAMPLED)
         self._status, self._ok, self._error = Status, StatusCode.OK, StatusCode.ERROR
-        self._first_ms: dict[tuple[str, int], int] = {}
+        self._first_attempt_ms: dict[tuple[str, int], int] = {}
 
     def committed(
-        self, live: ExecutionState, rows: Sequence[StepRow], notes: Sequence[KeptNote], change: ExecutionChange | None
+        self,
+        live: ExecutionState,
+        rows: Sequence[StepRow],
+        notes: Sequence[JournalNote],
+        change: ExecutionChange | None,
     ) -> None:
         """Send spans for the attempts, steps and runs that finished in this commit."""
         for note in notes:
             if note.kind in ("failed", "lost") and note.position is not None:
-                self._told(live, note.position, note)
+                self._send_failed_attempt(live, note.position, note)
         for row in rows:
             if row.state in STEP_ENDED and row.ended_ms is not None and not row.compensation:
-                self._step(live, row)
+                self._send_step(live, row)
         if change is not None and change.state in RUN_ENDED:
-            self._run(live, change)
+            self._send_run(live, change)
 
     def close(self) -> None:
         """Flush pending spans, waiting at most EXPORT_TIMEOUT_S."""
         self._processor.shutdown()
 
-    def _told(self, live: ExecutionState, position: int, note: KeptNote) -> None:
+    def _send_failed_attempt(self, live: ExecutionState, position: int, note: JournalNote) -> None:
         """Send the span of a failed or lost attempt, as recorded in a journal note."""
         body = note.body
         started_ms = body.get("started_ms")
         if not isinstance(started_ms, int):
             return
-        self._first_ms.setdefault((live.record.id, position), body.get("ready_ms") or started_ms)
-        self._attempt(
+        self._first_attempt_ms.setdefault((live.record.id, position), body.get("ready_ms") or started_ms)
+        self._send_attempt(
             live,
             position,
             int(body.get("attempt", 0)),
@@ -82,23 +86,23 @@ class Tracing:
             {"coterie.error.class": str(body["class"])} if "class" in body else {},
         )
 
-    def _step(self, live: ExecutionState, row: StepRow) -> None:
+    def _send_step(self, live: ExecutionState, row: StepRow) -> None:
         assert row.ended_ms is not None
-        first_ms = self._first_ms.pop((live.record.id, row.position), None)
+        first_ms = self._first_attempt_ms.pop((live.record.id, row.position), None)
         if row.started_ms is None:
             return  # skipped, or cancelled before it started, so it has no duration
         if row.state != "failed":  # a failed attempt's span was already sent from its journal note
             span = (row.started_ms, row.ended_ms)
-            self._attempt(live, row.position, row.attempt, span, row.state, row.reason, {})
+            self._send_attempt(live, row.position, row.attempt, span, row.state, row.reason, {})
         step = live.steps.id(row.position)
         start_ms = first_ms if first_ms is not None else row.ready_ms or row.started_ms
         self._send(
             live,
             f"step {step}",
-            span_id=_span_id(live.record.id, step),
-            parent_id=_span_id(live.record.id),
+            span_id=_derive_span_id(live.record.id, step),
+            parent_id=_derive_span_id(live.record.id),
             times_ms=(start_ms, row.ended_ms),
-            failed=row.reason or row.state if row.state in ("failed", "cancelled") and not row.tolerated else "",
+            error_message=row.reason or row.state if row.state in ("failed", "cancelled") and not row.tolerated else "",
             attributes={
                 "coterie.step": step,
                 "coterie.step.type": live.steps.spec(row.position).type,
@@ -108,7 +112,7 @@ class Tracing:
             },
         )
 
-    def _attempt(
+    def _send_attempt(
         self,
         live: ExecutionState,
         position: int,
@@ -122,23 +126,23 @@ class Tracing:
         self._send(
             live,
             f"{step} attempt {attempt}",
-            span_id=_span_id(live.record.id, step, str(attempt)),
-            parent_id=_span_id(live.record.id, step),
+            span_id=_derive_span_id(live.record.id, step, str(attempt)),
+            parent_id=_derive_span_id(live.record.id, step),
             times_ms=times_ms,
-            failed=(reason or state) if state != "completed" else "",
+            error_message=(reason or state) if state != "completed" else "",
             attributes={"coterie.step": step, "coterie.attempt": attempt, "coterie.state": state, **extra_attributes},
         )
 
-    def _run(self, live: ExecutionState, change: ExecutionChange) -> None:
+    def _send_run(self, live: ExecutionState, change: ExecutionChange) -> None:
         record = live.record
         ended_ms = change.ended_ms or record.created_ms
         self._send(
             live,
             f"run {record.workflow}",
-            span_id=_span_id(record.id),
+            span_id=_derive_span_id(record.id),
             parent_id=None,
             times_ms=(record.created_ms, ended_ms),
-            failed=(change.reason or str(change.state)) if change.state != "completed" else "",
+            error_message=(change.reason or str(change.state)) if change.state != "completed" else "",
             attributes={
                 "coterie.execution": record.id,
                 "coterie.workflow": record.workflow,
@@ -156,10 +160,10 @@ class Tracing:
         span_id: int,
         parent_id: int | None,
         times_ms: tuple[int, int],
-        failed: str,
+        error_message: str,
         attributes: Mapping[str, str | int],
     ) -> None:
-        trace = trace_id(live.record.id)
+        trace = derive_trace_id(live.record.id)
         start_ms, end_ms = times_ms
         span = self._span_type(
             name,
@@ -167,7 +171,7 @@ class Tracing:
             parent=None if parent_id is None else self._context_type(trace, parent_id, False, self._flags),
             resource=self._resource,
             attributes=dict(attributes),
-            status=self._status(self._error, failed) if failed else self._status(self._ok),
+            status=self._status(self._error, error_message) if error_message else self._status(self._ok),
             start_time=start_ms * NS_PER_MS,
             end_time=max(start_ms, end_ms) * NS_PER_MS,
             instrumentation_scope=self._scope,
@@ -175,7 +179,7 @@ class Tracing:
         self._processor.on_end(span)
 
 
-def open_tracing(endpoint: str, resource: Mapping[str, str]) -> Tracing:
+def open_tracing(endpoint: str, resource: Mapping[str, str]) -> ExecutionTracer:
     """Create a tracer that exports to `endpoint` with OTLP over HTTP. Raise TracingNotInstalled if it cannot."""
     try:
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
@@ -187,14 +191,14 @@ def open_tracing(endpoint: str, resource: Mapping[str, str]) -> Tracing:
         ) from None
     exporter = OTLPSpanExporter(endpoint=f"{endpoint}{TRACES_PATH}", timeout=EXPORT_TIMEOUT_S)
     processor: Any = BatchSpanProcessor(exporter, export_timeout_millis=EXPORT_TIMEOUT_MS)
-    return Tracing(processor, resource)
+    return ExecutionTracer(processor, resource)
 
 
-def trace_id(execution: str) -> int:
+def derive_trace_id(execution: str) -> int:
     """Return the trace ID of an execution."""
     return int.from_bytes(hashlib.sha256(execution.encode()).digest()[:16], "big") or 1
 
 
-def _span_id(execution: str, *path: str) -> int:
+def _derive_span_id(execution: str, *path: str) -> int:
     name = "/".join((execution, *path))
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[16:24], "big") or 1

@@ -9,9 +9,9 @@ from functools import lru_cache
 from typing import Final, Literal
 
 from coterie.engine.model import Json, RunState, StepState
-from coterie.system.wall_clock import rfc3339
+from coterie.system.wall_clock import format_rfc3339
 
-SECONDS_MAX: Final = 4096
+CACHED_SECONDS_MAX: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,14 +222,14 @@ class ValidationView:
     schema: Literal["coterie.validation/1"] = "coterie.validation/1"
 
 
-def time_of(ms: int | None) -> str | None:
+def format_timestamp(ms: int | None) -> str | None:
     """Format Unix milliseconds as RFC 3339. Whole seconds are cached, since an execution's timestamps share many."""
     if ms is None:
         return None
     seconds, millis = divmod(ms, 1000)
-    return f"{_second(seconds)}.{millis:03}Z"
+    return f"{_format_second(seconds)}.{millis:03}Z"
 
 
-@lru_cache(maxsize=SECONDS_MAX)
-def _second(seconds: int) -> str:
-    return rfc3339(seconds * 1000).removesuffix(".000Z").removesuffix(".999Z")
+@lru_cache(maxsize=CACHED_SECONDS_MAX)
+def _format_second(seconds: int) -> str:
+    return format_rfc3339(seconds * 1000).removesuffix(".000Z").removesuffix(".999Z")

@@ -8,22 +8,22 @@ from pydantic import BaseModel, ConfigDict, Field, field_validator, model_valida
 
 from coterie.engine.failures import ConfigurationFailure, StepFailed, ValidationFailure
 from coterie.engine.model import Json
-from coterie.engine.steps.ai_answer import AiAnswer, Budget, Used, read_stream, read_whole
+from coterie.engine.steps.ai_response import Budget, ChatCompletion, ModelUsage, read_completion, read_stream
 from coterie.engine.steps.executor import StepCall, StepExecutor
-from coterie.engine.steps.http import HttpClient, refusal, timeout_of
+from coterie.engine.steps.http import HttpClient, build_http_failure, build_timeout
 from coterie.formats.quantities import PositiveDuration
 from coterie_protocols.bounded_cache import BoundedCache
 
 if TYPE_CHECKING:
     from coterie.engine.steps.executor import Services
 
-ANSWER_CHARS_MAX: Final = 4 * 1024 * 1024
+RESPONSE_CHARS_MAX: Final = 4 * 1024 * 1024
 SCHEMA_ATTEMPTS_MAX: Final = 20
-STEPS_REMEMBERED_MAX: Final = 10_000
+TRACKED_STEPS_MAX: Final = 10_000
 """Maximum number of failed steps whose usage is retained for their retries."""
 
-LIMIT: Final = "max_tokens"
-LIMIT_OF_THINKING: Final = "max_completion_tokens"
+TOKEN_LIMIT_KEY: Final = "max_tokens"
+REASONING_TOKEN_LIMIT_KEY: Final = "max_completion_tokens"
 """The token limit's name for reasoning models. Their servers reject `max_tokens` with an error that names this key."""
 
 _FENCE: Final = "```"
@@ -78,38 +78,38 @@ class AiConfig(BaseModel):
 
     @field_validator("base_url")
     @classmethod
-    def _absolute(cls, url: str) -> str:
+    def _validate_url(cls, url: str) -> str:
         if not url.startswith(("http://", "https://")):
             raise ValueError(f"should start with http:// or https://, not {url!r}")
         return url.rstrip("/").removesuffix("/chat/completions")
 
     @field_validator("json_schema")
     @classmethod
-    def _sound(cls, schema: dict[str, Any] | None) -> dict[str, Any] | None:
-        from coterie.engine.steps.schema_errors import schema_problem
+    def _validate_schema(cls, schema: dict[str, Any] | None) -> dict[str, Any] | None:
+        from coterie.engine.steps.schema_errors import check_schema
 
-        problem = None if schema is None else schema_problem(schema)
+        problem = None if schema is None else check_schema(schema)
         if problem is not None:
             raise ValueError(f"is not a valid JSON Schema: {problem}")
         return schema
 
     @field_validator("extra")
     @classmethod
-    def _really_extra(cls, extra: dict[str, Any]) -> dict[str, Any]:
+    def _validate_extra(cls, extra: dict[str, Any]) -> dict[str, Any]:
         reserved = sorted({"model", "messages", "stream"} & extra.keys())
         if reserved:
             raise ValueError(f"should not contain '{reserved[0]}', which is a separate field of the step")
         return extra
 
     @model_validator(mode="after")
-    def _one_question(self) -> "AiConfig":
+    def _validate_prompt(self) -> "AiConfig":
         if (self.prompt is None) == (self.messages is None):
             raise ValueError("exactly one of 'prompt' and 'messages' must be given")
         if self.system is not None and self.messages is not None:
             raise ValueError("'system' requires 'prompt'; with 'messages', add a message with 'role: system' instead")
         return self
 
-    def conversation(self) -> list[dict[str, Json]]:
+    def build_messages(self) -> list[dict[str, Json]]:
         """Return the initial messages of the conversation."""
         if self.messages is not None:
             return [message.model_dump() for message in self.messages]
@@ -127,27 +127,27 @@ class AiExecutor(StepExecutor[AiConfig]):
 
     def __init__(self, services: "Services") -> None:
         super().__init__(services)
-        self._used = BoundedCache[str, Used](STEPS_REMEMBERED_MAX)
-        self._thinking: set[str] = set()
+        self._usage = BoundedCache[str, ModelUsage](TRACKED_STEPS_MAX)
+        self._reasoning_models: set[str] = set()
 
     async def execute(self, call: StepCall[AiConfig]) -> Json:
         """Query the model and return the step's result.
 
         Raise BudgetExhausted, ValidationFailure if no response matches the schema, or StepFailed for a server error.
         """
-        usage = self._used_before(call.idempotency_key)
+        usage = self._get_usage(call.idempotency_key)
         client = await self.services.resources.get(HttpClient)
-        headers = self._headers(call.config, call.idempotency_key)
-        query = _ModelQuestion(client, call, headers, usage, self._thinking)
-        result = await query.answer()
-        self._used.discard(call.idempotency_key)
+        headers = self._build_headers(call.config, call.idempotency_key)
+        query = _ModelQuery(client, call, headers, usage, self._reasoning_models)
+        result = await query.run()
+        self._usage.discard(call.idempotency_key)
         return result
 
-    def _used_before(self, key: str) -> Used:
+    def _get_usage(self, key: str) -> ModelUsage:
         """Return the usage of the step's previous attempts. It is not persisted, so a restart resets the budget."""
-        return self._used.get(key) or self._used.put(key, Used())
+        return self._usage.get(key) or self._usage.put(key, ModelUsage())
 
-    def _headers(self, config: AiConfig, key: str) -> dict[str, str]:
+    def _build_headers(self, config: AiConfig, key: str) -> dict[str, str]:
         headers = {"Content-Type": "application/json", "Accept": "text/event-stream, application/json"}
         if config.api_key_env is None:
             return headers
@@ -158,7 +158,7 @@ class AiExecutor(StepExecutor[AiConfig]):
         return {**headers, "Authorization": f"Bearer {secret}"}
 
 
-class _ModelQuestion:
+class _ModelQuery:
     """One attempt of an `ai` step. `reasoning_models` are known to require REASONING_TOKEN_LIMIT_KEY."""
 
     def __init__(
@@ -166,80 +166,87 @@ class _ModelQuestion:
         client: HttpClient,
         call: StepCall[AiConfig],
         headers: dict[str, str],
-        usage: Used,
+        usage: ModelUsage,
         reasoning_models: set[str],
     ) -> None:
-        self._thinking = reasoning_models
+        self._reasoning_models = reasoning_models
         self._client = client
         self._call = call
         self._config = call.config
         self._headers = headers
-        self._used = usage
-        self._messages = call.config.conversation()
+        self._usage = usage
+        self._messages = call.config.build_messages()
 
-    async def answer(self) -> Json:
+    async def run(self) -> Json:
         schema = self._config.json_schema
-        completion = await self._ask()
+        completion = await self._complete()
         if schema is None:
-            return {"text": completion.text, **self._about(completion)}
+            return {"text": completion.text, **self._build_metadata(completion)}
         for _ in range(self._config.schema_attempts - 1):
-            data, problem = _fitting(completion.text, schema)
+            data, problem = _parse_and_validate(completion.text, schema)
             if not problem:
-                return {"data": data, **self._about(completion)}
+                return {"data": data, **self._build_metadata(completion)}
             self._call.log(f"The response does not match the schema: {problem}")
-            self._messages += _correction(completion.text, problem)
-            completion = await self._ask()
-        data, problem = _fitting(completion.text, schema)
+            self._messages += _build_correction(completion.text, problem)
+            completion = await self._complete()
+        data, problem = _parse_and_validate(completion.text, schema)
         if problem:
             attempts = self._config.schema_attempts
             summary = f"none of {attempts} responses matches" if attempts > 1 else "the response does not match"
             raise ValidationFailure(f"{summary} the schema: {problem}", detail=completion.text)
-        return {"data": data, **self._about(completion)}
+        return {"data": data, **self._build_metadata(completion)}
 
-    async def _ask(self) -> AiAnswer:
+    async def _complete(self) -> ChatCompletion:
         budget = self._config.budget or _NO_LIMITS
         chars = len(json.dumps(self._messages, ensure_ascii=False))
-        self._used.check(budget, chars)
-        self._used.requests += 1
+        self._usage.check(budget, chars)
+        self._usage.requests += 1
         try:
-            return await self._asked(budget, chars)
-        except _WantsOtherLimit:
-            self._thinking.add(self._config.model)
-            return await self._asked(budget, chars)
+            return await self._send(budget, chars)
+        except _ReasoningLimitRequired:
+            self._reasoning_models.add(self._config.model)
+            return await self._send(budget, chars)
 
-    async def _asked(self, budget: Budget, chars: int) -> AiAnswer:
-        completion = AiAnswer()
+    async def _send(self, budget: Budget, chars: int) -> ChatCompletion:
+        completion = ChatCompletion()
         sent = False
         try:
-            async with self._client.stream(self._request(budget, chars)) as response:
+            async with self._client.stream(self._build_request(budget, chars)) as response:
                 if not response.is_success:
-                    failure = await _refusal(response)
-                    if LIMIT_OF_THINKING in (failure.detail or "") and self._config.model not in self._thinking:
-                        raise _WantsOtherLimit
+                    failure = await _build_failure(response)
+                    if (
+                        REASONING_TOKEN_LIMIT_KEY in (failure.detail or "")
+                        and self._config.model not in self._reasoning_models
+                    ):
+                        raise _ReasoningLimitRequired
                     raise failure
                 sent = True
                 completion = await self._read(response, completion)
         finally:
             if sent:  # an interrupted response is billed too
-                self._used.add(completion.usage, chars, completion.size)
+                self._usage.add(completion.usage, chars, completion.size)
         return completion
 
-    async def _read(self, response: httpx.Response, completion: AiAnswer) -> AiAnswer:
+    async def _read(self, response: httpx.Response, completion: ChatCompletion) -> ChatCompletion:
         if response.headers.get("Content-Type", "").startswith("text/event-stream"):
-            await read_stream(response, completion, self._call.progress, ANSWER_CHARS_MAX)
+            await read_stream(response, completion, self._call.progress, RESPONSE_CHARS_MAX)
             return completion
-        return await read_whole(response, ANSWER_CHARS_MAX)  # some servers ignore the request to stream
+        return await read_completion(response, RESPONSE_CHARS_MAX)  # some servers ignore the request to stream
 
-    def _request(self, budget: Budget, chars: int) -> dict[str, Any]:
+    def _build_request(self, budget: Budget, chars: int) -> dict[str, Any]:
         config = self._config
-        limits = [limit for limit in (config.max_tokens, self._used.tokens_left(budget, chars)) if limit is not None]
+        limits = [
+            limit for limit in (config.max_tokens, self._usage.compute_token_limit(budget, chars)) if limit is not None
+        ]
         body: dict[str, Any] = {"model": config.model, "messages": self._messages, "stream": config.stream}
         if config.stream:
             body["stream_options"] = {"include_usage": True}
         if config.temperature is not None:
             body["temperature"] = config.temperature
-        if limits and LIMIT_OF_THINKING not in config.extra:
-            body[LIMIT_OF_THINKING if self._config.model in self._thinking else LIMIT] = min(limits)
+        if limits and REASONING_TOKEN_LIMIT_KEY not in config.extra:
+            body[REASONING_TOKEN_LIMIT_KEY if self._config.model in self._reasoning_models else TOKEN_LIMIT_KEY] = min(
+                limits
+            )
         if config.json_schema is not None:
             body["response_format"] = {
                 "type": "json_schema",
@@ -251,41 +258,41 @@ class _ModelQuestion:
             "url": f"{config.base_url}/chat/completions",
             "headers": {**self._headers, "Idempotency-Key": f"{self._call.idempotency_key}/{len(self._messages)}"},
             "content": json.dumps(fields, ensure_ascii=False).encode(),
-            "timeout": timeout_of(config.connect_timeout, config.read_timeout),
+            "timeout": build_timeout(config.connect_timeout, config.read_timeout),
         }
 
-    def _about(self, completion: AiAnswer) -> dict[str, Json]:
+    def _build_metadata(self, completion: ChatCompletion) -> dict[str, Json]:
         return {
-            "usage": self._used.to_json(self._config.budget),
+            "usage": self._usage.to_json(self._config.budget),
             "model": completion.model or self._config.model,
             "finish_reason": completion.finish_reason,
         }
 
 
-class _WantsOtherLimit(Exception):
+class _ReasoningLimitRequired(Exception):
     """The server rejected TOKEN_LIMIT_KEY and asked for REASONING_TOKEN_LIMIT_KEY."""
 
 
-async def _refusal(response: httpx.Response) -> StepFailed:
-    failure = await refusal(response)
+async def _build_failure(response: httpx.Response) -> StepFailed:
+    failure = await build_http_failure(response)
     if "insufficient_quota" in (failure.detail or ""):  # a 429 that retrying cannot fix
         failure.error_class = "permission"
     return failure
 
 
-def _fitting(text: str, schema: dict[str, Any]) -> tuple[Json, str]:
+def _parse_and_validate(text: str, schema: dict[str, Any]) -> tuple[Json, str]:
     """Parse a response as JSON. Return the data and a one-line validation error, which is empty if it is valid."""
-    from coterie.engine.steps.schema_errors import schema_errors, sentence
+    from coterie.engine.steps.schema_errors import find_schema_errors, summarize_errors
 
     try:
-        data = json.loads(_unfenced(text))
+        data = json.loads(_strip_code_fence(text))
     except (ValueError, RecursionError) as error:
         return None, f"it is not JSON: {error}"
-    errors = schema_errors(schema, data)
-    return data, sentence(errors) if errors else ""
+    errors = find_schema_errors(schema, data)
+    return data, summarize_errors(errors) if errors else ""
 
 
-def _unfenced(text: str) -> str:
+def _strip_code_fence(text: str) -> str:
     """Remove the Markdown code fence that models often put around JSON."""
     text = text.strip()
     if text.startswith(_FENCE) and text.endswith(_FENCE) and "\n" in text:
@@ -293,7 +300,7 @@ def _unfenced(text: str) -> str:
     return text
 
 
-def _correction(text: str, problem: str) -> list[dict[str, Json]]:
+def _build_correction(text: str, problem: str) -> list[dict[str, Json]]:
     prompt = (
         f"Your answer does not fit the JSON Schema: {problem}. Answer again, with the corrected JSON and nothing else."
     )

@@ -6,15 +6,15 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_valida
 
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.steps.executor import Chosen, StepCall, StepExecutor
-from coterie.engine.templates import condition_problem, contexts, evaluate_condition
+from coterie.engine.templates import build_contexts, evaluate_condition, find_condition_problem
 from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
 BRANCHES_MAX: Final = 100
-NO_ARM: Final = ""
+NO_BRANCH: Final = ""
 """The result if no condition is true and there is no default branch. The steps of all branches are skipped."""
 
 
-def _text_of(value: object) -> object:
+def _stringify_bool(value: object) -> object:
     """Convert a boolean to an expression string, since YAML parses `if: true` as a boolean."""
     return str(value).lower() if isinstance(value, bool) else value
 
@@ -25,15 +25,15 @@ class Branch(BaseModel):
     model_config = ConfigDict(extra="forbid")
 
     name: str = Field(min_length=1, description="The name of the branch.")
-    if_: Annotated[str, BeforeValidator(_text_of)] | None = Field(
+    if_: Annotated[str, BeforeValidator(_stringify_bool)] | None = Field(
         None, alias="if", description="The condition, as an expression. A branch without one is the default."
     )
     then: list[str] = Field(default_factory=list, description="The IDs of the steps that run if this branch is chosen.")
 
     @field_validator("if_")
     @classmethod
-    def _readable(cls, condition: str | None) -> str | None:
-        problem = condition_problem(condition or "")
+    def _validate_condition(cls, condition: str | None) -> str | None:
+        problem = find_condition_problem(condition or "")
         if problem:
             raise ValueError(problem)
         return condition
@@ -51,7 +51,7 @@ class ConditionalConfig(BaseModel):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> "ConditionalConfig":
+    def _validate_branches(self) -> "ConditionalConfig":
         names = [branch.name for branch in self.branches]
         if duplicates := sorted({name for name in names if names.count(name) > 1}):
             raise ValueError(f"duplicate branch name '{duplicates[0]}'")
@@ -69,7 +69,7 @@ class ConditionalExecutor(StepExecutor[ConditionalConfig]):
 
     async def execute(self, call: StepCall[ConditionalConfig]) -> Chosen:
         """Return the chosen branch. Raise ConfigurationFailure if a condition cannot be evaluated."""
-        expression_contexts = contexts(call.context, call.results)
+        expression_contexts = build_contexts(call.context, call.results)
         for branch in call.config.branches:
             try:
                 chosen = branch.if_ is None or to_boolean(evaluate_condition(branch.if_, expression_contexts))
@@ -77,4 +77,4 @@ class ConditionalExecutor(StepExecutor[ConditionalConfig]):
                 raise ConfigurationFailure(f"branch '{branch.name}': {error.message}", detail="") from None
             if chosen:
                 return Chosen(branch.name, branch.name)
-        return Chosen(NO_ARM, NO_ARM)
+        return Chosen(NO_BRANCH, NO_BRANCH)

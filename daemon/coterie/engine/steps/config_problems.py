@@ -17,7 +17,7 @@ SHOWN_CHARS_MAX: Final = 80
 
 _SHOULD: Final = "Input should be "
 _SHOULD_BE: Final = " should be "
-_CONTINUES: Final = ("should ", "is ", "has ", "cannot ")
+_PREDICATE_PREFIXES: Final = ("should ", "is ", "has ", "cannot ")
 """Messages that start with one of these words are appended to the field name to form a sentence."""
 
 
@@ -36,17 +36,17 @@ class ConfigProblem:
     at_key: bool = False
 
 
-def near(name: str, candidates: Iterable[str]) -> str:
+def suggest_name(name: str, candidates: Iterable[str]) -> str:
     """Return a suffix such as `; did you mean 'x'?` for the closest candidate, or an empty string."""
     matches = get_close_matches(name.lower(), list(candidates), n=1, cutoff=0.6)
     return f"; did you mean '{matches[0]}'?" if matches else ""
 
 
-def problems_of(
+def convert_validation_error(
     error: ValidationError,
     value: Json,
     *,
-    known: Collection[str] = (),
+    valid_names: Collection[str] = (),
     skip_templates: bool = True,
     raw_fields: Collection[str] = (),
 ) -> list[ConfigProblem]:
@@ -57,18 +57,18 @@ def problems_of(
     """
     problems: list[ConfigProblem] = []
     for detail in error.errors(include_url=False):
-        path, invalid_value, templated = _walk(value, detail)
+        path, invalid_value, templated = _locate_error(value, detail)
         if not (templated and skip_templates and path[0] not in raw_fields):
-            _add(problems, _problem(detail, path, invalid_value, known))
+            _merge_problem(problems, _build_problem(detail, path, invalid_value, valid_names))
     return problems
 
 
-def field_names(model: type[BaseModel]) -> list[str]:
+def list_field_names(model: type[BaseModel]) -> list[str]:
     """Return the names of a model's fields as they are written in a workflow."""
     return [field.alias or name for name, field in model.model_fields.items()]
 
 
-def path_text(path: Path) -> str:
+def format_path(path: Path) -> str:
     """Format a path, for example `headers.Accept` or `branches[0].then`."""
     text = ""
     for part in path:
@@ -76,7 +76,7 @@ def path_text(path: Path) -> str:
     return text
 
 
-def _walk(value: Json, detail: ErrorDetails) -> tuple[Path, Json, bool]:
+def _locate_error(value: Json, detail: ErrorDetails) -> tuple[Path, Json, bool]:
     """Return an error's path, the value at that path, and whether that value or an enclosing one has a template.
 
     Pydantic's paths also include the names of union members. Parts that do not exist in the value are dropped.
@@ -86,7 +86,7 @@ def _walk(value: Json, detail: ErrorDetails) -> tuple[Path, Json, bool]:
     for part in detail["loc"]:
         if isinstance(value, str) and has_template(value):
             return tuple(path), value, True
-        exists, child = _below(value, part)
+        exists, child = _get_child(value, part)
         if exists:
             value = child
         if exists or (missing and part == detail["loc"][-1]):
@@ -94,7 +94,7 @@ def _walk(value: Json, detail: ErrorDetails) -> tuple[Path, Json, bool]:
     return tuple(path), value, bool(path) and not missing and has_template(value)
 
 
-def _below(value: Json, part: str | int) -> tuple[bool, Json]:
+def _get_child(value: Json, part: str | int) -> tuple[bool, Json]:
     if isinstance(value, Mapping):
         mapping = cast(Mapping[str | int, Json], value)
         return part in mapping, mapping.get(part)
@@ -104,37 +104,37 @@ def _below(value: Json, part: str | int) -> tuple[bool, Json]:
     return False, None
 
 
-def _problem(detail: ErrorDetails, path: Path, value: Json, valid_names: Collection[str]) -> ConfigProblem:
-    field_path = path_text(path)
+def _build_problem(detail: ErrorDetails, path: Path, value: Json, valid_names: Collection[str]) -> ConfigProblem:
+    field_path = format_path(path)
     match detail["type"]:
         case "missing":
             return ConfigProblem(path[:-1], f"'{field_path}' is missing")
         case "extra_forbidden":
-            hint = near(str(path[-1]), valid_names) if len(path) == 1 else ""
+            hint = suggest_name(str(path[-1]), valid_names) if len(path) == 1 else ""
             return ConfigProblem(path, f"unknown field '{field_path}'{hint}", at_key=True)
         case "model_type" | "dict_type" | "model_attributes_type":
-            return ConfigProblem(path, f"'{field_path}'{_SHOULD_BE}a map, not {_shown(value)}")
+            return ConfigProblem(path, f"'{field_path}'{_SHOULD_BE}a map, not {_describe_value(value)}")
         case "string_pattern_mismatch":
             pattern = detail.get("ctx", {}).get("pattern", "")
-            return ConfigProblem(path, f"'{field_path}' should match {pattern}, not {_shown(value)}")
+            return ConfigProblem(path, f"'{field_path}' should match {pattern}, not {_describe_value(value)}")
         case _:
-            return ConfigProblem(path, _sentence(field_path, detail["msg"], value))
+            return ConfigProblem(path, _format_message(field_path, detail["msg"], value))
 
 
-def _sentence(field_path: str, message: str, value: Json) -> str:
+def _format_message(field_path: str, message: str, value: Json) -> str:
     """Prefix a message from pydantic or a validator with the field's path, as its subject if it is a predicate."""
     message = message.removeprefix("Value error, ").removeprefix("Assertion failed, ")
     message = message.replace("Input should have ", "should have ")
     if message.startswith(_SHOULD):
         expected = message.removeprefix(_SHOULD).replace("a valid integer", "an integer").replace("a valid ", "a ")
-        message = f"should be {expected}, not {_shown(value)}"
+        message = f"should be {expected}, not {_describe_value(value)}"
     if not field_path:
         return message
-    is_predicate = message.startswith(_CONTINUES)
+    is_predicate = message.startswith(_PREDICATE_PREFIXES)
     return f"'{field_path}' {message}" if is_predicate else f"'{field_path}': {message}"
 
 
-def _add(problems: list[ConfigProblem], problem: ConfigProblem) -> None:
+def _merge_problem(problems: list[ConfigProblem], problem: ConfigProblem) -> None:
     """Add a problem, merging the errors that a union reports for each member.
 
     The deepest error wins. Type errors at the same path are combined into one message.
@@ -146,7 +146,7 @@ def _add(problems: list[ConfigProblem], problem: ConfigProblem) -> None:
         if _is_vague(problem, other):
             return
         if other.path == problem.path and _SHOULD_BE in other.message and _SHOULD_BE in problem.message:
-            problems[index] = ConfigProblem(other.path, _either(other.message, problem.message))
+            problems[index] = ConfigProblem(other.path, _join_alternatives(other.message, problem.message))
             return
     problems.append(problem)
 
@@ -157,7 +157,7 @@ def _is_vague(problem: ConfigProblem, other: ConfigProblem) -> bool:
     return within and problem.message.endswith((", not a map", ", not a list"))
 
 
-def _either(first: str, second: str) -> str:
+def _join_alternatives(first: str, second: str) -> str:
     """Combine two type errors into one, such as `'x' should be an integer or a list, not 'y'`."""
     head, _, tail = first.partition(_SHOULD_BE)
     other = second.partition(_SHOULD_BE)[2].rpartition(", not ")[0]
@@ -165,7 +165,7 @@ def _either(first: str, second: str) -> str:
     return first if other in expected else f"{head}{_SHOULD_BE}{expected} or {other}, not {actual}"
 
 
-def _shown(value: Json) -> str:
+def _describe_value(value: Json) -> str:
     if isinstance(value, Mapping):
         return "a map"
     if isinstance(value, list | tuple):

@@ -9,7 +9,7 @@ from pydantic import ValidationError as ModelViolation
 
 from coterie.engine.failures import ConfigurationFailure, ValidationFailure
 from coterie.engine.model import Json
-from coterie.engine.steps.config_problems import path_text
+from coterie.engine.steps.config_problems import format_path
 from coterie.engine.steps.executor import StepCall, StepExecutor
 
 INLINE_VALUES_MAX: Final = 1000
@@ -32,16 +32,16 @@ class DataValidationConfig(BaseModel):
 
     @field_validator("schema_")
     @classmethod
-    def _sound(cls, schema: Json) -> Json:
-        from coterie.engine.steps.schema_errors import schema_problem
+    def _validate_schema(cls, schema: Json) -> Json:
+        from coterie.engine.steps.schema_errors import check_schema
 
-        problem = None if schema is None else schema_problem(schema)
+        problem = None if schema is None else check_schema(schema)
         if problem is not None:
             raise ValueError(f"is not a valid JSON Schema: {problem}")
         return schema
 
     @model_validator(mode="after")
-    def _one(self) -> "DataValidationConfig":
+    def _validate_source(self) -> "DataValidationConfig":
         if (self.schema_ is None) == (self.model is None):
             raise ValueError("exactly one of 'schema' and 'model' must be given")
         return self
@@ -58,17 +58,17 @@ class DataValidationExecutor(StepExecutor[DataValidationConfig]):
         With `on_failure: report`, return `valid`, `errors` and `data` instead.
         """
         config = call.config
-        data, errors = await self._checked(config)
+        data, errors = await self._validate(config)
         if config.on_failure == "report":
             return {"valid": not errors, "errors": errors, "data": data}
         if errors:
-            from coterie.engine.steps.schema_errors import sentence
+            from coterie.engine.steps.schema_errors import summarize_errors
 
             detail = "\n".join(f"{error['path'] or '(root)'}: {error['message']}" for error in errors)
-            raise ValidationFailure(f"the data is invalid: {sentence(errors)}", detail)
+            raise ValidationFailure(f"the data is invalid: {summarize_errors(errors)}", detail)
         return data
 
-    async def _checked(self, config: DataValidationConfig) -> tuple[Json, list[dict[str, str]]]:
+    async def _validate(self, config: DataValidationConfig) -> tuple[Json, list[dict[str, str]]]:
         if config.model is not None:
             if self.services.resources.settings.isolate_functions:
                 raise ConfigurationFailure(
@@ -77,17 +77,17 @@ class DataValidationExecutor(StepExecutor[DataValidationConfig]):
                     detail="",
                 )
             checked: tuple[Json, list[dict[str, str]]] = await self.services.run_function(
-                check_by_model, config.model, config.data
+                validate_with_model, config.model, config.data
             )
             return checked
-        from coterie.engine.steps.schema_errors import schema_errors
+        from coterie.engine.steps.schema_errors import find_schema_errors
 
         if _is_small(config.data):
-            return config.data, schema_errors(config.schema_, config.data)
-        return config.data, await self.services.run_function(schema_errors, config.schema_, config.data)
+            return config.data, find_schema_errors(config.schema_, config.data)
+        return config.data, await self.services.run_function(find_schema_errors, config.schema_, config.data)
 
 
-def check_by_model(name: str, data: Json) -> tuple[Json, list[dict[str, str]]]:
+def validate_with_model(name: str, data: Json) -> tuple[Json, list[dict[str, str]]]:
     """Return the data as converted by the model, and its errors. Raise ConfigurationFailure if loading fails."""
     from coterie.engine.steps.schema_errors import ERRORS_MAX
 
@@ -103,7 +103,7 @@ def check_by_model(name: str, data: Json) -> tuple[Json, list[dict[str, str]]]:
         return adapter.dump_python(adapter.validate_python(data), mode="json", by_alias=True), []
     except ModelViolation as violation:
         details = islice(violation.errors(include_url=False), ERRORS_MAX)
-        return data, [{"path": path_text(detail["loc"]), "message": detail["msg"]} for detail in details]
+        return data, [{"path": format_path(detail["loc"]), "message": detail["msg"]} for detail in details]
 
 
 def _is_small(data: Json) -> bool:

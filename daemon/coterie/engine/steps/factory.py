@@ -9,16 +9,22 @@ from pydantic import BaseModel, ValidationError
 
 from coterie.engine.failures import ConfigurationFailure, ValidationFailure
 from coterie.engine.model import Json, StepSpec
-from coterie.engine.steps.config_problems import ConfigProblem, field_names, near, path_text, problems_of
+from coterie.engine.steps.config_problems import (
+    ConfigProblem,
+    convert_validation_error,
+    format_path,
+    list_field_names,
+    suggest_name,
+)
 from coterie.engine.steps.executor import StepExecutor
-from coterie.engine.templates import evaluate_deep, has_template, template_problems
+from coterie.engine.templates import evaluate_deep, find_template_problems, has_template
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 
 ENTRY_POINTS: Final = "coterie.step_executors"
 """The entry point group through which packages provide step types: `sql = "their_package:SqlExecutor"`."""
 
-CHECKED_MAX: Final = 4096
+VALID_CONFIGS_MAX: Final = 4096
 """Maximum number of cached valid configurations."""
 
 BUILT_IN: Final[Mapping[str, str]] = {
@@ -36,7 +42,7 @@ BUILT_IN: Final[Mapping[str, str]] = {
 }
 """The built-in step types. Each is imported on first use."""
 
-_OPAQUE: Final[Mapping[str, frozenset[str]]] = {
+_OPAQUE_FIELDS: Final[Mapping[str, frozenset[str]]] = {
     "data_validation": frozenset({"data"}),
     "http": frozenset({"json", "body"}),
     "output": frozenset({"values"}),
@@ -45,12 +51,12 @@ _OPAQUE: Final[Mapping[str, frozenset[str]]] = {
 }
 """Fields of built-in step types whose validity depends only on the value's type and whether it is empty."""
 
-_OWN_PACKAGE: Final = "coterie.engine.steps."
+_BUILT_IN_PACKAGE: Final = "coterie.engine.steps."
 _SCALARS: Final[frozenset[type]] = frozenset({type(None), bool, int, float, str})
-_NONE: Final[frozenset[str]] = frozenset()
+_NO_FIELDS: Final[frozenset[str]] = frozenset()
 
 Executor = StepExecutor[Any]
-Key = tuple[str, tuple[tuple[Any, ...], ...]]
+ConfigKey = tuple[str, tuple[tuple[Any, ...], ...]]
 Contexts = Mapping[str, Json] | Callable[[], Mapping[str, Json]]
 
 
@@ -69,7 +75,7 @@ class StepExecutorFactory:
     """
 
     _classes: ClassVar[dict[str, type[Executor]]] = {}
-    _good: ClassVar[set[Key | None]] = set()
+    _valid_configs: ClassVar[set[ConfigKey | None]] = set()
 
     @classmethod
     def register(cls, type_: str, executor: type[Executor], *, replace: bool = False) -> None:
@@ -79,19 +85,19 @@ class StepExecutorFactory:
         with a `config_model`, or if the type has a different executor and `replace` is false.
         """
         _check_class(type_, executor)
-        taken = type_ in cls._classes or type_ in BUILT_IN or type_ in installed()
+        taken = type_ in cls._classes or type_ in BUILT_IN or type_ in find_installed_types()
         if taken and not replace and cls.executor_class(type_) is not executor:
             current_name = cls.executor_class(type_).__qualname__
             raise UserError(
                 f"step type '{type_}' is already registered to {current_name}", "pass replace=True to override it"
             )
         cls._classes[type_] = executor
-        cls._good.clear()
+        cls._valid_configs.clear()
 
     @classmethod
     def known(cls) -> list[str]:
         """Return the sorted names of all available step types."""
-        return sorted({*cls._classes, *BUILT_IN, *installed()})
+        return sorted({*cls._classes, *BUILT_IN, *find_installed_types()})
 
     @classmethod
     def executor_class(cls, type_: str) -> type[Executor]:
@@ -115,7 +121,7 @@ class StepExecutorFactory:
             executor = cls.executor_class(step.type)
         except UserError as error:
             return [ConfigProblem(("type",), error.message)]
-        return [*_unreadable_templates(step, executor), *_mistakes(step, executor, more_fields)]
+        return [*_check_templates(step, executor), *_validate_config(step, executor, more_fields)]
 
     @classmethod
     def check_step(cls, step: StepSpec) -> list[str]:
@@ -123,14 +129,14 @@ class StepExecutorFactory:
 
         Valid configurations are cached, so checking an equivalent step again takes about a microsecond.
         """
-        key = _key(step)
-        if key in cls._good:
+        key = _build_cache_key(step)
+        if key in cls._valid_configs:
             return []
         messages = [problem.message for problem in cls.problems(step)]
-        if key is not None and not messages and _looks_at_config_alone(cls.executor_class(step.type)):
-            if len(cls._good) >= CHECKED_MAX:
-                cls._good.clear()
-            cls._good.add(key)
+        if key is not None and not messages and _checks_only_config(cls.executor_class(step.type)):
+            if len(cls._valid_configs) >= VALID_CONFIGS_MAX:
+                cls._valid_configs.clear()
+            cls._valid_configs.add(key)
         return messages
 
     @classmethod
@@ -142,28 +148,28 @@ class StepExecutorFactory:
         ValidationFailure if the result is invalid. Both name the field.
         """
         executor = cls.executor_class(step.type)
-        config = _evaluated(step, executor, contexts)
+        config = _evaluate_templates(step, executor, contexts)
         try:
             return executor.config_model.model_validate(config)
         except ValidationError as error:
-            problems = problems_of(error, config, skip_templates=False)
+            problems = convert_validation_error(error, config, skip_templates=False)
             raise ValidationFailure("; ".join(problem.message for problem in problems), detail="") from None
 
     @classmethod
     def _load(cls, type_: str) -> type[Executor]:
         if type_ in BUILT_IN:
             module, _, name = BUILT_IN[type_].partition(":")
-            executor: type[Executor] = _attribute(module, name)
+            executor: type[Executor] = _import_attribute(module, name)
             return executor
-        if type_ not in installed():
+        if type_ not in find_installed_types():
             available = ", ".join(cls.known())
             raise UnknownStepType(
-                f"unknown step type '{type_}'; available types: {available}{near(type_, cls.known())}"
+                f"unknown step type '{type_}'; available types: {available}{suggest_name(type_, cls.known())}"
             )
         return _load_installed(type_)
 
 
-def _attribute(module: str, name: str) -> Any:
+def _import_attribute(module: str, name: str) -> Any:
     return getattr(import_module(module), name)
 
 
@@ -177,7 +183,7 @@ def _check_class(type_: str, executor: object) -> None:
 
 
 @lru_cache(maxsize=1)
-def installed() -> Mapping[str, Any]:
+def find_installed_types() -> Mapping[str, Any]:
     """Return the entry points of the step types provided by installed packages, without loading them."""
     from importlib import metadata  # imported lazily: it takes as long as the rest of this module
 
@@ -185,7 +191,7 @@ def installed() -> Mapping[str, Any]:
 
 
 def _load_installed(type_: str) -> type[Executor]:
-    entry = installed()[type_]
+    entry = find_installed_types()[type_]
     try:
         executor = entry.load()
     except Exception as error:  # third-party code may raise anything; report where it came from
@@ -194,26 +200,28 @@ def _load_installed(type_: str) -> type[Executor]:
     return cast(type[Executor], executor)
 
 
-def _mistakes(step: StepSpec, executor: type[Executor], more_fields: Collection[str]) -> list[ConfigProblem]:
+def _validate_config(step: StepSpec, executor: type[Executor], more_fields: Collection[str]) -> list[ConfigProblem]:
     try:
         config = executor.config_model.model_validate(step.config)
     except ValidationError as error:
-        field_suggestions = [*field_names(executor.config_model), *more_fields]
-        return problems_of(error, step.config, known=field_suggestions, raw_fields=executor.raw_fields)
+        field_suggestions = [*list_field_names(executor.config_model), *more_fields]
+        return convert_validation_error(
+            error, step.config, valid_names=field_suggestions, raw_fields=executor.raw_fields
+        )
     return [ConfigProblem((), message) for message in executor.problems(step, config)]
 
 
-def _unreadable_templates(step: StepSpec, executor: type[Executor]) -> list[ConfigProblem]:
+def _check_templates(step: StepSpec, executor: type[Executor]) -> list[ConfigProblem]:
     if not has_template(step.config):
         return []
     evaluated = {name: value for name, value in step.config.items() if name not in executor.raw_fields}
     return [
-        ConfigProblem(problem.path, f"'{path_text(problem.path)}': {problem.message}")
-        for problem in template_problems(evaluated)
+        ConfigProblem(problem.path, f"'{format_path(problem.path)}': {problem.message}")
+        for problem in find_template_problems(evaluated)
     ]
 
 
-def _evaluated(step: StepSpec, executor: type[Executor], contexts: Contexts) -> Mapping[str, Json]:
+def _evaluate_templates(step: StepSpec, executor: type[Executor], contexts: Contexts) -> Mapping[str, Json]:
     raw = executor.raw_fields
     templated = [name for name, value in step.config.items() if name not in raw and has_template(value)]
     if not templated:
@@ -228,9 +236,9 @@ def _evaluated(step: StepSpec, executor: type[Executor], contexts: Contexts) -> 
     return config
 
 
-def _key(step: StepSpec) -> Key | None:
+def _build_cache_key(step: StepSpec) -> ConfigKey | None:
     """Return a cache key of the values that determine a configuration's validity, or None if it is not cacheable."""
-    opaque = _OPAQUE.get(step.type, _NONE)
+    opaque = _OPAQUE_FIELDS.get(step.type, _NO_FIELDS)
     parts: list[tuple[Any, ...]] = []
     for name, value in step.config.items():
         kind: type[Any] = value.__class__
@@ -245,7 +253,7 @@ def _key(step: StepSpec) -> Key | None:
     return step.type, tuple(parts)
 
 
-def _looks_at_config_alone(executor: type[Executor]) -> bool:
+def _checks_only_config(executor: type[Executor]) -> bool:
     """Return whether an executor's checks depend only on the config. Custom `problems` may inspect the whole step."""
-    is_built_in = executor.__module__.startswith(_OWN_PACKAGE)
+    is_built_in = executor.__module__.startswith(_BUILT_IN_PACKAGE)
     return is_built_in or cast(Any, executor.problems).__func__ is cast(Any, StepExecutor.problems).__func__

@@ -15,11 +15,11 @@ import httpx
 from anyio.abc import TaskStatus
 from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
-from coterie.engine.failures import ErrorClass, StepFailed, ValidationFailure, class_of_status, parse_retry_after
+from coterie.engine.failures import ErrorClass, StepFailed, ValidationFailure, classify_http_status, parse_retry_after
 from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import StepCall, StepExecutor
-from coterie.engine.steps.proxies import proxied_transports
+from coterie.engine.steps.proxies import build_proxy_mounts
 from coterie.formats.quantities import PositiveDuration, Size
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -33,9 +33,9 @@ _JSON_TYPE: Final = re.compile(r"application/([\w.+-]+\+)?json")
 _TEXT_TYPE: Final = re.compile(r"text/|application/(xml|javascript|x-www-form-urlencoded|yaml|[\w.-]+\+xml)")
 CONNECTIONS_MAX: Final = 100
 IDLE_CONNECTIONS_MAX: Final = 20
-IDLE_S: Final = 30.0
+IDLE_TIMEOUT_S: Final = 30.0
 REDIRECTS_MAX: Final = 10
-REFUSAL_BYTES_MAX: Final = 16 * 1024
+ERROR_BODY_BYTES_MAX: Final = 16 * 1024
 """Maximum number of bytes of an error response's body to read for the failure details."""
 
 USER_AGENT: Final = "coterie"
@@ -74,7 +74,7 @@ class HttpConfig(BaseModel):
 
     @field_validator("url")
     @classmethod
-    def _absolute(cls, url: str) -> str:
+    def _validate_url(cls, url: str) -> str:
         try:
             parsed = httpx.URL(url)
         except httpx.InvalidURL as error:
@@ -85,7 +85,7 @@ class HttpConfig(BaseModel):
 
     @field_validator("headers")
     @classmethod
-    def _one_line(cls, headers: dict[str, Text]) -> dict[str, Text]:
+    def _validate_headers(cls, headers: dict[str, Text]) -> dict[str, Text]:
         for name, value in headers.items():
             if not re.fullmatch(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", name):
                 raise ValueError(f"has an invalid header name: {name!r}")
@@ -94,7 +94,7 @@ class HttpConfig(BaseModel):
         return headers
 
     @model_validator(mode="after")
-    def _one_body(self) -> "HttpConfig":
+    def _validate_body(self) -> "HttpConfig":
         bodies = [
             name for name in ("json", "body", "form") if getattr(self, "json_" if name == "json" else name) is not None
         ]
@@ -106,17 +106,17 @@ class HttpConfig(BaseModel):
             )
         return self
 
-    def request(self, idempotency_key: str) -> dict[str, Any]:
+    def build_request(self, idempotency_key: str) -> dict[str, Any]:
         """Build the argument for `HttpClient.stream`."""
-        headers = {name: _text(value) for name, value in self.headers.items()}
+        headers = {name: _format_value(value) for name, value in self.headers.items()}
         header_names = {name.lower() for name in headers}
         if self.method not in SAFE_METHODS and "idempotency-key" not in header_names:
             headers["Idempotency-Key"] = idempotency_key
         request: dict[str, Any] = {
             "method": self.method,
-            "url": httpx.URL(self.url).copy_merge_params(_query(self.query)) if self.query else self.url,
+            "url": httpx.URL(self.url).copy_merge_params(_build_query(self.query)) if self.query else self.url,
             "follow_redirects": self.follow_redirects,
-            "timeout": timeout_of(self.connect_timeout, self.read_timeout),
+            "timeout": build_timeout(self.connect_timeout, self.read_timeout),
         }
         if self.json_ is not None:
             request["content"] = json_text.dumps(self.json_, ensure_ascii=False, allow_nan=False).encode()
@@ -124,10 +124,10 @@ class HttpConfig(BaseModel):
         elif self.body is not None:
             request["content"] = self.body.encode()
         elif self.form is not None:
-            request["data"] = {name: _text(value) for name, value in self.form.items()}
+            request["data"] = {name: _format_value(value) for name, value in self.form.items()}
         return {**request, "headers": headers}
 
-    def expects(self, status: int) -> bool:
+    def is_expected_status(self, status: int) -> bool:
         """Return whether a status code counts as success."""
         expected = self.expect_status if isinstance(self.expect_status, list) else [self.expect_status]
         return status in expected or f"{status // 100}xx" in expected
@@ -142,14 +142,14 @@ class HttpExecutor(StepExecutor[HttpConfig]):
         """Send the request and return the part of the response that `result` selects."""
         config = call.config
         client = await self.services.resources.get(HttpClient)
-        async with client.stream(config.request(call.idempotency_key)) as response:
-            if not config.expects(response.status_code):
-                raise await refusal(response)
-            body = await _body(response, config.max_bytes, call)
-        return _result(config, response, body)
+        async with client.stream(config.build_request(call.idempotency_key)) as response:
+            if not config.is_expected_status(response.status_code):
+                raise await build_http_failure(response)
+            body = await _read_body(response, config.max_bytes, call)
+        return _build_result(config, response, body)
 
 
-async def _body(response: httpx.Response, bytes_max: int, call: StepCall[HttpConfig]) -> bytes:
+async def _read_body(response: httpx.Response, bytes_max: int, call: StepCall[HttpConfig]) -> bytes:
     body = bytearray()
     async for chunk in response.aiter_bytes():
         body += chunk
@@ -159,35 +159,35 @@ async def _body(response: httpx.Response, bytes_max: int, call: StepCall[HttpCon
     return bytes(body)
 
 
-def _result(config: HttpConfig, response: httpx.Response, body: bytes) -> Json:
+def _build_result(config: HttpConfig, response: httpx.Response, body: bytes) -> Json:
     match config.result:
         case "json":
-            return _json(body)
+            return _decode_json(body)
         case "text":
-            return _decoded(response, body)
+            return _decode_text(response, body)
         case "auto":
-            return _by_type(response, body)
+            return _decode_by_content_type(response, body)
         case "full":
             return {
                 "status": response.status_code,
                 "headers": dict(response.headers),
                 "url": str(response.url),
-                "body": _by_type(response, body),
+                "body": _decode_by_content_type(response, body),
             }
 
 
-def _by_type(response: httpx.Response, body: bytes) -> Json:
+def _decode_by_content_type(response: httpx.Response, body: bytes) -> Json:
     content_type = response.headers.get("Content-Type", "").lower()
     if not body:
         return None
     if _JSON_TYPE.match(content_type):
-        return _json(body)
+        return _decode_json(body)
     if _TEXT_TYPE.match(content_type) or not content_type:
-        return _decoded(response, body)
+        return _decode_text(response, body)
     return {"base64": base64.b64encode(body).decode()}
 
 
-def _json(body: bytes) -> Json:
+def _decode_json(body: bytes) -> Json:
     try:
         return json_text.loads(body)
     except (ValueError, RecursionError) as error:
@@ -196,22 +196,22 @@ def _json(body: bytes) -> Json:
         ) from None
 
 
-def _decoded(response: httpx.Response, body: bytes) -> str:
+def _decode_text(response: httpx.Response, body: bytes) -> str:
     try:
         return body.decode(response.charset_encoding or "utf-8", "replace")
     except LookupError:  # unknown charset
         return body.decode("utf-8", "replace")
 
 
-def _text(value: Text) -> str:
+def _format_value(value: Text) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _query(query: Mapping[str, Text | list[Text] | None]) -> httpx.QueryParams:
+def _build_query(query: Mapping[str, Text | list[Text] | None]) -> httpx.QueryParams:
     pairs: list[tuple[str, Text | None]] = []
     for name, value in query.items():
         values = value if isinstance(value, list) else [] if value is None else [value]
-        pairs += [(name, _text(item)) for item in values]
+        pairs += [(name, _format_value(item)) for item in values]
     return httpx.QueryParams(pairs)
 
 
@@ -231,7 +231,7 @@ class HttpClient:
         limits = httpx.Limits(
             max_connections=CONNECTIONS_MAX,
             max_keepalive_connections=IDLE_CONNECTIONS_MAX,
-            keepalive_expiry=IDLE_S,
+            keepalive_expiry=IDLE_TIMEOUT_S,
         )
         async with httpx.AsyncClient(
             verify=verify,
@@ -240,7 +240,7 @@ class HttpClient:
             trust_env=False,
             cookies=CookieJar(DefaultCookiePolicy(allowed_domains=[])),
             headers={"User-Agent": USER_AGENT},
-            mounts=proxied_transports(self.settings.env, limits, verify),
+            mounts=build_proxy_mounts(self.settings.env, limits, verify),
         ) as client:
             self._client = client
             task_status.started()
@@ -254,36 +254,36 @@ class HttpClient:
             yield response
 
 
-def timeout_of(connect_s: float, read_s: float) -> httpx.Timeout:
+def build_timeout(connect_s: float, read_s: float) -> httpx.Timeout:
     """Build the timeouts for connecting and for each read or write. The step's timeout limits the total time."""
     return httpx.Timeout(connect=connect_s, read=read_s, write=read_s, pool=None)
 
 
-async def refusal(response: httpx.Response, error_class: ErrorClass | None = None) -> StepFailed:
+async def build_http_failure(response: httpx.Response, error_class: ErrorClass | None = None) -> StepFailed:
     """Build the failure for an unexpected response, including the start of its body and its Retry-After delay."""
-    body = await _beginning(response)
+    body = await _read_error_body(response)
     status = f"{response.status_code} {response.reason_phrase}".strip()
     url = response.request.url.copy_with(query=None, username=None, password=None)
     if error_class is None:
-        error_class = class_of_status(response.status_code) if response.status_code >= 300 else "validation"
+        error_class = classify_http_status(response.status_code) if response.status_code >= 300 else "validation"
     return StepFailed(
-        f"{response.request.method} {url} returned {status}", error_class, _retry_after_s(response), detail=body
+        f"{response.request.method} {url} returned {status}", error_class, _read_retry_after_s(response), detail=body
     )
 
 
-async def _beginning(response: httpx.Response) -> str:
+async def _read_error_body(response: httpx.Response) -> str:
     body = bytearray()
     try:
         async for chunk in response.aiter_bytes():
             body += chunk
-            if len(body) > REFUSAL_BYTES_MAX:
+            if len(body) > ERROR_BODY_BYTES_MAX:
                 break
     except httpx.TransportError as error:
         return f"(cannot read the response body: {error})"
-    return bytes(body[:REFUSAL_BYTES_MAX]).decode("utf-8", "replace")
+    return bytes(body[:ERROR_BODY_BYTES_MAX]).decode("utf-8", "replace")
 
 
-def _retry_after_s(response: httpx.Response) -> float | None:
+def _read_retry_after_s(response: httpx.Response) -> float | None:
     """Return the Retry-After delay. A date is compared with the `Date` header, since both use the server's clock."""
     header = response.headers.get("Retry-After")
     if header is None:

@@ -30,7 +30,7 @@ class InputField(BaseModel):
     max: float | None = Field(None, description="The maximum value of a number, or the maximum length of a string.")
 
     @model_validator(mode="after")
-    def _consistent(self) -> "InputField":
+    def _validate_field(self) -> "InputField":
         if (self.type == "choice") != (self.options is not None):
             raise ValueError(
                 "a choice field requires 'options'"
@@ -44,9 +44,9 @@ class InputField(BaseModel):
         return self
 
     def _check_default(self) -> None:
-        from coterie.engine.steps.schema_errors import schema_errors
+        from coterie.engine.steps.schema_errors import find_schema_errors
 
-        if errors := schema_errors(self.to_schema(), self.default):
+        if errors := find_schema_errors(self.to_schema(), self.default):
             raise ValueError(f"'default' is invalid: {errors[0]['message']}")
 
     def to_schema(self) -> dict[str, Json]:
@@ -84,7 +84,7 @@ class InputConfig(BaseModel):
     )
 
     @model_validator(mode="after")
-    def _consistent(self) -> "InputConfig":
+    def _validate_form(self) -> "InputConfig":
         names = [field.name for field in self.fields]
         if duplicates := sorted({name for name in names if names.count(name) > 1}):
             raise ValueError(f"duplicate field name '{duplicates[0]}'")
@@ -96,7 +96,7 @@ class InputConfig(BaseModel):
                     raise ValueError(f"required field '{field.name}' needs a default for 'on_deadline: default'")
         return self
 
-    def form(self) -> dict[str, Json]:
+    def to_schema(self) -> dict[str, Json]:
         """Return the form's JSON Schema."""
         return {
             "title": self.prompt,
@@ -106,7 +106,7 @@ class InputConfig(BaseModel):
             "additionalProperties": False,
         }
 
-    def complete(self, answer: Mapping[str, Json]) -> dict[str, Json]:
+    def apply_defaults(self, answer: Mapping[str, Json]) -> dict[str, Json]:
         """Return a value for every field: the submitted value, the field's default, or None."""
         return {field.name: answer.get(field.name, field.default) for field in self.fields}
 
@@ -122,10 +122,10 @@ class InputExecutor(StepExecutor[InputConfig]):
         config = call.config
         answer: Json
         try:
-            answer = await self.services.ask(call, config.form(), config.deadline)
+            answer = await self.services.ask(call, config.to_schema(), config.deadline)
         except TimeoutError:
             if config.on_deadline == "fail":
                 message = f"no answer was received within {config.deadline:g} s"
                 raise ValidationFailure(message, detail="") from None  # not retryable: the deadline has passed
             answer = {}
-        return config.complete(answer)
+        return config.apply_defaults(answer)

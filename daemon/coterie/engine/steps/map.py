@@ -6,9 +6,9 @@ from typing import Annotated, Any, ClassVar, Final, cast
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
 from coterie.engine.failures import ValidationFailure
-from coterie.engine.functions.values import entries_of, is_marked, restored
+from coterie.engine.functions.values import decode_value, get_container_entries, is_marked
 from coterie.engine.model import Json, StepSpec
-from coterie.engine.planning.spec_document import CHILD, nested_step
+from coterie.engine.planning.spec_document import CHILD, parse_nested_step
 from coterie.engine.steps.executor import Expand, StepCall, StepExecutor
 from coterie_protocols.errors import InvalidWorkflow
 
@@ -19,18 +19,18 @@ NESTED_MAX: Final = 5
 _CHILD_PREFIX: Final = f"step '{CHILD}': "
 
 
-class Unlisted:
+class OpaqueIterable:
     """An encoded value from a function process, such as a range or an array, that only such a process can iterate."""
 
     def __init__(self, document: Json) -> None:
         self.document = document
 
 
-def _listed(value: Any) -> Any:
+def _coerce_to_list(value: Any) -> Any:
     """Convert an iterable other than a string or mapping to a list."""
     if is_marked(value):
-        entries = entries_of(value)
-        return [Unlisted(value)] if entries is None else entries
+        entries = get_container_entries(value)
+        return [OpaqueIterable(value)] if entries is None else entries
     return value if isinstance(value, str | bytes | Mapping) or not isinstance(value, Iterable) else list(value)
 
 
@@ -39,7 +39,7 @@ class MapConfig(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    items: Annotated[list[Any], BeforeValidator(_listed)] = Field(
+    items: Annotated[list[Any], BeforeValidator(_coerce_to_list)] = Field(
         description="The items. The nested step runs once for each, and can use `${{ item }}` and `${{ index }}`."
     )
     step: dict[str, Any] = Field(description="The step to run for each item. It cannot have `needs`.")
@@ -61,23 +61,23 @@ class MapExecutor(StepExecutor[MapConfig]):
         """Return the items. Raise ValidationFailure if there are too many."""
         items, items_max = call.config.items, call.config.items_max
         match items:
-            case [Unlisted() as iterable]:
-                items = await self._entries(iterable.document, call)
+            case [OpaqueIterable() as iterable]:
+                items = await self._list_in_worker(iterable.document, call)
         if len(items) > items_max:
             raise ValidationFailure(f"there are {len(items)} items; the limit is {items_max} (items_max)")
         configured_items = call.step.config["items"]
         if self.services.resources.settings.isolate_functions or not isinstance(configured_items, list):
             return Expand(items)  # worker processes decode the items, or they came from another step
         pairs = zip(configured_items, items, strict=True)
-        return Expand([item if isinstance(configured, str) else restored(item) for configured, item in pairs])
+        return Expand([item if isinstance(configured, str) else decode_value(item) for configured, item in pairs])
 
-    async def _entries(self, document: Json, call: StepCall[MapConfig]) -> list[Json]:
+    async def _list_in_worker(self, document: Json, call: StepCall[MapConfig]) -> list[Json]:
         """Convert a value to a list in a worker process. Errors propagate, such as TypeError for a non-iterable."""
-        from coterie.engine.functions.worker_pool import FunctionWorkers, WorkerCall
+        from coterie.engine.functions.worker_pool import FunctionWorkerPool, WorkerCall
         from coterie.sandbox.spawner import Spawner
 
         resources = self.services.resources
-        spawner, workers = await resources.get(Spawner), await resources.get(FunctionWorkers)
+        spawner, workers = await resources.get(Spawner), await resources.get(FunctionWorkerPool)
         make_list = WorkerCall("builtins:list", {"items": document}, call.context, args=[{"$result": "items"}])
         return cast("list[Json]", await workers.call(spawner, make_list, call.log))
 
@@ -87,10 +87,10 @@ class MapExecutor(StepExecutor[MapConfig]):
         assert isinstance(config, MapConfig)
         from coterie.engine.steps.factory import StepExecutorFactory
 
-        if _depth(config.step) > NESTED_MAX:
+        if _measure_depth(config.step) > NESTED_MAX:
             return [f"map steps are nested more than {NESTED_MAX} levels deep"]
         try:
-            child = nested_step(config.step)
+            child = parse_nested_step(config.step)
         except InvalidWorkflow as error:
             return [f"nested step: {line.removeprefix(_CHILD_PREFIX)}" for line in error.message.splitlines()]
         if child.needs:
@@ -98,7 +98,7 @@ class MapExecutor(StepExecutor[MapConfig]):
         return [f"nested step: {problem.message}" for problem in StepExecutorFactory.problems(child)]
 
 
-def _depth(step: Mapping[str, Json]) -> int:
+def _measure_depth(step: Mapping[str, Json]) -> int:
     depth = 0
     inner: Json = step
     while isinstance(inner, Mapping) and depth <= NESTED_MAX:

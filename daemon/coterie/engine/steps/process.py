@@ -13,15 +13,15 @@ from coterie.engine.functions.binding import (
     NO_ITEM,
     Arguments,
     bind_arguments,
-    given_arguments,
-    parameters_of,
-    references,
+    find_references,
+    get_parameters,
+    resolve_arguments,
 )
-from coterie.engine.functions.location import Function, import_path_of, load_function, plain
-from coterie.engine.functions.worker_pool import FunctionWorkers, WorkerCall
+from coterie.engine.functions.location import Function, get_import_path, load_function, unwrap_task
+from coterie.engine.functions.worker_pool import FunctionWorkerPool, WorkerCall
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.executor import StepCall, StepExecutor
-from coterie.engine.templates import contexts, evaluate, template_problems
+from coterie.engine.templates import build_contexts, evaluate, find_template_problems
 from coterie.sandbox.spawner import Spawner
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions import ExpressionError
@@ -55,7 +55,7 @@ class ProcessConfig(BaseModel):
     )
 
     @model_validator(mode="after")
-    def _one(self) -> "ProcessConfig":
+    def _validate_target(self) -> "ProcessConfig":
         if (self.function is None) == (self.expression is None):
             raise ValueError("exactly one of 'function' and 'expression' must be given")
         for name in ("args", "kwargs", "python"):
@@ -69,7 +69,7 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
 
     config_model: ClassVar[type[BaseModel]] = ProcessConfig
     raw_fields: ClassVar[frozenset[str]] = frozenset({"expression"})
-    _shared: tuple[Spawner, FunctionWorkers] | None = None
+    _worker_resources: tuple[Spawner, FunctionWorkerPool] | None = None
 
     async def execute(self, call: StepCall[ProcessConfig]) -> Json:
         """Call the function or evaluate the expression, and return the result.
@@ -78,48 +78,48 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
         """
         config = call.config
         if config.expression is not None:
-            return _value(config.expression, call)
+            return _evaluate_expression(config.expression, call)
         assert config.function is not None
         if self.services.resources.settings.isolate_functions:
-            return await self._call_elsewhere(config.function, call)
+            return await self._call_in_worker(config.function, call)
         if config.python is not None:
             raise ConfigurationFailure(
                 "'python' is set, but this engine does not run functions in separate processes", detail=""
             )
-        function = self.services.function(config.function) or await self._loaded(config.function, call.context)
-        args, kwargs = _arguments(plain(function), call)
-        return await self.services.run_function(plain(function), *args, **kwargs)
+        function = self.services.function(config.function) or await self._import_function(config.function, call.context)
+        args, kwargs = _build_arguments(unwrap_task(function), call)
+        return await self.services.run_function(unwrap_task(function), *args, **kwargs)
 
-    async def _loaded(self, name: str, context: ExecutionContext) -> Function:
+    async def _import_function(self, name: str, context: ExecutionContext) -> Function:
         """Import a function by path. New modules are imported in a thread, so a hanging import blocks no other step."""
-        if _checked_path(name).partition(":")[0] in sys.modules:
+        if _validate_import_path(name).partition(":")[0] in sys.modules:
             return load_function(name)
         loaded: Function = await self.services.run_function(load_function, name, context.source_dir)
         return loaded
 
-    async def _call_elsewhere(self, name: str, call: StepCall[ProcessConfig]) -> Json:
-        if self._shared is None:
+    async def _call_in_worker(self, name: str, call: StepCall[ProcessConfig]) -> Json:
+        if self._worker_resources is None:
             resources = self.services.resources
-            self._shared = await resources.get(Spawner), await resources.get(FunctionWorkers)
-        spawner, workers = self._shared
+            self._worker_resources = await resources.get(Spawner), await resources.get(FunctionWorkerPool)
+        spawner, workers = self._worker_resources
         function = WorkerCall(
-            function=self._import_path(name, call.context),
-            results=_results(call),
+            function=self._resolve_import_path(name, call.context),
+            results=_collect_results(call),
             context=call.context,
             args=call.config.args,
             kwargs=call.config.kwargs,
             python=call.config.python,
         )
         return await workers.call(
-            spawner, function, call.log if call.step.heartbeat_timeout_s is None else _living(call)
+            spawner, function, call.log if call.step.heartbeat_timeout_s is None else _log_with_heartbeat(call)
         )
 
-    def _import_path(self, name: str, context: ExecutionContext) -> str:
+    def _resolve_import_path(self, name: str, context: ExecutionContext) -> str:
         function = self.services.function(name)
         if function is None:
-            return _checked_path(name)
+            return _validate_import_path(name)
         try:
-            return import_path_of(function, context.source_dir)
+            return get_import_path(function, context.source_dir)
         except UserError as error:
             raise ConfigurationFailure(f"{error.message}; {error.hint}", detail="") from None
 
@@ -128,10 +128,10 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
         """Return the syntax errors in the step's expression."""
         assert isinstance(config, ProcessConfig)
         source = config.expression
-        return [] if source is None else [problem.message for problem in template_problems(_template(source))]
+        return [] if source is None else [problem.message for problem in find_template_problems(_to_template(source))]
 
 
-def _living(call: StepCall[ProcessConfig]) -> Callable[[str], None]:
+def _log_with_heartbeat(call: StepCall[ProcessConfig]) -> Callable[[str], None]:
     """Return a log function that also sends a heartbeat for each line."""
 
     def log_line(line: str) -> None:
@@ -141,33 +141,35 @@ def _living(call: StepCall[ProcessConfig]) -> Callable[[str], None]:
     return log_line
 
 
-def _template(expression: str) -> str:
+def _to_template(expression: str) -> str:
     """Wrap an expression in `${{ }}` unless it already contains a template."""
     return expression if "${{" in expression else "${{ " + expression + " }}"
 
 
-def _value(expression: str, call: StepCall[ProcessConfig]) -> Json:
+def _evaluate_expression(expression: str, call: StepCall[ProcessConfig]) -> Json:
     try:
-        return evaluate(_template(expression), contexts(call.context, call.results))
+        return evaluate(_to_template(expression), build_contexts(call.context, call.results))
     except ExpressionError as error:
         raise ConfigurationFailure(f"cannot evaluate the expression: {error.message}", detail="") from None
 
 
-def _checked_path(name: str) -> str:
+def _validate_import_path(name: str) -> str:
     if not _IMPORT_PATH.fullmatch(name):
         raise ConfigurationFailure(f"function {name!r} not found: register it, or use module:function", detail="")
     return name
 
 
-def _arguments(function: Function, call: StepCall[ProcessConfig]) -> Arguments:
+def _build_arguments(function: Function, call: StepCall[ProcessConfig]) -> Arguments:
     config, context = call.config, call.context
     item = NO_ITEM if context.index is None else context.item
     if config.args is None and config.kwargs is None:
-        return bind_arguments(parameters_of(function), call.results, item)
-    return given_arguments(parameters_of(function), config.args, config.kwargs, lambda step: _result(call, step), item)
+        return bind_arguments(get_parameters(function), call.results, item)
+    return resolve_arguments(
+        get_parameters(function), config.args, config.kwargs, lambda step: _get_result(call, step), item
+    )
 
 
-def _result(call: StepCall[ProcessConfig], step: str) -> Json:
+def _get_result(call: StepCall[ProcessConfig], step: str) -> Json:
     """Return the result of a referenced step, or None if it was skipped or its failure was tolerated."""
     if step in call.results:
         return call.results[step]
@@ -177,9 +179,9 @@ def _result(call: StepCall[ProcessConfig], step: str) -> Json:
         raise ConfigurationFailure(f"an argument refers to step '{step}', which does not exist", detail="") from None
 
 
-def _results(call: StepCall[ProcessConfig]) -> dict[str, Json]:
+def _collect_results(call: StepCall[ProcessConfig]) -> dict[str, Json]:
     """Return the results to send to a worker: those referenced by the arguments, or else those of all dependencies."""
     config = call.config
     if config.args is None and config.kwargs is None:
         return dict(call.results)
-    return {step: _result(call, step) for step in references([config.args, config.kwargs])}
+    return {step: _get_result(call, step) for step in find_references([config.args, config.kwargs])}

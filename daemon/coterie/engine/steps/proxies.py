@@ -16,7 +16,7 @@ _ENTRY: Final = re.compile(r"(?:\[([^]]+)]|([^:]*))(?::(\d+))?")
 _PORTS: Final = {"http": 80, "https": 443}
 
 
-def proxied_transports(
+def build_proxy_mounts(
     env: Mapping[str, str], limits: httpx.Limits, verify: SSLContext
 ) -> dict[str, httpx.AsyncBaseTransport]:
     """Return the httpx `mounts`: a transport for each proxied scheme. Raise ConfigurationFailure for a bad proxy."""
@@ -38,20 +38,20 @@ def proxied_transports(
 
 class _ProxiedTransport(httpx.AsyncBaseTransport):
     def __init__(self, proxied: httpx.AsyncHTTPTransport, direct: httpx.AsyncHTTPTransport, no_proxy: str) -> None:
-        self._through = proxied
+        self._proxied = proxied
         self._direct = direct
         self._no_proxy = no_proxy
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        transport = self._direct if goes_direct(request.url, self._no_proxy) else self._through
+        transport = self._direct if should_bypass_proxy(request.url, self._no_proxy) else self._proxied
         return await transport.handle_async_request(request)
 
     async def aclose(self) -> None:
-        await self._through.aclose()
+        await self._proxied.aclose()
         await self._direct.aclose()
 
 
-def goes_direct(url: httpx.URL, no_proxy: str) -> bool:
+def should_bypass_proxy(url: httpx.URL, no_proxy: str) -> bool:
     """Return whether NO_PROXY matches the URL. As in curl, a domain includes its subdomains and `*` matches all.
 
     IP addresses and networks (10.0.0.0/8) are also supported, and each entry may have a port.
@@ -61,12 +61,12 @@ def goes_direct(url: httpx.URL, no_proxy: str) -> bool:
         parts = _ENTRY.fullmatch(entry)
         name = entry if parts is None else parts[1] or parts[2]
         entry_port = None if parts is None else parts[3]
-        if (entry_port is None or int(entry_port) == port) and _covers(name, url.host.lower().rstrip(".")):
+        if (entry_port is None or int(entry_port) == port) and _matches_host(name, url.host.lower().rstrip(".")):
             return True
     return False
 
 
-def _covers(name: str, host: str) -> bool:
+def _matches_host(name: str, host: str) -> bool:
     if name == "*":
         return True
     try:

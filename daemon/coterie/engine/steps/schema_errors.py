@@ -14,7 +14,7 @@ from referencing.exceptions import Unresolvable
 
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.model import Json, canonical_json
-from coterie.engine.steps.config_problems import path_text
+from coterie.engine.steps.config_problems import format_path
 from coterie.formats.humanize import truncate
 
 ERRORS_MAX: Final = 100
@@ -22,28 +22,28 @@ SCHEMAS_MAX: Final = 64
 MESSAGE_CHARS_MAX: Final = 300
 
 
-def schema_problem(schema: Json) -> str | None:
+def check_schema(schema: Json) -> str | None:
     """Return a message that explains why `schema` is not a valid JSON Schema, or None if it is valid."""
     try:
         Draft202012Validator.check_schema(schema)
     except SchemaError as error:
-        location = path_text(tuple(error.absolute_path))
+        location = format_path(tuple(error.absolute_path))
         return f"{f'{location}: ' if location else ''}{truncate(error.message, MESSAGE_CHARS_MAX)}"
     return None
 
 
-def schema_errors(schema: Json, data: Json) -> list[dict[str, str]]:
+def find_schema_errors(schema: Json, data: Json) -> list[dict[str, str]]:
     """Return up to ERRORS_MAX errors with their paths. Raise ConfigurationFailure if the schema is unusable."""
-    validator = _validator(canonical_json(schema))
+    validator = _get_validator(canonical_json(schema))
     try:
         violations: Iterator[SchemaViolation] = cast(Any, validator).iter_errors(data)
-        return [_told(error) for error in islice(violations, ERRORS_MAX)]
+        return [_describe_error(error) for error in islice(violations, ERRORS_MAX)]
     except Unresolvable as error:
         message = f"the schema has an unresolvable reference: {error.ref!r}"
         raise ConfigurationFailure(message, detail="") from None
 
 
-def sentence(errors: list[dict[str, str]], limit: int = 5) -> str:
+def summarize_errors(errors: list[dict[str, str]], limit: int = 5) -> str:
     """Format errors on one line: `rows[3].price: -1 is less than the minimum of 0; …`."""
     summary = "; ".join(f"{error['path'] or '(root)'}: {error['message']}" for error in errors[:limit])
     omitted = len(errors) - limit
@@ -51,14 +51,14 @@ def sentence(errors: list[dict[str, str]], limit: int = 5) -> str:
 
 
 @lru_cache(maxsize=SCHEMAS_MAX)
-def _validator(text: bytes) -> Draft202012Validator:
+def _get_validator(text: bytes) -> Draft202012Validator:
     schema: Any = json.loads(text)
-    problem = schema_problem(schema)
+    problem = check_schema(schema)
     if problem is not None:
         raise ConfigurationFailure(f"invalid JSON Schema: {problem}", detail="")
     registry: Registry[Any] = Registry()  # stops jsonschema from fetching $ref targets over the network
     return Draft202012Validator(schema, registry=registry, format_checker=Draft202012Validator.FORMAT_CHECKER)
 
 
-def _told(error: SchemaViolation) -> dict[str, str]:
-    return {"path": path_text(tuple(error.absolute_path)), "message": truncate(error.message, MESSAGE_CHARS_MAX)}
+def _describe_error(error: SchemaViolation) -> dict[str, str]:
+    return {"path": format_path(tuple(error.absolute_path)), "message": truncate(error.message, MESSAGE_CHARS_MAX)}

@@ -71,7 +71,7 @@ class ShellConfig(BaseModel):
 
     @field_validator("env")
     @classmethod
-    def _names(cls, env: dict[str, Text]) -> dict[str, Text]:
+    def _validate_env(cls, env: dict[str, Text]) -> dict[str, Text]:
         for name, value in env.items():
             if not name or "=" in name or "\0" in name or "\0" in str(value):
                 raise ValueError(
@@ -81,7 +81,7 @@ class ShellConfig(BaseModel):
 
     @field_validator("shell")
     @classmethod
-    def _program(cls, shell: str | list[str]) -> str | list[str]:
+    def _validate_shell(cls, shell: str | list[str]) -> str | list[str]:
         if not shell:
             raise ValueError("should name a program")
         return shell
@@ -111,24 +111,24 @@ class ShellExecutor(StepExecutor[ShellConfig]):
         config = call.config
         if self._spawner is None:
             self._spawner = await self.services.resources.get(Spawner)
-        output = _Output(call, self.services.resources.settings.output_bytes_max)
-        async with _environment(call, self.services.resources.settings.env) as env:
+        output = _ScriptOutput(call, self.services.resources.settings.output_bytes_max)
+        async with _script_environment(call, self.services.resources.settings.env) as env:
             command = SpawnedCommand(
-                argv=_argv(config, env),
+                argv=_build_argv(config, env),
                 env=env,
-                cwd=folder_of(call.context, config.cwd),
-                stdin=_stdin(config.stdin),
+                cwd=resolve_cwd(call.context, config.cwd),
+                stdin=_encode_stdin(config.stdin),
                 merged=False,
             )
             exit_ = await _run(self._spawner, command, output)
-        if exit_.number not in config.ok_codes:
-            raise output.failure(exit_)
-        return output.result(config.result)
+        if exit_.returncode not in config.ok_codes:
+            raise output.build_failure(exit_)
+        return output.build_result(config.result)
 
 
-async def _run(spawner: Spawner, command: SpawnedCommand, output: "_Output") -> Exit:
+async def _run(spawner: Spawner, command: SpawnedCommand, output: "_ScriptOutput") -> Exit:
     try:
-        return await spawner.run_command(command, output.take)
+        return await spawner.run_command(command, output.feed)
     except CannotStart as error:
         if not command.cwd.is_dir():
             raise ConfigurationFailure(f"working directory {command.cwd} does not exist", detail="") from None
@@ -136,55 +136,56 @@ async def _run(spawner: Spawner, command: SpawnedCommand, output: "_Output") -> 
     except SupervisorLost as error:
         raise TemporaryFailure(str(error), detail="") from None
     finally:
-        output.end()
+        output.flush()
 
 
-class _Output:
+class _ScriptOutput:
     """Collects a script's output: logs each line, and retains stdout for the result and the last lines for errors."""
 
     def __init__(self, call: StepCall[ShellConfig], bytes_max: int) -> None:
         self._log = call.log
-        self._beat: Callable[[str], None] | None = None if call.step.heartbeat_timeout_s is None else call.progress
+        self._heartbeat: Callable[[str], None] | None = None if call.step.heartbeat_timeout_s is None else call.progress
         self._stdout = HeadAndTail(bytes_max)
-        self._lines: dict[Stream, LineSplitter] = {}
-        self._last: dict[Stream, deque[str]] = {}
+        self._splitters: dict[Stream, LineSplitter] = {}
+        self._last_lines: dict[Stream, deque[str]] = {}
 
-    def take(self, stream: Stream, data: bytes) -> None:
+    def feed(self, stream: Stream, data: bytes) -> None:
         """Process a chunk of output."""
         if stream == 1:
             self._stdout.add(data)
-        if stream not in self._lines:
-            self._lines[stream] = LineSplitter()
-            self._last[stream] = deque(maxlen=ERROR_LINES_MAX)
-        for line in self._lines[stream].feed(data):
-            self._line(stream, line)
-        if self._beat is not None:
-            self._beat("")
+        if stream not in self._splitters:
+            self._splitters[stream] = LineSplitter()
+            self._last_lines[stream] = deque(maxlen=ERROR_LINES_MAX)
+        for line in self._splitters[stream].feed(data):
+            self._add_line(stream, line)
+        if self._heartbeat is not None:
+            self._heartbeat("")
 
-    def end(self) -> None:
+    def flush(self) -> None:
         """Log any final lines that do not end with a newline."""
-        for stream, splitter in self._lines.items():
-            for line in splitter.end():
-                self._line(stream, line)
+        for stream, splitter in self._splitters.items():
+            for line in splitter.finish():
+                self._add_line(stream, line)
 
-    def _line(self, stream: Stream, line: str) -> None:
-        self._last[stream].append(line)
+    def _add_line(self, stream: Stream, line: str) -> None:
+        self._last_lines[stream].append(line)
         self._log(line)
 
-    def result(self, kind: Literal["text", "json", "lines", "none"]) -> Json:
+    def build_result(self, kind: Literal["text", "json", "lines", "none"]) -> Json:
         """Return the step's result. Raise ValidationFailure if `kind` is "json" and stdout is not valid JSON."""
         if kind == "none":
             return None
         if kind == "json":
-            return self._json()
+            return self._parse_json()
         text = self._stdout.value.decode("utf-8", "replace")
         text = text.removesuffix("\n")
         return text if kind == "text" else text.split("\n") if text else []
 
-    def _json(self) -> Json:
-        if self._stdout.left_out:
+    def _parse_json(self) -> Json:
+        if self._stdout.omitted_bytes:
             raise ValidationFailure(
-                f"stdout exceeds output_bytes_max by {self._stdout.left_out} bytes, so it cannot be parsed as JSON",
+                f"stdout exceeds output_bytes_max by {self._stdout.omitted_bytes} bytes, so it cannot be "
+                f"parsed as JSON",
                 detail="",
             )
         try:
@@ -192,9 +193,9 @@ class _Output:
         except ValueError as error:
             raise ValidationFailure(f"stdout is not valid JSON: {error}", detail="") from None
 
-    def failure(self, exit_: Exit) -> ExitFailed:
+    def build_failure(self, exit_: Exit) -> ExitFailed:
         """Build the error for a failed script. The message has the last line of stderr (or stdout), the detail more."""
-        lines = list(self._last.get(2) or self._last.get(1) or ())
+        lines = list(self._last_lines.get(2) or self._last_lines.get(1) or ())
         last = next((line.strip() for line in reversed(lines) if line.strip()), "")
         hint = (
             "; unless the script sent this signal, it may have been killed for running out of memory"
@@ -202,35 +203,35 @@ class _Output:
             else ""
         )
         message = f"the script ended with {exit_}{hint}" + (f": {last}" if last else "")
-        return ExitFailed(message, exit_.number, detail="\n".join(lines))
+        return ExitFailed(message, exit_.returncode, detail="\n".join(lines))
 
 
-def folder_of(context: ExecutionContext, cwd: str | None) -> Path:
+def resolve_cwd(context: ExecutionContext, cwd: str | None) -> Path:
     """Return a step's working directory, relative to the source tree, the execution's directory or the current one."""
     base = context.source_dir or context.work_dir or Path(os.getcwd())
     return base / cwd if cwd else base
 
 
-def _argv(config: ShellConfig, env: Mapping[str, str]) -> tuple[str, ...]:
+def _build_argv(config: ShellConfig, env: Mapping[str, str]) -> tuple[str, ...]:
     command = _SHELLS[config.shell] if isinstance(config.shell, str) else config.shell
-    return (_program(command[0], env.get("PATH", os.defpath)), *command[1:], config.run)
+    return (_find_program(command[0], env.get("PATH", os.defpath)), *command[1:], config.run)
 
 
 @lru_cache(maxsize=64)
-def _program(name: str, search_path: str) -> str:
+def _find_program(name: str, search_path: str) -> str:
     path = shutil.which(name, path=search_path)
     if path is None:
         raise ConfigurationFailure(f"program {name!r} not found (searched {search_path})", detail="")
     return os.path.abspath(path)
 
 
-def _stdin(value: Any) -> bytes | None:
+def _encode_stdin(value: Any) -> bytes | None:
     if value is None:
         return None
     return value.encode("utf-8", "surrogatepass") if isinstance(value, str) else to_json(value)
 
 
-def as_text(value: Json) -> str:
+def to_env_value(value: Json) -> str:
     """Convert a value for an environment variable: strings are unchanged, None is empty, and the rest is JSON."""
     if value is None:
         return ""
@@ -238,37 +239,37 @@ def as_text(value: Json) -> str:
 
 
 @asynccontextmanager
-async def _environment(call: StepCall[ShellConfig], base: Mapping[str, str]) -> AsyncGenerator[dict[str, str]]:
+async def _script_environment(call: StepCall[ShellConfig], base: Mapping[str, str]) -> AsyncGenerator[dict[str, str]]:
     """Yield the script's environment. The results file exists until the context exits."""
     env = {**base, **call.context.environment()}
-    step_env = {name: as_text(value) for name, value in call.config.env.items()}
+    step_env = {name: to_env_value(value) for name, value in call.config.env.items()}
     if call.context.index is not None:
-        env.update(_variables({"COTERIE_ITEM": call.context.item}))
+        env.update(_select_variables({"COTERIE_ITEM": call.context.item}))
     if not call.results:
         yield {**env, **step_env}
         return
     try:
-        env.update(_variables({_variable(need): value for need, value in call.results.items()}))
+        env.update(_select_variables({_build_variable_name(need): value for need, value in call.results.items()}))
         data = to_json(call.results, bytes_mode="base64", inf_nan_mode="constants")
     except PydanticSerializationError as error:
         raise ConfigurationFailure(f"cannot serialize the result of a dependency as JSON: {error}", detail="") from None
-    path = await _in_file(data, call.context.work_dir)
+    path = await _write_results_file(data, call.context.work_dir)
     try:
         yield {**env, "COTERIE_RESULTS": path, **step_env}
     finally:
         _remove(path)
 
 
-def _variable(step: str) -> str:
+def _build_variable_name(step: str) -> str:
     return "COTERIE_RESULT_" + re.sub("[^A-Z0-9_]", "_", step.upper())
 
 
-def _variables(values: Mapping[str, Json]) -> dict[str, str]:
+def _select_variables(values: Mapping[str, Json]) -> dict[str, str]:
     """Return the values that fit in environment variables, as strings."""
     variables: dict[str, str] = {}
     remaining_bytes = RESULT_VARIABLES_BYTES_MAX
     for name, value in values.items():
-        text = as_text(value)
+        text = to_env_value(value)
         size = len(text.encode("utf-8", "surrogatepass"))
         if size <= min(RESULT_VARIABLE_BYTES_MAX, remaining_bytes) and "\0" not in text:
             variables[name] = text
@@ -276,7 +277,7 @@ def _variables(values: Mapping[str, Json]) -> dict[str, str]:
     return variables
 
 
-async def _in_file(data: bytes, directory: Path | None) -> str:
+async def _write_results_file(data: bytes, directory: Path | None) -> str:
     if len(data) > INLINE_BYTES_MAX:
         return await anyio.to_thread.run_sync(_write, data, directory)
     return _write(data, directory)

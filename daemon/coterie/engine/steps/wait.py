@@ -12,7 +12,7 @@ from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.formats.quantities import Duration, PositiveDuration
 from coterie.system.wall_clock import unix_ms
 
-LOOK_S: Final = 30.0
+CLOCK_POLL_INTERVAL_S: Final = 30.0
 """How often a step that waits until a given time checks the system clock."""
 
 _KINDS: Final = ("seconds", "duration", "until", "signal", "execution")
@@ -35,7 +35,7 @@ class WaitConfig(BaseModel):
     )
 
     @model_validator(mode="after")
-    def _one(self) -> "WaitConfig":
+    def _validate_kind(self) -> "WaitConfig":
         selected = [kind for kind in _KINDS if getattr(self, kind) is not None]
         if len(selected) != 1:
             prefix = " and ".join(f"'{kind}'" for kind in selected) + " cannot be combined; " if selected else ""
@@ -55,47 +55,47 @@ class WaitExecutor(StepExecutor[WaitConfig]):
         """Wait. Raise ValidationFailure if a signal misses its deadline, or UserError for an unknown execution."""
         config = call.config
         if config.signal is not None:
-            return await self._signal(call, config.signal)
+            return await self._wait_for_signal(call, config.signal)
         if config.execution is not None:
             return dict(await self.services.wait_execution(config.execution))
         if config.until is not None:
-            await _until(config.until)
+            await _sleep_until(config.until)
         else:
             await self.services.wait_until(call, config.seconds or config.duration or 0.0)
         return None
 
-    async def _signal(self, call: StepCall[WaitConfig], name: str) -> Json:
+    async def _wait_for_signal(self, call: StepCall[WaitConfig], name: str) -> Json:
         if call.config.deadline is None:
             return await self.services.wait_signal(call, name)
-        race = _Race(self, call, name)
+        race = _SignalWithDeadline(self, call, name)
         return await race.run(call.config.deadline)
 
 
-class _Race:
+class _SignalWithDeadline:
     """Waits for a signal until a deadline, measured from the step's first start, even across restarts."""
 
     def __init__(self, executor: WaitExecutor, call: StepCall[WaitConfig], name: str) -> None:
         self._services = executor.services
         self._call = call
         self._name = name
-        self._came: list[Json] = []
+        self._received: list[Json] = []
 
     async def run(self, deadline_s: float) -> Json:
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._signal, tasks.cancel_scope)
+            tasks.start_soon(self._receive_signal, tasks.cancel_scope)
             await self._services.wait_until(self._call, deadline_s)
             tasks.cancel_scope.cancel()
-        if not self._came:
+        if not self._received:
             raise ValidationFailure(f"signal '{self._name}' was not received within {deadline_s:g} s", detail="")
-        return self._came[0]
+        return self._received[0]
 
-    async def _signal(self, scope: anyio.CancelScope) -> None:
-        self._came.append(await self._services.wait_signal(self._call, self._name))
+    async def _receive_signal(self, scope: anyio.CancelScope) -> None:
+        self._received.append(await self._services.wait_signal(self._call, self._name))
         scope.cancel()
 
 
-async def _until(at: datetime) -> None:
+async def _sleep_until(at: datetime) -> None:
     """Sleep until the system clock reaches `at`, even if the clock is adjusted in the meantime."""
     at_ms = at.timestamp() * 1000
     while (remaining_s := (at_ms - unix_ms()) / 1000) > 0:  # noqa: ASYNC110 - clock changes have no event
-        await anyio.sleep(min(remaining_s, LOOK_S))
+        await anyio.sleep(min(remaining_s, CLOCK_POLL_INTERVAL_S))

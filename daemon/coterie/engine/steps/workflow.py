@@ -22,7 +22,7 @@ class WorkflowConfig(BaseModel):
     inputs: dict[str, Any] = Field(default_factory=dict, description="The inputs of the workflow.")
 
     @model_validator(mode="after")
-    def _one(self) -> "WorkflowConfig":
+    def _validate_source(self) -> "WorkflowConfig":
         if sum(source is not None for source in (self.file, self.id, self.document)) != 1:
             raise ValueError("exactly one of 'file' and 'id' must be given")
         return self

@@ -6,20 +6,20 @@ from typing import Final
 
 import httpx
 
-from coterie.forge.answers import Answer, ApiError
 from coterie.forge.api import GitHubApi
 from coterie.forge.app_key import AppKey
-from coterie.forge.hosts import Host, Owner, recognised
+from coterie.forge.hosts import Host, Owner, detect_forge
 from coterie.forge.reporting.reports import Commit
-from coterie.forge.reporting.senders import CheckRuns, Sender, Statuses
-from coterie.forge.tokens import Token, find_token, token_variables
+from coterie.forge.reporting.senders import CheckRunSender, CommitStatusSender, ReportSender
+from coterie.forge.responses import ApiError, ApiResponse
+from coterie.forge.tokens import Token, find_token, list_token_variables
 from coterie_protocols.bounded_cache import BoundedCache
 
 TOKENS_MAX: Final = 64
 
 
 @dataclass(slots=True)
-class Accounts:
+class ReportingAccounts:
     """The credentials for reporting: `app` if it is set and the forge is GitHub, otherwise any available token."""
 
     http: httpx.AsyncClient
@@ -28,28 +28,28 @@ class Accounts:
     _hosts: dict[str, Host] = field(default_factory=dict[str, Host])
     _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
 
-    async def sender_for(self, owner: Owner, commit: Commit) -> Sender | None:
+    async def get_sender(self, owner: Owner, commit: Commit) -> ReportSender | None:
         """Return the sender for a commit, or None if `owner` does not own its repository. Raise UserError on
         failure.
         """
         name = commit.repository.partition("/")[0].lower()
         if (commit.host, name) != (owner.host.name, owner.name.lower()):
             return None
-        host = await self._host(owner.host)
+        host = await self._detect_host(owner.host)
         if self.app is not None and host.kind == "github":
-            return CheckRuns(self._api(host, await self.app.token_for(commit.repository, host, self.http)))
+            return CheckRunSender(self._get_api(host, await self.app.get_token(commit.repository, host, self.http)))
         token = await find_token(host, self.environment)
         if token is None:
-            hint = f"set {token_variables(host)[-1]} in the daemon's environment"
-            raise ApiError(f"no token for {host.name}", hint, Answer(401, host.api))
-        return Statuses(self._api(host, token))
+            hint = f"set {list_token_variables(host)[-1]} in the daemon's environment"
+            raise ApiError(f"no token for {host.name}", hint, ApiResponse(401, host.api))
+        return CommitStatusSender(self._get_api(host, token))
 
-    async def _host(self, host: Host) -> Host:
+    async def _detect_host(self, host: Host) -> Host:
         if host.name not in self._hosts:
-            self._hosts[host.name] = await recognised(host, self.http)
+            self._hosts[host.name] = await detect_forge(host, self.http)
         return self._hosts[host.name]
 
-    def _api(self, host: Host, token: Token) -> GitHubApi:
+    def _get_api(self, host: Host, token: Token) -> GitHubApi:
         """Return the client for a token, reusing its response cache and rate limits. App tokens change every hour."""
         key = host.name, token.digest
         return self._apis.get(key) or self._apis.put(key, GitHubApi(host, token, self.http))

@@ -11,14 +11,14 @@ from typing import Any, Final, Protocol
 import structlog
 
 from coterie.cluster.views import JobStepsView, RunView
-from coterie.forge.answers import ApiError
 from coterie.forge.api import GitHubApi
-from coterie.forge.reporting.reports import Commit, JobState, annotations_in, summary_of
+from coterie.forge.reporting.reports import Commit, JobReport, collect_annotations, format_summary
+from coterie.forge.responses import ApiError
 from coterie_protocols.scheduling.step_records import Annotation
 
 CHECK_ANNOTATIONS_MAX: Final = 50
 """GitHub's limit per request."""
-MARK: Final = "<!-- coterie: {} -->"
+COMMENT_MARKER: Final = "<!-- coterie: {} -->"
 """The prefix of a workflow's summary comment, used to find the comment again."""
 _LEVELS: Final = {"error": "failure", "warning": "warning", "notice": "notice"}
 _CONCLUSIONS: Final = {"success": "success", "skipped": "skipped", "failure": "failure", "cancelled": "cancelled"}
@@ -27,34 +27,36 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class RunReport:
     """The data to report for a run. `steps` covers only finished jobs."""
 
     run: RunView
     commit: Commit
-    reports: Sequence[JobState]
+    reports: Sequence[JobReport]
     steps: Sequence[JobStepsView]
 
 
-class Sender(Protocol):
+class ReportSender(Protocol):
     """A method of publishing reports on a forge."""
 
-    async def send(self, run_report: Finding) -> None:
+    async def send(self, run_report: RunReport) -> None:
         """Update the forge to match the report. Raise ApiError on failure."""
         ...
 
 
 @dataclass(slots=True)
-class Statuses:
+class CommitStatusSender:
     """A sender of commit statuses. The statuses link to a commit comment that explains failures and warnings."""
 
     api: GitHubApi
 
-    async def send(self, run_report: Finding) -> None:
+    async def send(self, run_report: RunReport) -> None:
         """Send the statuses that differ from the commit's current ones."""
         commit = run_report.commit
         path = f"/repos/{commit.repository}/commits/{commit.sha}/statuses"
-        current = dict(reversed(await self.api.listed(path, _status)))  # the list is newest first, and the newest wins
+        current = dict(
+            reversed(await self.api.list_all(path, _parse_status))
+        )  # the list is newest first, and the newest wins
         changed = [
             job_report
             for job_report in run_report.reports
@@ -62,27 +64,27 @@ class Statuses:
         ]
         if not changed:
             return
-        url = await self._explained(run_report)
+        url = await self._write_summary_comment(run_report)
         for report in changed:
             body = {"state": report.state, "context": report.context, "description": report.description}
             if url:
                 body["target_url"] = url
             await self.api.send("POST", f"/repos/{commit.repository}/statuses/{commit.sha}", body)
 
-    async def _explained(self, run_report: Finding) -> str:
+    async def _write_summary_comment(self, run_report: RunReport) -> str:
         """Create or update the summary comment. Return its URL, or an empty string if it is unnecessary or
         forbidden.
         """
         is_finished = run_report.run.ended_at is not None
         if self.api.host.kind != "github" or not is_finished:
             return ""
-        if run_report.run.status == "success" and not annotations_in(run_report.steps):
+        if run_report.run.status == "success" and not collect_annotations(run_report.steps):
             return ""
-        commit, marker = run_report.commit, MARK.format(run_report.commit.workflow.replace("--", ""))
-        body = {"body": f"{marker}\n{summary_of(run_report.run, run_report.steps, commit, self.api.host)}"}
+        commit, marker = run_report.commit, COMMENT_MARKER.format(run_report.commit.workflow.replace("--", ""))
+        body = {"body": f"{marker}\n{format_summary(run_report.run, run_report.steps, commit, self.api.host)}"}
         comments = f"/repos/{commit.repository}/commits/{commit.sha}/comments"
         try:
-            candidates = await self.api.listed(
+            candidates = await self.api.list_all(
                 comments, lambda comment: (comment["body"].startswith(marker), int(comment["id"]))
             )
             comment_id = next((id_ for is_ours, id_ in candidates if is_ours), None)
@@ -104,21 +106,21 @@ class Statuses:
 
 
 @dataclass(slots=True)
-class CheckRuns:
+class CheckRunSender:
     """A sender of check runs with line annotations. `api` must use a GitHub App token."""
 
     api: GitHubApi
 
-    async def send(self, run_report: Finding) -> None:
+    async def send(self, run_report: RunReport) -> None:
         """Create or update the check runs that differ from the commit's current ones."""
         commit = run_report.commit
         path = f"/repos/{commit.repository}/commits/{commit.sha}/check-runs"
-        check_runs = await self.api.listed(
+        check_runs = await self.api.list_all(
             path, lambda check_run: (check_run["name"], (int(check_run["id"]), check_run)), "check_runs"
         )
         existing = dict(reversed(check_runs))
         for report in run_report.reports:
-            body = self._check(run_report, report)
+            body = self._build_check_run(run_report, report)
             if report.context not in existing:
                 body["head_sha"] = commit.sha
                 await self._write("POST", f"/repos/{commit.repository}/check-runs", body)
@@ -127,7 +129,7 @@ class CheckRuns:
             if any(previous.get(key) != body.get(key) for key in ("status", "conclusion", "external_id")):
                 await self._write("PATCH", f"/repos/{commit.repository}/check-runs/{id_}", body)
 
-    def _check(self, run_report: Finding, report: JobState) -> dict[str, Any]:
+    def _build_check_run(self, run_report: RunReport, report: JobReport) -> dict[str, Any]:
         run, job = run_report.run, report.job
         status = job.status if job else run.status
         steps = [item for item in run_report.steps if job is None or item.id == job.id]
@@ -137,8 +139,10 @@ class CheckRuns:
             "status": {"waiting": "queued", "queued": "queued", "running": "in_progress"}.get(status, "completed"),
             "output": {
                 "title": report.description or status,
-                "summary": summary_of(run, steps, run_report.commit, self.api.host),
-                "annotations": [_annotation(item) for item in annotations_in(steps) if item.file and item.line],
+                "summary": format_summary(run, steps, run_report.commit, self.api.host),
+                "annotations": [
+                    _encode_annotation(item) for item in collect_annotations(steps) if item.file and item.line
+                ],
             },
         }
         if body["status"] == "completed":
@@ -165,12 +169,12 @@ class CheckRuns:
             await self.api.send("PATCH", check_run_path, {"output": output})
 
 
-def _status(status: Mapping[str, Any]) -> tuple[str, tuple[str, str]]:
+def _parse_status(status: Mapping[str, Any]) -> tuple[str, tuple[str, str]]:
     """Return the context of a commit status, with its state and description."""
     return status["context"], (status.get("state") or status["status"], status["description"] or "")
 
 
-def _annotation(annotation: Annotation) -> dict[str, object]:
+def _encode_annotation(annotation: Annotation) -> dict[str, object]:
     value: dict[str, object] = {
         "path": annotation.file,
         "start_line": annotation.line,

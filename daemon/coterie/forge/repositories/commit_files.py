@@ -8,14 +8,14 @@ from pathlib import Path
 import structlog
 import trio
 
-from coterie.forge.repositories.git import Repository
+from coterie.forge.repositories.git import GitRepository
 from coterie.source.git.git_view import git_view
-from coterie.source.history import append_history, wants_all
-from coterie.source.tree import pack_folder
+from coterie.source.history import append_history, needs_full_history
+from coterie.source.tree import pack_directory
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
 
-WORKFLOWS: str = ".github/workflows"
+WORKFLOWS_DIR: str = ".github/workflows"
 WORKFLOWS_MAX: int = 500
 UTF8_BYTES_MAX: int = 4
 """The maximum size of one character in UTF-8."""
@@ -24,7 +24,7 @@ log = structlog.get_logger(__name__)
 
 
 async def pack_commit(
-    repository: Repository, commit: str, ref: str, out: Path, workflow_dirs: Sequence[str] = (WORKFLOWS,)
+    repository: GitRepository, commit: str, ref: str, out: Path, workflow_dirs: Sequence[str] = (WORKFLOWS_DIR,)
 ) -> None:
     """Write the tree of a commit on `ref` to the tar file `out`, like a checkout without filters.
 
@@ -34,24 +34,24 @@ async def pack_commit(
         tree = Path(temp_dir) / "tree"
         tree.mkdir()
         index = {"GIT_INDEX_FILE": str(Path(temp_dir) / "index")}
-        await repository.ask(f"--work-tree={tree}", "read-tree", commit, environ=index)
-        await repository.ask(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
-        workflow_texts = (await workflow_files(repository, commit, workflow_dirs)).values()
-        with git_view(repository.git_dir, await repository.origin()) as view:
-            await trio.to_thread.run_sync(append_history, out, view, wants_all(workflow_texts), commit, ref)
-        await trio.to_thread.run_sync(partial(pack_folder, tree, out, mode="a"))
+        await repository.run_git(f"--work-tree={tree}", "read-tree", commit, environ=index)
+        await repository.run_git(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
+        workflow_texts = (await read_workflow_files(repository, commit, workflow_dirs)).values()
+        with git_view(repository.git_dir, await repository.read_origin_url()) as view:
+            await trio.to_thread.run_sync(append_history, out, view, needs_full_history(workflow_texts), commit, ref)
+        await trio.to_thread.run_sync(partial(pack_directory, tree, out, mode="a"))
 
 
-async def workflow_files(
-    repository: Repository, commit: str, workflow_dirs: Sequence[str] = (WORKFLOWS,)
+async def read_workflow_files(
+    repository: GitRepository, commit: str, workflow_dirs: Sequence[str] = (WORKFLOWS_DIR,)
 ) -> dict[str, str]:
     """Return the text of each workflow file in a commit, by path. A symlink yields its target and is not followed.
 
     Only the first existing directory of `workflow_dirs` is read. Files that are too long are logged and skipped. Raise
     GitReadError on failure.
     """
-    listing = await repository.ask("ls-tree", "-z", "-l", commit, *(f"{directory}/" for directory in workflow_dirs))
-    entries = [_entry(line) for line in listing.split("\0") if line]
+    listing = await repository.run_git("ls-tree", "-z", "-l", commit, *(f"{directory}/" for directory in workflow_dirs))
+    entries = [_parse_tree_entry(line) for line in listing.split("\0") if line]
     workflow_dir = next(
         (candidate for candidate in workflow_dirs if any(path.startswith(f"{candidate}/") for path, _, _ in entries)),
         "",
@@ -66,7 +66,7 @@ async def workflow_files(
     text_by_path: dict[str, str] = {}
     for path, blob, size_bytes in workflows:
         is_short = size_bytes <= TEXT_CHARS_MAX * UTF8_BYTES_MAX
-        text = await repository.ask("cat-file", "blob", blob) if is_short else None
+        text = await repository.run_git("cat-file", "blob", blob) if is_short else None
         if text is None or len(text) > TEXT_CHARS_MAX:
             log.warning("workflow too long", workflow=path, commit=commit, bytes=size_bytes, chars_max=TEXT_CHARS_MAX)
         else:
@@ -74,7 +74,7 @@ async def workflow_files(
     return text_by_path
 
 
-def _entry(line: str) -> tuple[str, str, int]:
+def _parse_tree_entry(line: str) -> tuple[str, str, int]:
     """Parse a `git ls-tree -l` line (`mode type id size<tab>path`) into path, ID and size."""
     metadata, _, path = line.partition("\t")
     _, _, id_, size = metadata.split()

@@ -11,27 +11,27 @@ import structlog
 import trio
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.triggers.registered import RegisteredWorkflows
-from coterie.forge.repositories.commit_files import WORKFLOWS, pack_commit, workflow_files
-from coterie.forge.repositories.git import Repository, Unreadable
+from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.forge.repositories.commit_files import WORKFLOWS_DIR, pack_commit, read_workflow_files
+from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.pushes import BRANCH, Push, read_commit
 from coterie.ports.blobs import Blobs
-from coterie.source.git.repository_names import repository_facts
+from coterie.source.git.repository_names import build_repository_facts
 from coterie.system.disk import DiskFailed
-from coterie_protocols.clock.ops import Occasion
+from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.workflow.known_contexts import ref_facts
 from coterie_protocols.workflow.model import Json
-from coterie_protocols.workflow.plan import triggers_in
-from coterie_protocols.workflow.trigger_filters import decide, text_at
+from coterie_protocols.workflow.plan import parse_triggers
+from coterie_protocols.workflow.static_contexts import parse_ref_metadata
+from coterie_protocols.workflow.trigger_filters import decide, get_string_at
 
-FROM_COMMIT: Final = frozenset({"push", "pull_request", "pull_request_target", "workflow_call"})
+COMMIT_EVENTS: Final = frozenset({"push", "pull_request", "pull_request_target", "workflow_call"})
 """Events that do not take their workflows from the default branch, and so need no registration."""
-PASSING: Final = (TryLater, DiskFailed, Unreadable)
+TRANSIENT_ERRORS: Final = (TryLater, DiskFailed, GitReadError)
 """Errors that may not recur on the next poll. Any other error is caused by the workflow itself."""
 NAME_CHARS_MAX: Final = 200
-KEPT_CHARS: Final = NAME_CHARS_MAX // 2 - 17
+PREFIX_CHARS: Final = NAME_CHARS_MAX // 2 - 17
 """The number of leading characters that are retained when a name is shortened."""
 
 log = structlog.get_logger(__name__)
@@ -47,84 +47,88 @@ class CommitWorkflows:
     register its workflows again.
     """
 
-    repository: Repository
+    repository: GitRepository
     name: str
     bound_names: tuple[str, ...]
     default_branch: str
-    registered: RegisteredWorkflows
+    registered: WorkflowRegistry
     blobs: Blobs
-    folder: Path
-    wanted: Callable[[str], bool] = lambda _: True
-    known_as: str = ""
-    folders: tuple[str, ...] = (WORKFLOWS,)
+    staging_dir: Path
+    is_enabled: Callable[[str], bool] = lambda _: True
+    canonical_name: str = ""
+    workflow_dirs: tuple[str, ...] = (WORKFLOWS_DIR,)
     shared: bool = False
-    _packed: dict[tuple[str, str], Cid] = field(default_factory=dict[tuple[str, str], Cid])
+    _archives: dict[tuple[str, str], Cid] = field(default_factory=dict[tuple[str, str], Cid])
 
-    async def push(self, push: Push) -> None:
+    async def handle_push(self, push: Push) -> None:
         """Start each workflow in the pushed commit whose filters match the push.
 
         Raise one of TRANSIENT_ERRORS on a temporary failure. A workflow that cannot be planned is logged and skipped.
         """
-        files = await workflow_files(self.repository, push.after, self.folders)
+        files = await read_workflow_files(self.repository, push.after, self.workflow_dirs)
         for path, text in files.items():
-            if not self.wanted(text):
+            if not self.is_enabled(text):
                 continue
             try:
-                decision = decide(triggers_in(path, text), "push", push.payload, push.changed)
+                decision = decide(parse_triggers(path, text), "push", push.payload, push.changed)
                 if decision.starts:
                     await self._start(path, files, push)
                 log.info("push", workflow=path, ref=push.ref, starts=decision.starts, reason=decision.reason)
-            except PASSING:
+            except TRANSIENT_ERRORS:
                 raise
             except UserError as error:
                 log.warning("workflow not started", workflow=path, ref=push.ref, reason=error.message)
 
     async def _start(self, path: str, files: Mapping[str, str], push: Push) -> None:
-        git = self._facts(push.after, push.ref, text_at(push.payload, "head_commit", "author", "name"))
-        request = self._request(path, files, "push", push.payload, git)
-        trigger_key = Occasion(self.name_of(path), f"push/{short(push.ref)}/{push.after}")
-        await self.registered.submit(request, await self._source(push.after, push.ref), trigger_key)
+        git = self._build_git_facts(push.after, push.ref, get_string_at(push.payload, "head_commit", "author", "name"))
+        request = self._build_request(path, files, "push", push.payload, git)
+        trigger_key = TriggerKey(self.qualify_name(path), f"push/{shorten_name(push.ref)}/{push.after}")
+        await self.registered.submit(request, await self._archive_commit(push.after, push.ref), trigger_key)
 
-    def name_of(self, path: str) -> str:
+    def qualify_name(self, path: str) -> str:
         """Return the coterie-wide name of a workflow in this repository."""
-        return short(f"{self.known_as or self.name}:{path}")
+        return shorten_name(f"{self.canonical_name or self.name}:{path}")
 
     async def register(self, commit: str) -> None:
         """Register the workflows in `commit` that have triggers outside COMMIT_EVENTS, and unregister the removed ones.
 
         `commit` is the head of the default branch.
         """
-        author = text_at(await read_commit(self.repository, commit), "author", "name")
+        author = get_string_at(await read_commit(self.repository, commit), "author", "name")
         ref = BRANCH + self.default_branch
-        git = self._facts(commit, ref, author)
+        git = self._build_git_facts(commit, ref, author)
         names: list[str] = []
-        files = await workflow_files(self.repository, commit, self.folders)
+        files = await read_workflow_files(self.repository, commit, self.workflow_dirs)
         for path, text in files.items():
-            name = self.name_of(path)
+            name = self.qualify_name(path)
             try:
-                events = {trigger.event for trigger in triggers_in(path, text)}
-                if self.wanted(text) and not events <= FROM_COMMIT:
+                events = {trigger.event for trigger in parse_triggers(path, text)}
+                if self.is_enabled(text) and not events <= COMMIT_EVENTS:
                     names.append(name)
-                    request = self._request(path, files, "", {}, git)
-                    await self.registered.enrol(name, request, await self._source(commit, ref), shared=self.shared)
-            except PASSING:
+                    request = self._build_request(path, files, "", {}, git)
+                    await self.registered.ensure_registered(
+                        name, request, await self._archive_commit(commit, ref), shared=self.shared
+                    )
+            except TRANSIENT_ERRORS:
                 raise
             except UserError as error:
                 log.warning("workflow not registered", workflow=path, reason=error.message)
-        await self.registered.keep(beginning(self.known_as or self.name), names, shared=self.shared)
+        await self.registered.unregister_stale(
+            build_name_prefix(self.canonical_name or self.name), names, shared=self.shared
+        )
 
-    def _facts(self, commit: str, ref: str, actor: str) -> dict[str, str]:
+    def _build_git_facts(self, commit: str, ref: str, actor: str) -> dict[str, str]:
         return {
             "sha": commit,
             "ref": ref,
-            **ref_facts(ref),
+            **parse_ref_metadata(ref),
             "repository": self.name,
-            **repository_facts(self.bound_names),
+            **build_repository_facts(self.bound_names),
             "default_branch": self.default_branch,
             "actor": actor,
         }
 
-    def _request(
+    def _build_request(
         self, path: str, files: Mapping[str, str], event: str, payload: Mapping[str, Json], git: Mapping[str, str]
     ) -> SubmitRequest:
         return SubmitRequest(
@@ -137,25 +141,25 @@ class CommitWorkflows:
             repositories=self.bound_names,
         )
 
-    async def _source(self, commit: str, ref: str) -> Cid:
+    async def _archive_commit(self, commit: str, ref: str) -> Cid:
         """Return the CID of a blob that contains the commit's files."""
-        cached = self._packed.get((commit, ref))
-        if cached is None or not self.blobs.use(cached):
-            path = self.folder / f"{secrets.token_hex(8)}.tar"
+        cached = self._archives.get((commit, ref))
+        if cached is None or not self.blobs.touch(cached):
+            path = self.staging_dir / f"{secrets.token_hex(8)}.tar"
             try:
-                await pack_commit(self.repository, commit, ref, path, self.folders)
-                self._packed[commit, ref] = await trio.to_thread.run_sync(self.blobs.put_file, path)
+                await pack_commit(self.repository, commit, ref, path, self.workflow_dirs)
+                self._archives[commit, ref] = await trio.to_thread.run_sync(self.blobs.put_file, path)
             finally:
                 path.unlink(missing_ok=True)
-        return self._packed[commit, ref]
+        return self._archives[commit, ref]
 
 
-def short(name: str) -> str:
+def shorten_name(name: str) -> str:
     """Shorten a name to fit in a trigger key, by replacing the end of a long name with a hash."""
     digest = hashlib.sha256(name.encode()).hexdigest()[:16]
-    return name if len(name) <= NAME_CHARS_MAX // 2 else f"{name[:KEPT_CHARS]}~{digest}"
+    return name if len(name) <= NAME_CHARS_MAX // 2 else f"{name[:PREFIX_CHARS]}~{digest}"
 
 
-def beginning(repository: str) -> str:
+def build_name_prefix(repository: str) -> str:
     """Return the prefix that the names of all workflows of a repository share."""
-    return f"{repository}:"[:KEPT_CHARS]
+    return f"{repository}:"[:PREFIX_CHARS]

@@ -9,13 +9,13 @@ from typing import Final
 
 import trio
 
-from coterie.forge.repositories.git import Repository, Unreadable
+from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.watch_list import PATH_CHARS_MAX, REFS_MAX
-from coterie.source.git.changes import COMMIT_FORMAT, COMMITS_MAX, COMMITS_TOLD_MAX, NOTHING, commit_in
+from coterie.source.git.changes import COMMIT_FORMAT, COMMITS_MAX, NULL_SHA, PAYLOAD_COMMITS_MAX, parse_commit
 from coterie_protocols.workflow.model import Json
 
 EMPTY_TREE: Final = "4b825dc642cb6eb9a060e54bf8d69288fbee4904"
-TAGS_AT_ONCE_MAX: Final = 3
+TAGS_PER_PUSH_MAX: Final = 3
 """If more tags appear at once, they trigger nothing: the repository's history was probably fetched."""
 BRANCH: Final = "refs/heads/"
 TAG: Final = "refs/tags/"
@@ -35,39 +35,39 @@ class Push:
     changed: tuple[str, ...] | None
 
 
-async def read_refs(repository: Repository) -> Refs:
+async def read_refs(repository: GitRepository) -> Refs:
     """Return the commits of all branches and tags. Raise GitReadError on failure or if there are too many to watch."""
     ref_format = "%(refname)%00%(objectname)%00%(*objectname)"
-    listing = await repository.ask("for-each-ref", f"--count={REFS_MAX + 1}", f"--format={ref_format}", BRANCH, TAG)
-    refs = await trio.to_thread.run_sync(_refs_in, listing)  # parsing can be slow
+    listing = await repository.run_git("for-each-ref", f"--count={REFS_MAX + 1}", f"--format={ref_format}", BRANCH, TAG)
+    refs = await trio.to_thread.run_sync(_parse_refs, listing)  # parsing can be slow
     if len(refs) > REFS_MAX:
-        raise Unreadable(
+        raise GitReadError(
             f"the repository has more than {REFS_MAX} branches and tags",
             "delete old refs, or watch a clone that has fewer",
         )
     return refs
 
 
-def _refs_in(listing: str) -> Refs:
+def _parse_refs(listing: str) -> Refs:
     refs = (line.split("\0") for line in listing.split("\n") if line)
     return {ref: peeled or object_ for ref, object_, peeled in refs if len(ref) <= PATH_CHARS_MAX}
 
 
-def moved(old: Refs, new: Refs) -> Iterator[str]:
+def iter_pushed_refs(old: Refs, new: Refs) -> Iterator[str]:
     """Yield the refs that were created or updated. Deleted refs trigger nothing."""
     pushed = [ref for ref, commit in new.items() if old.get(ref) != commit]
     tags = [ref for ref in pushed if ref.startswith(TAG)]
     yield from (ref for ref in pushed if ref.startswith(BRANCH))
-    yield from tags if len(tags) <= TAGS_AT_ONCE_MAX else ()
+    yield from tags if len(tags) <= TAGS_PER_PUSH_MAX else ()
 
 
-async def read_push(repository: Repository, ref: str, old: Refs, new: Refs) -> Push:
+async def read_push(repository: GitRepository, ref: str, old: Refs, new: Refs) -> Push:
     """Describe the push to `ref`. Raise GitReadError on failure."""
-    before, after = old.get(ref, NOTHING), new[ref]
-    created = before == NOTHING or await repository.find("cat-file", "-t", before) is None
+    before, after = old.get(ref, NULL_SHA), new[ref]
+    created = before == NULL_SHA or await repository.query_line("cat-file", "-t", before) is None
     excluded = "\n".join(f"^{commit}" for commit in dict.fromkeys(old.values() if created else [before]))
     # Some of the old commits may have been pruned since the last poll.
-    new_commits = await repository.ask(
+    new_commits = await repository.run_git(
         "rev-list",
         "--topo-order",
         "--ignore-missing",
@@ -77,8 +77,8 @@ async def read_push(repository: Repository, ref: str, old: Refs, new: Refs) -> P
         stdin=excluded,
     )
     commits = new_commits.split()
-    payload_commits = [await read_commit(repository, commit) for commit in reversed(commits[:COMMITS_TOLD_MAX])]
-    forced = not created and await repository.find("rev-list", "--max-count=1", before, f"^{after}") is not None
+    payload_commits = [await read_commit(repository, commit) for commit in reversed(commits[:PAYLOAD_COMMITS_MAX])]
+    forced = not created and await repository.query_line("rev-list", "--max-count=1", before, f"^{after}") is not None
     payload: dict[str, Json] = {
         "ref": ref,
         "before": before,
@@ -90,23 +90,25 @@ async def read_push(repository: Repository, ref: str, old: Refs, new: Refs) -> P
         "commits": [*payload_commits],
         "head_commit": await read_commit(repository, after),
     }
-    changed = None if len(commits) > COMMITS_MAX else await _changed(repository, before, after, created, commits)
+    changed = (
+        None if len(commits) > COMMITS_MAX else await _list_changed_paths(repository, before, after, created, commits)
+    )
     return Push(ref, before, after, payload, changed)
 
 
-async def _changed(
-    repository: Repository, before: str, after: str, created: bool, commits: list[str]
+async def _list_changed_paths(
+    repository: GitRepository, before: str, after: str, created: bool, commits: list[str]
 ) -> tuple[str, ...]:
     """Return the paths that differ between two commits. A new branch is compared with its oldest new commit's
     parent.
     """
     if created:
-        base = await repository.find("rev-parse", "--verify", "-q", f"{commits[-1]}^") if commits else after
+        base = await repository.query_line("rev-parse", "--verify", "-q", f"{commits[-1]}^") if commits else after
         before = base or EMPTY_TREE
-    names = await repository.ask("diff", "--name-only", "--no-renames", "--no-ext-diff", "-z", before, after, "--")
+    names = await repository.run_git("diff", "--name-only", "--no-renames", "--no-ext-diff", "-z", before, after, "--")
     return tuple(name for name in names.split("\0") if name)
 
 
-async def read_commit(repository: Repository, commit: str) -> dict[str, Json]:
+async def read_commit(repository: GitRepository, commit: str) -> dict[str, Json]:
     """Return a commit in the format of event payloads."""
-    return commit_in(await repository.ask("log", "--max-count=1", f"--format={COMMIT_FORMAT}", commit, "--"))
+    return parse_commit(await repository.run_git("log", "--max-count=1", f"--format={COMMIT_FORMAT}", commit, "--"))

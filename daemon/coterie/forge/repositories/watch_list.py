@@ -19,7 +19,7 @@ FORMAT: Final = "coterie.repositories/1"
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class WatchEntry:
     """A watched directory, its repository name, its branch patterns (empty for all) and its refs at the last poll.
 
     Secrets and variables may be bound to `bound_names`. These names are fixed when the watch is added, so that someone
@@ -40,13 +40,13 @@ class WatchList:
         self._path = path
         self._watched = {entry.directory: entry for entry in _read(path)}
 
-    def __iter__(self) -> Iterator[Watched]:
+    def __iter__(self) -> Iterator[WatchEntry]:
         return iter(tuple(self._watched.values()))
 
-    def get(self, directory: str) -> Watched | None:
+    def get(self, directory: str) -> WatchEntry | None:
         return self._watched.get(directory)
 
-    def put(self, watched: Watched) -> None:
+    def put(self, watched: WatchEntry) -> None:
         """Add or update an entry, and write it durably before returning. Raise UserError on failure."""
         if watched.directory not in self._watched and len(self._watched) >= WATCHED_MAX:
             raise UserError(
@@ -61,19 +61,19 @@ class WatchList:
         self._save({name: entry for name, entry in self._watched.items() if name != directory})
         return True
 
-    def _save(self, watched: dict[str, Watched]) -> None:
+    def _save(self, watched: dict[str, WatchEntry]) -> None:
         entries = [{**asdict(entry), "refs": dict(entry.refs)} for entry in watched.values()]
         text = json.dumps({"format": FORMAT, "watched": entries}, ensure_ascii=True)
         write_file_durably(self._path, text.encode())
         self._watched = watched
 
 
-def _read(path: Path) -> tuple[Watched, ...]:
+def _read(path: Path) -> tuple[WatchEntry, ...]:
     try:
         value: object = json.loads(path.read_bytes())
         fields = Fields(value, "watch list")
         require_known_format(path, fields.raw("format"), FORMAT)
-        return fields.items("watched", WATCHED_MAX, _watched)
+        return fields.items("watched", WATCHED_MAX, _parse_entry)
     except FileNotFoundError:
         return ()
     except (ValueError, RecursionError, BadMessage) as error:
@@ -83,12 +83,12 @@ def _read(path: Path) -> tuple[Watched, ...]:
         ) from None
 
 
-def _watched(value: object) -> Watched:
+def _parse_entry(value: object) -> WatchEntry:
     fields = Fields(value, "watched repository")
-    return Watched(
+    return WatchEntry(
         fields.text("directory", PATH_CHARS_MAX),
         fields.text("repository", PATH_CHARS_MAX),
-        fields.texts("branches", BRANCHES_MAX, PATH_CHARS_MAX),
-        fields.text_map("refs", REFS_MAX, PATH_CHARS_MAX),
-        fields.texts("bound_names", REPOSITORY_NAMES_MAX, PATH_CHARS_MAX),
+        fields.strings("branches", BRANCHES_MAX, PATH_CHARS_MAX),
+        fields.string_map("refs", REFS_MAX, PATH_CHARS_MAX),
+        fields.strings("bound_names", REPOSITORY_NAMES_MAX, PATH_CHARS_MAX),
     )

@@ -11,24 +11,24 @@ from typing import Any, Final
 import httpx
 import trio
 
-from coterie.forge.answers import Answer, ApiError, Unreachable, message_of
 from coterie.forge.api import GitHubApi
-from coterie.forge.runners.places import RunnerPlace
+from coterie.forge.responses import ApiError, ApiResponse, ForgeUnreachable, extract_error_message
+from coterie.forge.runners.scopes import RunnerScope
 
 API_VERSION: Final = "6.0-preview"
-RENEW_S: Final = 60.0
+RENEWAL_MARGIN_S: Final = 60.0
 """How long before its expiry a token is renewed."""
-NEW_TOKEN_S: Final = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0)
+TOKEN_RETRY_DELAYS_S: Final = (0.25, 0.5, 1.0, 2.0, 4.0, 8.0)
 """The retry delays while a new registration token propagates to all of GitHub's servers."""
 REQUEST_S_MAX: Final = 30.0
 
 Params = Mapping[str, str | int]
 
 
-class ServiceRefused(ApiError):
+class ActionsServiceError(ApiError):
     """The service rejected a request. `kind` is its error type, such as AgentExistsException."""
 
-    def __init__(self, message: str, response: Answer, kind: str = "") -> None:
+    def __init__(self, message: str, response: ApiResponse, kind: str = "") -> None:
         super().__init__(message, "", response)
         self.kind = kind
 
@@ -36,25 +36,25 @@ class ServiceRefused(ApiError):
 class ActionsService:
     """The Actions service for one runner scope. `wall_ms` returns Unix milliseconds, used to check token expiry."""
 
-    def __init__(self, scope: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient, wall_ms: Callable[[], int]) -> None:
-        self.place = scope
+    def __init__(self, scope: RunnerScope, api: GitHubApi, http: httpx.AsyncClient, wall_ms: Callable[[], int]) -> None:
+        self.scope = scope
         self.api = api
         self._http = http
         self._wall_ms = wall_ms
-        self._connecting = trio.Lock()
+        self._connect_lock = trio.Lock()
         self._url = ""
         self._token = ""
-        self._ends_at = 0.0
+        self._expires_at = 0.0
 
-    async def ask(
+    async def request(
         self, method: str, path: str, body: object = None, params: Params | None = None, token: str = ""
-    ) -> Answer:
+    ) -> ApiResponse:
         """Send a request to a path under the service URL. Raise ApiError on failure."""
         await self._connect()
         query = {"api-version": API_VERSION, **(params or {})}
-        return await self.exchange(method, f"{self._url}/{path}", token or self._token, body, query)
+        return await self.request_url(method, f"{self._url}/{path}", token or self._token, body, query)
 
-    async def exchange(
+    async def request_url(
         self,
         method: str,
         url: str,
@@ -63,7 +63,7 @@ class ActionsService:
         params: Params | None = None,
         headers: Mapping[str, str] | None = None,
         timeout_s: float = REQUEST_S_MAX,
-    ) -> Answer:
+    ) -> ApiResponse:
         """Send a request to a URL that the service provided, with one of its tokens. Raise ApiError on failure."""
         full_url = httpx.URL(url).copy_merge_params(dict(params or {}))
         request_headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json", **(headers or {})}
@@ -73,38 +73,41 @@ class ActionsService:
                 method, full_url, content=content, headers=request_headers, timeout=timeout_s
             )
         except httpx.HTTPError as error:
-            raise Unreachable(full_url.host, error) from None
+            raise ForgeUnreachable(full_url.host, error) from None
         display_url = f"{full_url.scheme}://{full_url.host}{full_url.path}"
-        api_response = Answer(http_response.status_code, display_url, http_response.headers, http_response.content)
+        api_response = ApiResponse(http_response.status_code, display_url, http_response.headers, http_response.content)
         if api_response.status >= 400:
-            raise _refused(api_response)
+            raise _build_service_error(api_response)
         return api_response
 
     async def _connect(self) -> None:
         """Fetch the service URL and a token, unless the current token is valid for long enough."""
-        async with self._connecting:
-            if self._wall_ms() / 1000 < self._ends_at - RENEW_S:
+        async with self._connect_lock:
+            if self._wall_ms() / 1000 < self._expires_at - RENEWAL_MARGIN_S:
                 return
-            registration = await self.api.send("POST", f"{self.place.path}/actions/runners/registration-token")
-            response = await self._register(str(told(registration, "token")))
-            self._url, self._token = str(told(response, "url")).rstrip("/"), str(told(response, "token"))
-            self._ends_at = _end_of(self._token, self._wall_ms() / 1000)
+            registration = await self.api.send("POST", f"{self.scope.path}/actions/runners/registration-token")
+            response = await self._register(str(require_field(registration, "token")))
+            self._url, self._token = (
+                str(require_field(response, "url")).rstrip("/"),
+                str(require_field(response, "token")),
+            )
+            self._expires_at = _parse_expiry(self._token, self._wall_ms() / 1000)
 
-    async def _register(self, token: str) -> Answer:
-        url = f"{self.place.host.api}/actions/runner-registration"
-        body = {"url": self.place.web, "runner_event": "register"}
+    async def _register(self, token: str) -> ApiResponse:
+        url = f"{self.scope.host.api}/actions/runner-registration"
+        body = {"url": self.scope.web, "runner_event": "register"}
         headers = {"Authorization": f"RemoteAuth {token}"}
-        for pause_s in (*NEW_TOKEN_S, None):
+        for pause_s in (*TOKEN_RETRY_DELAYS_S, None):
             try:
-                return await self.exchange("POST", url, "", body, headers=headers)
-            except ServiceRefused as error:
+                return await self.request_url("POST", url, "", body, headers=headers)
+            except ActionsServiceError as error:
                 if error.status not in (401, 403) or pause_s is None:
                     raise
             await trio.sleep(pause_s)
         raise AssertionError("the last attempt returns or raises")
 
 
-def told(response: Answer, key: str) -> Any:
+def require_field(response: ApiResponse, key: str) -> Any:
     """Return a required field of a JSON response. Raise ApiError if it is missing."""
     document = response.json()
     if not isinstance(document, dict) or key not in document:
@@ -114,17 +117,17 @@ def told(response: Answer, key: str) -> Any:
     return document[key]
 
 
-def _refused(response: Answer) -> ServiceRefused:
+def _build_service_error(response: ApiResponse) -> ActionsServiceError:
     """Return the error for a response with status 400 or above."""
     try:
         kind = str(json.loads(response.body).get("typeName", "")).partition(",")[0].rpartition(".")[2]
     except (ValueError, AttributeError):
         kind = ""
-    detail = ": ".join(filter(None, (kind, message_of(response))))
-    return ServiceRefused(f"{response.url}: {response.status} {detail}".rstrip(), response, kind)
+    detail = ": ".join(filter(None, (kind, extract_error_message(response))))
+    return ActionsServiceError(f"{response.url}: {response.status} {detail}".rstrip(), response, kind)
 
 
-def _end_of(token: str, now_s: float) -> float:
+def _parse_expiry(token: str, now_s: float) -> float:
     """Return the expiry time of a JSON Web Token, or `now_s` if it has none, so that it is renewed on every use."""
     try:
         payload = token.split(".")[1]

@@ -5,13 +5,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.runs.submitting import Submitter
-from coterie.forge.runners.fleet import LIVE, Phase, Room
-from coterie.forge.runners.ports import Start
+from coterie.cluster.runs.submission import Submitter
+from coterie.forge.runners.fleet import ACTIVE_PHASES, Phase, RunnerCapacity
+from coterie.forge.runners.ports import RunnerLaunch
 from coterie.peer.peer import Peer
-from coterie.runner.inside.runner_program import label_of
+from coterie.runner.job_helpers.runner_program import format_runner_label
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.clock.ops import Occasion, RunId
+from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts
@@ -22,7 +22,7 @@ from coterie_protocols.workflow.inputs import DISPATCH
 SECRET: Final = "RUNNER_SECRET"
 FILE: Final = "github-runner.yml"
 ACTION: Final = "coterie/runner@v1"
-MINUTES: Final = 5 * 24 * 60
+TIMEOUT_MINUTES: Final = 5 * 24 * 60
 """GitHub's maximum job duration of five days."""
 WEEK_MS: Final = 7 * 24 * 3600 * 1000
 PRIORITY: Final = 1.0
@@ -36,7 +36,7 @@ PHASES: Final[Mapping[RunStatus, Phase]] = {
 }
 
 
-class ClockMachines:
+class ClusterProvisioner:
     """The runners of one queue, on members that have its runner program. Their names start with `name_prefix`.
 
     Their runs are indexed by the week in which they started, because the clock retains all past runs.
@@ -47,108 +47,113 @@ class ClockMachines:
     ) -> None:
         self._peer = peer
         self._submitter = submitter
-        self._mark = name_prefix
-        self._label = label_of(kind)
+        self._name_prefix = name_prefix
+        self._label = format_runner_label(kind)
         self._wall_ms = wall_ms
-        self._over: dict[RunId, tuple[str, Phase]] = {}
+        self._finished: dict[RunId, tuple[str, Phase]] = {}
         """A cache of finished runners, whose phase cannot change."""
 
-    def room(self) -> Room:
+    def get_capacity(self) -> RunnerCapacity:
         """Return the slots of online members that can host a runner, and the number of other jobs competing for
         them.
         """
         replica = self._peer.replica
-        hosts = [peer for peer in replica.members if self._lends(peer)]
-        return Room(sum(map(replica.capacity.slots_of, hosts)), self._others(hosts))
+        hosts = [peer for peer in replica.members if self._can_host_runner(peer)]
+        return RunnerCapacity(sum(map(replica.capacity.get_slots, hosts)), self._count_other_jobs(hosts))
 
-    def _lends(self, peer: PeerId) -> bool:
+    def _can_host_runner(self, peer: PeerId) -> bool:
         """Return whether a member is online, has the runner program and is allowed by its policy to run it."""
         replica = self._peer.replica
         if not replica.members.is_online(peer) or not replica.members.may(peer, "work"):
             return False
         facts = TaskFacts((replica.me,), DISPATCH, frozenset({self._label}), actions=(ACTION,))
-        return self._label in replica.capacity.labels_of(peer) and not replica.capacity.policy_rejection(peer, facts)
+        return self._label in replica.capacity.get_labels(peer) and not replica.capacity.get_policy_rejection(
+            peer, facts
+        )
 
-    def _others(self, hosts: list[PeerId]) -> int:
+    def _count_other_jobs(self, hosts: list[PeerId]) -> int:
         """Count the jobs, excluding this queue's runners, that are waiting for or running on these members."""
-        return sum(self._is_other(run) for run, _ in self._peer.replica.capacity.demand_on(hosts))
+        return sum(self._is_other_job(run) for run, _ in self._peer.replica.capacity.get_demand(hosts))
 
-    def _is_other(self, id_: RunId) -> bool:
+    def _is_other_job(self, id_: RunId) -> bool:
         """Return whether a run is a workflow run that takes a slot and is not a runner of this queue."""
         run = self._peer.replica.runs.get(id_)
-        return run is not None and not is_for_workers(run) and not self._is_ours(run)
+        return run is not None and not is_for_workers(run) and not self._is_runner_run(run)
 
-    def _is_ours(self, run: Run) -> bool:
-        trigger_key = _occasion(run)
-        return trigger_key is not None and trigger_key.workflow.startswith(self._mark)
+    def _is_runner_run(self, run: Run) -> bool:
+        trigger_key = _get_trigger_key(run)
+        return trigger_key is not None and trigger_key.workflow.startswith(self._name_prefix)
 
-    def _runs(self) -> Iterator[Run]:
+    def _iter_recent_runs(self) -> Iterator[Run]:
         """Yield the runner runs that are recent enough to be still in progress."""
-        week = self._week()
+        week = self._get_week()
         for recent_week in (week - 1, week):
-            yield from self._peer.replica.runs.for_workflow(f"{self._mark}{recent_week}")
+            yield from self._peer.replica.runs.find_by_workflow(f"{self._name_prefix}{recent_week}")
 
-    def _week(self) -> int:
+    def _get_week(self) -> int:
         return self._wall_ms() // WEEK_MS
 
-    def runners(self) -> Mapping[str, Phase]:
+    def get_phases(self) -> Mapping[str, Phase]:
         """Return the phases of the runners started this week or last week."""
-        runs = list(self._runs())
-        self._over = {run.id: self._over[run.id] for run in runs if run.id in self._over}
-        return dict(self._over.get(run.id) or self._look_at(run) for run in runs)
+        runs = list(self._iter_recent_runs())
+        self._finished = {run.id: self._finished[run.id] for run in runs if run.id in self._finished}
+        return dict(self._finished.get(run.id) or self._read_phase(run) for run in runs)
 
-    def _look_at(self, run: Run) -> tuple[str, Phase]:
-        trigger_key = _occasion(run)
+    def _read_phase(self, run: Run) -> tuple[str, Phase]:
+        trigger_key = _get_trigger_key(run)
         assert trigger_key is not None, "the run was looked up by its trigger key"
-        name_and_phase = trigger_key.key, PHASES[self._peer.replica.runs.status(run)]
-        if name_and_phase[1] not in LIVE:
-            self._over[run.id] = name_and_phase
+        name_and_phase = trigger_key.key, PHASES[self._peer.replica.runs.get_status(run)]
+        if name_and_phase[1] not in ACTIVE_PHASES:
+            self._finished[run.id] = name_and_phase
         return name_and_phase
 
-    def stranded(self) -> Sequence[str]:
+    def find_stranded(self) -> Sequence[str]:
         """Return the runners submitted by members that are offline. No other member may have their plans."""
-        live = [run for run in self._runs() if run.id not in self._over]
+        live = [run for run in self._iter_recent_runs() if run.id not in self._finished]
         orphaned = [
             run for run in live if run.origin and not self._peer.replica.members.is_online(run.origin.submitter)
         ]
-        return [name for name, phase in map(self._look_at, orphaned) if phase in LIVE]
+        return [name for name, phase in map(self._read_phase, orphaned) if phase in ACTIVE_PHASES]
 
-    async def start(self, name: str, start: Start) -> None:
+    async def start(self, name: str, start: RunnerLaunch) -> None:
         """Submit the runner's run, with its secret sealed for members that have the work role. Raise UserError on
         failure.
         """
         request = SubmitRequest(
-            file=FILE, text=runner_workflow(name, self._label, start), secrets={SECRET: start.secret}, priority=PRIORITY
+            file=FILE,
+            text=build_runner_workflow(name, self._label, start),
+            secrets={SECRET: start.secret},
+            priority=PRIORITY,
         )
-        trigger_key = Occasion(f"{self._mark}{self._week()}", name)
-        await self._peer.submit(await self._submitter.submission(request, None, trigger_key))
+        trigger_key = TriggerKey(f"{self._name_prefix}{self._get_week()}", name)
+        await self._peer.submit(await self._submitter.build_op(request, None, trigger_key))
 
     async def stop(self, name: str, reason: str) -> None:
         """Cancel the runner's run. Raise UserError on failure."""
-        live = (run for run in self._runs() if run.id not in self._over)
-        run = next((run for run in live if self._look_at(run)[0] == name), None)
-        if run is None or self._look_at(run)[1] not in LIVE:
+        live = (run for run in self._iter_recent_runs() if run.id not in self._finished)
+        run = next((run for run in live if self._read_phase(run)[0] == name), None)
+        if run is None or self._read_phase(run)[1] not in ACTIVE_PHASES:
             return
         try:
             await self._peer.cancel(run.id, reason)
         except NotAllowed:  # another member owns the run; it is harmless because its registration is deleted
-            self._over[run.id] = name, "stopped"
+            self._finished[run.id] = name, "stopped"
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until a runner's run changes."""
         with self._peer.changes.watch() as changes:
             async for run in changes:
                 changed = None if run is None else self._peer.replica.runs.get(run)
-                if changed is not None and self._is_ours(changed):
+                if changed is not None and self._is_runner_run(changed):
                     return
 
 
-def _occasion(run: Run) -> Occasion | None:
-    return run.origin.occasion if run.origin is not None else None
+def _get_trigger_key(run: Run) -> TriggerKey | None:
+    return run.origin.trigger_key if run.origin is not None else None
 
 
-def runner_workflow(name: str, label: str, start: Start) -> str:
+def build_runner_workflow(name: str, label: str, start: RunnerLaunch) -> str:
     """Return a workflow whose only job is a runner. The run must supply the runner's secret under the name SECRET."""
     step = {"uses": ACTION, "with": {**start.options, "secret": f"${{{{ secrets.{SECRET} }}}}"}}
-    job = {"name": name, "runs-on": label, "timeout-minutes": MINUTES, "steps": [step]}
+    job = {"name": name, "runs-on": label, "timeout-minutes": TIMEOUT_MINUTES, "steps": [step]}
     return json.dumps({"name": f"runner {name}", "on": DISPATCH, "jobs": {"runner": job}})

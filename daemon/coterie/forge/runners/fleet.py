@@ -8,35 +8,35 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from coterie.forge.runners.messages import QueueNews
+from coterie.forge.runners.messages import QueueUpdate
 from coterie_protocols.backoff import compute_backoff
 
 Phase = Literal["waiting", "running", "success", "failure", "stopped"]
 """The state of a runner in the coterie: waiting for a machine, running, or its result."""
-LIVE: Final = ("waiting", "running")
+ACTIVE_PHASES: Final = ("waiting", "running")
 
 STARTS_MAX: Final = 32
 """The maximum number of runners started per reconciliation. Any others are started by the next one."""
 SURPLUS_S: Final = 30.0
 """How long an idle runner is retained in case another job arrives."""
-FAILED_S_MAX: Final = 300.0
+BACKOFF_S_MAX: Final = 300.0
 """The maximum backoff after consecutive runner failures."""
 ORPHAN_S: Final = 120.0
 """The grace period for a registered runner that has no active run, since it may still be starting."""
-APPEAR_S: Final = 300.0
+CONNECT_TIMEOUT_S: Final = 300.0
 """How long a started runner may take to connect to the forge."""
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class RunnerCapacity:
     """The total slots of the machines that host runners, and the number of other jobs that use or wait for them."""
 
     slots: int
-    others: int = 0
+    other_jobs: int = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Registered:
+class RegisteredRunner:
     """A runner as listed by the forge."""
 
     id: int
@@ -47,7 +47,7 @@ class Registered:
 
 
 @dataclass(frozen=True, slots=True)
-class FleetStep:
+class ScalingDecision:
     """The number of runners to start, and the surplus runners to stop."""
 
     start: int = 0
@@ -63,19 +63,19 @@ class Fleet:
     """
 
     runners_max: int
-    shares: bool = True
-    tells_jobs: bool = True
+    shares_slots: bool = True
+    reports_assignments: bool = True
     demand: int = 0
     """The number of jobs that are waiting for a runner or running on one."""
     failures: int = 0
     """The number of consecutive runner failures."""
-    _begun: set[str] = field(default_factory=set[str])
+    _started: set[str] = field(default_factory=set[str])
     """The runners that this machine started and has not yet seen finish."""
     _busy: set[str] = field(default_factory=set[str])
     _done: set[str] = field(default_factory=set[str])
     _surplus_since: float | None = None
-    _resting_until: float = float("-inf")
-    _missed_since: dict[str, float] = field(default_factory=dict[str, float])
+    _backoff_until: float = float("-inf")
+    _missing_since: dict[str, float] = field(default_factory=dict[str, float])
 
     @property
     def problem(self) -> str:
@@ -84,87 +84,87 @@ class Fleet:
             return ""
         return f"the last {self.failures} runners exited without running a job; check their logs"
 
-    def capacity(self, capacity: Room) -> int:
+    def compute_capacity(self, capacity: RunnerCapacity) -> int:
         """Return the maximum number of concurrent runners. Runners get at least half of the slots, rounded up."""
-        reserved = min(capacity.others, capacity.slots // 2) if self.shares else 0
+        reserved = min(capacity.other_jobs, capacity.slots // 2) if self.shares_slots else 0
         return min(self.runners_max, capacity.slots - reserved)
 
-    def hear(self, update: QueueNews) -> None:
+    def apply_update(self, update: QueueUpdate) -> None:
         """Apply an update from the queue. Updates may be repeated or lost."""
         self.demand = update.demand
         self._busy.update(update.started)
         self._done.update(update.completed)
         if update.completed:
-            self._succeed()
+            self._reset_failures()
 
-    def begun(self, name: str) -> None:
+    def record_start(self, name: str) -> None:
         """Record that this machine started a runner."""
-        self._begun.add(name)
+        self._started.add(name)
 
-    def fail(self, now: float) -> None:
+    def record_failure(self, now: float) -> None:
         """Record that a runner failed or could not be started. Repeated failures cause exponential backoff."""
         self.failures += 1
-        self._resting_until = now + compute_backoff(self.failures, 1.0, FAILED_S_MAX) if self.failures > 1 else now
+        self._backoff_until = now + compute_backoff(self.failures, 1.0, BACKOFF_S_MAX) if self.failures > 1 else now
 
-    def look(self, capacity: Room, runners: Mapping[str, Phase], now: float) -> FleetStep:
+    def reconcile(self, capacity: RunnerCapacity, runners: Mapping[str, Phase], now: float) -> ScalingDecision:
         """Compare the demand with the existing runners, given by name. `now` is in monotonic seconds."""
         self._count_failures(runners, now)
-        live = [name for name, phase in runners.items() if phase in LIVE and name not in self._done]
-        missing = min(self.demand, self.capacity(capacity)) - len(live)
-        if missing > 0 and now >= self._resting_until:
-            return FleetStep(start=min(missing, STARTS_MAX))
+        live = [name for name, phase in runners.items() if phase in ACTIVE_PHASES and name not in self._done]
+        missing = min(self.demand, self.compute_capacity(capacity)) - len(live)
+        if missing > 0 and now >= self._backoff_until:
+            return ScalingDecision(start=min(missing, STARTS_MAX))
         idle = [name for name in live if name not in self._busy]
         excess = min(len(live) - self.demand, len(idle))
         if excess <= 0:
             self._surplus_since = None
-            return FleetStep()
+            return ScalingDecision()
         if self._surplus_since is None:
             self._surplus_since = now
         if now < self._surplus_since + SURPLUS_S:
-            return FleetStep()
+            return ScalingDecision()
         idle.sort(key=lambda name: runners[name] == "running")
-        return FleetStep(surplus=tuple(idle[:excess]))
+        return ScalingDecision(surplus=tuple(idle[:excess]))
 
-    def deadline(self, now: float) -> float:
+    def get_deadline(self, now: float) -> float:
         """Return when a reconciliation could next give a different result without an update, or infinity if never."""
-        times = [self._resting_until] if self._resting_until > now else []
+        times = [self._backoff_until] if self._backoff_until > now else []
         if self._surplus_since is not None and self._surplus_since + SURPLUS_S > now:
             times.append(self._surplus_since + SURPLUS_S)
         return min(times, default=float("inf"))
 
-    def lost(
-        self, registered: Iterable[Registered], runners: Mapping[str, Phase], name_prefix: str, now: float
-    ) -> list[Registered]:
+    def find_lost(
+        self, registered: Iterable[RegisteredRunner], runners: Mapping[str, Phase], name_prefix: str, now: float
+    ) -> list[RegisteredRunner]:
         """Return the registered runners named with `name_prefix` that are no longer running or never connected."""
         idle = [runner for runner in registered if runner.name.startswith(name_prefix) and not runner.busy]
-        grace_periods = {runner.name: self._patience_s(runner, runners.get(runner.name)) for runner in idle}
+        grace_periods = {runner.name: self._get_grace_period_s(runner, runners.get(runner.name)) for runner in idle}
         missing = (name for name, wait_s in grace_periods.items() if wait_s < float("inf"))
-        self._missed_since = {name: self._missed_since.get(name, now) for name in missing}
+        self._missing_since = {name: self._missing_since.get(name, now) for name in missing}
         return [
-            runner for runner in idle if now - self._missed_since.get(runner.name, now) >= grace_periods[runner.name]
+            runner for runner in idle if now - self._missing_since.get(runner.name, now) >= grace_periods[runner.name]
         ]
 
-    def _patience_s(self, runner: Registered, phase: Phase | None) -> float:
+    def _get_grace_period_s(self, runner: RegisteredRunner, phase: Phase | None) -> float:
         """Return how long to wait before an idle runner counts as lost, or infinity if it is healthy."""
-        if phase not in LIVE:
+        if phase not in ACTIVE_PHASES:
             return ORPHAN_S
-        return APPEAR_S if phase == "running" and not runner.online else float("inf")
+        return CONNECT_TIMEOUT_S if phase == "running" and not runner.online else float("inf")
 
     def _count_failures(self, runners: Mapping[str, Phase], now: float) -> None:
         """Update the failure count and the demand from runners that have finished."""
-        for name in [name for name in self._begun if runners.get(name, "waiting") not in LIVE]:
-            self._begun.remove(name)
-            had_job = name in self._busy or name in self._done or not self.tells_jobs
+        for name in [name for name in self._started if runners.get(name, "waiting") not in ACTIVE_PHASES]:
+            self._started.remove(name)
+            had_job = name in self._busy or name in self._done or not self.reports_assignments
             if runners[name] == "success" and had_job:
-                self._succeed()
+                self._reset_failures()
                 if name not in self._done:
                     # The queue reports this later, at the latest on the next poll.
                     self.demand = max(0, self.demand - 1)
             elif runners[name] != "stopped":
-                self.fail(now)
+                self.record_failure(now)
         self._busy &= runners.keys()
         self._done &= runners.keys()
 
-    def _succeed(self) -> None:
+    def _reset_failures(self) -> None:
         self.failures = 0
-        self._resting_until = float("-inf")
+        self._backoff_until = float("-inf")

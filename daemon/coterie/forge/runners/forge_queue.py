@@ -12,119 +12,126 @@ from typing import Any, Final
 import httpx
 import trio
 
-from coterie.forge.answers import Answer, ApiError, Unreachable, message_of
 from coterie.forge.api import GitHubApi
-from coterie.forge.runners.actions_service import told
-from coterie.forge.runners.fleet import Registered
-from coterie.forge.runners.messages import QueueNews
-from coterie.forge.runners.places import RunnerPlace
-from coterie.forge.runners.ports import Start
+from coterie.forge.responses import ApiError, ApiResponse, ForgeUnreachable, extract_error_message
+from coterie.forge.runners.actions_service import require_field
+from coterie.forge.runners.fleet import RegisteredRunner
+from coterie.forge.runners.messages import QueueUpdate
+from coterie.forge.runners.ports import RunnerLaunch
+from coterie.forge.runners.scopes import RunnerScope
 
 POLL_S: Final = 5.0
-REGISTER: Final = "api/actions/runner.v1.RunnerService/Register"
-ON_HOST: Final = "host"
+REGISTER_PATH: Final = "api/actions/runner.v1.RunnerService/Register"
+HOST_EXECUTOR: Final = "host"
 """The label suffix that makes a runner execute jobs directly on the machine instead of in a container."""
 
 
-class ForgeQueue:
+class PolledJobQueue:
     """The jobs in one scope whose only label is `label`. The names of its runners start with `name_prefix`."""
 
-    tells_jobs = False
+    reports_assignments = False
 
     def __init__(
-        self, scope: RunnerPlace, api: GitHubApi, http: httpx.AsyncClient, label: str, name_prefix: str
+        self, scope: RunnerScope, api: GitHubApi, http: httpx.AsyncClient, label: str, name_prefix: str
     ) -> None:
-        self._place = scope
+        self._scope = scope
         self._api = api
         self._http = http
         self._label = label
-        self._mark = name_prefix
-        self._runners = f"{scope.path}/actions/runners"
-        self._registers_by = ""
+        self._name_prefix = name_prefix
+        self._runners_path = f"{scope.path}/actions/runners"
+        self._registration_token = ""
         """Gitea's registration token for the scope. It registers any number of runners and is valid until reset."""
 
     @asynccontextmanager
-    async def opened(self) -> AsyncGenerator[QueueNews]:
+    async def open_session(self) -> AsyncGenerator[QueueUpdate]:
         """Poll once. Concurrent listeners are harmless: existing runners are counted, so none is duplicated."""
-        yield await self._look()
+        yield await self._poll()
 
-    async def next(self, capacity: int) -> QueueNews | None:
+    async def receive(self, capacity: int) -> QueueUpdate | None:
         """Poll again after a delay. `capacity` is unused, because jobs are assigned only to existing runners."""
         await trio.sleep(POLL_S)
-        return await self._look()
+        return await self._poll()
 
-    async def _look(self) -> QueueNews:
-        busy = [runner.name for runner in await self.registered() if runner.busy and runner.name.startswith(self._mark)]
-        return QueueNews(await self._waiting() + len(busy), started=tuple(busy))
+    async def _poll(self) -> QueueUpdate:
+        busy = [
+            runner.name
+            for runner in await self.list_runners()
+            if runner.busy and runner.name.startswith(self._name_prefix)
+        ]
+        return QueueUpdate(await self._count_waiting_jobs() + len(busy), started=tuple(busy))
 
-    async def _waiting(self) -> int:
+    async def _count_waiting_jobs(self) -> int:
         """Count the unassigned jobs that this queue's runners could take."""
-        if self._place.host.kind == "forgejo":
-            with (await self._api.get(f"{self._runners}/jobs", {"labels": self._label})).read() as jobs:
-                return sum(self._fits(job.get("runs_on")) for job in jobs or () if job.get("status") == "waiting")
-        path, queued = f"{self._place.path}/actions/jobs", {"status": "queued"}
-        return sum(await self._api.listed(path, lambda job: self._fits(job.get("labels")), "jobs", queued))
+        if self._scope.host.kind == "forgejo":
+            with (await self._api.get(f"{self._runners_path}/jobs", {"labels": self._label})).read() as jobs:
+                return sum(
+                    self._matches_labels(job.get("runs_on")) for job in jobs or () if job.get("status") == "waiting"
+                )
+        path, queued = f"{self._scope.path}/actions/jobs", {"status": "queued"}
+        return sum(await self._api.list_all(path, lambda job: self._matches_labels(job.get("labels")), "jobs", queued))
 
-    def _fits(self, labels: Sequence[str] | None) -> bool:
+    def _matches_labels(self, labels: Sequence[str] | None) -> bool:
         return {label.lower() for label in labels or ()} == {self._label.lower()}
 
-    async def prepare(self, runner: str) -> Start:
+    async def prepare(self, runner: str) -> RunnerLaunch:
         """Register an ephemeral runner. These forges do not require unique names."""
-        kind, labels = self._place.host.kind, [f"{self._label}:{ON_HOST}"]
+        kind, labels = self._scope.host.kind, [f"{self._label}:{HOST_EXECUTOR}"]
         created = await (self._register_at_forgejo(runner) if kind == "forgejo" else self._register_at_gitea(runner))
         try:
             credentials = {"id": int(created["id"]), "uuid": created["uuid"], "name": runner, "token": created["token"]}
         except (KeyError, TypeError, ValueError):
-            raise ApiError(f"{self._place.host.name} returned an incomplete runner registration") from None
-        registration = {**credentials, "address": self._place.host.web, "labels": labels, "ephemeral": True}
-        return Start({"kind": kind}, json.dumps(registration))
+            raise ApiError(f"{self._scope.host.name} returned an incomplete runner registration") from None
+        registration = {**credentials, "address": self._scope.host.web, "labels": labels, "ephemeral": True}
+        return RunnerLaunch({"kind": kind}, json.dumps(registration))
 
     async def _register_at_forgejo(self, runner: str) -> Any:
-        return (await self._api.send("POST", self._runners, {"name": runner, "ephemeral": True})).json()
+        return (await self._api.send("POST", self._runners_path, {"name": runner, "ephemeral": True})).json()
 
     async def _register_at_gitea(self, runner: str) -> Any:
-        if not self._registers_by:
-            token_response = await self._api.send("POST", f"{self._runners}/registration-token")
-            self._registers_by = str(told(token_response, "token"))
-        body = {"name": runner, "token": self._registers_by, "version": "coterie", "labels": [self._label]}
+        if not self._registration_token:
+            token_response = await self._api.send("POST", f"{self._runners_path}/registration-token")
+            self._registration_token = str(require_field(token_response, "token"))
+        body = {"name": runner, "token": self._registration_token, "version": "coterie", "labels": [self._label]}
         try:
             http_response = await self._http.post(
-                f"{self._place.host.web}/{REGISTER}", json={**body, "ephemeral": True}
+                f"{self._scope.host.web}/{REGISTER_PATH}", json={**body, "ephemeral": True}
             )
         except httpx.HTTPError as error:
-            raise Unreachable(self._place.host.web, error) from None
-        response = Answer(
+            raise ForgeUnreachable(self._scope.host.web, error) from None
+        response = ApiResponse(
             http_response.status_code, str(http_response.url), http_response.headers, http_response.content
         )
         if response.status >= 400:
-            self._registers_by = ""
+            self._registration_token = ""
             raise ApiError(
-                f"{self._place.host.name} rejected the runner registration: {message_of(response) or response.status}"
+                f"{self._scope.host.name} rejected the runner registration: "
+                f"{extract_error_message(response) or response.status}"
             )
-        return response.document().get("runner")
+        return response.json_object().get("runner")
 
-    async def registered(self) -> Sequence[Registered]:
+    async def list_runners(self) -> Sequence[RegisteredRunner]:
         """Return all runners in the scope. Gitea does not paginate this list."""
-        if self._place.host.kind == "gitea":
-            with (await self._api.get(self._runners)).read() as document:
-                return [_registered(runner) for runner in document["runners"] or ()]
-        return await self._api.listed(self._runners, _registered)
+        if self._scope.host.kind == "gitea":
+            with (await self._api.get(self._runners_path)).read() as document:
+                return [_parse_runner(runner) for runner in document["runners"] or ()]
+        return await self._api.list_all(self._runners_path, _parse_runner)
 
-    async def remove(self, runner: Registered) -> bool:
+    async def remove(self, runner: RegisteredRunner) -> bool:
         """Unregister a runner. Return False, leaving it registered, if it is busy."""
         if runner.busy:
             return False
         try:
-            await self._api.send("DELETE", f"{self._runners}/{runner.id}")
+            await self._api.send("DELETE", f"{self._runners_path}/{runner.id}")
         except ApiError as error:
             if error.status != 404:
                 raise
         return True
 
 
-def _registered(runner: Mapping[str, Any]) -> Registered:
+def _parse_runner(runner: Mapping[str, Any]) -> RegisteredRunner:
     """Parse a runner. Gitea marks a busy runner with `busy`, and Forgejo with the status `active`."""
     status = runner.get("status")
-    return Registered(
+    return RegisteredRunner(
         int(runner["id"]), str(runner["name"]), bool(runner.get("busy")) or status == "active", status != "offline"
     )

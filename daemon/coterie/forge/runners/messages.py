@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coterie.forge.answers import ApiError
+from coterie.forge.responses import ApiError
 
-JOBS: Final = "RunnerScaleSetJobMessages"
-ASSIGNED: Final = "totalAssignedJobs"
+JOB_MESSAGES_TYPE: Final = "RunnerScaleSetJobMessages"
+ASSIGNED_JOBS_KEY: Final = "totalAssignedJobs"
 
 
 @dataclass(frozen=True, slots=True)
-class QueueNews:
+class QueueUpdate:
     """The number of waiting and running jobs, and the names of the runners that started or completed a job."""
 
     demand: int
@@ -28,23 +28,27 @@ class QueueMessage:
     """A queue message. `offered` holds the request IDs of jobs that must be acquired before they count as demand."""
 
     id: int
-    news: QueueNews
+    update: QueueUpdate
     offered: tuple[int, ...] = ()
 
 
-def read_message(document: Any) -> QueueMessage:
+def parse_queue_message(document: Any) -> QueueMessage:
     """Parse a response from the queue. Raise ApiError if it is malformed."""
     try:
-        jobs = json.loads(document.get("body") or "[]") if document.get("messageType", JOBS) == JOBS else []
+        jobs = (
+            json.loads(document.get("body") or "[]")
+            if document.get("messageType", JOB_MESSAGES_TYPE) == JOB_MESSAGES_TYPE
+            else []
+        )
         by_type: dict[str, list[Mapping[str, Any]]] = {}
         for job in jobs:
             by_type.setdefault(job["messageType"], []).append(job)
         return QueueMessage(
             id=int(document["messageId"]),
-            news=QueueNews(
-                demand=max(assigned_jobs(document.get("statistics")), _newly_assigned(by_type)),
-                started=_runners(by_type.get("JobStarted", [])),
-                completed=_runners(by_type.get("JobCompleted", [])),
+            update=QueueUpdate(
+                demand=max(parse_assigned_jobs(document.get("statistics")), _count_newly_assigned(by_type)),
+                started=_extract_runner_names(by_type.get("JobStarted", [])),
+                completed=_extract_runner_names(by_type.get("JobCompleted", [])),
             ),
             offered=tuple(int(job["runnerRequestId"]) for job in by_type.get("JobAvailable", [])),
         )
@@ -52,20 +56,20 @@ def read_message(document: Any) -> QueueMessage:
         raise ApiError(f"the job queue sent a malformed message: {error!r}") from None
 
 
-def assigned_jobs(statistics: Any) -> int:
+def parse_assigned_jobs(statistics: Any) -> int:
     """Return the number of jobs assigned to a scale set, including running ones.
 
     Raise ValueError, TypeError or AttributeError if `statistics` is malformed.
     """
-    return int((statistics or {}).get(ASSIGNED, 0))
+    return int((statistics or {}).get(ASSIGNED_JOBS_KEY, 0))
 
 
-def _newly_assigned(by_type: Mapping[str, list[Mapping[str, Any]]]) -> int:
+def _count_newly_assigned(by_type: Mapping[str, list[Mapping[str, Any]]]) -> int:
     """Count the jobs that a message assigns. Its statistics may not include them yet."""
     completed = {job["runnerRequestId"] for job in by_type.get("JobCompleted", [])}
     return len({job["runnerRequestId"] for job in by_type.get("JobAssigned", [])} - completed)
 
 
-def _runners(jobs: list[Mapping[str, Any]]) -> tuple[str, ...]:
+def _extract_runner_names(jobs: list[Mapping[str, Any]]) -> tuple[str, ...]:
     """Return the runner names of jobs. A job that was cancelled while waiting has none."""
     return tuple(str(job["runnerName"]) for job in jobs if job.get("runnerName"))

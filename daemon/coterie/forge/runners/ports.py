@@ -5,20 +5,20 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from coterie.forge.answers import ApiError
-from coterie.forge.runners.fleet import Phase, Registered, Room
-from coterie.forge.runners.messages import QueueNews
+from coterie.forge.responses import ApiError
+from coterie.forge.runners.fleet import Phase, RegisteredRunner, RunnerCapacity
+from coterie.forge.runners.messages import QueueUpdate
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class RunnerLaunch:
     """The input of a runner program: plain `options` and a `secret` that is valid for this runner only."""
 
     options: Mapping[str, str]
     secret: str = field(repr=False)
 
 
-class NameTaken(ApiError):
+class RunnerNameTaken(ApiError):
     """A runner with that name already exists."""
 
 
@@ -28,49 +28,49 @@ class JobQueue(Protocol):
     Every method raises ApiError if the server rejects the request.
     """
 
-    tells_jobs: bool
+    reports_assignments: bool
     """Whether updates name the runners that take jobs."""
 
-    def opened(self) -> AbstractAsyncContextManager[QueueNews]:
+    def open_session(self) -> AbstractAsyncContextManager[QueueUpdate]:
         """Start listening and yield the initial state of the queue. Wait if another listener holds it."""
         ...
 
-    async def next(self, capacity: int) -> QueueNews | None:
+    async def receive(self, capacity: int) -> QueueUpdate | None:
         """Return the next update, or None after a timeout. `capacity` is the maximum number of runners."""
         ...
 
-    async def prepare(self, runner: str) -> Start:
+    async def prepare(self, runner: str) -> RunnerLaunch:
         """Register a runner with the given name. Raise RunnerNameTaken if the name is in use."""
         ...
 
-    async def registered(self) -> Sequence[Registered]:
+    async def list_runners(self) -> Sequence[RegisteredRunner]:
         """Return all runners that are registered in the scope, including those not managed by Coterie."""
         ...
 
-    async def remove(self, runner: Registered) -> bool:
+    async def remove(self, runner: RegisteredRunner) -> bool:
         """Unregister a runner. Return False, leaving it registered, if it is busy."""
         ...
 
 
-class Machines(Protocol):
+class RunnerBackend(Protocol):
     """A backend that runs runners in a coterie or on this machine only, and reports their state.
 
     The backend decides which machine runs which runner.
     """
 
-    def room(self) -> Room:
+    def get_capacity(self) -> RunnerCapacity:
         """Return the slots of all machines that can host runners."""
         ...
 
-    def runners(self) -> Mapping[str, Phase]:
+    def get_phases(self) -> Mapping[str, Phase]:
         """Return the phase of each runner of this queue, whichever member requested it. Old ones may be omitted."""
         ...
 
-    def stranded(self) -> Sequence[str]:
+    def find_stranded(self) -> Sequence[str]:
         """Return the runners that may never start, because the machine that requested them is offline."""
         ...
 
-    async def start(self, name: str, start: Start) -> None:
+    async def start(self, name: str, start: RunnerLaunch) -> None:
         """Request a runner, and return once `get_phases` includes it. Raise UserError on failure."""
         ...
 
@@ -78,6 +78,6 @@ class Machines(Protocol):
         """Stop a runner if it is still active. Raise UserError on failure."""
         ...
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until a runner may have finished."""
         ...

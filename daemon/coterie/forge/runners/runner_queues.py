@@ -10,21 +10,21 @@ import trio
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from coterie.cluster.runs.submitting import Submitter
-from coterie.cluster.singleton_tasks import Duties, holder_of
+from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.singleton_tasks import SingletonTasks, find_holder
 from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.forge.api import http_client
-from coterie.forge.runners.cluster_provisioner import ClockMachines
-from coterie.forge.runners.lending import Lending
-from coterie.forge.runners.places import LentRunners
+from coterie.forge.runners.cluster_provisioner import ClusterProvisioner
+from coterie.forge.runners.provider import RunnerProvider
+from coterie.forge.runners.scopes import RunnerConfig
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import NotAllowed, UserError
 
-DUTY = "github-runners/"
-REFUSED_S = 60.0
+SINGLETON_PREFIX = "github-runners/"
+RETRY_DELAY_S = 60.0
 """The delay after this machine fails to listen to a queue. Another member can take over in the meantime."""
 
-NO_ROOM = "no online member has the runner program, slots and a policy that allows it: see `runner_dir`"
+NO_CAPACITY_MESSAGE = "no online member has the runner program, slots and a policy that allows it: see `runner_dir`"
 
 log = structlog.get_logger(__name__)
 
@@ -34,61 +34,61 @@ class RunnerQueues(Collector):
 
     def __init__(
         self,
-        queues: Sequence[LentRunners],
+        queues: Sequence[RunnerConfig],
         peer: Peer,
         submitter: Submitter,
-        duties: Duties,
+        duties: SingletonTasks,
         name: str,
         environment: Mapping[str, str] = os.environ,
     ) -> None:
         self._peer = peer
         self._duties = duties
-        self._lendings: dict[str, Lending] = {}
+        self._providers: dict[str, RunnerProvider] = {}
         for config in queues:
-            name_prefix = config.mark(peer.replica.coterie.id, environment)
-            create_backend = partial(ClockMachines, peer, submitter, name_prefix)
-            self._lendings[name_prefix] = Lending(config, create_backend, name_prefix, name, environment)
+            name_prefix = config.build_name_prefix(peer.replica.coterie.id, environment)
+            create_backend = partial(ClusterProvisioner, peer, submitter, name_prefix)
+            self._providers[name_prefix] = RunnerProvider(config, create_backend, name_prefix, name, environment)
 
     async def run(self) -> None:
         """Run all providers until cancelled."""
         async with trio.open_nursery() as nursery:
-            for name_prefix, provider in self._lendings.items():
-                nursery.start_soon(self._lend, name_prefix, provider)
+            for name_prefix, provider in self._providers.items():
+                nursery.start_soon(self._run_provider, name_prefix, provider)
 
-    async def _lend(self, name_prefix: str, provider: Lending) -> None:
+    async def _run_provider(self, name_prefix: str, provider: RunnerProvider) -> None:
         while True:
             try:
                 async with http_client() as http:
-                    await self._check(provider, http)
-                    async with self._duties.hold(DUTY + name_prefix):
+                    await self._check_prerequisites(provider, http)
+                    async with self._duties.hold(SINGLETON_PREFIX + name_prefix):
                         await provider.run(http)
             except UserError as error:
                 if provider.problem != error.message:
                     log.warning(
-                        "cannot provide runners", owner=provider.lent.owner, reason=error.message, hint=error.hint
+                        "cannot provide runners", owner=provider.config.owner, reason=error.message, hint=error.hint
                     )
                 provider.problem = error.message
-                await trio.sleep(REFUSED_S)
+                await trio.sleep(RETRY_DELAY_S)
 
-    async def _check(self, provider: Lending, http: httpx.AsyncClient) -> None:
+    async def _check_prerequisites(self, provider: RunnerProvider, http: httpx.AsyncClient) -> None:
         """Raise UserError if this machine could not serve the queue, so that another member takes the singleton
         task.
         """
-        await provider.token(http)
+        await provider.require_token(http)
         replica = self._peer.replica
         if not replica.local.may("submit"):
             raise NotAllowed(
                 "this peer is not allowed to submit runners", "ask an admin for an invitation with the submit role"
             )
 
-    def views(self) -> tuple[RunnerQueueView, ...]:
+    def list_views(self) -> tuple[RunnerQueueView, ...]:
         """Return a view of each queue."""
-        return tuple(self._view(name_prefix, provider) for name_prefix, provider in self._lendings.items())
+        return tuple(self._build_view(name_prefix, provider) for name_prefix, provider in self._providers.items())
 
-    def _view(self, name_prefix: str, provider: Lending) -> RunnerQueueView:
-        report = provider.report()
-        listener = holder_of(DUTY + name_prefix, self._peer.replica.runs) or ""
-        scope, label = str(provider.place), provider.lent.label
+    def _build_view(self, name_prefix: str, provider: RunnerProvider) -> RunnerQueueView:
+        report = provider.get_status()
+        listener = find_holder(SINGLETON_PREFIX + name_prefix, self._peer.replica.runs) or ""
+        scope, label = str(provider.scope), provider.config.label
         if report is None:
             return RunnerQueueView(scope, label, listener, problem=provider.problem)
         return RunnerQueueView(
@@ -101,14 +101,14 @@ class RunnerQueues(Collector):
             capacity=report.capacity,
             waiting=report.waiting,
             running=report.running,
-            problem=report.problem or ("" if report.capacity else NO_ROOM),
-            is_unread=report.is_unread,
+            problem=report.problem or ("" if report.capacity else NO_CAPACITY_MESSAGE),
+            is_unread=report.is_stalled,
         )
 
     def collect(self) -> Generator[Metric]:
         """Yield the metrics of the queues that this machine listens to."""
         reports = [
-            (str(provider.place), provider.lent.label, provider.report()) for provider in self._lendings.values()
+            (str(provider.scope), provider.config.label, provider.get_status()) for provider in self._providers.values()
         ]
         silent = GaugeMetricFamily(
             "coterie_github_queue_silent_seconds", "Time since the job queue last responded", labels=("place", "label")

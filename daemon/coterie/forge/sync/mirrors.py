@@ -9,25 +9,25 @@ from pathlib import Path
 from typing import Final
 
 from coterie.forge.hosts import Host
-from coterie.forge.repositories.git import Repository, Unreadable
+from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.pushes import BRANCH, TAG
 from coterie.forge.tokens import Token
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.source.git.git_command import GitFailed, git
-from coterie.system.disk import disk_errors
+from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import UserError
 
 FETCH_S_MAX: Final = 900.0
 LOCAL_S_MAX: Final = 60.0
-_REFS: Final = tuple(f"+{refs}*:{refs}*" for refs in (BRANCH, TAG))
-_OURS: Final = ("http.followRedirects=false", "gc.autoDetach=false", "transfer.fsckObjects=false")
+_REFSPECS: Final = tuple(f"+{refs}*:{refs}*" for refs in (BRANCH, TAG))
+_GIT_CONFIG: Final = ("http.followRedirects=false", "gc.autoDetach=false", "transfer.fsckObjects=false")
 """A redirect would leak the token to another server, and Git must not leave background processes behind."""
-_GONE: Final = ".gone"
+_DELETED_SUFFIX: Final = ".gone"
 _NAME: Final = re.compile(r"[A-Za-z0-9_.-]+")
 
 
 @dataclass(frozen=True, slots=True)
-class RepositoryPlace:
+class RemoteRepository:
     """A repository on a forge, with its names as reported by the API."""
 
     host: Host
@@ -48,7 +48,7 @@ class RepositoryPlace:
         return f"{self.host.name}/{self.full_name}".lower()
 
     @property
-    def known_as(self) -> str:
+    def canonical_name(self) -> str:
         """The name in the coterie. On github.com it equals the name of a watched clone, so both count as one
         repository.
         """
@@ -59,20 +59,20 @@ class RepositoryPlace:
 class Mirrors:
     """The mirrors stored under `directory`."""
 
-    folder: Path
+    directory: Path
 
-    async def fetch(self, repository: RepositoryPlace, token: Token | None) -> Repository:
+    async def fetch(self, repository: RemoteRepository, token: Token | None) -> GitRepository:
         """Fetch all branches and tags into the repository's mirror, and return it. Raise GitReadError on failure."""
         if not all(_NAME.fullmatch(name) and name.strip(".") for name in (repository.owner, repository.name)):
-            raise Unreadable(f"invalid repository name {repository.full_name!r}", "rename the repository")
+            raise GitReadError(f"invalid repository name {repository.full_name!r}", "rename the repository")
         git_dir = (
-            self.folder
+            self.directory
             / repository.host.name.replace("/", "+")
             / repository.owner.lower()
             / f"{repository.name.lower()}.git"
         )
         url = f"{repository.host.web}/{repository.full_name}.git"
-        config_args = [argument for setting in _OURS for argument in ("-c", setting)]
+        config_args = [argument for setting in _GIT_CONFIG for argument in ("-c", setting)]
         try:
             if not (git_dir / "HEAD").exists():
                 git_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -86,34 +86,34 @@ class Mirrors:
                 *fetch,
                 "--",
                 url,
-                *_REFS,
+                *_REFSPECS,
                 timeout_s=FETCH_S_MAX,
-                env=_with_token(repository.host, token),
+                env=_build_auth_environment(repository.host, token),
             )
             os.utime(git_dir)  # mark the mirror as used, even if Git wrote nothing
         except GitFailed as error:
-            message = token.hidden_in(str(error)) if token else str(error)
-            raise Unreadable(
+            message = token.redact(str(error)) if token else str(error)
+            raise GitReadError(
                 f"{repository.hosted_name}: {message}", "check that the token may read the repository's contents"
             ) from None
         except OSError as error:
             raise UserError(f"{git_dir}: {error.strerror}", "check the free disk space") from None
-        return Repository(git_dir)
+        return GitRepository(git_dir)
 
-    def forget_unused(self, before_s: float) -> None:
+    def prune_unused(self, before_s: float) -> None:
         """Delete the mirrors not fetched since the Unix time `before_s`. They can be fetched again. Raise
         DiskFailed.
         """
-        with disk_errors(self.folder):
-            for git_dir in self.folder.glob("*/*/*.git"):
+        with translate_disk_errors(self.directory):
+            for git_dir in self.directory.glob("*/*/*.git"):
                 if git_dir.stat().st_mtime < before_s:
                     # atomic, so a concurrent fetch never sees a partial mirror.
-                    git_dir.rename(git_dir.with_suffix(_GONE))
-            for deleted_dir in self.folder.glob(f"*/*/*{_GONE}"):
+                    git_dir.rename(git_dir.with_suffix(_DELETED_SUFFIX))
+            for deleted_dir in self.directory.glob(f"*/*/*{_DELETED_SUFFIX}"):
                 remove_tree(deleted_dir)
 
 
-def _with_token(host: Host, token: Token | None) -> Mapping[str, str]:
+def _build_auth_environment(host: Host, token: Token | None) -> Mapping[str, str]:
     """Return environment variables that make Git send the token to this host only.
 
     The token must not be on the command line, which all users can read.

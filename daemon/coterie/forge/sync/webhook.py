@@ -14,80 +14,80 @@ from typing import Any, Final, cast
 
 import trio
 
-from coterie.runner.service.http import HttpRequest, RequestRefused, Response, serve_strangers
+from coterie.runner.service.http import HttpRequest, Response, ToolkitHttpError, serve_untrusted
 from coterie_protocols.bounded_cache import BoundedCache
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 """A memory limit for untrusted senders. GitHub sends up to 25 MiB; the next poll picks up any rejected push."""
 DELIVERIES_MAX: Final = 10_000
 WAITING_MAX: Final = 256
-SECRET: Final = "COTERIE_WEBHOOK_SECRET"
+SECRET_VARIABLE: Final = "COTERIE_WEBHOOK_SECRET"
 _ACCEPTED: Final = Response(202, body=b"thanks\n")
 
 
-def signature(secret: bytes, body: bytes) -> str:
+def compute_signature(secret: bytes, body: bytes) -> str:
     """Return the HMAC-SHA256 signature of a body in hexadecimal."""
     return hmac.new(secret, body, hashlib.sha256).hexdigest()
 
 
 def is_signed(secret: bytes, headers: Mapping[str, str], body: bytes) -> bool:
     """Verify the body's signature in constant time. Header names must be in lower case."""
-    expected = signature(secret, body)
+    expected = compute_signature(secret, body)
     received = headers.get("x-hub-signature-256", "").removeprefix("sha256=") or headers.get("x-gitea-signature", "")
     return hmac.compare_digest(expected.encode(), received.encode())
 
 
 @dataclass(slots=True)
-class Webhook:
+class WebhookServer:
     """The webhook server. `on_push` is called once with the payload of each push, after the response has been sent."""
 
     secret: bytes
-    pushed: Callable[[Mapping[str, Any]], Awaitable[None]]
+    on_push: Callable[[Mapping[str, Any]], Awaitable[None]]
     wall_ms: Callable[[], int]
-    taken: int = 0
-    refused: int = 0
+    accepted: int = 0
+    rejected: int = 0
     last_ms: int = 0
-    _known: BoundedCache[str, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
-    _waiting: dict[str, Mapping[str, Any]] = field(default_factory=dict[str, Mapping[str, Any]])
+    _seen_deliveries: BoundedCache[str, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
+    _pending: dict[str, Mapping[str, Any]] = field(default_factory=dict[str, Mapping[str, Any]])
     """The latest unprocessed push of each repository."""
-    _news: trio.Event = field(default_factory=trio.Event)
+    _wakeup: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled, and report the port through `task_status`. Raise OSError if the address cannot be
+        """Serve until cancelled, and report the port through `get_task_status`. Raise OSError if the address cannot be
         bound.
         """
         listeners = await trio.open_tcp_listeners(port, host=host)
         task_status.started(listeners[0].socket.getsockname()[1])
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(serve_strangers, listeners, self.answer)
+            nursery.start_soon(serve_untrusted, listeners, self.handle_request)
             while True:
-                await self._news.wait()
-                self._news = trio.Event()
-                while self._waiting:
-                    await self.pushed(self._waiting.pop(next(iter(self._waiting))))
+                await self._wakeup.wait()
+                self._wakeup = trio.Event()
+                while self._pending:
+                    await self.on_push(self._pending.pop(next(iter(self._pending))))
 
-    async def answer(self, request: HttpRequest) -> Response:
+    async def handle_request(self, request: HttpRequest) -> Response:
         """Handle one delivery. Reject it with an error if it is too large, malformed or not correctly signed."""
         body = bytearray()
         async for chunk in request.body:
             body += chunk
             if len(body) > BODY_BYTES_MAX:
-                raise RequestRefused(413, "too-large", f"the request body exceeds {BODY_BYTES_MAX} bytes")
+                raise ToolkitHttpError(413, "too-large", f"the request body exceeds {BODY_BYTES_MAX} bytes")
         if request.method != "POST" or not is_signed(self.secret, request.headers, bytes(body)):
-            self.refused += 1
-            raise RequestRefused(
+            self.rejected += 1
+            raise ToolkitHttpError(
                 401, "not-signed", "a delivery must be a POST request signed with this machine's webhook secret"
             )
         delivery = request.headers.get("x-github-delivery") or request.headers.get("x-gitea-delivery", "")
-        self.taken, self.last_ms = self.taken + 1, self.wall_ms()
-        if delivery in self._known:
+        self.accepted, self.last_ms = self.accepted + 1, self.wall_ms()
+        if delivery in self._seen_deliveries:
             return _ACCEPTED
-        self._known.put(delivery, None)
+        self._seen_deliveries.put(delivery, None)
         if (request.headers.get("x-github-event") or request.headers.get("x-gitea-event")) == "push":
-            self._take(bytes(body))
+            self._enqueue_push(bytes(body))
         return _ACCEPTED
 
-    def _take(self, body: bytes) -> None:
+    def _enqueue_push(self, body: bytes) -> None:
         try:
             payload: object = json.loads(body)
         except (ValueError, RecursionError):
@@ -95,11 +95,11 @@ class Webhook:
         event = cast("dict[str, Any]", payload) if isinstance(payload, dict) else {}
         repository: object = event.get("repository")
         if not isinstance(repository, dict):
-            raise RequestRefused(
+            raise ToolkitHttpError(
                 400,
                 "malformed",
                 "the body is not a push event in JSON: set the webhook's content type to application/json",
             )
-        if len(self._waiting) < WAITING_MAX:  # the next poll picks up any dropped pushes
-            self._waiting[str(cast("dict[str, Any]", repository).get("full_name"))] = event
-            self._news.set()
+        if len(self._pending) < WAITING_MAX:  # the next poll picks up any dropped pushes
+            self._pending[str(cast("dict[str, Any]", repository).get("full_name"))] = event
+            self._wakeup.set()

@@ -21,15 +21,15 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from coterie.system.disk import can_be_written, disk_errors
-from coterie.system.locations import NO_HOME, home_dir, user_data_dir
+from coterie.system.disk import is_writable_dir, translate_disk_errors
+from coterie.system.locations import NO_HOME, get_home_dir, get_user_data_dir
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, UserError
 
-ENDED_KEPT_MAX = 20
+FINISHED_RUNS_MAX = 20
 """The number of finished runs that are retained for inspection."""
 
-UNENDED_KEPT_MAX = 200
+UNFINISHED_RUNS_MAX = 200
 """The number of killed or resumable runs that are retained."""
 
 RUN_FILE = "run.jsonl"
@@ -39,8 +39,8 @@ WORK = "work"
 
 PREFIX_CHARS_MIN = 4
 _NUMBER_FILE_CHARS = 32
-_NAME = "execution"
-_ENDED = "ended"
+_METADATA_FILE = "execution"
+_FINISHED_MARKER = "ended"
 _LOCK = "lock"
 _LOCKS = (_LOCK, f"{JOURNAL_FILE}.lock")
 """The process that executes a run holds one of these locks."""
@@ -50,22 +50,22 @@ _LOCKS = (_LOCK, f"{JOURNAL_FILE}.lock")
 class LocalRun:
     """A local run. `summary` is the metadata that is available without reading the run's other files."""
 
-    folder: Path
+    directory: Path
     id: str
     ended: bool
-    told: Mapping[str, Any]
+    summary: Mapping[str, Any]
 
-    def is_under_way(self) -> bool:
+    def is_running(self) -> bool:
         """Return whether a process is executing this run."""
-        return not self.ended and any(_is_held(self.folder / name) for name in _LOCKS)
+        return not self.ended and any(_is_held(self.directory / name) for name in _LOCKS)
 
     def is_actions_run(self) -> bool:
         """Return whether this is a run of a GitHub Actions file, rather than of a `coterie: 1` file."""
-        return (self.folder / RUN_FILE).is_file()
+        return (self.directory / RUN_FILE).is_file()
 
     def find_step_log(self, step: str, attempt: int | None) -> Path:
         """Return the log of one attempt of a `coterie: 1` step, by default the last. Raises NotFound."""
-        logs = (self.folder / LOGS / self.id).glob("*.log")
+        logs = (self.directory / LOGS / self.id).glob("*.log")
         attempts = {int(path.name.split(".")[-2]): path for path in logs if path.name.startswith(f"{step}.")}
         path = attempts.get(attempt or max(attempts, default=0))
         if path is None:
@@ -77,7 +77,7 @@ class LocalRun:
 def lock_run(directory: Path, run_id: str) -> Generator[None]:
     """Prevent other processes from resuming a GitHub Actions run. Raises UserError if one is running it."""
     path = directory / _LOCK
-    with disk_errors(path):
+    with translate_disk_errors(path):
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -88,21 +88,21 @@ def lock_run(directory: Path, run_id: str) -> Generator[None]:
         os.close(file)
 
 
-def runs_dir() -> Path:
+def get_runs_dir() -> Path:
     """Return the parent of all run directories: in the state directory or, if that is read-only, a temporary one."""
-    default_dir = user_data_dir()
-    use_default = os.environ.get("XDG_STATE_HOME") or (home_dir() != NO_HOME and can_be_written(default_dir))
-    return (default_dir if use_default else _temporary_dir()) / "local"
+    default_dir = get_user_data_dir()
+    use_default = os.environ.get("XDG_STATE_HOME") or (get_home_dir() != NO_HOME and is_writable_dir(default_dir))
+    return (default_dir if use_default else _ensure_temporary_dir()) / "local"
 
 
-def _temporary_dir() -> Path:
+def _ensure_temporary_dir() -> Path:
     """Return a stable per-user directory, so that runs can be resumed. Raise UserError if it is not private."""
     import tempfile
 
     try:
         directory = Path(tempfile.gettempdir()) / f"coterie-{os.geteuid()}"
     except FileNotFoundError:
-        message = f"cannot save the run: neither {user_data_dir()} nor a temporary directory is writable"
+        message = f"cannot save the run: neither {get_user_data_dir()} nor a temporary directory is writable"
         raise UserError(message, "set XDG_STATE_HOME to a writable directory") from None
     directory.mkdir(mode=0o700, exist_ok=True)
     dir_stat = directory.lstat()
@@ -111,12 +111,12 @@ def _temporary_dir() -> Path:
     return directory
 
 
-def new_folder() -> Path:
+def create_run_dir() -> Path:
     """Create the directory for a new run. Raise DiskFailed on a disk error."""
-    runs_root = runs_dir()
+    runs_root = get_runs_dir()
     import secrets  # imported lazily, like tempfile: loading it takes longer than listing all runs
 
-    with disk_errors(runs_root):
+    with translate_disk_errors(runs_root):
         for path in (
             runs_root.parent,
             runs_root,
@@ -130,9 +130,9 @@ def new_folder() -> Path:
 
 
 @contextmanager
-def making_room() -> Generator[None]:
+def prune_in_background() -> Generator[None]:
     """Prune old runs in a thread while the context is active."""
-    thread = Thread(target=make_room, name="prune runs")
+    thread = Thread(target=prune_runs, name="prune runs")
     thread.start()
     try:
         yield
@@ -140,57 +140,61 @@ def making_room() -> Generator[None]:
         thread.join()
 
 
-def make_room() -> None:
+def prune_runs() -> None:
     """Delete the oldest runs that exceed the retention limits."""
-    runs = list(local_runs())
-    finished = [run.folder for run in runs if run.ended]
-    unfinished = [run.folder for run in runs if not run.ended]
-    for directory in (*finished[ENDED_KEPT_MAX:], *unfinished[UNENDED_KEPT_MAX:]):
+    runs = list(iter_local_runs())
+    finished = [run.directory for run in runs if run.ended]
+    unfinished = [run.directory for run in runs if not run.ended]
+    for directory in (*finished[FINISHED_RUNS_MAX:], *unfinished[UNFINISHED_RUNS_MAX:]):
         shutil.rmtree(directory, ignore_errors=True)  # another process may be deleting it too
 
 
-def mark(directory: Path, execution: str, ended: bool, told: Mapping[str, Any] | None = None) -> None:
+def write_run_metadata(directory: Path, execution: str, ended: bool, summary: Mapping[str, Any] | None = None) -> None:
     """Record the run's ID, whether it finished successfully, and its summary. None keeps the existing summary."""
-    if told is None:
-        existing = _marked(directory)
-        told = {} if existing is None else existing.told
-    with disk_errors(directory):
-        (directory / _NAME).write_text(f"{execution}\n{_ENDED if ended else ''}\n{json.dumps(told)}\n")
+    if summary is None:
+        existing = _read_metadata(directory)
+        summary = {} if existing is None else existing.summary
+    with translate_disk_errors(directory):
+        (directory / _METADATA_FILE).write_text(
+            f"{execution}\n{_FINISHED_MARKER if ended else ''}\n{json.dumps(summary)}\n"
+        )
 
 
-def next_number(workflow: str) -> int:
+def get_next_run_number(workflow: str) -> int:
     """Return the next `github.run_number` for the workflow file at this path."""
     try:
-        return int(_number_file(workflow).read_text()) + 1
+        return int(_get_number_file(workflow).read_text()) + 1
     except (OSError, ValueError):
         return 1
 
 
-def keep_number(workflow: str, number: int) -> None:
+def save_run_number(workflow: str, number: int) -> None:
     """Save a workflow's latest run number, which survives pruning. Raise DiskFailed on a disk error."""
-    path = _number_file(workflow)
-    with disk_errors(path):
+    path = _get_number_file(workflow)
+    with translate_disk_errors(path):
         path.parent.mkdir(exist_ok=True, mode=0o700)
         path.write_text(str(number))
 
 
-def _number_file(workflow: str) -> Path:
-    return runs_dir().parent / "run-numbers" / hashlib.sha256(os.fsencode(workflow)).hexdigest()[:_NUMBER_FILE_CHARS]
+def _get_number_file(workflow: str) -> Path:
+    return (
+        get_runs_dir().parent / "run-numbers" / hashlib.sha256(os.fsencode(workflow)).hexdigest()[:_NUMBER_FILE_CHARS]
+    )
 
 
-def local_runs() -> Iterator[LocalRun]:
+def iter_local_runs() -> Iterator[LocalRun]:
     """Yield the local runs, newest first."""
-    return (run for directory in _folders(runs_dir()) if (run := _marked(directory)) is not None)
+    return (run for directory in _iter_run_dirs(get_runs_dir()) if (run := _read_metadata(directory)) is not None)
 
 
-def find_local(name: str) -> LocalRun:
+def find_local_run(name: str) -> LocalRun:
     """Return a run by ID, unique ID prefix or `last`. Raise NotFound if there is no single match."""
-    matches = matching(name)
+    matches = find_matching_runs(name)
     if not matches and name == "last":
-        raise NotFound(f"no local runs in {runs_dir()} yet", "run a file: coterie workflow run FILE")
+        raise NotFound(f"no local runs in {get_runs_dir()} yet", "run a file: coterie workflow run FILE")
     if not matches:
         raise NotFound(
-            f"no run ID in {runs_dir()} starts with {name!r}",
+            f"no run ID in {get_runs_dir()} starts with {name!r}",
             "use `last` for the latest local run; the daemon's runs are not stored here",
         )
     if len(matches) > 1 and matches[0].id != name:
@@ -200,28 +204,28 @@ def find_local(name: str) -> LocalRun:
     return matches[0]
 
 
-def matching(name: str) -> list[LocalRun]:
+def find_matching_runs(name: str) -> list[LocalRun]:
     """Return the latest run for `last`, otherwise the runs whose IDs start with `name`."""
     if name == "last":
-        return list(islice(local_runs(), 1))
-    return [run for run in local_runs() if run.id.startswith(name)] if len(name) >= PREFIX_CHARS_MIN else []
+        return list(islice(iter_local_runs(), 1))
+    return [run for run in iter_local_runs() if run.id.startswith(name)] if len(name) >= PREFIX_CHARS_MIN else []
 
 
-def _folders(runs_root: Path) -> Iterator[Path]:
+def _iter_run_dirs(runs_root: Path) -> Iterator[Path]:
     """Return the run directories, newest first."""
     return iter(sorted(runs_root.iterdir(), reverse=True)) if runs_root.is_dir() else iter(())
 
 
-def _marked(directory: Path) -> LocalRun | None:
+def _read_metadata(directory: Path) -> LocalRun | None:
     """Read a run's metadata, or return None if the run has not started."""
     try:
-        execution, ended, *rest = (directory / _NAME).read_text().split("\n")
+        execution, ended, *rest = (directory / _METADATA_FILE).read_text().split("\n")
     except (OSError, ValueError):
         return None
     summary: Mapping[str, Any] = {}
     with suppress(ValueError):  # earlier versions wrote no summary
         summary = json.loads(rest[0])
-    return LocalRun(directory, execution, ended == _ENDED, summary) if execution else None
+    return LocalRun(directory, execution, ended == _FINISHED_MARKER, summary) if execution else None
 
 
 def _is_held(lock: Path) -> bool:

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from coterie.local.request import RunRequest, request_from_json, request_to_json
 from coterie.local.store.directories import LOGS, RUN_FILE
-from coterie.runner.output.step_records import StepEnd
-from coterie.system.disk import disk_errors, require_known_format
+from coterie.runner.output.step_records import StepResult
+from coterie.system.disk import require_known_format, translate_disk_errors
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
 from coterie_protocols.scheduling.step_records import Annotation
@@ -31,7 +31,7 @@ class StartedJob:
 
 
 @dataclass(slots=True)
-class KeptJob:
+class SavedJob:
     """The record of a finished job. `log` is a file name in `logs`, and `attempt` is the attempt in which it ran."""
 
     id: str
@@ -43,61 +43,63 @@ class KeptJob:
     seconds: float = 0.0
     attempt: int = 1
     log: str | None = None
-    steps: list[StepEnd] = field(default_factory=list[StepEnd])
+    steps: list[StepResult] = field(default_factory=list[StepResult])
 
 
 @dataclass(slots=True)
-class KeptRun:
+class SavedRun:
     """A run saved in its directory. `status` is None if the run is in progress or was killed.
 
     `jobs` has the latest result of each job, `results` all results by job and attempt, and `running` the jobs of the
     current attempt that have started but not finished. The `record_` methods raise DiskFailed on a disk error.
     """
 
-    folder: Path
+    directory: Path
     id: str
     request: RunRequest
     attempt: int = 1
     status: Status | None = None
-    jobs: dict[str, KeptJob] = field(default_factory=dict[str, KeptJob])
-    results: dict[tuple[str, int], KeptJob] = field(default_factory=dict[tuple[str, int], KeptJob])
+    jobs: dict[str, SavedJob] = field(default_factory=dict[str, SavedJob])
+    results: dict[tuple[str, int], SavedJob] = field(default_factory=dict[tuple[str, int], SavedJob])
     running: dict[str, StartedJob] = field(default_factory=dict[str, StartedJob])
 
-    def begin(self) -> None:
+    def record_attempt(self) -> None:
         """Record the start of an attempt."""
-        self._add({"schema": SCHEMA, "run": self.id, "attempt": self.attempt, "request": request_to_json(self.request)})
+        self._append(
+            {"schema": SCHEMA, "run": self.id, "attempt": self.attempt, "request": request_to_json(self.request)}
+        )
 
-    def job_began(self, job: str, log: str) -> None:
+    def record_job_start(self, job: str, log: str) -> None:
         """Record a job's start and its log file, so that other processes can read the log while it runs."""
         self.running[job] = StartedJob(job, log, self.attempt)
-        self._add({"began": asdict(self.running[job])})
+        self._append({"began": asdict(self.running[job])})
 
-    def job_ended(self, job: KeptJob) -> None:
+    def record_job_result(self, job: SavedJob) -> None:
         """Record a job's result."""
         self.add_result(job)
-        self._add({"job": asdict(job)})
+        self._append({"job": asdict(job)})
 
-    def add_result(self, job: KeptJob) -> None:
+    def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
         self.jobs[job.id] = self.results[job.id, job.attempt] = job
         self.running.pop(job.id, None)
 
-    def end(self, status: Status) -> None:
+    def record_status(self, status: Status) -> None:
         """Record the run's final status."""
         self.status = status
-        self._add({"status": status})
+        self._append({"status": status})
 
     def find_log(self, job: str, attempt: int | None) -> Path:
         """Return the log of one attempt of a job, by default the last. Raises NotFound."""
-        record: StartedJob | KeptJob | None = self.running.get(job)
+        record: StartedJob | SavedJob | None = self.running.get(job)
         if record is None or attempt not in (None, record.attempt):
             record = self.jobs.get(job) if attempt is None else self.results.get((job, attempt))
         if record is None or not record.log:
             attempt_text = "" if attempt is None else f" in attempt {attempt}"
             raise NotFound(f"{job} has no log{attempt_text}: it did not run", f"see: coterie status {self.id}")
-        return self.folder / LOGS / record.log
+        return self.directory / LOGS / record.log
 
-    def document(self) -> dict[str, Any]:
+    def to_document(self) -> dict[str, Any]:
         """Return the run as a JSON document with stable keys."""
         return {
             "schema": SCHEMA,
@@ -105,19 +107,19 @@ class KeptRun:
             "attempt": self.attempt,
             "status": self.status,
             "file": self.request.file,
-            "folder": str(self.folder),
+            "folder": str(self.directory),
             "jobs": [asdict(job) for job in self.jobs.values()],
         }
 
-    def _add(self, line: Mapping[str, Any]) -> None:
-        path = self.folder / RUN_FILE
-        with disk_errors(path), path.open("a", encoding="utf-8") as file:
+    def _append(self, line: Mapping[str, Any]) -> None:
+        path = self.directory / RUN_FILE
+        with translate_disk_errors(path), path.open("a", encoding="utf-8") as file:
             file.write(json.dumps(line, ensure_ascii=False) + "\n")
 
 
-def load_run(directory: Path) -> KeptRun:
+def load_run(directory: Path) -> SavedRun:
     """Load the run in `directory`. Raise UserError if it is unreadable or never started."""
-    run: KeptRun | None = None
+    run: SavedRun | None = None
     try:
         # A killed run may leave a partial line.
         for line in (directory / RUN_FILE).read_text(encoding="utf-8").split("\n")[:-1]:
@@ -125,7 +127,7 @@ def load_run(directory: Path) -> KeptRun:
             if "request" in entry:
                 require_known_format(directory / RUN_FILE, entry.get("schema"), SCHEMA)
                 request = request_from_json(entry["request"])
-                run = run or KeptRun(directory, entry["run"], request)
+                run = run or SavedRun(directory, entry["run"], request)
                 run = replace(run, request=request, attempt=entry["attempt"], status=None, running={})
             elif run is not None and "began" in entry:
                 run.running[entry["began"]["id"]] = StartedJob(**entry["began"])
@@ -140,10 +142,10 @@ def load_run(directory: Path) -> KeptRun:
     return run
 
 
-def _parse_job(values: Mapping[str, Any]) -> KeptJob:
-    return replace(KeptJob(**values), steps=[_parse_step(step) for step in values["steps"]])
+def _parse_job(values: Mapping[str, Any]) -> SavedJob:
+    return replace(SavedJob(**values), steps=[_parse_step(step) for step in values["steps"]])
 
 
-def _parse_step(values: Mapping[str, Any]) -> StepEnd:
+def _parse_step(values: Mapping[str, Any]) -> StepResult:
     annotations = tuple(Annotation(**annotation) for annotation in values.get("annotations", ()))
-    return replace(StepEnd(**values), path=tuple(values["path"]), annotations=annotations)
+    return replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations)

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, cast
 
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
-from coterie.local.store.run_file import KeptJob, StartedJob, load_run
-from coterie.system.wall_clock import rfc3339
+from coterie.local.store.run_file import SavedJob, StartedJob, load_run
+from coterie.system.wall_clock import format_rfc3339
 
 if TYPE_CHECKING:
     from coterie.formats.documents import AnnotationDocument, JobDocument, RunDocument, RunStepsDocument, StepDocument
@@ -33,16 +33,16 @@ _UNREADABLE: Final = cast("RunStatus", "unreadable")
 
 def describe_run(run: LocalRun) -> LocalRunDocument:
     """Describe a run. A run that was killed is `cancelled`, as are its unfinished jobs. Raises UserError."""
-    stored, document = load_run(run.folder), describe_unreadable_run(run)
+    stored, document = load_run(run.directory), describe_unreadable_run(run)
     modified_at = document["submitted_at"]
-    status = cast("RunStatus | None", stored.status) or ("running" if run.is_under_way() else "cancelled")
-    jobs: dict[str, KeptJob | StartedJob] = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
+    status = cast("RunStatus | None", stored.status) or ("running" if run.is_running() else "cancelled")
+    jobs: dict[str, SavedJob | StartedJob] = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
     return {
         **document,
         "status": status,
         "workflow": document["workflow"] or Path(stored.request.file).name,
         "event": document["event"] or stored.request.event or "push",
-        "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or rfc3339(int(run.id)),
+        "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
         "ended_at": None if status == "running" else modified_at,
         "jobs": [_describe_job(run, job, status == "running", modified_at) for job in jobs.values()],
     }
@@ -50,13 +50,13 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
 
 def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
     """Describe a run using only its directory's metadata."""
-    path = run.folder / RUN_FILE
-    modified_at = rfc3339((path if path.exists() else run.folder).stat().st_mtime_ns // 1_000_000)
+    path = run.directory / RUN_FILE
+    modified_at = format_rfc3339((path if path.exists() else run.directory).stat().st_mtime_ns // 1_000_000)
     return {
         "run": run.id,
         "status": _UNREADABLE,
-        "workflow": run.told.get("workflow", ""),
-        "event": run.told.get("event", ""),
+        "workflow": run.summary.get("workflow", ""),
+        "event": run.summary.get("event", ""),
         "submitter": "",
         "priority": 0.0,
         "placement": "run",
@@ -64,23 +64,23 @@ def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
         "ended_at": modified_at,
         "jobs": [],
         "occasion": None,
-        "folder": str(run.folder),
+        "folder": str(run.directory),
         "schema": "coterie.run/1",
     }
 
 
 def describe_steps(run: LocalRun, summaries: bool) -> RunStepsDocument:
     """Describe the steps of finished jobs, except those inside composite actions. Raises UserError."""
-    jobs = (job for job in load_run(run.folder).jobs.values() if job.steps)
+    jobs = (job for job in load_run(run.directory).jobs.values() if job.steps)
     return {
         "jobs": [{"id": job.id, "steps": list(_describe_steps(run, job, summaries)), "missing": ""} for job in jobs],
         "schema": "coterie.run-steps/1",
     }
 
 
-def _describe_job(run: LocalRun, job: KeptJob | StartedJob, is_run_active: bool, modified_at: str) -> JobDocument:
+def _describe_job(run: LocalRun, job: SavedJob | StartedJob, is_run_active: bool, modified_at: str) -> JobDocument:
     started_at = _read_start_time(run, job.log)
-    result = job if isinstance(job, KeptJob) else None
+    result = job if isinstance(job, SavedJob) else None
     ended_at = _add_seconds(started_at, result.seconds) if result and started_at else modified_at
     return {
         "id": job.id,
@@ -99,7 +99,7 @@ def _describe_job(run: LocalRun, job: KeptJob | StartedJob, is_run_active: bool,
     }
 
 
-def _describe_steps(run: LocalRun, job: KeptJob, summaries: bool) -> Iterator[StepDocument]:
+def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[StepDocument]:
     """Only durations are stored, so each step is taken to start when the previous one ends."""
     started_at = _read_start_time(run, job.log) or ""
     for number, step in enumerate((step for step in job.steps if len(step.path) == 1), 1):
@@ -123,11 +123,13 @@ def _read_start_time(run: LocalRun, log: str | None) -> str | None:
     if not log:
         return None
     try:
-        with (run.folder / LOGS / log).open("rb") as file:
+        with (run.directory / LOGS / log).open("rb") as file:
             return file.read(TIMESTAMP_CHARS).decode().rstrip() or None
     except OSError:
         return None
 
 
 def _add_seconds(time: str, seconds: float) -> str:
-    return rfc3339((datetime.fromisoformat(time) + timedelta(seconds=seconds) - _EPOCH) // timedelta(milliseconds=1))
+    return format_rfc3339(
+        (datetime.fromisoformat(time) + timedelta(seconds=seconds) - _EPOCH) // timedelta(milliseconds=1)
+    )

@@ -14,25 +14,25 @@ from typing import Any, Final
 import apprise
 
 SEND_S_MAX: Final = 30.0
-NO_SERVICE: Final = "Apprise does not support this URL; see https://appriseit.com/services"
-SHOW_MARKDOWN: Final = frozenset(("Discord", "Fluxer", "Guilded", "Mattermost", "Revolt", "Ryver"))
+UNSUPPORTED_URL_MESSAGE: Final = "Apprise does not support this URL; see https://appriseit.com/services"
+MARKDOWN_SERVICES: Final = frozenset(("Discord", "Fluxer", "Guilded", "Mattermost", "Revolt", "Ryver"))
 """Services that render plain text as Markdown. For all others, Apprise does the necessary escaping."""
-_SIGN: Final = re.compile(r"[\\`*_\[\]~|#>]")
-_UNCALLED: Final = "@\u200b"
+_MARKDOWN_SYNTAX: Final = re.compile(r"[\\`*_\[\]~|#>]")
+_ESCAPED_AT: Final = "@\u200b"
 """An at sign followed by a zero-width space, which disables mentions such as `@everyone`."""
 
 
-def problem_with(message: Mapping[str, Any]) -> str:
+def send_message(message: Mapping[str, Any]) -> str:
     """Send the message. Return an error description, or an empty string on success."""
     asset = apprise.AppriseAsset(app_id="Coterie", app_desc="Coterie", app_url="", async_mode=False)
     service = apprise.Apprise.instantiate(message["address"], asset=asset)
     if service is None:
-        return NO_SERVICE
+        return UNSUPPORTED_URL_MESSAGE
     if "overflow=" not in message["address"]:
         service.overflow_mode = apprise.OverflowMode.TRUNCATE
-    title, body = (message[part].replace("@", _UNCALLED) for part in ("title", "message"))
-    if str(service.service_name) in SHOW_MARKDOWN:
-        title, body = (_SIGN.sub(r"\\\g<0>", text) for text in (title, body))
+    title, body = (message[part].replace("@", _ESCAPED_AT) for part in ("title", "message"))
+    if str(service.service_name) in MARKDOWN_SERVICES:
+        title, body = (_MARKDOWN_SYNTAX.sub(r"\\\g<0>", text) for text in (title, body))
     sender = apprise.Apprise(asset=asset)
     sender.add(service)
     sent = sender.notify(
@@ -47,5 +47,5 @@ def problem_with(message: Mapping[str, Any]) -> str:
 
 if __name__ == "__main__":
     with redirect_stdout(sys.stderr):  # keep plugin output out of the JSON response
-        problem = problem_with(json.load(sys.stdin))
+        problem = send_message(json.load(sys.stdin))
     json.dump({"problem": problem}, sys.stdout)

@@ -11,7 +11,7 @@ CHANGES_MAX: Final = 10
 """The maximum number of changes per message. If there are more, the newest are listed and the rest are counted."""
 JOBS_MAX: Final = 3
 """The maximum number of failed jobs that are described per run."""
-HOUR_MAX: Final = 20
+HOURLY_MESSAGES_MAX: Final = 20
 """The maximum number of messages per target and hour. Further changes are delayed and merged."""
 
 
@@ -30,7 +30,7 @@ class FailedJob:
 
 
 @dataclass(frozen=True, slots=True)
-class ToldChange:
+class ChangeSummary:
     """A workflow that failed or was fixed. `title` is the run's title, and `workflow` is the file's path."""
 
     result: Result
@@ -66,7 +66,7 @@ class Notification:
     machine: str
     title: str
     message: str
-    changes: tuple[ToldChange, ...] = ()
+    changes: tuple[ChangeSummary, ...] = ()
     changes_left_out: int = 0
     waited_s: int = 0
     schema: Literal["coterie.notification/1"] = field(default="coterie.notification/1")
@@ -81,29 +81,31 @@ class Notification:
         return json.dumps(asdict(self), ensure_ascii=False).encode("utf-8", "replace")
 
 
-def about_changes(
-    id_: str, coterie: str, machine: str, changes: Sequence[ToldChange], left_out: int, waited_s: int
+def build_change_notification(
+    id_: str, coterie: str, machine: str, changes: Sequence[ChangeSummary], left_out: int, waited_s: int
 ) -> Notification:
     """Build the message for `changes`, which are ordered newest first."""
     is_single = len(changes) == 1 and not left_out
-    lines = [line for change in changes for line in (*_lines_of(change, with_heading=not is_single), "")]
+    lines = [line for change in changes for line in (*_format_change(change, with_heading=not is_single), "")]
     if left_out:
         lines += [f"{left_out} earlier changes are omitted (at most {CHANGES_MAX} per message); see: coterie list"]
     if waited_s:
-        lines += [f"This message was delayed by {waited_s // 60} min (at most {HOUR_MAX} messages per hour)."]
+        lines += [
+            f"This message was delayed by {waited_s // 60} min (at most {HOURLY_MESSAGES_MAX} messages per hour)."
+        ]
     lines += [f"sent by {machine} in coterie {coterie}"]
-    title = changes[0].heading if is_single else _counted(changes, left_out)
+    title = changes[0].heading if is_single else _format_counts(changes, left_out)
     summaries = tuple(changes)
     return Notification(id_, "changes", coterie, machine, title, "\n".join(lines), summaries, left_out, waited_s)
 
 
-def trial(id_: str, coterie: str, machine: str) -> Notification:
+def build_test_notification(id_: str, coterie: str, machine: str) -> Notification:
     """Build the message that `coterie notify test` sends."""
     message = f"{machine} in coterie {coterie} will notify you here when a workflow fails and when it is fixed."
     return Notification(id_, "test", coterie, machine, "Notifications work", message)
 
 
-def _counted(changes: Sequence[ToldChange], left_out: int) -> str:
+def _format_counts(changes: Sequence[ChangeSummary], left_out: int) -> str:
     failed = sum(change.result == "failed" for change in changes)
     fixed = len(changes) - failed
     parts = (
@@ -114,7 +116,7 @@ def _counted(changes: Sequence[ToldChange], left_out: int) -> str:
     return ", ".join(filter(None, parts))
 
 
-def _lines_of(change: ToldChange, *, with_heading: bool) -> Iterator[str]:
+def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str]:
     context = ", ".join(filter(None, (change.workflow, change.event, change.repository)))
     yield f"{change.heading} ({context})" if with_heading else context
     for job in change.jobs:

@@ -15,9 +15,21 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.cluster.singleton_tasks import Duties
-from coterie.monitoring.notifications.notification import CHANGES_MAX, HOUR_MAX, Notification, ToldChange, about_changes
-from coterie.monitoring.notifications.result_changes import DAY_MS, ResultChange, ResultChanges, Scope, is_told
+from coterie.cluster.singleton_tasks import SingletonTasks
+from coterie.monitoring.notifications.notification import (
+    CHANGES_MAX,
+    HOURLY_MESSAGES_MAX,
+    ChangeSummary,
+    Notification,
+    build_change_notification,
+)
+from coterie.monitoring.notifications.result_changes import (
+    DAY_MS,
+    NotificationFilter,
+    ResultChange,
+    ResultChangeTracker,
+    is_already_notified,
+)
 from coterie.system.changes import Watcher
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.backoff import increase_backoff
@@ -25,19 +37,19 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.replica.replica import Replica
 
-GATHER_S: Final = 5.0
+BATCH_WINDOW_S: Final = 5.0
 """The delay after a change. It batches related failures and lets notes from partitioned members arrive."""
-APART_S: Final = 60.0
+INTERVAL_S_MIN: Final = 60.0
 """The minimum time between two messages. Changes in that interval are merged."""
 HOUR_S: Final = 3600.0
-AWAY_S: Final = 60.0
+BACKOFF_S: Final = 60.0
 """How long this member leaves a target to other members after a failed delivery. It doubles with each failure."""
-AWAY_S_MAX: Final = 900.0
+BACKOFF_S_MAX: Final = 900.0
 RECENT_MS: Final = 3 * DAY_MS
 """The maximum age of a change that is still sent after all members missed it."""
-NOTE_TRIES: Final = 3
-NOTE_AGAIN_S: Final = 10.0
-SINCE: Final = "since"
+NOTE_ATTEMPTS_MAX: Final = 3
+NOTE_RETRY_S: Final = 10.0
+SINCE_KEY: Final = "since"
 """The note key for the time when the target was first used. Runs that finished earlier are ignored."""
 ID_CHARS: Final = 32
 
@@ -45,21 +57,25 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(slots=True)
-class Pacing:
+class NotificationThrottle:
     """The timing of messages: soon after the first change, but within the rate limits."""
 
-    sent: deque[float] = field(default_factory=lambda: deque[float](maxlen=HOUR_MAX))
+    sent: deque[float] = field(default_factory=lambda: deque[float](maxlen=HOURLY_MESSAGES_MAX))
 
-    def due_at(self, changed_at: float) -> float:
+    def compute_due_time(self, changed_at: float) -> float:
         """Return when a change that occurred at `changed_at` may be sent."""
-        return max(changed_at + GATHER_S, self.sent[-1] + APART_S if self.sent else -inf, self._hour_ends())
+        return max(
+            changed_at + BATCH_WINDOW_S,
+            self.sent[-1] + INTERVAL_S_MIN if self.sent else -inf,
+            self._get_hourly_reset_time(),
+        )
 
-    def waited_s(self, changed_at: float, now: float) -> int:
+    def compute_delay_s(self, changed_at: float, now: float) -> int:
         """Return the seconds by which the hourly limit delayed a message, or 0 if it did not."""
-        return round(now - changed_at) if self._hour_ends() > changed_at + APART_S else 0
+        return round(now - changed_at) if self._get_hourly_reset_time() > changed_at + INTERVAL_S_MIN else 0
 
-    def _hour_ends(self) -> float:
-        return self.sent[0] + HOUR_S if len(self.sent) == HOUR_MAX else -inf
+    def _get_hourly_reset_time(self) -> float:
+        return self.sent[0] + HOUR_S if len(self.sent) == HOURLY_MESSAGES_MAX else -inf
 
 
 @dataclass(slots=True)
@@ -70,106 +86,112 @@ class Notifier:
     """
 
     topic: str
-    shown: str
-    scope: Scope
+    display_name: str
+    scope: NotificationFilter
     replica: Replica
     watch: Callable[[], AbstractContextManager[Watcher[RunId | None]]]
-    duties: Duties
-    explained: Callable[[ResultChange], Awaitable[ToldChange]]
-    note: Callable[[str, Mapping[str, str]], Awaitable[None]]
+    duties: SingletonTasks
+    summarize: Callable[[ResultChange], Awaitable[ChangeSummary]]
+    write_notes: Callable[[str, Mapping[str, str]], Awaitable[None]]
     send: Callable[[Notification], Awaitable[str]]
-    names: Callable[[], tuple[str, str]]
+    get_names: Callable[[], tuple[str, str]]
     """Returns the names of the coterie and of this machine."""
-    begun_ms: int
+    started_ms: int
     """The time at which this daemon started."""
     wall_ms: Callable[[], int] = unix_ms
-    holds: bool = False
+    is_leader: bool = False
     problem: str = ""
     problem_ms: int = 0
     _pending: dict[ResultChange, float] = field(default_factory=dict[ResultChange, float])
     """The unsent changes, each with the time at which this member learned of it."""
-    _pacing: Pacing = field(default_factory=Pacing)
+    _throttle: NotificationThrottle = field(default_factory=NotificationThrottle)
 
     async def run(self) -> None:
         """Send notifications whenever this member holds the singleton task, until cancelled."""
-        backoff_s = AWAY_S
+        backoff_s = BACKOFF_S
         while True:
             async with self.duties.hold(self.topic):
-                self.holds = True
+                self.is_leader = True
                 try:
-                    await self._tell_until_it_fails()
+                    await self._notify_until_failure()
                 finally:
-                    self.holds = False
+                    self.is_leader = False
                     self._pending.clear()  # the next holder recomputes them
             if self.problem:
                 await trio.sleep(backoff_s)
-                backoff_s = increase_backoff(backoff_s, AWAY_S, AWAY_S_MAX)
+                backoff_s = increase_backoff(backoff_s, BACKOFF_S, BACKOFF_S_MAX)
             else:
-                backoff_s = AWAY_S
+                backoff_s = BACKOFF_S
 
-    async def _tell_until_it_fails(self) -> None:
+    async def _notify_until_failure(self) -> None:
         with self.watch() as watcher:
-            notes = self.replica.coterie.notes(self.topic)
-            since = notes[SINCE].text if SINCE in notes else ""
+            notes = self.replica.coterie.get_notes(self.topic)
+            since = notes[SINCE_KEY].text if SINCE_KEY in notes else ""
             if not since.isdecimal():  # any member can write this note, so validate it
-                since = str(self.begun_ms)
-                await self._note({SINCE: since})
-            changes = ResultChanges(self.replica.runs, notes, max(int(since), self.wall_ms() - RECENT_MS), self.scope)
-            self._pending = dict.fromkeys(changes.missed(), trio.current_time())
+                since = str(self.started_ms)
+                await self._record({SINCE_KEY: since})
+            changes = ResultChangeTracker(
+                self.replica.runs, notes, max(int(since), self.wall_ms() - RECENT_MS), self.scope
+            )
+            self._pending = dict.fromkeys(changes.find_missed(), trio.current_time())
             while True:
-                with trio.move_on_at(self._due_at()):
+                with trio.move_on_at(self._compute_due_time()):
                     await watcher.wait()
                 for id_ in watcher.take(len(watcher.pending)):
-                    if id_ is not None and (change := changes.take(id_)):
+                    if id_ is not None and (change := changes.process_run(id_)):
                         self._pending[change] = trio.current_time()
-                if self._due_at() <= trio.current_time() and not await self._tell():
+                if self._compute_due_time() <= trio.current_time() and not await self._send_pending():
                     return
 
-    def _due_at(self) -> float:
-        return self._pacing.due_at(min(self._pending.values())) if self._pending else inf
+    def _compute_due_time(self) -> float:
+        return self._throttle.compute_due_time(min(self._pending.values())) if self._pending else inf
 
-    async def _tell(self) -> bool:
+    async def _send_pending(self) -> bool:
         """Send the pending changes that no member has sent yet. Return False if sending failed."""
-        notes, first_changed_at = self.replica.coterie.notes(self.topic), min(self._pending.values())
-        changes = [change for change in self._pending if not is_told(change, notes, self.replica.runs)]
+        notes, first_changed_at = self.replica.coterie.get_notes(self.topic), min(self._pending.values())
+        changes = [change for change in self._pending if not is_already_notified(change, notes, self.replica.runs)]
         self._pending.clear()
         if not changes:
             return True
-        summaries = await self._explained(changes[: -CHANGES_MAX - 1 : -1])
-        waited_s = self._pacing.waited_s(first_changed_at, trio.current_time())
-        message = about_changes(_id_of(changes), *self.names(), summaries, len(changes) - len(summaries), waited_s)
+        summaries = await self._summarize_all(changes[: -CHANGES_MAX - 1 : -1])
+        waited_s = self._throttle.compute_delay_s(first_changed_at, trio.current_time())
+        message = build_change_notification(
+            _compute_message_id(changes), *self.get_names(), summaries, len(changes) - len(summaries), waited_s
+        )
         try:
             await self.send(message)
         except UserError as error:
             self.problem, self.problem_ms = error.message, self.wall_ms()
-            log.warning("cannot send notification", target=self.shown, reason=error.message, hint=error.hint)
+            log.warning("cannot send notification", target=self.display_name, reason=error.message, hint=error.hint)
             return False
         self.problem = ""
-        self._pacing.sent.append(trio.current_time())
-        await self._note({change.subject.key: change.note for change in changes})
+        self._throttle.sent.append(trio.current_time())
+        await self._record({change.subject.key: change.note for change in changes})
         return True
 
-    async def _explained(self, changes: Iterable[ResultChange]) -> Sequence[ToldChange]:
-        summaries: list[ToldChange] = []
+    async def _summarize_all(self, changes: Iterable[ResultChange]) -> Sequence[ChangeSummary]:
+        summaries: list[ChangeSummary] = []
         for change in changes:
             try:
-                summaries.append(await self.explained(change))
+                summaries.append(await self.summarize(change))
             except NotFound:
                 log.info("omitting a pruned run from the notification", run=change.run)
         return summaries
 
-    async def _note(self, notes: Mapping[str, str]) -> None:
+    async def _record(self, notes: Mapping[str, str]) -> None:
         """Write notes, with retries. If they cannot be written, the next holder sends the notification again."""
-        for _ in range(NOTE_TRIES):
+        for _ in range(NOTE_ATTEMPTS_MAX):
             try:
-                await self.note(self.topic, notes)
+                await self.write_notes(self.topic, notes)
             except UserError as error:
-                log.warning("cannot record that the notification was sent", target=self.shown, reason=error.message)
-                await trio.sleep(NOTE_AGAIN_S)
+                log.warning(
+                    "cannot record that the notification was sent", target=self.display_name, reason=error.message
+                )
+                await trio.sleep(NOTE_RETRY_S)
             else:
                 return
 
 
-def _id_of(changes: Iterable[ResultChange]) -> str:
+def _compute_message_id(changes: Iterable[ResultChange]) -> str:
     """Return an ID that depends only on the changes, not on which member sends them."""
     return hashlib.sha256("\n".join(sorted(change.note for change in changes)).encode()).hexdigest()[:ID_CHARS]

@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.policy import fits
+from coterie_protocols.policy import matches_pattern
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.notes import Noted
+from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_records import Origin
+from coterie_protocols.scheduling.run_records import RunOrigin
 from coterie_protocols.scheduling.workers import is_for_workers
 
 DAY_MS: Final = 24 * 3600 * 1000
@@ -23,12 +23,12 @@ KEY_CHARS: Final = 32
 
 Result = Literal["failed", "fixed"]
 RESULTS: Final[Mapping[str, Result]] = {"failure": "failed", "success": "fixed"}
-Order = tuple[int, str]
+RunOrder = tuple[int, str]
 """A sort key that orders runs by submission."""
-_BEFORE_ALL: Final[Order] = (-1, "")
+_BEFORE_ALL: Final[RunOrder] = (-1, "")
 
 
-class Subject(NamedTuple):
+class WorkflowSubject(NamedTuple):
     """A workflow, ref and event type whose consecutive results are compared."""
 
     repository: str
@@ -42,32 +42,34 @@ class Subject(NamedTuple):
         return hashlib.sha256(json.dumps(self).encode()).hexdigest()[:KEY_CHARS]
 
 
-def subject_of(origin: Origin) -> Subject:
+def build_subject(origin: RunOrigin) -> WorkflowSubject:
     """Return the subject of a run. It uses the workflow's file, because the title may differ between runs."""
     repository, file = origin.file
-    return Subject(repository, file or origin.workflow, origin.ref, origin.event)
+    return WorkflowSubject(repository, file or origin.workflow, origin.ref, origin.event)
 
 
-class Scope(NamedTuple):
+class NotificationFilter(NamedTuple):
     """Patterns that select the workflows to notify about. `*` matches any text, and no patterns match everything."""
 
     repositories: tuple[str, ...] = ()
     refs: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
 
-    def has(self, subject: Subject) -> bool:
+    def matches(self, subject: WorkflowSubject) -> bool:
         pairs = zip(self, (subject.repository, subject.ref, subject.event), strict=True)
-        return all(not patterns or any(fits(pattern, text) for pattern in patterns) for patterns, text in pairs)
+        return all(
+            not patterns or any(matches_pattern(pattern, text) for pattern in patterns) for patterns, text in pairs
+        )
 
 
-EVERYTHING: Final = Scope()
+MATCH_ALL: Final = NotificationFilter()
 
 
 @dataclass(frozen=True, slots=True)
 class ResultChange:
     """A run whose result differs from that of the previous run."""
 
-    subject: Subject
+    subject: WorkflowSubject
     run: RunId
     result: Result
 
@@ -78,45 +80,49 @@ class ResultChange:
 
 
 @dataclass(slots=True)
-class ResultChanges:
+class ResultChangeTracker:
     """A tracker of the workflows in `scope` that finished since `since_ms`. `notes` records what has been sent.
 
     A workflow without history counts as successful. A run's result is ignored if a newer run has already finished.
     """
 
     runs: RunQueries
-    noted: Mapping[str, Noted]
+    notes: Mapping[str, NoteValue]
     since_ms: int
-    scope: Scope = EVERYTHING
-    _last: dict[Subject, tuple[Order, Result]] = field(default_factory=dict[Subject, tuple[Order, Result]])
+    scope: NotificationFilter = MATCH_ALL
+    _last: dict[WorkflowSubject, tuple[RunOrder, Result]] = field(
+        default_factory=dict[WorkflowSubject, tuple[RunOrder, Result]]
+    )
 
-    def missed(self) -> list[ResultChange]:
+    def find_missed(self) -> list[ResultChange]:
         """Return the changes that no member has sent, in the order in which the runs finished."""
         oldest_ms = self.since_ms - DAY_MS
         recent = (run for run in self.runs.all if run.origin is not None and run.origin.submitted_ms >= oldest_ms)
-        finished = [(ended_ms, run.id) for run in recent if (ended_ms := self.runs.ended_ms(run)) is not None]
-        changes = (self.take(id_) for _, id_ in sorted(finished))
+        finished = [(ended_ms, run.id) for run in recent if (ended_ms := self.runs.get_ended_ms(run)) is not None]
+        changes = (self.process_run(id_) for _, id_ in sorted(finished))
         return [change for change in changes if change is not None]
 
-    def take(self, id_: RunId) -> ResultChange | None:
+    def process_run(self, id_: RunId) -> ResultChange | None:
         """Process a run that has new events. Return the change of result that it causes, if any."""
         run = self.runs.get(id_)
-        if run is None or run.origin is None or run.void or is_for_workers(run):
+        if run is None or run.origin is None or run.invalidation or is_for_workers(run):
             return None
-        result = RESULTS.get(self.runs.status(run))
-        if result is None or (self.runs.ended_ms(run) or 0) < self.since_ms:
+        result = RESULTS.get(self.runs.get_status(run))
+        if result is None or (self.runs.get_ended_ms(run) or 0) < self.since_ms:
             return None
-        subject, order = subject_of(run.origin), _order(run)
-        if not self.scope.has(subject):
+        subject, order = build_subject(run.origin), _get_order(run)
+        if not self.scope.matches(subject):
             return None
-        last_order, previous_result = self._last.get(subject) or noted_result(subject, self.noted, self.runs)
+        last_order, previous_result = self._last.get(subject) or get_notified_result(subject, self.notes, self.runs)
         if order <= last_order:
             return None
         self._last[subject] = order, result
         return ResultChange(subject, id_, result) if result != previous_result else None
 
 
-def noted_result(subject: Subject, notes: Mapping[str, Noted], runs: RunQueries) -> tuple[Order, Result]:
+def get_notified_result(
+    subject: WorkflowSubject, notes: Mapping[str, NoteValue], runs: RunQueries
+) -> tuple[RunOrder, Result]:
     """Return the position and result of the last run of a subject that was notified."""
     note = notes.get(subject.key)
     if note is None:
@@ -124,15 +130,15 @@ def noted_result(subject: Subject, notes: Mapping[str, Noted], runs: RunQueries)
     result, _, id_ = note.text.partition(" ")
     run = runs.get(RunId(id_))
     notified_result: Result = "failed" if result == "failed" else "fixed"
-    return _BEFORE_ALL if run is None else _order(run), notified_result
+    return _BEFORE_ALL if run is None else _get_order(run), notified_result
 
 
-def is_told(change: ResultChange, notes: Mapping[str, Noted], runs: RunQueries) -> bool:
+def is_already_notified(change: ResultChange, notes: Mapping[str, NoteValue], runs: RunQueries) -> bool:
     """Return whether the notes show that a member has already notified this run or a newer one."""
     run = runs.get(change.run)
-    return run is None or _order(run) <= noted_result(change.subject, notes, runs)[0]
+    return run is None or _get_order(run) <= get_notified_result(change.subject, notes, runs)[0]
 
 
-def _order(run: Run) -> Order:
+def _get_order(run: Run) -> RunOrder:
     assert run.submission is not None, "only submitted runs are ordered"
     return run.submission.header.lamport, run.id

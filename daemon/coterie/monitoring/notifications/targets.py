@@ -8,31 +8,31 @@ from importlib.util import find_spec
 from typing import Final
 from urllib.parse import urlsplit
 
-from coterie.formats.secret_url import is_address, is_http, read_secret, shortened, stands_elsewhere
-from coterie.monitoring.notifications.result_changes import EVERYTHING, Scope
+from coterie.formats.secret_url import is_http, is_secret_reference, is_url, read_secret, redact_url
+from coterie.monitoring.notifications.result_changes import MATCH_ALL, NotificationFilter
 from coterie_protocols.errors import UserError
 
 LIBRARY: Final = "apprise"
-NO_LIBRARY: Final = "this target requires the Apprise library, which is not installed"
-INSTALL: Final = "install it in the daemon's environment: pip install 'coterie[notify]'"
-MARK_CHARS: Final = 12
-CHATS: Final = ("chat.googleapis.com", "discord.com", "discordapp.com", "hooks.slack.com")
+NO_LIBRARY_MESSAGE: Final = "this target requires the Apprise library, which is not installed"
+INSTALL_HINT: Final = "install it in the daemon's environment: pip install 'coterie[notify]'"
+FINGERPRINT_CHARS: Final = 12
+CHAT_HOSTS: Final = ("chat.googleapis.com", "discord.com", "discordapp.com", "hooks.slack.com")
 """Chat services whose URLs are https:// but that need their own message format instead of the webhook payload."""
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class NotificationTarget:
     """A target and its filter. `problem` is set if it is unusable. Only `display_name` is safe to show."""
 
-    shown: str
+    display_name: str
     address: str = field(default="", repr=False)
     secret: str = field(default="", repr=False)
     problem: UserError | None = None
-    scope: Scope = EVERYTHING
+    scope: NotificationFilter = MATCH_ALL
 
-    def mark(self, coterie: str) -> str:
+    def compute_fingerprint(self, coterie: str) -> str:
         """Return a hash that identifies the target across members without revealing its URL."""
-        return hashlib.sha256(json.dumps((coterie, self.address, self.scope)).encode()).hexdigest()[:MARK_CHARS]
+        return hashlib.sha256(json.dumps((coterie, self.address, self.scope)).encode()).hexdigest()[:FINGERPRINT_CHARS]
 
     @property
     def is_webhook(self) -> bool:
@@ -41,22 +41,22 @@ class Target:
 
 
 def _is_webhook(address: str) -> bool:
-    return is_http(address) and urlsplit(address).hostname not in CHATS
+    return is_http(address) and urlsplit(address).hostname not in CHAT_HOSTS
 
 
-def read_target(address: str, secret: str = "", scope: Scope = EVERYTHING) -> Target:
+def parse_target(address: str, secret: str = "", scope: NotificationFilter = MATCH_ALL) -> NotificationTarget:
     """Parse a target setting. An unusable target is returned with `problem` set, so that the daemon still starts."""
-    display_name = shortened(address)
+    display_name = redact_url(address)
     try:
         url, signing_key = read_secret(address, os.environ), read_secret(secret, os.environ)
-        if not is_address(url):
+        if not is_url(url):
             raise UserError(
                 "the target is not a valid URL", "use a URL such as https://alerts.example.com/hook or slack://…"
             )
         if not _is_webhook(url) and find_spec(LIBRARY) is None:
-            raise UserError(NO_LIBRARY, INSTALL)
+            raise UserError(NO_LIBRARY_MESSAGE, INSTALL_HINT)
     except UserError as error:
-        return Target(display_name, problem=error)
-    if stands_elsewhere(address):
-        display_name = f"{shortened(url)} ({address})"
-    return Target(display_name, url, signing_key, scope=scope)
+        return NotificationTarget(display_name, problem=error)
+    if is_secret_reference(address):
+        display_name = f"{redact_url(url)} ({address})"
+    return NotificationTarget(display_name, url, signing_key, scope=scope)

@@ -58,7 +58,7 @@ class NotificationTestView:
     schema: Literal["coterie.notification-test/1"] = "coterie.notification-test/1"
 
 
-class Notifying(Protocol):
+class NotificationsApi(Protocol):
     """The service behind the notification routes."""
 
     def status(self) -> NotificationsView:

@@ -8,13 +8,13 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.monitoring.notifications.sending import request, tried
-from coterie.monitoring.notifications.targets import Target
-from coterie.monitoring.pings.requests import Ping, Request, request_for
+from coterie.monitoring.notifications.delivery import retry_request, send_request
+from coterie.monitoring.notifications.targets import NotificationTarget
+from coterie.monitoring.pings.requests import Ping, PingRequest, build_ping_request
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 
-WAITING_MAX: Final = 100
+QUEUED_PINGS_MAX: Final = 100
 """The queue size for an unresponsive service. Further pings are dropped."""
 
 log = structlog.get_logger(__name__)
@@ -24,35 +24,37 @@ log = structlog.get_logger(__name__)
 class Pinger:
     """The sender for one URL. `problem` is the last ping's error, empty on success, and `pinged_ms` is its time."""
 
-    target: Target
+    target: NotificationTarget
     wall_ms: Callable[[], int] = unix_ms
     problem: str = ""
     pinged_ms: int = 0
-    _post: trio.MemorySendChannel[Ping] = field(init=False)
-    _inbox: trio.MemoryReceiveChannel[Ping] = field(init=False)
+    _send_channel: trio.MemorySendChannel[Ping] = field(init=False)
+    _receive_channel: trio.MemoryReceiveChannel[Ping] = field(init=False)
 
     def __post_init__(self) -> None:
-        self._post, self._inbox = trio.open_memory_channel[Ping](WAITING_MAX)
+        self._send_channel, self._receive_channel = trio.open_memory_channel[Ping](QUEUED_PINGS_MAX)
 
     def ping(self, ping: Ping) -> None:
         """Queue a ping."""
         try:
-            self._post.send_nowait(ping)
+            self._send_channel.send_nowait(ping)
         except trio.WouldBlock:
-            log.warning("ping dropped: the queue is full", target=self.target.shown)
+            log.warning("ping dropped: the queue is full", target=self.target.display_name)
 
     async def run(self) -> None:
         """Send queued pings until cancelled."""
-        async for ping in self._inbox:
-            if ping_request := request_for(ping, self.target.address):
+        async for ping in self._receive_channel:
+            if ping_request := build_ping_request(ping, self.target.address):
                 await self._send(ping_request)
 
-    async def _send(self, ping_request: Request) -> None:
+    async def _send(self, ping_request: PingRequest) -> None:
         self.problem = ""
         headers = {"content-type": "text/plain; charset=utf-8"} if ping_request.body else {}
         try:
-            await tried(partial(request, ping_request.method, ping_request.address, headers, ping_request.body))
+            await retry_request(
+                partial(send_request, ping_request.method, ping_request.address, headers, ping_request.body)
+            )
         except UserError as error:
             self.problem = error.message
-            log.warning("cannot send ping", target=self.target.shown, reason=error.message)
+            log.warning("cannot send ping", target=self.target.display_name, reason=error.message)
         self.pinged_ms = self.wall_ms()

@@ -10,22 +10,22 @@ from dataclasses import dataclass
 from typing import Final, Literal
 from urllib.parse import quote, urlsplit, urlunsplit
 
-Event = Literal["start", "success", "failure"]
-PATHS: Final[Mapping[Event, str]] = {"start": "/start", "success": "", "failure": "/fail"}
-STATES: Final[Mapping[Event, str]] = {"start": "run", "success": "complete", "failure": "fail"}
-STATUSES: Final[Mapping[Event, str]] = {"start": "", "success": "up", "failure": "down"}
+PingEvent = Literal["start", "success", "failure"]
+PATHS: Final[Mapping[PingEvent, str]] = {"start": "/start", "success": "", "failure": "/fail"}
+STATES: Final[Mapping[PingEvent, str]] = {"start": "run", "success": "complete", "failure": "fail"}
+STATUSES: Final[Mapping[PingEvent, str]] = {"start": "", "success": "up", "failure": "down"}
 MESSAGE_BYTES_MAX: Final = 10_000
-PLACE_CHARS_MAX: Final = 200
+PLACEHOLDER_CHARS_MAX: Final = 200
 """The maximum length of a message that is embedded in a URL."""
-PLACES: Final = ("workflow", "state", "status", "message", "rid", "ms")
-_PLACE: Final = re.compile(r"\{(\w*)\}")
+PLACEHOLDERS: Final = ("workflow", "state", "status", "message", "rid", "ms")
+_PLACEHOLDER: Final = re.compile(r"\{(\w*)\}")
 
 
 @dataclass(frozen=True, slots=True)
 class Ping:
     """One ping. `id` identifies the run and is the same for its start and its result. `duration_ms` is its run time."""
 
-    event: Event
+    event: PingEvent
     workflow: str = ""
     id: str = ""
     message: str = ""
@@ -33,28 +33,28 @@ class Ping:
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class PingRequest:
     method: Literal["GET", "POST"]
     address: str
     body: bytes = b""
 
 
-def unknown_places(address: str) -> list[str]:
+def find_unknown_placeholders(address: str) -> list[str]:
     """Return the placeholders in a URL that are not supported."""
-    return [placeholder for placeholder in _PLACE.findall(address) if placeholder not in PLACES]
+    return [placeholder for placeholder in _PLACEHOLDER.findall(address) if placeholder not in PLACEHOLDERS]
 
 
-def request_for(ping: Ping, address: str) -> Request | None:
+def build_ping_request(ping: Ping, address: str) -> PingRequest | None:
     """Build the request for a ping. Return None for a start if the URL cannot express one."""
     workflow = re.sub(r"[^a-z0-9]+", "-", ping.workflow.lower()).strip("-")
-    message = ping.message.partition("\n")[0][:PLACE_CHARS_MAX]
+    message = ping.message.partition("\n")[0][:PLACEHOLDER_CHARS_MAX]
     replacements = workflow, STATES[ping.event], STATUSES[ping.event], message, ping.id, str(ping.lasted_ms)
-    values = dict(zip(PLACES, replacements, strict=True))
-    filled = _PLACE.sub(lambda placeholder: quote(values.get(placeholder[1], placeholder[0]), safe=""), address)
-    placeholders = set(_PLACE.findall(address))
+    values = dict(zip(PLACEHOLDERS, replacements, strict=True))
+    filled = _PLACEHOLDER.sub(lambda placeholder: quote(values.get(placeholder[1], placeholder[0]), safe=""), address)
+    placeholders = set(_PLACEHOLDER.findall(address))
     if placeholders & {"state", "status"}:
-        return None if ping.event == "start" and "state" not in placeholders else Request("GET", filled)
+        return None if ping.event == "start" and "state" not in placeholders else PingRequest("GET", filled)
     parts = urlsplit(filled)
     query = "&".join(filter(None, (parts.query, f"rid={ping.id}" if ping.id else "")))
     url = urlunsplit((parts.scheme, parts.netloc, parts.path.rstrip("/") + PATHS[ping.event], query, ""))
-    return Request("POST", url, ping.message.encode("utf-8", "replace")[:MESSAGE_BYTES_MAX])
+    return PingRequest("POST", url, ping.message.encode("utf-8", "replace")[:MESSAGE_BYTES_MAX])

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from uuid import UUID
 
-from coterie.monitoring.pings.requests import Event
+from coterie.monitoring.pings.requests import PingEvent
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.identity import PeerId
@@ -14,21 +14,21 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 
-NEWS_MS_MAX: Final = 15 * 60 * 1000
+EVENT_AGE_MS_MAX: Final = 15 * 60 * 1000
 """Older events come from history that was just synchronized, and must not count as heartbeats."""
-EVENTS: Final[Mapping[str, Event]] = {"running": "start", "success": "success", "failure": "failure"}
-REMEMBERED_MAX: Final = 10_000
+EVENTS: Final[Mapping[str, PingEvent]] = {"running": "start", "success": "success", "failure": "failure"}
+SEEN_EVENTS_MAX: Final = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class RunSign:
+class ScheduledRunEvent:
     """The start or result of a scheduled run, and the member that caused it."""
 
-    event: Event
+    event: PingEvent
     workflow: str
     run: RunId
     ran_by: PeerId | None
-    lasted_ms: int
+    duration_ms: int
 
     @property
     def id(self) -> str:
@@ -37,32 +37,34 @@ class RunSign:
 
 
 @dataclass(slots=True)
-class ScheduledRuns:
+class ScheduledRunTracker:
     """A tracker that reports each event of a scheduled run once."""
 
     runs: RunQueries
-    _seen: BoundedCache[tuple[RunId, Event], None] = field(default_factory=lambda: BoundedCache(REMEMBERED_MAX))
+    _seen: BoundedCache[tuple[RunId, PingEvent], None] = field(default_factory=lambda: BoundedCache(SEEN_EVENTS_MAX))
 
-    def sign(self, id_: RunId, now_ms: int) -> RunSign | None:
+    def detect_event(self, id_: RunId, now_ms: int) -> ScheduledRunEvent | None:
         """Return the unreported event of a changed run, if any. Cancelled runs have none, so the monitor times out."""
         run = self.runs.get(id_)
-        if run is None or run.origin is None or run.void or run.origin.event != SCHEDULE:
+        if run is None or run.origin is None or run.invalidation or run.origin.event != SCHEDULE:
             return None
-        event = EVENTS.get(self.runs.status(run))
-        trigger_key = (self.runs.original(run).origin or run.origin).occasion
+        event = EVENTS.get(self.runs.get_status(run))
+        trigger_key = (self.runs.get_original(run).origin or run.origin).trigger_key
         if event is None or trigger_key is None or (id_, event) in self._seen:
             return None
         self._seen.put((id_, event), None)
-        claimed_ms = (claim.header.time_ms for task in run.specs for claim in run.claims(task))
+        claimed_ms = (claim.header.time_ms for task in run.specs for claim in run.get_claims(task))
         started_ms = min(claimed_ms, default=run.origin.submitted_ms)  # exclude the time spent waiting for a machine
-        happened_ms = self.runs.ended_ms(run) or started_ms
-        if now_ms - happened_ms > NEWS_MS_MAX:
+        happened_ms = self.runs.get_ended_ms(run) or started_ms
+        if now_ms - happened_ms > EVENT_AGE_MS_MAX:
             return None
-        return RunSign(event, trigger_key.workflow, id_, self._worker(run), max(0, happened_ms - started_ms))
+        return ScheduledRunEvent(
+            event, trigger_key.workflow, id_, self._find_executor(run), max(0, happened_ms - started_ms)
+        )
 
-    def _worker(self, run: Run) -> PeerId | None:
+    def _find_executor(self, run: Run) -> PeerId | None:
         """Return the member that finished the run's last job or, if none has finished, that started the first."""
-        states = [self.runs.task_state(run, task) for task in run.specs]
+        states = [self.runs.get_task_state(run, task) for task in run.specs]
         completions = [
             (state.done.header.lamport, state.done.header.author) for state in states if state.done is not None
         ]

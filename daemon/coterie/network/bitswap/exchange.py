@@ -16,21 +16,21 @@ from coterie.network.bitswap.messages import (
     Want,
     decode_message_untrusted,
 )
-from coterie.network.bitswap.serving import EMPTY_BLOCK, BlockServing
+from coterie.network.bitswap.server import EMPTY_BLOCK, BlockServer
 from coterie.network.connections.links import Link
-from coterie.network.messaging.framing import abandon, finish
+from coterie.network.messaging.framing import close_stream, reset_stream
 from coterie.network.node import Node
 from coterie.network.settings import ANYONE
 from coterie.ports.blobs import Blocks
 from coterie.ports.network import Download
 from coterie_protocols.encoding import Cid
-from coterie_protocols.encoding import link as link_of
+from coterie_protocols.encoding import encode_link as link_of
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-WISH_BYTES_MAX: Final = 256 * 1024
+UNTRUSTED_MESSAGE_BYTES_MAX: Final = 256 * 1024
 """The message size limit for peers that neither may read blobs nor were sent wants. Longer messages are skipped."""
 STREAMS_MAX: Final = 8
 """The maximum number of inbound streams per peer. The Go implementation uses one for wants and one for blocks."""
@@ -47,73 +47,76 @@ class Bitswap:
         self._node = node
         self._readers = node.settings.blob_readers
         self._downloads = Downloads(node)
-        self._serving = BlockServing(node, blocks, self._may_read)
+        self._server = BlockServer(node, blocks, self._may_read)
         self._streams = Counter[PeerId]()
-        self._strangers = trio.Lock()
-        node.answer(PROTOCOL, self._listen, "broken bitswap message")
-        node.connections.link_watchers.append(self._recommend)
+        self._throttle_lock = trio.Lock()
+        node.register_handler(PROTOCOL, self._handle_stream, "broken bitswap message")
+        node.connections.link_watchers.append(self._advertise_to_reader)
 
     async def run(self) -> None:
         """Run until cancelled. Peers in `blob_readers` may stay connected while idle."""
         with ExitStack() as stack:
             for peer in self._readers - {ANYONE}:
-                stack.enter_context(self._node.neighbours.kept(PeerId(peer), "authorized blob reader"))
-            await self._serving.run()
+                stack.enter_context(self._node.neighbors.retain(PeerId(peer), "authorized blob reader"))
+            await self._server.run()
 
-    def _recommend(self, link: Link) -> None:
+    def _advertise_to_reader(self, link: Link) -> None:
         """Send an unsolicited HAVE to a peer listed in `blob_readers`.
 
         Kubo only sends wants to peers that have had a block before, to nearby peers and to those in its configuration.
         """
         if link.peer in self._readers:
-            self._serving.heed(link, (Want(EMPTY_BLOCK, "have"),), replaces=False)
+            self._server.add_wants(link, (Want(EMPTY_BLOCK, "have"),), replaces=False)
 
     @asynccontextmanager
     async def download(self, cid: Cid, source: str) -> AsyncGenerator[Download]:
-        """Download a file from a peer. See `coterie.ports.network.Exchange`."""
-        async with self._downloads.file(link_of(cid), await self._downloads.connect(source)) as download:
+        """Download a file from a peer. See `coterie.ports.network.FileDownloader`."""
+        async with self._downloads.open_file(link_of(cid), await self._downloads.connect(source)) as download:
             yield download
 
     def _may_read(self, peer: PeerId) -> bool:
         return self._node.is_member(peer) or ANYONE in self._readers or peer in self._readers
 
-    async def _listen(self, link: Link, stream: "INetStream") -> None:
+    async def _handle_stream(self, link: Link, stream: "INetStream") -> None:
         """Read an inbound stream until it ends."""
         if self._streams[link.peer] >= STREAMS_MAX:
-            self._node.tally.dropped["too many bitswap streams"] += 1
-            await abandon(stream)
+            self._node.counters.dropped["too many bitswap streams"] += 1
+            await reset_stream(stream)
             return
         self._streams[link.peer] += 1
         try:
-            await self._hear(link, stream)
-            await finish(stream)
+            await self._read_messages(link, stream)
+            await close_stream(stream)
         finally:
             self._streams -= Counter([link.peer])
-            await abandon(stream)
+            await reset_stream(stream)
 
-    async def _hear(self, link: Link, stream: "INetStream") -> None:
+    async def _read_messages(self, link: Link, stream: "INetStream") -> None:
         timeout_s = self._node.settings.write_timeout_s
         reader = BlockReader(
-            stream, lambda: self._bytes_max(link.peer), timeout_s, lambda: self._downloads.note_progress(link.peer)
+            stream,
+            lambda: self._get_message_limit(link.peer),
+            timeout_s,
+            lambda: self._downloads.record_progress(link.peer),
         )
-        while (data := await reader.frame()) is not None:
+        while (data := await reader.read_frame()) is not None:
             message = decode_message_untrusted(data)
             if message.blocks or message.present or message.absent:
-                self._downloads.take(link.peer, message)
+                self._downloads.receive(link.peer, message)
             if message.wants or message.replaces:
-                self._serving.heed(link, message.wants, message.replaces)
-            await self._rest(link.peer, message)
+                self._server.add_wants(link, message.wants, message.replaces)
+            await self._throttle(link.peer, message)
 
-    async def _rest(self, peer: PeerId, message: BitswapMessage) -> None:
+    async def _throttle(self, peer: PeerId, message: BitswapMessage) -> None:
         """Delay untrusted peers one at a time, which bounds their combined CPU usage."""
-        if self._is_welcome(peer):
+        if self._is_trusted(peer):
             await trio.lowlevel.checkpoint()
             return
-        async with self._strangers:
+        async with self._throttle_lock:
             await trio.sleep(MESSAGE_PAUSE_S + len(message.wants) * WANT_PAUSE_S)
 
-    def _bytes_max(self, peer: PeerId) -> int:
-        return MESSAGE_BYTES_MAX if self._is_welcome(peer) else WISH_BYTES_MAX
+    def _get_message_limit(self, peer: PeerId) -> int:
+        return MESSAGE_BYTES_MAX if self._is_trusted(peer) else UNTRUSTED_MESSAGE_BYTES_MAX
 
-    def _is_welcome(self, peer: PeerId) -> bool:
+    def _is_trusted(self, peer: PeerId) -> bool:
         return self._may_read(peer) or self._downloads.expects_blocks(peer)

@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.formats.protobuf import RAW_PREFIX, DagNode, decode_node_untrusted, digest_untrusted
+from coterie_protocols.formats.protobuf import RAW_PREFIX, DagNode, decode_node_untrusted, extract_digest_untrusted
 
-AHEAD_MAX: Final = 32
+READ_AHEAD_MAX: Final = 32
 """The maximum number of requested or buffered blocks (8 MiB at the usual chunk size). The next block in order is always
 requested.
 """
 
 
-class NoFile(Exception):
+class NotAFileError(Exception):
     """The CID refers to something other than a file, usually a directory."""
 
     def __init__(self, node: DagNode) -> None:
@@ -30,8 +30,8 @@ class _Part:
     cid: bytes = b""
     size_bytes: int | None = None
     data: bytes | None = None
-    within: "list[_Part]" = field(default_factory=list["_Part"])
-    asked: bool = False
+    children: "list[_Part]" = field(default_factory=list["_Part"])
+    requested: bool = False
 
 
 class FileWalk:
@@ -39,10 +39,10 @@ class FileWalk:
 
     def __init__(self, root: bytes) -> None:
         """Start at the binary CID `root`. Raise BadMessage if it cannot identify a file."""
-        digest_untrusted(root)
+        extract_digest_untrusted(root)
         self._parts = deque([_Part(root)])
-        self._asked: dict[bytes, list[_Part]] = {}
-        self._held = 0
+        self._requested: dict[bytes, list[_Part]] = {}
+        self._buffered = 0
         self.size_bytes: int | None = None
         """The file size, available once the root block has arrived."""
 
@@ -54,54 +54,54 @@ class FileWalk:
     @property
     def is_ready(self) -> bool:
         """Whether bytes are available to yield."""
-        return self._open() and self._parts[0].data is not None
+        return self._expand_head() and self._parts[0].data is not None
 
-    def ask(self) -> list[bytes]:
+    def next_requests(self) -> list[bytes]:
         """Return the CIDs of the blocks to request now."""
         ahead, cids = list[_Part](), list[bytes]()
-        while len(ahead) < AHEAD_MAX and self._open():
+        while len(ahead) < READ_AHEAD_MAX and self._expand_head():
             part = self._parts.popleft()
             ahead.append(part)
-            if len(self._asked) + self._held >= AHEAD_MAX and len(ahead) > 1:
+            if len(self._requested) + self._buffered >= READ_AHEAD_MAX and len(ahead) > 1:
                 break
-            if part.data is None and not part.asked:
-                part.asked = True
-                duplicates = self._asked.setdefault(digest_untrusted(part.cid), [])
+            if part.data is None and not part.requested:
+                part.requested = True
+                duplicates = self._requested.setdefault(extract_digest_untrusted(part.cid), [])
                 duplicates.append(part)
                 if len(duplicates) == 1:
                     cids.append(part.cid)
         self._parts.extendleft(reversed(ahead))
         return cids
 
-    def wants(self, cid: bytes) -> bool:
+    def is_wanted(self, cid: bytes) -> bool:
         """Return whether the block was requested and has not arrived yet."""
-        return cid[-32:] in self._asked
+        return cid[-32:] in self._requested
 
-    def missing(self) -> list[bytes]:
+    def list_missing(self) -> list[bytes]:
         """Return the CIDs of the requested blocks that have not arrived yet."""
-        return [parts[0].cid for parts in self._asked.values()]
+        return [parts[0].cid for parts in self._requested.values()]
 
-    def take(self, block: bytes) -> bool:
+    def add_block(self, block: bytes) -> bool:
         """Add a block, or return False if it was not requested.
 
         Raise NotAFileError, or BadMessage if the file is malformed.
         """
-        parts = self._asked.pop(hashlib.sha256(block).digest(), ())
+        parts = self._requested.pop(hashlib.sha256(block).digest(), ())
         for part in parts:
             self._resolve(part, block)
         return bool(parts)
 
-    def ready(self) -> Iterator[bytes]:
+    def drain(self) -> Iterator[bytes]:
         """Yield the bytes that are available in order."""
         while self.is_ready:
             if data := self._parts.popleft().data:
-                self._held -= 1
+                self._buffered -= 1
                 yield data
 
-    def _open(self) -> bool:
+    def _expand_head(self) -> bool:
         """Replace the first part with its children. Return False if no parts remain."""
-        while self._parts and self._parts[0].within:
-            self._parts.extendleft(reversed(self._parts.popleft().within))
+        while self._parts and self._parts[0].children:
+            self._parts.extendleft(reversed(self._parts.popleft().children))
         return bool(self._parts)
 
     def _resolve(self, part: _Part, block: bytes) -> None:
@@ -110,17 +110,17 @@ class FileWalk:
         else:
             node = decode_node_untrusted(block)
             if not node.is_file:
-                raise NoFile(node)
+                raise NotAFileError(node)
             part.data = node.data
             size = len(node.data) + sum(link.size_bytes for link in node.links)
-            part.within = self._parts_of(node)
-        self._held += bool(part.data)
+            part.children = self._build_children(node)
+        self._buffered += bool(part.data)
         if part.size_bytes is None:
             self.size_bytes = size
         elif part.size_bytes != size:
             raise BadMessage(f"a part of the file has {size} bytes, expected {part.size_bytes}")
 
-    def _parts_of(self, node: DagNode) -> list[_Part]:
+    def _build_children(self, node: DagNode) -> list[_Part]:
         """Return the non-empty children of `node`. A small DAG of empty links could take forever to traverse."""
         children = [_Part(link.cid, link.size_bytes) for link in node.links if link.size_bytes]
         return [_Part(data=node.data), *children] if children and node.data else children

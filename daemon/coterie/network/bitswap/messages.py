@@ -9,7 +9,7 @@ from libp2p.bitswap.pb.bitswap_pb2 import Message as Pb
 
 from coterie.network.messaging.framing import READ_BYTES, MessageReader, write
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.formats.protobuf import sized
+from coterie_protocols.formats.protobuf import prefix_with_length
 
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
@@ -31,7 +31,7 @@ class Want:
 
     cid: bytes
     kind: Literal["block", "have", "cancel"] = "block"
-    or_told: bool = True
+    send_dont_have: bool = True
     """Whether to respond with DONT_HAVE if the block is missing."""
 
 
@@ -57,7 +57,7 @@ def decode_message_untrusted(data: bytes) -> BitswapMessage:
         entries = sorted(entries, key=lambda entry: (not entry.cancel, -entry.priority))[:WANTS_MAX]
     presences = message.blockPresences[:WANTS_MAX]
     return BitswapMessage(
-        wants=tuple(map(_want, entries)),
+        wants=tuple(map(_decode_want, entries)),
         replaces=message.wantlist.full,
         blocks=(*(block.data for block in message.payload), *message.blocks),
         present=tuple(presence.cid for presence in presences if presence.type == Pb.Have),
@@ -65,7 +65,7 @@ def decode_message_untrusted(data: bytes) -> BitswapMessage:
     )
 
 
-def _want(entry: Pb.Wantlist.Entry) -> Want:
+def _decode_want(entry: Pb.Wantlist.Entry) -> Want:
     if entry.cancel:
         return Want(entry.block, "cancel")
     return Want(entry.block, "have" if entry.wantType == Pb.Wantlist.Have else "block", entry.sendDontHave)
@@ -80,16 +80,16 @@ def encode_wants(wants: Iterable[Want]) -> bytes:
             priority=WANTS_MAX - number,
             cancel=want.kind == "cancel",
             wantType=Pb.Wantlist.Have if want.kind == "have" else Pb.Wantlist.Block,
-            sendDontHave=want.or_told,
+            sendDontHave=want.send_dont_have,
         )
     return message.SerializeToString()
 
 
-def encode_answers(blocks: Sequence[tuple[bytes, bytes]], present: Iterable[bytes], absent: Iterable[bytes]) -> bytes:
+def encode_responses(blocks: Sequence[tuple[bytes, bytes]], present: Iterable[bytes], absent: Iterable[bytes]) -> bytes:
     """Encode `blocks`, given as (requested CID, data) pairs, and the HAVE and DONT_HAVE presences."""
     message = Pb()
     for cid, data in blocks:
-        message.payload.add(prefix=cid_prefix(cid), data=data)
+        message.payload.add(prefix=get_cid_prefix(cid), data=data)
     for cid in present:
         message.blockPresences.add(cid=cid, type=Pb.Have)
     for cid in absent:
@@ -97,7 +97,7 @@ def encode_answers(blocks: Sequence[tuple[bytes, bytes]], present: Iterable[byte
     return message.SerializeToString()
 
 
-def cid_prefix(cid: bytes) -> bytes:
+def get_cid_prefix(cid: bytes) -> bytes:
     """Return the CID's version, codec, hash function and digest length. The CIDv0 prefix is made explicit."""
     return b"\x00\x70\x12\x20" if cid.startswith(b"\x12\x20") else cid[:-DIGEST_BYTES]
 
@@ -120,20 +120,20 @@ class BlockReader(MessageReader):
         self._bytes_max = bytes_max
         self._on_progress = on_progress
 
-    async def _length(self) -> int:
-        length = await super()._length()
+    async def _read_length(self) -> int:
+        length = await super()._read_length()
         if not self._bytes_max() < length <= MESSAGE_BYTES_MAX:
             return length
         while length:
-            length -= len(await self._take(min(length, READ_BYTES)))
+            length -= len(await self._read_exactly(min(length, READ_BYTES)))
         return 0
 
-    async def _more(self, wait_s: float) -> bool:
-        has_data = await super()._more(wait_s)
+    async def _fill_buffer(self, wait_s: float) -> bool:
+        has_data = await super()._fill_buffer(wait_s)
         self._on_progress()
         return has_data
 
 
 async def write_message(stream: "INetStream", message: bytes, timeout_s: float) -> None:
     """Write the whole message or raise StreamBroken."""
-    await write(stream, sized(message), timeout_s)
+    await write(stream, prefix_with_length(message), timeout_s)

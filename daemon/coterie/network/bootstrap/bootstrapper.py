@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from coterie.network.bootstrap.connector import NodeConnector, try_of
-from coterie.network.bootstrap.methods import Method, Names, Need
-from coterie.network.bootstrap.search import History, Search, SearchSettings, Try
-from coterie.network.discovery.acquaintance import Acquaintances
+from coterie.network.bootstrap.connector import NodeConnector, to_bootstrap_attempt
+from coterie.network.bootstrap.methods import BootstrapMethod, DnsaddrResolver, Need
+from coterie.network.bootstrap.search import BootstrapAttempt, BootstrapHistory, PeerSearch, SearchSettings
+from coterie.network.discovery.membership_handshake import MembershipHandshake
 from coterie.network.report import BootstrapReport
 from coterie.system.disk import DiskFailed
 from coterie_protocols.backoff import compute_backoff
 
 if TYPE_CHECKING:
-    from coterie.network.connections.dialling import Attempt
+    from coterie.network.connections.dialer import DialAttempt
     from coterie.network.node import Node
 
 log = structlog.get_logger(__name__)
 
-NEEDS: Final[Mapping[Need, str]] = {
+NEED_LABELS: Final[Mapping[Need, str]] = {
     "members": "members",
     "named": "peers listed in `bootstrap`",
     "neighbours": "public IPFS nodes",
@@ -35,9 +35,9 @@ class BootstrapSettings:
     """Connection targets and search intervals. Times are in seconds."""
 
     search: SearchSettings = field(default_factory=SearchSettings)
-    members_wanted: int = 3
+    members_min: int = 3
     """Search when fewer members than this are connected, unless the coterie has no more members."""
-    neighbours_wanted: int = 2
+    neighbors_min: int = 2
     """The target number of connected neighbors, if the public network is enabled."""
     check_interval_s: float = 5.0
     """The interval between checks of the connection count. Lost members are redialed immediately regardless."""
@@ -51,38 +51,38 @@ class Bootstrapper:
     def __init__(
         self,
         node: "Node",
-        handshake: Acquaintances,
-        methods: Iterable[Method],
+        handshake: MembershipHandshake,
+        methods: Iterable[BootstrapMethod],
         settings: BootstrapSettings,
         history_file: Path | None,
     ) -> None:
         """`history_file` persists the attempts across restarts."""
         self._node = node
-        self._acquaintances = handshake
+        self._handshake = handshake
         self._settings = settings
         self._methods = tuple(methods)
-        self._history = History(history_file)
-        self._wishes = trio.Event()
+        self._history = BootstrapHistory(history_file)
+        self._requested = trio.Event()
         self._round_ended = trio.Event()
         self._searching = False
         self._failures = 0
-        self._last = ""
+        self._last_outcome = ""
         self._ended_at = self._next_at = float("-inf")
-        node.dialler.watchers.append(self._watch)
+        node.dialer.watchers.append(self._record_attempt)
         node.reporters.bootstrap = self.report
 
-    def history(self) -> Sequence[Try]:
+    def get_history(self) -> Sequence[BootstrapAttempt]:
         """Return the most recent attempts, oldest first."""
-        return self._history.since()
+        return self._history.list_since()
 
-    async def look_now(self) -> Sequence[Try]:
+    async def search_now(self) -> Sequence[BootstrapAttempt]:
         """Run a search round even if no peer is needed, and return its attempts."""
         started_ms = self._node.wall_ms()
-        self._node.neighbours.start_afresh()
+        self._node.neighbors.reset()
         if not self._searching:
-            self._wishes.set()
+            self._requested.set()
         await self._round_ended.wait()
-        return self._history.since(started_ms)
+        return self._history.list_since(started_ms)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -90,48 +90,50 @@ class Bootstrapper:
             settings = self._settings
             connector = NodeConnector(
                 self._node,
-                Names(self._node.settings.dns_server),
-                self._acquaintances,
+                DnsaddrResolver(self._node.settings.dns_server),
+                self._handshake,
                 nursery,
-                settings.members_wanted,
-                settings.neighbours_wanted,
+                settings.members_min,
+                settings.neighbors_min,
                 self._history.add,
             )
-            search = Search(settings.search, self._methods, connector, self._history.add, self._node.wall_ms)
+            search = PeerSearch(settings.search, self._methods, connector, self._history.add, self._node.wall_ms)
             while True:
                 addresses_changed = self._node.addresses.changed
                 due = trio.current_time() >= self._next_at
-                if self._wishes.is_set() or (due and self._can_find(connector.lacking())):
-                    await self._look(search, connector)
-                elif not connector.lacking():
+                if self._requested.is_set() or (due and self._can_find(connector.get_needs())):
+                    await self._run_round(search, connector)
+                elif not connector.get_needs():
                     self._failures = 0
                 await self._wait(addresses_changed)
 
     def _can_find(self, needs: frozenset[Need]) -> bool:
-        return any(method.finds & needs for method in self._methods)
+        return any(method.satisfies & needs for method in self._methods)
 
     async def _wait(self, addresses_changed: trio.Event) -> None:
         """Wait for the next check, a search request or an address change. An address change resets the backoff."""
         remaining_s = max(0.0, self._next_at - trio.current_time())
         with trio.move_on_after(min(remaining_s or self._settings.check_interval_s, self._settings.check_interval_s)):
             async with trio.open_nursery() as nursery:
-                for event in (addresses_changed, self._wishes):
-                    nursery.start_soon(_end_when, event, nursery.cancel_scope)
+                for event in (addresses_changed, self._requested):
+                    nursery.start_soon(_cancel_when_set, event, nursery.cancel_scope)
         if addresses_changed.is_set():
             self._failures, self._next_at = 0, float("-inf")
 
-    async def _look(self, search: Search, connector: NodeConnector) -> None:
-        self._wishes, self._searching = trio.Event(), True
+    async def _run_round(self, search: PeerSearch, connector: NodeConnector) -> None:
+        self._requested, self._searching = trio.Event(), True
         started_ms = self._node.wall_ms()
         reached = await search.run()
-        needs = connector.lacking()
+        needs = connector.get_needs()
         self._searching = False
         self._failures = self._failures + 1 if needs else 0
         self._ended_at = trio.current_time()
-        self._next_at = self._ended_at + self._backoff_s()
-        previous_outcome, self._last = self._last, _outcome(reached, needs)
-        emit = log.debug if self._last == previous_outcome else log.info  # report an unchanged outcome only once
-        emit("peer search finished", outcome=self._last, attempts=len(self._history.since(started_ms)))
+        self._next_at = self._ended_at + self._get_retry_delay_s()
+        previous_outcome, self._last_outcome = self._last_outcome, _format_outcome(reached, needs)
+        emit = (
+            log.debug if self._last_outcome == previous_outcome else log.info
+        )  # report an unchanged outcome only once
+        emit("peer search finished", outcome=self._last_outcome, attempts=len(self._history.list_since(started_ms)))
         try:
             self._history.save()
         except DiskFailed as error:
@@ -139,17 +141,17 @@ class Bootstrapper:
         self._round_ended.set()
         self._round_ended = trio.Event()
 
-    def _backoff_s(self) -> float:
+    def _get_retry_delay_s(self) -> float:
         """Return an exponential delay with jitter, so that members do not search in lockstep after a power outage."""
         settings = self._settings
         delay_max_s = compute_backoff(min(self._failures, 16), settings.retry_base_s, settings.retry_cap_s)
         return delay_max_s * self._node.rng.uniform(0.5, 1.0)
 
-    def _watch(self, attempt: "Attempt") -> None:
+    def _record_attempt(self, attempt: "DialAttempt") -> None:
         """Record dials made during a search. Routine reconnect attempts at other times are not recorded."""
         if self._searching:
-            age_ms = round(1000 * (trio.current_time() - attempt.began))
-            self._history.add(try_of(attempt, self._node.wall_ms() - age_ms))
+            age_ms = round(1000 * (trio.current_time() - attempt.started_at))
+            self._history.add(to_bootstrap_attempt(attempt, self._node.wall_ms() - age_ms))
 
     def report(self) -> BootstrapReport:
         """Return the report for `coterie network status`."""
@@ -157,20 +159,20 @@ class Bootstrapper:
         waiting = self._failures > 0
         return BootstrapReport(
             state="running" if self._searching else "waiting" if waiting else "idle",
-            last=self._last,
-            last_age_s=now - self._ended_at if self._last else None,
+            last=self._last_outcome,
+            last_age_s=now - self._ended_at if self._last_outcome else None,
             next_in_s=max(0.0, self._next_at - now) if waiting and not self._searching else None,
         )
 
 
-async def _end_when(event: trio.Event, scope: trio.CancelScope) -> None:
+async def _cancel_when_set(event: trio.Event, scope: trio.CancelScope) -> None:
     await event.wait()
     scope.cancel()
 
 
-def _outcome(reached: int, needs: frozenset[Need]) -> str:
+def _format_outcome(reached: int, needs: frozenset[Need]) -> str:
     """Describe the outcome of a search round."""
     if not needs:
         return "all required peers are connected"
-    missing = " and ".join(NEEDS[need] for need in sorted(needs))
+    missing = " and ".join(NEED_LABELS[need] for need in sorted(needs))
     return f"reached {reached}, still too few {missing}" if reached else f"no peers reached, too few {missing}"

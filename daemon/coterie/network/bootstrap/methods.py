@@ -14,15 +14,15 @@ import dns.asyncresolver
 import dns.exception
 import trio
 
-from coterie.network.addresses import ADDRESS_CHARACTERS_MAX, CIRCUIT, FoundPeer, parts_of
-from coterie.network.connections.keepers import METHOD as KEEPING
-from coterie.network.connections.peer_book import PeerBook
+from coterie.network.addresses import ADDRESS_CHARACTERS_MAX, CIRCUIT, PeerInfo, split_multiaddr
+from coterie.network.connections.address_book import AddressBook
+from coterie.network.connections.reconnect import METHOD as KEEPING
 from coterie_protocols.identity import PeerId
 
 Need = Literal["named", "members", "neighbours"]
 """A kind of peer that is needed: peers listed in `bootstrap`, members, or public nodes."""
 
-KNOWN_MAX: Final = 32
+PEERS_PER_ROUND_MAX: Final = 32
 """The maximum number of known peers tried per round."""
 RELAYS_MAX: Final = 4
 """The maximum number of relays tried per member."""
@@ -45,7 +45,7 @@ class MethodPriority(IntEnum):
     RELAY = 60
 
 
-class Method(Protocol):
+class BootstrapMethod(Protocol):
     """A peer discovery method."""
 
     @property
@@ -59,20 +59,20 @@ class Method(Protocol):
         ...
 
     @property
-    def finds(self) -> frozenset[Need]:
+    def satisfies(self) -> frozenset[Need]:
         """The kinds of peers that the method can find."""
         ...
 
-    async def look(self) -> Sequence[FoundPeer]:
+    async def find_peers(self) -> Sequence[PeerInfo]:
         """Return the peers to dial, if any, within `lookup_timeout_s`. Raise DiscoveryError on failure."""
         ...
 
 
-class LookFailed(Exception):
+class DiscoveryError(Exception):
     """A discovery method failed. The message is shown to the user."""
 
 
-def peer_of(address: str) -> PeerId:
+def extract_peer_id(address: str) -> PeerId:
     """Return the peer ID of an address that ends in /p2p/<id>."""
     return PeerId(address.rpartition("/p2p/")[2])
 
@@ -84,11 +84,11 @@ class CustomPeers:
     addresses: Sequence[str]
     name: str = "custom"
     priority: MethodPriority = MethodPriority.CUSTOM
-    finds: frozenset[Need] = frozenset({"named"})
+    satisfies: frozenset[Need] = frozenset({"named"})
 
-    async def look(self) -> Sequence[FoundPeer]:
+    async def find_peers(self) -> Sequence[PeerInfo]:
         """Return the peers in their configured order."""
-        return [FoundPeer(peer_of(address), (address,)) for address in self.addresses]
+        return [PeerInfo(extract_peer_id(address), (address,)) for address in self.addresses]
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,50 +99,52 @@ class IpfsNodes:
     rng: Random
     name: str = "ipfs"
     priority: MethodPriority = MethodPriority.IPFS
-    finds: frozenset[Need] = frozenset({"neighbours"})
+    satisfies: frozenset[Need] = frozenset({"neighbours"})
 
-    async def look(self) -> Sequence[FoundPeer]:
+    async def find_peers(self) -> Sequence[PeerInfo]:
         """Return the nodes in random order to spread the load."""
         addresses = self.rng.sample(self.addresses, len(self.addresses))
-        return [FoundPeer(peer_of(address), (address,)) for address in addresses]
+        return [PeerInfo(extract_peer_id(address), (address,)) for address in addresses]
 
 
 @dataclass(frozen=True, slots=True)
 class KnownPeers:
     """Previously connected members and neighbors from the address book."""
 
-    book: PeerBook
+    address_book: AddressBook
     members: Callable[[], Collection[PeerId]]
     connected: Callable[[], Collection[PeerId]]
     name: str = KEEPING
     priority: MethodPriority = MethodPriority.REMEMBERED
-    finds: frozenset[Need] = frozenset({"members", "neighbours"})
+    satisfies: frozenset[Need] = frozenset({"members", "neighbours"})
 
-    async def look(self) -> Sequence[FoundPeer]:
+    async def find_peers(self) -> Sequence[PeerInfo]:
         """Return the disconnected members and neighbors, those most likely to be online first."""
         members, connected = self.members(), self.connected()
-        candidates = [entry.peer for entry in self.book.peers() if entry.kind == "neighbour" or entry.peer in members]
+        candidates = [
+            entry.peer for entry in self.address_book.list_peers() if entry.kind == "neighbour" or entry.peer in members
+        ]
         disconnected = [peer for peer in candidates if peer not in connected]
-        return [FoundPeer(peer, self.book.addresses(peer)) for peer in disconnected[:KNOWN_MAX]]
+        return [PeerInfo(peer, self.address_book.get_addresses(peer)) for peer in disconnected[:PEERS_PER_ROUND_MAX]]
 
 
 @dataclass(frozen=True, slots=True)
-class ThroughRelays:
+class RelayedPeers:
     """Tries connected peers as relays to members that cannot be reached directly."""
 
-    book: PeerBook
+    address_book: AddressBook
     missing: Callable[[], Collection[PeerId]]
     connected: Callable[[], Collection[PeerId]]
     name: str = "relay"
     priority: MethodPriority = MethodPriority.RELAY
-    finds: frozenset[Need] = frozenset({"members"})
+    satisfies: frozenset[Need] = frozenset({"members"})
 
-    async def look(self) -> Sequence[FoundPeer]:
+    async def find_peers(self) -> Sequence[PeerInfo]:
         """Return each missing member with a circuit address for each candidate relay, in case it has a reservation."""
-        candidates = [(peer, self.book.addresses(peer)) for peer in sorted(self.connected())]
+        candidates = [(peer, self.address_book.get_addresses(peer)) for peer in sorted(self.connected())]
         relays = [f"{addresses[0]}/p2p/{peer}{CIRCUIT}" for peer, addresses in candidates if addresses]
         direct = tuple(relay for relay in relays if relay.count(CIRCUIT) == 1)[:RELAYS_MAX]
-        return [FoundPeer(peer, direct) for peer in sorted(self.missing())[:KNOWN_MAX] if direct]
+        return [PeerInfo(peer, direct) for peer in sorted(self.missing())[:PEERS_PER_ROUND_MAX] if direct]
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,14 +153,14 @@ class DiscoveryMethod:
 
     name: str
     priority: MethodPriority
-    ask: Callable[[], Awaitable[Sequence[FoundPeer]]]
-    finds: frozenset[Need] = frozenset({"members"})
+    discover: Callable[[], Awaitable[Sequence[PeerInfo]]]
+    satisfies: frozenset[Need] = frozenset({"members"})
 
-    async def look(self) -> Sequence[FoundPeer]:
-        return await self.ask()
+    async def find_peers(self) -> Sequence[PeerInfo]:
+        return await self.discover()
 
 
-class Names:
+class DnsaddrResolver:
     """Resolves /dnsaddr names using the given DNS server (`host` or `host:port`) or the system's servers."""
 
     def __init__(self, server: str | None) -> None:
@@ -169,15 +171,15 @@ class Names:
 
         Other addresses are returned unchanged. Raise DiscoveryError if the lookup fails or finds no address.
         """
-        if parts_of(address)[0] != "dnsaddr":
+        if split_multiaddr(address)[0] != "dnsaddr":
             return (address,)
         suffix = "/p2p/" + address.rpartition("/p2p/")[2]
-        names, resolved = [parts_of(address)[1]], set[str]()
+        names, resolved = [split_multiaddr(address)[1]], set[str]()
         for number, name in enumerate(names):  # The list grows during iteration.
             if number >= NAMES_MAX:
                 break
-            for text in await self._ask(name):
-                parts = parts_of(text)
+            for text in await self._query(name):
+                parts = split_multiaddr(text)
                 if not text.endswith(suffix) or len(text) > ADDRESS_CHARACTERS_MAX:
                     continue
                 if parts[0] != "dnsaddr":
@@ -185,31 +187,31 @@ class Names:
                 elif parts[1] not in names:
                     names.append(parts[1])
         if not resolved:
-            raise LookFailed(f"{names[0]} has no address for this peer")
+            raise DiscoveryError(f"{names[0]} has no address for this peer")
         return tuple(sorted(resolved)[:ADDRESSES_MAX])  # DNS records are unordered.
 
-    async def _ask(self, name: str) -> Sequence[str]:
+    async def _query(self, name: str) -> Sequence[str]:
         try:
             with trio.fail_after(LOOKUP_TIMEOUT_S):
-                response = await self._resolver().resolve(f"_dnsaddr.{name}", "TXT", search=False)
+                response = await self._create_resolver().resolve(f"_dnsaddr.{name}", "TXT", search=False)
         except trio.TooSlowError:
-            raise LookFailed(f"DNS lookup of {name} timed out") from None
+            raise DiscoveryError(f"DNS lookup of {name} timed out") from None
         except (dns.exception.DNSException, OSError) as error:
-            raise LookFailed(f"{name}: {error}") from error
+            raise DiscoveryError(f"{name}: {error}") from error
         values = (b"".join(record.strings).decode(errors="replace") for record in response)
         return [text.removeprefix(PREFIX) for text in values if text.startswith(PREFIX + "/")]
 
-    def _resolver(self) -> dns.asyncresolver.Resolver:
+    def _create_resolver(self) -> dns.asyncresolver.Resolver:
         """Create a resolver for each query, because the system's DNS servers change with the network."""
         resolver = dns.asyncresolver.Resolver(configure=self._server is None)
         resolver.lifetime = LOOKUP_TIMEOUT_S
         if self._server is not None:
-            host, port = _host_and_port(self._server)
+            host, port = _split_host_port(self._server)
             resolver.nameservers, resolver.port = [host], port
         return resolver
 
 
-def _host_and_port(server: str) -> tuple[str, int]:
+def _split_host_port(server: str) -> tuple[str, int]:
     """Parse `192.0.2.53`, `192.0.2.53:5353`, `[2001:db8::53]` or `[2001:db8::53]:5353`."""
     host, colon, port = server.rpartition(":")
     if not colon or server.endswith("]"):

@@ -18,9 +18,9 @@ import psutil
 import structlog
 import trio
 
-from coterie.network.connections.keepers import Keepers
-from coterie.network.connections.neighbours import Neighbours
-from coterie.network.connections.table import Connections
+from coterie.network.connections.neighbors import Neighbors
+from coterie.network.connections.reconnect import Reconnector
+from coterie.network.connections.table import ConnectionTable
 from coterie.network.own_addresses import OwnAddresses
 from coterie.system.wall_clock import unix_ms
 
@@ -36,14 +36,14 @@ Interfaces = frozenset[tuple[str, str]]
 _ROUTES: Final = Path("/proc/net/route")
 _UP_AND_GATEWAY: Final = 0x1 | 0x2
 """RTF_UP and RTF_GATEWAY of linux/route.h."""
-_DISCARD: Final = 9
+_DISCARD_PORT: Final = 9
 
 TICK_S: Final = 10.0
 ASLEEP_S_MIN: Final = 5.0
 """The smallest clock jump treated as sleep. Smaller jumps are clock adjustments."""
 
 
-def wall_ahead_s() -> float:
+def get_clock_offset_s() -> float:
     """Return the offset of the wall clock from CLOCK_MONOTONIC, which stops during suspend.
 
     The offset jumps when the machine wakes up or a paused virtual machine resumes.
@@ -51,22 +51,22 @@ def wall_ahead_s() -> float:
     return unix_ms() / 1000 - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
-class NetworkChanges:
+class NetworkChangeMonitor:
     """The network component that detects these events and triggers a refresh."""
 
     def __init__(
         self,
         addresses: OwnAddresses,
-        connections: Connections,
-        reconnector: Keepers,
-        neighbors: Neighbours,
-        clock_offset_s: Callable[[], float] = wall_ahead_s,
+        connections: ConnectionTable,
+        reconnector: Reconnector,
+        neighbors: Neighbors,
+        clock_offset_s: Callable[[], float] = get_clock_offset_s,
     ) -> None:
         self._addresses = addresses
         self._connections = connections
-        self._keepers = reconnector
-        self._neighbours = neighbors
-        self._wall_ahead_s = clock_offset_s
+        self._reconnector = reconnector
+        self._neighbors = neighbors
+        self._clock_offset_s = clock_offset_s
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -74,12 +74,12 @@ class NetworkChanges:
             nursery.start_soon(self._watch_interfaces)
             nursery.start_soon(self._watch_sleep)
 
-    def look_again(self) -> None:
+    def refresh(self) -> None:
         """Re-advertise addresses, probe all connections and redial disconnected members."""
-        self._addresses.look_again()
-        self._connections.doubt_all()
-        self._neighbours.start_afresh()
-        self._keepers.start_afresh()
+        self._addresses.notify_changed()
+        self._connections.probe_all()
+        self._neighbors.reset()
+        self._reconnector.reset()
 
     async def _watch_interfaces(self) -> None:
         try:
@@ -89,23 +89,23 @@ class NetworkChanges:
             return
         with closing(watch):
             while True:
-                await watch.changed()
+                await watch.wait_for_change()
                 log.info("local addresses changed")
-                self.look_again()
+                self.refresh()
 
     async def _watch_sleep(self) -> None:
         """Check the clock offset every `TICK_S`. The timer expires immediately on wake-up; see `BootClock`."""
-        offset_s = self._wall_ahead_s()
+        offset_s = self._clock_offset_s()
         while True:
             await trio.sleep(TICK_S)
-            asleep_s = self._wall_ahead_s() - offset_s
+            asleep_s = self._clock_offset_s() - offset_s
             offset_s += asleep_s
             if asleep_s >= ASLEEP_S_MIN:
                 log.info("resumed from sleep", asleep_s=round(asleep_s))
-                self.look_again()
+                self.refresh()
 
 
-def interfaces_now() -> Interfaces:
+def get_interfaces() -> Interfaces:
     """Return the (interface, address) pairs that are up.
 
     Loopback and link-local addresses, such as those added for each container, are ignored because they do not affect
@@ -129,21 +129,21 @@ class InterfaceWatch:
     def __init__(self) -> None:
         netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
         netlink.bind((0, LINK_GROUP | IPV4_ADDRESS_GROUP | IPV6_ADDRESS_GROUP))
-        self._news = trio.socket.from_stdlib_socket(netlink)
-        self._known = interfaces_now()
+        self._netlink = trio.socket.from_stdlib_socket(netlink)
+        self._interfaces = get_interfaces()
 
-    async def changed(self) -> None:
+    async def wait_for_change(self) -> None:
         """Wait until the interfaces differ from those at the previous return."""
         while True:
             with suppress(OSError):  # ENOBUFS: the kernel dropped notifications.
-                await self._news.recv(MESSAGE_BYTES_MAX)
+                await self._netlink.recv(MESSAGE_BYTES_MAX)
             await trio.sleep(SETTLE_S)
-            previous, self._known = self._known, interfaces_now()
-            if previous != self._known:
+            previous, self._interfaces = self._interfaces, get_interfaces()
+            if previous != self._interfaces:
                 return
 
     def close(self) -> None:
-        self._news.close()
+        self._netlink.close()
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,19 +151,19 @@ class DefaultGateway:
     """The default gateway and the local address used to reach it."""
 
     host: IPv4Address
-    own_host: IPv4Address
+    local_host: IPv4Address
 
 
-def default_gateway() -> DefaultGateway | None:
+def find_default_gateway() -> DefaultGateway | None:
     """Return the IPv4 default gateway, or None if there is none or it cannot be determined."""
     try:
-        host = gateway_in(_ROUTES.read_text())
-        return DefaultGateway(host, _own_host_towards(host)) if host else None
+        host = parse_default_gateway(_ROUTES.read_text())
+        return DefaultGateway(host, _get_source_address(host)) if host else None
     except OSError:
         return None
 
 
-async def until_moved(
+async def wait_for_gateway_change(
     current: DefaultGateway | None,
     find: Callable[[], DefaultGateway | None],
     addresses: OwnAddresses,
@@ -178,7 +178,7 @@ async def until_moved(
             await addresses.changed.wait()
 
 
-def gateway_in(routes: str) -> IPv4Address | None:
+def parse_default_gateway(routes: str) -> IPv4Address | None:
     """Return the gateway of the lowest-metric default route in the contents of /proc/net/route."""
     candidates: list[tuple[int, IPv4Address]] = []
     for line in routes.splitlines()[1:]:
@@ -189,8 +189,8 @@ def gateway_in(routes: str) -> IPv4Address | None:
     return min(candidates)[1] if candidates else None
 
 
-def _own_host_towards(host: IPv4Address) -> IPv4Address:
+def _get_source_address(host: IPv4Address) -> IPv4Address:
     """Return the local address used to reach `host`, or raise OSError. Connecting a UDP socket sends nothing."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.connect((str(host), _DISCARD))
+        probe.connect((str(host), _DISCARD_PORT))
         return IPv4Address(probe.getsockname()[0])

@@ -14,72 +14,78 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from coterie.network.addresses import dialable_untrusted, is_loopback, own_networks
-from coterie.network.connections.peer_book import ADDRESSES_MAX, OwnNetworks, PeerBook
-from coterie.network.report import Tally
-from coterie.ports.network import Source
+from coterie.network.addresses import get_local_networks, is_loopback, parse_dialable_untrusted
+from coterie.network.connections.address_book import ADDRESSES_MAX, AddressBook, LocalNetworks
+from coterie.network.report import LiveCounters
+from coterie.ports.network import AddressSource
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:
     from coterie.network.addresses import Multiaddr
 
-NETWORKS_S: Final = 5.0
+NETWORKS_CACHE_S: Final = 5.0
 """How long the list of local networks is cached."""
 
 
-class Targets:
+class DialTargets:
     """Filters addresses down to those that this machine may dial."""
 
-    def __init__(self, address_book: PeerBook, listen_addresses: Callable[[], Sequence[str]], counters: Tally) -> None:
+    def __init__(
+        self, address_book: AddressBook, listen_addresses: Callable[[], Sequence[str]], counters: LiveCounters
+    ) -> None:
         """`listen_addresses` returns the bound addresses."""
-        self._book = address_book
-        self._listened = listen_addresses
-        self._tally = counters
-        self._networks: OwnNetworks = ()
+        self._address_book = address_book
+        self._listen_addresses = listen_addresses
+        self._counters = counters
+        self._networks: LocalNetworks = ()
         self._networks_until = float("-inf")
 
-    def of(self, peer: PeerId) -> "tuple[Multiaddr, ...]":
+    def get_addresses(self, peer: PeerId) -> "tuple[Multiaddr, ...]":
         """Return the addresses at which to dial `peer`, best first."""
-        stored = self._book.find(peer)
-        sources: dict[str, Source] = {entry.address: entry.source for entry in stored.addresses} if stored else {}
+        stored = self._address_book.find(peer)
+        sources: dict[str, AddressSource] = (
+            {entry.address: entry.source for entry in stored.addresses} if stored else {}
+        )
         if trio.current_time() > self._networks_until:  # Listing the interfaces costs half as much as a dial.
-            self._networks, self._networks_until = own_networks(), trio.current_time() + NETWORKS_S
-        ranked = self._book.addresses(peer, self._networks)
-        return self._checked(peer, {address: sources[address] for address in ranked})
+            self._networks, self._networks_until = get_local_networks(), trio.current_time() + NETWORKS_CACHE_S
+        ranked = self._address_book.get_addresses(peer, self._networks)
+        return self._filter(peer, {address: sources[address] for address in ranked})
 
-    def among(self, peer: PeerId, addresses: Iterable[str], source: Source = "found") -> "tuple[Multiaddr, ...]":
+    def filter_addresses(
+        self, peer: PeerId, addresses: Iterable[str], source: AddressSource = "found"
+    ) -> "tuple[Multiaddr, ...]":
         """Return the dialable subset of `addresses`, for a peer that is not in the address book."""
-        return self._checked(peer, dict.fromkeys(islice(addresses, ADDRESSES_MAX), source))
+        return self._filter(peer, dict.fromkeys(islice(addresses, ADDRESSES_MAX), source))
 
-    def _checked(self, peer: PeerId, sources: Mapping[str, Source]) -> "tuple[Multiaddr, ...]":
+    def _filter(self, peer: PeerId, sources: Mapping[str, AddressSource]) -> "tuple[Multiaddr, ...]":
         dialable: dict[Multiaddr, None] = {}
         for text, source in sources.items():
-            address = dialable_untrusted(text, peer)
-            if address and self._is_for_us(text, source):
+            address = parse_dialable_untrusted(text, peer)
+            if address and self._is_allowed(text, source):
                 dialable[address] = None
             else:
-                self._tally.dropped["address not dialable"] += 1
+                self._counters.dropped["address not dialable"] += 1
         return tuple(dialable)
 
-    def _is_for_us(self, address: str, source: Source) -> bool:
+    def _is_allowed(self, address: str, source: AddressSource) -> bool:
         """Prevent other peers from directing dials at local services.
 
         Loopback is allowed only if the user configured the address, or if this peer listens only on loopback and all of
         its peers are therefore local.
         """
-        return source == "given" or not is_loopback(address) or all(map(is_loopback, self._listened()))
+        return source == "given" or not is_loopback(address) or all(map(is_loopback, self._listen_addresses()))
 
 
-def chosen(local_peer: PeerId, others: Iterable[PeerId], count: int) -> frozenset[PeerId]:
+def select_ring_peers(local_peer: PeerId, others: Iterable[PeerId], count: int) -> frozenset[PeerId]:
     """Return the `count` peers among `others` that `local_peer` dials, or all of them if there are no more."""
-    ring = sorted({(_place(peer), peer) for peer in others if peer != local_peer})
+    ring = sorted({(_get_ring_position(peer), peer) for peer in others if peer != local_peer})
     if len(ring) <= count:
         return frozenset(peer for _, peer in ring)
-    start = bisect(ring, (_place(local_peer), local_peer))
+    start = bisect(ring, (_get_ring_position(local_peer), local_peer))
     steps = [len(ring) >> halvings for halvings in range(1, len(ring).bit_length())]
     order = dict.fromkeys([*steps, *range(len(ring))])
     return frozenset(ring[(start + step) % len(ring)][1] for step in list(order)[:count])
 
 
-def _place(peer: PeerId) -> bytes:
+def _get_ring_position(peer: PeerId) -> bytes:
     return hashlib.sha256(peer.encode()).digest()

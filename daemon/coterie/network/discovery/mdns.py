@@ -26,16 +26,16 @@ from zeroconf._protocol.outgoing import DNSOutgoing
 from coterie.network.addresses import (
     ADDRESS_CHARACTERS_MAX,
     ADDRESSES_MAX,
-    FoundPeer,
+    PeerInfo,
     expand_wildcards,
-    ip_of,
-    parts_of,
+    extract_ip,
+    split_multiaddr,
 )
-from coterie.network.discovery.acquaintance import Acquaintances
+from coterie.network.discovery.membership_handshake import MembershipHandshake
 from coterie.network.node import Node
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId, decode_peer_id_untrusted
-from coterie_protocols.membership.rendezvous import epochs_at, local_name
+from coterie_protocols.membership.rendezvous import derive_local_name, get_active_epochs
 
 log = structlog.get_logger(__name__)
 
@@ -45,23 +45,23 @@ _KEY: Final = b"dnsaddr="
 _STRING_BYTES_MAX: Final = 255
 
 METHOD: Final = "mdns"
-QUESTIONS: Final = 2
+STARTUP_QUERIES: Final = 2
 """The number of queries after the first one, which is sent before the service is registered."""
-QUESTION_INTERVAL_S: Final = 1.0
+QUERY_INTERVAL_S: Final = 1.0
 CHECK_INTERVAL_S: Final = 30.0
 """The interval for checking for interface or name changes and querying for missing members."""
-ANSWER_S: Final = 1.0
+RESPONSE_WAIT_S: Final = 1.0
 """How long to wait for responses. RFC 6762, section 6, allows a delay of half a second."""
 CLOSE_TIMEOUT_S: Final = 1.0
-HEARD_MAX: Final = 64
+RECORDS_QUEUED_MAX: Final = 64
 """The maximum number of unprocessed records. The oldest are dropped first."""
 SEEN_MAX: Final = 256
-MEETINGS_MAX: Final = 8
+HANDSHAKES_MAX: Final = 8
 _QUERY, _PTR, _IN = 0, 12, 1
 
 
 @dataclass(frozen=True, slots=True)
-class _OwnRecords:
+class _LocalRecords:
     """The advertised service: its interfaces, instance names, port and TXT record."""
 
     interfaces: tuple[str, ...]
@@ -70,146 +70,146 @@ class _OwnRecords:
     text: bytes
 
 
-class Mdns:
+class MdnsDiscovery:
     """Advertises this peer on the local network and connects to the members that it discovers."""
 
-    def __init__(self, node: Node, handshake: Acquaintances) -> None:
+    def __init__(self, node: Node, handshake: MembershipHandshake) -> None:
         self._node = node
-        self._acquaintances = handshake
-        self._heard: deque[tuple[str, bytes]] = deque(maxlen=HEARD_MAX)
-        self._news = trio.Event()
-        self._seen: dict[PeerId, FoundPeer] = {}
-        self._meetings: set[PeerId] = set()
-        self._ask: Callable[[], None] = lambda: None
+        self._handshake = handshake
+        self._received: deque[tuple[str, bytes]] = deque(maxlen=RECORDS_QUEUED_MAX)
+        self._record_received = trio.Event()
+        self._seen: dict[PeerId, PeerInfo] = {}
+        self._handshakes: set[PeerId] = set()
+        self._query: Callable[[], None] = lambda: None
 
-    async def look(self) -> list[FoundPeer]:
+    async def find_peers(self) -> list[PeerInfo]:
         """Send a query and return the members that respond. Each is dialed as soon as its response arrives."""
         self._seen.clear()
-        self._ask()
-        await trio.sleep(ANSWER_S)
+        self._query()
+        await trio.sleep(RESPONSE_WAIT_S)
         return list(self._seen.values())
 
     async def run(self) -> None:
         """Run until cancelled."""
         last_error = ""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._hear_all, nursery)
+            nursery.start_soon(self._process_records, nursery)
             while True:
-                records = self._own_records()
+                records = self._build_local_records()
                 if records is None:
-                    await self._change()
+                    await self._wait_for_change()
                     continue
                 try:
-                    async with self._showing(records):
-                        await self._ask_around(records)
+                    async with self._advertise(records):
+                        await self._query_until_changed(records)
                 except (OSError, ZeroconfError) as error:  # For example, an interface has just disappeared.
                     emit = log.debug if last_error == str(error) else log.warning
                     emit("mDNS failed; members on the local network cannot discover this peer", reason=str(error))
                     last_error = str(error)
-                    await self._change()
+                    await self._wait_for_change()
 
-    async def _ask_around(self, records: _OwnRecords) -> None:
+    async def _query_until_changed(self, records: _LocalRecords) -> None:
         """Send the startup queries, then query periodically while members are missing. Return when the records
         change.
         """
-        for _ in range(QUESTIONS):
-            self._ask()
-            await trio.sleep(QUESTION_INTERVAL_S)
-        while self._own_records() == records:
+        for _ in range(STARTUP_QUERIES):
+            self._query()
+            await trio.sleep(QUERY_INTERVAL_S)
+        while self._build_local_records() == records:
             if self._node.missing():
-                self._ask()
-            await self._change()
+                self._query()
+            await self._wait_for_change()
 
-    async def _change(self) -> None:
+    async def _wait_for_change(self) -> None:
         """Wait for an address or alias change, or for `CHECK_INTERVAL_S`."""
         with trio.move_on_after(CHECK_INTERVAL_S):
             async with trio.open_nursery() as nursery:
                 for changed in (self._node.addresses.changed, self._node.aliases.changed):
-                    nursery.start_soon(_end_at, changed, nursery.cancel_scope)
+                    nursery.start_soon(_cancel_when_set, changed, nursery.cancel_scope)
 
-    def _own_records(self) -> _OwnRecords | None:
+    def _build_local_records(self) -> _LocalRecords | None:
         """Return the records to advertise, or None if there is no suitable interface."""
         loopback = self._node.settings.mdns == "loopback"
         bound = map(str, expand_wildcards(self._node.host.get_transport_addrs()))
-        addresses = [text for text in bound if (ip := ip_of(text)) and ip.is_loopback == loopback]
-        interfaces = [parts_of(text)[1] for text in addresses if text.startswith("/ip4/")]
+        addresses = [text for text in bound if (ip := extract_ip(text)) and ip.is_loopback == loopback]
+        interfaces = [split_multiaddr(text)[1] for text in addresses if text.startswith("/ip4/")]
         if not interfaces:
             return None
-        return _OwnRecords(
+        return _LocalRecords(
             interfaces=tuple(dict.fromkeys(interfaces)),
-            names=self._names(self._node.own),
-            port=int(parts_of(addresses[0])[3]),
-            text=text_of(self._node.own, addresses),
+            names=self._get_instance_names(self._node.peer_id),
+            port=int(split_multiaddr(addresses[0])[3]),
+            text=encode_txt_record(self._node.peer_id, addresses),
         )
 
-    def _names(self, peer: PeerId) -> tuple[str, ...]:
-        epochs, aliases = epochs_at(self._node.wall_ms()), self._node.aliases.now.spoken
-        return tuple(local_name(alias, epoch, peer) for alias in aliases for epoch in epochs)
+    def _get_instance_names(self, peer: PeerId) -> tuple[str, ...]:
+        epochs, aliases = get_active_epochs(self._node.wall_ms()), self._node.aliases.current.published
+        return tuple(derive_local_name(alias, epoch, peer) for alias in aliases for epoch in epochs)
 
     @asynccontextmanager
-    async def _showing(self, records: _OwnRecords) -> AsyncGenerator[None]:
+    async def _advertise(self, records: _LocalRecords) -> AsyncGenerator[None]:
         """Respond to queries and enable `_query` for the duration of the context. May raise OSError."""
         zeroconf = await trio.to_thread.run_sync(
             partial(Zeroconf, interfaces=list(records.interfaces), use_asyncio=False)
         )
         try:
-            zeroconf.add_listener(_RecordListener(self._heard, self._wake), None)
-            self._ask = partial(_ask, zeroconf)
-            self._ask()
+            zeroconf.add_listener(_RecordListener(self._received, self._wake), None)
+            self._query = partial(_send_query, zeroconf)
+            self._query()
             for name in records.names:
                 await trio.to_thread.run_sync(_register, zeroconf, name, records, abandon_on_cancel=True)
             yield
         finally:
-            self._ask = lambda: None
+            self._query = lambda: None
             with trio.CancelScope(deadline=trio.current_time() + CLOSE_TIMEOUT_S, shield=True):
                 await trio.to_thread.run_sync(zeroconf.close, abandon_on_cancel=True)
 
     def _wake(self) -> None:
-        self._news.set()
+        self._record_received.set()
 
-    async def _hear_all(self, nursery: trio.Nursery) -> None:
+    async def _process_records(self, nursery: trio.Nursery) -> None:
         while True:
-            await self._news.wait()
-            self._news = trio.Event()
-            while self._heard:
-                info = self._member_untrusted(*self._heard.popleft())
+            await self._record_received.wait()
+            self._record_received = trio.Event()
+            while self._received:
+                info = self._parse_member_untrusted(*self._received.popleft())
                 if info is not None:
-                    self._see(info, nursery)
+                    self._on_member_found(info, nursery)
 
-    def _member_untrusted(self, name: str, text: bytes) -> FoundPeer | None:
+    def _parse_member_untrusted(self, name: str, text: bytes) -> PeerInfo | None:
         """Return the advertised peer if it is a known member or uses a name that only members can compute.
 
         Accepting known members under any name finds those that were offline when the aliases rotated. Forged addresses
         only cost a few failed dials, because the handshake authenticates the peer.
         """
         try:
-            info = found_in_untrusted(text)
+            info = decode_txt_record_untrusted(text)
         except BadMessage:
             return None
-        if info.peer == self._node.own:
+        if info.peer == self._node.peer_id:
             return None
-        if not self._node.is_member(info.peer) and name not in self._names(info.peer):
+        if not self._node.is_member(info.peer) and name not in self._get_instance_names(info.peer):
             return None
         loopback = self._node.settings.mdns == "loopback"
-        addresses = [text for text in info.addresses if (ip := ip_of(text)) and ip.is_loopback == loopback]
-        return FoundPeer(info.peer, tuple(addresses))
+        addresses = [text for text in info.addresses if (ip := extract_ip(text)) and ip.is_loopback == loopback]
+        return PeerInfo(info.peer, tuple(addresses))
 
-    def _see(self, info: FoundPeer, nursery: trio.Nursery) -> None:
+    def _on_member_found(self, info: PeerInfo, nursery: trio.Nursery) -> None:
         if len(self._seen) < SEEN_MAX:
             self._seen[info.peer] = info
-        is_handled = self._node.connections.contact(info.peer) is not None or info.peer in self._meetings
-        if not is_handled and len(self._meetings) < MEETINGS_MAX:
-            self._meetings.add(info.peer)
-            nursery.start_soon(self._meet, info)
+        is_handled = self._node.connections.get_session(info.peer) is not None or info.peer in self._handshakes
+        if not is_handled and len(self._handshakes) < HANDSHAKES_MAX:
+            self._handshakes.add(info.peer)
+            nursery.start_soon(self._connect, info)
 
-    async def _meet(self, info: FoundPeer) -> None:
+    async def _connect(self, info: PeerInfo) -> None:
         try:
-            await self._acquaintances.meet(info, METHOD)
+            await self._handshake.connect_and_verify(info, METHOD)
         finally:
-            self._meetings.discard(info.peer)
+            self._handshakes.discard(info.peer)
 
 
-async def _end_at(event: trio.Event, scope: trio.CancelScope) -> None:
+async def _cancel_when_set(event: trio.Event, scope: trio.CancelScope) -> None:
     await event.wait()
     scope.cancel()
 
@@ -218,7 +218,7 @@ class _RecordListener(RecordUpdateListener):
     """Passes the TXT records of libp2p nodes from the zeroconf thread to trio."""
 
     def __init__(self, received: deque[tuple[str, bytes]], wake: Callable[[], None]) -> None:
-        self._heard = received
+        self._received = received
         self._wake = wake
         self._trio = trio.lowlevel.current_trio_token()
 
@@ -229,33 +229,33 @@ class _RecordListener(RecordUpdateListener):
             (text.name.lower().removesuffix(f".{SERVICE}"), text.text) for text in txt_records if _is_libp2p(text)
         ]
         if libp2p_records:
-            self._heard.extend(libp2p_records)
+            self._received.extend(libp2p_records)
             with suppress(trio.RunFinishedError):
                 self._trio.run_sync_soon(self._wake, idempotent=True)
 
 
-def text_of(peer: PeerId, addresses: Iterable[str]) -> bytes:
+def encode_txt_record(peer: PeerId, addresses: Iterable[str]) -> bytes:
     """Encode up to `ADDRESSES_MAX` addresses as the length-prefixed strings of a TXT record."""
     strings = (_KEY + f"{address}/p2p/{peer}".encode() for address in addresses)
     valid = [string for string in strings if len(string) <= _STRING_BYTES_MAX]
     return b"".join(bytes([len(string)]) + string for string in valid[:ADDRESSES_MAX])
 
 
-def found_in_untrusted(text: bytes) -> FoundPeer:
+def decode_txt_record_untrusted(text: bytes) -> PeerInfo:
     """Decode a TXT record. Raise BadMessage unless it names exactly one peer with a supported ID."""
     addresses: dict[str, None] = {}
     peers: set[str] = set()
-    for string in _strings(text[:TEXT_BYTES_MAX]):
+    for string in _iter_strings(text[:TEXT_BYTES_MAX]):
         address, separator, peer = string.removeprefix(_KEY).decode(errors="replace").rpartition("/p2p/")
         if string.startswith(_KEY) and separator and len(address) <= ADDRESS_CHARACTERS_MAX:
             peers.add(peer)
             addresses[address] = None
     if len(peers) != 1:
         raise BadMessage("the TXT record must name exactly one peer")
-    return FoundPeer(decode_peer_id_untrusted(peers.pop()), tuple(addresses)[:ADDRESSES_MAX])
+    return PeerInfo(decode_peer_id_untrusted(peers.pop()), tuple(addresses)[:ADDRESSES_MAX])
 
 
-def _strings(text: bytes) -> Iterator[bytes]:
+def _iter_strings(text: bytes) -> Iterator[bytes]:
     while text:
         length = text[0]
         yield text[1 : 1 + length]
@@ -266,7 +266,7 @@ def _is_libp2p(text: DNSText) -> bool:
     return text.name.lower().endswith(f".{SERVICE}")
 
 
-def _register(zeroconf: Zeroconf, name: str, records: _OwnRecords) -> None:
+def _register(zeroconf: Zeroconf, name: str, records: _LocalRecords) -> None:
     """Register and announce the service under `name`. Blocks for a second or two."""
     info = ServiceInfo(
         SERVICE,
@@ -279,7 +279,7 @@ def _register(zeroconf: Zeroconf, name: str, records: _OwnRecords) -> None:
     zeroconf.register_service(info, cooperating_responders=True)  # The names are unique, so skip conflict probing.
 
 
-def _ask(zeroconf: Zeroconf) -> None:
+def _send_query(zeroconf: Zeroconf) -> None:
     query = DNSOutgoing(_QUERY)
     query.add_question(DNSQuestion(SERVICE, _PTR, _IN))
     zeroconf.send(query)

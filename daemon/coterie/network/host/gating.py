@@ -15,62 +15,64 @@ from coterie_protocols.identity import PeerId
 class Trust(IntEnum):
     """The trust levels, lowest first."""
 
-    STRANGER = 0
-    NEIGHBOUR = 1
+    UNTRUSTED = 0
+    NEIGHBOR = 1
     """A non-member that this peer chose to connect to, such as a DHT node or a relay."""
     MEMBER = 2
 
 
-TrustOf = Callable[[PeerId], Trust]
+TrustLookup = Callable[[PeerId], Trust]
 
 _BITSWAP: Final = "/ipfs/bitswap/1.2.0"
 _RELAY: Final = "/libp2p/circuit/relay/0.2.0/hop"
 
-OPEN_TO: Final[Mapping[str, Trust]] = {
+REQUIRED_TRUST: Final[Mapping[str, Trust]] = {
     # A joining peer presents its invitation and is then admitted or disconnected (`frames`). Its announcements are
     # accepted on the existing stream once it is a member (`gossip`).
-    "/coterie/frames/1": Trust.STRANGER,
-    "/meshsub/1.1.0": Trust.STRANGER,
-    "/meshsub/1.0.0": Trust.STRANGER,
+    "/coterie/frames/1": Trust.UNTRUSTED,
+    "/meshsub/1.1.0": Trust.UNTRUSTED,
+    "/meshsub/1.0.0": Trust.UNTRUSTED,
     # Reveals nothing to peers that do not know the coterie.
-    "/coterie/acquaintance/1": Trust.STRANGER,
+    "/coterie/acquaintance/1": Trust.UNTRUSTED,
     "/coterie/fetch/1": Trust.MEMBER,
     # Expected of every libp2p node.
-    "/ipfs/id/1.0.0": Trust.STRANGER,
-    "/ipfs/ping/1.0.0": Trust.STRANGER,
+    "/ipfs/id/1.0.0": Trust.UNTRUSTED,
+    "/ipfs/ping/1.0.0": Trust.UNTRUSTED,
     # Blobs are served only to members and `blob_readers`, which may include anyone.
-    _BITSWAP: Trust.STRANGER,
+    _BITSWAP: Trust.UNTRUSTED,
     # Joining peers must be able to reach members through this relay. Inbound circuits are accepted only from relays
     # that this peer chose.
-    _RELAY: Trust.STRANGER,
-    "/libp2p/circuit/relay/0.2.0/stop": Trust.NEIGHBOUR,
+    _RELAY: Trust.UNTRUSTED,
+    "/libp2p/circuit/relay/0.2.0/stop": Trust.NEIGHBOR,
     "/libp2p/dcutr": Trust.MEMBER,
     "/libp2p/autonat/1.0.0": Trust.MEMBER,
 }
 
-UNTOLD: Final = frozenset(protocol for protocol in OPEN_TO if protocol.startswith(("/coterie/", "/meshsub/")))
+UNADVERTISED: Final = frozenset(
+    protocol for protocol in REQUIRED_TRUST if protocol.startswith(("/coterie/", "/meshsub/"))
+)
 """Protocols that non-members may negotiate but that identify does not list for them."""
 
 
 def require_listed(protocol: str) -> None:
     """Raise KeyError if `protocol` is not in the access table."""
-    if protocol not in OPEN_TO:
+    if protocol not in REQUIRED_TRUST:
         raise KeyError(f"{protocol} has no entry in coterie.network.host.gating.REQUIRED_TRUST")
 
 
-def is_open(protocol: str, trust: Trust) -> bool:
-    return protocol in OPEN_TO and trust >= OPEN_TO[protocol]
+def is_allowed(protocol: str, trust: Trust) -> bool:
+    return protocol in REQUIRED_TRUST and trust >= REQUIRED_TRUST[protocol]
 
 
-def is_offered(protocol: str, peer: PeerId, trust: Trust, settings: NetworkSettings) -> bool:
+def is_advertised(protocol: str, peer: PeerId, trust: Trust, settings: NetworkSettings) -> bool:
     """Return whether identify lists `protocol` for `peer`.
 
     Peers act on the list immediately, so it includes only services that they would be granted.
     """
     if trust is Trust.MEMBER:
-        return protocol in OPEN_TO
+        return protocol in REQUIRED_TRUST
     if protocol == _RELAY:
         return settings.relay_for == "anyone"
     if protocol == _BITSWAP:
         return not settings.blob_readers.isdisjoint((ANYONE, peer))
-    return is_open(protocol, trust) and protocol not in UNTOLD
+    return is_allowed(protocol, trust) and protocol not in UNADVERTISED

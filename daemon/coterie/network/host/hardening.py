@@ -39,20 +39,20 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 from libp2p.transport.tcp.tcp import TCP
 
 from coterie.network.addresses import Multiaddr
-from coterie.network.connections.dialling import innermost
-from coterie.network.host.gating import TrustOf
-from coterie.network.host.identify import Identify
-from coterie.network.host.inbound_streams import NEGOTIATION_TIMEOUT_S, Fault, InboundStreams
+from coterie.network.connections.dialer import find_root_cause
+from coterie.network.host.gating import TrustLookup
+from coterie.network.host.identify import IdentifyHandler
+from coterie.network.host.inbound_streams import NEGOTIATION_TIMEOUT_S, FaultCallback, InboundStreams
 from coterie.network.host.pins import require_pinned_library
-from coterie.network.messaging.proposing import Proposer
-from coterie.network.report import Tally
+from coterie.network.messaging.multistream import LazyMultiselectClient
+from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
 from coterie.network.transport.admission import HostAdmission
-from coterie.network.transport.carriers import put_under, repair_remote_addresses, watch_by_kernel
-from coterie.network.transport.listening import Greet, TcpListener, plain
-from coterie.network.transport.muxer import YamuxCarrier, repair_windows
-from coterie.network.transport.pacing import GREETING, HandshakeLimit, Pacing, WrongNetworkKey
-from coterie.network.transport.private_network import OTHER_NETWORK, PrivateConnection
+from coterie.network.transport.connection import attach_transport, enable_tcp_keepalive, patch_remote_addresses
+from coterie.network.transport.listener import ConnectionHandler, TcpListener, wrap_plain_tcp
+from coterie.network.transport.muxer import YamuxConnection, patch_flow_control
+from coterie.network.transport.private_network import KEY_MISMATCH_REASON, PrivateConnection
+from coterie.network.transport.throttling import MULTISTREAM_PREAMBLE, HandshakeLimit, ReadThrottle, WrongNetworkKey
 from coterie.network.transport.websocket import WebSocketTransport
 from coterie.network.transport.websocket import accept as accept_websocket
 from coterie_protocols.identity import SigningKey
@@ -63,23 +63,23 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-_QUIET: Final = ("libp2p", "libp2p.network.auto_connector", "multiaddr")
+_SILENCED_LOGGERS: Final = ("libp2p", "libp2p.network.auto_connector", "multiaddr")
 
 AddressesFactory = Callable[[Sequence[Multiaddr]], list[Multiaddr]]
 
 
-def quiet_library_logs() -> None:
+def silence_library_logs() -> None:
     """Silence py-libp2p, which logs failed dials and closed streams as errors, partly on loggers with fixed levels."""
-    for name in _QUIET:
+    for name in _SILENCED_LOGGERS:
         logging.getLogger(name).setLevel(logging.CRITICAL)
     for name in list(logging.Logger.manager.loggerDict):
         if name.startswith("libp2p."):
             logging.getLogger(name).setLevel(logging.CRITICAL)
     logging.getLogger("libp2p").propagate = True
-    logging.getLogger().addFilter(_not_of_library)  # Some py-libp2p modules use the root logger.
+    logging.getLogger().addFilter(_is_not_from_libp2p)  # Some py-libp2p modules use the root logger.
 
 
-def _not_of_library(record: logging.LogRecord) -> bool:
+def _is_not_from_libp2p(record: logging.LogRecord) -> bool:
     return "/libp2p/" not in record.pathname
 
 
@@ -88,18 +88,18 @@ class HostPolicy:
     """The trust lookup, admission control and callbacks that the host needs."""
 
     nursery: trio.Nursery
-    trust_of: TrustOf
+    get_trust: TrustLookup
     admission: HostAdmission
-    fault: Fault
-    tally: Tally
+    on_fault: FaultCallback
+    counters: LiveCounters
 
 
 def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFactory, policy: HostPolicy) -> BasicHost:
     """Create a host without starting it. Raise RuntimeError if py-libp2p is not the pinned version."""
     require_pinned_library()
-    quiet_library_logs()
-    repair_windows()
-    repair_remote_addresses()
+    silence_library_logs()
+    patch_flow_control()
+    patch_remote_addresses()
     pair = create_new_key_pair(key.seed)
     host = cast(
         BasicHost,
@@ -108,42 +108,42 @@ def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFa
             sec_opt={NOISE: NoiseTransport(pair, noise_privkey=create_noise_key_pair().private_key)},
             muxer_opt={cast(Any, YAMUX): Yamux},
             listen_addrs=[Multiaddr("/ip4/127.0.0.1/tcp/0")],  # Selects the transport; `run` gets the real addresses.
-            connection_config=_connection_config(settings),
+            connection_config=_build_connection_config(settings),
             addrs_factory=cast(Any, announced),
             disable_identify_address_discovery=True,
         ),
     )
     swarm = cast(Swarm, host.get_network())
-    cast(Any, host).get_addrs = partial(_addresses, host, announced)
+    cast(Any, host).get_addrs = partial(_get_identify_addresses, host, announced)
     swarm.set_resource_manager(None)  # The default manager leaks a slot on every rejection.
     swarm.retry_config = RetryConfig(max_retries=0)
-    _dial_nobody_unasked(swarm)
+    _disable_auto_connector(swarm)
     _replace_streams(host, swarm, settings, policy)
     _replace_connections(swarm, settings, policy)
-    _propose_at_once(host, swarm)
-    _guard_handshakes(swarm, settings.network_key, policy.tally)
+    _install_lazy_multiselect(host, swarm)
+    _guard_handshakes(swarm, settings.network_key, policy.counters)
     return host
 
 
-def _propose_at_once(host: BasicHost, swarm: Swarm) -> None:
+def _install_lazy_multiselect(host: BasicHost, swarm: Swarm) -> None:
     upgrader = cast(Any, swarm.upgrader)
     for negotiator in (host, upgrader.security_multistream._selector, upgrader.muxer_multistream._selector):
-        negotiator.multiselect_client = Proposer()
+        negotiator.multiselect_client = LazyMultiselectClient()
 
 
-def _guard_handshakes(swarm: Swarm, key: bytes | None, counters: Tally) -> None:
+def _guard_handshakes(swarm: Swarm, key: bytes | None, counters: LiveCounters) -> None:
     """Apply the handshake size limit and the private network key to every connection, including relayed ones."""
     upgrader = cast(Any, swarm.upgrader)
     secure, multiplex = swarm.upgrader.upgrade_security, swarm.upgrader.upgrade_connection
     limits = WeakKeyDictionary[ISecureConn, HandshakeLimit]()
 
     async def secure_with_limit(raw: "IRawConnection", is_initiator: bool, peer: ID | None = None) -> ISecureConn:
-        limit = HandshakeLimit(raw, b"" if key else GREETING)
+        limit = HandshakeLimit(raw, b"" if key else MULTISTREAM_PREAMBLE)
         try:
             secured = await secure(PrivateConnection(raw, key) if key else raw, is_initiator, peer)
         except Exception as error:  # py-libp2p wraps our exception in various types.
-            if isinstance(innermost(error), WrongNetworkKey):
-                counters.dropped[OTHER_NETWORK] += 1
+            if isinstance(find_root_cause(error), WrongNetworkKey):
+                counters.dropped[KEY_MISMATCH_REASON] += 1
             raise
         limits[secured] = limit
         return secured
@@ -156,13 +156,13 @@ def _guard_handshakes(swarm: Swarm, key: bytes | None, counters: Tally) -> None:
     upgrader.upgrade_security, upgrader.upgrade_connection = secure_with_limit, multiplex_and_lift_limit
 
 
-def _addresses(host: BasicHost, announced: AddressesFactory) -> list[Multiaddr]:
+def _get_identify_addresses(host: BasicHost, announced: AddressesFactory) -> list[Multiaddr]:
     """Return the addresses for identify. py-libp2p's own method would report a relay's address as ours."""
     peer_suffix = Multiaddr(f"/p2p/{host.get_id()}")
     return [address.encapsulate(peer_suffix) for address in announced(host.get_transport_addrs())]
 
 
-def _connection_config(settings: NetworkSettings) -> ConnectionConfig:
+def _build_connection_config(settings: NetworkSettings) -> ConnectionConfig:
     return ConnectionConfig(
         max_connections=settings.connections_max,
         min_connections=0,
@@ -175,23 +175,23 @@ def _connection_config(settings: NetworkSettings) -> ConnectionConfig:
     )
 
 
-def _dial_nobody_unasked(swarm: Swarm) -> None:
+def _disable_auto_connector(swarm: Swarm) -> None:
     connector = cast(Any, swarm.auto_connector)
-    connector.maybe_connect = _nothing
-    connector.record_disconnect = _forget  # The original never discards its entries.
+    connector.maybe_connect = _async_noop
+    connector.record_disconnect = _noop  # The original never discards its entries.
 
 
-def _forget(_: ID) -> None:
+def _noop(_: ID) -> None:
     """Do nothing. Replaces an unneeded py-libp2p callback."""
 
 
-async def _nothing(*_: object) -> None:
+async def _async_noop(*_: object) -> None:
     """Do nothing. Replaces an unneeded py-libp2p coroutine."""
 
 
 def _replace_streams(host: BasicHost, swarm: Swarm, settings: NetworkSettings, policy: HostPolicy) -> None:
-    streams = InboundStreams(host, settings, policy.trust_of, policy.fault)
-    streams.register(IDENTIFY, Identify(host, settings, policy.trust_of).answer)
+    streams = InboundStreams(host, settings, policy.get_trust, policy.on_fault)
+    streams.register(IDENTIFY, IdentifyHandler(host, settings, policy.get_trust).handle_stream)
     host.remove_stream_handler(IDENTIFY_PUSH)
     swarm.set_stream_handler(cast(Any, streams.handle))
     patched = cast(Any, host)
@@ -207,17 +207,17 @@ def _replace_streams(host: BasicHost, swarm: Swarm, settings: NetworkSettings, p
 
     on_disconnected = patched._on_notifee_disconnected
     # Components query new peers themselves. Doing it here too would add 10% to the cost of a connection.
-    patched._on_notifee_connected, patched._on_notifee_disconnected = _nothing, clear_peer_data
+    patched._on_notifee_connected, patched._on_notifee_disconnected = _async_noop, clear_peer_data
     # These unused notifications would spawn eight tasks per stream.
-    cast(Any, swarm).notify_opened_stream = cast(Any, swarm).notify_closed_stream = _nothing
+    cast(Any, swarm).notify_opened_stream = cast(Any, swarm).notify_closed_stream = _async_noop
 
 
 def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPolicy) -> None:
-    add, throttle = swarm.add_conn, Pacing(settings, policy.trust_of)
+    add, throttle = swarm.add_conn, ReadThrottle(settings, policy.get_trust)
 
     async def add_patched(muxed_conn: Yamux, direction: str = "unknown") -> SwarmConn:
-        put_under(muxed_conn, YamuxCarrier(muxed_conn, throttle))
-        watch_by_kernel(muxed_conn)
+        attach_transport(muxed_conn, YamuxConnection(muxed_conn, throttle))
+        enable_tcp_keepalive(muxed_conn)
         return await add(muxed_conn, direction)
 
     async def accept(closer: "ReadWriteCloser", listener: Multiaddr) -> None:
@@ -233,10 +233,10 @@ def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPo
     patched.add_conn, patched._handle_inbound_connection = add_patched, accept
     _replace_listeners(swarm, policy)
     for transport in swarm.transport_manager.get_transports():
-        _bound_dials(transport, settings.dial_timeout_s)
+        _limit_dial_time(transport, settings.dial_timeout_s)
 
 
-def _bound_dials(transport: ITransport, timeout_s: float) -> None:
+def _limit_dial_time(transport: ITransport, timeout_s: float) -> None:
     """Apply a connect timeout to `transport`, separate from the longer handshake timeout."""
 
     def add_timeout(dial: Callable[..., Awaitable[object]]) -> Callable[..., Awaitable[object]]:
@@ -252,11 +252,11 @@ def _bound_dials(transport: ITransport, timeout_s: float) -> None:
 
 
 def _replace_listeners(swarm: Swarm, policy: HostPolicy) -> None:
-    def tcp(handler: Greet) -> TcpListener:
-        return TcpListener(handler, plain, policy.nursery, policy.admission, policy.tally)
+    def tcp(handler: ConnectionHandler) -> TcpListener:
+        return TcpListener(handler, wrap_plain_tcp, policy.nursery, policy.admission, policy.counters)
 
-    def websocket(handler: Greet) -> TcpListener:
-        return TcpListener(handler, accept_websocket, policy.nursery, policy.admission, policy.tally, suffix="/ws")
+    def websocket(handler: ConnectionHandler) -> TcpListener:
+        return TcpListener(handler, accept_websocket, policy.nursery, policy.admission, policy.counters, suffix="/ws")
 
     for transport in swarm.transport_manager.get_transports():
         if isinstance(transport, TCP):

@@ -18,19 +18,19 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from coterie.network.connections.links import Link, Way
-from coterie.network.connections.table import Connections
+from coterie.network.connections.links import Link, Route
+from coterie.network.connections.table import ConnectionTable
 from coterie.network.messaging.framing import (
     FrameReader,
     StreamBroken,
-    StreamSilent,
-    abandon,
+    StreamTimeout,
+    close_stream,
     encode_frame,
-    finish,
     open_stream,
+    reset_stream,
     write,
 )
-from coterie.network.report import Tally
+from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
 from coterie.ports.network import Serve, Unreachable
 from coterie_protocols.errors import BadMessage
@@ -43,8 +43,8 @@ FETCH_PROTOCOL: Final = "/coterie/fetch/1"
 CHUNK, END, ERROR = b"\0", b"\1", b"\2"
 ERROR_BYTES_MAX: Final = 1024
 RECORDS_QUEUED_MAX: Final = 2
-FREE_S_MAX: Final = 30.0
-FREE_LOOK_S: Final = 0.1
+LINK_WAIT_S_MAX: Final = 30.0
+LINK_POLL_S: Final = 0.1
 LINGER_S: Final = 60.0
 """How long the client has to finish reading. An earlier reset would discard its unread data."""
 
@@ -59,22 +59,22 @@ def encode_length(length: int) -> bytes:
     return length.to_bytes(8, "big")
 
 
-class Fetches:
+class FetchProtocol:
     """The client and server of the fetch protocol, used for blobs and logs."""
 
     def __init__(
         self,
         settings: NetworkSettings,
-        connections: Connections,
+        connections: ConnectionTable,
         serve: Serve,
         is_member: Callable[[PeerId], bool],
-        counters: Tally,
+        counters: LiveCounters,
     ) -> None:
         self._settings = settings
         self._connections = connections
         self._serve = serve
         self._is_member = is_member
-        self._tally = counters
+        self._counters = counters
         self._serving = Counter[PeerId]()
 
     @asynccontextmanager
@@ -83,59 +83,59 @@ class Fetches:
         if len(request) > self._settings.request_bytes_max:
             raise ValueError(f"the request has {len(request)} bytes; the limit is {self._settings.request_bytes_max}")
         link, stream = await self._open(peer)
-        response = _Answer(self._settings, self._tally, link, stream)
+        response = _FetchResponse(self._settings, self._counters, link, stream)
         link.fetching = True
         try:
             try:
                 await write(stream, encode_frame(request), self._settings.write_timeout_s)
             except StreamBroken as error:
                 raise Unreachable(str(error)) from error
-            self._tally.fetches_made += 1
+            self._counters.fetches_made += 1
             yield response
         finally:
             link.fetching = False
-            await (finish(stream) if response.complete else abandon(stream))
+            await (close_stream(stream) if response.complete else reset_stream(stream))
 
     async def _open(self, peer: PeerId) -> "tuple[Link, INetStream]":
         reason = "not connected"
-        for link in await self._free_links(peer):
+        for link in await self._wait_for_links(peer):
             try:
                 return link, await open_stream(link.connection, FETCH_PROTOCOL, self._settings.stream_open_timeout_s)
             except StreamBroken as error:
                 reason = str(error)
         raise Unreachable(f"{peer}: {reason}")
 
-    async def _free_links(self, peer: PeerId) -> list[Link]:
+    async def _wait_for_links(self, peer: PeerId) -> list[Link]:
         """Wait until the best connection can accept a fetch, then return all connections, best first."""
-        with trio.move_on_after(FREE_S_MAX):
-            while session := self._connections.contact(peer):
-                links = session.best_links()
-                if links[0].takes_answer:
+        with trio.move_on_after(LINK_WAIT_S_MAX):
+            while session := self._connections.get_session(peer):
+                links = session.rank_links()
+                if links[0].accepts_fetch:
                     return links
-                await trio.sleep(FREE_LOOK_S)
+                await trio.sleep(LINK_POLL_S)
         return []
 
-    async def answer(self, link: Link, stream: "INetStream") -> None:
+    async def handle_stream(self, link: Link, stream: "INetStream") -> None:
         """Serve one inbound stream."""
         reader = FrameReader(stream, self._settings.request_bytes_max, self._settings.write_timeout_s)
         try:
             with trio.fail_after(self._settings.write_timeout_s):
-                request = await reader.frame()
+                request = await reader.read_frame()
             if request is None:
                 raise StreamBroken("no request received")
-            await self._answer(link, stream, request)
-            await finish(stream)
+            await self._respond(link, stream, request)
+            await close_stream(stream)
             with trio.move_on_after(LINGER_S):
-                await reader.frame()
+                await reader.read_frame()
         except trio.TooSlowError:
             raise StreamBroken("timed out waiting for the request") from None
         finally:
-            await abandon(stream)
+            await reset_stream(stream)
 
-    async def _answer(self, link: Link, stream: "INetStream", request: bytes) -> None:
-        if reason := self._objection(link.peer):
-            self._tally.dropped[f"fetch: {reason}"] += 1
-            await write(stream, _refusal(reason), self._settings.write_timeout_s)
+    async def _respond(self, link: Link, stream: "INetStream", request: bytes) -> None:
+        if reason := self._get_rejection_reason(link.peer):
+            self._counters.dropped[f"fetch: {reason}"] += 1
+            await write(stream, _encode_error(reason), self._settings.write_timeout_s)
             return
         self._serving[link.peer] += 1
         try:
@@ -143,7 +143,7 @@ class Fetches:
         finally:
             self._serving -= Counter([link.peer])
 
-    def _objection(self, peer: PeerId) -> str:
+    def _get_rejection_reason(self, peer: PeerId) -> str:
         if not self._is_member(peer):
             return "not a member"
         if self._serving[peer] >= self._settings.fetches_per_peer_max:
@@ -155,19 +155,19 @@ class Fetches:
         send, receive = trio.open_memory_channel[bytes](RECORDS_QUEUED_MAX)
         failure: StreamBroken | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._read_answer, link, request, send)
+            nursery.start_soon(self._read_response, link, request, send)
             try:
-                await self._write_answer(stream, receive)
+                await self._write_response(stream, receive)
             except StreamBroken as error:
                 failure = error
                 nursery.cancel_scope.cancel()
         if failure:
             raise failure
-        self._tally.fetches_served += 1
+        self._counters.fetches_served += 1
 
-    async def _read_answer(self, link: Link, request: bytes, send: "trio.MemorySendChannel[bytes]") -> None:
+    async def _read_response(self, link: Link, request: bytes, send: "trio.MemorySendChannel[bytes]") -> None:
         sent_bytes, size = 0, self._settings.chunk_bytes_max
-        response_bytes_max = self._settings.limited_answer_bytes_max if link.way is Way.LIMITED else maxsize
+        response_bytes_max = self._settings.limited_response_bytes_max if link.route is Route.LIMITED else maxsize
         async with send:
             try:
                 async with self._serve(link.peer, request) as chunks:
@@ -179,11 +179,11 @@ class Fetches:
                         if len(chunk) < len(data):
                             raise BadMessage("the response exceeds the relay's data limit")
             except BadMessage as error:
-                await send.send(_refusal(str(error)))
+                await send.send(_encode_error(str(error)))
             else:
                 await send.send(encode_record(END, encode_length(sent_bytes)))
 
-    async def _write_answer(self, stream: "INetStream", receive: "trio.MemoryReceiveChannel[bytes]") -> None:
+    async def _write_response(self, stream: "INetStream", receive: "trio.MemoryReceiveChannel[bytes]") -> None:
         async with receive:
             while True:
                 record = encode_record(CHUNK)
@@ -193,32 +193,32 @@ class Fetches:
                     except trio.EndOfChannel:
                         return
                 await write(stream, record, self._settings.write_timeout_s)
-                self._tally.fetch_bytes_out += len(record)
+                self._counters.fetch_bytes_out += len(record)
 
 
-def _refusal(reason: str) -> bytes:
+def _encode_error(reason: str) -> bytes:
     return encode_record(ERROR, reason.encode()[:ERROR_BYTES_MAX])
 
 
-class _Answer(AsyncIterator[bytes]):
+class _FetchResponse(AsyncIterator[bytes]):
     """The client's iterator over the response chunks."""
 
-    def __init__(self, settings: NetworkSettings, counters: Tally, link: Link, stream: "INetStream") -> None:
+    def __init__(self, settings: NetworkSettings, counters: LiveCounters, link: Link, stream: "INetStream") -> None:
         self._idle_timeout_s = settings.fetch_idle_timeout_s
         self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s)
-        self._tally = counters
+        self._counters = counters
         self._link = link
         self._received_bytes = 0
         self.complete = False
 
-    def __aiter__(self) -> "_Answer":
+    def __aiter__(self) -> "_FetchResponse":
         return self
 
     async def __anext__(self) -> bytes:
         if self.complete:
             raise StopAsyncIteration
         while True:
-            record = await self._record()
+            record = await self._read_record()
             kind, data = record[:1], record[1:]
             if kind == CHUNK:
                 self._received_bytes += len(data)
@@ -233,14 +233,14 @@ class _Answer(AsyncIterator[bytes]):
             else:
                 raise Unreachable(f"{self._link.peer} sent an invalid response")
 
-    async def _record(self) -> bytes:
+    async def _read_record(self) -> bytes:
         try:
-            record = await self._reader.frame(self._idle_timeout_s)
-        except StreamSilent:
+            record = await self._reader.read_frame(self._idle_timeout_s)
+        except StreamTimeout:
             raise Unreachable(f"timed out waiting for {self._link.peer}") from None
         except (StreamBroken, BadMessage) as error:
             raise Unreachable(f"{self._link.peer} aborted the response: {error}") from error
         if record is None:
             raise Unreachable(f"{self._link.peer} aborted the response")
-        self._tally.fetch_bytes_in += len(record)
+        self._counters.fetch_bytes_in += len(record)
         return record

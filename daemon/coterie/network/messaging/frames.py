@@ -19,18 +19,18 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import structlog
 import trio
 
-from coterie.network.connections.links import Contact, Link, rank
-from coterie.network.connections.table import Connections
+from coterie.network.connections.links import Link, PeerSession, rank_link
+from coterie.network.connections.table import ConnectionTable
 from coterie.network.messaging.framing import (
     FrameReader,
     StreamBroken,
-    abandon,
+    close_stream,
     encode_frame,
-    finish,
     open_stream,
+    reset_stream,
     write,
 )
-from coterie.network.report import Tally
+from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
 from coterie.ports.network import Deliver
 from coterie_protocols.errors import BadMessage
@@ -46,10 +46,10 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 FRAMES_PROTOCOL: Final = "/coterie/frames/1"
-JOINED_BYTES_MAX: Final = 60 * 1024
+BATCH_BYTES_MAX: Final = 60 * 1024
 """The size up to which small frames are batched, to fit one muxer frame and one Noise record."""
 
-OPENINGS_MAX: Final = 3
+OPEN_ATTEMPTS_MAX: Final = 3
 """The number of attempts per connection to open a stream before the frames are dropped."""
 
 
@@ -61,22 +61,22 @@ class _FrameStream:
     stream: "INetStream"
 
 
-class Frames:
+class FrameProtocol:
     """Sends and receives frames."""
 
     def __init__(
         self,
         settings: NetworkSettings,
-        connections: Connections,
+        connections: ConnectionTable,
         deliver: Deliver,
         is_member: "Callable[[PeerId], bool]",
-        counters: Tally,
+        counters: LiveCounters,
     ) -> None:
         self._settings = settings
         self._connections = connections
         self._deliver = deliver
         self._is_member = is_member
-        self._tally = counters
+        self._counters = counters
         self._unwritten = 0
         self.idle = trio.Event()
         self.idle.set()
@@ -84,13 +84,13 @@ class Frames:
     def post(self, peer: PeerId, data: bytes) -> bool:
         """Queue a frame. Return False if the peer is not connected or its queue is full."""
         self._require_size(data)
-        session = self._connections.contact(peer)
+        session = self._connections.get_session(peer)
         if session is None:
             return False
         try:
             session.outbox.send_nowait(data)
         except trio.WouldBlock:
-            self._tally.dropped["frame queue full"] += 1
+            self._counters.dropped["frame queue full"] += 1
             return False
         self._count_queued(1)
         return True
@@ -98,7 +98,7 @@ class Frames:
     async def send(self, peer: PeerId, data: bytes) -> bool:
         """Queue a frame, waiting up to `send_timeout_s` for space in the queue."""
         self._require_size(data)
-        session = self._connections.contact(peer)
+        session = self._connections.get_session(peer)
         if session is None:
             await trio.lowlevel.checkpoint()
             return False
@@ -106,7 +106,7 @@ class Frames:
             with trio.fail_after(self._settings.send_timeout_s):
                 await session.outbox.send(data)
         except (trio.TooSlowError, trio.ClosedResourceError, trio.BrokenResourceError):
-            self._tally.dropped["frame queue full"] += 1
+            self._counters.dropped["frame queue full"] += 1
             return False
         self._count_queued(1)
         return True
@@ -114,28 +114,28 @@ class Frames:
     async def send_on_each(self, peer: PeerId, data: bytes) -> None:
         """Send a frame on a new stream on every connection to `peer`. Do nothing if there is only one connection."""
         self._require_size(data)
-        session = self._connections.contact(peer)
+        session = self._connections.get_session(peer)
         links = [] if session is None else list(session.links)
         for link in links if len(links) > 1 else ():
             stream: INetStream | None = None
             try:
                 stream = await open_stream(link.connection, FRAMES_PROTOCOL, self._settings.stream_open_timeout_s)
                 await write(stream, encode_frame(data), self._settings.write_timeout_s)
-                await self._leave(stream)
+                await self._close_gracefully(stream)
             except StreamBroken as error:
                 log.debug("cannot send a frame on this connection", peer=peer, reason=str(error))
-                await abandon(stream)
+                await reset_stream(stream)
 
-    async def write_all(self, session: Contact) -> None:
+    async def write_all(self, session: PeerSession) -> None:
         """Write the queued frames until the session closes."""
         current: _FrameStream | None = None
         try:
-            while not session.gone.is_set():
+            while not session.closed.is_set():
                 try:
                     first = await session.queued.receive()
                 except trio.EndOfChannel:
                     return
-                frames = _with_more(first, session.queued)
+                frames = _collect_batch(first, session.queued)
                 try:
                     current = await self._write(session, current, frames)
                 finally:
@@ -143,36 +143,38 @@ class Frames:
         finally:
             self._count_queued(-session.queued.statistics().current_buffer_used)
             session.queued.close()
-            await abandon(current.stream if current else None)
+            await reset_stream(current.stream if current else None)
 
-    async def _write(self, session: Contact, current: _FrameStream | None, frames: list[bytes]) -> _FrameStream | None:
+    async def _write(
+        self, session: PeerSession, current: _FrameStream | None, frames: list[bytes]
+    ) -> _FrameStream | None:
         """Write `frames` and return the stream to reuse, or None if it broke and the frames were lost."""
         try:
-            if current is not None and (_ended(current.stream) or _has_better(current.link, session)):
-                await self._leave(current.stream)
+            if current is not None and (_is_closed(current.stream) or _has_better_link(current.link, session)):
+                await self._close_gracefully(current.stream)
                 current = None
             current = current or await self._open(session)
             await write(current.stream, b"".join(map(encode_frame, frames)), self._settings.write_timeout_s)
         except StreamBroken as error:
             log.debug("frames lost", peer=session.peer, count=len(frames), reason=str(error))
-            self._tally.dropped["frame not sent"] += len(frames)
-            await abandon(current.stream if current else None)
+            self._counters.dropped["frame not sent"] += len(frames)
+            await reset_stream(current.stream if current else None)
             return None
-        self._tally.frames_out += len(frames)
-        self._tally.frame_bytes_out += sum(map(len, frames))
+        self._counters.frames_out += len(frames)
+        self._counters.frame_bytes_out += sum(map(len, frames))
         return current
 
-    async def _leave(self, stream: "INetStream") -> None:
+    async def _close_gracefully(self, stream: "INetStream") -> None:
         """Close the stream and wait until the peer has read or lost all of its data."""
-        if not _ended(stream):
-            await finish(stream)
+        if not _is_closed(stream):
+            await close_stream(stream)
             with trio.move_on_after(self._settings.write_timeout_s), suppress(Exception):
                 await stream.read(1)  # The peer only ever sends EOF on this stream.
-        await abandon(stream)
+        await reset_stream(stream)
 
-    async def _open(self, session: Contact) -> _FrameStream:
+    async def _open(self, session: PeerSession) -> _FrameStream:
         """Open a stream on the best connection. Retry if the peer is busy, because the first frames identify us."""
-        for link in session.best_links() * OPENINGS_MAX:
+        for link in session.rank_links() * OPEN_ATTEMPTS_MAX:
             try:
                 stream = await open_stream(link.connection, FRAMES_PROTOCOL, self._settings.stream_open_timeout_s)
                 return _FrameStream(link, stream)
@@ -180,35 +182,38 @@ class Frames:
                 log.debug("cannot open a stream", peer=session.peer, reason=str(error))
         raise StreamBroken("cannot open a stream on any connection")
 
-    async def read_all(self, link: Link, session: Contact, stream: "INetStream") -> None:
+    async def read_all(self, link: Link, session: PeerSession, stream: "INetStream") -> None:
         """Read and deliver frames until the stream ends."""
         reader = FrameReader(stream, self._settings.frame_bytes_max, self._settings.write_timeout_s)
         try:
-            await session.announced.wait()
-            while (data := await reader.frame()) is not None:
-                if not self._admissible(link, data):
+            await session.connect_delivered.wait()
+            while (data := await reader.read_frame()) is not None:
+                if not self._admit_frame(link, data):
                     return
-                self._tally.frames_in += 1
-                session.heard.set()
-                self._tally.frame_bytes_in += len(data)
+                self._counters.frames_in += 1
+                session.frame_received.set()
+                self._counters.frame_bytes_in += len(data)
                 await self._deliver(FrameReceived(link.peer, data))
-            await finish(stream)
+            await close_stream(stream)
         except StreamBroken as error:
             log.debug("inbound frame stream ended", peer=link.peer, reason=str(error))
-            await abandon(stream)
+            await reset_stream(stream)
         except BadMessage as error:
-            self._tally.dropped["frame too long"] += 1
-            self._connections.throw_out(link, str(error))
+            self._counters.dropped["frame too long"] += 1
+            self._connections.close_for_violation(link, str(error))
 
-    def _admissible(self, link: Link, data: bytes) -> bool:
+    def _admit_frame(self, link: Link, data: bytes) -> bool:
         """Allow a non-member a few frames, enough to present an invitation, and drop it if it sends more."""
         if self._is_member(link.peer):
             return True
         link.frames += 1
         link.frame_bytes += len(data)
-        if link.frames <= self._settings.stranger_frames_max and link.frame_bytes <= self._settings.stranger_bytes_max:
+        if (
+            link.frames <= self._settings.non_member_frames_max
+            and link.frame_bytes <= self._settings.non_member_bytes_max
+        ):
             return True
-        self._tally.dropped["too much from a stranger"] += 1
+        self._counters.dropped["too much from a stranger"] += 1
         self._connections.drop(link.peer)
         return False
 
@@ -225,20 +230,20 @@ class Frames:
             self.idle.set()
 
 
-def _has_better(link: Link, session: Contact) -> bool:
-    return any(rank(other) < rank(link) for other in session.links)
+def _has_better_link(link: Link, session: PeerSession) -> bool:
+    return any(rank_link(other) < rank_link(link) for other in session.links)
 
 
-def _ended(stream: "INetStream") -> bool:
+def _is_closed(stream: "INetStream") -> bool:
     """Return whether the peer closed the stream or its connection. Further writes would be lost silently."""
     muxed: Any = cast("NetStream", stream).muxed_stream
     return bool(muxed.closed or muxed.recv_closed)
 
 
-def _with_more(first: bytes, queued: "trio.MemoryReceiveChannel[bytes]") -> list[bytes]:
+def _collect_batch(first: bytes, queued: "trio.MemoryReceiveChannel[bytes]") -> list[bytes]:
     """Return `first` and the frames queued after it, up to `BATCH_BYTES_MAX`."""
     frames, size = [first], len(first)
-    while size < JOINED_BYTES_MAX:
+    while size < BATCH_BYTES_MAX:
         try:
             frames.append(queued.receive_nowait())
         except (trio.WouldBlock, trio.EndOfChannel):

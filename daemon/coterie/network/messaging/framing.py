@@ -14,9 +14,9 @@ from libp2p.network.stream.exceptions import StreamEOF
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 from libp2p.stream_muxer.yamux import yamux
 
-from coterie.network.messaging.proposing import Proposer
+from coterie.network.messaging.multistream import LazyMultiselectClient
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.formats.protobuf import sized
+from coterie_protocols.formats.protobuf import prefix_with_length
 
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
@@ -26,7 +26,7 @@ LENGTH_BYTES: Final = 4
 READ_BYTES: Final = 64 * 1024
 WRITE_BYTES: Final = yamux.MAX_MESSAGE_SIZE - yamux.HEADER_SIZE
 """The payload of one muxer frame. A connection that accepts this much per write timeout is slow but alive."""
-WINDOW_LOOK_S: Final = 0.01
+WINDOW_POLL_S: Final = 0.01
 RESET_TIMEOUT_S: Final = 1.0
 
 MESSAGE_BYTES_MAX: Final = 4096
@@ -41,7 +41,7 @@ class StreamBroken(Exception):
     """The stream closed, was reset or stalled. This is not a protocol violation."""
 
 
-class StreamSilent(StreamBroken):
+class StreamTimeout(StreamBroken):
     """No data arrived within the timeout."""
 
 
@@ -60,35 +60,35 @@ class FrameReader:
         self._timeout_s = timeout_s
         self._buffer = bytearray()
 
-    async def frame(self, wait_s: float = inf) -> bytes | None:
+    async def read_frame(self, wait_s: float = inf) -> bytes | None:
         """Return the next frame, which must start within `wait_s`, or None at EOF between frames.
 
         Raise BadMessage if the frame is too long, and StreamBroken if the stream fails.
         """
-        if not self._buffer and not await self._more(wait_s):
+        if not self._buffer and not await self._fill_buffer(wait_s):
             return None
-        length = await self._length()
+        length = await self._read_length()
         if length > self._frame_bytes_max:
             raise BadMessage(f"frame too long: {length} bytes")
-        return await self._take(length)
+        return await self._read_exactly(length)
 
-    async def _length(self) -> int:
-        return int.from_bytes(await self._take(LENGTH_BYTES), "big")
+    async def _read_length(self) -> int:
+        return int.from_bytes(await self._read_exactly(LENGTH_BYTES), "big")
 
-    async def _take(self, count: int) -> bytes:
+    async def _read_exactly(self, count: int) -> bytes:
         while len(self._buffer) < count:
-            if not await self._more(self._timeout_s):
+            if not await self._fill_buffer(self._timeout_s):
                 raise StreamBroken("the stream ended in the middle of a frame")
         result = bytes(self._buffer[:count])
         del self._buffer[:count]
         return result
 
-    async def _more(self, wait_s: float) -> bool:
+    async def _fill_buffer(self, wait_s: float) -> bool:
         try:
             with trio.fail_after(wait_s):
                 data = await self._stream.read(READ_BYTES)
         except trio.TooSlowError:
-            raise StreamSilent(f"no data received for {wait_s:g} s") from None
+            raise StreamTimeout(f"no data received for {wait_s:g} s") from None
         except StreamEOF:
             return False
         except Exception as error:  # py-libp2p raises many unrelated types.
@@ -103,7 +103,7 @@ async def write(stream: "INetStream", data: bytes, timeout_s: float) -> None:
     try:
         while sent < len(data):
             with trio.fail_after(timeout_s):
-                chunk = data[sent : sent + await _room(stream)]
+                chunk = data[sent : sent + await _wait_for_window(stream)]
                 await stream.write(chunk)
                 sent += len(chunk)
     except trio.TooSlowError:
@@ -112,14 +112,14 @@ async def write(stream: "INetStream", data: bytes, timeout_s: float) -> None:
         raise StreamBroken(str(error)) from error
 
 
-async def _room(stream: "INetStream") -> int:
+async def _wait_for_window(stream: "INetStream") -> int:
     """Wait for the send window to open and return the number of bytes to write.
 
     py-libp2p's own wait times out after five seconds, which is too short for a slow connection to drain.
     """
     muxed: Any = cast(Any, stream).muxed_stream
     while muxed.send_window <= 0 and not muxed.closed:  # noqa: ASYNC110 - py-libp2p has no event for this
-        await trio.sleep(WINDOW_LOOK_S)
+        await trio.sleep(WINDOW_POLL_S)
     return min(WRITE_BYTES, muxed.send_window) if muxed.send_window > 0 else WRITE_BYTES
 
 
@@ -133,42 +133,42 @@ async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) ->
         with trio.fail_after(timeout_s):
             stream = await connection.new_stream()
             name = cast("TProtocol", protocol)
-            await Proposer().select_one_of([name], MultiselectCommunicator(stream))
+            await LazyMultiselectClient().select_one_of([name], MultiselectCommunicator(stream))
             stream.set_protocol(name)
     except trio.TooSlowError:
-        await abandon(stream)
+        await reset_stream(stream)
         raise StreamBroken(f"timed out negotiating {protocol}") from None
     except BaseException as error:  # Includes cancellation: the caller does not own the stream yet.
-        await abandon(stream)
+        await reset_stream(stream)
         if isinstance(error, Exception):
             raise StreamBroken(str(error)) from error
         raise
     return stream
 
 
-async def abandon(stream: "INetStream | None") -> None:
+async def reset_stream(stream: "INetStream | None") -> None:
     """Reset the stream within `RESET_TIMEOUT_S`, even if the task is cancelled."""
     if stream is not None:
         with trio.CancelScope(deadline=trio.current_time() + RESET_TIMEOUT_S, shield=True):
             await stream.reset()
 
 
-async def finish(stream: "INetStream") -> None:
+async def close_stream(stream: "INetStream") -> None:
     """Close our side of the stream cleanly, or reset it if it is already broken."""
     try:
         with trio.fail_after(RESET_TIMEOUT_S):
             await stream.close()
     except Exception:  # noqa: BLE001 - any important data has already been acknowledged
-        await abandon(stream)
+        await reset_stream(stream)
 
 
 class MessageReader(FrameReader):
     """A `FrameReader` for messages with a varint length prefix."""
 
-    async def _length(self) -> int:
+    async def _read_length(self) -> int:
         length = 0
         for index in range(LENGTH_BYTES_MAX):
-            (byte,) = await self._take(1)
+            (byte,) = await self._read_exactly(1)
             length |= (byte & 0x7F) << 7 * index
             if byte < 0x80:
                 return length
@@ -177,7 +177,7 @@ class MessageReader(FrameReader):
 
 def encode_message(message: Message) -> bytes:
     """Serialize `message` with a varint length prefix."""
-    return sized(message.SerializeToString())
+    return prefix_with_length(message.SerializeToString())
 
 
 async def write_message(stream: "INetStream", message: Message, timeout_s: float) -> None:
@@ -199,13 +199,13 @@ async def read_delimited(stream: "INetStream", bytes_max: int) -> bytes:
 
     Raise BadMessage if it exceeds `bytes_max`, and StreamBroken if the stream fails.
     """
-    return await _take(stream, await _length(stream, bytes_max))
+    return await _read_exactly(stream, await _read_varint_length(stream, bytes_max))
 
 
-async def _length(stream: "INetStream", bytes_max: int) -> int:
+async def _read_varint_length(stream: "INetStream", bytes_max: int) -> int:
     length = shift = 0
     while shift < 14:
-        byte = (await _take(stream, 1))[0]
+        byte = (await _read_exactly(stream, 1))[0]
         length |= (byte & 0x7F) << shift
         shift += 7
         if byte < 0x80:
@@ -217,7 +217,7 @@ async def _length(stream: "INetStream", bytes_max: int) -> int:
     return length
 
 
-async def _take(stream: "INetStream", count: int) -> bytes:
+async def _read_exactly(stream: "INetStream", count: int) -> bytes:
     result = bytearray()
     while len(result) < count:
         try:

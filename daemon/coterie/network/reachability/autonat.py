@@ -15,12 +15,19 @@ import trio
 from libp2p.host.autonat.pb.autonat_pb2 import Message
 from libp2p.peer.id import ID
 
-from coterie.network.addresses import Multiaddr, dialable_untrusted, parts_of, texts_untrusted
+from coterie.network.addresses import Multiaddr, decode_multiaddrs_untrusted, parse_dialable_untrusted, split_multiaddr
 from coterie.network.connections.links import Link
-from coterie.network.messaging.framing import StreamBroken, abandon, finish, open_stream, read_message, write_message
+from coterie.network.messaging.framing import (
+    StreamBroken,
+    close_stream,
+    open_stream,
+    read_message,
+    reset_stream,
+    write_message,
+)
 from coterie.network.node import Node
 from coterie.network.report import Reachable
-from coterie.network.transport.admission import Rates
+from coterie.network.transport.admission import RateLimiter
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 
@@ -36,12 +43,12 @@ DIAL_BACKS_MAX: Final = 4
 DIAL_BACKS_PER_S: Final = 0.5
 """The dial-back rate limit per member."""
 DIAL_BACK_S_MAX: Final = 5.0
-ANSWER_S_MAX: Final = 20.0
+RESPONSE_S_MAX: Final = 20.0
 """The response timeout. A server may try several addresses, each with its own timeout."""
 
-OPINION_S_MAX: Final = 3600.0
-ANSWERS_MAX: Final = 16
-STRANGERS_MIN: Final = 3
+RESULT_AGE_S_MAX: Final = 3600.0
+RESULTS_MAX: Final = 16
+NON_MEMBERS_MIN: Final = 3
 """The number of results needed if none comes from a member. One member suffices, because members are trusted."""
 
 
@@ -50,61 +57,61 @@ class AutoNat:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._rates = Rates(DIAL_BACKS_PER_S)
-        self._dialling = trio.CapacityLimiter(DIAL_BACKS_MAX)
-        node.answer(AUTONAT_PROTOCOL, self._answer, "broken autonat message")
+        self._rate_limiter = RateLimiter(DIAL_BACKS_PER_S)
+        self._dial_slots = trio.CapacityLimiter(DIAL_BACKS_MAX)
+        node.register_handler(AUTONAT_PROTOCOL, self._handle_stream, "broken autonat message")
 
-    async def ask(self, link: Link, addresses: Sequence[str]) -> str | None:
+    async def request_dial_back(self, link: Link, addresses: Sequence[str]) -> str | None:
         """Return the address at which the peer reached us, an empty string if it could not, or None without a
         result.
         """
         stream: INetStream | None = None
-        local_id = ID.from_base58(self._node.own).to_bytes()
+        local_id = ID.from_base58(self._node.peer_id).to_bytes()
         info = Message.PeerInfo(id=local_id, addrs=[Multiaddr(text).to_bytes() for text in addresses[:ADDRESSES_MAX]])
         try:
-            stream = await open_stream(link.connection, AUTONAT_PROTOCOL, ANSWER_S_MAX)
-            await write_message(stream, Message(type=Message.DIAL, dial=Message.Dial(peer=info)), ANSWER_S_MAX)
-            result = (await read_message(stream, Message, ANSWER_S_MAX)).dialResponse
-            await finish(stream)
+            stream = await open_stream(link.connection, AUTONAT_PROTOCOL, RESPONSE_S_MAX)
+            await write_message(stream, Message(type=Message.DIAL, dial=Message.Dial(peer=info)), RESPONSE_S_MAX)
+            result = (await read_message(stream, Message, RESPONSE_S_MAX)).dialResponse
+            await close_stream(stream)
         except (StreamBroken, BadMessage) as error:
             log.debug("dial-back request failed", peer=link.peer, reason=str(error))
-            await abandon(stream)
+            await reset_stream(stream)
             return None
         match result.status:
             case Message.OK:
-                return next(iter(texts_untrusted((result.addr,), 1)), None)
+                return next(iter(decode_multiaddrs_untrusted((result.addr,), 1)), None)
             case Message.E_DIAL_ERROR:
                 return ""
             case _:
                 log.debug("dial-back failed", peer=link.peer, reason=result.statusText)
                 return None
 
-    async def _answer(self, link: Link, stream: "INetStream") -> None:
-        request = await read_message(stream, Message, ANSWER_S_MAX)
+    async def _handle_stream(self, link: Link, stream: "INetStream") -> None:
+        request = await read_message(stream, Message, RESPONSE_S_MAX)
         response = await self._respond(link, request.dial.peer.addrs)
-        await write_message(stream, Message(type=Message.DIAL_RESPONSE, dialResponse=response), ANSWER_S_MAX)
-        await finish(stream)
+        await write_message(stream, Message(type=Message.DIAL_RESPONSE, dialResponse=response), RESPONSE_S_MAX)
+        await close_stream(stream)
 
     async def _respond(self, link: Link, raw_addresses: Iterable[bytes]) -> Message.DialResponse:
-        addresses = self._addresses_of(link, raw_addresses)
+        addresses = self._filter_addresses(link, raw_addresses)
         if not addresses:
             return Message.DialResponse(
                 status=Message.E_DIAL_REFUSED, statusText="no address matches the requester's IP address"
             )
-        if not self._may_ask(link.peer):
+        if not self._is_allowed(link.peer):
             return Message.DialResponse(status=Message.E_DIAL_REFUSED, statusText="not authorized or rate limited")
-        async with self._dialling:
-            reached = await self._reached(link.peer, addresses)
+        async with self._dial_slots:
+            reached = await self._dial_any(link.peer, addresses)
         if reached is None:
             return Message.DialResponse(status=Message.E_DIAL_ERROR, statusText="dial failed")
         return Message.DialResponse(status=Message.OK, addr=reached.to_bytes())
 
-    async def _reached(self, peer: PeerId, addresses: Iterable[Multiaddr]) -> Multiaddr | None:
+    async def _dial_any(self, peer: PeerId, addresses: Iterable[Multiaddr]) -> Multiaddr | None:
         """Dial all addresses concurrently, to respond before the requester times out. Return the first that works."""
         reached: list[Multiaddr] = []
 
         async def attempt(address: Multiaddr, done: trio.CancelScope) -> None:
-            if await self._reaches(address, peer):
+            if await self._dial_back(address, peer):
                 reached.append(address)
                 done.cancel()
 
@@ -113,17 +120,20 @@ class AutoNat:
                 nursery.start_soon(attempt, address, nursery.cancel_scope)
         return next(iter(reached), None)
 
-    def _addresses_of(self, link: Link, raw_addresses: Iterable[bytes]) -> list[Multiaddr]:
+    def _filter_addresses(self, link: Link, raw_addresses: Iterable[bytes]) -> list[Multiaddr]:
         """Return the addresses that match the connection's remote IP address. A relayed connection has none."""
-        parsed = (dialable_untrusted(text, link.peer) for text in texts_untrusted(raw_addresses, ADDRESSES_MAX))
-        return [address for address in parsed if address and parts_of(str(address))[1] == link.host]
+        parsed = (
+            parse_dialable_untrusted(text, link.peer)
+            for text in decode_multiaddrs_untrusted(raw_addresses, ADDRESSES_MAX)
+        )
+        return [address for address in parsed if address and split_multiaddr(str(address))[1] == link.host]
 
-    def _may_ask(self, peer: PeerId) -> bool:
-        if not self._node.is_member(peer) or self._dialling.available_tokens < 1:
+    def _is_allowed(self, peer: PeerId) -> bool:
+        if not self._node.is_member(peer) or self._dial_slots.available_tokens < 1:
             return False
-        return self._rates.allow(peer, trio.current_time())
+        return self._rate_limiter.allow(peer, trio.current_time())
 
-    async def _reaches(self, address: Multiaddr, peer: PeerId) -> bool:
+    async def _dial_back(self, address: Multiaddr, peer: PeerId) -> bool:
         """Return whether a security handshake with `peer` succeeds at `address`. The connection is then closed.
 
         Dial from an ephemeral port, because the peer's NAT may already admit traffic from the listening port.
@@ -144,43 +154,43 @@ class AutoNat:
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _DialBackResult:
     reached: str
     from_member: bool
     at: float
 
 
-class DialledBack:
+class DialBackResults:
     """The latest dial-back result from each peer. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._answers: dict[PeerId, _Answer] = {}
+        self._results: dict[PeerId, _DialBackResult] = {}
 
     def __len__(self) -> int:
-        return len(self._answers)
+        return len(self._results)
 
-    def note(self, peer: PeerId, reached: str, from_member: bool, now: float) -> None:
+    def record(self, peer: PeerId, reached: str, from_member: bool, now: float) -> None:
         """Record that `peer` reached us at the address `reached`, or failed if it is empty."""
-        self._answers.pop(peer, None)
-        self._answers[peer] = _Answer(reached, from_member, now)
-        self._answers = {peer: entry for peer, entry in self._answers.items() if now - entry.at < OPINION_S_MAX}
-        while len(self._answers) > ANSWERS_MAX:
-            del self._answers[next(iter(self._answers))]
+        self._results.pop(peer, None)
+        self._results[peer] = _DialBackResult(reached, from_member, now)
+        self._results = {peer: entry for peer, entry in self._results.items() if now - entry.at < RESULT_AGE_S_MAX}
+        while len(self._results) > RESULTS_MAX:
+            del self._results[next(iter(self._results))]
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Discard all results after the local addresses change."""
-        self._answers.clear()
+        self._results.clear()
 
-    def where(self) -> tuple[str, ...]:
+    def get_confirmed_addresses(self) -> tuple[str, ...]:
         """Return the addresses at which members reached us."""
         return tuple(
-            dict.fromkeys(entry.reached for entry in self._answers.values() if entry.reached and entry.from_member)
+            dict.fromkeys(entry.reached for entry in self._results.values() if entry.reached and entry.from_member)
         )
 
-    def reachable(self) -> Reachable:
+    def get_reachability(self) -> Reachable:
         """Return the majority result. A tie counts as reachable, because a failure may be on the dialer's side."""
-        results = self._answers.values()
-        if not any(result.from_member for result in results) and len(results) < STRANGERS_MIN:
+        results = self._results.values()
+        if not any(result.from_member for result in results) and len(results) < NON_MEMBERS_MIN:
             return "unknown"
         reached = sum(bool(result.reached) for result in results)
         return "yes" if 2 * reached >= len(results) else "no"

@@ -18,10 +18,10 @@ import trio
 from libp2p.identity.identify.identify import ID as IDENTIFY
 from libp2p.identity.identify.pb.identify_pb2 import Identify
 
-from coterie.network.addresses import ip_of, parts_of, texts_untrusted
+from coterie.network.addresses import decode_multiaddrs_untrusted, extract_ip, split_multiaddr
 from coterie.network.connections.links import Link
-from coterie.network.connections.table import Connections
-from coterie.network.messaging.framing import StreamBroken, abandon, finish, open_stream, read_message
+from coterie.network.connections.table import ConnectionTable
+from coterie.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, reset_stream
 from coterie.network.report import NatType
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
@@ -31,16 +31,16 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-SIGHTING_S_MAX: Final = 3600.0
-SIGHTINGS_MAX: Final = 64
+OBSERVATION_AGE_S_MAX: Final = 3600.0
+OBSERVATIONS_MAX: Final = 64
 OBSERVERS_MIN: Final = 2
 """The number of observers that must agree before an address is advertised. One could be wrong or malicious."""
 
-ANSWER_S_MAX: Final = 10.0
-QUESTIONS_MAX: Final = 3
+RESPONSE_S_MAX: Final = 10.0
+QUERIES_MAX: Final = 3
 """The maximum number of queries per connection."""
 RETRY_S: Final = 5.0
-WAITING_MAX: Final = 64
+QUEUED_MAX: Final = 64
 """The queue size for new connections. Connections that do not fit are not queried."""
 
 
@@ -57,16 +57,16 @@ class Endpoint:
         return f"/ip{ip_address(self.host).version}/{self.host}/tcp/{self.port}"
 
 
-def endpoint_untrusted(address: str) -> Endpoint | None:
+def parse_endpoint_untrusted(address: str) -> Endpoint | None:
     """Parse a plain TCP multiaddr. Return None for DNS names, other transports and relayed addresses."""
-    ip, parts = ip_of(address), parts_of(address)
+    ip, parts = extract_ip(address), split_multiaddr(address)
     if ip is None or len(parts) != 4 or parts[2] != "tcp" or parts[3] == "0":
         return None
     return Endpoint(str(ip), int(parts[3]))
 
 
 @dataclass(frozen=True, slots=True)
-class _Sighting:
+class _Observation:
     observer_network: str
     endpoint: Endpoint
     at: float
@@ -76,43 +76,45 @@ class Observations:
     """The latest observation from each peer. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        self._sightings: dict[PeerId, _Sighting] = {}
+        self._observations: dict[PeerId, _Observation] = {}
 
-    def note(self, observer: PeerId, observer_host: str, endpoint: Endpoint, now: float) -> None:
+    def record(self, observer: PeerId, observer_host: str, endpoint: Endpoint, now: float) -> None:
         """Record that `observer` sees this peer at `endpoint`."""
-        self._sightings.pop(observer, None)
-        self._sightings[observer] = _Sighting(_network(observer_host), endpoint, now)
-        self._sightings = {peer: entry for peer, entry in self._sightings.items() if now - entry.at < SIGHTING_S_MAX}
-        while len(self._sightings) > SIGHTINGS_MAX:
-            del self._sightings[next(iter(self._sightings))]
+        self._observations.pop(observer, None)
+        self._observations[observer] = _Observation(_get_observer_network(observer_host), endpoint, now)
+        self._observations = {
+            peer: entry for peer, entry in self._observations.items() if now - entry.at < OBSERVATION_AGE_S_MAX
+        }
+        while len(self._observations) > OBSERVATIONS_MAX:
+            del self._observations[next(iter(self._observations))]
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Discard all observations after the local addresses change."""
-        self._sightings.clear()
+        self._observations.clear()
 
-    def endpoints(self, observers_min: int = OBSERVERS_MIN) -> tuple[Endpoint, ...]:
+    def get_endpoints(self, observers_min: int = OBSERVERS_MIN) -> tuple[Endpoint, ...]:
         """Return the endpoints reported from at least `observers_min` distinct networks, most frequent first."""
-        count = Counter({endpoint: len(networks) for endpoint, networks in self._networks().items()})
+        count = Counter({endpoint: len(networks) for endpoint, networks in self._group_by_endpoint().items()})
         return tuple(endpoint for endpoint, networks in count.most_common() if networks >= observers_min)
 
-    def nat(self, local_hosts: Collection[str]) -> NatType:
+    def classify_nat(self, local_hosts: Collection[str]) -> NatType:
         """Return the type of the NAT between this peer and its observers."""
-        networks = self._networks()
+        networks = self._group_by_endpoint()
         if any(endpoint.host in local_hosts for endpoint in networks):
             return "open"
-        if self.endpoints():
+        if self.get_endpoints():
             return "cone"
         observers = {network for group in networks.values() for network in group}
         return "symmetric" if len(observers) >= OBSERVERS_MIN and len(networks) >= OBSERVERS_MIN else "unknown"
 
-    def _networks(self) -> dict[Endpoint, set[str]]:
+    def _group_by_endpoint(self) -> dict[Endpoint, set[str]]:
         by_endpoint: dict[Endpoint, set[str]] = defaultdict(set)
-        for observation in self._sightings.values():
+        for observation in self._observations.values():
             by_endpoint[observation.endpoint].add(observation.observer_network)
         return by_endpoint
 
 
-def _network(host: str) -> str:
+def _get_observer_network(host: str) -> str:
     """Return the key that groups observers: the IPv4 address, or the IPv6 /56, which one party typically controls."""
     address = ip_address(host)
     return str(ip_network((address, 56), strict=False)) if isinstance(address, IPv6Address) else host
@@ -123,33 +125,33 @@ class AddressObservers:
 
     def __init__(
         self,
-        connections: Connections,
+        connections: ConnectionTable,
         should_query: Callable[[Link], bool],
         on_observed: Callable[[Link, Endpoint], None],
     ) -> None:
-        self._is_asked = should_query
-        self._note = on_observed
-        self._send, self._links = trio.open_memory_channel[Link](WAITING_MAX)
-        connections.link_watchers.append(self._take)
+        self._should_query = should_query
+        self._on_observed = on_observed
+        self._send, self._links = trio.open_memory_channel[Link](QUEUED_MAX)
+        connections.link_watchers.append(self._enqueue)
 
     async def run(self) -> None:
         """Run until cancelled."""
         async with trio.open_nursery() as nursery:
             async for link in self._links:
-                if self._is_asked(link):
-                    nursery.start_soon(self._ask, link)
+                if self._should_query(link):
+                    nursery.start_soon(self._query, link)
 
-    def _take(self, link: Link) -> None:
+    def _enqueue(self, link: Link) -> None:
         try:
             self._send.send_nowait(link)
         except trio.WouldBlock:
             log.debug("observed address query skipped: too many in progress", peer=link.peer)
 
-    async def _ask(self, link: Link) -> None:
-        for _ in range(QUESTIONS_MAX):
+    async def _query(self, link: Link) -> None:
+        for _ in range(QUERIES_MAX):
             try:
-                if endpoint := await _seen_by(link):
-                    self._note(link, endpoint)
+                if endpoint := await _query_observed_address(link):
+                    self._on_observed(link, endpoint)
                 return
             except (StreamBroken, BadMessage) as error:
                 log.debug("observed address query failed", peer=link.peer, reason=str(error))
@@ -158,15 +160,15 @@ class AddressObservers:
                 return
 
 
-async def _seen_by(link: Link) -> Endpoint | None:
+async def _query_observed_address(link: Link) -> Endpoint | None:
     """Return the observed endpoint, or None if it is not dialable. Raise StreamBroken or BadMessage on failure."""
     stream: INetStream | None = None
     try:
-        stream = await open_stream(link.connection, IDENTIFY, ANSWER_S_MAX)
-        response = await read_message(stream, Identify, ANSWER_S_MAX)
-        await finish(stream)
+        stream = await open_stream(link.connection, IDENTIFY, RESPONSE_S_MAX)
+        response = await read_message(stream, Identify, RESPONSE_S_MAX)
+        await close_stream(stream)
     except (StreamBroken, BadMessage):
-        await abandon(stream)
+        await reset_stream(stream)
         raise
-    addresses = texts_untrusted((response.observed_addr,), 1)
-    return endpoint_untrusted(next(iter(addresses), ""))
+    addresses = decode_multiaddrs_untrusted((response.observed_addr,), 1)
+    return parse_endpoint_untrusted(next(iter(addresses), ""))

@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from coterie.network.addresses import is_global
-from coterie.network.connections.network_changes import DefaultGateway, default_gateway, until_moved
+from coterie.network.connections.network_changes import DefaultGateway, find_default_gateway, wait_for_gateway_change
 from coterie.network.host.identify import AGENT
 from coterie.network.node import Node
 from coterie.network.own_addresses import OwnAddresses
@@ -25,7 +25,7 @@ from coterie.network.settings import NetworkSettings
 from coterie_protocols.errors import BadMessage
 
 AGREEING_MIN: Final = 2
-ANSWER_BYTES_MAX: Final = 64
+RESPONSE_BYTES_MAX: Final = 64
 """The response size limit. An IPv6 address has up to 39 characters, and some services append a newline."""
 RECEIVED_BYTES_MAX: Final = 4096
 HTTPS_PORT: Final = 443
@@ -35,20 +35,20 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Family:
+class AddressFamily:
     """IPv4 or IPv6. Binding to `wildcard` restricts a connection to this family."""
 
     version: int
-    anywhere: str
+    wildcard: str
 
 
-IPV4: Final = Family(4, "0.0.0.0")
-IPV6: Final = Family(6, "::")
+IPV4: Final = AddressFamily(4, "0.0.0.0")
+IPV6: Final = AddressFamily(6, "::")
 
 
-def decode_address_untrusted(body: bytes, family: Family) -> IpAddress:
+def decode_address_untrusted(body: bytes, family: AddressFamily) -> IpAddress:
     """Parse a response body that consists of one global address. Raise BadMessage otherwise."""
-    if len(body) > ANSWER_BYTES_MAX:
+    if len(body) > RESPONSE_BYTES_MAX:
         raise BadMessage("the response is too long for an IP address")
     try:
         address = ip_address(body.decode("ascii").strip())
@@ -66,14 +66,14 @@ class AddressVotes:
     services: int
     votes: Counter[IpAddress] = field(default_factory=Counter[IpAddress])
 
-    def winner(self) -> IpAddress | None:
+    def get_winner(self) -> IpAddress | None:
         """Return the majority address. It needs at least two votes, unless only one service is configured."""
         for address, count in self.votes.most_common(1):
             if count >= min(AGREEING_MIN, self.services) and 2 * count > self.votes.total():
                 return address
         return None
 
-    def doubt(self) -> str:
+    def explain_no_winner(self) -> str:
         if not self.votes:
             return "no service responded"
         addresses = ", ".join(map(str, self.votes))
@@ -82,7 +82,7 @@ class AddressVotes:
         )
 
 
-class NoAnswer(Exception):
+class IpLookupError(Exception):
     """A service did not return an address."""
 
 
@@ -90,35 +90,35 @@ class NoAnswer(Exception):
 class IpServiceClient:
     """Queries HTTPS services for the public IP address. `ssl_context` holds the trusted certificate authorities."""
 
-    trust: ssl.SSLContext
+    ssl_context: ssl.SSLContext
     timeout_s: float
 
-    async def ask(self, service: str, family: Family) -> IpAddress:
+    async def lookup(self, service: str, family: AddressFamily) -> IpAddress:
         """Query `service` for the public address in `family`. Raise IpLookupError on failure."""
         try:
             with trio.fail_after(self.timeout_s):
-                return decode_address_untrusted(await self._body(urlsplit(service), family), family)
+                return decode_address_untrusted(await self._fetch_body(urlsplit(service), family), family)
         except trio.TooSlowError:
-            raise NoAnswer("timed out") from None
+            raise IpLookupError("timed out") from None
         except (OSError, trio.BrokenResourceError, h11.RemoteProtocolError, BadMessage) as error:
-            raise NoAnswer(str(error.__cause__ or error)) from error  # trio puts the TLS error in the cause.
+            raise IpLookupError(str(error.__cause__ or error)) from error  # trio puts the TLS error in the cause.
 
-    async def _body(self, url: SplitResult, family: Family) -> bytes:
+    async def _fetch_body(self, url: SplitResult, family: AddressFamily) -> bytes:
         """Fetch the response body directly, without proxies or redirects. Errors propagate."""
         host = url.hostname or ""
-        tcp = await trio.open_tcp_stream(host, url.port or HTTPS_PORT, local_address=family.anywhere)
-        async with trio.SSLStream(tcp, self.trust, server_hostname=host, https_compatible=True) as stream:
+        tcp = await trio.open_tcp_stream(host, url.port or HTTPS_PORT, local_address=family.wildcard)
+        async with trio.SSLStream(tcp, self.ssl_context, server_hostname=host, https_compatible=True) as stream:
             connection = h11.Connection(h11.CLIENT)
             headers = [("Host", url.netloc), ("User-Agent", AGENT), ("Connection", "close")]
             request = h11.Request(method="GET", target=url.path or "/", headers=headers)
             await stream.send_all((connection.send(request) or b"") + (connection.send(h11.EndOfMessage()) or b""))
-            return await _answer_untrusted(connection, stream)
+            return await _read_body_untrusted(connection, stream)
 
 
-async def _answer_untrusted(connection: h11.Connection, stream: trio.abc.ReceiveStream) -> bytes:
+async def _read_body_untrusted(connection: h11.Connection, stream: trio.abc.ReceiveStream) -> bytes:
     """Read the response body, stopping after the first chunk that exceeds the size limit."""
     body = b""
-    while len(body) <= ANSWER_BYTES_MAX:
+    while len(body) <= RESPONSE_BYTES_MAX:
         match connection.next_event():
             case h11.NEED_DATA:
                 connection.receive_data(bytes(await stream.receive_some(RECEIVED_BYTES_MAX)))
@@ -133,48 +133,48 @@ async def _answer_untrusted(connection: h11.Connection, stream: trio.abc.Receive
     return body
 
 
-Ask = Callable[[str, Family], Awaitable[IpAddress]]
+IpLookup = Callable[[str, AddressFamily], Awaitable[IpAddress]]
 
 
-async def vote(services: Sequence[str], family: Family, lookup: Ask, rng: Random) -> AddressVotes:
+async def collect_votes(services: Sequence[str], family: AddressFamily, lookup: IpLookup, rng: Random) -> AddressVotes:
     """Query the services one at a time, in random order, until there is a winner."""
     votes = AddressVotes(len(services))
     for service in rng.sample(services, len(services)):
         try:
             votes.votes[await lookup(service, family)] += 1
-        except NoAnswer as error:
+        except IpLookupError as error:
             log.debug("public IP lookup failed", service=str(service), ip_version=family.version, reason=str(error))
-        if votes.winner():
+        if votes.get_winner():
             break
     return votes
 
 
-class PublicIp:
+class PublicIpMonitor:
     """The network component that looks up the public IP address hourly and after a gateway change."""
 
     def __init__(
         self,
         settings: NetworkSettings,
         addresses: OwnAddresses,
-        lookup: Ask,
+        lookup: IpLookup,
         rng: Random,
-        find_gateway: Callable[[], DefaultGateway | None] = default_gateway,
+        find_gateway: Callable[[], DefaultGateway | None] = find_default_gateway,
     ) -> None:
         self._settings = settings
         self._addresses = addresses
-        self._ask = lookup
+        self._lookup = lookup
         self._rng = rng
         self._find_gateway = find_gateway
-        self._votes: dict[Family, AddressVotes] = {}
-        self._asked_at: float | None = None
+        self._votes: dict[AddressFamily, AddressVotes] = {}
+        self._queried_at: float | None = None
 
     def report(self) -> PublicIpReport:
         """Report the public addresses, or the reason why they are unknown."""
-        if self._asked_at is None:
+        if self._queried_at is None:
             return PublicIpReport(None, None, None, "the services have not responded yet")
-        ipv4, ipv6 = (self._votes[family].winner() if family in self._votes else None for family in (IPV4, IPV6))
-        reason = "" if ipv4 or ipv6 else self._votes[IPV4].doubt()
-        age_s = round(trio.current_time() - self._asked_at, 3)
+        ipv4, ipv6 = (self._votes[family].get_winner() if family in self._votes else None for family in (IPV4, IPV6))
+        reason = "" if ipv4 or ipv6 else self._votes[IPV4].explain_no_winner()
+        age_s = round(trio.current_time() - self._queried_at, 3)
         return PublicIpReport(str(ipv4) if ipv4 else None, str(ipv6) if ipv6 else None, age_s, reason)
 
     async def run(self) -> None:
@@ -182,16 +182,18 @@ class PublicIp:
         while True:
             gateway = self._find_gateway()
             for family in (IPV4, IPV6):
-                self._votes[family] = await vote(self._settings.ip_services, family, self._ask, self._rng)
-                self._asked_at = trio.current_time()
-            is_known = any(votes.winner() for votes in self._votes.values())
+                self._votes[family] = await collect_votes(self._settings.ip_services, family, self._lookup, self._rng)
+                self._queried_at = trio.current_time()
+            is_known = any(votes.get_winner() for votes in self._votes.values())
             with trio.move_on_after(self._settings.ip_cache_s if is_known else self._settings.ip_retry_s):
-                await until_moved(gateway, self._find_gateway, self._addresses, self._settings.gateway_interval_s)
+                await wait_for_gateway_change(
+                    gateway, self._find_gateway, self._addresses, self._settings.gateway_interval_s
+                )
 
 
-def public_ip(node: Node) -> PublicIp:
+def create_public_ip_monitor(node: Node) -> PublicIpMonitor:
     ssl_context = httpx.create_ssl_context()  # Trusts certifi's CAs, or those in SSL_CERT_FILE.
     client = IpServiceClient(ssl_context, node.settings.ip_timeout_s)
-    monitor = PublicIp(node.settings, node.addresses, client.ask, node.rng)
+    monitor = PublicIpMonitor(node.settings, node.addresses, client.lookup, node.rng)
     node.reporters.public_ip = monitor.report
     return monitor

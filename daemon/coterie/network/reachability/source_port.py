@@ -14,7 +14,7 @@ import trio
 from libp2p.peer.id import ID
 from libp2p.rcmgr import Direction
 
-from coterie.network.addresses import Multiaddr, is_near, own_networks, parts_of
+from coterie.network.addresses import Multiaddr, get_local_networks, is_on_local_network, split_multiaddr
 from coterie.network.connections.links import Link
 from coterie.network.reachability.observed import Endpoint
 from coterie_protocols.identity import PeerId
@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-Source = tuple[str, int]
+SourceAddress = tuple[str, int]
 
 INTERVAL_S: Final = 15.0
-CALL_S_MAX: Final = 10.0
-CALLS_MAX: Final = 3
+DIAL_S_MAX: Final = 10.0
+DIALS_MAX: Final = 3
 """The maximum number of redials per peer, since traffic from the listening port may be blocked."""
 
 
-class FromListenPort:
+class PortReuseDialer:
     """A replacement for the swarm's dial function that reuses the listening port."""
 
     def __init__(self, host: "BasicHost", swarm: "Swarm") -> None:
@@ -46,20 +46,25 @@ class FromListenPort:
         If two peers dial each other simultaneously from their listening ports, they get a single connection on which
         both act as initiator. That handshake fails, but the fallback is not affected.
         """
-        if source := self.source(address):
+        if source := self.get_source(address):
             try:
                 return await self._swarm.dial_addr(address, peer, source)
             except Exception:  # noqa: BLE001, S110 - the fallback reports any persistent error
                 pass
         return await self._swarm.dial_addr(address, peer)
 
-    def source(self, address: Multiaddr) -> Source | None:
+    def get_source(self, address: Multiaddr) -> SourceAddress | None:
         """Return the source address for dialing `address`, or None if it is local or no listener matches its family."""
-        kind, host, transport, *suffix = parts_of(str(address))
-        if not kind.startswith("ip") or transport != "tcp" or len(suffix) > 1 or is_near(host, own_networks()):
+        kind, host, transport, *suffix = split_multiaddr(str(address))
+        if (
+            not kind.startswith("ip")
+            or transport != "tcp"
+            or len(suffix) > 1
+            or is_on_local_network(host, get_local_networks())
+        ):
             return None
         for listen_address in self._host.get_transport_addrs():
-            local_kind, local_host, local_transport, port, *local_suffix = parts_of(str(listen_address))
+            local_kind, local_host, local_transport, port, *local_suffix = split_multiaddr(str(listen_address))
             if (
                 (local_kind, local_transport) == (kind, "tcp")
                 and not local_suffix
@@ -69,37 +74,37 @@ class FromListenPort:
         return None
 
 
-class CallingAgain:
+class AddressProber:
     """Redials one external peer at a time from the listening port until the NAT type is known."""
 
     def __init__(
-        self, swarm: "Swarm", dialer: FromListenPort, links: Callable[[], Iterable[Link]], is_known: Callable[[], bool]
+        self, swarm: "Swarm", dialer: PortReuseDialer, links: Callable[[], Iterable[Link]], is_known: Callable[[], bool]
     ) -> None:
         self._swarm = swarm
-        self._source = dialer
+        self._dialer = dialer
         self._links = links
         self._is_known = is_known
-        self._calls = Counter[PeerId]()
+        self._dials = Counter[PeerId]()
 
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
             await trio.sleep(INTERVAL_S)
             outbound = [link for link in self._links() if link.connection.direction is Direction.OUTBOUND]
-            link = min(outbound, key=lambda link: self._calls[link.peer], default=None)
+            link = min(outbound, key=lambda link: self._dials[link.peer], default=None)
             if self._is_known():
-                self._calls.clear()
-            elif link is not None and self._calls[link.peer] < CALLS_MAX:
-                self._calls[link.peer] += 1
-                await self._call(link)
+                self._dials.clear()
+            elif link is not None and self._dials[link.peer] < DIALS_MAX:
+                self._dials[link.peer] += 1
+                await self._redial(link)
 
-    async def _call(self, link: Link) -> None:
+    async def _redial(self, link: Link) -> None:
         remote: tuple[str, int] | None = cast(Any, link.connection.muxed_conn).get_remote_address()
         address = Multiaddr(Endpoint(*remote).multiaddr) if remote else None
-        if address is None or (source := self._source.source(address)) is None:
+        if address is None or (source := self._dialer.get_source(address)) is None:
             return
         try:
-            with trio.move_on_after(CALL_S_MAX):
+            with trio.move_on_after(DIAL_S_MAX):
                 await self._swarm.dial_addr(address, ID.from_base58(link.peer), source)
         except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
             log.debug("cannot dial from the listening port", peer=link.peer, reason=repr(error))

@@ -18,9 +18,9 @@ _BURST_S: Final = 2.0
 
 PREFIX_BITS: Final = 64
 KNOWN_MAX: Final = 1024
-FINE: Final = 8.0
+PENALTY_TOKENS: Final = 8.0
 """The number of handshake tokens that a host loses when one of its peers misbehaves."""
-_EVERYBODY: Final = ""
+_GLOBAL_KEY: Final = ""
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class _Bucket:
     at: float
 
 
-class Rates:
+class RateLimiter:
     """A token bucket per key, with a rate of `per_s` and a capacity of `burst`."""
 
     def __init__(self, per_s: float, burst: float | None = None) -> None:
@@ -40,25 +40,25 @@ class Rates:
 
     def allow(self, key: str, now: float) -> bool:
         """Consume a token for `key`, or return False if none is left. `now` is monotonic time in seconds."""
-        bucket = self._bucket(key, now)
+        bucket = self._refill(key, now)
         if bucket.tokens < 1:
             return False
         bucket.tokens -= 1
         return True
 
-    def take(self, key: str, tokens: float, now: float) -> None:
+    def deduct(self, key: str, tokens: float, now: float) -> None:
         """Remove up to `tokens` tokens as a penalty."""
-        bucket = self._bucket(key, now)
+        bucket = self._refill(key, now)
         bucket.tokens = max(0.0, bucket.tokens - tokens)
 
-    def _bucket(self, key: str, now: float) -> _Bucket:
+    def _refill(self, key: str, now: float) -> _Bucket:
         bucket = self._buckets.get(key) or self._buckets.put(key, _Bucket(self._burst, now))
         bucket.tokens = min(self._burst, bucket.tokens + (now - bucket.at) * self._per_s)
         bucket.at = now
         return bucket
 
 
-class Denied:
+class Denylist:
     """A short list of blocked IP addresses, IP ranges and peers."""
 
     def __init__(self, entries: Iterable[str]) -> None:
@@ -75,13 +75,13 @@ class Denied:
 
     def has_host(self, host: str) -> bool:
         """Return whether the IP address is blocked. An empty `host` never is."""
-        return bool(self._networks and host) and any(ip_behind(host) in network for network in self._networks)
+        return bool(self._networks and host) and any(parse_unmapped_ip(host) in network for network in self._networks)
 
     def has_peer(self, peer: PeerId) -> bool:
         return peer in self._peers
 
 
-def ip_behind(host: str) -> IPv4Address | IPv6Address:
+def parse_unmapped_ip(host: str) -> IPv4Address | IPv6Address:
     """Parse an IP address, converting an IPv4-mapped IPv6 address to IPv4. Raise ValueError if it is invalid."""
     address = ip_address(host)
     return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
@@ -91,33 +91,33 @@ class HostAdmission:
     """Decides whether to accept each inbound connection. Times are monotonic seconds."""
 
     def __init__(self, settings: NetworkSettings) -> None:
-        self._denied = Denied(settings.deny)
-        self._hosts = Rates(settings.arrivals_per_s_max, settings.arrivals_at_once_max)
-        self._unknown = Rates(settings.unknown_arrivals_per_s_max, settings.arrivals_at_once_max)
-        self._known = BoundedCache[str, None](KNOWN_MAX)
+        self._denylist = Denylist(settings.deny)
+        self._per_host_limiter = RateLimiter(settings.handshakes_per_s_max, settings.handshake_burst_max)
+        self._unknown_hosts_limiter = RateLimiter(settings.unknown_handshakes_per_s_max, settings.handshake_burst_max)
+        self._member_hosts = BoundedCache[str, None](KNOWN_MAX)
 
-    def objection(self, host: str, now: float) -> str:
+    def get_rejection_reason(self, host: str, now: float) -> str:
         """Return the reason to reject a connection from the IP address `host`, or an empty string to accept it."""
-        if self._denied.has_host(host):
+        if self._denylist.has_host(host):
             return "denied address"
-        prefix = _prefix(host)
-        if not self._hosts.allow(prefix, now):
+        prefix = _get_rate_limit_key(host)
+        if not self._per_host_limiter.allow(prefix, now):
             return "too many arrivals from one host"
-        if prefix not in self._known and not self._unknown.allow(_EVERYBODY, now):
+        if prefix not in self._member_hosts and not self._unknown_hosts_limiter.allow(_GLOBAL_KEY, now):
             return "too many arrivals"
         return ""
 
-    def welcome(self, host: str) -> None:
+    def mark_member_host(self, host: str) -> None:
         """Exempt a member's host from the rate limit shared by unknown hosts."""
-        self._known.put(_prefix(host), None)
+        self._member_hosts.put(_get_rate_limit_key(host), None)
 
-    def fine(self, host: str, now: float) -> None:
+    def penalize(self, host: str, now: float) -> None:
         """Deduct handshake tokens from the host of a misbehaving peer."""
-        self._hosts.take(_prefix(host), FINE, now)
+        self._per_host_limiter.deduct(_get_rate_limit_key(host), PENALTY_TOKENS, now)
 
 
-def _prefix(host: str) -> str:
-    address = ip_behind(host)
+def _get_rate_limit_key(host: str) -> str:
+    address = parse_unmapped_ip(host)
     if isinstance(address, IPv6Address):
         return str(ip_network((address, PREFIX_BITS), strict=False))
     return str(address)

@@ -9,8 +9,8 @@ import trio
 from libp2p.io.exceptions import ConnectionClosedError, IOException
 from libp2p.stream_muxer.yamux import yamux
 
-from coterie.network.transport.carriers import layers
-from coterie.network.transport.pacing import BYTE_S, FRAME_S, Pacing, cost_of_frame
+from coterie.network.transport.connection import iter_layers
+from coterie.network.transport.throttling import BYTE_S, FRAME_S, ReadThrottle, estimate_frame_cost
 from coterie.network.transport.websocket import WebSocket
 from coterie_protocols.identity import PeerId
 
@@ -20,17 +20,17 @@ if TYPE_CHECKING:
 WINDOW_BYTES_MAX: Final = 1024 * 1024
 """The maximum bytes in flight per stream. py-libp2p's own limit is 16 MiB."""
 UNREAD_BYTES_MAX: Final = WINDOW_BYTES_MAX + 2 * 64 * 1024
-HELD_BYTES_MAX: Final = 32 * 1024 * 1024
+BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
 """The limit on unread bytes across all streams of a member's connection."""
-HELD_FOR_OTHERS_BYTES_MAX: Final = 4 * 1024 * 1024
+NON_MEMBER_BUFFERED_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit on unread bytes across all streams of a non-member's connection."""
-CREDIT_PARTS: Final = 4
+WINDOW_UPDATE_DIVISOR: Final = 4
 WRITE_STALL_S: Final = 10.0
 """How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
 CLOSE_TIMEOUT_S: Final = 1.0
 
 
-def repair_windows() -> None:
+def patch_flow_control() -> None:
     """Reduce the maximum window and batch window updates, for all connections.
 
     Together with `YamuxConnection`, the smaller window bounds the memory that a peer can consume. py-libp2p sends a
@@ -38,15 +38,15 @@ def repair_windows() -> None:
     updates made up three quarters of all frames on an idle gossip connection.
     """
     yamux.MAX_WINDOW_SIZE = WINDOW_BYTES_MAX
-    cast(Any, yamux.YamuxStream)._auto_tune_and_send_window_update = _give_credit
+    cast(Any, yamux.YamuxStream)._auto_tune_and_send_window_update = _send_batched_window_update
 
 
-async def _give_credit(stream: Any, *, bytes_read: int = 0) -> None:
+async def _send_batched_window_update(stream: Any, *, bytes_read: int = 0) -> None:
     """Send a window update once a quarter of the window has been read."""
     async with stream.window_lock:
         stream._pending_recv_release += bytes_read
         credit: int = stream._pending_recv_release
-        if credit * CREDIT_PARTS < stream.target_recv_window:
+        if credit * WINDOW_UPDATE_DIVISOR < stream.target_recv_window:
             return
         stream._pending_recv_release = 0
         stream.recv_window += credit
@@ -54,54 +54,54 @@ async def _give_credit(stream: Any, *, bytes_read: int = 0) -> None:
     await stream.send_window_update(credit)
 
 
-class YamuxCarrier:
+class YamuxConnection:
     """The `TransportConnection` that sits between yamux and the encrypted session, on any underlying transport."""
 
-    def __init__(self, muxed: "Yamux", throttle: Pacing) -> None:
+    def __init__(self, muxed: "Yamux", throttle: ReadThrottle) -> None:
         """Patch `muxed`, which must not have been started yet."""
         session: Any = muxed.secured_conn
         self._peer = PeerId(muxed.peer_id.to_base58())
-        self._pacing = throttle
-        self._free = False
-        self._web = next((layer for layer in layers(muxed) if isinstance(layer, WebSocket)), None)
-        self._paid_messages = 0
+        self._throttle = throttle
+        self._is_unthrottled = False
+        self._websocket = next((layer for layer in iter_layers(muxed) if isinstance(layer, WebSocket)), None)
+        self._charged_messages = 0
         remote: tuple[str, int] | None = session.get_remote_address()
         self.host = remote[0] if remote else ""
-        self.heard_at = trio.current_time()
+        self.last_received_at = trio.current_time()
         self._muxed = cast(Any, muxed)
-        self._heard = trio.Event()
-        self._write_under_way = trio.CancelScope()
-        self._cut = False
+        self._received = trio.Event()
+        self._write_scope = trio.CancelScope()
+        self._aborted = False
         self._read_session: Callable[[int | None], Awaitable[bytes]] = session.read
         self._read_record: Callable[[], Awaitable[bytes]] = session.conn.read_msg
         self._close_session: Callable[[], Awaitable[None]] = session.close
         session.read, session.close, session.conn.read_msg = self._read, self._close, self._receive
         self._muxed._write_frame = self._write_frame
-        self._muxed.stream_buffers = _Buffers(self._hold)
+        self._muxed.stream_buffers = _Buffers(self._check_buffer_limits)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Stop all reads and writes. py-libp2p then tears down the layers above."""
-        self._cut = True
-        for layer in layers(self._muxed):
+        self._aborted = True
+        for layer in iter_layers(self._muxed):
             if isinstance(layer, trio.SocketStream):
                 layer.socket.close()  # py-libp2p might never close it.
-        self._write_under_way.cancel()
+        self._write_scope.cancel()
         if self._muxed._nursery is not None:
             self._muxed._nursery.cancel_scope.cancel()
 
-    def _hold(self, stream_bytes: int, total_bytes: int) -> bool:
+    def _check_buffer_limits(self, stream_bytes: int, total_bytes: int) -> bool:
         """Return whether the buffered bytes are within the limits. If not, abort the connection."""
-        total_bytes_max = HELD_BYTES_MAX if self._free else HELD_FOR_OTHERS_BYTES_MAX
+        total_bytes_max = BUFFERED_BYTES_MAX if self._is_unthrottled else NON_MEMBER_BUFFERED_BYTES_MAX
         if stream_bytes <= UNREAD_BYTES_MAX and total_bytes <= total_bytes_max:
             return True
-        self.cut()
+        self.abort()
         return False
 
     async def ping(self, timeout_s: float) -> bool:
         """Send a yamux ping, which takes 12 bytes each way and no new stream."""
         header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
         with trio.move_on_after(timeout_s), suppress(IOException):
-            received = self._heard = trio.Event()
+            received = self._received = trio.Event()
             await self._write_frame(header)
             self._muxed._ping_sent_time = trio.current_time()  # py-libp2p measures the RTT from this.
             await received.wait()
@@ -111,24 +111,24 @@ class YamuxCarrier:
     async def _read(self, n: int | None = None) -> bytes:
         """Read part of a frame."""
         data = await self._read_session(n)
-        if not self._free:
-            await self._pace(cost_of_frame(data))
+        if not self._is_unthrottled:
+            await self._charge(estimate_frame_cost(data))
         return data
 
     async def _receive(self) -> bytes:
         """Read an encrypted record, which may contain many frames or part of one."""
         data = await self._read_record()
-        self.heard_at = trio.current_time()
-        self._heard.set()
-        self._free = self._pacing.is_free(self._peer)
-        if not self._free:
-            messages = self._web.messages - self._paid_messages if self._web else 0
-            self._paid_messages += messages
-            await self._pace(FRAME_S * (1 + messages) + len(data) * BYTE_S)
+        self.last_received_at = trio.current_time()
+        self._received.set()
+        self._is_unthrottled = self._throttle.is_exempt(self._peer)
+        if not self._is_unthrottled:
+            messages = self._websocket.messages - self._charged_messages if self._websocket else 0
+            self._charged_messages += messages
+            await self._charge(FRAME_S * (1 + messages) + len(data) * BYTE_S)
         return data
 
-    async def _pace(self, cost_s: float) -> None:
-        if wait_s := self._pacing.wait_s(self._peer, cost_s, trio.current_time()):
+    async def _charge(self, cost_s: float) -> None:
+        if wait_s := self._throttle.charge(self._peer, cost_s, trio.current_time()):
             await trio.sleep(wait_s)
 
     async def _write_frame(self, data: bytes) -> None:
@@ -138,13 +138,13 @@ class YamuxCarrier:
         would then break all the others.
         """
         async with self._muxed._write_lock:
-            if self._cut:
+            if self._aborted:
                 raise ConnectionClosedError("the connection was aborted")
             with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as scope:
-                self._write_under_way = scope
+                self._write_scope = scope
                 await self._muxed.secured_conn.write(data)
             if scope.cancelled_caught:
-                self.cut()
+                self.abort()
                 raise ConnectionClosedError("write timed out: the peer is not reading")
         await trio.lowlevel.checkpoint()
 
@@ -154,31 +154,31 @@ class YamuxCarrier:
             await self._close_session()
 
 
-Hold = Callable[[int, int], bool]
+BufferCheck = Callable[[int, int], bool]
 
 
 class _Buffer(bytearray):
     """The unread bytes of one stream."""
 
-    __slots__ = ("beside", "hold")
+    __slots__ = ("check", "siblings")
 
-    def __init__(self, check: Hold, siblings: "_Buffers") -> None:
+    def __init__(self, check: BufferCheck, siblings: "_Buffers") -> None:
         super().__init__()
-        self.hold = check
-        self.beside = siblings
+        self.check = check
+        self.siblings = siblings
 
     def extend(self, data: Any, /) -> None:
         """Append `data` if the buffer limits allow it."""
-        if self.hold(len(self) + len(data), sum(map(len, self.beside.values())) + len(data)):
+        if self.check(len(self) + len(data), sum(map(len, self.siblings.values())) + len(data)):
             super().extend(data)
 
 
 class _Buffers(dict[int, bytearray]):
     """The buffers by stream ID. Replaces each plain bytearray that py-libp2p inserts with a `_Buffer`."""
 
-    def __init__(self, check: Hold) -> None:
+    def __init__(self, check: BufferCheck) -> None:
         super().__init__()
-        self._hold = check
+        self._check = check
 
     def __setitem__(self, stream: int, buffer: bytearray, /) -> None:
-        super().__setitem__(stream, _Buffer(self._hold, self))
+        super().__setitem__(stream, _Buffer(self._check, self))

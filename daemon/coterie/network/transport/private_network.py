@@ -17,7 +17,7 @@ from libp2p.io.exceptions import IOException
 from libp2p.network.connection.exceptions import RawConnError
 from libp2p.network.connection.raw_connection import RawConnection
 
-from coterie.network.transport.pacing import GREETING, WrongNetworkKey, rest_of_greeting
+from coterie.network.transport.throttling import MULTISTREAM_PREAMBLE, WrongNetworkKey, match_preamble
 
 NONCE_BYTES: Final = 24
 _CONSTANTS: Final = struct.unpack("<4I", b"expand 32-byte k")
@@ -28,8 +28,10 @@ _QUARTERS: Final = (
 )
 
 
-HUNG_UP: Final = "the peer closed the connection immediately; check that it has the same network key (swarm.key)"
-OTHER_NETWORK: Final = "another network key"
+CLOSED_EARLY_MESSAGE: Final = (
+    "the peer closed the connection immediately; check that it has the same network key (swarm.key)"
+)
+KEY_MISMATCH_REASON: Final = "another network key"
 """The reason under which key mismatches are counted."""
 
 
@@ -41,48 +43,48 @@ class PrivateConnection(RawConnection):
         self._key = key
         self._inbound: Salsa20.Salsa20Cipher | None = None
         self._outbound: Salsa20.Salsa20Cipher | None = None
-        self._awaited = GREETING
+        self._expected = MULTISTREAM_PREAMBLE
 
     async def write(self, data: bytes) -> None:
         """Encrypt and write `data`. The first write is preceded by the nonce."""
         start = b""
         if self._outbound is None:
             start = os.urandom(NONCE_BYTES)
-            self._outbound = xsalsa20(self._key, start)
+            self._outbound = create_xsalsa20(self._key, start)
         await super().write(start + self._outbound.encrypt(data))
 
     async def read(self, n: int | None = None) -> bytes:
         """Read and decrypt. Raise WrongNetworkKey as soon as a key mismatch is detected."""
-        if not self._awaited:
+        if not self._expected:
             return self._decrypt(await super().read(n))
         try:
             if self._inbound is None:
-                self._inbound = xsalsa20(self._key, await self._nonce())
+                self._inbound = create_xsalsa20(self._key, await self._read_nonce())
             data = self._decrypt(await super().read(n))
         except WrongNetworkKey:
             raise
         except (IOException, RawConnError):
-            raise WrongNetworkKey(HUNG_UP) from None
-        self._awaited = rest_of_greeting(self._awaited, data, "the peer has a different network key (swarm.key)")
+            raise WrongNetworkKey(CLOSED_EARLY_MESSAGE) from None
+        self._expected = match_preamble(self._expected, data, "the peer has a different network key (swarm.key)")
         return data
 
     def _decrypt(self, data: bytes) -> bytes:
         assert self._inbound is not None
         return self._inbound.decrypt(data)
 
-    async def _nonce(self) -> bytes:
+    async def _read_nonce(self) -> bytes:
         nonce = bytearray()
         while len(nonce) < NONCE_BYTES:
             data = await super().read(NONCE_BYTES - len(nonce))
             if not data:
-                raise WrongNetworkKey(HUNG_UP)
+                raise WrongNetworkKey(CLOSED_EARLY_MESSAGE)
             nonce += data
-            if nonce.startswith(GREETING):
+            if nonce.startswith(MULTISTREAM_PREAMBLE):
                 raise WrongNetworkKey("the peer has no network key (swarm.key), but this machine has one")
         return bytes(nonce)
 
 
-def xsalsa20(key: bytes, nonce: bytes) -> Salsa20.Salsa20Cipher:
+def create_xsalsa20(key: bytes, nonce: bytes) -> Salsa20.Salsa20Cipher:
     """Create an XSalsa20 cipher (Bernstein, "Extending the Salsa20 nonce", 2011)."""
     return Salsa20.new(key=_hsalsa20(key, nonce[:16]), nonce=nonce[16:])
 
@@ -97,11 +99,11 @@ def _hsalsa20(key: bytes, nonce: bytes) -> bytes:
     ]
     for _ in range(10):
         for quarter in _QUARTERS:
-            _mix(state, *quarter)
+            _quarter_round(state, *quarter)
     return struct.pack("<8I", *(state[index] for index in (0, 5, 10, 15, 6, 7, 8, 9)))
 
 
-def _mix(state: list[int], a: int, b: int, c: int, d: int) -> None:
+def _quarter_round(state: list[int], a: int, b: int, c: int, d: int) -> None:
     """Apply the Salsa20 quarter round."""
     for target, left, right, bits in ((b, a, d, 7), (c, b, a, 9), (d, c, b, 13), (a, d, c, 18)):
         total = (state[left] + state[right]) & _WORD

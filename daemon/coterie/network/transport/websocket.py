@@ -28,9 +28,9 @@ from wsproto.events import (
 )
 from wsproto.utilities import ProtocolError, RemoteProtocolError
 
-from coterie.network.addresses import Multiaddr, parts_of
-from coterie.network.transport.carriers import remote_address
-from coterie.network.transport.listening import Greet
+from coterie.network.addresses import Multiaddr, split_multiaddr
+from coterie.network.transport.connection import get_peer_address
+from coterie.network.transport.listener import ConnectionHandler
 
 READ_BYTES: Final = 16 * 1024
 PINGS_MAX: Final = 64
@@ -40,11 +40,11 @@ MESSAGE_BYTES_MIN: Final = 12
 
 Each message costs as much as several kilobytes of data, and no muxer frame is smaller.
 """
-CRUMBS_MAX: Final = 64
+SMALL_MESSAGES_MAX: Final = 64
 CLOSE_TIMEOUT_S: Final = 1.0
 
 ByteStream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
-MakeListener = Callable[[Greet], IListener]
+ListenerFactory = Callable[[ConnectionHandler], IListener]
 
 
 class WebSocket(ReadWriteCloser):
@@ -53,30 +53,30 @@ class WebSocket(ReadWriteCloser):
     def __init__(self, stream: ByteStream, side: ConnectionType) -> None:
         self.stream = stream
         self._protocol = WSConnection(side)
-        self._writing = trio.Lock()
+        self._write_lock = trio.Lock()
         self._unread = bytearray()
         self._pings = 0
         self.messages = 0
         """The number of messages received. Each is charged like a muxer frame."""
         self._payload_bytes = 0
-        self._over = False
-        self._agreed = False
-        self._remote = remote_address(stream.transport_stream if isinstance(stream, trio.SSLStream) else stream)
+        self._closed = False
+        self._upgraded = False
+        self._remote = get_peer_address(stream.transport_stream if isinstance(stream, trio.SSLStream) else stream)
 
-    async def agree(self) -> None:
+    async def accept_upgrade(self) -> None:
         """Wait for a client's upgrade request and accept it. Raise ConnectionClosedError on failure."""
-        while not self._agreed:
+        while not self._upgraded:
             await self._receive()
 
-    async def request(self, host: str, path: str = "/") -> None:
+    async def request_upgrade(self, host: str, path: str = "/") -> None:
         """Send an upgrade request and wait for the response. Raise ConnectionClosedError on failure."""
         await self._send(Request(host=host, target=path))
-        while not self._agreed:
+        while not self._upgraded:
             await self._receive()
 
     async def read(self, n: int | None = None) -> bytes:
         """Read up to `n` bytes. Return empty bytes at EOF."""
-        while not self._unread and not self._over:
+        while not self._unread and not self._closed:
             await self._receive()
         data = bytes(self._unread[:n])
         del self._unread[:n]
@@ -89,8 +89,8 @@ class WebSocket(ReadWriteCloser):
     async def close(self) -> None:
         """Send a close frame and close the stream without waiting for a reply."""
         with trio.move_on_after(CLOSE_TIMEOUT_S):
-            if not self._over and self._agreed:
-                self._over = True
+            if not self._closed and self._upgraded:
+                self._closed = True
                 with suppress(ConnectionClosedError):
                     await self._send(CloseConnection(code=1000))
         await trio.aclose_forcefully(self.stream)
@@ -106,11 +106,11 @@ class WebSocket(ReadWriteCloser):
             for event in self._protocol.events():
                 await self._handle(event)
         except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError, UnicodeError) as error:
-            self._over = True  # UnicodeError: wsproto decodes request headers without validating them.
+            self._closed = True  # UnicodeError: wsproto decodes request headers without validating them.
             raise ConnectionClosedError(f"WebSocket: {error}") from error
         if not data:
-            self._over = True
-        if self._over and not self._agreed:
+            self._closed = True
+        if self._closed and not self._upgraded:
             raise ConnectionClosedError("the remote host does not support WebSocket at this address")
 
     async def _handle(self, event: Event) -> None:
@@ -118,32 +118,32 @@ class WebSocket(ReadWriteCloser):
             case BytesMessage():
                 self._unread += event.data
                 self._pings = 0
-                self._count(len(event.data))
+                self._count_message(len(event.data))
             case Request():
                 await self._send(AcceptConnection())
-                self._agreed = True
+                self._upgraded = True
             case AcceptConnection():
-                self._agreed = True
+                self._upgraded = True
             case Ping():
                 self._pings += 1
                 if self._pings > PINGS_MAX:
                     raise RemoteProtocolError("too many consecutive pings")
                 await self._send(event.response())
             case CloseConnection() | RejectConnection():
-                self._over = True
+                self._closed = True
             case TextMessage():
                 raise RemoteProtocolError("unexpected text message")
             case _:
                 pass
 
-    def _count(self, payload_bytes: int) -> None:
+    def _count_message(self, payload_bytes: int) -> None:
         self.messages += 1
         self._payload_bytes += payload_bytes
-        if self.messages > CRUMBS_MAX and self._payload_bytes < self.messages * MESSAGE_BYTES_MIN:
+        if self.messages > SMALL_MESSAGES_MAX and self._payload_bytes < self.messages * MESSAGE_BYTES_MIN:
             raise RemoteProtocolError("too many small messages")
 
     async def _send(self, event: Event) -> None:
-        async with self._writing:
+        async with self._write_lock:
             try:
                 await self.stream.send_all(self._protocol.send(event))
             except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError) as error:
@@ -153,11 +153,11 @@ class WebSocket(ReadWriteCloser):
 async def accept(stream: trio.SocketStream) -> WebSocket:
     """Run the server side of the WebSocket handshake. Raise ConnectionClosedError on failure."""
     socket = WebSocket(stream, ConnectionType.SERVER)
-    await socket.agree()
+    await socket.accept_upgrade()
     return socket
 
 
-async def _secured(stream: trio.SocketStream, host: str) -> trio.SSLStream[trio.SocketStream]:
+async def _start_tls(stream: trio.SocketStream, host: str) -> trio.SSLStream[trio.SocketStream]:
     secured = trio.SSLStream(stream, ssl.create_default_context(), server_hostname=host)
     try:
         await secured.do_handshake()
@@ -171,17 +171,17 @@ class WebSocketTransport(ITransport):
     `.../tls/ws`.
     """
 
-    def __init__(self, listener: MakeListener) -> None:
+    def __init__(self, listener: ListenerFactory) -> None:
         self._listener = listener
 
     async def dial(self, maddr: Multiaddr) -> RawConnection:
         """Connect to `maddr`. Raise ConnectionClosedError or OSError on failure."""
-        _, host, _, port, *rest = parts_of(str(maddr))
+        _, host, _, port, *rest = split_multiaddr(str(maddr))
         stream = await trio.open_tcp_stream(host, int(port))
         try:
             secure = rest[0] in ("wss", "tls")
-            socket = WebSocket(await _secured(stream, host) if secure else stream, ConnectionType.CLIENT)
-            await socket.request(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+            socket = WebSocket(await _start_tls(stream, host) if secure else stream, ConnectionType.CLIENT)
+            await socket.request_upgrade(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
         except BaseException:  # Includes cancellation: the caller does not own the socket yet.
             await trio.aclose_forcefully(stream)
             raise

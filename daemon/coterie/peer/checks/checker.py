@@ -8,10 +8,10 @@ seconds without a request.
 import socket
 from typing import Final
 
-from coterie_protocols.clock.event import signed_among
+from coterie_protocols.clock.event import verify_signatures
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
-from coterie_protocols.sync.messages import FRAME_BYTES_MAX, ClockPart, Events
+from coterie_protocols.sync.messages import FRAME_BYTES_MAX, ClockChunk, Events
 
 NUMBER_BYTES: Final = 8
 IDLE_S: Final = 10.0
@@ -23,17 +23,17 @@ def main() -> None:
     daemon.settimeout(IDLE_S)
     try:
         while request := daemon.recv(NUMBER_BYTES + FRAME_BYTES_MAX):
-            daemon.send(request[:NUMBER_BYTES] + b"".join(_signed_in(request[NUMBER_BYTES:])))
+            daemon.send(request[:NUMBER_BYTES] + b"".join(_verify_frame(request[NUMBER_BYTES:])))
     except (TimeoutError, ConnectionError):
         pass
 
 
-def _signed_in(frame: bytes) -> frozenset[bytes]:
+def _verify_frame(frame: bytes) -> frozenset[bytes]:
     try:
         message = decode_frame_untrusted(frame)
     except BadMessage:
         return frozenset()
-    return signed_among(message.events).digests if isinstance(message, Events | ClockPart) else frozenset()
+    return verify_signatures(message.events).digests if isinstance(message, Events | ClockChunk) else frozenset()
 
 
 if __name__ == "__main__":

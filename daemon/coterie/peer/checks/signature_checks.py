@@ -15,12 +15,12 @@ import trio
 
 from coterie.peer.checks import checker
 from coterie.peer.checks.checker import NUMBER_BYTES
-from coterie_protocols.clock.event import NOTHING_SIGNED, Signed
+from coterie_protocols.clock.event import NO_VERIFIED_SIGNATURES, VerifiedSignatures
 from coterie_protocols.sync.messages import EVENTS_PER_FRAME_MAX
 
 DIGEST_BYTES: Final = 32
-ANSWER_BYTES_MAX: Final = NUMBER_BYTES + DIGEST_BYTES * EVENTS_PER_FRAME_MAX
-END_TIMEOUT_S: Final = 1.0
+RESPONSE_BYTES_MAX: Final = NUMBER_BYTES + DIGEST_BYTES * EVENTS_PER_FRAME_MAX
+EXIT_TIMEOUT_S: Final = 1.0
 RETRY_S: Final = 30.0
 FRAMES_BEFORE_START: Final = 16
 """The number of large frames that must arrive before the verifier is started.
@@ -32,23 +32,23 @@ two.
 log = structlog.get_logger(__name__)
 
 
-class SignatureChecks:
+class SubprocessVerifier:
     """A signature verifier that runs in a subprocess, which is started on demand."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
-        self._wanted = trio.Event()
-        self._without = 0
-        self._number = 0
-        self._numbers: dict[int, int] = {}
+        self._start_requested = trio.Event()
+        self._skipped_frames = 0
+        self._last_request_id = 0
+        self._request_ids: dict[int, int] = {}
         """The request ID of each queued frame, by the frame's `id()`."""
-        self._unasked: dict[int, bytes] = {}
-        self._found: dict[int, Signed] = {}
+        self._unsent: dict[int, bytes] = {}
+        self._results: dict[int, VerifiedSignatures] = {}
 
     async def run(self) -> None:
         """Start the subprocess whenever it is needed and let it exit when idle, until cancelled."""
         while True:
-            await self._wanted.wait()
+            await self._start_requested.wait()
             parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
             parent_socket.setblocking(False)
             try:
@@ -57,7 +57,7 @@ class SignatureChecks:
             except OSError as error:  # the machine cannot start another process
                 log.warning("cannot start the signature verifier; verifying in the daemon", reason=str(error))
                 await trio.sleep(RETRY_S)
-            self._wanted, self._without = trio.Event(), 0
+            self._start_requested, self._skipped_frames = trio.Event(), 0
 
     async def _serve(self, parent_socket: socket.socket, child_socket: socket.socket) -> None:
         command = [sys.executable, "-P", "-m", checker.__name__]
@@ -67,54 +67,54 @@ class SignatureChecks:
         try:
             await process.wait()
         finally:
-            self._forget()
+            self._reset()
             parent_socket.close()
-            with trio.CancelScope(deadline=trio.current_time() + END_TIMEOUT_S, shield=True):
+            with trio.CancelScope(deadline=trio.current_time() + EXIT_TIMEOUT_S, shield=True):
                 await process.wait()
 
-    def _forget(self) -> None:
+    def _reset(self) -> None:
         self._socket = None
-        for table in (self._numbers, self._unasked, self._found):
+        for table in (self._request_ids, self._unsent, self._results):
             table.clear()
 
     def offer(self, frame: bytes) -> None:
         """Submit a queued frame of events for verification."""
         if self._socket is None:
-            self._without += 1
-            if self._without >= FRAMES_BEFORE_START:
-                self._wanted.set()
+            self._skipped_frames += 1
+            if self._skipped_frames >= FRAMES_BEFORE_START:
+                self._start_requested.set()
             return
-        self._number += 1
-        self._numbers[id(frame)] = self._number
-        self._unasked[self._number] = frame
-        self._ask(self._socket)
+        self._last_request_id += 1
+        self._request_ids[id(frame)] = self._last_request_id
+        self._unsent[self._last_request_id] = frame
+        self._send_requests(self._socket)
 
-    def signed(self, frame: bytes) -> Signed:
+    def get_result(self, frame: bytes) -> VerifiedSignatures:
         """Return the verification result for a frame that is about to be processed, if it is ready."""
-        request_id = self._numbers.get(id(frame))
+        request_id = self._request_ids.get(id(frame))
         if self._socket is None or request_id is None:
-            return NOTHING_SIGNED
+            return NO_VERIFIED_SIGNATURES
         self._collect(self._socket)
-        del self._numbers[id(frame)]
-        self._unasked.pop(request_id, None)
-        self._ask(self._socket)
-        return self._found.pop(request_id, NOTHING_SIGNED)
+        del self._request_ids[id(frame)]
+        self._unsent.pop(request_id, None)
+        self._send_requests(self._socket)
+        return self._results.pop(request_id, NO_VERIFIED_SIGNATURES)
 
-    def _ask(self, connection: socket.socket) -> None:
+    def _send_requests(self, connection: socket.socket) -> None:
         """Send as many requests as the socket accepts."""
-        for request_id, frame in [*self._unasked.items()]:
+        for request_id, frame in [*self._unsent.items()]:
             try:
                 connection.send(request_id.to_bytes(NUMBER_BYTES, "big") + frame)
             except OSError:  # the verifier is busy or has just exited
                 return
-            del self._unasked[request_id]
+            del self._unsent[request_id]
 
     def _collect(self, connection: socket.socket) -> None:
         """Read the available responses, discarding those for frames that have already been processed."""
-        pending_ids = set(self._numbers.values())
+        pending_ids = set(self._request_ids.values())
         while True:
             try:
-                response = connection.recv(ANSWER_BYTES_MAX)
+                response = connection.recv(RESPONSE_BYTES_MAX)
             except OSError:
                 return
             if not response:
@@ -124,4 +124,4 @@ class SignatureChecks:
                 split_digests = (
                     digests[offset : offset + DIGEST_BYTES] for offset in range(0, len(digests), DIGEST_BYTES)
                 )
-                self._found[request_id] = Signed(frozenset(split_digests))
+                self._results[request_id] = VerifiedSignatures(frozenset(split_digests))

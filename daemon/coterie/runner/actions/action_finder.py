@@ -12,15 +12,15 @@ from typing import Final
 
 import trio
 
-from coterie.runner.actions.action_sources import ActionNotFound, ActionOutOfReach, ActionSources
-from coterie.runner.built_in import built_in, is_built_in
-from coterie.runner.steps.step_use import FoundAction, JobStepFailed, StepUse
-from coterie.sandbox.untrusted_files import place_folder, read_guarded
+from coterie.runner.actions.action_sources import ActionNotFound, ActionSources, ActionUnreachable
+from coterie.runner.built_in import is_built_in, load_built_in
+from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, StepInstance
+from coterie.sandbox.untrusted_files import move_directory_into, read_guarded
 from coterie.sandbox.workspace import Workspace
-from coterie.system.disk import disk_errors
-from coterie.system.given_file import text_in
+from coterie.system.disk import translate_disk_errors
+from coterie.system.input_files import read_workflow_in_tree
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.policy import EVERYTHING, NotServed, Policy, action_refusal
+from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, find_action_violation
 from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, read_action_untrusted
 from coterie_protocols.workflow.action_reference import (
     ActionReference,
@@ -28,22 +28,22 @@ from coterie_protocols.workflow.action_reference import (
     LocalAction,
     RepositoryAction,
     SelfAction,
-    action_names,
+    iter_action_names,
     read_reference,
 )
-from coterie_protocols.workflow.calls import CalledTexts
+from coterie_protocols.workflow.calls import CalledWorkflowCollector
 from coterie_protocols.workflow.diagnostics import UnplannableWorkflow
 from coterie_protocols.workflow.model import Step
 from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
 
 DEPTH_MAX: Final = 9
-_OWN: Final = "$"
+_SELF_DIR: Final = "$"
 """The name of the run's repository in the actions directory. It cannot collide with an owner's name."""
-_FILES: Final = ("action.yml", "action.yaml")
+_METADATA_FILES: Final = ("action.yml", "action.yaml")
 _DOCKERFILES: Final = ("Dockerfile", "dockerfile")
 
 
-class _OutOfReach(JobStepFailed):
+class _ActionUnavailable(JobStepFailed):
     """The network is unavailable. The job continues, because the step may be skipped or come last (coverage upload)."""
 
 
@@ -59,112 +59,116 @@ class ActionFinder:
         sources: ActionSources,
         workspace: Workspace,
         write: Callable[[str], None],
-        policy: Policy = EVERYTHING,
+        policy: Policy = ALLOW_ALL,
         source: Path | None = None,
         file: str = "",
     ) -> None:
         self.sources = sources
         self._policy = policy
         self._workspace = workspace.source
-        self._inside = workspace.source.resolve()  # resolved before a step can replace it with a symlink
-        self._folder = workspace.actions.resolve()
-        self._aside = workspace.root.parent.resolve()
+        self._resolved_workspace = workspace.source.resolve()  # resolved before a step can replace it with a symlink
+        self._actions_dir = workspace.actions.resolve()
+        self._staging_dir = workspace.root.parent.resolve()
         self._write = write
-        self._found: dict[RepositoryAction, FoundAction] = {}
+        self._resolved: dict[RepositoryAction, ResolvedAction] = {}
         self._source = source
         self._file = read_reference(file)
 
-    async def prepare(self, steps: Sequence[Step]) -> tuple[StepUse, ...]:
+    async def prepare(self, steps: Sequence[Step]) -> tuple[StepInstance, ...]:
         """Resolve the repository actions of `steps`. Raise JobStepFailed or NotServed on failure.
 
         Local actions are read only when their step starts, because an earlier step may create them.
         """
         return await self._prepare(steps, self._file, 0)
 
-    async def _prepare(self, steps: Sequence[Step], parent: ActionReference | None, depth: int) -> tuple[StepUse, ...]:
-        return tuple([await self._prepare_one(step, parent, depth) for step in steps])
+    async def _prepare(
+        self, steps: Sequence[Step], parent: ActionReference | None, depth: int
+    ) -> tuple[StepInstance, ...]:
+        return tuple([await self._prepare_step(step, parent, depth) for step in steps])
 
-    async def _prepare_one(self, step: Step, parent: ActionReference | None, depth: int) -> StepUse:
-        for name in action_names(step.uses):
-            if reason := action_refusal(self._policy, name):
-                raise NotServed(reason)
+    async def _prepare_step(self, step: Step, parent: ActionReference | None, depth: int) -> StepInstance:
+        for name in iter_action_names(step.uses):
+            if reason := find_action_violation(self._policy, name):
+                raise DeniedByPolicy(reason)
         reference = None if step.uses is None else read_reference(step.uses)
         if isinstance(reference, SelfAction):
             if not isinstance(parent, RepositoryAction):
-                self_action = await self._own(reference)
-                return StepUse(step, self_action, inner=await self._inner(self_action, depth))
+                self_action = await self._resolve_self(reference)
+                return StepInstance(step, self_action, inner=await self._prepare_nested(self_action, depth))
             reference = replace(parent, path=reference.path)
         if not isinstance(reference, RepositoryAction):
-            return StepUse(step)
+            return StepInstance(step)
         try:
-            action = await self._remote(reference)
-        except _OutOfReach as error:
+            action = await self._resolve_remote(reference)
+        except _ActionUnavailable as error:
             self._write(f"##[warning]{error}")
-            return StepUse(step, missing=str(error))
-        return StepUse(step, action, inner=await self._inner(action, depth))
+            return StepInstance(step, missing=str(error))
+        return StepInstance(step, action, inner=await self._prepare_nested(action, depth))
 
-    async def find_late(self, use: StepUse, depth: int) -> None:
+    async def resolve_deferred(self, use: StepInstance, depth: int) -> None:
         """Resolve the action of a step that is starting. Raise JobStepFailed on failure."""
         if use.missing:
             raise JobStepFailed(use.missing)
         reference = read_reference(use.step.uses or "")
         match reference:
             case LocalAction():
-                use.action = self._local(reference)
+                use.action = self._resolve_local(reference)
                 try:
-                    use.inner = await self._inner(use.action, depth)
-                except NotServed as error:  # too late to leave the job to another member
+                    use.inner = await self._prepare_nested(use.action, depth)
+                except DeniedByPolicy as error:  # too late to leave the job to another member
                     raise JobStepFailed(error.message) from None
             case ImageAction():
-                use.action = FoundAction(reference, ActionFile(Docker(str(reference))), self._workspace)
+                use.action = ResolvedAction(reference, ActionFile(Docker(str(reference))), self._workspace)
             case _:
                 raise JobStepFailed(f"Expected format {{org}}/{{repo}}[/path]@ref. Actual '{use.step.uses}'")
 
-    async def _inner(self, action: FoundAction, depth: int) -> tuple[StepUse, ...]:
+    async def _prepare_nested(self, action: ResolvedAction, depth: int) -> tuple[StepInstance, ...]:
         if not isinstance(action.definition, ActionFile) or not isinstance(action.definition.runs, Composite):
             return ()
         if depth >= DEPTH_MAX:
             raise JobStepFailed(f"Composite action depth exceeded max depth {DEPTH_MAX}")
         return await self._prepare(action.definition.runs.steps, action.reference, depth + 1)
 
-    async def _own(self, reference: SelfAction) -> FoundAction:
+    async def _resolve_self(self, reference: SelfAction) -> ResolvedAction:
         if self._source is None:
             raise JobStepFailed(f"cannot resolve '{reference}': the run was submitted without a source tree")
-        root = self._folder / _OWN
+        root = self._actions_dir / _SELF_DIR
         if not root.exists():
-            with disk_errors(self._folder):
-                await trio.to_thread.run_sync(_lay_out, self._source, self._aside, self._folder)
+            with translate_disk_errors(self._actions_dir):
+                await trio.to_thread.run_sync(
+                    _extract_self_repository, self._source, self._staging_dir, self._actions_dir
+                )
         if root.resolve() != root:
             raise JobStepFailed(f"cannot read '{reference}': a step has replaced {root}")
-        action = _read(reference, root / reference.path, root)
+        action = _read_action(reference, root / reference.path, root)
         if action is None:
             raise JobStepFailed(f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' for action '{reference}'.")
         return action
 
-    async def _remote(self, reference: RepositoryAction) -> FoundAction:
-        if reference not in self._found:
-            self._found[reference] = await self._find(reference)
-        return self._found[reference]
+    async def _resolve_remote(self, reference: RepositoryAction) -> ResolvedAction:
+        if reference not in self._resolved:
+            self._resolved[reference] = await self._load_remote(reference)
+        return self._resolved[reference]
 
-    async def _find(self, reference: RepositoryAction) -> FoundAction:
-        built_in_action = built_in(reference.key) if self.sources.override(reference) is None else None
+    async def _load_remote(self, reference: RepositoryAction) -> ResolvedAction:
+        built_in_action = load_built_in(reference.key) if self.sources.find_override(reference) is None else None
         if built_in_action is not None:
-            return FoundAction(reference, built_in_action)
+            return ResolvedAction(reference, built_in_action)
         try:
-            with disk_errors(self._folder):
-                root = await self.sources.lay_out(reference, self._folder, self._write, self._aside)
-        except ActionOutOfReach as error:
-            raise _OutOfReach(str(error)) from None
+            with translate_disk_errors(self._actions_dir):
+                root = await self.sources.download(reference, self._actions_dir, self._write, self._staging_dir)
+        except ActionUnreachable as error:
+            raise _ActionUnavailable(str(error)) from None
         except ActionNotFound as error:
             raise JobStepFailed(str(error)) from None
-        action = _read(reference, root / reference.path, root)
+        action = _read_action(reference, root / reference.path, root)
         if action is None:
             raise JobStepFailed(f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' for action '{reference}'.")
         return action
 
-    def _local(self, reference: LocalAction) -> FoundAction:
+    def _resolve_local(self, reference: LocalAction) -> ResolvedAction:
         directory = self._workspace / reference.path
-        action = _read(reference, directory, self._inside)
+        action = _read_action(reference, directory, self._resolved_workspace)
         if action is None:
             raise JobStepFailed(
                 f"Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under '{directory.resolve()}'. "
@@ -173,48 +177,50 @@ class ActionFinder:
         return action
 
 
-def is_program(uses: str, sources: ActionSources) -> bool:
+def may_use_toolkit(uses: str, sources: ActionSources) -> bool:
     """Return whether the action may run a program that calls the toolkit service. Built-in actions never do."""
     reference = read_reference(uses)
     if not isinstance(reference, RepositoryAction) or not is_built_in(reference.key):
         return True
-    return sources.override(reference) is not None
+    return sources.find_override(reference) is not None
 
 
-def _lay_out(source: Path, staging_dir: Path, directory: Path) -> None:
+def _extract_self_repository(source: Path, staging_dir: Path, directory: Path) -> None:
     """Extract the submitted tree under `directory`. Raise JobStepFailed on failure.
 
     The tree is staged in `staging_dir`, which steps cannot access.
     """
-    from coterie.source.unpacking import unpack_source  # lazy: few runs use `$/path` actions
+    from coterie.source.extraction import unpack_source  # lazy: few runs use `$/path` actions
 
     os.makedirs(directory, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".own-", dir=staging_dir, ignore_cleanup_errors=True) as temp_dir:
         try:
-            unpack_source(source, Path(temp_dir) / _OWN)
-            place_folder(Path(temp_dir) / _OWN, directory, (_OWN,))
+            unpack_source(source, Path(temp_dir) / _SELF_DIR)
+            move_directory_into(Path(temp_dir) / _SELF_DIR, directory, (_SELF_DIR,))
         except (BadMessage, NotADirectoryError, FileNotFoundError) as error:
             raise JobStepFailed(f"cannot extract the actions of the run's repository: {error}") from None
 
 
-def _read(reference: LocalAction | SelfAction | RepositoryAction, directory: Path, root: Path) -> FoundAction | None:
+def _read_action(
+    reference: LocalAction | SelfAction | RepositoryAction, directory: Path, root: Path
+) -> ResolvedAction | None:
     """Read the action in `directory`, or return None if there is none. Raise JobStepFailed if it is invalid."""
-    for name in _FILES:
+    for name in _METADATA_FILES:
         data = read_guarded(directory / name, root, FILE_BYTES_MAX)
         if data is not None:
             try:
-                return FoundAction(
+                return ResolvedAction(
                     reference, read_action_untrusted(f"{str(reference).rstrip('/')}/{name}", data), directory
                 )
             except UnplannableWorkflow as error:
                 raise JobStepFailed(error.message) from None
     for name in _DOCKERFILES:
         if (directory / name).is_file():
-            return FoundAction(reference, ActionFile(Docker(name)), directory)
+            return ResolvedAction(reference, ActionFile(Docker(name)), directory)
     return None
 
 
-async def called_files(
+async def load_called_workflows(
     text: str,
     read_local: Callable[[str], str | None],
     sources: ActionSources,
@@ -229,29 +235,35 @@ async def called_files(
     replacement from the name, the reason and the workflows loaded so far. Raise UserError if a repository cannot be
     resolved, or if it is unreachable and there is no `fallback`.
     """
-    called = CalledTexts(text)
-    for name in called.wanted():
+    called = CalledWorkflowCollector(text)
+    for name in called.iter_pending():
         try:
-            content = read_local(name) if name.startswith("./") else await _elsewhere(name, sources, staging_dir, write)
-        except ActionOutOfReach as error:
+            content = (
+                read_local(name)
+                if name.startswith("./")
+                else await _load_remote_workflow(name, sources, staging_dir, write)
+            )
+        except ActionUnreachable as error:
             if fallback is None:
                 raise UserError(str(error)) from None
-            content = fallback(name, str(error), {"": text, **called.texts})
+            content = fallback(name, str(error), {"": text, **called.sources})
         if content is not None:
-            called.take(name, content)
-    return called.texts
+            called.add(name, content)
+    return called.sources
 
 
-async def _elsewhere(name: str, sources: ActionSources, staging_dir: Path, write: Callable[[str], None]) -> str | None:
+async def _load_remote_workflow(
+    name: str, sources: ActionSources, staging_dir: Path, write: Callable[[str], None]
+) -> str | None:
     reference = read_reference(name)
     if not isinstance(reference, RepositoryAction):
         return None
-    directory = sources.override(reference)
+    directory = sources.find_override(reference)
     if directory is None:
         try:
-            directory = await sources.lay_out(reference, staging_dir, write)
-        except ActionOutOfReach:
+            directory = await sources.download(reference, staging_dir, write)
+        except ActionUnreachable:
             raise
         except ActionNotFound as error:
             raise UserError(str(error)) from None
-    return text_in(directory, reference.path)
+    return read_workflow_in_tree(directory, reference.path)

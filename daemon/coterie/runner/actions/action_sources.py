@@ -19,14 +19,14 @@ from urllib.parse import quote
 
 import trio
 
-from coterie.sandbox.untrusted_files import place_folder
+from coterie.sandbox.untrusted_files import move_directory_into
 from coterie.source.git.git_command import GitFailed, git
-from coterie.source.git.git_view import OURS_ALONE, git_view
+from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.workflow.action_reference import RepositoryAction
 
-LOOK_S_MAX: Final = 30.0
+QUERY_S_MAX: Final = 30.0
 FETCH_S_MAX: Final = 300.0
-KEPT_S: Final = 30 * 24 * 3600.0
+RETENTION_S: Final = 30 * 24 * 3600.0
 """How long an unused commit is retained. Checked when another commit of the same repository is fetched."""
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 _SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
@@ -34,17 +34,17 @@ _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]+", re.ASCII)
 _REF: Final = re.compile(r"(?!-)[\w./+#-]+")
 _NO_NETWORK: Final = re.compile(
     "Could not resolve|Couldn't connect|Failed to connect|Connection (?:refused|timed out|reset)|Network is unreachable"
-    "|No route to host|git took more than",
+    "|No route to host|git timed out after",
 )
 """Git errors that indicate a network failure rather than a server error."""
-_UNFINISHED: Final = ".fetch-"
+_STAGING_PREFIX: Final = ".fetch-"
 
 
 class ActionNotFound(Exception):
     """An action that a job needs is unavailable. The message includes a hint."""
 
 
-class ActionOutOfReach(ActionNotFound):
+class ActionUnreachable(ActionNotFound):
     """The action may exist, but its server is unreachable."""
 
 
@@ -71,7 +71,7 @@ class ActionSources:
     cache: Path | None = None
     runner_dir: Path | None = None
 
-    def override(self, action: RepositoryAction) -> Path | None:
+    def find_override(self, action: RepositoryAction) -> Path | None:
         """Return the directory that overrides the action's repository, if any."""
         key = f"{action.repository.lower()}@{action.ref}"
         for name, directory in self.overrides.items():
@@ -80,7 +80,7 @@ class ActionSources:
                 return directory
         return None
 
-    async def lay_out(
+    async def download(
         self, action: RepositoryAction, directory: Path, write: Callable[[str], None], staging_dir: Path | None = None
     ) -> Path:
         """Copy the action's repository under `directory`, where steps can use and modify it, and return its path.
@@ -96,23 +96,23 @@ class ActionSources:
         if staging_dir is None:
             os.makedirs(directory, exist_ok=True)
         with tempfile.TemporaryDirectory(
-            prefix=_UNFINISHED, dir=staging_dir or directory, ignore_cleanup_errors=True
+            prefix=_STAGING_PREFIX, dir=staging_dir or directory, ignore_cleanup_errors=True
         ) as temp_dir:
-            await self._make(action, Path(temp_dir) / "it", write)
+            await self._write_files(action, Path(temp_dir) / "it", write)
             try:
-                place_folder(Path(temp_dir) / "it", directory, dest.relative_to(directory).parts)
+                move_directory_into(Path(temp_dir) / "it", directory, dest.relative_to(directory).parts)
             except (NotADirectoryError, FileNotFoundError):
                 raise ActionNotFound(f"Unable to download action `{action}`: a step has replaced {dest}") from None
         return dest
 
-    async def _make(self, action: RepositoryAction, dest: Path, write: Callable[[str], None]) -> None:
+    async def _write_files(self, action: RepositoryAction, dest: Path, write: Callable[[str], None]) -> None:
         """Write the action's files to `dest`, which must not exist."""
-        override = self.override(action)
+        override = self.find_override(action)
         if override is not None:
             write(f"Use '{override}' as action repository '{action.repository}@{action.ref}'")
             await trio.to_thread.run_sync(_copy, override, dest)
             return
-        commit = await self._commit(action, write)
+        commit = await self._resolve_commit(action, write)
         write(f"Download action repository '{action.repository}@{action.ref}' (SHA:{commit.id})")
         try:
             os.mkdir(dest)
@@ -120,8 +120,8 @@ class ActionSources:
         except GitFailed as error:
             raise ActionNotFound(f"Unable to read action `{action}`: {error}") from None
 
-    async def _commit(self, action: RepositoryAction, write: Callable[[str], None]) -> _Commit:
-        mirror = self.mirror(action.owner, action.name)
+    async def _resolve_commit(self, action: RepositoryAction, write: Callable[[str], None]) -> _Commit:
+        mirror = self.find_mirror(action.owner, action.name)
         if mirror is not None:
             try:
                 return _Commit(mirror, await _resolve(mirror, action))
@@ -130,11 +130,11 @@ class ActionSources:
         if not self.url or self.cache is None:
             raise ActionNotFound(
                 f"Unable to resolve action `{action}`: it is not built in, this peer has no mirror of it, and "
-                f"fetching actions is disabled. {_hint(action)}"
+                f"fetching actions is disabled. {_format_hint(action)}"
             )
-        return await self._fetched(action, self.cache / action.owner.lower() / action.name.lower(), write)
+        return await self._fetch_cached(action, self.cache / action.owner.lower() / action.name.lower(), write)
 
-    def mirror(self, owner: str, name: str) -> Path | None:
+    def find_mirror(self, owner: str, name: str) -> Path | None:
         """Return the Git directory of a mirrored repository, if any. `owner` and `name` may be untrusted input."""
         if self.mirrors is None or not (_NAME.fullmatch(owner) and _NAME.fullmatch(name)):
             return None
@@ -146,14 +146,14 @@ class ActionSources:
                 return path
         return None
 
-    async def _fetched(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
+    async def _fetch_cached(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
         url = f"{self.url.rstrip('/')}/{action.repository}"
         ref_file = cache_dir / "refs" / quote(action.ref, safe="")
         try:
-            commit = await _ask(url, action)
+            commit = await _resolve_remote_ref(url, action)
         except GitFailed as error:
             if not ref_file.exists():
-                raise _not_had(f"Unable to resolve action `{action}`: {error}", action) from None
+                raise _build_fetch_error(f"Unable to resolve action `{action}`: {error}", action) from None
             commit = ref_file.read_text().strip()
             write(f"##[warning]cannot reach {url} ({error}); using the last fetched version of '{action}'")
         git_dir = cache_dir / f"{commit}.git"
@@ -161,10 +161,10 @@ class ActionSources:
             try:
                 await _fetch(url, commit, git_dir)
             except GitFailed as error:
-                raise _not_had(f"Unable to fetch action `{action}`: {error}", action) from None
-            _forget_unused(cache_dir)
+                raise _build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
+            _prune_unused(cache_dir)
         os.utime(git_dir)
-        _remember(ref_file, commit)
+        _save_ref(ref_file, commit)
         return _Commit(git_dir, commit)
 
     def clean(self, now_s: float) -> None:
@@ -174,17 +174,17 @@ class ActionSources:
         """
         if self.cache is None or not self.cache.is_dir():
             return
-        for leftover in self.cache.glob(f"*/*/{_UNFINISHED}*"):
+        for leftover in self.cache.glob(f"*/*/{_STAGING_PREFIX}*"):
             if leftover.stat().st_mtime < now_s - 2 * FETCH_S_MAX:
                 shutil.rmtree(leftover)
 
 
-def _not_had(message: str, action: RepositoryAction) -> ActionNotFound:
-    error_class = ActionOutOfReach if _NO_NETWORK.search(message) else ActionNotFound
-    return error_class(f"{message}. {_hint(action)}")
+def _build_fetch_error(message: str, action: RepositoryAction) -> ActionNotFound:
+    error_class = ActionUnreachable if _NO_NETWORK.search(message) else ActionNotFound
+    return error_class(f"{message}. {_format_hint(action)}")
 
 
-def _hint(action: RepositoryAction) -> str:
+def _format_hint(action: RepositoryAction) -> str:
     return (
         "To use a local directory instead, pass `workflow run --action "
         f"{action.repository}@{action.ref}=DIRECTORY` or set action_overrides in the daemon's settings"
@@ -198,7 +198,7 @@ async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
     """
     format_options = ("--format=%(refname) %(if)%(*objectname)%(then)%(*objectname)%(else)%(objectname)%(end)",)
     names = [f"refs/{kind}/{action.ref}" for kind in ("tags", "heads", "remotes/origin")]
-    output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=LOOK_S_MAX)
+    output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=QUERY_S_MAX)
     commits = dict(line.split(" ", 1) for line in output.splitlines())
     ref_commit = next((commits[name] for name in names if name in commits), None)
     if ref_commit is not None:
@@ -206,13 +206,13 @@ async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
     if not (_COMMIT.fullmatch(action.ref) or _SHORT_COMMIT.fullmatch(action.ref)):
         raise GitFailed(f"unable to find version `{action.ref}`")
     commit = await git(
-        "--git-dir", str(git_dir), "rev-parse", "--verify", f"{action.ref}^{{commit}}", timeout_s=LOOK_S_MAX
+        "--git-dir", str(git_dir), "rev-parse", "--verify", f"{action.ref}^{{commit}}", timeout_s=QUERY_S_MAX
     )
-    _check_length(action, commit.strip())
+    _require_full_sha(action, commit.strip())
     return commit.strip()
 
 
-def _check_length(action: RepositoryAction, commit: str) -> None:
+def _require_full_sha(action: RepositoryAction, commit: str) -> None:
     if action.ref != commit:
         raise ActionNotFound(
             f"Unable to resolve action `{action}`, the provided ref `{action.ref}` is the shortened version of a "
@@ -220,13 +220,13 @@ def _check_length(action: RepositoryAction, commit: str) -> None:
         )
 
 
-async def _ask(url: str, action: RepositoryAction) -> str:
+async def _resolve_remote_ref(url: str, action: RepositoryAction) -> str:
     """Resolve the action's ref to a commit in the repository at `url`."""
     if _COMMIT.fullmatch(action.ref):
         await trio.lowlevel.checkpoint()
         return action.ref
     names = [f"refs/tags/{action.ref}^{{}}", f"refs/tags/{action.ref}", f"refs/heads/{action.ref}"]
-    output = await git("ls-remote", url, *names, timeout_s=LOOK_S_MAX)
+    output = await git("ls-remote", url, *names, timeout_s=QUERY_S_MAX)
     commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.splitlines())}
     ref_commit = next((commits[name] for name in names if name in commits), None)
     if ref_commit is not None:
@@ -241,16 +241,16 @@ async def _ask(url: str, action: RepositoryAction) -> str:
 
 async def _fetch(url: str, commit: str, git_dir: Path) -> None:
     """Create `git_dir` atomically. If several processes do so concurrently, the first to finish wins."""
-    with _made_aside(git_dir) as staging_dir:
-        await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=LOOK_S_MAX)
+    with _stage_directory(git_dir) as staging_dir:
+        await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX)
         await git("--git-dir", str(staging_dir), "fetch", "--quiet", "--depth=1", url, commit, timeout_s=FETCH_S_MAX)
 
 
 @contextmanager
-def _made_aside(directory: Path) -> Generator[Path]:
+def _stage_directory(directory: Path) -> Generator[Path]:
     """Yield a staging directory that is renamed to `directory` on success, unless `directory` exists by then."""
     directory.parent.mkdir(parents=True, exist_ok=True)
-    staging_dir = Path(tempfile.mkdtemp(prefix=_UNFINISHED, dir=directory.parent))
+    staging_dir = Path(tempfile.mkdtemp(prefix=_STAGING_PREFIX, dir=directory.parent))
     try:
         yield staging_dir
         try:
@@ -263,17 +263,17 @@ def _made_aside(directory: Path) -> Generator[Path]:
             shutil.rmtree(staging_dir)
 
 
-def _forget_unused(cache_dir: Path) -> None:
+def _prune_unused(cache_dir: Path) -> None:
     """Remove a repository's commits that were last used more than `RETENTION_S` before the most recent one."""
     last_used = {git_dir: git_dir.stat().st_mtime for git_dir in cache_dir.glob("*.git")}
     for git_dir, used_at in last_used.items():
-        if used_at < max(last_used.values()) - KEPT_S:
+        if used_at < max(last_used.values()) - RETENTION_S:
             shutil.rmtree(git_dir)
 
 
-def _remember(file: Path, commit: str) -> None:
+def _save_ref(file: Path, commit: str) -> None:
     file.parent.mkdir(exist_ok=True)
-    temp_file = file.with_name(f"{_UNFINISHED}{os.getpid()}-{file.name}")
+    temp_file = file.with_name(f"{_STAGING_PREFIX}{os.getpid()}-{file.name}")
     temp_file.write_text(commit)
     temp_file.replace(file)
 
@@ -298,7 +298,10 @@ async def _check_out(commit: _Commit, dest: Path) -> None:
         with git_view(commit.git_dir) as view:
             location_options = ("--git-dir", str(view), "--work-tree", str(dest))
             await git(
-                *location_options, *command, timeout_s=FETCH_S_MAX, env={**OURS_ALONE, "GIT_INDEX_FILE": str(index)}
+                *location_options,
+                *command,
+                timeout_s=FETCH_S_MAX,
+                env={**LOCAL_CONFIG_ONLY_ENV, "GIT_INDEX_FILE": str(index)},
             )
     finally:
         index.unlink(missing_ok=True)

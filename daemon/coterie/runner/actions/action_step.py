@@ -9,22 +9,22 @@ from typing import Final, assert_never, cast
 
 from coterie.runner.actions.program_action import run_docker, run_javascript
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction
-from coterie.runner.jobs.job_state import JobState
-from coterie.runner.steps.step_context import StepContext, listed
-from coterie.runner.steps.step_use import FoundAction, JobStepFailed, Stage, StepScope, StepStopped, StepUse
+from coterie.runner.jobs.job_state import JobRuntimeState
+from coterie.runner.steps.step_context import StepContext, format_section
+from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, Stage, StepInstance, StepScope, StepStopped
 from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, JavaScript
 from coterie_protocols.workflow.action_reference import ImageAction, LocalAction, RepositoryAction
 from coterie_protocols.workflow.expressions import interpolate
 from coterie_protocols.workflow.model import Json
 
-RunStep = Callable[[JobState, StepScope, StepUse, Stage], Awaitable[None]]
+RunStep = Callable[[JobRuntimeState, StepScope, StepInstance, Stage], Awaitable[None]]
 
 
-_OF_CONTAINERS: Final = ("entryPoint", "args")
+_DOCKER_INPUTS: Final = ("entryPoint", "args")
 """Inputs that every Docker action accepts."""
 
 
-async def run_action(step: StepContext, action: FoundAction, run_step: RunStep) -> None:
+async def run_action(step: StepContext, action: ResolvedAction, run_step: RunStep) -> None:
     """Run the current stage of the action. Raise ExpressionError, JobStepFailed or StepStopped."""
     reference, definition = action.reference, action.definition
     remote = reference if isinstance(reference, RepositoryAction) else None
@@ -33,43 +33,43 @@ async def run_action(step: StepContext, action: FoundAction, run_step: RunStep) 
     if not step.use.post_due:
         step.use.post_due = True
         if not step.scope.path:
-            step.job.begun.append(step.use)
-    inputs = await step.evaluated(lambda: inputs_of(step, definition))
+            step.job.started_actions.append(step.use)
+    inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition))
     if isinstance(definition, BuiltInAction):
         if definition.inputs:
-            _warn_of_unexpected(step, definition.inputs, inputs)
+            _warn_about_unexpected_inputs(step, definition.inputs, inputs)
         await run_built_in(step, definition, inputs)
         return
-    _warn(step, definition)
+    _warn_about_usage(step, definition)
     if not isinstance(reference, ImageAction):  # a bare image does not declare its inputs
-        extra_inputs = _OF_CONTAINERS if isinstance(definition.runs, Docker) else ()
-        _warn_of_unexpected(step, (*extra_inputs, *definition.inputs), inputs)
-    assert action.folder is not None, "only built-in actions have no directory"
+        extra_inputs = _DOCKER_INPUTS if isinstance(definition.runs, Docker) else ()
+        _warn_about_unexpected_inputs(step, (*extra_inputs, *definition.inputs), inputs)
+    assert action.directory is not None, "only built-in actions have no directory"
     match definition.runs:
         case Composite():
-            await run_composite(step, definition.outputs, action.folder, inputs, run_step)
+            await run_composite(step, definition.outputs, action.directory, inputs, run_step)
         case JavaScript():
             try:
-                await run_javascript(step, definition.runs, action.folder, inputs)
+                await run_javascript(step, definition.runs, action.directory, inputs)
             except JobStepFailed as error:
-                raise JobStepFailed(f"{error}{_token_hint(definition, inputs)}", error.told) from None
+                raise JobStepFailed(f"{error}{_format_token_hint(definition, inputs)}", error.already_logged) from None
         case Docker():
-            await run_docker(step, definition.runs, action.folder, inputs)
+            await run_docker(step, definition.runs, action.directory, inputs)
         case _:
             assert_never(definition.runs)
 
 
-def inputs_of(step: StepContext, definition: ActionFile | BuiltInAction) -> dict[str, str]:
+def evaluate_inputs(step: StepContext, definition: ActionFile | BuiltInAction) -> dict[str, str]:
     """Return the step's inputs, with defaults for the missing ones. Raise ExpressionError on failure."""
-    inputs = step.texts(step.use.step.with_)
+    inputs = step.render_all(step.use.step.with_)
     if isinstance(definition, ActionFile):
         supplied = {name.lower() for name in inputs}
         defaults = {name: spec.default for name, spec in definition.inputs.items() if name.lower() not in supplied}
-        inputs.update(step.texts(defaults))
+        inputs.update(step.render_all(defaults))
     return inputs
 
 
-def _token_hint(definition: ActionFile, inputs: Mapping[str, str]) -> str:
+def _format_token_hint(definition: ActionFile, inputs: Mapping[str, str]) -> str:
     """Return a hint if the action defaults to `github.token` and received none, since many actions require it."""
     token_inputs = [name for name, spec in definition.inputs.items() if "github.token" in str(spec.default)]
     return (
@@ -79,7 +79,7 @@ def _token_hint(definition: ActionFile, inputs: Mapping[str, str]) -> str:
     )
 
 
-def _warn(step: StepContext, definition: ActionFile) -> None:
+def _warn_about_usage(step: StepContext, definition: ActionFile) -> None:
     action = step.use.action
     if action is not None and isinstance(action.reference, LocalAction) and action.has_pre:
         step.output.warning(f"`pre` execution is not supported for local action from '{action.reference}'")
@@ -89,7 +89,7 @@ def _warn(step: StepContext, definition: ActionFile) -> None:
             step.output.warning(f"Input '{name}' has been deprecated with message: {message}")
 
 
-def _warn_of_unexpected(step: StepContext, valid: Sequence[str], inputs: Iterable[str]) -> None:
+def _warn_about_unexpected_inputs(step: StepContext, valid: Sequence[str], inputs: Iterable[str]) -> None:
     declared = {name.lower() for name in valid}
     if unexpected := [name for name in inputs if name.lower() not in declared]:
         names, valid_names = "', '".join(unexpected), "', '".join(valid)
@@ -100,26 +100,26 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
     """Run the handler of the current stage. Raise JobStepFailed on failure."""
     handler = action.post if step.stage == "post" else action.main
     assert handler is not None, "a stage is only started if the action defines it"
-    await step.begin(listed("with", inputs))
-    job, effects, container = step.job, step.effects, step.job.tools.containers.job
+    await step.log_start(format_section("with", inputs))
+    job, effects, container = step.job, step.effects, step.job.resources.containers.job
     if container is not None:  # built-in actions run outside the job container
-        inputs = {name: container.places.outside(value) for name, value in inputs.items()}
+        inputs = {name: container.paths.to_host(value) for name, value in inputs.items()}
     call = ActionCall(
         inputs={name.lower(): value for name, value in inputs.items()},
-        variables=step.host_variables(),
+        variables=step.build_host_variables(),
         github=step.github,
-        workspace=job.setting.workspace,
-        processes=job.tools.processes,
-        exchange=job.tools.exchange,
+        workspace=job.config.workspace,
+        processes=job.resources.processes,
+        exchange=job.resources.exchange,
         masker=job.masker,
-        source=job.tools.source,
-        store=job.tools.store,
+        source=job.resources.source,
+        store=job.resources.store,
         write=job.write,
         warn=step.output.warning,
-        submission=job.setting.submission,
-        find_mirror=job.tools.actions.sources.mirror,
-        runner_dir=job.tools.actions.sources.runner_dir,
-        attempt=job.setting.task.attempt,
+        submission=job.config.submission,
+        find_mirror=job.resources.actions.sources.find_mirror,
+        runner_dir=job.resources.actions.sources.runner_dir,
+        attempt=job.config.task.attempt,
         job_status=job.progress,
         outputs=effects.outputs,
         state=step.use.state,
@@ -130,7 +130,7 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
         await handler(call)
     except ActionFailed as error:
         raise JobStepFailed(str(error)) from None
-    if container is not None and not all([await container.sees(directory) for directory in effects.path]):
+    if container is not None and not all([await container.can_access(directory) for directory in effects.path]):
         step.output.warning(
             "This action sets up a tool on the host, which is not visible in the job container. Steps can only "
             "use the tools in the container's image."
@@ -141,37 +141,39 @@ async def run_composite(
     step: StepContext, outputs: Mapping[str, str], directory: Path, inputs: Mapping[str, str], run_step: RunStep
 ) -> None:
     """Run the nested steps that belong to the current stage. Raise JobStepFailed or StepStopped."""
-    await step.begin((*listed("with", inputs), *listed("env", step.env)))
-    scope = _scope(step, directory, inputs)
+    await step.log_start((*format_section("with", inputs), *format_section("env", step.env)))
+    scope = _create_scope(step, directory, inputs)
     try:
-        for use in _steps(step.use.inner, step.stage):
+        for use in _select_steps(step.use.inner, step.stage):
             await run_step(step.job, scope, use, step.stage)
             if scope.is_broken:
                 break
     finally:  # set outputs even if the action failed or was stopped
         if step.stage == "main":
-            step.effects.outputs.update(await step.evaluated(lambda: _outputs(step, scope, outputs)))
+            step.effects.outputs.update(
+                await step.evaluate_with_hashes(lambda: _evaluate_outputs(step, scope, outputs))
+            )
     if scope.status == "failure":
-        raise JobStepFailed(scope.reason, told=True)
+        raise JobStepFailed(scope.reason, already_logged=True)
     if scope.status == "cancelled":
-        raise StepStopped(told=True)
+        raise StepStopped(already_logged=True)
 
 
-def _scope(step: StepContext, directory: Path, inputs: Mapping[str, str]) -> StepScope:
+def _create_scope(step: StepContext, directory: Path, inputs: Mapping[str, str]) -> StepScope:
     """Create the scope that the nested steps share. The `post` stage sees the results of the earlier stage."""
     previous = step.use.inner_scope
     step.use.inner_scope = StepScope(
         github={**step.github, "action_path": str(directory)},
         inputs=inputs,
         steps=previous.steps if previous is not None and step.stage == "post" else {},
-        caller_env={**step.scope.caller_env, **step.own_env},
+        caller_env={**step.scope.caller_env, **step.step_env},
         status="success",
         path=(*step.scope.path, step.use.step.id),
     )
     return step.use.inner_scope
 
 
-def _steps(uses: tuple[StepUse, ...], stage: Stage) -> tuple[StepUse, ...]:
+def _select_steps(uses: tuple[StepInstance, ...], stage: Stage) -> tuple[StepInstance, ...]:
     match stage:
         case "pre":
             return tuple(use for use in uses if use.has_pre)
@@ -181,6 +183,6 @@ def _steps(uses: tuple[StepUse, ...], stage: Stage) -> tuple[StepUse, ...]:
             return tuple(use for use in reversed(uses) if use.has_post)
 
 
-def _outputs(step: StepContext, scope: StepScope, outputs: Mapping[str, str]) -> dict[str, str]:
+def _evaluate_outputs(step: StepContext, scope: StepScope, outputs: Mapping[str, str]) -> dict[str, str]:
     contexts = {**step.contexts, "steps": scope.steps, "inputs": cast(Json, scope.inputs), "github": dict(scope.github)}
-    return {name: interpolate(template, contexts, step.functions()) for name, template in outputs.items()}
+    return {name: interpolate(template, contexts, step.build_functions()) for name, template in outputs.items()}

@@ -6,14 +6,14 @@ import shutil
 from collections.abc import Iterator, Mapping
 from glob import glob
 
-from coterie.runner.inside.tool_setup import TOOLS
+from coterie.runner.job_helpers.tool_setup import TOOLS
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import JobCommand
-from coterie.system.locations import home_dir
+from coterie.system.locations import get_home_dir
 
 
-async def node_for(step: StepContext, major: int, env: Mapping[str, str]) -> str:
+async def find_node(step: StepContext, major: int, env: Mapping[str, str]) -> str:
     """Return the first Node.js whose major version is at least `major`. Raise JobStepFailed if none is installed.
 
     If all are older, return the first and log a warning, because most actions still work.
@@ -21,9 +21,9 @@ async def node_for(step: StepContext, major: int, env: Mapping[str, str]) -> str
     selected = step.job.nodes
     if major not in selected:
         versions: dict[str, str] = {}
-        for node in _nodes_here(step.job.setting.base_env.get("PATH", ""), env["PATH"]):
-            versions[node] = await _version(step, node, env)
-            if _major(versions[node]) >= major:
+        for node in _iter_node_candidates(step.job.config.base_env.get("PATH", ""), env["PATH"]):
+            versions[node] = await _query_version(step, node, env)
+            if _parse_major(versions[node]) >= major:
                 selected[major] = node
                 break
         else:
@@ -38,7 +38,7 @@ async def node_for(step: StepContext, major: int, env: Mapping[str, str]) -> str
     return selected[major]
 
 
-def _nodes_here(host_path: str, job_path: str) -> Iterator[str]:
+def _iter_node_candidates(host_path: str, job_path: str) -> Iterator[str]:
     """Yield the `node` on the host's PATH, then those of version managers, newest first.
 
     A `node` that the job added to its PATH may be old, so it is used only if the host's PATH has none.
@@ -48,21 +48,21 @@ def _nodes_here(host_path: str, job_path: str) -> Iterator[str]:
         yield from filter(None, (shutil.which("node", path=job_path),))
         return
     yield first
-    for pattern in TOOLS["node"].elsewhere:
-        for directory in sorted(glob(pattern.format(home=home_dir())), reverse=True):
+    for pattern in TOOLS["node"].extra_globs:
+        for directory in sorted(glob(pattern.format(home=get_home_dir())), reverse=True):
             node = os.path.join(directory, "node")
             if os.path.isfile(node) and not os.path.samefile(node, first):
                 yield node
 
 
-def _major(version: str) -> int:
+def _parse_major(version: str) -> int:
     match = re.match(r"v(\d+)\.", version)
     return int(match[1]) if match else 0
 
 
-async def _version(step: StepContext, node: str, env: Mapping[str, str]) -> str:
+async def _query_version(step: StepContext, node: str, env: Mapping[str, str]) -> str:
     """Run `node --version` as a job process and return the first line of its output."""
     output: list[str] = []
-    command = JobCommand((node, "--version"), env, step.job.setting.workspace.source)
-    await step.job.tools.processes.run(command, output.append)
+    command = JobCommand((node, "--version"), env, step.job.config.workspace.source)
+    await step.job.resources.processes.run(command, output.append)
     return output[0] if output else ""

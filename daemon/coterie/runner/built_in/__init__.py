@@ -22,12 +22,12 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "actions/upload-artifact": "upload_artifact:UPLOAD_ARTIFACT",
     "actions/upload-artifact/merge": "download_artifact:MERGE_ARTIFACTS",
     "astral-sh/setup-uv": "setup_python:SETUP_UV",
-    "coterie/runner": "lent_runner:LENT_RUNNER",
+    "coterie/runner": "self_hosted_runner:SELF_HOSTED_RUNNER",
 }
 """`module:name` by lower-case `owner/repository[/path]`. All versions of an action share one implementation."""
 
 
-def built_in(key: str) -> BuiltInAction | None:
+def load_built_in(key: str) -> BuiltInAction | None:
     """Import and return the built-in action for `key`, or return None if there is none."""
     if key not in _ACTIONS:
         return None

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Literal
 
 from coterie.ports.tasks import ArtifactStore
-from coterie.runner.files.exchange import ExchangeFolder
+from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.output.masks import Masker
 from coterie.sandbox.isolation.job_processes import JobProcesses
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json, Submission
 
 
-def _no_mirror(owner: str, name: str) -> None:
+def _find_no_mirror(owner: str, name: str) -> None:
     """Return None. The default for machines without Git mirrors."""
 
 
@@ -37,14 +37,14 @@ class ActionCall:
     github: Mapping[str, Json]
     workspace: Workspace
     processes: JobProcesses
-    exchange: ExchangeFolder
+    exchange: ExchangeDirectory
     masker: Masker
     source: Path | None
     store: ArtifactStore
     submission: Submission
     write: Callable[[str], None]
     warn: Callable[[str], None]
-    find_mirror: Callable[[str, str], Path | None] = _no_mirror
+    find_mirror: Callable[[str, str], Path | None] = _find_no_mirror
     runner_dir: Path | None = None
     attempt: int = 1
     job_status: Literal["success", "failure", "cancelled"] = "success"
@@ -54,7 +54,7 @@ class ActionCall:
     path: list[str] = field(default_factory=list[str])
 
 
-Part = Callable[[ActionCall], Awaitable[None]]
+StageHandler = Callable[[ActionCall], Awaitable[None]]
 """Executes one stage of an action. Raises ActionFailed to fail the step."""
 
 
@@ -69,30 +69,30 @@ class BuiltInAction:
     `inputs` lists the input names in the action's `action.yml`. If it is not empty, other inputs cause a warning.
     """
 
-    main: Part
-    post: Part | None = None
+    main: StageHandler
+    post: StageHandler | None = None
     inputs: tuple[str, ...] = ()
 
 
 _TRUE, _FALSE = ("true", "True", "TRUE"), ("false", "False", "FALSE")
 
 
-def text(call: ActionCall, name: str, default: str = "") -> str:
+def get_input(call: ActionCall, name: str, default: str = "") -> str:
     """Return an input without surrounding whitespace, or `default` if it is missing or empty."""
     return call.inputs.get(name, "").strip() or default
 
 
-def required(call: ActionCall, name: str) -> str:
+def get_required_input(call: ActionCall, name: str) -> str:
     """Return an input. Raise ActionFailed if it is missing or empty."""
-    value = text(call, name)
+    value = get_input(call, name)
     if not value:
         raise ActionFailed(f"Input required and not supplied: {name}")
     return value
 
 
-def flag(call: ActionCall, name: str, default: bool = False) -> bool:
+def get_boolean_input(call: ActionCall, name: str, default: bool = False) -> bool:
     """Parse an input as a YAML 1.2 boolean."""
-    value = text(call, name)
+    value = get_input(call, name)
     if value in _TRUE:
         return True
     if value in _FALSE:
@@ -105,21 +105,21 @@ def flag(call: ActionCall, name: str, default: bool = False) -> bool:
     return default
 
 
-def loose_flag(call: ActionCall, name: str, default: bool = False) -> bool:
+def get_lenient_boolean_input(call: ActionCall, name: str, default: bool = False) -> bool:
     """Parse a boolean input for the actions that treat every value except `true` as false."""
-    value = text(call, name)
+    value = get_input(call, name)
     return value.lower() == "true" if value else default
 
 
-def lines(call: ActionCall, name: str) -> list[str]:
+def get_multiline_input(call: ActionCall, name: str) -> list[str]:
     """Return the non-empty lines of an input, without surrounding whitespace."""
-    stripped = (re.sub(r"^!\s+", "!", line.strip()) for line in text(call, name).split("\n"))
+    stripped = (re.sub(r"^!\s+", "!", line.strip()) for line in get_input(call, name).split("\n"))
     return [line for line in stripped if line]
 
 
-def whole_number(call: ActionCall, name: str) -> int | None:
+def get_integer_input(call: ActionCall, name: str) -> int | None:
     """Parse the integer at the start of an input. Return None if the input is missing."""
-    value = text(call, name)
+    value = get_input(call, name)
     if not value:
         return None
     match = re.match(r"[+-]?\d+", value)

@@ -10,9 +10,23 @@ from typing import Final
 
 import trio
 
-from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, lines, loose_flag, required, text
-from coterie.runner.built_in.in_job import in_job, lend, new_name, number_in
-from coterie.runner.caches import cache_version, check_keys, is_kept, matches, scopes_of
+from coterie.runner.built_in.action import (
+    ActionCall,
+    ActionFailed,
+    BuiltInAction,
+    get_input,
+    get_lenient_boolean_input,
+    get_multiline_input,
+    get_required_input,
+)
+from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, get_response_int, run_helper
+from coterie.runner.caches import (
+    check_keys,
+    compute_cache_version,
+    find_matching_caches,
+    get_cache_scopes,
+    is_cache_available,
+)
 from coterie.runner.files.exchange import UnexpectedFile
 from coterie.runner.files.hash_files import hash_files
 from coterie_protocols.clock.ops import Cache
@@ -20,53 +34,53 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 
-_KEY, _MATCHED = "CACHE_KEY", "CACHE_RESULT"
+_KEY_STATE, _MATCHED_STATE = "CACHE_KEY", "CACHE_RESULT"
 
 
 async def _restore(call: ActionCall) -> None:
-    await _restore_and_tell(call)
+    await _restore_and_report(call)
 
 
 async def _restore_only(call: ActionCall) -> None:
-    call.outputs["cache-primary-key"] = required(call, "key")
-    matched = await _restore_and_tell(call)
+    call.outputs["cache-primary-key"] = get_required_input(call, "key")
+    matched = await _restore_and_report(call)
     if matched is not None:
         call.outputs["cache-matched-key"] = matched
 
 
-async def _restore_and_tell(call: ActionCall) -> str | None:
+async def _restore_and_report(call: ActionCall) -> str | None:
     """Return the key of the cache that was restored (or found, with `lookup-only`), or None on a miss."""
-    key, paths = required(call, "key"), lines(call, "path")
-    required(call, "path")
-    call.state[_KEY] = key
-    keys = (key, *lines(call, "restore-keys"))
+    key, paths = get_required_input(call, "key"), get_multiline_input(call, "path")
+    get_required_input(call, "path")
+    call.state[_KEY_STATE] = key
+    keys = (key, *get_multiline_input(call, "restore-keys"))
     check_keys(keys)
-    compression = _compression(call)
-    cache = await _bring_best(call, keys, cache_version(paths, compression), compression)
+    compression = _choose_compression(call)
+    cache = await _restore_best_match(call, keys, compute_cache_version(paths, compression), compression)
     if cache is None:
-        if loose_flag(call, "fail-on-cache-miss"):
+        if get_lenient_boolean_input(call, "fail-on-cache-miss"):
             raise ActionFailed(f"Failed to restore cache entry. Exiting as fail-on-cache-miss is set. Input key: {key}")
         call.write(f"Cache not found for input keys: {', '.join(keys)}")
         return None
-    call.state[_MATCHED] = cache.key
-    call.outputs["cache-hit"] = "true" if _same_key(cache.key, key) else "false"
+    call.state[_MATCHED_STATE] = cache.key
+    call.outputs["cache-hit"] = "true" if _is_same_key(cache.key, key) else "false"
     return cache.key
 
 
-async def _bring_best(call: ActionCall, keys: Sequence[str], version: str, compression: str) -> Cache | None:
+async def _restore_best_match(call: ActionCall, keys: Sequence[str], version: str, compression: str) -> Cache | None:
     """Restore the best matching cache that is still available on some member."""
-    for cache in matches(call.store.caches(), keys, version, scopes_of(call.submission)):
-        if loose_flag(call, "lookup-only"):
+    for cache in find_matching_caches(call.store.list_caches(), keys, version, get_cache_scopes(call.submission)):
+        if get_lenient_boolean_input(call, "lookup-only"):
             call.write(f"Cache found and can be restored from key: {cache.key}")
             return cache
         try:
-            blob = await call.store.bring(cache.blob)
+            blob = await call.store.fetch(cache.blob)
         except UserError as error:
             call.write(f"Cache {cache.key} is no longer available: {error.message}")
             continue
         try:
-            archive, patterns = await lend(call, blob, "cache"), "\n".join(lines(call, "path"))
-            await in_job(call, "cache.unpack", archive=archive, compression=compression, patterns=patterns)
+            archive, patterns = await copy_to_job(call, blob, "cache"), "\n".join(get_multiline_input(call, "path"))
+            await run_helper(call, "cache.unpack", archive=archive, compression=compression, patterns=patterns)
         except (ActionFailed, UserError) as error:
             call.warn(f"Failed to restore: {error}")
             return None
@@ -75,21 +89,21 @@ async def _bring_best(call: ActionCall, keys: Sequence[str], version: str, compr
     return None
 
 
-async def _save_after(call: ActionCall) -> None:
+async def _save_post_job(call: ActionCall) -> None:
     """Save the cache at the end of the job, if the job succeeded and the primary key was a miss."""
     if call.job_status != "success":
         call.write("The job did not succeed, not saving cache.")
         return
-    key = call.state.get(_KEY) or text(call, "key")
-    if _same_key(call.state.get(_MATCHED, ""), key):
+    key = call.state.get(_KEY_STATE) or get_input(call, "key")
+    if _is_same_key(call.state.get(_MATCHED_STATE, ""), key):
         call.write(f"Cache hit occurred on the primary key {key}, not saving cache.")
         return
     await _save(call, key)
 
 
 async def _save_only(call: ActionCall) -> None:
-    required(call, "path")
-    if not await _save(call, required(call, "key")):
+    get_required_input(call, "path")
+    if not await _save(call, get_required_input(call, "key")):
         call.warn("Cache save failed.")
 
 
@@ -104,45 +118,45 @@ async def _save(call: ActionCall, key: str) -> bool:
 
 
 async def _pack(call: ActionCall, key: str) -> bool:
-    compression, paths = _compression(call), lines(call, "path")
-    version, scope = cache_version(paths, compression), scopes_of(call.submission)[0]
-    if await is_kept(call.store, Cache(key, version, scope, Cid(""), 0)):
+    compression, paths = _choose_compression(call), get_multiline_input(call, "path")
+    version, scope = compute_cache_version(paths, compression), get_cache_scopes(call.submission)[0]
+    if await is_cache_available(call.store, Cache(key, version, scope, Cid(""), 0)):
         call.write(f"Failed to save: Unable to reserve cache with key {key}, another job may be creating this cache.")
         return False
-    archive_name = new_name("cache")
-    out = call.exchange.path(archive_name)
-    response = await in_job(call, "cache.pack", patterns="\n".join(paths), out=out, compression=compression)
-    if not number_in(response, "paths"):
+    archive_name = generate_file_name("cache")
+    out = call.exchange.get_path(archive_name)
+    response = await run_helper(call, "cache.pack", patterns="\n".join(paths), out=out, compression=compression)
+    if not get_response_int(response, "paths"):
         raise ActionFailed(
             "Path Validation Error: Path(s) specified in the action for caching do(es) not exist, "
             "hence no cache is being saved."
         )
-    with call.exchange.taken(archive_name) as file:
+    with call.exchange.consume(archive_name) as file:
         blob = await trio.to_thread.run_sync(call.store.put_file, file)
-        call.store.keep_cache(Cache(key, version, scope, blob, file.stat().st_size))
+        call.store.add_cache(Cache(key, version, scope, blob, file.stat().st_size))
     call.write(f"Cache saved with key: {key}")
     return True
 
 
-def _compression(call: ActionCall) -> str:
+def _choose_compression(call: ActionCall) -> str:
     return "zstd" if shutil.which("zstd", path=call.variables.get("PATH", "")) else "gzip"
 
 
-def _same_key(first: str, second: str) -> bool:
+def _is_same_key(first: str, second: str) -> bool:
     return first.casefold() == second.casefold()
 
 
-_ENTRY: Final = ("path", "key", "restore-keys")
-_RESTORING: Final = ("enableCrossOsArchive", "fail-on-cache-miss", "lookup-only")
+_ENTRY_INPUTS: Final = ("path", "key", "restore-keys")
+_RESTORE_INPUTS: Final = ("enableCrossOsArchive", "fail-on-cache-miss", "lookup-only")
 
 CACHE: Final = BuiltInAction(
-    main=_restore, post=_save_after, inputs=(*_ENTRY, "upload-chunk-size", *_RESTORING, "save-always")
+    main=_restore, post=_save_post_job, inputs=(*_ENTRY_INPUTS, "upload-chunk-size", *_RESTORE_INPUTS, "save-always")
 )
-CACHE_RESTORE: Final = BuiltInAction(main=_restore_only, inputs=(*_ENTRY, *_RESTORING))
+CACHE_RESTORE: Final = BuiltInAction(main=_restore_only, inputs=(*_ENTRY_INPUTS, *_RESTORE_INPUTS))
 CACHE_SAVE: Final = BuiltInAction(main=_save_only, inputs=("path", "key", "upload-chunk-size", "enableCrossOsArchive"))
 
 
-_PATHS = "CACHE_PATHS"
+_PATHS_STATE = "CACHE_PATHS"
 
 
 async def restore_packages(
@@ -153,30 +167,30 @@ async def restore_packages(
     `files` holds glob patterns; the `cache-dependency-path` input overrides them. With `fall_back`, a cache for
     different content also matches. Raise ActionFailed if no file matches.
     """
-    patterns = text(call, "cache-dependency-path")
+    patterns = get_input(call, "cache-dependency-path")
     digest = ""
     for pattern in [patterns] if patterns else files:
-        digest = digest or await _digest(call, pattern)
+        digest = digest or await _hash_dependency_files(call, pattern)
     if not digest:
         searched = patterns.replace("\n", ",") or " or ".join(files)
         raise ActionFailed(
             f"No file in {call.workspace.source} matched to [{searched}], "
             "make sure you have checked out the target repository"
         )
-    call.state[_PATHS] = "\n".join(paths)
+    call.state[_PATHS_STATE] = "\n".join(paths)
     keys = {"key": f"{name}-{digest}", "restore-keys": name if fall_back else ""}
-    await CACHE.main(replace(call, inputs={"path": call.state[_PATHS], **keys}))
+    await CACHE.main(replace(call, inputs={"path": call.state[_PATHS_STATE], **keys}))
     call.outputs.setdefault("cache-hit", "false")
     call.outputs["cache-primary-key"] = keys["key"]
 
 
 async def save_packages(call: ActionCall) -> None:
     """Save the package cache at the end of the job, if the job succeeded and the primary key was a miss."""
-    if _PATHS in call.state and CACHE.post is not None:
-        await CACHE.post(replace(call, inputs={"path": call.state[_PATHS]}))
+    if _PATHS_STATE in call.state and CACHE.post is not None:
+        await CACHE.post(replace(call, inputs={"path": call.state[_PATHS_STATE]}))
 
 
-async def _digest(call: ActionCall, patterns: str) -> str:
+async def _hash_dependency_files(call: ActionCall, patterns: str) -> str:
     arguments = tuple(line.strip() for line in patterns.splitlines())
     try:
         return await trio.to_thread.run_sync(

@@ -11,9 +11,16 @@ from typing import Final
 
 import trio
 
-from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, lines, loose_flag, text
-from coterie.runner.built_in.in_job import in_job, lend
-from coterie.runner.inside.git_program import KEY_VARIABLE, TOKEN_VARIABLE
+from coterie.runner.built_in.action import (
+    ActionCall,
+    ActionFailed,
+    BuiltInAction,
+    get_input,
+    get_lenient_boolean_input,
+    get_multiline_input,
+)
+from coterie.runner.built_in.helper_process import copy_to_job, run_helper
+from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, find_ref
 from coterie_protocols.errors import UserError
@@ -21,27 +28,27 @@ from coterie_protocols.workflow.model import Json
 
 
 async def _check_out(call: ActionCall) -> None:
-    directory = _folder(call)
+    directory = _get_checkout_dir(call)
     run_repository = str(call.github.get("repository") or "")
-    repository = text(call, "repository", run_repository)
+    repository = get_input(call, "repository", run_repository)
     is_run_repository = repository.lower() == run_repository.lower()
     if is_run_repository and call.source is None:
         raise ActionFailed("cannot check out: the run was submitted without a source tree")
-    url, ref = "" if is_run_repository else _url(call, repository), text(call, "ref")
+    url, ref = "" if is_run_repository else _build_url(call, repository), get_input(call, "ref")
     mirror = None if is_run_repository else call.find_mirror(*repository.split("/"))
     if call.source is not None and is_run_repository:
-        archive = await lend(call, call.source, "source")
+        archive = await copy_to_job(call, call.source, "source")
     else:
-        archive = await _lend_mirror(call, mirror, url, ref) if mirror is not None else ""
-    token = text(call, "token", str(call.github.get("token") or ""))
-    response = await in_job(
+        archive = await _export_mirror(call, mirror, url, ref) if mirror is not None else ""
+    token = get_input(call, "token", str(call.github.get("token") or ""))
+    response = await run_helper(
         call,
         "checkout",
-        env={TOKEN_VARIABLE: token, KEY_VARIABLE: text(call, "ssh-key")},
+        env={TOKEN_VARIABLE: token, KEY_VARIABLE: get_input(call, "ssh-key")},
         directory=directory,
         archive=archive,
         url=url,
-        inputs=_wanted(call, "" if is_run_repository and _is_submitted(call, ref) else ref),
+        inputs=_build_options(call, "" if is_run_repository and _is_submitted(call, ref) else ref),
     )
     call.outputs["commit"] = str(response.get("commit") or "")
     call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_run_repository else "")
@@ -53,16 +60,16 @@ def _is_submitted(call: ActionCall, ref: str) -> bool:
     return run_ref.startswith("refs/pull/") and ref in (run_ref, f"{run_ref.removesuffix('merge')}head")
 
 
-async def _lend_mirror(call: ActionCall, mirror: Path, url: str, ref: str) -> str:
+async def _export_mirror(call: ActionCall, mirror: Path, url: str, ref: str) -> str:
     """Copy the required part of a mirror to the job as an archive, since the job may not have access to the mirror."""
-    needs_full_history = _depth(call) != 1 or loose_flag(call, "fetch-tags")
+    needs_full_history = _get_depth(call) != 1 or get_lenient_boolean_input(call, "fetch-tags")
     with TemporaryDirectory(prefix="coterie-mirror-") as directory:
         archive = Path(directory) / "mirror.tar"
         try:
             await trio.to_thread.run_sync(_pack_mirror, mirror, archive, url, ref, needs_full_history)
         except UserError as error:
             raise ActionFailed(str(error)) from None
-        return await lend(call, archive, "mirror")
+        return await copy_to_job(call, archive, "mirror")
 
 
 def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, full_history: bool) -> None:
@@ -71,52 +78,52 @@ def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, full_history: 
         append_history(archive, view, full_history, commit, name, url)
 
 
-def _folder(call: ActionCall) -> str:
+def _get_checkout_dir(call: ActionCall) -> str:
     workspace = str(call.workspace.source)
-    directory = os.path.normpath(os.path.join(workspace, text(call, "path")))
+    directory = os.path.normpath(os.path.join(workspace, get_input(call, "path")))
     if not f"{directory}/".startswith(f"{workspace}/"):
         raise ActionFailed(f"Repository path '{directory}' is not under '{workspace}'")
     return directory
 
 
-def _wanted(call: ActionCall, ref: str) -> dict[str, Json]:
-    sparse: list[Json] = [*lines(call, "sparse-checkout")]
+def _build_options(call: ActionCall, ref: str) -> dict[str, Json]:
+    sparse: list[Json] = [*get_multiline_input(call, "sparse-checkout")]
     return {
         "ref": ref,
-        "depth": _depth(call),
-        "tags": loose_flag(call, "fetch-tags"),
-        "clean": loose_flag(call, "clean", True),
-        "submodules": _submodules(call),
-        "lfs": loose_flag(call, "lfs"),
+        "depth": _get_depth(call),
+        "tags": get_lenient_boolean_input(call, "fetch-tags"),
+        "clean": get_lenient_boolean_input(call, "clean", True),
+        "submodules": _get_submodule_mode(call),
+        "lfs": get_lenient_boolean_input(call, "lfs"),
         "sparse": sparse,
-        "cone": loose_flag(call, "sparse-checkout-cone-mode", True),
-        "safe": loose_flag(call, "set-safe-directory", True),
-        "persist": loose_flag(call, "persist-credentials", True),
-        "filter": text(call, "filter"),
-        "ssh_user": text(call, "ssh-user", "git"),
-        "ssh_hosts": text(call, "ssh-known-hosts"),
-        "ssh_strict": loose_flag(call, "ssh-strict", True),
+        "cone": get_lenient_boolean_input(call, "sparse-checkout-cone-mode", True),
+        "safe": get_lenient_boolean_input(call, "set-safe-directory", True),
+        "persist": get_lenient_boolean_input(call, "persist-credentials", True),
+        "filter": get_input(call, "filter"),
+        "ssh_user": get_input(call, "ssh-user", "git"),
+        "ssh_hosts": get_input(call, "ssh-known-hosts"),
+        "ssh_strict": get_lenient_boolean_input(call, "ssh-strict", True),
     }
 
 
-def _url(call: ActionCall, repository: str) -> str:
+def _build_url(call: ActionCall, repository: str) -> str:
     """Return the URL of another repository."""
     if repository.count("/") != 1 or not all(repository.split("/")):
         raise ActionFailed(f"Invalid repository '{repository}'. Expected format {{owner}}/{{repo}}.")
-    server = text(call, "github-server-url", str(call.github.get("server_url") or "https://github.com"))
+    server = get_input(call, "github-server-url", str(call.github.get("server_url") or "https://github.com"))
     return f"{server.rstrip('/')}/{repository}"
 
 
-def _depth(call: ActionCall) -> int:
+def _get_depth(call: ActionCall) -> int:
     try:
-        depth = math.floor(float(text(call, "fetch-depth", "1")))
+        depth = math.floor(float(get_input(call, "fetch-depth", "1")))
     except (ValueError, OverflowError):
         return 0
     return max(depth, 0)
 
 
-def _submodules(call: ActionCall) -> str:
-    mode = text(call, "submodules").lower()
+def _get_submodule_mode(call: ActionCall) -> str:
+    mode = get_input(call, "submodules").lower()
     return mode if mode in ("true", "recursive") else ""
 
 

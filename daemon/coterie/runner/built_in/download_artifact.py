@@ -11,14 +11,14 @@ from typing import Final
 import regex
 from wcmatch import fnmatch
 
-from coterie.formats.artifact_file import artifact_number, check_artifact_name
-from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, flag, text
-from coterie.runner.built_in.in_job import in_job, lend, new_name
+from coterie.formats.artifact_file import check_artifact_name, compute_artifact_id
+from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, get_boolean_input, get_input
+from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
 from coterie.runner.built_in.upload_artifact import upload_files
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 
-_BEFORE_5: Final = re.compile(
+_REFS_BEFORE_V5: Final = re.compile(
     r"v?[1-4](?:[.-].*)?|(?:"
     r"158ca71f7c|1ac47ba4b6|1de1dea89c|246d7188e7|381af06b42|3be87be14a|4a7a711286|65a9edc588|6b208ae046|"
     r"7a1cd3216c|80d2d4023c|87c55149d9|8caf195ad4|95815c38cf|9782bd6a98|9bc31d5ccc|9c19ed7fe5|a9bc5e6ef2|"
@@ -27,26 +27,26 @@ _BEFORE_5: Final = re.compile(
     r")[0-9a-f]{30}"
 )
 """The tags of all releases from v1 to v4, and most of their commits, since workflows often pin actions by commit."""
-_ON_MISMATCH: Final = ("ignore", "info", "warn", "error")
+_MISMATCH_POLICIES: Final = ("ignore", "info", "warn", "error")
 
 
 async def _download(call: ActionCall) -> None:
-    on_mismatch = text(call, "digest-mismatch", "error")
-    if on_mismatch not in _ON_MISMATCH:  # blobs are content-addressed, so a mismatch cannot occur
+    on_mismatch = get_input(call, "digest-mismatch", "error")
+    if on_mismatch not in _MISMATCH_POLICIES:  # blobs are content-addressed, so a mismatch cannot occur
         raise ActionFailed(
-            f"Invalid value for 'digest-mismatch': '{on_mismatch}'. Valid options are: {', '.join(_ON_MISMATCH)}"
+            f"Invalid value for 'digest-mismatch': '{on_mismatch}'. Valid options are: {', '.join(_MISMATCH_POLICIES)}"
         )
-    merge, unpack = flag(call, "merge-multiple"), not flag(call, "skip-decompress")
-    directory = _folder(call)
-    artifacts = _wanted(call)
+    merge, unpack = get_boolean_input(call, "merge-multiple"), not get_boolean_input(call, "skip-decompress")
+    directory = _get_download_dir(call)
+    artifacts = _select_artifacts(call)
     if artifacts:
         call.write("Preparing to download the following artifacts:")
     for artifact in artifacts:
         call.write(
-            f"- {artifact.name} (ID: {artifact_number(artifact)}, Size: {artifact.size_bytes}, "
+            f"- {artifact.name} (ID: {compute_artifact_id(artifact)}, Size: {artifact.size_bytes}, "
             f"Expected CID: {artifact.blob})"
         )
-    flatten_single = bool(text(call, "name")) or not _is_before_5(str(call.github.get("action_ref") or ""))
+    flatten_single = bool(get_input(call, "name")) or not _is_before_v5(str(call.github.get("action_ref") or ""))
     flatten = merge or (len(artifacts) == 1 and flatten_single)
     if not (flatten and unpack):
         check_names(artifacts)
@@ -56,66 +56,68 @@ async def _download(call: ActionCall) -> None:
     call.outputs["download-path"] = directory
 
 
-def _is_before_5(ref: str) -> bool:
+def _is_before_v5(ref: str) -> bool:
     """Return whether `ref` is v4 or older, where even a single artifact gets a subdirectory unless requested by
     name.
     """
-    return _BEFORE_5.fullmatch(ref) is not None
+    return _REFS_BEFORE_V5.fullmatch(ref) is not None
 
 
-def _folder(call: ActionCall) -> str:
-    path = text(call, "path")
+def _get_download_dir(call: ActionCall) -> str:
+    path = get_input(call, "path")
     if path.startswith("~"):
         path = call.variables["HOME"] + path[1:]
     return os.path.normpath(os.path.join(call.workspace.source, path))
 
 
-def _wanted(call: ActionCall) -> Sequence[Artifact]:
-    name, ids, pattern = text(call, "name"), text(call, "artifact-ids"), text(call, "pattern")
-    run = text(call, "run-id")
+def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
+    name, ids, pattern = get_input(call, "name"), get_input(call, "artifact-ids"), get_input(call, "pattern")
+    run = get_input(call, "run-id")
     is_current_run = run in ("", str(call.github.get("run_id") or ""))
-    available = call.store.artifacts() if is_current_run else call.store.artifacts_of(run)
+    available = call.store.list_artifacts() if is_current_run else call.store.list_run_artifacts(run)
     if name and ids:
         raise ActionFailed("Inputs 'name' and 'artifact-ids' cannot be used together. Please specify only one.")
     if name:
-        return _required(available, lambda artifact: artifact.name == name, f"Artifact not found for name: {name}")
+        return _select_required(
+            available, lambda artifact: artifact.name == name, f"Artifact not found for name: {name}"
+        )
     if ids:
-        return _numbered(call, available, ids)
+        return _select_by_id(call, available, ids)
     if pattern:
         call.write(f"Filtering artifacts by pattern '{pattern}'")
-        return [artifact for artifact in available if name_matches(artifact.name, pattern)]
+        return [artifact for artifact in available if matches_name(artifact.name, pattern)]
     call.write("No input name, artifact-ids or pattern filtered specified, downloading all artifacts")
     return available
 
 
-def _numbered(call: ActionCall, available: Sequence[Artifact], ids: str) -> Sequence[Artifact]:
-    requested_ids = [_number(item.strip()) for item in ids.split(",") if item.strip()]
+def _select_by_id(call: ActionCall, available: Sequence[Artifact], ids: str) -> Sequence[Artifact]:
+    requested_ids = [_parse_id(item.strip()) for item in ids.split(",") if item.strip()]
     if not requested_ids:
         raise ActionFailed("No valid artifact IDs provided in 'artifact-ids' input")
-    selected = _required(
+    selected = _select_required(
         available,
-        lambda artifact: artifact_number(artifact) in requested_ids,
+        lambda artifact: compute_artifact_id(artifact) in requested_ids,
         "None of the provided artifact IDs were found",
     )
-    missing = set(requested_ids) - {artifact_number(artifact) for artifact in selected}
+    missing = set(requested_ids) - {compute_artifact_id(artifact) for artifact in selected}
     if missing:
         call.warn(f"Could not find the following artifact IDs: {', '.join(map(str, sorted(missing)))}")
     return selected
 
 
-def _number(value: str) -> int:
+def _parse_id(value: str) -> int:
     match = re.match(r"\d+", value)
     if match is None:
         raise ActionFailed(f"Invalid artifact ID: '{value}'. Must be a number.")
     return int(match[0])
 
 
-def _required(
+def _select_required(
     available: Sequence[Artifact], predicate: Callable[[Artifact], bool], error_message: str
 ) -> Sequence[Artifact]:
     selected = [artifact for artifact in available if predicate(artifact)]
     if not selected:
-        names = ", ".join(f"{artifact.name} (ID: {artifact_number(artifact)})" for artifact in available)
+        names = ", ".join(f"{artifact.name} (ID: {compute_artifact_id(artifact)})" for artifact in available)
         hint = (
             f"the run has {names}" if names else "the run has no artifacts; add the uploading job to this job's `needs`"
         )
@@ -135,11 +137,11 @@ def check_names(artifacts: Iterable[Artifact]) -> None:
 async def unpack_artifact(call: ActionCall, artifact: Artifact, directory: str, unpack: bool = True) -> None:
     """Extract an artifact into a directory of the job. Raise ActionFailed if no member has it any more."""
     try:
-        blob = await call.store.bring(artifact.blob)
+        blob = await call.store.fetch(artifact.blob)
     except UserError as error:
         raise ActionFailed(f"Unable to download the artifact '{artifact.name}': {error.message}") from None
-    archive = await lend(call, blob, "artifact")
-    await in_job(call, "artifact.unpack", archive=archive, directory=directory, name=artifact.name, unpack=unpack)
+    archive = await copy_to_job(call, blob, "artifact")
+    await run_helper(call, "artifact.unpack", archive=archive, directory=directory, name=artifact.name, unpack=unpack)
 
 
 DOWNLOAD_ARTIFACT: Final = BuiltInAction(
@@ -152,14 +154,14 @@ DOWNLOAD_ARTIFACT: Final = BuiltInAction(
 
 
 async def _merge(call: ActionCall) -> None:
-    name, pattern = text(call, "name", "merged-artifacts"), text(call, "pattern", "*")
-    separate, delete = flag(call, "separate-directories"), flag(call, "delete-merged")
-    artifacts = [artifact for artifact in call.store.artifacts() if name_matches(artifact.name, pattern)]
+    name, pattern = get_input(call, "name", "merged-artifacts"), get_input(call, "pattern", "*")
+    separate, delete = get_boolean_input(call, "separate-directories"), get_boolean_input(call, "delete-merged")
+    artifacts = [artifact for artifact in call.store.list_artifacts() if matches_name(artifact.name, pattern)]
     if not artifacts:
         raise ActionFailed(f"No artifacts found matching pattern '{pattern}'")
     if separate:
         check_names(artifacts)
-    directory = call.exchange.path(new_name("merge"))
+    directory = call.exchange.get_path(generate_file_name("merge"))
     for artifact in artifacts:
         await unpack_artifact(call, artifact, f"{directory}/{artifact.name}" if separate else directory)
     if not await upload_files(call, name, directory, overwrite=False):
@@ -167,7 +169,7 @@ async def _merge(call: ActionCall) -> None:
     call.write(f"The {len(artifacts)} artifact(s) have been successfully merged!")
     if delete:
         for artifact in artifacts:
-            call.store.drop_artifact(artifact.name)
+            call.store.delete_artifact(artifact.name)
 
 
 MERGE_ARTIFACTS: Final = BuiltInAction(main=_merge)
@@ -178,7 +180,7 @@ MATCH_S_MAX: Final = 0.1
 _FLAGS: Final = fnmatch.BRACE | fnmatch.EXTMATCH | fnmatch.CASE | fnmatch.FORCEUNIX
 
 
-def name_matches(name: str, pattern: str) -> bool:
+def matches_name(name: str, pattern: str) -> bool:
     """Return whether `name` matches the glob `pattern`. Raise ActionFailed if matching times out."""
     if pattern.startswith("#"):
         return False  # a comment

@@ -8,13 +8,20 @@ import re
 from pathlib import Path
 from typing import Final, cast
 
-from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, lines, loose_flag, text
+from coterie.runner.built_in.action import (
+    ActionCall,
+    ActionFailed,
+    BuiltInAction,
+    get_input,
+    get_lenient_boolean_input,
+    get_multiline_input,
+)
 from coterie.runner.built_in.cache import restore_packages, save_packages
-from coterie.runner.built_in.in_job import in_job
-from coterie.runner.built_in.tools import fetched_once
-from coterie.runner.built_in.version_file import read_project_file, read_version_file, tool_version
-from coterie.runner.inside.python_setup import FETCHED
-from coterie.system.locations import home_dir
+from coterie.runner.built_in.helper_process import run_helper
+from coterie.runner.built_in.tools import fetch_with_cache
+from coterie.runner.built_in.version_file import parse_tool_version, read_project_file, read_version_file
+from coterie.runner.job_helpers.python_setup import DOWNLOADED_PYTHONS_DIR
+from coterie.system.locations import get_home_dir
 from coterie_protocols.workflow.model import Json
 
 _PYTHON_CACHES: Final = {
@@ -27,17 +34,21 @@ _PYTHON_REQUIRED: Final = re.compile(r'^[^\S\n]*requires-python\s*=\s*"([^"]+)"'
 
 
 async def _set_up_python(call: ActionCall) -> None:
-    ranges = lines(call, "python-version") or _python_from_file(call)
-    response = await _make_environments(call, ranges, may_fetch=False) or await fetched_once(
-        call, "python", ranges, (FETCHED, "uv"), lambda: _make_environments(call, ranges, may_fetch=True)
+    ranges = get_multiline_input(call, "python-version") or _read_python_versions(call)
+    response = await _create_environments(call, ranges, may_fetch=False) or await fetch_with_cache(
+        call,
+        "python",
+        ranges,
+        (DOWNLOADED_PYTHONS_DIR, "uv"),
+        lambda: _create_environments(call, ranges, may_fetch=True),
     )
     directory = str(response["folder"])
     call.outputs.update({"python-version": str(response["version"]), "python-path": f"{directory}/bin/python"})
-    if loose_flag(call, "update-environment", True):
+    if get_lenient_boolean_input(call, "update-environment", True):
         call.path.extend(f"{environment_dir}/bin" for environment_dir in cast(list[object], response["folders"]))
         for name in ("pythonLocation", "Python_ROOT_DIR", "Python3_ROOT_DIR"):
             call.env[name] = directory
-    manager = text(call, "cache")
+    manager = get_input(call, "cache")
     if manager:
         if manager not in _PYTHON_CACHES:
             raise ActionFailed(f"Caching for '{manager}' is not supported")
@@ -47,20 +58,20 @@ async def _set_up_python(call: ActionCall) -> None:
         )
 
 
-async def _make_environments(call: ActionCall, ranges: list[str], may_fetch: bool) -> dict[str, Json]:
-    return await in_job(
+async def _create_environments(call: ActionCall, ranges: list[str], may_fetch: bool) -> dict[str, Json]:
+    return await run_helper(
         call,
         "python_setup.set_up_python",
         ranges=[*ranges],
-        home=str(home_dir()),
+        home=str(get_home_dir()),
         tools=str(call.workspace.tools),
-        pip=text(call, "pip-version"),
-        packages=text(call, "pip-install"),
+        pip=get_input(call, "pip-version"),
+        packages=get_input(call, "pip-install"),
         may_fetch=may_fetch,
     )
 
 
-def _python_from_file(call: ActionCall) -> list[str]:
+def _read_python_versions(call: ActionCall) -> list[str]:
     """Read the Python version from a file in the workspace. Default to any version."""
     version_file = read_version_file(call, "python-version-file")
     content = (
@@ -81,19 +92,23 @@ _UV_FILES: Final = "**/*requirements*.txt\n**/*requirements*.in\n**/*constraints
 
 
 async def _set_up_uv(call: ActionCall) -> None:
-    directory = os.path.join(str(call.workspace.source), text(call, "working-directory"))
-    venv = os.path.join(directory, text(call, "venv-path", ".venv")) if loose_flag(call, "activate-environment") else ""
-    range_ = text(call, "version") or _uv_from_file(call, Path(directory))
+    directory = os.path.join(str(call.workspace.source), get_input(call, "working-directory"))
+    venv = (
+        os.path.join(directory, get_input(call, "venv-path", ".venv"))
+        if get_lenient_boolean_input(call, "activate-environment")
+        else ""
+    )
+    range_ = get_input(call, "version") or _read_uv_version(call, Path(directory))
     range_ = "x" if range_.startswith("latest") else range_.removeprefix("==")
-    version = text(call, "python-version")
+    version = get_input(call, "python-version")
     if version:
         call.env["UV_PYTHON"] = version
-    response = await in_job(
+    response = await run_helper(
         call,
         "python_setup.set_up_uv",
         env=dict(call.env),
         range_=range_,
-        home=str(home_dir()),
+        home=str(get_home_dir()),
         tools=str(call.workspace.tools),
         venv=venv,
     )
@@ -111,24 +126,26 @@ async def _set_up_uv(call: ActionCall) -> None:
     if venv:
         call.path.append(f"{venv}/bin")
         call.env["VIRTUAL_ENV"] = call.outputs["venv"] = venv
-    if loose_flag(call, "enable-cache"):
-        await _restore_for_uv(call, version)
+    if get_lenient_boolean_input(call, "enable-cache"):
+        await _restore_uv_cache(call, version)
 
 
-async def _restore_for_uv(call: ActionCall, python: str) -> None:
-    cache_dir = text(call, "cache-local-path") or call.variables.get("UV_CACHE_DIR", "~/.cache/uv")
-    if text(call, "cache-local-path"):
+async def _restore_uv_cache(call: ActionCall, python: str) -> None:
+    cache_dir = get_input(call, "cache-local-path") or call.variables.get("UV_CACHE_DIR", "~/.cache/uv")
+    if get_input(call, "cache-local-path"):
         call.env["UV_CACHE_DIR"] = cache_dir
-    name = "-".join(filter(None, ("setup-uv-Linux", python, text(call, "cache-suffix"))))
-    await restore_packages(call, name, [cache_dir], ["\n".join(lines(call, "cache-dependency-glob")) or _UV_FILES])
+    name = "-".join(filter(None, ("setup-uv-Linux", python, get_input(call, "cache-suffix"))))
+    await restore_packages(
+        call, name, [cache_dir], ["\n".join(get_multiline_input(call, "cache-dependency-glob")) or _UV_FILES]
+    )
 
 
-def _uv_from_file(call: ActionCall, directory: Path) -> str:
+def _read_uv_version(call: ActionCall, directory: Path) -> str:
     """Read the uv version that the project requires. Default to any version."""
     version_file = read_version_file(call, "version-file")
     if version_file is not None:
         match = _UV_REQUIRED.search(version_file[1])
-        return match[1] if match else tool_version(version_file[1], "uv")
+        return match[1] if match else parse_tool_version(version_file[1], "uv")
     for name in ("uv.toml", "pyproject.toml"):
         match = _UV_REQUIRED.search(read_project_file(call, directory / name) or "")
         if match is not None:

@@ -8,12 +8,24 @@ import re
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, lines, loose_flag, text
+from coterie.runner.built_in.action import (
+    ActionCall,
+    ActionFailed,
+    BuiltInAction,
+    get_input,
+    get_lenient_boolean_input,
+    get_multiline_input,
+)
 from coterie.runner.built_in.cache import restore_packages, save_packages
-from coterie.runner.built_in.in_job import new_name
+from coterie.runner.built_in.helper_process import generate_file_name
 from coterie.runner.built_in.tools import set_up_tool
-from coterie.runner.built_in.version_file import node_version, read_project_file, read_version_file, tool_version
-from coterie.system.machine import architecture
+from coterie.runner.built_in.version_file import (
+    parse_node_version,
+    parse_tool_version,
+    read_project_file,
+    read_version_file,
+)
+from coterie.system.machine import get_architecture
 
 _ANY_NODE: Final = frozenset({"latest", "current", "node"})
 _NODE_LTS: Final = {
@@ -40,31 +52,31 @@ _NPM: Final = re.compile(r"\^?npm(@.*)?")
 
 
 async def _set_up_node(call: ActionCall) -> None:
-    range_ = _node_range(text(call, "node-version") or _node_from_file(call))
+    range_ = _resolve_node_alias(get_input(call, "node-version") or _read_node_version(call))
     version, directory = (await set_up_tool(call, "node", range_))[0]
     call.outputs["node-version"] = f"v{version}"
     call.env["npm_config_prefix"] = directory  # so that later steps find what `npm install --global` installs
-    if text(call, "registry-url"):
-        _write_npmrc(call, text(call, "registry-url"))
-    manager = text(call, "cache") or _declared_manager(call)
+    if get_input(call, "registry-url"):
+        _write_npmrc(call, get_input(call, "registry-url"))
+    manager = get_input(call, "cache") or _detect_package_manager(call)
     if manager:
         if manager not in _NODE_CACHES:
             raise ActionFailed(f"Caching for '{manager}' is not supported")
         await restore_packages(call, f"node-cache-Linux-{manager}", *_NODE_CACHES[manager])
 
 
-def _node_from_file(call: ActionCall) -> str:
+def _read_node_version(call: ActionCall) -> str:
     """Read the Node.js version from a file in the workspace. Default to any version."""
     version_file = read_version_file(call, "node-version-file")
     if version_file is None:
         return "x"
-    version = node_version(version_file[1])
+    version = parse_node_version(version_file[1])
     if not version:
         call.write(f"##[warning]Could not determine node version from {version_file[0]}. Falling back")
     return version or "x"
 
 
-def _node_range(requested: str) -> str:
+def _resolve_node_alias(requested: str) -> str:
     """Convert an alias such as `latest` or `lts/iron` to a version range."""
     if requested in _ANY_NODE:
         return "x"
@@ -83,21 +95,21 @@ def _node_range(requested: str) -> str:
 def _write_npmrc(call: ActionCall, registry: str) -> None:
     """Write an .npmrc for `registry` that takes the token from NODE_AUTH_TOKEN."""
     registry = registry.rstrip("/") + "/"
-    scope = text(call, "scope")
+    scope = get_input(call, "scope")
     if not scope and "npm.pkg.github.com" in registry:
         scope = str(call.github.get("repository_owner") or "")
     scope = f"@{scope.removeprefix('@').lower()}:" if scope else ""
     content = f"{registry.partition(':')[2]}:_authToken=${{NODE_AUTH_TOKEN}}\n{scope}registry={registry}"
-    name = new_name("npmrc")
-    call.exchange.make(name, content.encode())
-    call.env["NPM_CONFIG_USERCONFIG"] = call.exchange.path(name)
+    name = generate_file_name("npmrc")
+    call.exchange.create(name, content.encode())
+    call.env["NPM_CONFIG_USERCONFIG"] = call.exchange.get_path(name)
     # If the variable is unset, every npm command fails, even those that need no token.
     call.env["NODE_AUTH_TOKEN"] = call.variables.get("NODE_AUTH_TOKEN") or "XXXXX-XXXXX-XXXXX-XXXXX"
 
 
-def _declared_manager(call: ActionCall) -> str:
+def _detect_package_manager(call: ActionCall) -> str:
     """Return "npm" if package.json declares it as the package manager and automatic caching is enabled."""
-    if not loose_flag(call, "package-manager-cache", True):
+    if not get_lenient_boolean_input(call, "package-manager-cache", True):
         return ""
     package: Any = None
     with suppress(ValueError):
@@ -114,18 +126,18 @@ _GO_CACHES: Final = ("~/go/pkg/mod", "~/.cache/go-build")
 
 
 async def _set_up_go(call: ActionCall) -> None:
-    range_ = text(call, "go-version") or _go_from_file(call)
+    range_ = get_input(call, "go-version") or _read_go_version(call)
     version, _ = (await set_up_tool(call, "go", "x" if range_ in ("stable", "oldstable") else range_))[0]
     call.outputs["go-version"] = version
     call.path.append(f"{call.workspace.home}/go/bin")
-    if loose_flag(call, "cache", True):
+    if get_lenient_boolean_input(call, "cache", True):
         try:
             await restore_packages(call, f"setup-go-Linux-go-{version}", _GO_CACHES, ("go.mod", "go.sum"))
         except ActionFailed as error:
             call.write(f"##[warning]Restore cache failed: {error}")
 
 
-def _go_from_file(call: ActionCall) -> str:
+def _read_go_version(call: ActionCall) -> str:
     """Read the Go version from a file in the workspace. Default to any version.
 
     The version in go.mod or go.work is treated as a minimum.
@@ -135,7 +147,7 @@ def _go_from_file(call: ActionCall) -> str:
         return "x"
     path, content = version_file
     if path.name not in ("go.mod", "go.work"):
-        return tool_version(content, "golang")
+        return parse_tool_version(content, "golang")
     match = _GO_DIRECTIVE.search(content)
     return f">={match[1]}" if match else "x"
 
@@ -152,26 +164,26 @@ _JAVA_CACHES: Final = {
 
 
 async def _set_up_java(call: ActionCall) -> None:
-    ranges = lines(call, "java-version") or _java_from_file(call)
+    ranges = get_multiline_input(call, "java-version") or _read_java_versions(call)
     installations = await set_up_tool(call, "java", *(range_.removesuffix("-ea") for range_ in ranges))
     for version, directory in installations:
-        call.env[f"JAVA_HOME_{version.partition('.')[0]}_{architecture().upper()}"] = directory
+        call.env[f"JAVA_HOME_{version.partition('.')[0]}_{get_architecture().upper()}"] = directory
         call.env["JAVA_HOME"] = directory
     call.outputs.update(
-        {"version": installations[-1][0], "path": installations[-1][1], "distribution": text(call, "distribution")}
+        {"version": installations[-1][0], "path": installations[-1][1], "distribution": get_input(call, "distribution")}
     )
-    tool = text(call, "cache")
+    tool = get_input(call, "cache")
     if tool:
         if tool not in _JAVA_CACHES:
             raise ActionFailed(f"unknown package manager specified: {tool}")
         await restore_packages(call, f"setup-java-Linux-{tool}", *_JAVA_CACHES[tool])
 
 
-def _java_from_file(call: ActionCall) -> list[str]:
+def _read_java_versions(call: ActionCall) -> list[str]:
     version_file = read_version_file(call, "java-version-file")
     if version_file is None:
         raise ActionFailed("java-version or java-version-file input expected")
-    match = re.search(r"\d+(?:\.\d+)*", tool_version(version_file[1], "java|java="))
+    match = re.search(r"\d+(?:\.\d+)*", parse_tool_version(version_file[1], "java|java="))
     if match is None:
         raise ActionFailed(f"No supported version was found in file {version_file[0]}")
     return [match[0]]

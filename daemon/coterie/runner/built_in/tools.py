@@ -8,8 +8,8 @@ from typing import Any, TypeVar, cast
 
 from coterie.runner.built_in.action import ActionCall
 from coterie.runner.built_in.cache import CACHE_RESTORE, CACHE_SAVE
-from coterie.runner.built_in.in_job import in_job
-from coterie.system.locations import home_dir
+from coterie.runner.built_in.helper_process import run_helper
+from coterie.system.locations import get_home_dir
 from coterie_protocols.workflow.model import Json
 
 T = TypeVar("T")
@@ -20,16 +20,16 @@ async def set_up_tool(call: ActionCall, tool: str, *ranges: str) -> list[tuple[s
 
     Executables are in the directory's `bin`. The last range comes first in the PATH of later steps.
     """
-    installations = await _find(call, tool, ranges, may_fetch=False)
+    installations = await _find_installations(call, tool, ranges, may_fetch=False)
     if not all(version for version, _ in installations):
-        installations = await fetched_once(
-            call, tool, ranges, (tool,), lambda: _find(call, tool, ranges, may_fetch=True)
+        installations = await fetch_with_cache(
+            call, tool, ranges, (tool,), lambda: _find_installations(call, tool, ranges, may_fetch=True)
         )
     call.path.extend(f"{directory}/bin" for _, directory in installations)
     return installations
 
 
-async def fetched_once(
+async def fetch_with_cache(
     call: ActionCall, tool: str, ranges: Iterable[str], directories: Iterable[str], fetch: Callable[[], Awaitable[T]]
 ) -> T:
     """Return the result of `fetch`, caching the tool `directories` that it fills for later jobs on this machine."""
@@ -45,10 +45,12 @@ async def fetched_once(
     return result
 
 
-async def _find(call: ActionCall, tool: str, ranges: tuple[str, ...], may_fetch: bool) -> list[tuple[str, str]]:
+async def _find_installations(
+    call: ActionCall, tool: str, ranges: tuple[str, ...], may_fetch: bool
+) -> list[tuple[str, str]]:
     requested: list[Json] = [*ranges]
-    home, tools = str(home_dir()), str(call.workspace.tools)
-    response = await in_job(
+    home, tools = str(get_home_dir()), str(call.workspace.tools)
+    response = await run_helper(
         call, "tool_setup.set_up_tools", tool=tool, ranges=requested, home=home, tools=tools, may_fetch=may_fetch
     )
     return [

@@ -9,45 +9,53 @@ from typing import Final
 
 import trio
 
-from coterie.formats.artifact_file import artifact_digest, artifact_number, check_artifact_name
+from coterie.formats.artifact_file import check_artifact_name, compute_artifact_digest, compute_artifact_id
 from coterie.ports.tasks import ArtifactStore
-from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, flag, required, text, whole_number
-from coterie.runner.built_in.in_job import in_job, new_name, number_in
+from coterie.runner.built_in.action import (
+    ActionCall,
+    ActionFailed,
+    BuiltInAction,
+    get_boolean_input,
+    get_input,
+    get_integer_input,
+    get_required_input,
+)
+from coterie.runner.built_in.helper_process import generate_file_name, get_response_int, run_helper
 from coterie.runner.files.exchange import UnexpectedFile
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 
-TAKEN: Final = "an artifact with this name already exists on the workflow run"
+NAME_CONFLICT_MESSAGE: Final = "an artifact with this name already exists on the workflow run"
 
 
-async def keep_artifact(store: ArtifactStore, name: str, file: Path, overwrite: bool) -> Artifact:
+async def store_artifact(store: ArtifactStore, name: str, file: Path, overwrite: bool) -> Artifact:
     """Store a zip file as an artifact. Raise ActionFailed if the name is taken, or UserError if it is invalid."""
     check_artifact_name(name)
-    if not overwrite and store.is_taken(name):
-        raise ActionFailed(f"{TAKEN}: {name!r}")
+    if not overwrite and store.has_artifact(name):
+        raise ActionFailed(f"{NAME_CONFLICT_MESSAGE}: {name!r}")
     blob = await trio.to_thread.run_sync(store.put_file, file)
     size = os.stat(file).st_size
-    artifact = Artifact(name, blob, size, unix_ms(), await trio.to_thread.run_sync(artifact_digest, file))
-    store.keep_artifact(artifact)
+    artifact = Artifact(name, blob, size, unix_ms(), await trio.to_thread.run_sync(compute_artifact_digest, file))
+    store.add_artifact(artifact)
     return artifact
 
 
-_IF_NONE: Final = ("warn", "error", "ignore")
+_NO_FILES_POLICIES: Final = ("warn", "error", "ignore")
 
 
 async def _upload(call: ActionCall) -> None:
-    name, patterns = text(call, "name", "artifact"), required(call, "path")
-    no_files_policy = text(call, "if-no-files-found", "warn")
-    if no_files_policy not in _IF_NONE:
+    name, patterns = get_input(call, "name", "artifact"), get_required_input(call, "path")
+    no_files_policy = get_input(call, "if-no-files-found", "warn")
+    if no_files_policy not in _NO_FILES_POLICIES:
         raise ActionFailed(
             f"Unrecognized if-no-files-found input. Provided: {no_files_policy}. "
-            f"Available options: {','.join(_IF_NONE)}"
+            f"Available options: {','.join(_NO_FILES_POLICIES)}"
         )
-    overwrite = flag(call, "overwrite")
-    uploaded = await upload_files(call, name, patterns, overwrite, archive=flag(call, "archive", True))
+    overwrite = get_boolean_input(call, "overwrite")
+    uploaded = await upload_files(call, name, patterns, overwrite, archive=get_boolean_input(call, "archive", True))
     if not uploaded:
-        _tell_none(call, no_files_policy, patterns)
+        _report_no_files(call, no_files_policy, patterns)
 
 
 async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bool, archive: bool = True) -> bool:
@@ -55,11 +63,11 @@ async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bo
 
     Without `archive`, a single file is uploaded and the artifact is named after it. Raise ActionFailed on failure.
     """
-    whole_number(call, "retention-days")  # only validated: an artifact is retained as long as its run
-    archive_name = new_name("artifact")
-    out = call.exchange.path(archive_name)
-    hidden, level = flag(call, "include-hidden-files"), _level(call)
-    response = await in_job(
+    get_integer_input(call, "retention-days")  # only validated: an artifact is retained as long as its run
+    archive_name = generate_file_name("artifact")
+    out = call.exchange.get_path(archive_name)
+    hidden, level = get_boolean_input(call, "include-hidden-files"), _get_compression_level(call)
+    response = await run_helper(
         call,
         "artifact.pack",
         patterns=patterns,
@@ -68,14 +76,14 @@ async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bo
         level=level,
         single=not archive,
     )
-    if not number_in(response, "files"):
+    if not get_response_int(response, "files"):
         return False
     try:
-        with call.exchange.taken(archive_name) as file:
-            artifact = await keep_artifact(call.store, name if archive else str(response.get("name")), file, overwrite)
+        with call.exchange.consume(archive_name) as file:
+            artifact = await store_artifact(call.store, name if archive else str(response.get("name")), file, overwrite)
     except (UnexpectedFile, UserError) as error:
         raise ActionFailed(f"Failed to upload the artifact: {error}") from None
-    number = artifact_number(artifact)
+    number = compute_artifact_id(artifact)
     call.outputs["artifact-id"] = str(number)
     call.outputs["artifact-digest"] = str(response.get("digest"))
     call.outputs["artifact-url"] = f"coterie:{call.github.get('run_id')}/artifacts/{number}"
@@ -86,8 +94,8 @@ async def upload_files(call: ActionCall, name: str, patterns: str, overwrite: bo
     return True
 
 
-def _level(call: ActionCall) -> int:
-    level = whole_number(call, "compression-level")
+def _get_compression_level(call: ActionCall) -> int:
+    level = get_integer_input(call, "compression-level")
     if level is None:
         return 6
     if not 0 <= level <= 9:
@@ -95,7 +103,7 @@ def _level(call: ActionCall) -> int:
     return level
 
 
-def _tell_none(call: ActionCall, no_files_policy: str, patterns: str) -> None:
+def _report_no_files(call: ActionCall, no_files_policy: str, patterns: str) -> None:
     message = f"No files were found with the provided path: {patterns}. No artifacts will be uploaded."
     if no_files_policy == "error":
         raise ActionFailed(message)

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, cast
 
-from coterie.runner.built_in.action import ActionCall, ActionFailed, text
+from coterie.runner.built_in.action import ActionCall, ActionFailed, get_input
 from coterie.sandbox.untrusted_files import read_guarded
 
 _FILE_BYTES_MAX: Final = 256 * 1024
@@ -26,7 +26,7 @@ def read_version_file(call: ActionCall, input_: str) -> tuple[Path, str] | None:
 
     Raise ActionFailed if the file does not exist.
     """
-    name = text(call, input_)
+    name = get_input(call, input_)
     if not name:
         return None
     path = call.workspace.source / name
@@ -36,7 +36,7 @@ def read_version_file(call: ActionCall, input_: str) -> tuple[Path, str] | None:
     return path, content
 
 
-def tool_version(content: str, tool: str) -> str:
+def parse_tool_version(content: str, tool: str) -> str:
     """Return the version of `tool` (a regular expression) in `.tool-versions`, or the first line of another file."""
     match = re.search(rf"^(?:{tool})[ \t]+v?(\S+)", content, re.MULTILINE)
     if match is not None:
@@ -45,38 +45,38 @@ def tool_version(content: str, tool: str) -> str:
     return next(filter(None, lines), "").removeprefix("v")
 
 
-def node_version(content: str) -> str:
+def parse_node_version(content: str) -> str:
     """Return the Node.js version in a `package.json`, `mise.toml`, `.nvmrc` or `.tool-versions`, or "" if there is
     none.
 
     Source: actions/setup-node, src/util.ts.
     """
     if content.lstrip().startswith("{"):
-        return _of_package(_document(json.loads, content))
+        return _get_package_node_version(_parse_document(json.loads, content))
     if re.search(r"^[^\S\n]*\[tools\]", content, re.MULTILINE):
-        node = _inside(_document(tomllib.loads, content), "tools", "node")
-        return str((_inside(node, "version") if isinstance(node, dict) else node) or "")
-    return tool_version(content, "node(?:js)?")
+        node = _get_nested(_parse_document(tomllib.loads, content), "tools", "node")
+        return str((_get_nested(node, "version") if isinstance(node, dict) else node) or "")
+    return parse_tool_version(content, "node(?:js)?")
 
 
-def _of_package(package: Any) -> str:
-    runtimes = _inside(package, "devEngines", "runtime")
+def _get_package_node_version(package: Any) -> str:
+    runtimes = _get_nested(package, "devEngines", "runtime")
     for runtime in cast(Sequence[Any], runtimes) if isinstance(runtimes, list) else [runtimes]:
-        if str(_inside(runtime, "name")).lower() == "node" and _inside(runtime, "version"):
-            runtimes = _inside(runtime, "version")
+        if str(_get_nested(runtime, "name")).lower() == "node" and _get_nested(runtime, "version"):
+            runtimes = _get_nested(runtime, "version")
             break
     else:
         runtimes = None
-    return str(_inside(package, "volta", "node") or runtimes or _inside(package, "engines", "node") or "")
+    return str(_get_nested(package, "volta", "node") or runtimes or _get_nested(package, "engines", "node") or "")
 
 
-def _inside(value: Any, *names: str) -> Any:
+def _get_nested(value: Any, *names: str) -> Any:
     for name in names:
         value = cast(dict[str, Any], value).get(name) if isinstance(value, dict) else None
     return value
 
 
-def _document(parse: Any, content: str) -> Any:
+def _parse_document(parse: Any, content: str) -> Any:
     try:
         return parse(content)
     except ValueError as error:

@@ -21,13 +21,13 @@ import trio
 
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, JobProcesses, SupervisorLost
-from coterie.sandbox.output_reader import Listener
+from coterie.sandbox.output_reader import OutputListener
 
-Choice = Literal["auto", "podman", "docker", "none"]
+EngineChoice = Literal["auto", "podman", "docker", "none"]
 """The values of the `container_engine` setting."""
 PROBE_S_MAX: Final = 10.0
-ASK_S_MAX: Final = 60.0
-_ORDER: Final = ("podman", "docker")
+QUERY_S_MAX: Final = 60.0
+_PREFERENCE_ORDER: Final = ("podman", "docker")
 """Podman is preferred: when it is rootless, a container escape gains only the privileges of the daemon's user."""
 
 
@@ -53,7 +53,7 @@ class Engine:
         rootless = ", rootless" if self.is_rootless else ""
         return f"{'podman' if self.is_podman else 'docker'} {self.version}{rootless}"
 
-    async def ask(self, *arguments: str, timeout_s: float = ASK_S_MAX) -> str:
+    async def query(self, *arguments: str, timeout_s: float = QUERY_S_MAX) -> str:
         """Run a command that leaves no process behind and return its output. Raise EngineFailed on failure."""
         try:
             with trio.fail_after(timeout_s):
@@ -65,11 +65,11 @@ class Engine:
         except OSError as error:
             raise EngineFailed(f"{self.program}: {error.strerror}") from None
         if process.returncode:
-            raise EngineFailed(_last_line(process.stderr) or f"exit code {process.returncode}")
+            raise EngineFailed(_decode_error(process.stderr) or f"exit code {process.returncode}")
         return process.stdout.decode("utf-8", "replace")
 
 
-def find_engine(choice: Choice) -> Engine:
+def find_engine(choice: EngineChoice) -> Engine:
     """Return the configured engine, or the first that responds. Raise NoEngine if there is none.
 
     Blocks for up to PROBE_S_MAX per engine.
@@ -77,19 +77,19 @@ def find_engine(choice: Choice) -> Engine:
     if choice == "none":
         raise NoEngine("container_engine is none")
     errors: list[str] = []
-    for name in _ORDER if choice == "auto" else (choice,):
+    for name in _PREFERENCE_ORDER if choice == "auto" else (choice,):
         program = shutil.which(name)
         if program is None:
             errors.append(f"{name} is not installed")
             continue
         try:
-            return _probed(program)
+            return _probe(program)
         except NoEngine as error:
             errors.append(f"{name} is not responding: {error}")
     raise NoEngine("; ".join(errors))
 
 
-def _probed(program: str) -> Engine:
+def _probe(program: str) -> Engine:
     command = (program, "info", "--format", "{{json .}}")
     try:
         process = subprocess.run(
@@ -105,7 +105,7 @@ def _probed(program: str) -> Engine:
         limits = frozenset(host.get("cgroupControllers") or ())
         return Engine(program, True, version, bool(host["security"]["rootless"]), limits & {"memory", "cpu", "pids"})
     if process.returncode or not info.get("ServerVersion"):
-        problems = info.get("ServerErrors") or [_last_line(process.stderr) or f"exit code {process.returncode}"]
+        problems = info.get("ServerErrors") or [_decode_error(process.stderr) or f"exit code {process.returncode}"]
         raise NoEngine(str(problems[0]))
     limit_keys = {"memory": "MemoryLimit", "cpu": "CpuCfsQuota", "pids": "PidsLimit"}
     rootless = any("rootless" in str(option) for option in info.get("SecurityOptions") or ())
@@ -113,37 +113,37 @@ def _probed(program: str) -> Engine:
     return Engine(program, False, str(info["ServerVersion"]), rootless, limits)
 
 
-def _last_line(data: bytes) -> str:
-    return last_word(data.decode("utf-8", "replace").splitlines())
+def _decode_error(data: bytes) -> str:
+    return find_error_line(data.decode("utf-8", "replace").splitlines())
 
 
-_NO_REASONS: Final = ("See '", "Error: failed to start containers: ")
+_BOILERPLATE_PREFIXES: Final = ("See '", "Error: failed to start containers: ")
 """Prefixes of the lines that Docker and Podman print after the actual error."""
 
 
-def last_word(lines: Sequence[str]) -> str:
+def find_error_line(lines: Sequence[str]) -> str:
     """Return the last line of an engine's output that describes the error."""
-    return next((line for line in reversed(lines) if line.strip() and not line.startswith(_NO_REASONS)), "")
+    return next((line for line in reversed(lines) if line.strip() and not line.startswith(_BOILERPLATE_PREFIXES)), "")
 
 
-_TAKEN: Final = (
+_PORT_IN_USE_HINT: Final = (
     "another job or server is using this port. Let the engine choose one (`ports: [80]`, then "
     "`job.services.ID.ports['80']` in steps), or give each job a separate network (`job_network: own`)"
 )
-_ADVICE: Final = (
-    (r"address already in use|port is already allocated", _TAKEN),
+_HINTS: Final = (
+    (r"address already in use|port is already allocated", _PORT_IN_USE_HINT),
     (r"netavark: No such file", "podman needs iptables for its networks: apt install iptables"),
     (r'unable to execute "nft"', "podman needs nft for its networks: apt install nftables"),
 )
 
 
-def with_advice(message: str) -> str:
+def append_hints(message: str) -> str:
     """Append hints to engine errors that do not suggest a fix."""
-    return "; ".join([message, *(hint for pattern, hint in _ADVICE if re.search(pattern, message))])
+    return "; ".join([message, *(hint for pattern, hint in _HINTS if re.search(pattern, message))])
 
 
 NO_VARIABLES: Final[Mapping[str, str]] = MappingProxyType({})
-Say = Callable[[str], None]
+LineWriter = Callable[[str], None]
 
 
 class EngineClient:
@@ -160,35 +160,35 @@ class EngineClient:
         start: Callable[[], AbstractAsyncContextManager[JobProcesses]],
     ) -> None:
         self.engine = engine
-        self._folder = directory
+        self._directory = directory
         self._nursery = nursery
         self._start = start
         self._processes: JobProcesses | None = None
-        self._over = trio.Event()
-        self._starting = trio.Lock()
+        self._closed = trio.Event()
+        self._start_lock = trio.Lock()
         self._count = 0
 
-    def new_path(self, kind: str) -> Path:
+    def allocate_path(self, kind: str) -> Path:
         """Return an unused path for a file or directory."""
         self._count += 1
-        return self._folder / f"{kind}-{self._count}"
+        return self._directory / f"{kind}-{self._count}"
 
     async def run(
         self,
         *arguments: str,
         env: Mapping[str, str] = NO_VARIABLES,
-        listener: Say | Listener,
+        listener: LineWriter | OutputListener,
         send_signal: Callable[[signal.Signals], Awaitable[None]] | None = None,
     ) -> Exit:
         """Run a command to completion. `env` holds variables for the engine to pass on to the container.
 
         Raise CannotStart, SupervisorLost or LimitExceeded.
         """
-        processes = await self._ready()
+        processes = await self._ensure_supervisor()
         command = JobCommand((self.engine.program, *arguments), {**os.environ, **env}, Path("/"), send_signal)
         return await processes.run(command, listener)
 
-    async def do(self, *arguments: str, env: Mapping[str, str] = NO_VARIABLES) -> None:
+    async def run_checked(self, *arguments: str, env: Mapping[str, str] = NO_VARIABLES) -> None:
         """Run a command and discard its output. Raise JobStepFailed if it fails."""
         output = list[str]()
         try:
@@ -196,24 +196,24 @@ class EngineClient:
         except (CannotStart, SupervisorLost) as error:
             raise JobStepFailed(f"{self.engine}: {error}") from None
         if not exit_status.ok:
-            raise JobStepFailed(f"{self.engine}: {with_advice(last_word(output)) or exit_status}")
+            raise JobStepFailed(f"{self.engine}: {append_hints(find_error_line(output)) or exit_status}")
 
-    async def _ready(self) -> JobProcesses:
-        async with self._starting:
+    async def _ensure_supervisor(self) -> JobProcesses:
+        async with self._start_lock:
             processes = self._processes
             if processes is None:
-                processes = self._processes = await self._nursery.start(self._hold)
+                processes = self._processes = await self._nursery.start(self._run_supervisor)
             return processes
 
-    async def _hold(self, task_status: trio.TaskStatus[JobProcesses]) -> None:
+    async def _run_supervisor(self, task_status: trio.TaskStatus[JobProcesses]) -> None:
         """Keep the supervisor alive until the client is closed. Shielded, because cleanup needs it after
         cancellation.
         """
         async with self._start() as processes:
             task_status.started(processes)
             with trio.CancelScope(shield=True):
-                await self._over.wait()
+                await self._closed.wait()
 
     def close(self) -> None:
         """Terminate all remaining processes."""
-        self._over.set()
+        self._closed.set()

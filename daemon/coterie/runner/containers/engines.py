@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import trio
 
-from coterie.runner.containers.engine import Choice, Engine, EngineFailed, NoEngine, find_engine
-from coterie.sandbox.processes.tracking import engine_lives, new_spawner_id
+from coterie.runner.containers.engine import Engine, EngineChoice, EngineFailed, NoEngine, find_engine
+from coterie.sandbox.processes.tracking import is_engine_alive, new_spawner_id
 
 OWNER_LABEL: Final = "coterie.owner"
 ACTION_LABEL: Final = "coterie.action"
@@ -26,28 +26,28 @@ _PREFIX: Final = "coterie-"
 INSTALL_HINT: Final = "install podman or docker, and set `container_engine` to auto"
 
 
-class Engines:
+class EngineProvider:
     """Provides the container engine that the `container_engine` setting selects."""
 
-    def __init__(self, choice: Choice = "auto") -> None:
-        self._choice: Choice = choice
-        self._finding = trio.Lock()
+    def __init__(self, choice: EngineChoice = "auto") -> None:
+        self._choice: EngineChoice = choice
+        self._detection_lock = trio.Lock()
         self._engine: Engine | None = None
-        self._is_tidy = False
+        self._is_cleaned_up = False
 
     async def find(self) -> Engine:
         """Return the engine, detecting it on first use. Raise NoEngine if there is none."""
-        async with self._finding:
+        async with self._detection_lock:
             if self._engine is None:
                 probe = partial(find_engine, self._choice)
                 self._engine = await trio.to_thread.run_sync(probe, abandon_on_cancel=True)
         return self._engine
 
-    async def tidy(self) -> None:
+    async def remove_orphans(self) -> None:
         """Remove the engine resources that killed processes left behind. Only the first call has an effect."""
-        if self._is_tidy:
+        if self._is_cleaned_up:
             return
-        self._is_tidy = True
+        self._is_cleaned_up = True
         import structlog  # lazy: the import takes longer than many jobs
 
         log = structlog.get_logger(__name__)
@@ -55,19 +55,19 @@ class Engines:
             engine = await self.find()
             if removed := await remove_owned(engine, is_orphan):
                 log.warning("removed orphaned containers", containers=removed)
-            await engine.ask("image", "prune", "--force", *_OLD_IMAGES)
+            await engine.query("image", "prune", "--force", *_OLD_IMAGES)
         except NoEngine:
             return
         except EngineFailed as error:
             log.warning("container cleanup failed", reason=str(error))
 
 
-def new_owner() -> str:
+def generate_owner_id() -> str:
     """Return an owner ID for a job's engine resources. It identifies this process and its PID namespace."""
-    return _PREFIX + new_spawner_id(_namespace())
+    return _PREFIX + new_spawner_id(_get_pid_namespace())
 
 
-def _namespace() -> str:
+def _get_pid_namespace() -> str:
     return str(os.stat("/proc/self/ns/pid").st_ino)
 
 
@@ -77,7 +77,7 @@ def is_orphan(owner: str) -> bool:
     Owners in other PID namespaces that share the engine are assumed to be alive.
     """
     id_ = owner.removeprefix(_PREFIX)
-    return id_ != owner and id_.split("-")[0] == _namespace() and not engine_lives(id_)
+    return id_ != owner and id_.split("-")[0] == _get_pid_namespace() and not is_engine_alive(id_)
 
 
 async def remove_owned(engine: Engine, should_remove: Callable[[str], bool]) -> int:
@@ -85,51 +85,51 @@ async def remove_owned(engine: Engine, should_remove: Callable[[str], bool]) -> 
 
     A failure does not prevent the other removals. Raise EngineFailed for the first failure at the end.
     """
-    output = await engine.ask("ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={OWNER_LABEL}")
-    containers = [id_ for id_ in output.split() if should_remove(await _owner_of(engine, id_))]
-    errors = [await _removal_error(engine, "container", id_, "rm", "--force", "--volumes") for id_ in containers]
+    output = await engine.query("ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={OWNER_LABEL}")
+    containers = [id_ for id_ in output.split() if should_remove(await _get_owner(engine, id_))]
+    errors = [await _try_remove(engine, "container", id_, "rm", "--force", "--volumes") for id_ in containers]
     for kind in ("network", "volume"):
-        names = await engine.ask(kind, "ls", "--filter", f"name={_PREFIX}", "--format", "{{.Name}}")
+        names = await engine.query(kind, "ls", "--filter", f"name={_PREFIX}", "--format", "{{.Name}}")
         for name in names.split():
             if should_remove("-".join(name.split("-")[:3])):
-                errors.append(await _removal_error(engine, kind, name, kind, "rm"))
+                errors.append(await _try_remove(engine, kind, name, kind, "rm"))
     for error in filter(None, errors):
         raise error
     return len(containers)
 
 
-async def _removal_error(engine: Engine, kind: str, name: str, *command: str) -> EngineFailed | None:
+async def _try_remove(engine: Engine, kind: str, name: str, *command: str) -> EngineFailed | None:
     """Remove a resource. Return the error only if the resource still exists.
 
     Podman can report a failure after a successful removal, for example if it cannot delete the DNS entry.
     """
     try:
-        await engine.ask(*command, name)
+        await engine.query(*command, name)
     except EngineFailed as error:
         try:
-            await engine.ask("inspect", "--type", kind, name)
+            await engine.query("inspect", "--type", kind, name)
         except EngineFailed:
             return None
         return error
     return None
 
 
-async def _owner_of(engine: Engine, id_: str) -> str:
+async def _get_owner(engine: Engine, id_: str) -> str:
     try:
         return (await inspect(engine, id_)).labels.get(OWNER_LABEL, "")
     except EngineFailed:
         return ""  # the container no longer exists
 
 
-_NS: Final = 1e-9
+_SECONDS_PER_NS: Final = 1e-9
 _INTERVAL_S: Final = 30.0
 _RETRIES: Final = 3
 HEALTHY_S_MAX: Final = 600.0
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Inspected:
+class ContainerInfo:
     """The result of inspecting a container.
 
     `ports` maps each published port to its host port. `address` is the container's IP address in its network. `health`
@@ -144,12 +144,12 @@ class Inspected:
     ports: dict[str, str]
     address: str
     health: str
-    patience_s: float
+    health_timeout_s: float
 
 
-async def inspect(engine: Engine, id_: str) -> Inspected:
+async def inspect(engine: Engine, id_: str) -> ContainerInfo:
     """Inspect a container. Raise EngineFailed on failure."""
-    details: dict[str, Any] = json.loads(await engine.ask("inspect", "--type", "container", id_))[0]
+    details: dict[str, Any] = json.loads(await engine.query("inspect", "--type", "container", id_))[0]
     config, state = details["Config"], details["State"]
     ports: dict[str, list[dict[str, Any]] | None] = details["NetworkSettings"].get("Ports") or {}
     networks: dict[str, dict[str, Any]] = details["NetworkSettings"].get("Networks") or {}
@@ -157,7 +157,7 @@ async def inspect(engine: Engine, id_: str) -> Inspected:
     check: dict[str, Any] = config.get("Healthcheck") or {}
     has_check = check.get("Test") not in (None, [], ["NONE"])
     health: dict[str, Any] = state.get("Health") or state.get("Healthcheck") or {}
-    return Inspected(
+    return ContainerInfo(
         id=details["Id"],
         is_running=state["Running"],
         env=dict(entry.split("=", 1) for entry in env if "=" in entry),
@@ -165,17 +165,17 @@ async def inspect(engine: Engine, id_: str) -> Inspected:
         ports={port.partition("/")[0]: str(bindings[0]["HostPort"]) for port, bindings in ports.items() if bindings},
         address=next((str(network["IPAddress"]) for network in networks.values()), ""),
         health=str(health.get("Status") or "starting") if has_check else "",
-        patience_s=_patience_s(check),
+        health_timeout_s=_compute_health_timeout_s(check),
     )
 
 
-def _patience_s(check: dict[str, Any]) -> float:
+def _compute_health_timeout_s(check: dict[str, Any]) -> float:
     """Return the start period plus the time that the allowed retries take."""
-    interval_s = float(check.get("Interval") or 0) * _NS or _INTERVAL_S
-    return float(check.get("StartPeriod") or 0) * _NS + int(check.get("Retries") or _RETRIES) * interval_s
+    interval_s = float(check.get("Interval") or 0) * _SECONDS_PER_NS or _INTERVAL_S
+    return float(check.get("StartPeriod") or 0) * _SECONDS_PER_NS + int(check.get("Retries") or _RETRIES) * interval_s
 
 
-async def is_healthy(engine: Engine, id_: str, on_wait: Callable[[], None]) -> bool:
+async def wait_until_healthy(engine: Engine, id_: str, on_wait: Callable[[], None]) -> bool:
     """Return True once the container's health check passes, or if it has none. Raise EngineFailed on engine errors.
 
     Return False if the container is unhealthy or has exited, or after HEALTHY_S_MAX seconds. `on_wait` is called before
@@ -185,21 +185,21 @@ async def is_healthy(engine: Engine, id_: str, on_wait: Callable[[], None]) -> b
     if not container.health:
         return True
     on_wait()
-    timeout_s = container.patience_s + LOOK_S if engine.is_podman else HEALTHY_S_MAX
+    timeout_s = container.health_timeout_s + POLL_S if engine.is_podman else HEALTHY_S_MAX
     with trio.move_on_after(min(HEALTHY_S_MAX, timeout_s)):
         while container.is_running:
             # Podman schedules health checks with systemd timers, which may be unavailable.
-            health = await _checked(engine, id_) if engine.is_podman else container.health
+            health = await _run_health_check(engine, id_) if engine.is_podman else container.health
             if health != "starting":
                 return health == "healthy"
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_S)
             container = await inspect(engine, id_)
     return False
 
 
-async def _checked(engine: Engine, id_: str) -> str:
+async def _run_health_check(engine: Engine, id_: str) -> str:
     try:
-        await engine.ask("healthcheck", "run", id_)
+        await engine.query("healthcheck", "run", id_)
     except EngineFailed:
         return "starting"
     return "healthy"

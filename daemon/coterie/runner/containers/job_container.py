@@ -11,16 +11,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from coterie.runner.containers.creation import Creation, variable_options
 from coterie.runner.containers.engine import EngineClient, EngineFailed
+from coterie.runner.containers.factory import ContainerFactory, build_env_options
 from coterie.runner.containers.spec import ContainerSpec
-from coterie.runner.files.exchange import ExchangeFolder
+from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import Exit, JobCommand, LimitExceeded
-from coterie.sandbox.output_reader import Listener
+from coterie.sandbox.output_reader import OutputListener
 from coterie.sandbox.workspace import Workspace
 
-GITHUB = "/github"
+GITHUB_DIR = "/github"
 """The mount point of the job's root directory: /github/workspace, /github/home, /github/workflow.
 
 It is a single mount of a directory that steps cannot replace with a symlink.
@@ -28,21 +28,21 @@ It is a single mount of a directory that steps cannot replace with a symlink.
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
+class PathMapping:
     """Pairs of a host directory and its path in the container. The first match wins."""
 
     pairs: tuple[tuple[str, str], ...]
 
-    def inside(self, text: str) -> str:
+    def to_container(self, text: str) -> str:
         """Translate a host path to a container path. Return other strings unchanged."""
-        return _moved(text, self.pairs)
+        return _translate_path(text, self.pairs)
 
-    def outside(self, text: str) -> str:
+    def to_host(self, text: str) -> str:
         """Translate the container path on each line of `text` to a host path."""
         reversed_pairs = tuple((container_path, host_path) for host_path, container_path in self.pairs)
-        return "\n".join(_moved(line, reversed_pairs) for line in text.split("\n"))
+        return "\n".join(_translate_path(line, reversed_pairs) for line in text.split("\n"))
 
-    def mounts(self) -> list[str]:
+    def build_mount_options(self) -> list[str]:
         """Return the volume options.
 
         The root is also mounted at its host path, so that expressions such as `github.workspace` are valid.
@@ -52,26 +52,26 @@ class Places:
         return [word for host_path, container_path in pairs for word in ("--volume", f"{host_path}:{container_path}")]
 
 
-def places_of_job(workspace: Workspace, repository: str) -> Places:
+def map_job_paths(workspace: Workspace, repository: str) -> PathMapping:
     """Return the paths of a job container. As on GitHub, the workspace is named after the repository."""
     name = repository.rpartition("/")[2] or "workspace"
-    return Places(
+    return PathMapping(
         (
             (str(workspace.source), f"/__w/{name}/{name}"),
             (str(workspace.temp), "/__w/_temp"),
             (str(workspace.actions), "/__w/_actions"),
             (str(workspace.tools), "/__t"),
-            (str(workspace.root), GITHUB),
+            (str(workspace.root), GITHUB_DIR),
         )
     )
 
 
-def places_of_action(workspace: Workspace) -> Places:
+def map_action_paths(workspace: Workspace) -> PathMapping:
     """Return the paths of an action container."""
-    return Places(((str(workspace.root), GITHUB),))
+    return PathMapping(((str(workspace.root), GITHUB_DIR),))
 
 
-def _moved(text: str, pairs: tuple[tuple[str, str], ...]) -> str:
+def _translate_path(text: str, pairs: tuple[tuple[str, str], ...]) -> str:
     for old, new in pairs:
         if text == old or text.startswith(old + "/"):
             return new + text[len(old) :]
@@ -79,17 +79,17 @@ def _moved(text: str, pairs: tuple[tuple[str, str], ...]) -> str:
 
 
 HOME: Final = "/github/home"
-_NODE: Final = "/__e/node"
+_NODE_PATH: Final = "/__e/node"
 """The mount point of the host's `node`, since few images include one."""
-_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Docker's PATH for images that do not set one. `docker inspect` does not report it."""
 _PID_CHARS_MAX: Final = 20
-_START: Final = 'echo $$ >"$0"; exec "$@"'
+_START_SCRIPT: Final = 'echo $$ >"$0"; exec "$@"'
 """Records the step's PID, because terminating the engine's client does not terminate the process in the container."""
-_SIGNAL: Final = 'kill -s "$0" -- "-$1"'
-_WHOLE: Final = 'test -d "$0" && for f in "$0"/*; do test -e "$f" || exit 1; done'
+_SIGNAL_SCRIPT: Final = 'kill -s "$0" -- "-$1"'
+_CHECK_LINKS_SCRIPT: Final = 'test -d "$0" && for f in "$0"/*; do test -e "$f" || exit 1; done'
 """Fails if a directory is missing or has symlinks to programs that do not exist in the container."""
-_KILL: Final = (
+_KILL_SCRIPT: Final = (
     'for s in /proc/[0-9]*/stat; do read -r l <"$s" || continue; p=${s#/proc/}; set -- "$1" ${l##*) }; '
     'if [ "$5" = "$1" ]; then kill -s KILL "${p%/stat}"; fi; done'
 )
@@ -101,57 +101,69 @@ class JobContainer:
     """A running job container. `variables` is its base environment."""
 
     client: EngineClient
-    exchange: ExchangeFolder
-    places: Places
+    exchange: ExchangeDirectory
+    paths: PathMapping
     id: str
     variables: Mapping[str, str]
 
-    async def run(self, command: JobCommand, listener: Callable[[str], None] | Listener) -> Exit:
+    async def run(self, command: JobCommand, listener: Callable[[str], None] | OutputListener) -> Exit:
         """Run a step's command in the container, as `JobProcesses.run` does on the host."""
-        pid_file = self.client.new_path("process").name
-        self.exchange.make(pid_file)
-        to_container = self.places.inside
+        pid_file = self.client.allocate_path("process").name
+        self.exchange.create(pid_file)
+        to_container = self.paths.to_container
         env = {name: to_container(value) for name, value in command.env.items()}
-        env_options, client_env = variable_options(env, self.client.new_path("env"))
+        env_options, client_env = build_env_options(env, self.client.allocate_path("env"))
         try:
             return await self.client.run(
                 *("exec", "--workdir", to_container(str(command.cwd)), *env_options, self.id),
-                *("sh", "-c", _START, to_container(self.exchange.path(pid_file)), *map(to_container, command.argv)),
+                *(
+                    "sh",
+                    "-c",
+                    _START_SCRIPT,
+                    to_container(self.exchange.get_path(pid_file)),
+                    *map(to_container, command.argv),
+                ),
                 env=client_env,
                 listener=listener,
-                send_signal=partial(self._signal, pid_file),
+                send_signal=partial(self._send_signal, pid_file),
             )
         except LimitExceeded:
-            await self._signal(pid_file, signal.SIGKILL)
+            await self._send_signal(pid_file, signal.SIGKILL)
             raise
         finally:
             self.exchange.remove(pid_file)
 
-    async def _signal(self, pid_file: str, number: signal.Signals) -> None:
+    async def _send_signal(self, pid_file: str, number: signal.Signals) -> None:
         """Send a signal to a step's process group in the container. SIGKILL goes to the whole session."""
         pid = self.exchange.read(pid_file, _PID_CHARS_MAX).decode("ascii", "replace").strip()
         if not pid.isdecimal():
             return  # the step has not started
         name = number.name.removeprefix("SIG")
-        script = ("sh", "-c", _KILL, name, pid) if number == signal.SIGKILL else ("sh", "-c", _SIGNAL, name, pid)
+        script = (
+            ("sh", "-c", _KILL_SCRIPT, name, pid)
+            if number == signal.SIGKILL
+            else ("sh", "-c", _SIGNAL_SCRIPT, name, pid)
+        )
         try:
-            await self.client.engine.ask("exec", self.id, *script)
+            await self.client.engine.query("exec", self.id, *script)
         except EngineFailed:
             return  # the step has already exited
 
-    async def sees(self, directory: str) -> bool:
+    async def can_access(self, directory: str) -> bool:
         """Return whether the programs in a directory that a step added to PATH exist in the container."""
         try:
-            await self.client.engine.ask("exec", self.id, "sh", "-c", _WHOLE, self.places.inside(directory))
+            await self.client.engine.query(
+                "exec", self.id, "sh", "-c", _CHECK_LINKS_SCRIPT, self.paths.to_container(directory)
+            )
         except EngineFailed:
             return False
         return True
 
-    async def node(self) -> str:
-        """Return a `node` that runs in the container, preferring the host's. Raise JobStepFailed if there is none."""
-        for program in (_NODE, "node"):
+    async def find_node(self) -> str:
+        """Return a `find_node` that runs in the container, preferring the host's. Raise JobStepFailed if there is none."""
+        for program in (_NODE_PATH, "node"):
             try:
-                await self.client.engine.ask("exec", self.id, program, "--version")
+                await self.client.engine.query("exec", self.id, program, "--version")
             except EngineFailed:
                 continue
             return program
@@ -162,22 +174,26 @@ class JobContainer:
 
 
 async def start_job_container(
-    factory: Creation, exchange: ExchangeFolder, paths: Places, network: Sequence[str], spec: ContainerSpec
+    factory: ContainerFactory,
+    exchange: ExchangeDirectory,
+    paths: PathMapping,
+    network: Sequence[str],
+    spec: ContainerSpec,
 ) -> JobContainer:
     """Start the job container with the job's directories mounted. Raise JobStepFailed on failure."""
-    node = _node_here()
+    node = _find_host_node()
     container = await factory.start(
         spec,
         [
             *(
                 *network,
                 "--workdir",
-                paths.inside(str(factory.rules.workspace.source)),
+                paths.to_container(str(factory.rules.workspace.source)),
                 "--entrypoint",
                 "tail",
             ),
-            *paths.mounts(),
-            *(["--volume", f"{node}:{_NODE}:ro"] if node else []),
+            *paths.build_mount_options(),
+            *(["--volume", f"{node}:{_NODE_PATH}:ro"] if node else []),
         ],
         {"HOME": HOME},
         ["-f", "/dev/null"],
@@ -185,9 +201,9 @@ async def start_job_container(
     if not container.is_running:
         await factory.client.run("logs", container.id, listener=factory.write)
         raise JobStepFailed(f"the container for {spec.image} exited immediately; the image must include `tail`")
-    return JobContainer(factory.client, exchange, paths, container.id, {"PATH": _PATH, **container.env})
+    return JobContainer(factory.client, exchange, paths, container.id, {"PATH": _DEFAULT_PATH, **container.env})
 
 
-def _node_here() -> str | None:
+def _find_host_node() -> str | None:
     program = shutil.which("node")
     return None if program is None else os.path.realpath(program)

@@ -13,38 +13,38 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from coterie.runner.containers.engine import EngineClient, EngineFailed, NoEngine
-from coterie.runner.containers.engines import INSTALL_HINT, Engines, new_owner, remove_owned
-from coterie.runner.files.exchange import ExchangeFolder
+from coterie.runner.containers.engines import INSTALL_HINT, EngineProvider, generate_owner_id, remove_owned
+from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.isolation.isolation import Level, Limits
+from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.isolation.job_processes import JobProcesses
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json
 
 if TYPE_CHECKING:  # imported lazily, because most jobs use no containers
-    from coterie.runner.containers.creation import Creation
+    from coterie.runner.containers.factory import ContainerFactory
     from coterie.runner.containers.job_container import JobContainer
-    from coterie.runner.containers.services import OpenPort, Services
+    from coterie.runner.containers.services import OpenPort, ServiceContainers
     from coterie.runner.containers.spec import ContainerSpec
 
 REMOVAL_S_MAX: Final = 60.0
 LOGS_S_MAX: Final = 10.0
-Supervised = AbstractAsyncContextManager[JobProcesses]
+SupervisorContext = AbstractAsyncContextManager[JobProcesses]
 
 
 @dataclass(frozen=True, slots=True)
-class JobSetup:
+class ContainerJobConfig:
     """The directories, log, limits and network access of the job that the containers belong to."""
 
     repository: str
     workspace: Workspace
-    exchange: ExchangeFolder
+    exchange: ExchangeDirectory
     write: Callable[[str], None]
     level: Level
-    limits: Limits
+    limits: ResourceLimits
     network: bool
-    own_network: bool
+    has_private_network: bool
 
 
 class JobContainers:
@@ -55,28 +55,28 @@ class JobContainers:
 
     def __init__(
         self,
-        engines: Engines,
-        setup: JobSetup,
+        engines: EngineProvider,
+        setup: ContainerJobConfig,
         nursery: trio.Nursery,
         directory: Path,
-        start: Callable[[], Supervised],
+        start: Callable[[], SupervisorContext],
         open_port: "OpenPort",
     ) -> None:
         self._engines = engines
         self._setup = setup
         self._nursery = nursery
-        self._folder = directory
+        self._directory = directory
         self._start = start
         self._open_port = open_port
-        self._creation: Creation | None = None
+        self._factory: ContainerFactory | None = None
         self.job: JobContainer | None = None
         self.network = ""
-        self._services: Services | None = None
+        self._services: ServiceContainers | None = None
 
-    async def open(self) -> "Creation":
+    async def open(self) -> "ContainerFactory":
         """Detect the engine and make the job's directories writable by any container user. Raise JobStepFailed."""
-        if self._creation is None:
-            from coterie.runner.containers.creation import Creation
+        if self._factory is None:
+            from coterie.runner.containers.factory import ContainerFactory
             from coterie.runner.containers.rules import ContainerRules
 
             setup = self._setup
@@ -86,64 +86,70 @@ class JobContainers:
                 raise JobStepFailed(
                     f"no container engine is available on this machine ({error}); {INSTALL_HINT}"
                 ) from None
-            open_to_all(setup.workspace)
-            setup.exchange.open_to_all()
-            self._nursery.start_soon(self._engines.tidy)
-            self._folder.mkdir(mode=0o700)
-            client = EngineClient(engine, self._folder, self._nursery, self._start)
-            rules = ContainerRules(engine, new_owner(), setup.workspace, setup.level, setup.limits, setup.network)
-            self._creation = Creation(client, rules, setup.write)
-        return self._creation
+            make_world_writable(setup.workspace)
+            setup.exchange.make_world_writable()
+            self._nursery.start_soon(self._engines.remove_orphans)
+            self._directory.mkdir(mode=0o700)
+            client = EngineClient(engine, self._directory, self._nursery, self._start)
+            rules = ContainerRules(
+                engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network
+            )
+            self._factory = ContainerFactory(client, rules, setup.write)
+        return self._factory
 
-    def context(self) -> dict[str, Json]:
+    def build_context(self) -> dict[str, Json]:
         """Return the `container` and `services` entries of the `job` context."""
         if self._services is None:
             return {}
         container: Json = {"network": self.network, **({"id": self.job.id} if self.job else {})}
-        return {"container": container, "services": self._services.context(self.network)}
+        return {"container": container, "services": self._services.build_context(self.network)}
 
-    def network_options(self) -> list[str]:
+    def build_network_options(self) -> list[str]:
         """Return the options that attach a container to the job's network, if it has one."""
-        return [] if self._services is None else ["--network", self.network, *self._services.host_options()]
+        return [] if self._services is None else ["--network", self.network, *self._services.build_host_options()]
 
     async def start(self, job: "ContainerSpec | None", services: "Mapping[str, ContainerSpec]") -> None:
         """Start the job container and services, and wait until the services are healthy. Raise JobStepFailed."""
-        from coterie.runner.containers.job_container import places_of_job, start_job_container
-        from coterie.runner.containers.services import Services
+        from coterie.runner.containers.job_container import map_job_paths, start_job_container
+        from coterie.runner.containers.services import ServiceContainers
 
         factory = await self.open()
         rules, engine, write = factory.rules, factory.client.engine, self._setup.write
         network = f"{rules.owner}-network"
         try:
-            await engine.ask("network", "create", *([] if rules.network else ["--internal"]), network)
+            await engine.query("network", "create", *([] if rules.network else ["--internal"]), network)
         except EngineFailed as error:
             raise JobStepFailed(f"{engine} cannot create a network for the job's containers: {error}") from None
         self.network = network
-        service_containers = self._services = Services(factory, self._open_port if self._setup.own_network else None)
+        service_containers = self._services = ServiceContainers(
+            factory, self._open_port if self._setup.has_private_network else None
+        )
         for name, spec in services.items():
-            await service_containers.start(name, spec, self.network_options())
+            await service_containers.start(name, spec, self.build_network_options())
         if job is not None:
             write(f"##[group]Starting job container {job.image} ({engine})")
-            paths = places_of_job(rules.workspace, self._setup.repository)
-            self.job = await start_job_container(factory, self._setup.exchange, paths, self.network_options(), job)
+            paths = map_job_paths(rules.workspace, self._setup.repository)
+            self.job = await start_job_container(
+                factory, self._setup.exchange, paths, self.build_network_options(), job
+            )
             write("##[endgroup]")
         for name, spec in services.items():
-            await service_containers.until_healthy(name, spec)
+            await service_containers.wait_until_healthy(name, spec)
 
     async def close(self) -> None:
         """Remove the job's engine resources. Any that cannot be removed now are cleaned up after the next start."""
-        factory = self._creation
+        factory = self._factory
         if factory is None:
             return
         client, owner = factory.client, factory.rules.owner
         with trio.CancelScope(shield=True):
             if self._services is not None:
                 with trio.move_on_after(LOGS_S_MAX):
-                    await self._services.tell_logs()
+                    await self._services.write_logs()
             try:
                 with trio.fail_after(REMOVAL_S_MAX):
                     await remove_owned(client.engine, lambda other: other == owner)
-                    await give_back(factory)
+                    await restore_ownership(factory)
             except (EngineFailed, trio.TooSlowError) as error:
                 reason = str(error) or f"timed out after {REMOVAL_S_MAX:g} s"
                 self._setup.write(f"##[warning]cannot remove the job's containers: {reason}")
@@ -152,7 +158,7 @@ class JobContainers:
 
 @asynccontextmanager
 async def job_containers(
-    engines: Engines, setup: JobSetup, start: Callable[[], Supervised], open_port: "OpenPort"
+    engines: EngineProvider, setup: ContainerJobConfig, start: Callable[[], SupervisorContext], open_port: "OpenPort"
 ) -> AsyncGenerator[JobContainers]:
     """Yield the `JobContainers` of one job, and remove the containers on exit."""
     directory = setup.workspace.root.with_suffix(".engine")
@@ -168,7 +174,7 @@ async def job_containers(
             remove_tree(directory)
 
 
-def open_to_all(workspace: Workspace) -> None:
+def make_world_writable(workspace: Workspace) -> None:
     """Make the job's directories writable by any user. The private parent directory keeps other host users out."""
     workspace.root.parent.chmod(0o700)
     for directory in (workspace.source, workspace.home, workspace.temp, workspace.tools, workspace.files):
@@ -176,7 +182,7 @@ def open_to_all(workspace: Workspace) -> None:
     workspace.actions.chmod(0o755)
 
 
-async def give_back(factory: "Creation") -> None:
+async def restore_ownership(factory: "ContainerFactory") -> None:
     """Change the owner of the job's files to the current user, so that files of container users can be deleted."""
     engine, root = factory.client.engine, factory.rules.workspace.root
     if not os.geteuid():
@@ -185,7 +191,7 @@ async def give_back(factory: "Creation") -> None:
     for image in dict.fromkeys(factory.images):
         options = ("--rm", "--user", "0:0", "--network", "none", "--volume", f"{root}:/job", "--entrypoint", "chown")
         try:
-            await engine.ask("run", *options, image, "-R", "-h", owner, "/job")
+            await engine.query("run", *options, image, "-R", "-h", owner, "/job")
         except EngineFailed:
             continue  # an image without chown
         return

@@ -12,11 +12,13 @@ from typing import Final
 
 from coterie.runner.containers.engine import Engine
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.isolation.isolation import Level, Limits
+from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.workspace import Workspace
 
-_FLAGS: Final = frozenset({"--init", "--no-healthcheck", "--interactive", "--tty", "--read-only", "-i", "-t", "-it"})
-_VALUES: Final = frozenset(
+_ALLOWED_FLAGS: Final = frozenset(
+    {"--init", "--no-healthcheck", "--interactive", "--tty", "--read-only", "-i", "-t", "-it"}
+)
+_ALLOWED_VALUE_OPTIONS: Final = frozenset(
     (
         *("--add-host", "--cap-drop", "--cpu-shares", "--cpus", "--dns", "--dns-option", "--dns-search", "--env", "-e"),
         *("--expose", "--health-cmd", "--health-interval", "--health-retries", "--health-start-interval"),
@@ -36,11 +38,11 @@ class ContainerRules:
     owner: str
     workspace: Workspace
     level: Level
-    limits: Limits
+    limits: ResourceLimits
     network: bool
 
-    def options(self, text: str) -> list[str]:
-        """Split a container's `options` into arguments. Raise JobStepFailed for an option that would break
+    def parse_options(self, text: str) -> list[str]:
+        """Split a container's `parse_options` into arguments. Raise JobStepFailed for an option that would break
         isolation.
         """
         try:
@@ -48,9 +50,11 @@ class ContainerRules:
         except ValueError as error:
             raise JobStepFailed(f"cannot parse the container options {text!r}: {error}") from None
         if self.level != "host":
-            for name, value in _named(arguments):
+            for name, value in _iter_options(arguments):
                 # `--env NAME` without a value would copy the variable from the daemon's environment.
-                if name not in _FLAGS | _VALUES or (name in ("--env", "-e") and "=" not in value):
+                if name not in _ALLOWED_FLAGS | _ALLOWED_VALUE_OPTIONS or (
+                    name in ("--env", "-e") and "=" not in value
+                ):
                     raise JobStepFailed(
                         f"container option '{name}' is not allowed because jobs are isolated ({self.level}). The "
                         "machine's owner can allow it with `isolation: host`."
@@ -59,7 +63,7 @@ class ContainerRules:
             return [re.sub("^--name(?==|$)", "--network-alias", argument) for argument in arguments]
         return arguments
 
-    def volume(self, text: str) -> str:
+    def resolve_volume(self, text: str) -> str:
         """Return the value for `--volume`. Named volumes are private to the job and are removed with it.
 
         Raise JobStepFailed for a host directory that the job may not access.
@@ -79,25 +83,27 @@ class ContainerRules:
             )
         return f"{directory}:{target}"
 
-    def build_options(self) -> list[str]:
+    def get_build_options(self) -> list[str]:
         """Return the options for every image build. Engines do not support a process limit for builds."""
         limits = ["--memory", str(self.limits.memory)] if self.limits.memory and "memory" in self.engine.limits else []
         return [*limits, *([] if self.network else ["--network", "none"])]
 
-    def own_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
+    def build_enforced_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
         """Return the options for every container: the job's limits and, without isolation, the Docker socket.
 
         These go last and override the workflow's options, but lower limits in `workflow_options` are honored.
         """
-        limits, supported, requested = self.limits, self.engine.limits, dict(_named(workflow_options))
+        limits, supported, requested = self.limits, self.engine.limits, dict(_iter_options(workflow_options))
         arguments: list[str] = ["--stop-timeout", "0"]
         if limits.memory and "memory" in supported:
-            limit = min(limits.memory, _bytes(requested.get("--memory") or requested.get("-m", "")) or limits.memory)
+            limit = min(
+                limits.memory, _parse_size(requested.get("--memory") or requested.get("-m", "")) or limits.memory
+            )
             arguments += ["--memory", str(limit)]
         if limits.cpus and "cpu" in supported:
-            arguments += ["--cpus", f"{min(limits.cpus, _number(requested.get('--cpus', '')) or limits.cpus):g}"]
+            arguments += ["--cpus", f"{min(limits.cpus, _parse_number(requested.get('--cpus', '')) or limits.cpus):g}"]
         if limits.processes and "pids" in supported:
-            limit = min(limits.processes, int(_number(requested.get("--pids-limit", ""))) or limits.processes)
+            limit = min(limits.processes, int(_parse_number(requested.get("--pids-limit", ""))) or limits.processes)
             arguments += ["--pids-limit", str(limit)]
         if self.level == "host" and not self.engine.is_podman and os.path.exists(_SOCKET):
             arguments += ["--volume", f"{_SOCKET}:{_SOCKET}"]
@@ -108,26 +114,26 @@ _SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([kmgtp]?)(?:i?b)?", re.IGNORECASE 
 _UNITS: Final = ("", "k", "m", "g", "t", "p")
 
 
-def _bytes(text: str) -> int:
+def _parse_size(text: str) -> int:
     """Parse a size such as 512m into bytes, as engines do. Return 0 if it is invalid."""
     match = _SIZE.fullmatch(text)
     return int(float(match[1]) * 1024 ** _UNITS.index(match[2].lower())) if match else 0
 
 
-def _number(text: str) -> float:
+def _parse_number(text: str) -> float:
     return float(text) if re.fullmatch(r"\d+(\.\d+)?", text, re.ASCII) else 0.0
 
 
-def port_option(text: str) -> str:
+def format_port_option(text: str) -> str:
     """Return the value for `--publish`, bound to loopback unless the workflow specifies an address."""
     if text.count(":") > 1 or "[" in text:
         return text
     return f"127.0.0.1:{text}" if ":" in text else f"127.0.0.1::{text}"
 
 
-def _named(arguments: Sequence[str]) -> Iterator[tuple[str, str]]:
+def _iter_options(arguments: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yield the name and value of each option."""
     pending = iter(arguments)
     for argument in pending:
         name, equals, value = argument.partition("=")
-        yield name, next(pending, "") if name in _VALUES and not equals else value
+        yield name, next(pending, "") if name in _ALLOWED_VALUE_OPTIONS and not equals else value

@@ -31,16 +31,16 @@ class ContainerSpec:
     command: str = ""
 
 
-def container_spec(definition: Container, evaluate: Evaluate) -> ContainerSpec | None:
+def evaluate_container(definition: Container, evaluate: Evaluate) -> ContainerSpec | None:
     """Evaluate a container definition. Return None if its image is empty. Raise ExpressionError or JobStepFailed."""
     image = evaluate(definition.image)
     if isinstance(image, dict):
-        return _from_value(image)
+        return _parse_container(image)
     spec = ContainerSpec(
-        image=_image(image),
+        image=_parse_image(image),
         env={to_text(evaluate(name)): to_text(evaluate(value)) for name, value in definition.env.items()},
-        ports=_texts([evaluate(port) for port in definition.ports]),
-        volumes=_texts([evaluate(volume) for volume in definition.volumes]),
+        ports=_to_strings([evaluate(port) for port in definition.ports]),
+        volumes=_to_strings([evaluate(volume) for volume in definition.volumes]),
         options=to_text(evaluate(definition.options)),
         username=to_text(evaluate(definition.username)),
         password=to_text(evaluate(definition.password)),
@@ -50,30 +50,33 @@ def container_spec(definition: Container, evaluate: Evaluate) -> ContainerSpec |
     return spec if spec.image else None
 
 
-def service_specs(definitions: Mapping[str, Container], evaluate: Evaluate) -> dict[str, ContainerSpec]:
+def evaluate_services(definitions: Mapping[str, Container], evaluate: Evaluate) -> dict[str, ContainerSpec]:
     """Evaluate the services and return those that have an image, by name. Raise ExpressionError or JobStepFailed."""
     specs = dict[str, ContainerSpec | None]()
     for name, service in definitions.items():
         if name == INSERT_KEY:
             specs.update(
-                {service_name: _from_value(value) for service_name, value in _fields(evaluate(service.image)).items()}
+                {
+                    service_name: _parse_container(value)
+                    for service_name, value in _to_mapping(evaluate(service.image)).items()
+                }
             )
         else:
-            specs[name] = container_spec(service, evaluate)
+            specs[name] = evaluate_container(service, evaluate)
     return {name: spec for name, spec in specs.items() if spec is not None}
 
 
-def _from_value(value: Json) -> ContainerSpec | None:
+def _parse_container(value: Json) -> ContainerSpec | None:
     """Parse a container definition that is the result of a single expression."""
     if not isinstance(value, dict):
-        image = _image(value)
+        image = _parse_image(value)
         return ContainerSpec(image) if image else None
-    credentials = _fields(value.get("credentials"))
+    credentials = _to_mapping(value.get("credentials"))
     spec = ContainerSpec(
-        image=_image(value.get("image")),
-        env={name: to_text(item) for name, item in _fields(value.get("env")).items()},
-        ports=_texts(value.get("ports")),
-        volumes=_texts(value.get("volumes")),
+        image=_parse_image(value.get("image")),
+        env={name: to_text(item) for name, item in _to_mapping(value.get("env")).items()},
+        ports=_to_strings(value.get("ports")),
+        volumes=_to_strings(value.get("volumes")),
         options=to_text(value.get("options")),
         username=to_text(credentials.get("username")),
         password=to_text(credentials.get("password")),
@@ -83,18 +86,18 @@ def _from_value(value: Json) -> ContainerSpec | None:
     return spec if spec.image else None
 
 
-def _image(value: Json) -> str:
+def _parse_image(value: Json) -> str:
     image = to_text(value).strip()
     return image[len(IMAGE_PREFIX) :] if image.lower().startswith(IMAGE_PREFIX) else image
 
 
-def _texts(value: Json) -> tuple[str, ...]:
+def _to_strings(value: Json) -> tuple[str, ...]:
     items = value if isinstance(value, list) else [] if value is None else [value]
     flat = [element for item in items for element in (item if isinstance(item, list) else [item])]
     return tuple(to_text(item) for item in flat if item not in (None, ""))
 
 
-def _fields(value: Json) -> Mapping[str, Json]:
+def _to_mapping(value: Json) -> Mapping[str, Json]:
     if value is None or value == "":
         return {}
     if not isinstance(value, dict):

@@ -12,11 +12,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from coterie.system.disk import disk_errors
+from coterie.system.disk import translate_disk_errors
 
-_FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-_PLAIN: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC
+_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+_READ_FLAGS: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC
 _CHUNK_BYTES: Final = 1024 * 1024
 
 
@@ -24,13 +24,13 @@ class UnexpectedFile(Exception):
     """A step has placed something unexpected at a path that the runner uses."""
 
 
-class ExchangeFolder:
+class ExchangeDirectory:
     """An open exchange directory. Use it as a context manager."""
 
     def __init__(self, path: Path) -> None:
-        self._place = path
+        self._directory = path
         self._path = str(path)
-        self._folder = os.open(path, _FOLDER)
+        self._dir_fd = os.open(path, _DIRECTORY_FLAGS)
         self._mode = 0o600
 
     def __enter__(self) -> Self:
@@ -39,20 +39,20 @@ class ExchangeFolder:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        os.close(self._folder)
+        os.close(self._dir_fd)
 
-    def open_to_all(self) -> None:
+    def make_world_writable(self) -> None:
         """Make files created from now on writable by all users, since a step in a container may run as any user."""
         self._mode = 0o666
 
-    def path(self, name: str) -> str:
+    def get_path(self, name: str) -> str:
         """Return the path at which steps access the file `name`."""
         return f"{self._path}/{name}"
 
-    def make(self, name: str, data: bytes = b"") -> None:
+    def create(self, name: str, data: bytes = b"") -> None:
         """Create a new file. Raise DiskFailed or UnexpectedFile on failure."""
-        with disk_errors(self._place):
-            descriptor = self._new(name)
+        with translate_disk_errors(self._directory):
+            descriptor = self._open_new(name)
             try:
                 remaining = memoryview(data)
                 while remaining:
@@ -60,11 +60,11 @@ class ExchangeFolder:
             finally:
                 os.close(descriptor)
 
-    def _new(self, name: str) -> int:
+    def _open_new(self, name: str) -> int:
         try:
-            descriptor = os.open(name, _NEW, 0o600, dir_fd=self._folder)
+            descriptor = os.open(name, _CREATE_FLAGS, 0o600, dir_fd=self._dir_fd)
         except FileExistsError:
-            raise UnexpectedFile(f"cannot create {self.path(name)}: a step has already created it") from None
+            raise UnexpectedFile(f"cannot create {self.get_path(name)}: a step has already created it") from None
         if self._mode != 0o600:
             os.fchmod(descriptor, self._mode)  # regardless of the umask
         return descriptor
@@ -72,43 +72,47 @@ class ExchangeFolder:
     def read(self, name: str, bytes_max: int) -> bytes:
         """Return the first `bytes_max` + 1 bytes of a file, or no bytes if it is missing or not a regular file."""
         try:
-            if not _has_text(os.stat(name, dir_fd=self._folder, follow_symlinks=False)):
+            if not _is_nonempty_file(os.stat(name, dir_fd=self._dir_fd, follow_symlinks=False)):
                 return b""
-            with os.fdopen(os.open(name, _PLAIN, dir_fd=self._folder), "rb") as file:
-                return file.read(bytes_max + 1) if _has_text(os.fstat(file.fileno())) else b""
+            with os.fdopen(os.open(name, _READ_FLAGS, dir_fd=self._dir_fd), "rb") as file:
+                return file.read(bytes_max + 1) if _is_nonempty_file(os.fstat(file.fileno())) else b""
         except OSError:
             return b""
 
-    def size_bytes(self, name: str) -> int:
+    def get_size_bytes(self, name: str) -> int:
         """Return the size of a file, or 0 if it is missing."""
         try:
-            return os.stat(name, dir_fd=self._folder, follow_symlinks=False).st_size
+            return os.stat(name, dir_fd=self._dir_fd, follow_symlinks=False).st_size
         except OSError:
             return 0
 
-    def lend(self, source: Path, name: str, checkpoint: Callable[[], None]) -> None:
+    def copy_in(self, source: Path, name: str, checkpoint: Callable[[], None]) -> None:
         """Copy a daemon file into the directory, where steps may modify it. Raise DiskFailed or UnexpectedFile.
 
         This call blocks. `checkpoint` is called periodically and may raise to abort the copy.
         """
-        with disk_errors(self._place), source.open("rb") as file, os.fdopen(self._new(name), "wb") as out:
+        with (
+            translate_disk_errors(self._directory),
+            source.open("rb") as file,
+            os.fdopen(self._open_new(name), "wb") as out,
+        ):
             while chunk := file.read(_CHUNK_BYTES):
                 checkpoint()
                 out.write(chunk)
 
     @contextmanager
-    def taken(self, name: str) -> Generator[Path]:
+    def consume(self, name: str) -> Generator[Path]:
         """Yield a path that is pinned to the file a step left at `name`, and delete the file on exit.
 
         Raise UnexpectedFile if it is not a regular file.
         """
         try:
-            descriptor = os.open(name, _PLAIN, dir_fd=self._folder)
+            descriptor = os.open(name, _READ_FLAGS, dir_fd=self._dir_fd)
         except OSError as error:
-            raise UnexpectedFile(f"cannot read {self.path(name)}: {error.strerror}") from None
+            raise UnexpectedFile(f"cannot read {self.get_path(name)}: {error.strerror}") from None
         try:
             if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-                raise UnexpectedFile(f"cannot read {self.path(name)}: not a regular file")
+                raise UnexpectedFile(f"cannot read {self.get_path(name)}: not a regular file")
             yield Path(f"/proc/self/fd/{descriptor}")
         finally:
             os.close(descriptor)
@@ -117,10 +121,10 @@ class ExchangeFolder:
     def remove(self, name: str) -> None:
         """Remove a file if it exists. A directory that a step created in its place is not removed."""
         try:
-            os.unlink(name, dir_fd=self._folder)
+            os.unlink(name, dir_fd=self._dir_fd)
         except OSError:
             return
 
 
-def _has_text(status: os.stat_result) -> bool:
+def _is_nonempty_file(status: os.stat_result) -> bool:
     return status.st_size > 0 and stat.S_ISREG(status.st_mode)

@@ -14,10 +14,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from coterie.runner.files.name_patterns import joined, literal_name, name_expression
+from coterie.runner.files.name_patterns import join_with_wildcard, parse_literal_segment, translate_segment
 
 GLOBSTAR: Final = "**"
-_SEVERAL_FOLDERS: Final = "(?:[^/]+/)"
+_ANY_DIRECTORY: Final = "(?:[^/]+/)"
 
 
 class BadFilePattern(ValueError):
@@ -25,11 +25,11 @@ class BadFilePattern(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class FoundFile:
+class MatchedFile:
     """A matching file or directory. `path` is absolute, and symlinks in it are not resolved."""
 
     path: str
-    is_folder: bool
+    is_directory: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +38,12 @@ class _Pattern:
 
     segments: tuple[str, ...]
     negated: bool
-    folders_only: bool
-    whole: re.Pattern[str]
+    directories_only: bool
+    path_regex: re.Pattern[str]
     parts: tuple[re.Pattern[str] | None, ...]
     search_path: str
 
-    def may_hold(self, names: Sequence[str]) -> bool:
+    def may_match_under(self, names: Sequence[str]) -> bool:
         """Return whether this path or one of its descendants can match."""
         for position, name in enumerate(names):
             if position == len(self.parts):
@@ -61,16 +61,16 @@ class FilePatterns:
 
     def __init__(self, text: str, directory: str, home: str, descendants: bool = True) -> None:
         lines = [line.strip() for line in text.split("\n")]
-        explicit = [_read(line, directory, home) for line in lines if line and not line.startswith("#")]
-        self.search_paths = _search_paths(explicit)
+        explicit = [_parse_pattern(line, directory, home) for line in lines if line and not line.startswith("#")]
+        self.search_paths = _find_search_paths(explicit)
         """The literal prefixes of the patterns, except those nested in another prefix."""
         self._patterns: list[_Pattern] = []
         for pattern in explicit:
             self._patterns.append(pattern)
-            if descendants and (pattern.folders_only or pattern.segments[-1:] != (GLOBSTAR,)):
-                self._patterns.append(_below(pattern))
+            if descendants and (pattern.directories_only or pattern.segments[-1:] != (GLOBSTAR,)):
+                self._patterns.append(_build_descendant_pattern(pattern))
 
-    def find(self, *, follow: bool = True, hidden: bool = True, within: str | None = None) -> Iterator[FoundFile]:
+    def find(self, *, follow: bool = True, hidden: bool = True, within: str | None = None) -> Iterator[MatchedFile]:
         """Yield the matching files depth first, visiting the entries of a directory in byte order.
 
         With `follow`, symlinks are followed, broken ones are skipped, and a cycle is traversed once. With `within`,
@@ -79,17 +79,17 @@ class FilePatterns:
         stack = [(path, tuple[str, ...]()) for path in reversed(self.search_paths) if os.path.lexists(path)]
         while stack:
             path, ancestors = stack.pop()
-            if within is not None and not _related(path, within):
+            if within is not None and not _is_related(path, within):
                 continue
             names = [name for name in path.split("/") if name]
-            matches_file, matches_directory = self._matches("".join(f"{name}/" for name in names))
-            descend = any(not pattern.negated and pattern.may_hold(names) for pattern in self._patterns)
-            status = _status(path, follow) if matches_file or matches_directory or descend else None
+            matches_file, matches_directory = self._match_kinds("".join(f"{name}/" for name in names))
+            descend = any(not pattern.negated and pattern.may_match_under(names) for pattern in self._patterns)
+            status = _stat(path, follow) if matches_file or matches_directory or descend else None
             if status is None or (not hidden and names and names[-1].startswith(".")):
                 continue
             if not stat.S_ISDIR(status.st_mode):
                 if matches_file:
-                    yield FoundFile(path, False)
+                    yield MatchedFile(path, False)
                 continue
             if follow:
                 real = os.path.realpath(path)
@@ -97,30 +97,30 @@ class FilePatterns:
                     continue
                 ancestors = (*ancestors, real)
             if matches_directory:
-                yield FoundFile(path, True)
+                yield MatchedFile(path, True)
             if descend:
                 children = sorted(os.listdir(path), key=os.fsencode, reverse=True)
                 stack += [(os.path.join(path, name), ancestors) for name in children]
 
     def matches(self, path: str) -> bool:
         """Return whether an absolute path matches, as either a file or a directory."""
-        return any(self._matches("".join(f"{name}/" for name in path.split("/") if name)))
+        return any(self._match_kinds("".join(f"{name}/" for name in path.split("/") if name)))
 
-    def _matches(self, path: str) -> tuple[bool, bool]:
+    def _match_kinds(self, path: str) -> tuple[bool, bool]:
         """Return whether the path matches as a file and as a directory. The last matching pattern wins."""
         matches_file = matches_directory = False
         for pattern in self._patterns:
-            if pattern.whole.fullmatch(path):
+            if pattern.path_regex.fullmatch(path):
                 matches_directory = not pattern.negated
-                matches_file = matches_file if pattern.folders_only else not pattern.negated
+                matches_file = matches_file if pattern.directories_only else not pattern.negated
         return matches_file, matches_directory
 
 
-def _related(path: str, within: str) -> bool:
+def _is_related(path: str, within: str) -> bool:
     return f"{path}/".startswith(f"{within}/") or f"{within}/".startswith(f"{path.rstrip('/')}/")
 
 
-def _status(path: str, follow: bool) -> os.stat_result | None:
+def _stat(path: str, follow: bool) -> os.stat_result | None:
     if not follow:
         return os.lstat(path)
     try:
@@ -129,7 +129,7 @@ def _status(path: str, follow: bool) -> os.stat_result | None:
         return None
 
 
-def _read(line: str, directory: str, home: str) -> _Pattern:
+def _parse_pattern(line: str, directory: str, home: str) -> _Pattern:
     negated = False
     body = line
     while body.startswith("!"):
@@ -138,41 +138,41 @@ def _read(line: str, directory: str, home: str) -> _Pattern:
     if not body:
         raise BadFilePattern(f"Invalid pattern '{line}'. The pattern is empty.")
     segments = [name for name in body.split("/") if name]
-    literals = [literal_name(name) for name in segments]
+    literals = [parse_literal_segment(name) for name in segments]
     if ".." in literals or "." in literals[0 if body.startswith("/") else 1 :]:
         raise BadFilePattern(f"Invalid pattern '{body}'. Relative pathing '.' and '..' is not allowed.")
     if body.startswith("/"):
         root: list[str] = []
     elif segments[0] == "~":
-        root, segments = _escaped(home), segments[1:]
+        root, segments = _escape_segments(home), segments[1:]
     else:
-        root, segments = _escaped(directory), segments[1:] if segments[0] == "." else segments
-    return _pattern((*root, *segments), negated, body.endswith("/"))
+        root, segments = _escape_segments(directory), segments[1:] if segments[0] == "." else segments
+    return _compile_pattern((*root, *segments), negated, body.endswith("/"))
 
 
-def _escaped(directory: str) -> list[str]:
+def _escape_segments(directory: str) -> list[str]:
     return [re.sub(r"([\\*?\[])", r"\\\1", name) for name in directory.split("/") if name]
 
 
-def _pattern(segments: tuple[str, ...], negated: bool, directories_only: bool) -> _Pattern:
-    parts = tuple(None if segment == GLOBSTAR else name_expression(segment) for segment in segments)
+def _compile_pattern(segments: tuple[str, ...], negated: bool, directories_only: bool) -> _Pattern:
+    parts = tuple(None if segment == GLOBSTAR else translate_segment(segment) for segment in segments)
     fixed: list[str] = []
     for segment in segments:
-        literal = literal_name(segment)
+        literal = parse_literal_segment(segment)
         if not literal:
             break
         fixed.append(literal)
     return _Pattern(
         segments=segments,
         negated=negated,
-        folders_only=directories_only,
-        whole=re.compile(_whole(parts), re.DOTALL),
+        directories_only=directories_only,
+        path_regex=re.compile(_build_path_regex(parts), re.DOTALL),
         parts=tuple(None if part is None else re.compile(part, re.DOTALL) for part in parts),
         search_path="/" + "/".join(fixed),
     )
 
 
-def _whole(parts: Sequence[str | None], below: bool = False) -> str:
+def _build_path_regex(parts: Sequence[str | None], descendants: bool = False) -> str:
     """Return the regular expression for a whole path. A part that is None matches any number of directories.
 
     With `descendants`, the expression matches the descendants of the path instead.
@@ -183,25 +183,27 @@ def _whole(parts: Sequence[str | None], below: bool = False) -> str:
             groups.append("")
         else:
             groups[-1] += part
-    return joined([*groups, _SEVERAL_FOLDERS] if below else groups, _SEVERAL_FOLDERS)
+    return join_with_wildcard([*groups, _ANY_DIRECTORY] if descendants else groups, _ANY_DIRECTORY)
 
 
-def _below(pattern: _Pattern) -> _Pattern:
+def _build_descendant_pattern(pattern: _Pattern) -> _Pattern:
     """Return a pattern that matches all descendants of the directories that `pattern` matches."""
     return _Pattern(
         segments=(*pattern.segments, GLOBSTAR),
         negated=pattern.negated,
-        folders_only=False,
-        whole=re.compile(_whole([part and part.pattern for part in pattern.parts], below=True), re.DOTALL),
+        directories_only=False,
+        path_regex=re.compile(
+            _build_path_regex([part and part.pattern for part in pattern.parts], descendants=True), re.DOTALL
+        ),
         parts=(*pattern.parts, None),
         search_path=pattern.search_path,
     )
 
 
-def _search_paths(patterns: Sequence[_Pattern]) -> tuple[str, ...]:
+def _find_search_paths(patterns: Sequence[_Pattern]) -> tuple[str, ...]:
     paths = dict.fromkeys(pattern.search_path for pattern in patterns if not pattern.negated)
-    return tuple(path for path in paths if not any(_is_above(other, path) for other in paths))
+    return tuple(path for path in paths if not any(_is_ancestor(other, path) for other in paths))
 
 
-def _is_above(other: str, path: str) -> bool:
+def _is_ancestor(other: str, path: str) -> bool:
     return other != path and path.startswith(f"{other.rstrip('/')}/")

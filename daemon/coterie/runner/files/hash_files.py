@@ -12,7 +12,7 @@ from typing import TypeVar
 import trio
 
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
-from coterie.sandbox.untrusted_files import EVERYWHERE, open_guarded
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, open_guarded
 from coterie_protocols.workflow.expressions import ExpressionError, to_text
 from coterie_protocols.workflow.model import Json
 
@@ -40,25 +40,25 @@ class FileHashes:
 
     def __init__(self, workspace: Path) -> None:
         self._workspace = workspace
-        self._known: dict[tuple[str, ...], str] = {}
+        self._cache: dict[tuple[str, ...], str] = {}
 
-    def function(self, *patterns: Json) -> str:
+    def get_hash(self, *patterns: Json) -> str:
         """Implement `hashFiles`. Raise NotHashed if the hash has not been computed yet."""
         key = tuple(map(to_text, patterns))
-        if key not in self._known:
+        if key not in self._cache:
             raise NotHashed(key)
-        return self._known[key]
+        return self._cache[key]
 
-    async def evaluated(self, read: Callable[[], T]) -> T:
+    async def evaluate(self, read: Callable[[], T]) -> T:
         """Call `read`, computing the hashes that it needs. The cache is cleared first, because files may have
         changed.
         """
-        self._known.clear()
+        self._cache.clear()
         for _ in range(HASHES_MAX):
             try:
                 return read()
             except NotHashed as missing:
-                self._known[missing.patterns] = await trio.to_thread.run_sync(self._hash, missing.patterns)
+                self._cache[missing.patterns] = await trio.to_thread.run_sync(self._hash, missing.patterns)
         raise ExpressionError("evaluation", f"more than {HASHES_MAX} calls of hashFiles in one step")
 
     def _hash(self, patterns: tuple[str, ...]) -> str:
@@ -76,9 +76,9 @@ def hash_files(workspace: Path, arguments: tuple[str, ...], checkpoint: Callable
     try:
         patterns = FilePatterns("\n".join(arguments[follow:]), root, str(workspace.parent / "home"))
         for match in patterns.find(follow=follow, within=root):
-            if match.is_folder or os.path.isdir(match.path):
+            if match.is_directory or os.path.isdir(match.path):
                 continue
-            digest = _digest(Path(match.path), checkpoint)
+            digest = _hash_file(Path(match.path), checkpoint)
             if digest is None:
                 continue
             count += 1
@@ -90,10 +90,10 @@ def hash_files(workspace: Path, arguments: tuple[str, ...], checkpoint: Callable
     return total.hexdigest() if count else ""
 
 
-def _digest(path: Path, checkpoint: Callable[[], None]) -> bytes | None:
+def _hash_file(path: Path, checkpoint: Callable[[], None]) -> bytes | None:
     """Return the digest of a file, or None if it is not a regular file. Raise OSError for a broken symlink."""
     digest = hashlib.sha256()
-    file = open_guarded(path, EVERYWHERE)
+    file = open_guarded(path, FILE_SYSTEM_ROOT)
     if file is None:
         path.stat()
         return None

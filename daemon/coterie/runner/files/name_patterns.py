@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 _NEVER: Final = "(?!)"
-_POSIX: Final = {
+_POSIX_CLASSES: Final = {
     "[:alnum:]": r"[^\W_]",
     "[:alpha:]": r"[^\W\d_]",
     "[:ascii:]": r"[\x00-\x7f]",
@@ -26,7 +26,7 @@ _POSIX: Final = {
 }
 
 
-def literal_name(segment: str) -> str:
+def parse_literal_segment(segment: str) -> str:
     """Return the only name that a segment matches, or "" if it can match several."""
     literal, position = "", 0
     while position < len(segment):
@@ -48,7 +48,7 @@ def literal_name(segment: str) -> str:
     return literal
 
 
-def name_expression(segment: str) -> str:
+def translate_segment(segment: str) -> str:
     """Return the regular expression for a segment and its trailing slash."""
     if set(segment) == {"*"}:
         return "[^/]+/"
@@ -64,15 +64,15 @@ def name_expression(segment: str) -> str:
         elif character == "\\" and position < len(segment):
             parts[-1] += re.escape(segment[position])
             position += 1
-        elif character == "[" and (parsed := _class(segment, position)) is not None:
+        elif character == "[" and (parsed := _parse_character_class(segment, position)) is not None:
             part, position = parsed
             parts[-1] += part
         else:
             parts[-1] += re.escape(character)
-    return joined(parts, "[^/]") + "/"
+    return join_with_wildcard(parts, "[^/]") + "/"
 
 
-def _class(segment: str, position: int) -> tuple[str, int] | None:
+def _parse_character_class(segment: str, position: int) -> tuple[str, int] | None:
     """Parse the character class whose content starts at `position`. Return its regular expression and end position.
 
     Return None if the class is not closed. A reversed range matches nothing, as does a class with only such ranges.
@@ -88,14 +88,14 @@ def _class(segment: str, position: int) -> tuple[str, int] | None:
                 return _NEVER, position + 1
             return (f"(?!{alternatives})[^/]" if negated else f"(?:{alternatives})"), position + 1
         first = False
-        posix = next((name for name in _POSIX if segment.startswith(name, position)), None)
+        posix = next((name for name in _POSIX_CLASSES if segment.startswith(name, position)), None)
         if posix is not None:
-            choices.append(_POSIX[posix])
+            choices.append(_POSIX_CLASSES[posix])
             position += len(posix)
             continue
-        start, position = _character(segment, position)
+        start, position = _parse_character(segment, position)
         if segment[position : position + 1] == "-" and segment[position + 1 : position + 2] not in ("]", ""):
-            end, position = _character(segment, position + 1)
+            end, position = _parse_character(segment, position + 1)
             if start <= end:
                 choices.append(f"[{re.escape(start)}-{re.escape(end)}]")
         else:
@@ -103,14 +103,14 @@ def _class(segment: str, position: int) -> tuple[str, int] | None:
     return None
 
 
-def _character(segment: str, position: int) -> tuple[str, int]:
+def _parse_character(segment: str, position: int) -> tuple[str, int]:
     """Return the possibly escaped character at `position`, and the position of the next one."""
     if segment[position] == "\\" and position + 1 < len(segment):
         return segment[position + 1], position + 2
     return segment[position], position + 1
 
 
-def joined(parts: Sequence[str], wildcard: str) -> str:
+def join_with_wildcard(parts: Sequence[str], wildcard: str) -> str:
     """Join `parts`, allowing any number of `wildcard` matches between them.
 
     All parts but the last match atomically at their first occurrence. Later occurrences cannot give a better match, and

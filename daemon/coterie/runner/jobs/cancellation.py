@@ -30,7 +30,7 @@ class Cancellation:
             child.request(reason)
 
     @contextmanager
-    def interrupting(self, deadline: float = math.inf) -> Generator[trio.CancelScope]:
+    def interruptible(self, deadline: float = math.inf) -> Generator[trio.CancelScope]:
         """Interrupt the block when cancellation is requested, or at `deadline` (on trio's clock)."""
         with trio.CancelScope(deadline=deadline) as scope:
             if self.reason is not None:
@@ -42,7 +42,7 @@ class Cancellation:
                 self._scopes.discard(scope)
 
     @contextmanager
-    def child(self) -> Generator["Cancellation"]:
+    def create_child(self) -> Generator["Cancellation"]:
         """Yield a child that can be cancelled on its own, and is also cancelled with this one."""
         child = Cancellation()
         self._children.add(child)

@@ -11,31 +11,31 @@ from typing import TYPE_CHECKING, Final, cast
 
 from coterie.runner.output.masks import Masker
 from coterie.sandbox.workspace import Workspace
-from coterie.system.machine import architecture
+from coterie.system.machine import get_architecture
 from coterie_protocols.names import Cid, PeerId, RunId, Status
 from coterie_protocols.results import NeedResult
-from coterie_protocols.scheduling.run_numbers import numeric_id
-from coterie_protocols.workflow.calls import workflow_ref
-from coterie_protocols.workflow.known_contexts import SERVER_URL, strategy_context
+from coterie_protocols.scheduling.run_numbers import to_numeric_id
+from coterie_protocols.workflow.calls import format_workflow_ref
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
-from coterie_protocols.workflow.value_names import TOKEN_NAME
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.static_contexts import SERVER_URL, build_strategy_context
 
 if TYPE_CHECKING:  # standalone runs do not need this import
     from coterie_protocols.effects import StartTask
 
-DEBUG_VALUE: Final = "ACTIONS_STEP_DEBUG"
+DEBUG_SETTING: Final = "ACTIONS_STEP_DEBUG"
 """The secret or configuration variable that enables debug logging."""
 NEEDS_FILE: Final = "needs.json"
-OF_MACHINE: Final = frozenset({"COTERIE_PYTHON", "TEMP", "TMP", "TMPDIR"})
+HOST_ONLY_VARIABLES: Final = frozenset({"COTERIE_PYTHON", "TEMP", "TMP", "TMPDIR"})
 """Variables that are not passed to containers."""
 # The keys of the `github` context that are exported as GITHUB_ variables, per job and per step.
-_OF_JOB: Final = (
+_JOB_KEYS: Final = (
     *("actor", "actor_id", "api_url", "base_ref", "event_name", "event_path", "graphql_url", "head_ref", "job", "ref"),
     *("ref_name", "ref_protected", "ref_type", "repository", "repository_id", "repository_owner"),
     *("repository_owner_id", "retention_days", "run_attempt", "run_id", "run_number", "server_url", "sha"),
     *("triggering_actor", "workflow", "workflow_ref", "workflow_sha", "workspace"),
 )
-_OF_STEP: Final = (
+_STEP_KEYS: Final = (
     *("action", "action_path", "action_ref", "action_repository"),
     *("env", "output", "path", "state", "step_summary"),
 )
@@ -61,7 +61,7 @@ class JobAttempt:
     owners: tuple[PeerId, ...] = ()
 
     @classmethod
-    def of(cls, task: "StartTask") -> "JobAttempt":
+    def from_task(cls, task: "StartTask") -> "JobAttempt":
         return cls(
             run=task.run,
             task=task.task,
@@ -76,7 +76,7 @@ class JobAttempt:
 
 
 @dataclass(frozen=True, slots=True)
-class Setting:
+class JobConfig:
     """The configuration that all steps of one attempt share.
 
     `secrets` and `variables` are those visible to the job, including those of its environment. `masker` is initialized
@@ -93,7 +93,7 @@ class Setting:
     masker: Masker = field(default_factory=Masker)
 
 
-def github_context(config: Setting, job: str) -> dict[str, Json]:
+def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
     """Return the `github` context without the step-specific keys."""
     submission, task = config.submission, config.task
     git = submission.git
@@ -120,7 +120,7 @@ def github_context(config: Setting, job: str) -> dict[str, Json]:
         "repositoryUrl": f"git://github.com/{repository}.git" if repository else "",
         "retention_days": "0",
         "run_attempt": str(task.run_attempt + task.attempt - 1),
-        "run_id": str(numeric_id(task.run)),
+        "run_id": str(to_numeric_id(task.run)),
         "run_number": git.get("run_number", "1"),
         "secret_source": "Actions" if config.secrets else "None",
         "server_url": SERVER_URL,
@@ -128,32 +128,32 @@ def github_context(config: Setting, job: str) -> dict[str, Json]:
         "token": config.secrets.get(TOKEN_NAME, ""),
         "triggering_actor": git.get("actor", ""),
         "workflow": git.get("workflow", submission.plan.name),
-        "workflow_ref": git.get("workflow_ref") or workflow_ref(submission),
+        "workflow_ref": git.get("workflow_ref") or format_workflow_ref(submission),
         "workflow_sha": git.get("sha", ""),
         "workspace": str(config.workspace.source),
     }
 
 
-def runner_context(config: Setting) -> dict[str, Json]:
+def build_runner_context(config: JobConfig) -> dict[str, Json]:
     return {
         "name": config.peer_name,
         "os": platform.system(),
-        "arch": architecture().upper(),
+        "arch": get_architecture().upper(),
         "environment": "self-hosted",
         "temp": str(config.workspace.temp),
         "tool_cache": str(config.workspace.tools),
         "workspace": str(config.workspace.root),
-        **({"debug": "1"} if any(map(_asks_for_debug, (config.secrets, config.variables))) else {}),
+        **({"debug": "1"} if any(map(_is_debug_enabled, (config.secrets, config.variables))) else {}),
     }
 
 
-def _asks_for_debug(values: Mapping[str, str]) -> bool:
-    return values.get(DEBUG_VALUE, "").lower() == "true"
+def _is_debug_enabled(values: Mapping[str, str]) -> bool:
+    return values.get(DEBUG_SETTING, "").lower() == "true"
 
 
-def job_context(config: Setting, status: str) -> dict[str, Json]:
+def build_job_context(config: JobConfig, status: str) -> dict[str, Json]:
     """Return the `job` context. Unlike `github`, it describes the workflow that defines the job, even a called one."""
-    ref, git = workflow_ref(config.submission), config.submission.git
+    ref, git = format_workflow_ref(config.submission), config.submission.git
     run_repository = git.get("repository", "")
     repository = run_repository if ref.startswith(f"{run_repository}/") else "/".join(ref.split("/")[:2])
     return {
@@ -165,40 +165,40 @@ def job_context(config: Setting, status: str) -> dict[str, Json]:
     }
 
 
-def needs_context(needs: Mapping[str, NeedResult]) -> dict[str, Json]:
+def build_needs_context(needs: Mapping[str, NeedResult]) -> dict[str, Json]:
     return {key: {"result": need.result, "outputs": cast(Json, dict(need.outputs))} for key, need in needs.items()}
 
 
-def job_contexts(config: Setting, job: PlannedJob) -> dict[str, Json]:
+def build_base_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:
     """Return the contexts that do not depend on a step."""
     return {
-        "github": github_context(config, job.job),
+        "github": build_github_context(config, job.job),
         "inputs": cast(Json, dict(config.submission.inputs)),
         "matrix": cast(Json, dict(job.matrix)) if job.matrix else None,
-        "needs": needs_context(config.task.needs),
-        "runner": runner_context(config),
+        "needs": build_needs_context(config.task.needs),
+        "runner": build_runner_context(config),
         "secrets": cast(Json, dict(config.secrets)),
-        "strategy": strategy_context(job.strategy),
+        "strategy": build_strategy_context(job.strategy),
         "vars": cast(Json, dict(config.variables)),
     }
 
 
-def condition_contexts(config: Setting, job: str) -> dict[str, Json]:
+def build_condition_contexts(config: JobConfig, job: str) -> dict[str, Json]:
     """Return the contexts that a job's `if` can read. It is evaluated before the job has a runner."""
     return {
-        "github": github_context(config, job),
+        "github": build_github_context(config, job),
         "inputs": cast(Json, dict(config.submission.inputs)),
-        "needs": needs_context(config.task.needs),
+        "needs": build_needs_context(config.task.needs),
         "vars": cast(Json, dict(config.variables)),
     }
 
 
-def fixed_variables(config: Setting, job: str) -> dict[str, str]:
+def build_fixed_variables(config: JobConfig, job: str) -> dict[str, str]:
     """Return the variables that are the same for all steps and that `env` cannot override."""
     task, workspace = config.task, config.workspace
     return {
-        **_github_variables(github_context(config, job), _OF_JOB),
-        **{f"RUNNER_{key.upper()}": _plain(value) for key, value in runner_context(config).items()},
+        **_to_github_variables(build_github_context(config, job), _JOB_KEYS),
+        **{f"RUNNER_{key.upper()}": _to_string(value) for key, value in build_runner_context(config).items()},
         "GITHUB_ACTIONS": "true",
         "RUNNER_TRACKING_ID": f"coterie_{task.claim}",
         "COTERIE_RUN": task.run,
@@ -215,23 +215,23 @@ def fixed_variables(config: Setting, job: str) -> dict[str, str]:
     }
 
 
-def step_variables(github: Mapping[str, Json]) -> dict[str, str]:
+def build_step_variables(github: Mapping[str, Json]) -> dict[str, str]:
     """Return the step-specific variables for a step's `github` context."""
-    return _github_variables(github, _OF_STEP)
+    return _to_github_variables(github, _STEP_KEYS)
 
 
-def _github_variables(github: Mapping[str, Json], keys: Iterable[str]) -> dict[str, str]:
-    return {f"GITHUB_{key.upper()}": _plain(github[key]) for key in keys if key in github}
+def _to_github_variables(github: Mapping[str, Json], keys: Iterable[str]) -> dict[str, str]:
+    return {f"GITHUB_{key.upper()}": _to_string(github[key]) for key in keys if key in github}
 
 
-def default_variables(config: Setting) -> dict[str, str]:
+def build_default_variables(config: JobConfig) -> dict[str, str]:
     """Return the variables that a workflow may override."""
     temp = str(config.workspace.temp)
     directories = {"HOME": str(config.workspace.home), "TMPDIR": temp, "TMP": temp, "TEMP": temp}
     return {**config.base_env, **directories, "CI": "true"}
 
 
-def _plain(value: Json) -> str:
+def _to_string(value: Json) -> str:
     match value:
         case bool():
             return "true" if value else "false"

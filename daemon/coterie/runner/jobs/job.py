@@ -10,14 +10,14 @@ from typing import Final
 
 import trio
 
-from coterie.runner.containers.spec import container_spec, service_specs
-from coterie.runner.jobs.contexts import Setting, github_context
-from coterie.runner.jobs.job_state import JobState, JobTools
-from coterie.runner.output.step_records import StepEnd, StepOutput
+from coterie.runner.containers.spec import evaluate_container, evaluate_services
+from coterie.runner.jobs.contexts import JobConfig, build_github_context
+from coterie.runner.jobs.job_state import JobResources, JobRuntimeState
+from coterie.runner.output.step_records import StepOutput, StepResult
 from coterie.runner.steps.background_steps import BackgroundSteps
-from coterie.runner.steps.step_context import StepContext, written_title
-from coterie.runner.steps.step_run import is_true, minutes_of, run_step
-from coterie.runner.steps.step_use import JobStepFailed, Stage, StepScope, StepUse
+from coterie.runner.steps.step_context import StepContext, format_raw_title
+from coterie.runner.steps.step_run import evaluate_boolean, evaluate_timeout_minutes, run_step
+from coterie.runner.steps.step_use import JobStepFailed, Stage, StepInstance, StepScope
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
 from coterie_protocols.workflow.expressions import ExpressionError
@@ -49,53 +49,55 @@ class JobOutcome:
 class JobRun:
     """One execution of a job."""
 
-    def __init__(self, config: Setting, job: PlannedJob, tools: JobTools, limits: JobLimits) -> None:
+    def __init__(self, config: JobConfig, job: PlannedJob, tools: JobResources, limits: JobLimits) -> None:
         self._job = job
         self._limits = limits
-        self._state = JobState(config, job, tools)
-        self._scope = StepScope(github_context(config, job.job), dict(config.submission.inputs))
+        self._state = JobRuntimeState(config, job, tools)
+        self._scope = StepScope(build_github_context(config, job.job), dict(config.submission.inputs))
 
     async def run(self) -> JobOutcome:
         """Run the steps, then evaluate the outputs. Errors in the workflow become a failed outcome."""
         state = self._state
         try:
-            minutes = minutes_of(self._context(), self._job.timeout_minutes, self._limits.job_minutes)
+            minutes = evaluate_timeout_minutes(
+                self._create_context(), self._job.timeout_minutes, self._limits.job_minutes
+            )
             self._set_up()
-            uses = await state.tools.actions.prepare(self._job.steps)
+            uses = await state.resources.actions.prepare(self._job.steps)
         except (ExpressionError, JobStepFailed) as error:
-            return self._failed(str(error))
+            return self._fail(str(error))
         async with trio.open_nursery() as nursery:
             steps = trio.CancelScope()
-            nursery.start_soon(self._watch, minutes, steps)
+            nursery.start_soon(self._watch_for_cancellation, minutes, steps)
             with steps:
                 async with trio.open_nursery() as background:
                     state.background = BackgroundSteps(background)
                     await self._run_steps(uses)
             nursery.cancel_scope.cancel()
-        return self._ended()
+        return self._build_outcome()
 
-    def _context(self) -> StepContext:
+    def _create_context(self) -> StepContext:
         """Create a step context for evaluating job-level templates."""
-        return StepContext(self._state, self._scope, StepUse(Step(id="", position=self._job.position)), "main")
+        return StepContext(self._state, self._scope, StepInstance(Step(id="", position=self._job.position)), "main")
 
     def _set_up(self) -> None:
-        plan = self._state.setting.submission.plan
+        plan = self._state.config.submission.plan
         for env in (plan.env, self._job.env):
-            self._state.env.update(self._context().texts(env))
-        context, job_defaults, workflow_defaults = self._context(), self._job.defaults, plan.defaults
+            self._state.env.update(self._create_context().render_all(env))
+        context, job_defaults, workflow_defaults = self._create_context(), self._job.defaults, plan.defaults
         self._scope.defaults = Defaults(
-            shell=context.text(job_defaults.shell or workflow_defaults.shell) or None,
-            working_directory=context.text(job_defaults.working_directory or workflow_defaults.working_directory)
+            shell=context.render(job_defaults.shell or workflow_defaults.shell) or None,
+            working_directory=context.render(job_defaults.working_directory or workflow_defaults.working_directory)
             or None,
         )
 
-    async def _start_containers(self, uses: Sequence[StepUse]) -> bool:
+    async def _start_containers(self, uses: Sequence[StepInstance]) -> bool:
         """Start the job's containers. Return False if that fails or the job is cancelled meanwhile."""
-        job, state, context = self._job, self._state, self._context()
-        containers, evaluate = state.tools.containers, context.json
+        job, state, context = self._job, self._state, self._create_context()
+        containers, evaluate = state.resources.containers, context.evaluate_value
         try:
-            job_container = container_spec(job.container, evaluate) if job.container is not None else None
-            services = service_specs(job.services, evaluate)
+            job_container = evaluate_container(job.container, evaluate) if job.container is not None else None
+            services = evaluate_services(job.services, evaluate)
             with state.stoppable(lambda: False):
                 if job_container or services:
                     await containers.start(job_container, services)
@@ -107,17 +109,17 @@ class JobRun:
             state.fail(str(error))
         return False
 
-    async def _run_steps(self, uses: Sequence[StepUse]) -> None:
+    async def _run_steps(self, uses: Sequence[StepInstance]) -> None:
         if not await self._start_containers(uses):
             return
         await self._run_stage("pre", [use for use in uses if use.has_pre])
         await self._run_stage("main", uses)
-        await self._run_stage("main", self._last_wait())
+        await self._run_stage("main", self._build_implicit_wait())
         for use in self._state.background.failed_before_stop:
-            self._state.fail(f"step '{written_title(use, 'main')}' failed before it was stopped")
-        await self._run_stage("post", [use for use in reversed(self._state.begun) if use.has_post])
+            self._state.fail(f"step '{format_raw_title(use, 'main')}' failed before it was stopped")
+        await self._run_stage("post", [use for use in reversed(self._state.started_actions) if use.has_post])
 
-    async def _run_stage(self, stage: Stage, uses: Sequence[StepUse]) -> None:
+    async def _run_stage(self, stage: Stage, uses: Sequence[StepInstance]) -> None:
         for use in uses:
             run = partial(run_step, self._state, self._scope, use, stage)
             if use.step.background and stage == "main":
@@ -125,16 +127,16 @@ class JobRun:
             else:
                 await run()
 
-    def _last_wait(self) -> Sequence[StepUse]:
+    def _build_implicit_wait(self) -> Sequence[StepInstance]:
         """Return a final step that waits for the background steps that no step has waited for, if there are any."""
         if not self._state.background.has_unawaited:
             return ()
-        return (StepUse(Step(id="__implicit_wait_all", position=self._job.position, wait=())),)
+        return (StepInstance(Step(id="__implicit_wait_all", position=self._job.position, wait=())),)
 
-    async def _watch(self, minutes: float, steps: trio.CancelScope) -> None:
+    async def _watch_for_cancellation(self, minutes: float, steps: trio.CancelScope) -> None:
         """Cancel the job on request or timeout, then stop any steps that outlast the grace period."""
-        state, cancellation = self._state, self._state.tools.cancellation
-        with cancellation.interrupting(trio.current_time() + minutes * 60):
+        state, cancellation = self._state, self._state.resources.cancellation
+        with cancellation.interruptible(trio.current_time() + minutes * 60):
             await trio.sleep_forever()
         if cancellation.reason is None:
             state.error(f"The job has exceeded the maximum execution time of {minutes:g} minutes.")
@@ -146,41 +148,41 @@ class JobRun:
         state.error(f"The remaining steps did not finish within {self._limits.cancelled_s:.0f} s of the cancellation.")
         steps.cancel()
 
-    def _ended(self) -> JobOutcome:
+    def _build_outcome(self) -> JobOutcome:
         state = self._state
         try:
-            outputs = self._outputs()
+            outputs = self._evaluate_outputs()
         except ExpressionError as error:
-            return self._failed(f"cannot evaluate the job's outputs: {error}")
+            return self._fail(f"cannot evaluate the job's outputs: {error}")
         except UserError as error:
-            return self._failed(error.message)
+            return self._fail(error.message)
         return JobOutcome(state.progress, state.reason, outputs, state.progress == "failure" and self._is_tolerated())
 
-    def _outputs(self) -> dict[str, str]:
+    def _evaluate_outputs(self) -> dict[str, str]:
         state = self._state
-        outputs = {name: value for name, value in self._context().texts(self._job.outputs).items() if value}
-        dropped = [name for name, value in outputs.items() if state.masker.holds(value)]
+        outputs = {name: value for name, value in self._create_context().render_all(self._job.outputs).items() if value}
+        dropped = [name for name, value in outputs.items() if state.masker.contains_secret(value)]
         if dropped:
             output = StepOutput(state.write)
             for name in dropped:
                 output.warning(f"Skip output '{name}' since it may contain secret.")
                 del outputs[name]
-            annotations = tuple(output.annotations.kept)  # remote observers of the run do not see the log
-            state.tools.on_step(
-                StepEnd(("__outputs",), "post", "Complete job", "success", "success", annotations=annotations)
+            annotations = tuple(output.annotations.items)  # remote observers of the run do not see the log
+            state.resources.on_step(
+                StepResult(("__outputs",), "post", "Complete job", "success", "success", annotations=annotations)
             )
         chars = sum(map(len, outputs.values()))
         if chars > OUTPUTS_CHARS_MAX:
             raise UserError(f"the outputs have {chars} characters; the limit is {OUTPUTS_CHARS_MAX}")
         return outputs
 
-    def _failed(self, reason: str) -> JobOutcome:
+    def _fail(self, reason: str) -> JobOutcome:
         self._state.error(reason)
         return JobOutcome("failure", self._state.reason or reason, tolerated=self._is_tolerated())
 
     def _is_tolerated(self) -> bool:
         try:
-            return is_true(self._context(), self._job.continue_on_error)
+            return evaluate_boolean(self._create_context(), self._job.continue_on_error)
         except ExpressionError as error:
             self._state.error(f"continue-on-error: {error}")
             return False

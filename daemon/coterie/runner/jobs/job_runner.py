@@ -13,47 +13,59 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from coterie.ports.tasks import ArtifactStore, LogWriter
-from coterie.runner.actions.action_finder import ActionFinder, is_program
+from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.containers.engine import Choice
-from coterie.runner.containers.engines import Engines
-from coterie.runner.containers.job_containers import JobSetup, job_containers
-from coterie.runner.files.exchange import ExchangeFolder
+from coterie.runner.containers.engine import EngineChoice
+from coterie.runner.containers.engines import EngineProvider
+from coterie.runner.containers.job_containers import ContainerJobConfig, job_containers
+from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.jobs.cancellation import Cancellation
-from coterie.runner.jobs.contexts import NEEDS_FILE, JobAttempt, Setting, condition_contexts, needs_context
+from coterie.runner.jobs.contexts import (
+    NEEDS_FILE,
+    JobAttempt,
+    JobConfig,
+    build_condition_contexts,
+    build_needs_context,
+)
+from coterie.runner.jobs.environment import build_base_environment, prepare_job_environment
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
-from coterie.runner.jobs.job_state import GuardedArtifactStore, JobTools
-from coterie.runner.jobs.surroundings import furnish, steps_environment
+from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
 from coterie.runner.output.masks import MaskedLog
-from coterie.runner.output.step_records import StepEnd, ignore_step_end
-from coterie.runner.steps.conditions import decide, needs_functions
+from coterie.runner.output.step_records import StepResult, ignore_step_result
+from coterie.runner.steps.conditions import build_needs_functions, decide_step
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.control_groups import ControlGroups, find_control_groups
-from coterie.sandbox.isolation.isolation import Confinement, Isolation, IsolationSettings, Limits, confinement_for
-from coterie.sandbox.isolation.isolation_trial import find_isolation
+from coterie.sandbox.isolation.failure_hints import build_failure_hints
+from coterie.sandbox.isolation.isolation import (
+    Confinement,
+    Isolation,
+    IsolationSettings,
+    ResourceLimits,
+    build_confinement,
+)
 from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobProcesses, job_processes
-from coterie.sandbox.isolation.kept_trial import KeptTrial
-from coterie.sandbox.isolation.known_causes import known_causes
-from coterie.sandbox.isolation.owned_machine import OwnedMachine
+from coterie.sandbox.isolation.probe import find_isolation
+from coterie.sandbox.isolation.probe_cache import ProbeCache
+from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.processes.tracking import tracking_prefix
-from coterie.sandbox.workspace import Removal, Workspace, Workspaces, link_by_name, make_workspace
+from coterie.sandbox.processes.tracking import make_tracking_prefix
+from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
 from coterie_protocols.names import OFFLINE_LABEL, Status
-from coterie_protocols.policy import EVERYTHING, Policy
+from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import PlannedJob, Submission
 
 if TYPE_CHECKING:
     from coterie.runner.service import ToolkitService
 
-ENV_PASSED: Final = (
+INHERITED_VARIABLES: Final = (
     *("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ", "USER", "LOGNAME", "SHELL"),
     # Proxy and CA settings: behind a proxy with a private CA, most tools fail without them.
     *("http_proxy", "https_proxy", "no_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "ALL_PROXY"),
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"),
     *("GIT_SSL_CAINFO", "PIP_CERT", "AWS_CA_BUNDLE"),
 )
-_OF_ROOT: Final = re.compile(r"\b(?:sudo|apt|apt-get|corepack)\b|\.sh\b")
+_MAY_NEED_ROOT: Final = re.compile(r"\b(?:sudo|apt|apt-get|corepack)\b|\.sh\b")
 SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -68,31 +80,35 @@ class RunnerSettings:
     keep_failed: bool = False
     jobs_max: int = 2
     isolation: IsolationSettings = field(default_factory=IsolationSettings)
-    job_limits: Limits = field(default_factory=Limits)
+    job_limits: ResourceLimits = field(default_factory=ResourceLimits)
     actions: ActionSources = field(default_factory=ActionSources)
-    containers: Choice = "auto"
+    containers: EngineChoice = "auto"
     niceness: int = 0
     """The niceness increment of steps, relative to this process."""
-    policy: Policy = EVERYTHING
-    on_job: "Callable[[JobWork], None]" = lambda _: None
+    policy: Policy = ALLOW_ALL
+    on_job: "Callable[[JobRequest], None]" = lambda _: None
     """Called for each job before its first step."""
 
 
 @dataclass(frozen=True, slots=True)
-class JobWork:
+class JobRequest:
     """A job to run, with its per-job dependencies. `source` is the tar file of the submitted tree."""
 
-    setting: Setting
+    config: JobConfig
     job: PlannedJob
     source: Path | None
     store: ArtifactStore
     log: LogWriter
     report: Callable[[str, int], None]
-    on_step: Callable[[StepEnd], None] = ignore_step_end
+    on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
 
 
-_ENDED: Final[Mapping[Status, str]] = {"failure": "failed", "cancelled": "was cancelled", "skipped": "was skipped"}
+_STATUS_PHRASES: Final[Mapping[Status, str]] = {
+    "failure": "failed",
+    "cancelled": "was cancelled",
+    "skipped": "was skipped",
+}
 
 
 class JobRunner:
@@ -102,32 +118,36 @@ class JobRunner:
     """
 
     def __init__(
-        self, work_dir: Path, settings: RunnerSettings, leaves_large: bool = False, trial: KeptTrial | None = None
+        self,
+        work_dir: Path,
+        settings: RunnerSettings,
+        leaves_large: bool = False,
+        probe_cache: ProbeCache | None = None,
     ) -> None:
         self.settings = settings
         self._work_dir = work_dir
         self._workspaces = Workspaces(work_dir)
-        self._removal = Removal(work_dir, leaves_large)
-        self._groups = ControlGroups({}) if settings.job_limits == Limits() else find_control_groups()
-        self.tracking = tracking_prefix(work_dir)
+        self._removal = WorkspaceCleaner(work_dir, leaves_large)
+        self._groups = ControlGroups({}) if settings.job_limits == ResourceLimits() else find_control_groups()
+        self.tracking = make_tracking_prefix(work_dir)
         self.supervisors = Supervisors(self.tracking, settings.niceness)
-        self.engines = Engines(settings.containers)
-        self._finding = trio.Lock()
+        self.engines = EngineProvider(settings.containers)
+        self._detection_lock = trio.Lock()
         self._isolation: Isolation | None = None
-        self._trial = trial
-        self._machine = OwnedMachine()
-        self._env = steps_environment(settings.env)
+        self._probe_cache = probe_cache
+        self._overlay = RootlessOverlay()
+        self._env = build_base_environment(settings.env)
 
     @asynccontextmanager
-    async def ready(self) -> AsyncGenerator[Isolation]:
+    async def prepare(self) -> AsyncGenerator[Isolation]:
         """Detect the isolation level and keep supervisors ready, which saves each job a Python startup.
 
         Raise IsolationFailed if the required isolation is unavailable.
         """
-        async with self.supervisors.held():
+        async with self.supervisors.hold():
             isolation = await self._find_isolation()
-            async with self._removal.in_background(), trio.open_nursery() as nursery:
-                nursery.start_soon(self.engines.tidy)
+            async with self._removal.run_in_background(), trio.open_nursery() as nursery:
+                nursery.start_soon(self.engines.remove_orphans)
                 yield isolation
                 nursery.cancel_scope.cancel()
 
@@ -138,18 +158,18 @@ class JobRunner:
 
     async def _find_isolation(self) -> Isolation:
         """Return the available isolation level, detecting it on first use."""
-        async with self._finding:
+        async with self._detection_lock:
             if self._isolation is None:
                 settings = self.settings.isolation
-                confinement = confinement_for(settings, self._work_dir, self.settings.env.get("PATH", ""))
+                confinement = build_confinement(settings, self._work_dir, self.settings.env.get("PATH", ""))
                 self._isolation = await find_isolation(
-                    settings, confinement, self.supervisors, self._work_dir, self._trial
+                    settings, confinement, self.supervisors, self._work_dir, self._probe_cache
                 )
         return self._isolation
 
-    def setting(self, task: JobAttempt, submission: Submission) -> Setting:
+    def build_config(self, task: JobAttempt, submission: Submission) -> JobConfig:
         """Return the configuration of the attempt `task`. `run` adds the workspace."""
-        return Setting(
+        return JobConfig(
             task=task,
             submission=submission,
             workspace=Workspace(self._work_dir),
@@ -157,74 +177,79 @@ class JobRunner:
             base_env=self._env,
         )
 
-    async def run(self, request: JobWork) -> JobOutcome:
+    async def run(self, request: JobRequest) -> JobOutcome:
         """Run the job. No process or file remains after it returns or is cancelled. Raise DiskFailed on disk errors."""
-        with self._workspaces.one() as workspace:
-            store = GuardedArtifactStore(request.store, request.setting.masker)
-            return await self._run_in(
-                replace(request, setting=replace(request.setting, workspace=workspace), store=store)
+        with self._workspaces.allocate() as workspace:
+            store = GuardedArtifactStore(request.store, request.config.masker)
+            return await self._run_in_workspace(
+                replace(request, config=replace(request.config, workspace=workspace), store=store)
             )
 
-    async def _run_in(self, request: JobWork) -> JobOutcome:
-        config, workspace = request.setting, request.setting.workspace
+    async def _run_in_workspace(self, request: JobRequest) -> JobOutcome:
+        config, workspace = request.config, request.config.workspace
         outcome = JobOutcome("cancelled")
         try:
             make_workspace(workspace)
             (workspace.files / "event.json").write_text(json.dumps(config.submission.payload), encoding="utf-8")
-            (workspace.files / NEEDS_FILE).write_text(json.dumps(needs_context(config.task.needs)), encoding="utf-8")
+            (workspace.files / NEEDS_FILE).write_text(
+                json.dumps(build_needs_context(config.task.needs)), encoding="utf-8"
+            )
             outcome = await self._run_steps(request)
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
         return outcome
 
-    async def _run_steps(self, request: JobWork) -> JobOutcome:
+    async def _run_steps(self, request: JobRequest) -> JobOutcome:
         self.settings.on_job(request)
-        settings, log = self.settings, MaskedLog(request.log, request.setting.masker)
-        log.line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
+        settings, log = self.settings, MaskedLog(request.log, request.config.masker)
+        log.handle_line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
         actions = ActionFinder(
             settings.actions,
-            request.setting.workspace,
-            log.line,
+            request.config.workspace,
+            log.handle_line,
             settings.policy,
             request.source,
-            request.setting.submission.plan.file,
+            request.config.submission.plan.file,
         )
         isolation = await self._find_isolation()
-        if _may_ask_for_root(request.job, settings.actions):
-            isolation = await self._machine.below(isolation, self.supervisors, self._work_dir, log.line)
-        log.line(f"Isolation: {isolation}")
+        if _may_need_root(request.job, settings.actions):
+            isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
+        log.handle_line(f"Isolation: {isolation}")
         if isolation.problem:
-            log.line(
-                f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
+            log.handle_line(
+                f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: "
+                f"{isolation.suggest_remedy}"
             )
-        repository = request.setting.submission.git.get("repository", "")
-        env = furnish(request.setting.workspace, request.setting.base_env, isolation.confinement)
-        link_by_name(request.setting.workspace, repository)
-        request = replace(request, setting=replace(request.setting, base_env=env))
+        repository = request.config.submission.git.get("repository", "")
+        env = prepare_job_environment(request.config.workspace, request.config.base_env, isolation.confinement)
+        link_repository_name(request.config.workspace, repository)
+        request = replace(request, config=replace(request.config, base_env=env))
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
-        confinement = isolation.of_job(request.setting.workspace, settings.job_limits, network=online)
-        log.line(f"Network: {confinement.reach}")
+        confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
+        log.handle_line(f"Network: {confinement.network_description}")
         with (
-            ExchangeFolder(request.setting.workspace.files) as exchange,
-            self._groups.one(request.setting.workspace.root.name, settings.job_limits) as group,
+            ExchangeDirectory(request.config.workspace.files) as exchange,
+            self._groups.create_for_job(request.config.workspace.root.name, settings.job_limits) as group,
         ):
-            confinement = replace(confinement, groups=group.joins, events=group.events)
+            confinement = replace(confinement, groups=group.procs_files, events=group.oom_event_files)
             # The container engine's clients are subject to the job's disk quota, but are otherwise trusted.
-            engine_confinement = Confinement(folder=confinement.folder, limits=Limits(disk=settings.job_limits.disk))
-            setup = JobSetup(
+            engine_confinement = Confinement(
+                folder=confinement.folder, limits=ResourceLimits(disk=settings.job_limits.disk)
+            )
+            setup = ContainerJobConfig(
                 repository=repository,
-                workspace=request.setting.workspace,
+                workspace=request.config.workspace,
                 exchange=exchange,
-                write=log.line,
+                write=log.handle_line,
                 level=isolation.level,
                 limits=settings.job_limits,
                 network=confinement.network,
-                own_network=confinement.network and confinement.gateway is not None,
+                has_private_network=confinement.network and confinement.gateway is not None,
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,
-                _service_for(request, settings, partial(_open_port, processes), isolation.level) as service,
+                _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
                     setup,
@@ -232,7 +257,7 @@ class JobRunner:
                     partial(_open_port, processes),
                 ) as containers,
             ):
-                tools = JobTools(
+                tools = JobResources(
                     processes=processes,
                     containers=containers,
                     exchange=exchange,
@@ -244,23 +269,23 @@ class JobRunner:
                     report=request.report,
                     on_step=request.on_step,
                     cancellation=request.cancellation,
-                    causes=known_causes(confinement),
+                    failure_hints=build_failure_hints(confinement),
                 )
-                outcome = await JobRun(request.setting, request.job, tools, settings.limits).run()
-        if self._trial is not None and self._isolation is not None and not self._isolation.refused:
-            self._trial.keep(self._isolation.confinement)
-        outcome.reason = request.setting.masker.mask(outcome.reason)
+                outcome = await JobRun(request.config, request.job, tools, settings.limits).run()
+        if self._probe_cache is not None and self._isolation is not None and not self._isolation.rejected:
+            self._probe_cache.save(self._isolation.confinement)
+        outcome.reason = request.config.masker.mask(outcome.reason)
         if processes.orphans_killed:
-            log.line(f"Killed {processes.orphans_killed} orphaned processes.")
+            log.handle_line(f"Killed {processes.orphans_killed} orphaned processes.")
         return outcome
 
 
-def _may_ask_for_root(job: PlannedJob, sources: ActionSources) -> bool:
+def _may_need_root(job: PlannedJob, sources: ActionSources) -> bool:
     """Return whether a step names a program that needs root, or runs a script, action or runner that might."""
     scripts = (step.run for step in job.steps if step.run)
     actions = (step.uses for step in job.steps if step.uses)
-    return any(map(_OF_ROOT.search, scripts)) or any(
-        is_program(action, sources) or action.startswith("coterie/runner@") for action in actions
+    return any(map(_MAY_NEED_ROOT.search, scripts)) or any(
+        may_use_toolkit(action, sources) or action.startswith("coterie/runner@") for action in actions
     )
 
 
@@ -271,33 +296,33 @@ async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> N
         raise JobStepFailed(str(error)) from None
 
 
-def _service_for(
-    request: JobWork, settings: RunnerSettings, open_port: Callable[[int], Awaitable[None]], level: str
+def _open_toolkit_service(
+    request: JobRequest, settings: RunnerSettings, open_port: Callable[[int], Awaitable[None]], level: str
 ) -> "AbstractAsyncContextManager[ToolkitService | None]":
     """Return the context manager of the toolkit service, or a null context if no action can use the service.
 
     Its directory is next to the workspace, so the job can write to it only through the service. Uploads have a separate
     quota equal to the job's disk limit.
     """
-    if not any(step.uses and is_program(step.uses, settings.actions) for step in request.job.steps):
+    if not any(step.uses and may_use_toolkit(step.uses, settings.actions) for step in request.job.steps):
         return nullcontext()
-    from coterie.runner.caches import scopes_of
+    from coterie.runner.caches import get_cache_scopes
     from coterie.runner.service import ToolkitService, reachable_address
     from coterie.runner.service.storage import UPLOAD_BYTES_MAX
 
-    config = request.setting
+    config = request.config
     directory = config.workspace.root.with_suffix(".service")
-    scopes = scopes_of(config.submission)
+    scopes = get_cache_scopes(config.submission)
     bytes_max = settings.job_limits.disk or UPLOAD_BYTES_MAX
     task = config.task
     return ToolkitService(
         *(request.store, directory, task.run, task.task, scopes, bytes_max, open_port),
-        is_secret=config.masker.holds,
+        is_secret=config.masker.contains_secret,
         address=reachable_address(level),
-    ).opened()
+    ).open()
 
 
-def skipped(config: Setting, job: PlannedJob, cancelled: bool = False) -> JobOutcome | None:
+def evaluate_job_condition(config: JobConfig, job: PlannedJob, cancelled: bool = False) -> JobOutcome | None:
     """Evaluate a job's `if`. Return None if the job should run, otherwise its outcome.
 
     `cancelled` indicates whether the run has been cancelled.
@@ -305,15 +330,17 @@ def skipped(config: Setting, job: PlannedJob, cancelled: bool = False) -> JobOut
     needs = config.task.needs
     results: dict[str, Status] = {**config.task.ancestors, **{key: need.result for key, need in needs.items()}}
     try:
-        decision = decide(job.if_, condition_contexts(config, job.job), needs_functions(results, cancelled))
+        decision = decide_step(
+            job.if_, build_condition_contexts(config, job.job), build_needs_functions(results, cancelled)
+        )
     except ExpressionError as error:
         return JobOutcome("failure", f"if: {error}")
     if decision.holds:
         return None
-    missing = [f"{key} {_ENDED[result]}" for key, result in results.items() if result in _ENDED]
-    return JobOutcome("skipped", decision.why if job.if_ or not missing else " and ".join(missing))
+    missing = [f"{key} {_STATUS_PHRASES[result]}" for key, result in results.items() if result in _STATUS_PHRASES]
+    return JobOutcome("skipped", decision.reason if job.if_ or not missing else " and ".join(missing))
 
 
-def passed_environment(environ: Mapping[str, str]) -> dict[str, str]:
+def filter_environment(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the part of the daemon's environment that steps inherit."""
-    return {"PATH": SEARCH_PATH, **{name: environ[name] for name in ENV_PASSED if name in environ}}
+    return {"PATH": SEARCH_PATH, **{name: environ[name] for name in INHERITED_VARIABLES if name in environ}}

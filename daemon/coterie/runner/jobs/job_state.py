@@ -11,20 +11,26 @@ import trio
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder
 from coterie.runner.containers.job_containers import JobContainers
-from coterie.runner.files.exchange import ExchangeFolder
+from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.files.hash_files import FileHashes
 from coterie.runner.jobs.cancellation import Cancellation
-from coterie.runner.jobs.contexts import OF_MACHINE, Setting, default_variables, fixed_variables, job_contexts
+from coterie.runner.jobs.contexts import (
+    HOST_ONLY_VARIABLES,
+    JobConfig,
+    build_base_contexts,
+    build_default_variables,
+    build_fixed_variables,
+)
 from coterie.runner.output.masks import Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
-from coterie.runner.output.step_records import StepEnd, ignore_step_end
+from coterie.runner.output.step_records import StepResult, ignore_step_result
 from coterie.runner.steps.background_steps import BackgroundSteps
-from coterie.runner.steps.conditions import Progress, status_functions
-from coterie.runner.steps.environment_files import with_path_added
-from coterie.runner.steps.step_use import StepEffects, StepUse
+from coterie.runner.steps.conditions import Progress, build_status_functions
+from coterie.runner.steps.environment_files import prepend_paths
+from coterie.runner.steps.step_use import StepEffects, StepInstance
 from coterie.sandbox.isolation.job_processes import Exit, JobCommand, JobProcesses
-from coterie.sandbox.output_reader import Listener
-from coterie_protocols.clock.kept_files import Artifact, Cache
+from coterie.sandbox.output_reader import OutputListener
+from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.expressions import ExpressionError, Function
@@ -35,7 +41,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class JobTools:
+class JobResources:
     """The resources that a job's steps use.
 
     `source` is the tar file of the submitted tree. `report` is called when a step starts, and `on_step` when it
@@ -44,7 +50,7 @@ class JobTools:
     """
 
     processes: JobProcesses
-    exchange: ExchangeFolder
+    exchange: ExchangeDirectory
     actions: ActionFinder
     store: ArtifactStore
     containers: JobContainers
@@ -52,89 +58,89 @@ class JobTools:
     source: Path | None
     log: LogWriter
     report: Callable[[str, int], None]
-    on_step: Callable[[StepEnd], None] = ignore_step_end
+    on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
-    causes: Mapping[str, str] = field(default_factory=dict[str, str])
+    failure_hints: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
-class JobState:
+class JobRuntimeState:
     """The state of a running job."""
 
-    def __init__(self, config: Setting, job: PlannedJob, resources: JobTools) -> None:
-        self.setting = config
-        self.tools = resources
+    def __init__(self, config: JobConfig, job: PlannedJob, resources: JobResources) -> None:
+        self.config = config
+        self.resources = resources
         self.exchange = resources.exchange
         self.masker = config.masker
         self.matchers = ProblemMatchers()
         self.hashes = FileHashes(config.workspace.source)
-        self.contexts = job_contexts(config, job)
+        self.contexts = build_base_contexts(config, job)
         self.env: dict[str, str] = {}
         self.progress: Progress = "success"
         self.reason = ""
         self.nodes: dict[int, str] = {}
         """The Node.js executable for each major version that an action targets."""
-        self.begun: list[StepUse] = []
+        self.started_actions: list[StepInstance] = []
         """The job's top-level action steps in start order. Their `post` stages run in reverse order."""
         self.background: BackgroundSteps
         """The job's background steps. Set only while steps are running."""
         self._path: list[str] = []
-        self._defaults = _settable(default_variables(config))
-        self._fixed = _settable(fixed_variables(config, job.job))
+        self._defaults = _sanitize_variables(build_default_variables(config))
+        self._fixed = _sanitize_variables(build_fixed_variables(config, job.job))
         self._running: dict[trio.CancelScope, Callable[[], bool]] = {}
         self._count = 0
 
-    def next_number(self) -> int:
+    def allocate_number(self) -> int:
         """Return a number that is unique within the job, for naming a step's files."""
         self._count += 1
         return self._count
 
     def write(self, line: str) -> None:
         """Write a line to the job's log, with secrets masked."""
-        self.tools.log.line(line)
+        self.resources.log.handle_line(line)
 
     def error(self, message: str) -> None:
         """Write an error to the job's log."""
         for line in message.splitlines():
             self.write(f"##[error]{line}")
 
-    def functions(self, status: Progress | None) -> dict[str, Function]:
+    def build_functions(self, status: Progress | None) -> dict[str, Function]:
         """Return the expression functions that depend on the job's state.
 
         `status` is the status of the enclosing composite action, or None at the top level.
         """
         if status is None or self.progress == "cancelled":
             status = self.progress
-        return {**status_functions(status), "hashFiles": self.hashes.function}
+        return {**build_status_functions(status), "hashFiles": self.hashes.get_hash}
 
-    async def run(self, command: JobCommand, listener: Listener) -> Exit:
+    async def run(self, command: JobCommand, listener: OutputListener) -> Exit:
         """Run a step's command, in the job container if there is one."""
-        container = self.tools.containers.job
-        return await (self.tools.processes if container is None else container).run(command, listener)
+        container = self.resources.containers.job
+        return await (self.resources.processes if container is None else container).run(command, listener)
 
-    def variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
+    def build_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
         """Return the complete environment of a step's process."""
-        container = self.tools.containers.job
+        container = self.resources.containers.job
         if container is None:
-            return self.host_variables(env, github)
-        return self._with_path({**container.variables, **self.container_variables(env, github)})
+            return self.build_host_variables(env, github)
+        return self._prepend_path({**container.variables, **self.build_container_variables(env, github)})
 
-    def host_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
+    def build_host_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
         """Return the environment of a process on the host."""
-        return self._with_path({**self._defaults, **_settable(env), **self._fixed, **github})
+        return self._prepend_path({**self._defaults, **_sanitize_variables(env), **self._fixed, **github})
 
-    def container_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
+    def build_container_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
         """Return the variables to add to a container's base environment."""
-        fixed = {name: value for name, value in self._fixed.items() if name not in OF_MACHINE}
-        return {**_settable(env), **fixed, **github}
+        fixed = {name: value for name, value in self._fixed.items() if name not in HOST_ONLY_VARIABLES}
+        return {**_sanitize_variables(env), **fixed, **github}
 
-    def _with_path(self, variables: dict[str, str]) -> dict[str, str]:
+    def _prepend_path(self, variables: dict[str, str]) -> dict[str, str]:
         variables["PATH"] = ":".join((*self._path, variables.get("PATH", "")))
         return variables
 
-    def take(self, effects: StepEffects) -> None:
+    def apply_effects(self, effects: StepEffects) -> None:
         """Apply a step's environment and PATH changes for later steps."""
         self.env.update(effects.env)
-        self._path = with_path_added(self._path, effects.path)
+        self._path = prepend_paths(self._path, effects.path)
 
     def fail(self, reason: str) -> None:
         """Mark the job as failed, unless it has already failed or been cancelled."""
@@ -152,19 +158,19 @@ class JobState:
     def stoppable(self, should_continue: Callable[[], bool]) -> Generator[trio.CancelScope]:
         """Interrupt the block when the job is cancelled, unless `should_continue` returns True at that point."""
         with trio.CancelScope() as scope:
-            self._running[scope] = lambda: _holds(should_continue)
+            self._running[scope] = lambda: _evaluate_or_false(should_continue)
             try:
                 yield scope
             finally:
                 del self._running[scope]
 
 
-def _settable(variables: Mapping[str, str]) -> dict[str, str]:
+def _sanitize_variables(variables: Mapping[str, str]) -> dict[str, str]:
     """Drop variables with invalid names, and remove NUL characters from values."""
     return {name: value.replace("\0", "") for name, value in variables.items() if name and "=" not in name}
 
 
-def _holds(should_continue: Callable[[], bool]) -> bool:
+def _evaluate_or_false(should_continue: Callable[[], bool]) -> bool:
     try:
         return should_continue()
     except ExpressionError:
@@ -181,39 +187,39 @@ class GuardedArtifactStore:
         self._store = store
         self._masker = masker
 
-    def artifacts(self) -> tuple[Artifact, ...]:
-        return self._store.artifacts()
+    def list_artifacts(self) -> tuple[Artifact, ...]:
+        return self._store.list_artifacts()
 
-    def artifacts_of(self, run: str) -> tuple[Artifact, ...]:
-        return self._store.artifacts_of(run)
+    def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
+        return self._store.list_run_artifacts(run)
 
-    def is_taken(self, name: str) -> bool:
-        return self._store.is_taken(name)
+    def has_artifact(self, name: str) -> bool:
+        return self._store.has_artifact(name)
 
-    def keep_artifact(self, artifact: Artifact) -> None:
+    def add_artifact(self, artifact: Artifact) -> None:
         """Store an artifact. Raise UserError if its name contains a secret."""
-        self._check("the artifact name", artifact.name)
-        self._store.keep_artifact(artifact)
+        self._reject_secret("the artifact name", artifact.name)
+        self._store.add_artifact(artifact)
 
-    def drop_artifact(self, name: str) -> None:
-        self._store.drop_artifact(name)
+    def delete_artifact(self, name: str) -> None:
+        self._store.delete_artifact(name)
 
-    def caches(self) -> Iterable[Cache]:
-        return self._store.caches()
+    def list_caches(self) -> Iterable[Cache]:
+        return self._store.list_caches()
 
-    def keep_cache(self, cache: Cache) -> None:
+    def add_cache(self, cache: Cache) -> None:
         """Store a cache. Raise UserError if its key contains a secret."""
-        self._check("the cache key", cache.key)
-        self._store.keep_cache(cache)
+        self._reject_secret("the cache key", cache.key)
+        self._store.add_cache(cache)
 
     def put_file(self, path: Path) -> Cid:
         return self._store.put_file(path)
 
-    async def bring(self, blob: Cid) -> Path:
-        return await self._store.bring(blob)
+    async def fetch(self, blob: Cid) -> Path:
+        return await self._store.fetch(blob)
 
-    def _check(self, description: str, text: str) -> None:
-        if self._masker.holds(text):
+    def _reject_secret(self, description: str, text: str) -> None:
+        if self._masker.contains_secret(text):
             raise UserError(
                 f"{description} contains a secret, which would be visible to all members",
                 "use a hash of the secret instead",

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import trio
 
-from coterie.formats.lines import place_in
+from coterie.formats.lines import resolve_log_offset
 from coterie.formats.log_file import LogFile, open_log
 from coterie.ports.tasks import LogWriter
-from coterie.system.disk import disk_errors
+from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound
 
@@ -36,8 +36,8 @@ class FileLogs:
     @asynccontextmanager
     async def open(self, run: RunId, task: str, attempt: int) -> AsyncGenerator[LogFile]:
         """Create a log and close it on exit. Raise DiskFailed on write errors, at the latest on exit."""
-        path = self._path(run, task, attempt)
-        with disk_errors(path):
+        path = self._get_path(run, task, attempt)
+        with translate_disk_errors(path):
             log = self._open[path] = open_log(path, self._log_bytes_max, self._wall_ms)
         self._opened.set()
         self._opened = trio.Event()
@@ -45,12 +45,12 @@ class FileLogs:
             yield log
         finally:
             del self._open[path]
-            with disk_errors(path):
+            with translate_disk_errors(path):
                 log.close()
 
-    def finished(self, run: RunId, task: str, attempt: int) -> Path | None:
+    def find_finished(self, run: RunId, task: str, attempt: int) -> Path | None:
         """Return the path of a closed log, or None if the log is open or missing."""
-        path = self._path(run, task, attempt)
+        path = self._get_path(run, task, attempt)
         return path if path not in self._open and path.is_file() else None
 
     def runs(self) -> list[RunId]:
@@ -59,10 +59,10 @@ class FileLogs:
 
     def forget(self, run: RunId, task: str, attempt: int) -> list[str]:
         """Delete a closed log and return a list of the deleted relative paths. Raise DiskFailed on failure."""
-        path = self.finished(run, task, attempt)
+        path = self.find_finished(run, task, attempt)
         if path is None:
             return []
-        with disk_errors(path):
+        with translate_disk_errors(path):
             path.unlink()
         _remove_if_empty(path.parent)
         return [f"{run}/{path.name}"]
@@ -70,7 +70,7 @@ class FileLogs:
     def forget_old(self, since_s: float, until_s: float) -> list[str]:
         """Delete the logs last modified between two Unix times and return their relative paths. Raise DiskFailed."""
         removed: list[str] = []
-        with disk_errors(self._directory):
+        with translate_disk_errors(self._directory):
             for directory in map(self._directory.joinpath, self.runs()):
                 for path in directory.glob("*.log"):
                     if path not in self._open and since_s <= path.stat().st_mtime < until_s:
@@ -84,7 +84,7 @@ class FileLogs:
 
         With `follow`, continue until the log is closed.
         """
-        path = self._path(run, task, attempt)
+        path = self._get_path(run, task, attempt)
         if follow:
             with trio.move_on_after(OPEN_WAIT_S):
                 while not path.is_file():
@@ -93,7 +93,7 @@ class FileLogs:
         if not path.is_file():
             raise NotFound(f"no log for attempt {attempt} of {task} on this peer")
         with path.open("rb", buffering=0) as file:
-            file.seek(place_in(path.stat().st_size, offset))
+            file.seek(resolve_log_offset(path.stat().st_size, offset))
             while True:
                 # Get the event before reading, so that any later write sets it.
                 changed = live.changed if live is not None else None
@@ -108,7 +108,7 @@ class FileLogs:
                 else:
                     await changed.wait()
 
-    def _path(self, run: RunId, task: str, attempt: int) -> Path:
+    def _get_path(self, run: RunId, task: str, attempt: int) -> Path:
         # Run IDs are CIDs, but may come from a request, so guard against path traversal.
         if not run.isalnum() or not run.isascii():
             raise NotFound(f"no run {run!r}")
@@ -121,12 +121,12 @@ def _remove_if_empty(directory: Path) -> None:
         directory.rmdir()
 
 
-class JobLog:
+class PrefixedJobLog:
     """Prefixes each line with the job's ID, as in `build | text` (ports.tasks.LogWriter)."""
 
     def __init__(self, log: LogWriter, job: str) -> None:
         self._log = log
         self._prefix = f"{job} | "
 
-    def line(self, text: str) -> None:
-        self._log.line(self._prefix + text.replace("\n", f"\n{self._prefix}"))
+    def handle_line(self, text: str) -> None:
+        self._log.handle_line(self._prefix + text.replace("\n", f"\n{self._prefix}"))

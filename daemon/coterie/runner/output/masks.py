@@ -15,24 +15,24 @@ from typing import Final
 
 from ahocorasick_rs import AhoCorasick
 
-from coterie.formats.lines import COMMANDS, DIRECTIONS
+from coterie.formats.lines import BIDI_CONTROLS, TERMINAL_CONTROLS
 from coterie.ports.tasks import LogWriter
-from coterie.runner.output.mask_spellings import Margin, spellings
+from coterie.runner.output.secret_encodings import Margin, iter_encodings
 
 MASKS_MAX: Final = 200_000
 """The maximum number of encodings; a 50-line private key has about 500. Beyond this, all output is masked."""
-START_CHARS: Final = 16
+PREFIX_CHARS: Final = 16
 """The length of the prefixes in the automaton. Indexing whole values would make it as large as the secrets."""
 COMPARED_CHARS_MAX: Final = 64 * 1024 * 1024
 """The comparison budget for one text, about 10 ms. A text that exceeds it is masked entirely."""
-SPELLED_CHARS_MAX: Final = 256 * 1024 * 1024
+ENCODED_CHARS_MAX: Final = 256 * 1024 * 1024
 """The maximum total length of all encodings. A GitHub secret is at most 48 KiB."""
-STARTS_MAX: Final = 4_000
+PREFIXES_MAX: Final = 4_000
 """The maximum number of prefixes in one automaton, so that it is built in a few milliseconds."""
 _STARS: Final = "***"
-_NO_MORE: Final = object()
-_NO_COLOUR: Final = "\x1b[0m"
-_UNSEEN: Final = re.compile(f"{COMMANDS}|{DIRECTIONS}")
+_EXHAUSTED: Final = object()
+_RESET_COLOR: Final = "\x1b[0m"
+_INVISIBLE: Final = re.compile(f"{TERMINAL_CONTROLS}|{BIDI_CONTROLS}")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 """The first character of each invisible sequence. Used as a fast precheck."""
 _BRACKETS: Final = re.compile(r"[{}\[\]()]{0,2},?")
@@ -44,84 +44,84 @@ class Masker:
     """Masks the registered values in all of their encodings, and each line of a multi-line value."""
 
     def __init__(self, values: Iterable[str] = ()) -> None:
-        self._told = deque(values)
+        self._pending = deque(values)
         self._lock = Lock()  # jobs also log from threads
-        self._learning: Iterator[None] = iter(())
+        self._indexing: Iterator[None] = iter(())
         self._margins: dict[str, Margin] = {}
-        self._by_start: dict[str, list[str]] = {}
-        self._finders: list[_Finder] = []
-        self._reach = 0
-        self._spelled_chars = 0
+        self._by_prefix: dict[str, list[str]] = {}
+        self._finders: list[_PrefixFinder] = []
+        self._lookahead = 0
+        self._encoded_chars = 0
 
     def add(self, value: str) -> None:
         """Mask `value` from now on."""
-        self._told.append(value)
+        self._pending.append(value)
 
-    def learn(self) -> bool:
+    def index_pending(self) -> bool:
         """Do a small amount of indexing for new values, and return whether any work remains.
 
         Queries complete the remaining work on demand.
         """
-        if not self._told:
+        if not self._pending:
             return False
         with self._lock:
-            if next(self._learning, _NO_MORE) is _NO_MORE and self._told:
-                self._learning = self._learn(self._told[0])
-        return bool(self._told)
+            if next(self._indexing, _EXHAUSTED) is _EXHAUSTED and self._pending:
+                self._indexing = self._index_value(self._pending[0])
+        return bool(self._pending)
 
     @property
-    def reach(self) -> int:
+    def lookahead(self) -> int:
         """The length of the longest span that a single match can mask."""
-        self._learn_all()
-        return self._reach
+        self._index_all()
+        return self._lookahead
 
     def mask(self, text: str) -> str:
         """Return `text` with all secrets replaced by `***`."""
-        if not self._margins and not self._told:
+        if not self._margins and not self._pending:
             return text
-        ranges = self._ranges(text)
+        ranges = self._find_ranges(text)
         if not ranges:
             return text
         parts: list[str] = []
         position = 0
         for start, end in ranges:
-            parts += (text[position:start], _STARS, _NO_COLOUR if "\x1b" in text[start:end] else "")
+            parts += (text[position:start], _STARS, _RESET_COLOR if "\x1b" in text[start:end] else "")
             position = end
         return "".join((*parts, text[position:]))
 
-    def holds(self, text: str) -> bool:
+    def contains_secret(self, text: str) -> bool:
         """Return whether `text` contains a secret."""
-        if not self._margins and not self._told:
+        if not self._margins and not self._pending:
             return False
-        return bool(self._ranges(text))
+        return bool(self._find_ranges(text))
 
-    def cut(self, text: str, at: int) -> int:
+    def find_split(self, text: str, at: int) -> int:
         """Return a position at or near `at` where `text` can be split without dividing a secret."""
-        for start, end in self._ranges(text[: at + self.reach]):
+        for start, end in self._find_ranges(text[: at + self.lookahead]):
             if start < at < end:
                 return start or end
         return at
 
-    def _ranges(self, text: str) -> list[Range]:
+    def _find_ranges(self, text: str) -> list[Range]:
         """Return the sorted ranges to mask, with adjacent ranges merged."""
-        self._learn_all()
+        self._index_all()
         if self._is_full():
             return [(0, len(text))] if text else []
-        ranges = self._found(text)
+        ranges = self._find_matches(text)
         if _CONTROL.search(text) is None:
             return ranges
-        visible = _Shown(text)
-        return _merged((*ranges, *map(visible.written, self._found(visible.text))))
+        visible = _VisibleText(text)
+        return _merge_all((*ranges, *map(visible.to_original_range, self._find_matches(visible.text))))
 
-    def _found(self, text: str) -> list[Range]:
+    def _find_matches(self, text: str) -> list[Range]:
         candidates = [candidate for finder in self._finders for candidate in finder.find(text)]
-        return self._compared(text, sorted(candidates)) if candidates else []
+        return self._verify_candidates(text, sorted(candidates)) if candidates else []
 
-    def _compared(self, text: str, candidates: list[tuple[int, str]]) -> list[Range]:
+    def _verify_candidates(self, text: str, candidates: list[tuple[int, str]]) -> list[Range]:
         merged: list[Range] = []
         compared = 0
         for position, prefix in candidates:
-            for value in self._by_start[prefix]:
+            for value in self._by_prefix[prefix]:
                 compared += len(value)
                 if text.startswith(value, position):
                     before, after = self._margins[value]
@@ -131,50 +131,52 @@ class Masker:
         return merged
 
     def _is_full(self) -> bool:
-        return len(self._margins) > MASKS_MAX or self._spelled_chars > SPELLED_CHARS_MAX
+        return len(self._margins) > MASKS_MAX or self._encoded_chars > ENCODED_CHARS_MAX
 
-    def _learn_all(self) -> None:
+    def _index_all(self) -> None:
         """Index all pending values. Indexing is deferred because most maskers are never queried."""
-        while self.learn():
+        while self.index_pending():
             pass
 
-    def _learn(self, value: str) -> Iterator[None]:
+    def _index_value(self, value: str) -> Iterator[None]:
         """Index all encodings of a value, yielding after each one."""
         prefixes: list[str] = []
-        for text, margin in chain.from_iterable(spellings(_sound(part)) for part in _parts(value)):
+        for text, margin in chain.from_iterable(
+            iter_encodings(_replace_surrogates(part)) for part in _iter_variants(value)
+        ):
             if self._is_full():
                 break
-            prefixes += self._add(text, margin)
-            if len(prefixes) >= STARTS_MAX:
-                self._look_for(prefixes)
+            prefixes += self._add_encoding(text, margin)
+            if len(prefixes) >= PREFIXES_MAX:
+                self._add_finder(prefixes)
                 prefixes = []
             yield
         if prefixes:
-            self._look_for(prefixes)
-        self._told.popleft()
+            self._add_finder(prefixes)
+        self._pending.popleft()
 
-    def _add(self, text: str, margin: Margin) -> Iterator[str]:
+    def _add_encoding(self, text: str, margin: Margin) -> Iterator[str]:
         """Register an encoding, and yield its prefix if the prefix is new."""
-        prefix, existing_margin = text[:START_CHARS], self._margins.get(text)
+        prefix, existing_margin = text[:PREFIX_CHARS], self._margins.get(text)
         if existing_margin is None:
-            self._spelled_chars += len(text)
-            if prefix not in self._by_start:
+            self._encoded_chars += len(text)
+            if prefix not in self._by_prefix:
                 yield prefix
-            self._by_start.setdefault(prefix, []).append(text)
+            self._by_prefix.setdefault(prefix, []).append(text)
         else:
             margin = Margin(*map(max, existing_margin, margin))
         self._margins[text] = margin
-        self._reach = max(self._reach, len(text) + sum(margin))
+        self._lookahead = max(self._lookahead, len(text) + sum(margin))
 
-    def _look_for(self, prefixes: list[str]) -> None:
+    def _add_finder(self, prefixes: list[str]) -> None:
         """Add an automaton, merging smaller ones into it so that there are few and each is rarely rebuilt."""
         finders = list(self._finders)
-        while finders and len(finders[-1].starts) <= min(2 * len(prefixes), STARTS_MAX - len(prefixes)):
-            prefixes = [*finders.pop().starts, *prefixes]
-        self._finders = [*finders, _Finder(prefixes)]
+        while finders and len(finders[-1].prefixes) <= min(2 * len(prefixes), PREFIXES_MAX - len(prefixes)):
+            prefixes = [*finders.pop().prefixes, *prefixes]
+        self._finders = [*finders, _PrefixFinder(prefixes)]
 
 
-def _parts(value: str) -> Iterator[str]:
+def _iter_variants(value: str) -> Iterator[str]:
     """Yield the value, its stripped form and its stripped lines, each with and without invisible characters.
 
     Lines with only brackets, as in a JSON service account key, are skipped. They reveal nothing, and masking them would
@@ -183,20 +185,20 @@ def _parts(value: str) -> Iterator[str]:
     seen: set[str] = set()
     lines = (line for line in map(str.strip, value.splitlines()) if not _BRACKETS.fullmatch(line))
     for line in chain((value, value.strip()), lines):
-        for part in (line, _UNSEEN.sub("", line)):
+        for part in (line, _INVISIBLE.sub("", line)):
             if part.strip() and part not in seen:
                 seen.add(part)
                 yield part
 
 
-class _Shown:
+class _VisibleText:
     """The characters of a text that a terminal displays, with a mapping back to their original positions."""
 
     def __init__(self, original: str) -> None:
         parts: list[str] = []
         self._starts, self._skipped = [0], [0]
         position = length = 0
-        for match in _UNSEEN.finditer(original):
+        for match in _INVISIBLE.finditer(original):
             parts.append(original[position : match.start()])
             length += match.start() - position
             position = match.end()
@@ -204,19 +206,19 @@ class _Shown:
             self._skipped.append(position - length)
         self.text = "".join((*parts, original[position:]))
 
-    def written(self, visible_range: Range) -> Range:
+    def to_original_range(self, visible_range: Range) -> Range:
         """Map a range in the visible text to a range in the original text."""
-        return self._place(visible_range[0]), self._place(visible_range[1] - 1) + 1
+        return self._to_original_position(visible_range[0]), self._to_original_position(visible_range[1] - 1) + 1
 
-    def _place(self, position: int) -> int:
+    def _to_original_position(self, position: int) -> int:
         return position + self._skipped[bisect_right(self._starts, position) - 1]
 
 
-class _Finder:
+class _PrefixFinder:
     """Finds all occurrences of a set of prefixes."""
 
     def __init__(self, prefixes: Sequence[str]) -> None:
-        self.starts = prefixes
+        self.prefixes = prefixes
         self._automaton = AhoCorasick(prefixes)
 
     def find(self, text: str) -> list[tuple[int, str]]:
@@ -224,11 +226,11 @@ class _Finder:
         try:
             matches = self._automaton.find_matches_as_indexes(text, overlapping=True)
         except UnicodeEncodeError:  # a lone surrogate, which only an expression can produce
-            matches = self._automaton.find_matches_as_indexes(_sound(text), overlapping=True)
-        return [(position, self.starts[index]) for index, position, _ in matches]
+            matches = self._automaton.find_matches_as_indexes(_replace_surrogates(text), overlapping=True)
+        return [(position, self.prefixes[index]) for index, position, _ in matches]
 
 
-def _merged(ranges: Iterable[Range]) -> list[Range]:
+def _merge_all(ranges: Iterable[Range]) -> list[Range]:
     merged: list[Range] = []
     for start, end in sorted(ranges):
         _merge(merged, start, end)
@@ -243,7 +245,7 @@ def _merge(ranges: list[Range], start: int, end: int) -> None:
     ranges.append((start, end))
 
 
-def _sound(text: str) -> str:
+def _replace_surrogates(text: str) -> str:
     """Replace each lone surrogate with `?`, preserving the length."""
     return text.encode("utf-8", "replace").decode()
 
@@ -255,8 +257,8 @@ class MaskedLog:
         self._log = log
         self._masker = masker
 
-    def line(self, text: str) -> None:
+    def handle_line(self, text: str) -> None:
         """Mask and write one or more lines."""
-        if self._masker.holds(text):
+        if self._masker.contains_secret(text):
             text = "\n".join(map(self._masker.mask, text.split("\n"))) if "\n" in text else self._masker.mask(text)
-        self._log.line(text)
+        self._log.handle_line(text)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from coterie.sandbox.untrusted_files import EVERYWHERE, read_guarded
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, read_guarded
 from coterie_protocols.scheduling.step_records import LEVELS
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ EXPRESSIONS_CHARS_MAX: Final = 20_000
 GROUPS: Final = ("file", "line", "column", "severity", "code", "message", "fromPath")
 
 
-_PARTS: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]?|\{(?P<count>\d{1,9})(?:,\d*)?\}|.", re.DOTALL)
+_REGEX_TOKEN: Final = re.compile(r"\\.|\[\^?\]?(?:\\.|[^\]\\])*\]?|\{(?P<count>\d{1,9})(?:,\d*)?\}|.", re.DOTALL)
 
 
 class BadMatcher(Exception):
@@ -57,19 +57,19 @@ class MatcherFile:
 
 def read_matchers(path: Path) -> tuple[MatcherFile, ...]:
     """Read the matchers in a JSON file. Raise BadMatcher if it is invalid."""
-    data = read_guarded(path, EVERYWHERE, FILE_BYTES_MAX)
+    data = read_guarded(path, FILE_SYSTEM_ROOT, FILE_BYTES_MAX)
     if data is None:
         raise BadMatcher(f"cannot read {path}: no such file")
     try:
         value: object = json.loads(data.decode("utf-8-sig"))
     except (ValueError, RecursionError):
         raise BadMatcher(f"{path} is not valid JSON") from None
-    raw_list = _map(value, "the file").get("problemMatcher")
+    raw_list = _require_object(value, "the file").get("problemMatcher")
     if raw_list is not None and not isinstance(raw_list, list):
         raise BadMatcher("problemMatcher must be a list")
     entries = cast(list[object], raw_list or [])
     _check_length(entries)
-    matchers = tuple(_matcher(entry) for entry in entries)
+    matchers = tuple(_parse_matcher(entry) for entry in entries)
     for owner, count in Counter(matcher.owner.lower() for matcher in matchers).most_common(1):
         if count > 1:
             raise BadMatcher(f"Duplicate owner name '{owner}'")
@@ -78,21 +78,21 @@ def read_matchers(path: Path) -> tuple[MatcherFile, ...]:
 
 def _check_length(matchers: list[object]) -> None:
     """Raise BadMatcher if the expressions are too large to compile. Malformed patterns are reported later."""
-    patterns = [pattern for matcher in matchers if isinstance(matcher, dict) for pattern in _listed(matcher)]
+    patterns = [pattern for matcher in matchers if isinstance(matcher, dict) for pattern in _get_patterns(matcher)]
     sources = [pattern.get("regexp") for pattern in patterns if isinstance(pattern, dict)]
-    if sum(written_out_chars(source) for source in sources if isinstance(source, str)) > EXPRESSIONS_CHARS_MAX:
+    if sum(estimate_expanded_chars(source) for source in sources if isinstance(source, str)) > EXPRESSIONS_CHARS_MAX:
         raise BadMatcher(f"The patterns exceed {EXPRESSIONS_CHARS_MAX} characters when repetitions are expanded")
 
 
-def _listed(matcher: dict[str, object]) -> list[object]:
+def _get_patterns(matcher: dict[str, object]) -> list[object]:
     patterns = matcher.get("pattern")
     return cast(list[object], patterns) if isinstance(patterns, list) else []
 
 
-def written_out_chars(expression: str) -> int:
+def estimate_expanded_chars(expression: str) -> int:
     """Estimate the length of a regular expression with repetitions expanded, such as `(ab){3}` to `(ab)(ab)(ab)`."""
     groups, last = [0], 0
-    for part in _PARTS.finditer(expression):
+    for part in _REGEX_TOKEN.finditer(expression):
         if part["count"] is not None:
             added = last * (max(int(part["count"]), 1) - 1)
             groups[-1] += added
@@ -108,15 +108,15 @@ def written_out_chars(expression: str) -> int:
     return sum(groups)
 
 
-def _map(value: object, description: str) -> dict[str, object]:
+def _require_object(value: object, description: str) -> dict[str, object]:
     if not isinstance(value, dict):
         raise BadMatcher(f"{description} must be a JSON object")
     return cast(dict[str, object], value)
 
 
-def _matcher(value: object) -> MatcherFile:
-    fields = _map(value, "a matcher")
-    owner, severity = _text(fields, "owner"), _text(fields, "severity")
+def _parse_matcher(value: object) -> MatcherFile:
+    fields = _require_object(value, "a matcher")
+    owner, severity = _get_string(fields, "owner"), _get_string(fields, "severity")
     if not owner:
         raise BadMatcher("Owner must not be empty")
     if severity.lower() not in ("", *LEVELS):
@@ -126,12 +126,12 @@ def _matcher(value: object) -> MatcherFile:
         raise BadMatcher(f"Matcher '{owner}' does not contain any patterns")
     if len(cast(list[object], raw_list)) > PATTERNS_MAX:
         raise BadMatcher(f"Matcher '{owner}' has more than {PATTERNS_MAX} patterns")
-    patterns = tuple(_pattern(entry) for entry in cast(list[object], raw_list))
-    _check(patterns)
-    return MatcherFile(owner, severity, _text(fields, "fromPath"), patterns)
+    patterns = tuple(_parse_pattern(entry) for entry in cast(list[object], raw_list))
+    _validate_patterns(patterns)
+    return MatcherFile(owner, severity, _get_string(fields, "fromPath"), patterns)
 
 
-def _check(patterns: tuple[Pattern, ...]) -> None:
+def _validate_patterns(patterns: tuple[Pattern, ...]) -> None:
     names = [name for pattern in patterns for name in pattern.groups]
     for name in names:
         if names.count(name) > 1:
@@ -144,9 +144,9 @@ def _check(patterns: tuple[Pattern, ...]) -> None:
         raise BadMatcher("At least one pattern must set 'message'")
 
 
-def _pattern(value: object) -> Pattern:
-    fields = _map(value, "a pattern")
-    source = _text(fields, "regexp")
+def _parse_pattern(value: object) -> Pattern:
+    fields = _require_object(value, "a pattern")
+    source = _get_string(fields, "regexp")
     import regex  # lazy: few jobs use problem matchers
 
     try:
@@ -164,7 +164,7 @@ def _pattern(value: object) -> Pattern:
     return Pattern(expression, groups, fields.get("loop") is True)
 
 
-def _text(fields: Mapping[str, object], name: str) -> str:
+def _get_string(fields: Mapping[str, object], name: str) -> str:
     value = fields.get(name)
     if value is not None and not isinstance(value, str):
         raise BadMatcher(f"'{name}' must be a string")

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.runner.output.matcher_file import BadMatcher, MatcherFile
-from coterie.runner.output.step_records import number
+from coterie.runner.output.step_records import parse_position
 from coterie_protocols.scheduling.step_records import LEVELS, Annotation
 
 MATCHERS_MAX: Final = 100
@@ -22,11 +22,11 @@ No further matcher starts after half of the budget, so that none is charged for 
 """
 _MATCH_S_MIN: Final = 0.001
 FAILURES_MAX: Final = 3
-_COLOURS: Final = re.compile("\x1b\\[[0-9;]*m?")
+_COLOR_CODES: Final = re.compile("\x1b\\[[0-9;]*m?")
 
-Found = Mapping[str, str]
+Captures = Mapping[str, str]
 """The values that a matcher's patterns have captured so far, keyed by the names in GROUPS."""
-_NOTHING: Final[Found] = {}
+_NO_CAPTURES: Final[Captures] = {}
 
 
 class MatcherTooSlow(Exception):
@@ -38,7 +38,7 @@ class ProblemMatcher:
     """An active matcher. `running` holds the captures of each pattern that is waiting for the next one to match."""
 
     file: MatcherFile
-    running: list[Found | None] = field(init=False)
+    running: list[Captures | None] = field(init=False)
     failures: int = 0
 
     def __post_init__(self) -> None:
@@ -48,11 +48,11 @@ class ProblemMatcher:
         """Discard all partial matches."""
         self.running = [None] * (len(self.file.patterns) - 1)
 
-    def match(self, line: str, until_s: float) -> Found | None:
+    def match(self, line: str, until_s: float) -> Captures | None:
         """Return the captures of the problem that `line` completes, if any. Raise TimeoutError after `until_s`."""
         last = len(self.file.patterns) - 1
         for index in range(last, -1, -1):
-            previous = self.running[index - 1] if index else _NOTHING
+            previous = self.running[index - 1] if index else _NO_CAPTURES
             if previous is None:
                 continue
             pattern = self.file.patterns[index]
@@ -81,7 +81,7 @@ class ProblemMatchers:
     def __len__(self) -> int:
         return len(self._matchers)
 
-    def begin_step(self) -> None:
+    def start_step(self) -> None:
         """Discard the partial matches of the previous step."""
         for matcher in self._matchers:
             matcher.reset()
@@ -105,7 +105,7 @@ class ProblemMatchers:
 
         Raise MatcherTooSlow once for each matcher that is removed for timing out.
         """
-        plain = _COLOURS.sub("", line) if "\x1b[" in line else line
+        plain = _COLOR_CODES.sub("", line) if "\x1b[" in line else line
         until_s = time.monotonic() + MATCH_S_MAX
         for matcher in self._matchers:
             try:
@@ -120,7 +120,7 @@ class ProblemMatchers:
             for other in self._matchers:
                 if other is not matcher:
                     other.reset()
-            annotation = _annotation(matcher.file, captures, workspace)
+            annotation = _build_annotation(matcher.file, captures, workspace)
             if annotation is not None:
                 return annotation, plain
         return None
@@ -135,7 +135,7 @@ class ProblemMatchers:
             )
 
 
-def _annotation(file: MatcherFile, captures: Found, workspace: Path) -> Annotation | None:
+def _build_annotation(file: MatcherFile, captures: Captures, workspace: Path) -> Annotation | None:
     level = (captures.get("severity") or file.severity or "error").lower()
     message = captures.get("message", "")
     if level not in LEVELS or not message.strip():
@@ -144,13 +144,13 @@ def _annotation(file: MatcherFile, captures: Found, workspace: Path) -> Annotati
         level=level,
         message=message,
         title=captures.get("code", "").strip(),
-        file=_place(captures.get("file", ""), captures.get("fromPath") or file.from_path, workspace),
-        line=number(captures.get("line")),
-        column=number(captures.get("column")),
+        file=_resolve_file(captures.get("file", ""), captures.get("fromPath") or file.from_path, workspace),
+        line=parse_position(captures.get("line")),
+        column=parse_position(captures.get("column")),
     )
 
 
-def _place(file: str, from_path: str, workspace: Path) -> str:
+def _resolve_file(file: str, from_path: str, workspace: Path) -> str:
     """Return `file` relative to its repository, or "" if it is not a file in the workspace.
 
     `from_path` is the project file that `file` is relative to.

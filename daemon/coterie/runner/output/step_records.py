@@ -12,24 +12,24 @@ from typing import Final, Literal
 from coterie_protocols.names import Status
 from coterie_protocols.scheduling.step_records import (
     LEVELS,
+    LOCATION_CHARS_MAX,
     MESSAGE_CHARS_MAX,
     NAME_CHARS_MAX,
     NUMBER_MAX,
-    PLACE_CHARS_MAX,
     STEPS_MAX,
     SUMMARY_CHARS_MAX,
     Annotation,
     JobSteps,
     Level,
     StepRecord,
-    steps_to_bytes,
+    encode_steps,
 )
 
 LEVEL_MAX: Final = 10
 """The maximum number of annotations per level that are stored for a step."""
 
 
-def masked(annotation: Annotation, mask: Callable[[str], str]) -> Annotation:
+def mask_annotation(annotation: Annotation, mask: Callable[[str], str]) -> Annotation:
     """Return the annotation with secrets masked."""
     return replace(
         annotation, message=mask(annotation.message), title=mask(annotation.title), file=mask(annotation.file)
@@ -40,31 +40,31 @@ class Annotations:
     """The annotations of one step, limited to the first LEVEL_MAX of each level."""
 
     def __init__(self) -> None:
-        self.kept: list[Annotation] = []
+        self.items: list[Annotation] = []
         self._counts = dict.fromkeys(LEVELS, 0)
 
-    def has_room(self, level: Level) -> bool:
+    def has_capacity(self, level: Level) -> bool:
         """Return whether another annotation of `level` can be stored."""
         return self._counts[level] < LEVEL_MAX
 
     def add(self, annotation: Annotation) -> None:
         """Store the annotation, truncated, unless the limit for its level has been reached."""
-        if self.has_room(annotation.level):
+        if self.has_capacity(annotation.level):
             self._counts[annotation.level] += 1
-            self.kept.append(
+            self.items.append(
                 replace(
                     annotation,
                     message=annotation.message[:MESSAGE_CHARS_MAX],
-                    title=annotation.title[:PLACE_CHARS_MAX],
-                    file=annotation.file[:PLACE_CHARS_MAX],
+                    title=annotation.title[:LOCATION_CHARS_MAX],
+                    file=annotation.file[:LOCATION_CHARS_MAX],
                 )
             )
 
 
-def annotation_of(level: Level, message: str, properties: Mapping[str, str], workspace: Path) -> Annotation:
+def build_annotation(level: Level, message: str, properties: Mapping[str, str], workspace: Path) -> Annotation:
     """Build the annotation for a workflow command. Inconsistent positions are dropped, as on GitHub."""
-    line, end_line = number(properties.get("line")), number(properties.get("endline"))
-    column, end_column = number(properties.get("col")), number(properties.get("endcolumn"))
+    line, end_line = parse_position(properties.get("line")), parse_position(properties.get("endline"))
+    column, end_column = parse_position(properties.get("col")), parse_position(properties.get("endcolumn"))
     line = end_line if line is None else line
     column = end_column if column is None else column
     if line is None or (end_line is not None and end_line != line):
@@ -73,23 +73,23 @@ def annotation_of(level: Level, message: str, properties: Mapping[str, str], wor
         line = end_line = None
     if column is not None and end_column is not None and end_column < column:
         column = end_column = None
-    file = relative(properties.get("file", ""), workspace)
+    file = make_relative(properties.get("file", ""), workspace)
     return Annotation(level, message, properties.get("title", ""), file, line, end_line, column, end_column)
 
 
-def number(text: str | None) -> int | None:
+def parse_position(text: str | None) -> int | None:
     """Parse a line or column number. Return None if it is invalid."""
     if not text or not text.strip().isascii() or not text.strip().isdigit() or len(text) > len(str(NUMBER_MAX)):
         return None
     return min(int(text), NUMBER_MAX)
 
 
-def relative(file: str, workspace: Path) -> str:
+def make_relative(file: str, workspace: Path) -> str:
     """Return `file` relative to the workspace if it is inside it, otherwise unchanged."""
     return Path(file).relative_to(workspace).as_posix() if Path(file).is_relative_to(workspace) else file
 
 
-def place_of(annotation: Annotation) -> str:
+def format_location(annotation: Annotation) -> str:
     """Format the known parts of the location, as in `app.py:3:1`."""
     parts = (annotation.file, annotation.line, annotation.column)
     return ":".join(str(part) for part in parts if part) if annotation.file else ""
@@ -103,7 +103,7 @@ class StepOutput:
         self.annotations = Annotations()
         self.summary = ""
 
-    def point_out(self, annotation: Annotation, line: str | None = None) -> None:
+    def annotate(self, annotation: Annotation, line: str | None = None) -> None:
         """Store and log an annotation, unless its message is empty. `line` is the original output line, if any."""
         if annotation.message.strip():
             self.annotations.add(annotation)
@@ -111,20 +111,21 @@ class StepOutput:
             return
         if line is None:
             line = (
-                "".join(f"{part}: " for part in (place_of(annotation), annotation.title) if part) + annotation.message
+                "".join(f"{part}: " for part in (format_location(annotation), annotation.title) if part)
+                + annotation.message
             )
         self.write(f"##[{annotation.level}]{line}")
 
     def error(self, message: str) -> None:
         """Report an error annotation."""
-        self._tell("error", message)
+        self._report("error", message)
 
     def warning(self, message: str) -> None:
         """Report a warning annotation."""
-        self._tell("warning", message)
+        self._report("warning", message)
 
-    def _tell(self, level: Level, message: str) -> None:
-        self.point_out(Annotation(level, message))
+    def _report(self, level: Level, message: str) -> None:
+        self.annotate(Annotation(level, message))
 
 
 SUMMARIES_CHARS_MAX: Final = 12 * 1024 * 1024
@@ -132,7 +133,7 @@ SUMMARIES_CHARS_MAX: Final = 12 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class StepEnd:
+class StepResult:
     """The result of a step: `outcome` before `continue-on-error` is applied, and `conclusion` after.
 
     `path` holds the IDs of the enclosing composite steps, followed by the step's ID. `reason` explains why the step was
@@ -151,17 +152,17 @@ class StepEnd:
     summary: str = ""
 
 
-def ignore_step_end(_: StepEnd) -> None:
+def ignore_step_result(_: StepResult) -> None:
     """Do nothing. The default callback for jobs without an observer."""
 
 
 @dataclass(slots=True)
-class _StepNotes:
+class _PendingRecord:
     """The incomplete record of a step, including the nested steps of a composite action."""
 
     annotations: Annotations = field(default_factory=Annotations)
     summary: list[str] = field(default_factory=list[str])
-    room_chars: int = SUMMARY_CHARS_MAX
+    remaining_chars: int = SUMMARY_CHARS_MAX
 
 
 class StepRecords:
@@ -172,27 +173,27 @@ class StepRecords:
         """The outputs that are too long for the clock, by job."""
         self._wall_ms = wall_ms
         self._jobs: dict[str, list[StepRecord]] = {}
-        self._notes: dict[str, _StepNotes] = {}
-        self._room_chars = SUMMARIES_CHARS_MAX
-        self._room_steps = STEPS_MAX
+        self._pending: dict[str, _PendingRecord] = {}
+        self._remaining_chars = SUMMARIES_CHARS_MAX
+        self._remaining_steps = STEPS_MAX
 
-    def take(self, job: str, result: StepEnd) -> None:
+    def record(self, job: str, result: StepResult) -> None:
         """Record a step's result. Nested steps are attributed to the composite step, which finishes later."""
-        pending = self._notes.setdefault(job, _StepNotes())
+        pending = self._pending.setdefault(job, _PendingRecord())
         for annotation in result.annotations:
             pending.annotations.add(annotation)
-        summary = result.summary[: min(pending.room_chars, self._room_chars)]
-        self._room_chars -= len(summary)
-        pending.room_chars -= len(summary)
+        summary = result.summary[: min(pending.remaining_chars, self._remaining_chars)]
+        self._remaining_chars -= len(summary)
+        pending.remaining_chars -= len(summary)
         pending.summary.append(summary)
         if len(result.path) == 1:
-            del self._notes[job]
+            del self._pending[job]
             self._add(job, result, pending)
 
-    def _add(self, job: str, result: StepEnd, pending: _StepNotes) -> None:
-        if not self._room_steps:
+    def _add(self, job: str, result: StepResult, pending: _PendingRecord) -> None:
+        if not self._remaining_steps:
             return
-        self._room_steps -= 1
+        self._remaining_steps -= 1
         records = self._jobs.setdefault(job, [])
         ended_ms = self._wall_ms()
         records.append(
@@ -204,15 +205,15 @@ class StepRecords:
                 started_ms=max(0, ended_ms - round(result.seconds * 1000)),
                 ended_ms=ended_ms,
                 reason=result.reason[:MESSAGE_CHARS_MAX],
-                annotations=tuple(pending.annotations.kept),
+                annotations=tuple(pending.annotations.items),
                 summary="".join(pending.summary),
             )
         )
 
-    def document(self) -> bytes | None:
+    def serialize(self) -> bytes | None:
         """Serialize the steps and long outputs of all jobs. Return None if there were no steps."""
         if not self._jobs:
             return None
-        return steps_to_bytes(
+        return encode_steps(
             JobSteps(id_, tuple(steps), self.long_outputs.get(id_, {})) for id_, steps in self._jobs.items()
         )

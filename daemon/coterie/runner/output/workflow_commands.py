@@ -11,10 +11,10 @@ from typing import Final, cast
 from coterie.runner.output.masks import Masker
 from coterie.runner.output.matcher_file import BadMatcher, read_matchers
 from coterie.runner.output.problem_matchers import MatcherTooSlow, ProblemMatchers
-from coterie.runner.output.step_records import StepOutput, annotation_of
+from coterie.runner.output.step_records import StepOutput, build_annotation
 from coterie.runner.steps.environment_files import ENV_BLOCKED
 from coterie.runner.steps.step_use import StepEffects
-from coterie.sandbox.output_reader import Listener
+from coterie.sandbox.output_reader import OutputListener
 from coterie_protocols.scheduling.step_records import Level
 
 _DATA_ESCAPES: Final = (("%0D", "\r"), ("%0A", "\n"), ("%25", "%"))
@@ -57,8 +57,8 @@ BAD_TOKEN: Final = (
     "#example-stopping-and-starting-workflow-commands or opt into insecure command execution by setting the "
     f"`{UNSECURE_STOP_VARIABLE}` environment variable to `true`."
 )
-_NO_CAUSES: Final[Mapping[str, str]] = {}
-_HIDDEN_TOKEN_CHARS: Final = 7
+_NO_HINTS: Final[Mapping[str, str]] = {}
+_MASKED_TOKEN_CHARS_MIN: Final = 7
 """Shorter stop-commands tokens are not masked, because they could be ordinary words in the log."""
 
 
@@ -81,11 +81,11 @@ class CommandReader:
         matchers: ProblemMatchers,
         workspace: Path,
         env: Mapping[str, str],
-        failure_hints: Mapping[str, str] = _NO_CAUSES,
+        failure_hints: Mapping[str, str] = _NO_HINTS,
     ) -> None:
         self.failure: str | None = None
         self.explanations: dict[str, None] = {}
-        self._causes = failure_hints
+        self._failure_hints = failure_hints
         self._output = output
         self._effects = effects
         self._masker = masker
@@ -95,40 +95,40 @@ class CommandReader:
         self._debug = env.get(DEBUG_VARIABLE) == "1"
         self._echo = self._debug
         self._stop_token = ""
-        matchers.begin_step()
+        matchers.start_step()
 
-    def listener(self) -> Listener:
+    def create_listener(self) -> OutputListener:
         """Create the listener for the step's process."""
-        return Listener(self.line, self.block, self._masker, self._masker.learn)
+        return OutputListener(self.handle_line, self.handle_block, self._masker, self._masker.index_pending)
 
-    def block(self, lines: str) -> bool:
+    def handle_block(self, lines: str) -> bool:
         """Handle several lines as a batch if they need no parsing or matching. Return whether they were handled."""
         if self._matchers or "::" in lines or "##[" in lines:
             return False
-        self._explain(lines)
+        self._collect_hints(lines)
         self._output.write(lines)
         return True
 
-    def line(self, line: str) -> None:
+    def handle_line(self, line: str) -> None:
         if "::" not in line and "##[" not in line:
-            self._show(line)
+            self._handle_plain_line(line)
             return
         command = parse_command(line, (self._stop_token,) if self._stop_token else COMMANDS)
         if command is None:
-            self._show(line)
+            self._handle_plain_line(line)
         elif self._stop_token:
             self._output.write(line)
             self._stop_token = ""
         else:
-            self._take(command, line)
+            self._handle_command(command, line)
 
-    def _explain(self, lines: str) -> None:
-        for printed, explanation in self._causes.items():
+    def _collect_hints(self, lines: str) -> None:
+        for printed, explanation in self._failure_hints.items():
             if printed in lines:
                 self.explanations[explanation] = None
 
-    def _show(self, line: str) -> None:
-        self._explain(line)
+    def _handle_plain_line(self, line: str) -> None:
+        self._collect_hints(line)
         if not self._matchers:
             self._output.write(line)
             return
@@ -140,31 +140,31 @@ class CommandReader:
         if problem is None:
             self._output.write(line)
         else:
-            self._output.point_out(*problem)
+            self._output.annotate(*problem)
 
-    def _take(self, command: WorkflowCommand, line: str) -> None:
+    def _handle_command(self, command: WorkflowCommand, line: str) -> None:
         if self._echo and command.name not in NEVER_ECHOED:
             self._output.write(line)
         try:
-            self._obey(command, line)
+            self._execute(command, line)
         except (BadCommand, BadMatcher) as error:
             shown = command.name if command.name in NEVER_ECHOED else line.strip()
             self._output.error(f"Unable to process command '{shown}' successfully.")
             self._output.error(str(error))
             self.failure = self.failure or str(error)
 
-    def _obey(self, command: WorkflowCommand, line: str) -> None:
+    def _execute(self, command: WorkflowCommand, line: str) -> None:
         match command.name:
             case "add-mask":
                 self._add_mask(command.data)
             case "set-output" | "save-state":
                 self._output.warning(DEPRECATED.format(command.name))
                 target = self._effects.outputs if command.name == "set-output" else self._effects.state
-                target[_name_in(command)] = command.data
+                target[_require_name(command)] = command.data
             case "set-env" | "add-path":
                 self._change_environment(command)
             case "stop-commands":
-                self._stop(command.data, line)
+                self._stop_commands(command.data, line)
             case "echo":
                 self._set_echo(command.data)
             case "debug":
@@ -179,11 +179,11 @@ class CommandReader:
             case "endgroup":
                 self._output.write("##[endgroup]")
             case _:
-                self._point_out(command)
+                self._annotate(command)
 
-    def _point_out(self, command: WorkflowCommand) -> None:
+    def _annotate(self, command: WorkflowCommand) -> None:
         level = cast(Level, command.name)  # only annotation commands remain
-        self._output.point_out(annotation_of(level, command.data, command.properties, self._workspace))
+        self._output.annotate(build_annotation(level, command.data, command.properties, self._workspace))
 
     def _add_mask(self, value: str) -> None:
         if not value.strip():
@@ -201,18 +201,18 @@ class CommandReader:
                 raise BadCommand("the path must not be empty")
             self._effects.path.append(command.data)
             return
-        name = _name_in(command)
+        name = _require_name(command)
         if name.upper() in ENV_BLOCKED:
             self._output.error(f"Can't update {name.upper()} environment variable using ::set-env:: command.")
         else:
             self._effects.env[name] = command.data
 
-    def _stop(self, token: str, line: str) -> None:
+    def _stop_commands(self, token: str, line: str) -> None:
         is_bad = not token or token.lower() in COMMANDS or token.lower() == "pause-logging"
         if is_bad and self._env.get(UNSECURE_STOP_VARIABLE, "").lower() != "true":
             raise BadCommand(BAD_TOKEN)
         self._stop_token = token.lower()
-        if len(token) >= _HIDDEN_TOKEN_CHARS:
+        if len(token) >= _MASKED_TOKEN_CHARS_MIN:
             self._masker.add(token)
         self._output.write(line)
 
@@ -243,7 +243,7 @@ class CommandReader:
         )
 
 
-def _name_in(command: WorkflowCommand) -> str:
+def _require_name(command: WorkflowCommand) -> str:
     name = command.properties.get("name", "")
     if not name:
         raise BadCommand(f"Required field 'name' is missing in ##[{command.name}] command.")
@@ -265,7 +265,7 @@ def _parse_colons(line: str, registered: Collection[str]) -> WorkflowCommand | N
     name, _, properties = head.partition(" ")
     if not end or name.lower() not in registered:
         return None
-    pairs = _properties(properties.strip(), ",", _PROPERTY_ESCAPES)
+    pairs = _parse_properties(properties.strip(), ",", _PROPERTY_ESCAPES)
     return WorkflowCommand(name.lower(), pairs, _unescape(data, _DATA_ESCAPES))
 
 
@@ -275,11 +275,11 @@ def _parse_brackets(line: str, registered: Collection[str]) -> WorkflowCommand |
     name, _, properties = head.partition(" ")
     if not start or not end or name.lower() not in registered:
         return None
-    pairs = _properties(properties.strip(), ";", _BRACKET_ESCAPES)
+    pairs = _parse_properties(properties.strip(), ";", _BRACKET_ESCAPES)
     return WorkflowCommand(name.lower(), pairs, _unescape(data, _BRACKET_ESCAPES))
 
 
-def _properties(text: str, separator: str, escapes: tuple[tuple[str, str], ...]) -> dict[str, str]:
+def _parse_properties(text: str, separator: str, escapes: tuple[tuple[str, str], ...]) -> dict[str, str]:
     pairs = (part.partition("=") for part in text.split(separator))
     return {name.strip().lower(): _unescape(value, escapes) for name, _, value in pairs if name and value}
 

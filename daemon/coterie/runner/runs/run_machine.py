@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol, assert_never
 
 from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.runs.workflow_instance import MatrixJob, MatrixJobs, Order, RunGroups, WorkflowInstance
+from coterie.runner.runs.workflow_instance import ConcurrencyGroups, MatrixJob, MatrixJobs, Order, WorkflowInstance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
-from coterie_protocols.results import worst
+from coterie_protocols.results import combine_statuses
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, PlannedJob
 
-CALLS_DEEP_MAX: Final = 10
+CALL_DEPTH_MAX: Final = 10
 """GitHub's limit on the nesting depth of reusable workflows, including the top-level workflow."""
 
 
@@ -38,7 +38,7 @@ class JobDriver(Protocol):
         """Return the workflow that the job calls. Raise UserError on failure."""
         ...
 
-    def outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
+    def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
         """Evaluate the outputs of a called workflow. Raise UserError on failure."""
         ...
 
@@ -50,7 +50,7 @@ class JobDriver(Protocol):
         """Cancel a running job. The driver must call `RunMachine.finish_job` after its `always()` steps."""
         ...
 
-    def settled(self, job: MatrixJob) -> None:
+    def on_job_finished(self, job: MatrixJob) -> None:
         """Handle a finished job, including one that never started. `job.outcome` is set."""
         ...
 
@@ -68,45 +68,45 @@ class RunMachine:
         driver: JobDriver,
         jobs_max: int,
         preset_outcome: Callable[[MatrixJob], JobOutcome | None] = lambda _: None,
-        chosen: Callable[[PlannedJob], bool] = lambda _: True,
+        is_selected: Callable[[PlannedJob], bool] = lambda _: True,
     ) -> None:
         self.top = top
-        self.over = False
+        self.is_finished = False
         self._driver = driver
-        self._free = jobs_max
-        self._known = preset_outcome
-        self._chosen = chosen
+        self._free_slots = jobs_max
+        self._preset_outcome = preset_outcome
+        self._is_selected = is_selected
         self._ready: deque[tuple[WorkflowInstance, str]] = deque()
         self._queue: list[tuple[Order, MatrixJob]] = []
-        self._groups = RunGroups()
+        self._groups = ConcurrencyGroups()
         self._count = 0
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Start the jobs that have no needs."""
         self._open(self.top)
-        self._go_on()
+        self._advance()
 
-    def ended(self, job: MatrixJob, outcome: JobOutcome) -> None:
+    def finish_job(self, job: MatrixJob, outcome: JobOutcome) -> None:
         """Record the outcome of a started job and continue the run."""
-        self._free += 1
+        self._free_slots += 1
         job.matrix.running -= 1
-        self._settle(job, outcome)
-        self._go_on()
+        self._complete(job, outcome)
+        self._advance()
 
     def cancel(self, reason: str) -> None:
         """Cancel the run. Jobs are interrupted or not started, unless their `if` still holds."""
         self._cancel_workflow(self.top, reason)
-        self._go_on()
+        self._advance()
 
-    def status(self) -> Status:
+    def get_status(self) -> Status:
         """Return the overall status of the run."""
         results: set[Status] = {result.result for result in self.top.results.values()}
         if self.top.cancelled is not None:
             results.add("cancelled")
-        result = worst(results)
+        result = combine_statuses(results)
         return "success" if result == "skipped" else result
 
-    def jobs(self) -> Iterable[MatrixJob]:
+    def iter_jobs(self) -> Iterable[MatrixJob]:
         """Yield all jobs created so far. The jobs of a called workflow come after their caller."""
         pending = [self.top]
         while pending:
@@ -120,16 +120,16 @@ class RunMachine:
         if not workflow.planned:
             self._close(workflow)
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         while self._ready:
-            self._begin(*self._ready.popleft())
-        while self._free > 0 and (job := self._next()) is not None:
-            self._free -= 1
+            self._create_jobs(*self._ready.popleft())
+        while self._free_slots > 0 and (job := self._pop_next()) is not None:
+            self._free_slots -= 1
             job.matrix.running += 1
             job.state = "running"
             self._driver.start(job)
 
-    def _next(self) -> MatrixJob | None:
+    def _pop_next(self) -> MatrixJob | None:
         for index, (_, job) in enumerate(self._queue):
             matrix = job.matrix
             if not matrix.max_parallel or matrix.running < matrix.max_parallel:
@@ -137,12 +137,12 @@ class RunMachine:
                 return job
         return None
 
-    def _begin(self, workflow: WorkflowInstance, key: str) -> None:
+    def _create_jobs(self, workflow: WorkflowInstance, key: str) -> None:
         planned: Sequence[PlannedJob] = workflow.planned[key]
         early_outcome = self._driver.decide(workflow, planned[0])
         if early_outcome is None and planned[0].deferred:
-            planned, early_outcome = self._expanded(workflow, planned)
-        selected = [job for job in planned if workflow.caller is not None or self._chosen(job)]
+            planned, early_outcome = self._expand(workflow, planned)
+        selected = [job for job in planned if workflow.caller is not None or self._is_selected(job)]
         if not selected:
             selected, early_outcome = (
                 list(planned),
@@ -155,11 +155,11 @@ class RunMachine:
         jobs = [self._add_job(matrix, job) for job in selected]
         for job in jobs:
             if early_outcome is not None:
-                self._settle(job, early_outcome)
+                self._complete(job, early_outcome)
             elif job.state == "pending":  # fail-fast may already have cancelled it
                 self._enter(job)
 
-    def _expanded(
+    def _expand(
         self, workflow: WorkflowInstance, placeholders: Sequence[PlannedJob]
     ) -> tuple[Sequence[PlannedJob], JobOutcome | None]:
         try:
@@ -181,24 +181,24 @@ class RunMachine:
 
     def _enter(self, job: MatrixJob) -> None:
         """Queue a job, or make it wait for its concurrency group."""
-        preset = self._known(job)
+        preset = self._preset_outcome(job)
         if preset is not None:
-            self._settle(job, preset)
+            self._complete(job, preset)
         elif job.planned.concurrency is None:
             self._admit(job)
         else:
-            self._queue_up(job, job.planned.concurrency)
+            self._join_group(job, job.planned.concurrency)
 
-    def _queue_up(self, job: MatrixJob, concurrency: Concurrency) -> None:
+    def _join_group(self, job: MatrixJob, concurrency: Concurrency) -> None:
         name = concurrency.group
         run_concurrency = self.top.submission.plan.concurrency
         if run_concurrency is not None and run_concurrency.group.lower() == name.lower():
-            self._settle(
+            self._complete(
                 job, JobOutcome("cancelled", f"deadlock: the concurrency group {name} is held by the job's own run")
             )
             return
-        if self._groups.holder(concurrency) in job.callers():
-            self._settle(
+        if self._groups.get_holder(concurrency) in job.list_callers():
+            self._complete(
                 job, JobOutcome("cancelled", f"deadlock: the concurrency group {name} is held by the job's caller")
             )
             return
@@ -206,9 +206,9 @@ class RunMachine:
         for other in cancelled:
             self._cancel(other, f"superseded by {job.id}, a newer job in the concurrency group {name}")
         if acquired:
-            self._take_turn(job)
+            self._on_group_acquired(job)
 
-    def _take_turn(self, job: MatrixJob) -> None:
+    def _on_group_acquired(self, job: MatrixJob) -> None:
         """Continue a job after it, or the workflow that it calls, has acquired its concurrency group."""
         if job.called is None:
             self._admit(job)
@@ -221,42 +221,42 @@ class RunMachine:
             insort(self._queue, (job.order, job), key=lambda entry: entry[0])
             return
         try:
-            if len(job.callers()) + 2 > CALLS_DEEP_MAX:
-                raise UserError(f"reusable workflows are nested more than {CALLS_DEEP_MAX} levels deep")
+            if len(job.list_callers()) + 2 > CALL_DEPTH_MAX:
+                raise UserError(f"reusable workflows are nested more than {CALL_DEPTH_MAX} levels deep")
             job.called = self._driver.call(job)
         except UserError as error:
-            self._settle(job, JobOutcome("failure", error.message))
+            self._complete(job, JobOutcome("failure", error.message))
             return
         concurrency = job.called.submission.plan.concurrency
-        if concurrency is None or self._groups.holder(concurrency) is job:
+        if concurrency is None or self._groups.get_holder(concurrency) is job:
             self._open_called(job, job.called)
         else:
-            self._queue_up(job, concurrency)
+            self._join_group(job, concurrency)
 
     def _open_called(self, job: MatrixJob, called: WorkflowInstance) -> None:
         job.state = "calling"
         self._open(called)
 
-    def _settle(self, job: MatrixJob, outcome: JobOutcome) -> None:
+    def _complete(self, job: MatrixJob, outcome: JobOutcome) -> None:
         job.state, job.outcome = "ended", outcome
         matrix = job.matrix
         matrix.jobs.remove(job)
         matrix.jobs.append(job)  # the outputs of the last job to finish win
-        self._driver.settled(job)
-        for concurrency in job.concurrencies():
+        self._driver.on_job_finished(job)
+        for concurrency in job.list_concurrency_groups():
             next_job = self._groups.leave(job, concurrency)
             if next_job is not None:
-                self._take_turn(next_job)
+                self._on_group_acquired(next_job)
         if outcome.status == "failure" and not outcome.tolerated and matrix.fail_fast:
             for other in [other for other in matrix.jobs if other.state != "ended"]:
                 self._cancel(other, f"{job.id} failed (fail-fast)")
-        matrix.open -= 1
-        if not matrix.open:
-            self._job_over(matrix)
+        matrix.unfinished -= 1
+        if not matrix.unfinished:
+            self._finish_matrix(matrix)
 
-    def _job_over(self, matrix: MatrixJobs) -> None:
+    def _finish_matrix(self, matrix: MatrixJobs) -> None:
         workflow, key = matrix.workflow, matrix.key
-        workflow.end(key, matrix.result())
+        workflow.record_result(key, matrix.combine_results())
         for dependent in workflow.dependents.get(key, ()):
             workflow.blockers[dependent] -= 1
             if workflow.blockers[dependent] == 0:
@@ -267,15 +267,15 @@ class RunMachine:
     def _close(self, workflow: WorkflowInstance) -> None:
         """Finish a workflow, which completes either the run or the calling job."""
         if workflow.caller is None:
-            self.over = True
+            self.is_finished = True
             return
-        status = worst({result.result for result in workflow.results.values()} or {"success"})
+        status = combine_statuses({result.result for result in workflow.results.values()} or {"success"})
         reason = next((f"{job.id}: {job.outcome.reason}" for job in workflow.jobs if _has_caused(job, status)), "")
         try:
-            outcome = JobOutcome(status, reason, self._driver.outputs(workflow))
+            outcome = JobOutcome(status, reason, self._driver.evaluate_outputs(workflow))
         except UserError as error:
             outcome = JobOutcome("failure", f"cannot evaluate the workflow's outputs: {error.message}")
-        self._settle(workflow.caller, outcome)
+        self._complete(workflow.caller, outcome)
 
     def _cancel_workflow(self, workflow: WorkflowInstance, reason: str) -> None:
         if workflow.cancelled is not None:
@@ -288,10 +288,10 @@ class RunMachine:
     def _cancel(self, job: MatrixJob, reason: str) -> None:
         match job.state:
             case "pending":
-                self._settle(job, JobOutcome("cancelled", reason))
+                self._complete(job, JobOutcome("cancelled", reason))
             case "queued":
                 self._queue.remove((job.order, job))
-                self._settle(job, JobOutcome("cancelled", reason))
+                self._complete(job, JobOutcome("cancelled", reason))
             case "running":
                 self._driver.interrupt(job, reason)
             case "calling":

@@ -4,13 +4,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from coterie.runner.jobs.contexts import Setting
+from coterie.runner.jobs.contexts import JobConfig
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.output.masks import Masker
 from coterie_protocols.names import Status
-from coterie_protocols.results import NeedResult, matrix_result
+from coterie_protocols.results import NeedResult, merge_matrix_results
 from coterie_protocols.workflow.model import Concurrency, PlannedJob, Submission
-from coterie_protocols.workflow.values_used import Scoped, values_for
+from coterie_protocols.workflow.secret_usage import ScopedValues, resolve_for_environment
 
 NAME_SEPARATOR = " / "
 
@@ -22,20 +22,28 @@ Order = tuple[int, ...]
 class RunValues:
     """The secrets and configuration variables that were submitted with a run, by environment."""
 
-    secrets: Scoped = field(default_factory=dict[str, Mapping[str, str]], repr=False)
-    variables: Scoped = field(default_factory=dict[str, Mapping[str, str]])
+    secrets: ScopedValues = field(default_factory=dict[str, Mapping[str, str]], repr=False)
+    variables: ScopedValues = field(default_factory=dict[str, Mapping[str, str]])
 
-    def general(self) -> tuple[dict[str, str], dict[str, str], Masker]:
+    def get_defaults(self) -> tuple[dict[str, str], dict[str, str], Masker]:
         """Return the secrets and variables that every job sees, and a masker for the secrets of all environments."""
         all_secrets = (value for environment_secrets in self.secrets.values() for value in environment_secrets.values())
-        return values_for(self.secrets, ""), values_for(self.variables, ""), Masker(all_secrets)
+        return (
+            resolve_for_environment(self.secrets, ""),
+            resolve_for_environment(self.variables, ""),
+            Masker(all_secrets),
+        )
 
-    def in_environment(self, config: Setting, job: PlannedJob) -> Setting:
+    def apply_environment(self, config: JobConfig, job: PlannedJob) -> JobConfig:
         """Return `config` with the secrets and variables of the job's `environment` applied."""
         name = job.environment
         if not name:
             return config
-        return replace(config, secrets=values_for(self.secrets, name), variables=values_for(self.variables, name))
+        return replace(
+            config,
+            secrets=resolve_for_environment(self.secrets, name),
+            variables=resolve_for_environment(self.variables, name),
+        )
 
 
 @dataclass(slots=True)
@@ -75,7 +83,7 @@ class WorkflowInstance:
         """The prefix of this workflow's job names."""
         return "" if self.caller is None else self.caller.name + NAME_SEPARATOR
 
-    def leave_only(self, key: str, needs: Mapping[str, NeedResult], ancestors: Mapping[str, Status]) -> None:
+    def restrict_to_job(self, key: str, needs: Mapping[str, NeedResult], ancestors: Mapping[str, Status]) -> None:
         """Mark all other jobs as finished, so that only `key` runs. Jobs that it does not depend on count as
         skipped.
         """
@@ -85,12 +93,12 @@ class WorkflowInstance:
         self.blockers = {key: 0}
         self.dependents.clear()
 
-    def end(self, key: str, result: NeedResult) -> None:
+    def record_result(self, key: str, result: NeedResult) -> None:
         self.results[key] = result
         if result.result == "success" and self.fully_succeeded.issuperset(self.planned[key][0].needs_jobs):
             self.fully_succeeded.add(key)
 
-    def ancestors_of(self, job: PlannedJob) -> dict[str, Status]:
+    def get_ancestor_statuses(self, job: PlannedJob) -> dict[str, Status]:
         """Return the status of every job that `job` depends on, directly or indirectly."""
         statuses: dict[str, Status] = {}
         pending = list(job.needs_jobs)
@@ -111,17 +119,17 @@ class MatrixJobs:
 
     workflow: WorkflowInstance
     key: str
-    open: int
+    unfinished: int
     max_parallel: int
     fail_fast: bool
     running: int = 0
     jobs: list["MatrixJob"] = field(default_factory=list["MatrixJob"])
 
-    def result(self) -> NeedResult:
+    def combine_results(self) -> NeedResult:
         """Return the combined result. `jobs` is in order of completion."""
         outcomes = [job.outcome for job in self.jobs]
         results: set[Status] = {"success" if outcome.tolerated else outcome.status for outcome in outcomes}
-        return matrix_result(results, [outcome.outputs for outcome in outcomes])
+        return merge_matrix_results(results, [outcome.outputs for outcome in outcomes])
 
 
 @dataclass(slots=True, eq=False)
@@ -142,12 +150,12 @@ class MatrixJob:
         """The workflow that the job belongs to."""
         return self.matrix.workflow
 
-    def concurrencies(self) -> list[Concurrency]:
+    def list_concurrency_groups(self) -> list[Concurrency]:
         """Return the concurrency groups of the job and of the workflow that it calls."""
         called = None if self.called is None else self.called.submission.plan.concurrency
         return [concurrency for concurrency in (self.planned.concurrency, called) if concurrency is not None]
 
-    def callers(self) -> list["MatrixJob"]:
+    def list_callers(self) -> list["MatrixJob"]:
         """Return the chain of jobs that called this job's workflow, nearest first."""
         chain: list[MatrixJob] = []
         caller = self.workflow.caller
@@ -157,7 +165,7 @@ class MatrixJob:
         return chain
 
 
-def only_jobs(submission: Submission, keys: frozenset[str]) -> Submission:
+def select_jobs(submission: Submission, keys: frozenset[str]) -> Submission:
     """Return the submission restricted to the jobs in `keys` and their dependencies. `keys` are as in the file."""
     plan = submission.plan
     needs = {job.job: job.needs_jobs for job in plan.jobs}
@@ -176,7 +184,7 @@ class _Group:
     pending: list[MatrixJob] = field(default_factory=list[MatrixJob])
 
 
-class RunGroups:
+class ConcurrencyGroups:
     """The holder and the waiting jobs of each concurrency group in a run."""
 
     def __init__(self) -> None:
@@ -193,7 +201,7 @@ class RunGroups:
             return False, [group.holder, *group.pending[:-1]]
         return False, group.pending[: -concurrency.pending_max]
 
-    def holder(self, concurrency: Concurrency) -> MatrixJob | None:
+    def get_holder(self, concurrency: Concurrency) -> MatrixJob | None:
         """Return the job that holds the group, if any."""
         group = self._groups.get(concurrency.group.lower())
         return None if group is None else group.holder

@@ -9,45 +9,45 @@ import trio
 
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.jobs.cancellation import Cancellation
-from coterie.runner.jobs.contexts import JobAttempt, Setting, condition_contexts, needs_context
+from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_contexts, build_needs_context
 from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRunner, JobWork, skipped
-from coterie.runner.output.step_records import StepEnd
+from coterie.runner.jobs.job_runner import JobRequest, JobRunner, evaluate_job_condition
+from coterie.runner.output.step_records import StepResult
 from coterie.runner.runs.run_machine import RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.deferred_jobs import call_arguments, expand_job, plan_call
+from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
 from coterie_protocols.workflow.expressions import ExpressionError, interpolate
-from coterie_protocols.workflow.known_contexts import strategy_context
 from coterie_protocols.workflow.model import Json, PlannedJob
+from coterie_protocols.workflow.static_contexts import build_strategy_context
 
 
-class Follower(Protocol):
+class RunObserver(Protocol):
     """Receives the events of a run in progress."""
 
-    def log(self, job: MatrixJob) -> LogWriter:
+    def open_log(self, job: MatrixJob) -> LogWriter:
         """Open the log of a job that is about to start."""
         ...
 
-    def began(self, job: MatrixJob) -> None:
+    def on_job_started(self, job: MatrixJob) -> None:
         """Handle the start of a job."""
         ...
 
-    def step_began(self, job: MatrixJob, title: str, depth: int) -> None:
+    def on_step_started(self, job: MatrixJob, title: str, depth: int) -> None:
         """Handle the start of a step. `depth` is the number of enclosing composite actions."""
         ...
 
-    def step_ended(self, job: MatrixJob, result: StepEnd) -> None:
+    def on_step_finished(self, job: MatrixJob, result: StepResult) -> None:
         """Handle a step that finished or was skipped."""
         ...
 
-    def settled(self, job: MatrixJob) -> None:
+    def on_job_finished(self, job: MatrixJob) -> None:
         """Handle a finished job, including one that never started. `job.outcome` is set."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class RunWork:
+class RunExecutionRequest:
     """The inputs of a `WorkflowRun`.
 
     `task` holds what all jobs share, and `source` is the tar file of the submitted tree. `preset_outcome` and
@@ -58,28 +58,30 @@ class RunWork:
     workflow: WorkflowInstance
     source: Path | None
     store: ArtifactStore
-    known: Callable[[MatrixJob], JobOutcome | None] = lambda _: None
-    chosen: Callable[[PlannedJob], bool] = lambda _: True
+    preset_outcome: Callable[[MatrixJob], JobOutcome | None] = lambda _: None
+    is_selected: Callable[[PlannedJob], bool] = lambda _: True
     adapt: Callable[[PlannedJob], PlannedJob] = lambda job: job
 
 
 class WorkflowRun:
     """Executes a run. Implements `run_machine.JobDriver`."""
 
-    def __init__(self, request: RunWork, jobs: JobRunner, observer: Follower) -> None:
-        self._work = request
+    def __init__(self, request: RunExecutionRequest, jobs: JobRunner, observer: RunObserver) -> None:
+        self._request = request
         self._jobs = jobs
-        self._follower = observer
+        self._observer = observer
         self._cancellations: dict[MatrixJob, Cancellation] = {}
         self._nursery: trio.Nursery | None = None
-        self.machine = RunMachine(request.workflow, self, jobs.settings.jobs_max, request.known, request.chosen)
+        self.machine = RunMachine(
+            request.workflow, self, jobs.settings.jobs_max, request.preset_outcome, request.is_selected
+        )
 
     async def run(self) -> None:
         """Run all jobs. On cancellation, kill running jobs before exiting. DiskFailed is raised in an exception
         group.
         """
-        async with self._jobs.supervisors.held(), trio.open_nursery() as self._nursery:
-            self.machine.begin()
+        async with self._jobs.supervisors.hold(), trio.open_nursery() as self._nursery:
+            self.machine.start()
 
     def cancel(self, reason: str) -> None:
         """Cancel the run. Running jobs are interrupted and get a grace period for their `always()` steps."""
@@ -90,45 +92,47 @@ class WorkflowRun:
     def start(self, job: MatrixJob) -> None:
         assert self._nursery is not None
         self._cancellations[job] = Cancellation()
-        self._follower.began(job)
+        self._observer.on_job_started(job)
         self._nursery.start_soon(self._run_job, job)
 
     async def _run_job(self, job: MatrixJob) -> None:
-        log = self._follower.log(job)
-        denial = self._why_closed(job)
+        log = self._observer.open_log(job)
+        denial = self._check_environment_access(job)
         if denial:
-            log.line(f"##[error]{denial}")
+            log.handle_line(f"##[error]{denial}")
             outcome = JobOutcome("failure", denial)
         else:
-            outcome = await self._jobs.run(self._work_of(job, self._setting(job.workflow, job.planned, job.id), log))
+            outcome = await self._jobs.run(
+                self._build_job_request(job, self._build_config(job.workflow, job.planned, job.id), log)
+            )
         del self._cancellations[job]
-        self.machine.ended(job, outcome)
+        self.machine.finish_job(job, outcome)
 
-    def _why_closed(self, job: MatrixJob) -> str:
+    def _check_environment_access(self, job: MatrixJob) -> str:
         """Return why this run may not use the job's environment, or "" if it may."""
         if not job.workflow.submission.environments:
             return ""
-        from coterie_protocols.workflow.environments import why_closed
+        from coterie_protocols.workflow.environments import get_denial_reason
 
-        return why_closed(job.workflow.submission, job.planned, self._work.task.approved)
+        return get_denial_reason(job.workflow.submission, job.planned, self._request.task.approved)
 
-    def _work_of(self, job: MatrixJob, config: Setting, log: LogWriter) -> JobWork:
-        return JobWork(
-            setting=config,
-            job=self._work.adapt(job.planned),
-            source=self._work.source,
-            store=self._work.store,
+    def _build_job_request(self, job: MatrixJob, config: JobConfig, log: LogWriter) -> JobRequest:
+        return JobRequest(
+            config=config,
+            job=self._request.adapt(job.planned),
+            source=self._request.source,
+            store=self._request.store,
             log=log,
-            report=lambda title, depth: self._follower.step_began(job, title, depth),
-            on_step=lambda end: self._follower.step_ended(job, end),
+            report=lambda title, depth: self._observer.on_step_started(job, title, depth),
+            on_step=lambda end: self._observer.on_step_finished(job, end),
             cancellation=self._cancellations[job],
         )
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:
         self._cancellations[job].request(reason)
 
-    def settled(self, job: MatrixJob) -> None:
-        self._follower.settled(job)
+    def on_job_finished(self, job: MatrixJob) -> None:
+        self._observer.on_job_finished(job)
 
     # --- JobDriver: evaluation ---
 
@@ -136,21 +140,21 @@ class WorkflowRun:
         """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
         if job.if_ is None and workflow.cancelled is None and workflow.fully_succeeded.issuperset(job.needs_jobs):
             return None
-        return skipped(self._setting(workflow, job, job.id), job, workflow.cancelled is not None)
+        return evaluate_job_condition(self._build_config(workflow, job, job.id), job, workflow.cancelled is not None)
 
     def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
         """Expand a deferred job's matrix. Raise UserError on failure."""
         needs = {need: workflow.results[need] for need in workflow.planned[key][0].needs_jobs}
-        return expand_job(workflow.submission, key, needs_context(needs))
+        return expand_job(workflow.submission, key, build_needs_context(needs))
 
     def call(self, job: MatrixJob) -> WorkflowInstance:
         """Return the workflow that the job calls. Raise UserError on failure."""
         call, workflow = job.planned.call, job.workflow
         assert call is not None
         try:
-            config = self._setting(workflow, job.planned, job.id)
-            contexts = _call_contexts(config, job.planned)
-            submission = plan_call(workflow.submission, job.planned, call_arguments(call, contexts))
+            config = self._build_config(workflow, job.planned, job.id)
+            contexts = _build_call_contexts(config, job.planned)
+            submission = plan_call(workflow.submission, job.planned, evaluate_call_arguments(call, contexts))
             values = workflow.values
             if call.secrets is not None:
                 secret_contexts = {**contexts, "secrets": cast(Json, dict(config.secrets))}
@@ -162,34 +166,34 @@ class WorkflowRun:
             raise UserError(f"{call.uses}: {error}") from None
         return WorkflowInstance(submission, values, job)
 
-    def outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
+    def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
         """Evaluate the outputs of a called workflow. Raise UserError on failure."""
         templates = workflow.submission.plan.interface.outputs
         if not templates:
             return {}
         any_job = workflow.submission.plan.jobs[0]
-        contexts = condition_contexts(self._setting(workflow, any_job, any_job.id), any_job.job)
-        contexts["jobs"] = needs_context(workflow.results)
+        contexts = build_condition_contexts(self._build_config(workflow, any_job, any_job.id), any_job.job)
+        contexts["jobs"] = build_needs_context(workflow.results)
         try:
             return {name: interpolate(template, contexts) for name, template in templates.items()}
         except ExpressionError as error:
             raise UserError(str(error)) from None
 
-    def _setting(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> Setting:
+    def _build_config(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> JobConfig:
         needs = {need: workflow.results[need] for need in job.needs_jobs}
-        task = replace(self._work.task, task=id_, needs=needs, ancestors=workflow.ancestors_of(job))
-        secrets, variables, masker = workflow.values.general()
+        task = replace(self._request.task, task=id_, needs=needs, ancestors=workflow.get_ancestor_statuses(job))
+        secrets, variables, masker = workflow.values.get_defaults()
         if workflow.caller is not None:
-            masker = self._work.workflow.values.general()[2]
+            masker = self._request.workflow.values.get_defaults()[2]
             for value in secrets.values():
                 masker.add(value)
-        config = self._jobs.setting(task, workflow.submission)
+        config = self._jobs.build_config(task, workflow.submission)
         config = replace(config, secrets=secrets, variables=variables, masker=masker)
-        return workflow.values.in_environment(config, job)
+        return workflow.values.apply_environment(config, job)
 
 
-def _call_contexts(config: Setting, job: PlannedJob) -> dict[str, Json]:
-    contexts = condition_contexts(config, job.job)
+def _build_call_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:
+    contexts = build_condition_contexts(config, job.job)
     contexts["matrix"] = cast(Json, dict(job.matrix)) if job.matrix else None
-    contexts["strategy"] = strategy_context(job.strategy)
+    contexts["strategy"] = build_strategy_context(job.strategy)
     return contexts

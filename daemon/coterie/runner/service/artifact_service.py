@@ -12,13 +12,19 @@ from urllib.parse import quote
 
 import trio
 
-from coterie.formats.artifact_file import AS_IS, artifact_digest, artifact_number, check_artifact_name, single_file
+from coterie.formats.artifact_file import (
+    SINGLE_FILE_COMMENT,
+    check_artifact_name,
+    compute_artifact_digest,
+    compute_artifact_id,
+    find_single_file,
+)
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.upload_artifact import TAKEN, keep_artifact
-from coterie.runner.service.http import FilePart, RequestRefused
+from coterie.runner.built_in.upload_artifact import NAME_CONFLICT_MESSAGE, store_artifact
+from coterie.runner.service.http import FilePart, ToolkitHttpError
 from coterie.runner.service.storage import ServedDownload, Storage
-from coterie.system.wall_clock import rfc3339
+from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
@@ -42,10 +48,10 @@ class ArtifactService:
         try:
             check_artifact_name(name)
         except UserError as error:
-            raise RequestRefused(400, "invalid_argument", error.message) from None
-        if name in self._uploads or self._store.is_taken(name):
-            raise RequestRefused(409, "already_exists", TAKEN)
-        key, url = self._storage.upload_url()
+            raise ToolkitHttpError(400, "invalid_argument", error.message) from None
+        if name in self._uploads or self._store.has_artifact(name):
+            raise ToolkitHttpError(409, "already_exists", NAME_CONFLICT_MESSAGE)
+        key, url = self._storage.create_upload()
         self._uploads[name] = key, request.get("mime_type", ZIP) == ZIP
         return {"ok": True, "signed_upload_url": url}
 
@@ -53,44 +59,44 @@ class ArtifactService:
         """Store an uploaded artifact. Raise ToolkitHttpError on failure."""
         name = str(request.get("name", ""))
         key, is_zip = self._uploads.pop(name, ("", True))
-        file = self._storage.uploaded(key or "none")
+        file = self._storage.get_uploaded_file(key or "none")
         try:
             if not is_zip:
-                await trio.to_thread.run_sync(_wrap, file, name)
-            artifact = await keep_artifact(self._store, name, file, overwrite=False)
+                await trio.to_thread.run_sync(_wrap_in_zip, file, name)
+            artifact = await store_artifact(self._store, name, file, overwrite=False)
         except (ActionFailed, UserError) as error:
-            raise RequestRefused(400, "failed_precondition", str(error)) from None
+            raise ToolkitHttpError(400, "failed_precondition", str(error)) from None
         finally:
-            self._storage.forget(key)
-        return {"ok": True, "artifact_id": str(artifact_number(artifact))}
+            self._storage.delete_upload(key)
+        return {"ok": True, "artifact_id": str(compute_artifact_id(artifact))}
 
     async def list_artifacts(self, request: dict[str, Any]) -> dict[str, Any]:
         """List the run's artifacts, optionally filtered by name or ID."""
         name, number = request.get("name_filter"), request.get("id_filter")
         matching = [
             artifact
-            for artifact in self._store.artifacts()
+            for artifact in self._store.list_artifacts()
             if name in (None, artifact.name)
-            and str(number or artifact_number(artifact)) == str(artifact_number(artifact))
+            and str(number or compute_artifact_id(artifact)) == str(compute_artifact_id(artifact))
         ]
         is_filtered = name is not None or number is not None
-        return {"artifacts": [await self._listed(artifact, is_filtered) for artifact in matching]}
+        return {"artifacts": [await self._describe(artifact, is_filtered) for artifact in matching]}
 
-    async def _listed(self, artifact: Artifact, needs_digest: bool) -> dict[str, Any]:
+    async def _describe(self, artifact: Artifact, needs_digest: bool) -> dict[str, Any]:
         """Describe an artifact for the client.
 
         Computing a missing digest requires fetching the artifact, so this is done only with `needs_digest`, when the
         client is about to download it anyway.
         """
-        description = {**self._ids, "database_id": str(artifact_number(artifact)), "name": artifact.name}
+        description = {**self._ids, "database_id": str(compute_artifact_id(artifact)), "name": artifact.name}
         description["size"] = str(artifact.size_bytes)
         if artifact.created_ms:
-            description["created_at"] = rfc3339(artifact.created_ms)
+            description["created_at"] = format_rfc3339(artifact.created_ms)
         digest = artifact.digest or self._digests.get(artifact.blob, "")
         if needs_digest and not digest:
             with suppress(UserError):  # the download request will report the error
-                file = await self._store.bring(artifact.blob)
-                digest = self._digests[artifact.blob] = await trio.to_thread.run_sync(artifact_digest, file)
+                file = await self._store.fetch(artifact.blob)
+                digest = self._digests[artifact.blob] = await trio.to_thread.run_sync(compute_artifact_digest, file)
         return {**description, "digest": f"sha256:{digest}"} if digest else description
 
     async def get_signed_artifact_url(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -98,37 +104,39 @@ class ArtifactService:
         name = str(request.get("name", ""))
         artifact = self._find(name)
         if artifact is None:
-            raise RequestRefused(404, "not_found", f"no artifact {name!r} in this run")
+            raise ToolkitHttpError(404, "not_found", f"no artifact {name!r} in this run")
         try:
-            file = await self._store.bring(artifact.blob)
+            file = await self._store.fetch(artifact.blob)
         except UserError as error:
-            raise RequestRefused(404, "not_found", error.message) from None
-        return {"signed_url": self._storage.download_url(await trio.to_thread.run_sync(_download, file, name))}
+            raise ToolkitHttpError(404, "not_found", error.message) from None
+        return {
+            "signed_url": self._storage.create_download_url(await trio.to_thread.run_sync(_build_download, file, name))
+        }
 
     async def delete_artifact(self, request: dict[str, Any]) -> dict[str, Any]:
         """Remove an artifact from the run. Raise ToolkitHttpError if it does not exist."""
         artifact = self._find(str(request.get("name", "")))
         if artifact is None:
-            raise RequestRefused(404, "not_found", "no such artifact in this run")
-        self._store.drop_artifact(artifact.name)
-        return {"ok": True, "artifact_id": str(artifact_number(artifact))}
+            raise ToolkitHttpError(404, "not_found", "no such artifact in this run")
+        self._store.delete_artifact(artifact.name)
+        return {"ok": True, "artifact_id": str(compute_artifact_id(artifact))}
 
     def _find(self, name: str) -> Artifact | None:
-        return next((artifact for artifact in self._store.artifacts() if artifact.name == name), None)
+        return next((artifact for artifact in self._store.list_artifacts() if artifact.name == name), None)
 
 
-def _wrap(file: Path, name: str) -> None:
+def _wrap_in_zip(file: Path, name: str) -> None:
     """Replace `file` with a zip file that is marked as wrapping a single file."""
     zip_path = file.with_name(f"{file.name}.zip")
     with zipfile.ZipFile(zip_path, "w", zipfile.ZIP_STORED) as archive:
-        archive.comment = AS_IS
+        archive.comment = SINGLE_FILE_COMMENT
         archive.write(file, name)
     zip_path.replace(file)
 
 
-def _download(file: Path, name: str) -> ServedDownload:
+def _build_download(file: Path, name: str) -> ServedDownload:
     """Return the download for an artifact: the zip file, or the single file that it wraps."""
-    single = single_file(file)
+    single = find_single_file(file)
     if single is None:
         disposition = f"attachment; filename*=UTF-8''{quote(name)}.zip"
         part = FilePart(file, 0, os.path.getsize(file))

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.runner.service.http import FilePart
-from coterie.system.disk import disk_errors
+from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
@@ -25,7 +25,7 @@ PACKS_MAX: Final = 4
 PACK_BYTES_MAX: Final = 1024**3
 SMALL_BYTES_MAX: Final = 16 * 1024**2
 ENTRIES_MAX: Final = 20_000
-_LIST_BYTES_MAX: Final = 16 * 1024**2
+_INDEX_BYTES_MAX: Final = 16 * 1024**2
 _LENGTH_BYTES: Final = 8
 _CHUNK_BYTES: Final = 1024 * 1024
 
@@ -39,7 +39,7 @@ class Pack:
     entries: dict[Cache, FilePart] = field(default_factory=dict[Cache, FilePart])
     _size: int = 0
 
-    def has_room(self, size: int) -> bool:
+    def has_capacity(self, size: int) -> bool:
         """Return whether a cache of `size` bytes still fits."""
         return self._size + size <= min(self.bytes_max, PACK_BYTES_MAX) and len(self.entries) < ENTRIES_MAX
 
@@ -52,17 +52,17 @@ class Pack:
     def finish(self, used: Mapping[Cache, FilePart]) -> None:
         """Add the entries that the job `used` from earlier packs, as far as they fit, and write the index. Blocks."""
         for cache, part in used.items():
-            if cache not in self.entries and self.has_room(part.length):
+            if cache not in self.entries and self.has_capacity(part.length):
                 self.add(cache, part)
         index = [[entry.key, entry.version, part.start, part.length] for entry, part in self.entries.items()]
         text = json.dumps(index).encode()
-        with disk_errors(self.path), self.path.open("ab") as out:
+        with translate_disk_errors(self.path), self.path.open("ab") as out:
             out.write(text + len(text).to_bytes(_LENGTH_BYTES))
 
 
 def copy_part(part: FilePart, dest: Path) -> None:
     """Append a byte range of a file to `dest`. This call blocks. Raise DiskFailed on failure."""
-    with disk_errors(dest), dest.open("ab") as out, part.path.open("rb") as source:
+    with translate_disk_errors(dest), dest.open("ab") as out, part.path.open("rb") as source:
         source.seek(part.start)
         remaining = part.length
         while chunk := source.read(min(_CHUNK_BYTES, remaining)):
@@ -76,18 +76,20 @@ def read_pack_untrusted(path: Path, scope: str) -> dict[Cache, FilePart]:
     with path.open("rb") as file:
         file.seek(max(end, 0))
         length = int.from_bytes(file.read(_LENGTH_BYTES))
-        if not 0 < length <= min(end, _LIST_BYTES_MAX):
+        if not 0 < length <= min(end, _INDEX_BYTES_MAX):
             raise BadMessage("the cache pack has no index")
         file.seek(end - length)
         try:
             index: Any = json.loads(file.read(length))
-            entries = [_entry(path, scope, end - length, *fields) for fields in index[:ENTRIES_MAX]]
+            entries = [_parse_entry(path, scope, end - length, *fields) for fields in index[:ENTRIES_MAX]]
         except (ValueError, TypeError, RecursionError) as error:
             raise BadMessage(f"the cache pack has an invalid index: {error}") from None
     return dict(entries)
 
 
-def _entry(path: Path, scope: str, end: int, key: Any, version: Any, start: Any, length: Any) -> tuple[Cache, FilePart]:
+def _parse_entry(
+    path: Path, scope: str, end: int, key: Any, version: Any, start: Any, length: Any
+) -> tuple[Cache, FilePart]:
     has_valid_types = isinstance(key, str) and isinstance(version, str) and type(start) is int and type(length) is int
     if not has_valid_types or not 0 <= start <= start + length <= end:
         raise ValueError("an entry is malformed or out of bounds")

@@ -14,11 +14,11 @@ import trio
 CHUNK_BYTES: Final = 256 * 1024
 BODY_BYTES_MAX: Final = 1024 * 1024
 IDLE_S_MAX: Final = 300.0
-STRANGERS_MAX: Final = 16
-STRANGER_S_MAX: Final = 30.0
+UNTRUSTED_CONNECTIONS_MAX: Final = 16
+UNTRUSTED_CONNECTION_S_MAX: Final = 30.0
 
 
-class RequestRefused(Exception):
+class ToolkitHttpError(Exception):
     """An error response. The toolkit displays the message, which is sent as `msg`."""
 
     def __init__(self, status: int, code: str, message: str) -> None:
@@ -36,23 +36,23 @@ class HttpRequest:
     headers: Mapping[str, str]
     body: AsyncIterator[bytes]
 
-    async def whole(self) -> bytes:
+    async def read_body(self) -> bytes:
         """Read the whole body. Raise ToolkitHttpError if it exceeds BODY_BYTES_MAX."""
         data = b""
         async for chunk in self.body:
             data += chunk
             if len(data) > BODY_BYTES_MAX:
-                raise RequestRefused(413, "resource_exhausted", f"the request body exceeds {BODY_BYTES_MAX} bytes")
+                raise ToolkitHttpError(413, "resource_exhausted", f"the request body exceeds {BODY_BYTES_MAX} bytes")
         return data
 
-    async def json(self) -> dict[str, Any]:
+    async def read_json(self) -> dict[str, Any]:
         """Parse the body as a JSON object, allowing unknown keys. Raise ToolkitHttpError if it is invalid."""
         try:
-            value: object = json.loads(await self.whole() or b"{}")
+            value: object = json.loads(await self.read_body() or b"{}")
         except ValueError as error:
-            raise RequestRefused(400, "malformed", f"the request body is not valid JSON: {error}") from None
+            raise ToolkitHttpError(400, "malformed", f"the request body is not valid JSON: {error}") from None
         if not isinstance(value, dict):
-            raise RequestRefused(400, "malformed", "the request body is not a JSON object")
+            raise ToolkitHttpError(400, "malformed", "the request body is not a JSON object")
         return cast("dict[str, Any]", value)
 
 
@@ -74,23 +74,23 @@ class Response:
     body: bytes | FilePart = b""
 
 
-Answer = Callable[[HttpRequest], Awaitable[Response]]
+RequestHandler = Callable[[HttpRequest], Awaitable[Response]]
 
 
-def json_response(value: object, status: int = 200) -> Response:
+def build_json_response(value: object, status: int = 200) -> Response:
     return Response(status, {"content-type": "application/json"}, json.dumps(value).encode())
 
 
-async def serve_strangers(
+async def serve_untrusted(
     listeners: list[trio.SocketListener],
-    handler: Answer,
+    handler: RequestHandler,
     wrap_stream: Callable[[trio.SocketStream], trio.abc.Stream | None] = lambda stream: stream,
 ) -> None:
     """Serve untrusted clients until cancelled, limiting the number and duration of connections.
 
     `wrap_stream` adds TLS. If it returns None, the connection is closed.
     """
-    slots = trio.Semaphore(STRANGERS_MAX)
+    slots = trio.Semaphore(UNTRUSTED_CONNECTIONS_MAX)
 
     async def serve(stream: trio.SocketStream) -> None:
         wrapped = wrap_stream(stream) if slots.value else None
@@ -98,13 +98,13 @@ async def serve_strangers(
             await trio.aclose_forcefully(stream)
             return
         async with slots:
-            with trio.move_on_after(STRANGER_S_MAX):
+            with trio.move_on_after(UNTRUSTED_CONNECTION_S_MAX):
                 await serve_connection(wrapped, handler)
 
     await trio.serve_listeners(serve, listeners)
 
 
-async def serve_connection(stream: trio.abc.Stream, handler: Answer) -> None:
+async def serve_connection(stream: trio.abc.Stream, handler: RequestHandler) -> None:
     """Serve the requests of one connection until the client closes it or violates the protocol.
 
     Invalid input closes only this connection.
@@ -114,10 +114,10 @@ async def serve_connection(stream: trio.abc.Stream, handler: Answer) -> None:
         try:
             while True:
                 with trio.fail_after(IDLE_S_MAX):
-                    event = await _next(connection, stream)
+                    event = await _receive_event(connection, stream)
                 if not isinstance(event, h11.Request):
                     return
-                await _answer_one(connection, stream, event, handler)
+                await _handle_request(connection, stream, event, handler)
                 if connection.our_state is not h11.DONE or connection.their_state is not h11.DONE:
                     return
                 connection.start_next_cycle()
@@ -129,7 +129,7 @@ async def serve_connection(stream: trio.abc.Stream, handler: Answer) -> None:
             structlog.get_logger(__name__).exception("connection handler failed")
 
 
-async def _next(connection: h11.Connection, stream: trio.abc.Stream) -> object:
+async def _receive_event(connection: h11.Connection, stream: trio.abc.Stream) -> object:
     while True:
         event = connection.next_event()
         if event is not h11.NEED_DATA:
@@ -139,24 +139,26 @@ async def _next(connection: h11.Connection, stream: trio.abc.Stream) -> object:
         connection.receive_data(bytes(await stream.receive_some(CHUNK_BYTES)))
 
 
-async def _body(connection: h11.Connection, stream: trio.abc.Stream) -> AsyncIterator[bytes]:
-    while isinstance(event := await _next(connection, stream), h11.Data):
+async def _iter_body(connection: h11.Connection, stream: trio.abc.Stream) -> AsyncIterator[bytes]:
+    while isinstance(event := await _receive_event(connection, stream), h11.Data):
         yield bytes(event.data)
 
 
-async def _answer_one(connection: h11.Connection, stream: trio.abc.Stream, event: h11.Request, handler: Answer) -> None:
+async def _handle_request(
+    connection: h11.Connection, stream: trio.abc.Stream, event: h11.Request, handler: RequestHandler
+) -> None:
     try:
         target = urlsplit(event.target.decode("ascii", "replace"))
     except ValueError as error:
         raise h11.RemoteProtocolError(f"invalid request target: {error}") from None
     headers = {name.decode("ascii").lower(): value.decode("latin-1") for name, value in event.headers}
-    body = _body(connection, stream)
+    body = _iter_body(connection, stream)
     query = dict(parse_qsl(target.query, keep_blank_values=True))
     request = HttpRequest(event.method.decode("ascii"), unquote(target.path), query, headers, body)
     try:
         response = await handler(request)
-    except RequestRefused as error:
-        response = json_response({"code": error.code, "msg": str(error)}, error.status)
+    except ToolkitHttpError as error:
+        response = build_json_response({"code": error.code, "msg": str(error)}, error.status)
     async for _ in body:  # drain the unread body
         pass
     length = response.body.length if isinstance(response.body, FilePart) else len(response.body)

@@ -8,29 +8,33 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.formats.protobuf import fields_untrusted, sized, varint
+from coterie_protocols.formats.protobuf import encode_varint, iter_fields_untrusted, prefix_with_length
 
 PROTOBUF: Final = "application/protobuf"
-_TEXT: Final = 2
+_STRING_WIRE_TYPE: Final = 2
 """The protobuf wire type of strings. Integers have wire type 0."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Form:
+class _CallSchema:
     """The field numbers of a call's request and response. All request fields are strings.
 
     `repeated` names the repeated fields. Unlisted fields, such as the caller's repository metadata, are ignored.
     """
 
-    given: Mapping[int, str]
-    answer: Mapping[str, int]
+    request_fields: Mapping[int, str]
+    response_fields: Mapping[str, int]
     repeated: frozenset[str] = frozenset()
 
 
-_FORMS: Final = {
-    "CacheService/CreateCacheEntry": _Form({2: "key", 3: "version"}, {"ok": 1, "signed_upload_url": 2, "message": 3}),
-    "CacheService/FinalizeCacheEntryUpload": _Form({2: "key", 4: "version"}, {"ok": 1, "entry_id": 2, "message": 3}),
-    "CacheService/GetCacheEntryDownloadURL": _Form(
+_SCHEMAS: Final = {
+    "CacheService/CreateCacheEntry": _CallSchema(
+        {2: "key", 3: "version"}, {"ok": 1, "signed_upload_url": 2, "message": 3}
+    ),
+    "CacheService/FinalizeCacheEntryUpload": _CallSchema(
+        {2: "key", 4: "version"}, {"ok": 1, "entry_id": 2, "message": 3}
+    ),
+    "CacheService/GetCacheEntryDownloadURL": _CallSchema(
         {2: "key", 3: "restore_keys", 4: "version"},
         {"ok": 1, "signed_download_url": 2, "matched_key": 3},
         frozenset({"restore_keys"}),
@@ -40,10 +44,10 @@ _FORMS: Final = {
 
 def read_call_untrusted(call: str, data: bytes) -> dict[str, Any]:
     """Decode a request into the same form as its JSON encoding. Raise BadMessage if it is invalid or unknown."""
-    schema = _form(call)
+    schema = _get_schema(call)
     request: dict[str, Any] = {name: [] for name in schema.repeated}
-    for number, value in fields_untrusted(data):
-        name = schema.given.get(number)
+    for number, value in iter_fields_untrusted(data):
+        name = schema.request_fields.get(number)
         if name is None or not isinstance(value, bytes):
             continue
         text = value.decode("utf-8", "replace")
@@ -54,18 +58,18 @@ def read_call_untrusted(call: str, data: bytes) -> dict[str, Any]:
     return request
 
 
-def write_answer(call: str, response: Mapping[str, Any]) -> bytes:
+def encode_response(call: str, response: Mapping[str, Any]) -> bytes:
     """Encode a response. Integers that are strings in JSON are encoded as varints."""
-    numbers, encoded = _form(call).answer, b""
+    numbers, encoded = _get_schema(call).response_fields, b""
     for name, value in response.items():
         if isinstance(value, bool) or name == "entry_id":
-            encoded += varint(numbers[name] << 3) + varint(int(value))
+            encoded += encode_varint(numbers[name] << 3) + encode_varint(int(value))
         else:
-            encoded += varint(numbers[name] << 3 | _TEXT) + sized(str(value).encode())
+            encoded += encode_varint(numbers[name] << 3 | _STRING_WIRE_TYPE) + prefix_with_length(str(value).encode())
     return encoded
 
 
-def _form(call: str) -> _Form:
-    if call not in _FORMS:
+def _get_schema(call: str) -> _CallSchema:
+    if call not in _SCHEMAS:
         raise BadMessage(f"{call} supports only JSON")
-    return _FORMS[call]
+    return _SCHEMAS[call]

@@ -18,10 +18,10 @@ import trio
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.service.artifact_service import ArtifactService
 from coterie.runner.service.cache_pack import Pack
-from coterie.runner.service.cache_service import REST, CacheService
-from coterie.runner.service.http import HttpRequest, RequestRefused, Response, json_response, serve_connection
-from coterie.runner.service.protobuf_calls import PROTOBUF, read_call_untrusted, write_answer
-from coterie.runner.service.storage import PATH, Storage
+from coterie.runner.service.cache_service import REST_PREFIX, CacheService
+from coterie.runner.service.http import HttpRequest, Response, ToolkitHttpError, build_json_response, serve_connection
+from coterie.runner.service.protobuf_calls import PROTOBUF, encode_response, read_call_untrusted
+from coterie.runner.service.storage import STORAGE_PREFIX, Storage
 from coterie.system.disk import make_private_dir
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import BadMessage, UserError
@@ -32,10 +32,10 @@ BRIDGE: Final = "docker0"
 """The bridge interface that Docker creates for its containers."""
 TOKEN_S: Final = 30 * 24 * 3600
 """The token's lifetime, longer than any job. The service stops with its job anyway."""
-CLOCKS_APART_S_MAX: Final = 3600
+CLOCK_SKEW_S_MAX: Final = 3600
 """The tolerated clock skew. A builder may run in a virtual machine with a different clock."""
 _READ, _WRITE = 1, 2
-_LAST: Final = {"connection": "close"}
+_CLOSE_HEADER: Final = {"connection": "close"}
 """actions/cache v2 and v3 leave responses unread, and would hang on the open connections after saving."""
 _Call = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 
@@ -80,16 +80,16 @@ class ToolkitService:
         self._open_port = open_port
         self._nursery: trio.Nursery
         self._store = store
-        self._folder = directory
+        self._directory = directory
         self._run, self._job = run, hashlib.sha256(job.encode()).hexdigest()[:32]
         self._scopes = scopes
-        self._starting = trio.Lock()
+        self._start_lock = trio.Lock()
         self._caches: CacheService | None = None
         self._variables: Mapping[str, str] = {}
-        self.token = _token(self._run, self._job, scopes)
+        self.token = _create_token(self._run, self._job, scopes)
 
     @asynccontextmanager
-    async def opened(self) -> AsyncGenerator[Self]:
+    async def open(self) -> AsyncGenerator[Self]:
         """Allow the service to start within this context. On exit, stop it and remove its files."""
         async with trio.open_nursery() as self._nursery:
             try:
@@ -100,7 +100,7 @@ class ToolkitService:
                 self._nursery.cancel_scope.cancel()
         if self._variables:
             with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(shutil.rmtree, self._folder)
+                await trio.to_thread.run_sync(shutil.rmtree, self._directory)
 
     async def _finish(self, caches: CacheService) -> None:
         try:
@@ -110,24 +110,24 @@ class ToolkitService:
 
             structlog.get_logger(__name__).warning("failed to store caches", job=self._job, reason=error.message)
 
-    async def variables(self) -> Mapping[str, str]:
+    async def get_variables(self) -> Mapping[str, str]:
         """Start the service if necessary, and return the variables through which actions find it.
 
         Raise DiskFailed or JobStepFailed on failure.
         """
-        async with self._starting:
+        async with self._start_lock:
             if not self._variables:
                 self._variables = await self._start()
         return self._variables
 
     async def _start(self) -> Mapping[str, str]:
-        make_private_dir(self._folder)
+        make_private_dir(self._directory)
         [listener] = await trio.open_tcp_listeners(0, host=self._address)
         port = listener.socket.getsockname()[1]
         await self._open_port(port)
         url = f"http://{self._address}:{port}"
-        storage = Storage(self._folder, url, self._bytes_max)
-        pack = Pack(self._folder / "pack", self._bytes_max)
+        storage = Storage(self._directory, url, self._bytes_max)
+        pack = Pack(self._directory / "pack", self._bytes_max)
         self._caches = CacheService(self._store, storage, self._scopes, pack, self._is_secret)
         artifacts = ArtifactService(self._store, storage, self._run, self._job)
         routes = _Routes(artifacts, self._caches, storage, self.token)
@@ -157,31 +157,31 @@ class _Routes:
         }
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        await serve_connection(stream, self._answer)
+        await serve_connection(stream, self._dispatch)
 
-    async def _answer(self, request: HttpRequest) -> Response:
+    async def _dispatch(self, request: HttpRequest) -> Response:
         try:
-            if request.path.startswith(PATH):
-                return await self._storage.answer(request)
+            if request.path.startswith(STORAGE_PREFIX):
+                return await self._storage.handle_request(request)
             if not hmac.compare_digest(request.headers.get("authorization", "").encode(), self._authorization):
-                raise RequestRefused(401, "unauthenticated", "invalid token for this job")
-            if request.path.startswith(REST):
-                response = await self._caches.answer(request)
-                return replace(response, headers={**response.headers, **_LAST})
+                raise ToolkitHttpError(401, "unauthenticated", "invalid token for this job")
+            if request.path.startswith(REST_PREFIX):
+                response = await self._caches.handle_rest_request(request)
+                return replace(response, headers={**response.headers, **_CLOSE_HEADER})
             name = request.path.removeprefix(_TWIRP)
             if name not in self._calls:
-                raise RequestRefused(404, "bad_route", f"no route for {request.method} {request.path}")
+                raise ToolkitHttpError(404, "bad_route", f"no route for {request.method} {request.path}")
             if request.headers.get("content-type") != PROTOBUF:
-                return json_response(await self._calls[name](await request.json()))
-            result = await self._calls[name](read_call_untrusted(name, await request.whole()))
-            return Response(200, {"content-type": PROTOBUF}, write_answer(name, result))
+                return build_json_response(await self._calls[name](await request.read_json()))
+            result = await self._calls[name](read_call_untrusted(name, await request.read_body()))
+            return Response(200, {"content-type": PROTOBUF}, encode_response(name, result))
         except BadMessage as error:
-            raise RequestRefused(400, "malformed", str(error)) from None
+            raise ToolkitHttpError(400, "malformed", str(error)) from None
         except UserError as error:  # a disk error
-            raise RequestRefused(507, "resource_exhausted", error.message) from None
+            raise ToolkitHttpError(507, "resource_exhausted", error.message) from None
 
 
-def _token(run: str, job: str, scopes: Sequence[str]) -> str:
+def _create_token(run: str, job: str, scopes: Sequence[str]) -> str:
     """Create a JSON Web Token (RFC 7519). Clients parse it, but the service treats it as an opaque secret.
 
     The signature is random. GitHub's toolkit reads `scp`; BuildKit reads the cache scopes and the validity period.
@@ -195,7 +195,7 @@ def _token(run: str, job: str, scopes: Sequence[str]) -> str:
     body = {
         "scp": f"Actions.Results:{run}:{job}",
         "ac": json.dumps(access),
-        "nbf": now - CLOCKS_APART_S_MAX,
+        "nbf": now - CLOCK_SKEW_S_MAX,
         "exp": now + TOKEN_S,
         "jti": secrets.token_hex(16),
     }

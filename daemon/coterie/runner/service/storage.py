@@ -15,16 +15,16 @@ from typing import Final
 
 import trio
 
-from coterie.runner.service.http import FilePart, HttpRequest, RequestRefused, Response
-from coterie.system.disk import disk_errors
+from coterie.runner.service.http import FilePart, HttpRequest, Response, ToolkitHttpError
+from coterie.system.disk import translate_disk_errors
 
-PATH: Final = "/storage/job/"  # Azure's client expects an account and a container
+STORAGE_PREFIX: Final = "/storage/job/"  # Azure's client expects an account and a container
 UPLOAD_BYTES_MAX: Final = 20 * 1024**3
 LIST_BYTES_MAX: Final = 16 * 1024**2
 """The maximum size of a block list. Azure allows 50,000 blocks with 64-byte names."""
 _BLOCK: Final = re.compile(r"<(?:Latest|Uncommitted|Committed)>([^<]*)</")
 _RANGE: Final = re.compile(r"bytes=(\d+)-(\d*)")
-_STORED: Final = {
+_AZURE_HEADERS: Final = {
     "etag": '"0"',
     "last-modified": "Thu, 01 Jan 1970 00:00:00 GMT",
     "x-ms-version": "2024-11-04",
@@ -48,102 +48,102 @@ class Storage:
     """
 
     def __init__(self, directory: Path, base_url: str, bytes_max: int = UPLOAD_BYTES_MAX) -> None:
-        self._folder = directory
+        self._directory = directory
         self._bytes_max = min(bytes_max, UPLOAD_BYTES_MAX)
         self._base_url = base_url
         self._downloads: dict[str, ServedDownload] = {}
         self._uploads: dict[str, int] = {}
         self._uploaded_bytes = 0
 
-    def upload_url(self) -> tuple[str, str]:
+    def create_upload(self) -> tuple[str, str]:
         """Register an upload and return its key and URL."""
         key = secrets.token_hex(16)
         self._uploads[key] = 0
-        return key, self._url(key)
+        return key, self._build_url(key)
 
-    def download_url(self, download: ServedDownload) -> str:
+    def create_download_url(self, download: ServedDownload) -> str:
         """Register a download and return its URL."""
         key = secrets.token_hex(16)
         self._downloads[key] = download
-        return self._url(key)
+        return self._build_url(key)
 
-    def uploaded(self, key: str) -> Path:
+    def get_uploaded_file(self, key: str) -> Path:
         """Return the file of an upload. Raise ToolkitHttpError if nothing was uploaded."""
-        file = self._folder / key
+        file = self._directory / key
         if not file.is_file():
-            raise RequestRefused(400, "failed_precondition", "nothing has been uploaded")
+            raise ToolkitHttpError(400, "failed_precondition", "nothing has been uploaded")
         return file
 
-    def forget(self, key: str) -> None:
+    def delete_upload(self, key: str) -> None:
         self._uploaded_bytes -= self._uploads.pop(key, 0)
-        (self._folder / key).unlink(missing_ok=True)
+        (self._directory / key).unlink(missing_ok=True)
 
-    def _url(self, key: str) -> str:
-        return f"{self._base_url}{PATH}{key}?sig={key}"
+    def _build_url(self, key: str) -> str:
+        return f"{self._base_url}{STORAGE_PREFIX}{key}?sig={key}"
 
-    async def answer(self, request: HttpRequest) -> Response:
+    async def handle_request(self, request: HttpRequest) -> Response:
         """Handle an upload or download request. Raise ToolkitHttpError on failure."""
-        key = request.path.removeprefix(PATH)
+        key = request.path.removeprefix(STORAGE_PREFIX)
         if request.method in ("GET", "HEAD") and key in self._downloads:
             await trio.lowlevel.checkpoint()
             return _serve(self._downloads[key], request.headers)
         if request.method != "PUT" or key not in self._uploads:
-            raise RequestRefused(404, "not_found", "no upload or download exists at this URL")
+            raise ToolkitHttpError(404, "not_found", "no upload or download exists at this URL")
         match request.query.get("comp"):
             case "block":
-                await self._write(key, self._block(key, request.query.get("blockid", "")), request.body)
+                await self._write(key, self._get_block_path(key, request.query.get("blockid", "")), request.body)
             case "blocklist":
-                await trio.to_thread.run_sync(self._join, key, await _whole(request.body))
+                await trio.to_thread.run_sync(self._join_blocks, key, await _read_block_list(request.body))
             case _:
-                await self._write(key, self._folder / key, request.body)
-        return Response(201, {**_STORED, "x-ms-request-server-encrypted": "true"})
+                await self._write(key, self._directory / key, request.body)
+        return Response(201, {**_AZURE_HEADERS, "x-ms-request-server-encrypted": "true"})
 
     async def write_at(self, key: str, start: int, chunks: AsyncIterator[bytes]) -> None:
         """Write part of an upload at offset `start`. Parts may arrive concurrently.
 
         Raise ToolkitHttpError or DiskFailed on failure.
         """
-        (self._folder / key).touch()
-        await self._write(key, self._folder / key, chunks, start)
+        (self._directory / key).touch()
+        await self._write(key, self._directory / key, chunks, start)
 
     async def _write(self, key: str, file: Path, chunks: AsyncIterator[bytes], start: int | None = None) -> None:
-        with disk_errors(self._folder):
+        with translate_disk_errors(self._directory):
             async with await trio.open_file(file, "wb" if start is None else "r+b") as out:
                 await out.seek(start or 0)
                 async for chunk in chunks:
                     if key not in self._uploads:
-                        raise RequestRefused(404, "not_found", "the upload is no longer open")
+                        raise ToolkitHttpError(404, "not_found", "the upload is no longer open")
                     self._uploads[key] += len(chunk)
                     self._uploaded_bytes += len(chunk)
                     if self._uploaded_bytes > self._bytes_max:
-                        raise RequestRefused(
+                        raise ToolkitHttpError(
                             413, "resource_exhausted", f"uploads exceed the limit of {self._bytes_max} bytes"
                         )
                     await out.write(chunk)
 
-    def _block(self, key: str, id_: str) -> Path:
-        return self._folder / f"{key}.{hashlib.sha256(id_.encode()).hexdigest()[:32]}"
+    def _get_block_path(self, key: str, id_: str) -> Path:
+        return self._directory / f"{key}.{hashlib.sha256(id_.encode()).hexdigest()[:32]}"
 
-    def _join(self, key: str, block_list: bytes) -> None:
+    def _join_blocks(self, key: str, block_list: bytes) -> None:
         """Concatenate the blocks of an upload, deleting each one as soon as it has been copied."""
         ids = _BLOCK.findall(block_list.decode("utf-8", "replace"))
-        with disk_errors(self._folder), (self._folder / key).open("wb") as out:
+        with translate_disk_errors(self._directory), (self._directory / key).open("wb") as out:
             for id_ in ids:
-                block = self._block(key, id_)
+                block = self._get_block_path(key, id_)
                 if not block.is_file():
-                    raise RequestRefused(400, "invalid_argument", "InvalidBlockList: a block was never uploaded")
+                    raise ToolkitHttpError(400, "invalid_argument", "InvalidBlockList: a block was never uploaded")
                 with block.open("rb") as source:
                     shutil.copyfileobj(source, out)
                 block.unlink()
 
 
-async def _whole(body: AsyncIterator[bytes]) -> bytes:
+async def _read_block_list(body: AsyncIterator[bytes]) -> bytes:
     """Read a block list. Raise ToolkitHttpError if it exceeds LIST_BYTES_MAX."""
     data = bytearray()
     async for chunk in body:
         data += chunk
         if len(data) > LIST_BYTES_MAX:
-            raise RequestRefused(413, "resource_exhausted", f"the block list exceeds {LIST_BYTES_MAX} bytes")
+            raise ToolkitHttpError(413, "resource_exhausted", f"the block list exceeds {LIST_BYTES_MAX} bytes")
     return bytes(data)
 
 
@@ -153,7 +153,7 @@ def _serve(download: ServedDownload, headers: Mapping[str, str]) -> Response:
         "content-type": "application/octet-stream",
         "accept-ranges": "bytes",
         "x-ms-blob-type": "BlockBlob",
-        **_STORED,
+        **_AZURE_HEADERS,
         **download.headers,
     }
     range_match = _RANGE.fullmatch(headers.get("x-ms-range") or headers.get("range") or "")
@@ -161,6 +161,6 @@ def _serve(download: ServedDownload, headers: Mapping[str, str]) -> Response:
         return Response(200, response_headers, part)
     first, last = int(range_match[1]), min(int(range_match[2] or part.length), part.length - 1)
     if first > last:
-        raise RequestRefused(416, "out_of_range", f"the range is outside the file, which has {part.length} bytes")
+        raise ToolkitHttpError(416, "out_of_range", f"the range is outside the file, which has {part.length} bytes")
     response_headers["content-range"] = f"bytes {first}-{last}/{part.length}"
     return Response(206, response_headers, FilePart(part.path, part.start + first, last - first + 1))

@@ -10,17 +10,17 @@ from typing import Final
 
 import trio
 
-from coterie.runner.steps.step_use import JobStepFailed, StepUse
+from coterie.runner.steps.step_use import JobStepFailed, StepInstance
 
-AT_ONCE_MAX: Final = 10
+CONCURRENT_MAX: Final = 10
 """The maximum number of concurrent background steps. Further ones are queued."""
 
 
 @dataclass(slots=True)
-class _Started:
-    use: StepUse
+class _BackgroundStep:
+    use: StepInstance
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    ended: trio.Event = field(default_factory=trio.Event)
+    finished: trio.Event = field(default_factory=trio.Event)
     is_stopped: bool = False
     is_waited_for: bool = False
 
@@ -30,8 +30,8 @@ class BackgroundSteps:
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
-        self._room = trio.Semaphore(AT_ONCE_MAX)
-        self._started: dict[str, _Started] = {}
+        self._slots = trio.Semaphore(CONCURRENT_MAX)
+        self._started: dict[str, _BackgroundStep] = {}
 
     @property
     def has_unawaited(self) -> bool:
@@ -39,31 +39,33 @@ class BackgroundSteps:
         return any(not started.is_waited_for for started in self._started.values())
 
     @property
-    def failed_before_stop(self) -> list[StepUse]:
+    def failed_before_stop(self) -> list[StepInstance]:
         """The steps that had already failed when they were stopped. They fail the job after its last step."""
         return [entry.use for entry in self._started.values() if entry.is_stopped and entry.use.conclusion == "failure"]
 
-    def start(self, use: StepUse, run: Callable[[], Awaitable[None]]) -> None:
+    def start(self, use: StepInstance, run: Callable[[], Awaitable[None]]) -> None:
         """Start a step without waiting for it."""
-        started = self._started[use.step.id.lower()] = _Started(use)
+        started = self._started[use.step.id.lower()] = _BackgroundStep(use)
         self._nursery.start_soon(self._run, started, run)
 
-    async def _run(self, started: _Started, run: Callable[[], Awaitable[None]]) -> None:
+    async def _run(self, started: _BackgroundStep, run: Callable[[], Awaitable[None]]) -> None:
         with started.scope:
-            async with self._room:
+            async with self._slots:
                 await run()
-        started.ended.set()
+        started.finished.set()
 
     async def wait(self, ids: Collection[str] = ()) -> None:
         """Wait for the steps in `ids`, or for all that have not been waited for. Raise JobStepFailed if one failed."""
         named = [self._started[id_.lower()] for id_ in ids if id_.lower() in self._started]
         waited = named if ids else [entry for entry in self._started.values() if not entry.is_waited_for]
         for entry in waited:
-            await entry.ended.wait()
+            await entry.finished.wait()
         failed = [entry.use for entry in waited if _collect(entry)]
         if failed:
             names = ", ".join(f"'{use.step.name or use.step.id}'" for use in failed)
-            raise JobStepFailed(f"background steps failed: {names}", told=True)  # each step logged its own error
+            raise JobStepFailed(
+                f"background steps failed: {names}", already_logged=True
+            )  # each step logged its own error
 
     async def stop(self, id_: str) -> None:
         """Stop a step without failing the job."""
@@ -72,15 +74,15 @@ class BackgroundSteps:
             return
         started.is_stopped = True
         started.scope.cancel()
-        await started.ended.wait()
+        await started.finished.wait()
         _collect(started)
 
 
-def _collect(started: _Started) -> bool:
+def _collect(started: _BackgroundStep) -> bool:
     """Publish a step's results. Return whether the step should fail the step that waits for it."""
     use = started.use
     if not started.is_waited_for:
         started.is_waited_for = True
-        if use.leave is not None:
-            use.leave()
+        if use.publish_results is not None:
+            use.publish_results()
     return use.conclusion == "failure" or (use.conclusion == "cancelled" and not started.is_stopped)

@@ -11,11 +11,11 @@ from coterie_protocols.workflow.expressions import (
     Expression,
     ExpressionError,
     Function,
-    condition,
-    condition_source,
     evaluate,
+    evaluate_condition,
     has_status_function,
     parse_expression,
+    to_condition_source,
 )
 from coterie_protocols.workflow.expressions.syntax import Constant, Context, Index, Node, walk
 from coterie_protocols.workflow.model import Json
@@ -30,10 +30,10 @@ class Decision:
     """The result of an `if`. If it is false, `reason` is a one-line explanation with the values that it read."""
 
     holds: bool
-    why: str = ""
+    reason: str = ""
 
 
-def status_functions(progress: Progress) -> dict[str, Function]:
+def build_status_functions(progress: Progress) -> dict[str, Function]:
     """Return the functions `success`, `failure`, `cancelled` and `always` for the given status."""
     return {
         "success": lambda *_: progress == "success",
@@ -43,7 +43,7 @@ def status_functions(progress: Progress) -> dict[str, Function]:
     }
 
 
-def needs_functions(results: Mapping[str, Status], cancelled: bool = False) -> dict[str, Function]:
+def build_needs_functions(results: Mapping[str, Status], cancelled: bool = False) -> dict[str, Function]:
     """Return the status functions for a job's `if`, given the results of its dependencies by key.
 
     `cancelled` indicates whether the run has been cancelled.
@@ -61,10 +61,10 @@ def needs_functions(results: Mapping[str, Status], cancelled: bool = False) -> d
     }
 
 
-def decide(if_: str | None, contexts: Mapping[str, Json], functions: Mapping[str, Function]) -> Decision:
+def decide_step(if_: str | None, contexts: Mapping[str, Json], functions: Mapping[str, Function]) -> Decision:
     """Evaluate an `if`. Without a status function, `success()` is implied. Raise ExpressionError on failure."""
-    source = condition_source(if_ or "")
-    if condition(source, contexts, functions):
+    source = to_condition_source(if_ or "")
+    if evaluate_condition(source, contexts, functions):
         return Decision(True)
     return Decision(False, _explain(source, contexts, functions))
 
@@ -73,19 +73,23 @@ def _explain(source: str, contexts: Mapping[str, Json], functions: Mapping[str, 
     expression = parse_expression(source)
     implied = not has_status_function(expression)
     effective = source if not implied else f"success() && ({source})" if source else "success()"
-    details = [f"success() is {_show(evaluate('success()', contexts, functions))}"] if source and implied else []
-    details += [f"{path} is {_show(value)}" for path, value in _values_read(expression, contexts).items()]
+    details = (
+        [f"success() is {_format_value(evaluate('success()', contexts, functions))}"] if source and implied else []
+    )
+    details += [
+        f"{path} is {_format_value(value)}" for path, value in _collect_referenced_values(expression, contexts).items()
+    ]
     suffix = f" ({', '.join(details[:_SHOWN_MAX])})" if details else ""
     return f"the condition {effective} is false{suffix}"
 
 
-def _values_read(expression: Expression, contexts: Mapping[str, Json]) -> dict[str, Json]:
+def _collect_referenced_values(expression: Expression, contexts: Mapping[str, Json]) -> dict[str, Json]:
     """Return the value of each context path, such as `needs.build.result`, in an expression."""
     nodes = list(walk(expression.tree))
     inner = {id(node.target) for node in nodes if isinstance(node, Index)}
     values: dict[str, Json] = {}
     for node in nodes:
-        path = _path(node) if id(node) not in inner else None
+        path = _format_path(node) if id(node) not in inner else None
         if path is not None:
             try:
                 values[path] = evaluate(Expression(path, node), contexts)
@@ -94,17 +98,17 @@ def _values_read(expression: Expression, contexts: Mapping[str, Json]) -> dict[s
     return values
 
 
-def _path(node: Node) -> str | None:
+def _format_path(node: Node) -> str | None:
     match node:
         case Context():
             return node.name
         case Index(target=target, index=Constant(value=str(name))):
-            base = _path(target)
+            base = _format_path(target)
             return None if base is None else f"{base}.{name}"
         case _:
             return None
 
 
-def _show(value: Json) -> str:
+def _format_value(value: Json) -> str:
     text = repr(value) if isinstance(value, str) else json.dumps(value)
     return truncate(text, _SHOWN_CHARS_MAX)

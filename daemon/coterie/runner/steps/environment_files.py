@@ -6,7 +6,7 @@ Source: actions/runner, src/Runner.Worker/FileCommandManager.cs.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from coterie.runner.files.exchange import ExchangeFolder
+from coterie.runner.files.exchange import ExchangeDirectory
 
 FILE_BYTES_MAX = 8 * 1024 * 1024
 SUMMARY_BYTES_MAX = 1024 * 1024
@@ -18,14 +18,14 @@ class BadFileCommand(Exception):
     """An environment file is malformed. The step fails with this message."""
 
 
-def key_values(text: str) -> Iterator[tuple[str, str]]:
+def parse_key_values(text: str) -> Iterator[tuple[str, str]]:
     """Yield the `name=value` lines and `name<<DELIMITER` blocks in order.
 
     Raise BadFileCommand at the first malformed entry, after yielding the entries before it.
     """
     position = 0
     while position < len(text):
-        line, position, _ = _line(text, position)
+        line, position, _ = _read_line(text, position)
         if not line:
             continue
         heredoc, equals = line.find("<<"), line.find("=")
@@ -33,7 +33,7 @@ def key_values(text: str) -> Iterator[tuple[str, str]]:
             name, _, delimiter = line.partition("<<")
             if not name or not delimiter:
                 raise BadFileCommand(f"Invalid format '{line}'. Name must not be empty and delimiter must not be empty")
-            value, position = _block(text, position, delimiter)
+            value, position = _read_heredoc(text, position, delimiter)
         elif equals >= 0:
             name, _, value = line.partition("=")
             if not name:
@@ -43,12 +43,12 @@ def key_values(text: str) -> Iterator[tuple[str, str]]:
         yield name, value
 
 
-def _block(text: str, position: int, delimiter: str) -> tuple[str, int]:
+def _read_heredoc(text: str, position: int, delimiter: str) -> tuple[str, int]:
     start = end = position
     while True:
         if position >= len(text):
             raise BadFileCommand(f"Invalid value. Matching delimiter not found '{delimiter}'")
-        line, position, has_newline = _line(text, position)
+        line, position, has_newline = _read_line(text, position)
         if line == delimiter:
             return text[start:end], position
         if not has_newline:
@@ -56,18 +56,18 @@ def _block(text: str, position: int, delimiter: str) -> tuple[str, int]:
         end = position - 1
 
 
-def _line(text: str, position: int) -> tuple[str, int, bool]:
+def _read_line(text: str, position: int) -> tuple[str, int, bool]:
     """Return the line at `position`, the position of the next line, and whether the line ends with a newline."""
     end = text.find("\n", position)
     return (text[position:], len(text), False) if end < 0 else (text[position:end], end + 1, True)
 
 
-def paths(text: str) -> list[str]:
+def parse_paths(text: str) -> list[str]:
     """Return the entries of a GITHUB_PATH file, in order."""
     return [line for line in text.splitlines() if line]
 
 
-def with_path_added(existing: Iterable[str], added: Sequence[str]) -> list[str]:
+def prepend_paths(existing: Iterable[str], added: Sequence[str]) -> list[str]:
     """Return the PATH additions, newest first. An entry that is added again moves to the front."""
     return list(dict.fromkeys((*reversed(added), *existing)))
 
@@ -75,17 +75,17 @@ def with_path_added(existing: Iterable[str], added: Sequence[str]) -> list[str]:
 class EnvironmentFiles:
     """The five environment files of one step."""
 
-    def __init__(self, exchange: ExchangeFolder, step: int) -> None:
+    def __init__(self, exchange: ExchangeDirectory, step: int) -> None:
         self._exchange = exchange
         self._names = {kind: f"{kind}_{step}" for kind in KINDS}
         for name in self._names.values():
-            exchange.make(name)
+            exchange.create(name)
 
-    def context(self) -> dict[str, str]:
+    def get_paths(self) -> dict[str, str]:
         """Return the file paths for the `github` context, from which the GITHUB_ variables are derived."""
-        return {kind: self._exchange.path(name) for kind, name in self._names.items()}
+        return {kind: self._exchange.get_path(name) for kind, name in self._names.items()}
 
-    def text(self, kind: str) -> str:
+    def read_text(self, kind: str) -> str:
         """Return a file's text without a BOM, or "" if the step deleted it. Raise BadFileCommand if it is too large."""
         bytes_max = SUMMARY_BYTES_MAX if kind == "step_summary" else FILE_BYTES_MAX
         data = self._exchange.read(self._names[kind], bytes_max)
@@ -93,9 +93,9 @@ class EnvironmentFiles:
             raise BadFileCommand(f"GITHUB_{kind.upper()} is larger than {bytes_max} bytes")
         return data.removeprefix(b"\xef\xbb\xbf").decode("utf-8", "replace")
 
-    def size_bytes(self, kind: str) -> int:
+    def get_size_bytes(self, kind: str) -> int:
         """Return the number of bytes that the step wrote to a file."""
-        return self._exchange.size_bytes(self._names[kind])
+        return self._exchange.get_size_bytes(self._names[kind])
 
     def remove(self) -> None:
         """Remove the files. Each later step gets new ones."""

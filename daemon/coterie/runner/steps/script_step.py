@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from coterie.runner.files.exchange import UnexpectedFile
-from coterie.runner.steps.step_context import StepContext, listed
+from coterie.runner.steps.step_context import StepContext, format_section
 from coterie.runner.steps.step_process import open_files, run_process
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import JobCommand
@@ -25,7 +25,7 @@ _ARGUMENTS: Final = {
     "pwsh": "-command \". '{0}'\"",
     "powershell": "-command \". '{0}'\"",
 }
-_EVERYWHERE: Final = ("bash", "sh")
+_STANDARD_SHELLS: Final = ("bash", "sh")
 _EXTENSIONS: Final = {"bash": ".sh", "sh": ".sh", "python": ".py", "pwsh": ".ps1", "powershell": ".ps1"}
 
 
@@ -51,12 +51,12 @@ async def run_script(step: StepContext) -> None:
     # A script is not an action. Inside a composite action, these values are available only through `env`.
     step.github.update(action_repository="", action_ref="")
     definition, defaults = step.use.step, step.scope.defaults
-    text, shell, directory = await step.evaluated(
-        lambda: (step.text(definition.run), step.text(definition.shell), step.text(definition.working_directory))
+    text, shell, directory = await step.evaluate_with_hashes(
+        lambda: (step.render(definition.run), step.render(definition.shell), step.render(definition.working_directory))
     )
-    env, workspace = step.variables(), step.job.setting.workspace
-    command = await _command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
-    await step.begin((*text.strip().splitlines(), f"shell: {command.display}", *listed("env", step.env)))
+    env, workspace = step.build_variables(), step.job.config.workspace
+    command = await _prepare_command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
+    await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *format_section("env", step.env)))
     # The step's working-directory overrides the default even if it evaluates to an empty string.
     cwd = workspace.source / (
         directory if definition.working_directory is not None else defaults.working_directory or ""
@@ -64,33 +64,37 @@ async def run_script(step: StepContext) -> None:
     await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error)
 
 
-async def _command(step: StepContext, text: str, shell: str | None, search_path: str) -> ShellCommand:
+async def _prepare_command(step: StepContext, text: str, shell: str | None, search_path: str) -> ShellCommand:
     if (size := len(os.fsencode(search_path))) > PATH_BYTES_MAX:
         raise JobStepFailed(
             f"PATH is {size:,} bytes long, but programs cannot start with more than {PATH_BYTES_MAX:,}; add fewer "
             "entries to GITHUB_PATH"
         )
     exchange = step.job.exchange
-    name, data = script_of(shell, text, f"script_{step.job.next_number()}")
+    name, data = build_script_file(shell, text, f"script_{step.job.allocate_number()}")
     try:
-        exchange.make(name, data)
-        if step.job.tools.containers.job is not None:
-            return shell_command(shell or "sh", exchange.path(name), search_path, find=lambda program, _: program)
+        exchange.create(name, data)
+        if step.job.resources.containers.job is not None:
+            return build_shell_command(
+                shell or "sh", exchange.get_path(name), search_path, find=lambda program, _: program
+            )
         # Search in a thread: steps control PATH, which may have thousands of entries or an unresponsive file system.
-        path = exchange.path(name)
-        command = await trio.to_thread.run_sync(shell_command, shell, path, search_path, abandon_on_cancel=True)
-        return command if shell is None else _found_by_job(shell, command)
+        path = exchange.get_path(name)
+        command = await trio.to_thread.run_sync(build_shell_command, shell, path, search_path, abandon_on_cancel=True)
+        return command if shell is None else _defer_lookup_to_job(shell, command)
     except (BadShell, UnexpectedFile) as error:
         raise JobStepFailed(str(error)) from None
 
 
-_FIND: Final = 'command -v "$0" >/dev/null || { echo "::error::$0: command not found"; exit 127; }; exec "$0" "$@"'
+_LOOKUP_SCRIPT: Final = (
+    'command -v "$0" >/dev/null || { echo "::error::$0: command not found"; exit 127; }; exec "$0" "$@"'
+)
 
 
-def _found_by_job(shell: str, command: ShellCommand) -> ShellCommand:
+def _defer_lookup_to_job(shell: str, command: ShellCommand) -> ShellCommand:
     """Look up the shell inside the job, since it may be in the job's private /tmp or installed with `sudo`."""
     name = shell.split()[0]
-    argv = command.argv if name in _EVERYWHERE else ("/bin/sh", "-c", _FIND, name, *command.argv[1:])
+    argv = command.argv if name in _STANDARD_SHELLS else ("/bin/sh", "-c", _LOOKUP_SCRIPT, name, *command.argv[1:])
     return replace(command, argv=argv)
 
 
@@ -103,7 +107,7 @@ def find_program(name: str, search_path: str) -> str | None:
     return None
 
 
-def shell_command(
+def build_shell_command(
     shell: str | None, script: str, search_path: str, find: Callable[[str, str], str | None] = find_program
 ) -> ShellCommand:
     """Return the command that runs `script`. Raise BadShell if `shell` is invalid.
@@ -113,7 +117,7 @@ def shell_command(
     if shell is None:
         # GitHub's runner enables pipefail only if the workflow specifies `shell: bash`.
         program = find("bash", search_path)
-        return _shell_command("-e {0}", script, program or find("sh", search_path) or "sh")
+        return _fill_shell_template("-e {0}", script, program or find("sh", search_path) or "sh")
     name, _, arguments = shell.strip().partition(" ")
     arguments = arguments.strip() or _ARGUMENTS.get(name, "")
     if "{0}" not in arguments:
@@ -121,10 +125,10 @@ def shell_command(
             "Invalid shell option. Shell must be a valid built-in (bash, sh, cmd, powershell, pwsh) or a format string "
             "containing '{0}'"
         )
-    return _shell_command(arguments, script, find(name, search_path) or name)
+    return _fill_shell_template(arguments, script, find(name, search_path) or name)
 
 
-def script_of(shell: str | None, text: str, name: str) -> tuple[str, bytes]:
+def build_script_file(shell: str | None, text: str, name: str) -> tuple[str, bytes]:
     """Return the script's file name, with the extension that its shell needs, and its content as UTF-8 without a
     BOM.
     """
@@ -137,15 +141,15 @@ def script_of(shell: str | None, text: str, name: str) -> tuple[str, bytes]:
     return name + _EXTENSIONS.get(program, ""), text.encode("utf-8", "surrogatepass")
 
 
-def _shell_command(arguments: str, script: str, program: str) -> ShellCommand:
+def _fill_shell_template(arguments: str, script: str, program: str) -> ShellCommand:
     try:
         # Substitute the path after splitting, since it may contain spaces. For pwsh it is embedded in an argument.
-        words = [word.replace("{0}", script) for word in _words(arguments)]
+        words = [word.replace("{0}", script) for word in _split_arguments(arguments)]
     except ValueError as error:
         raise BadShell(f"cannot parse the arguments {arguments!r} of shell {program}: {error}") from None
     return ShellCommand((program, *words), f"{program} {arguments}")
 
 
 @lru_cache(maxsize=64)
-def _words(arguments: str) -> tuple[str, ...]:
+def _split_arguments(arguments: str) -> tuple[str, ...]:
     return tuple(shlex.split(arguments))

@@ -3,11 +3,11 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import TypeVar, cast
 
-from coterie.runner.jobs.contexts import job_context, step_variables
-from coterie.runner.jobs.job_state import JobState
+from coterie.runner.jobs.contexts import build_job_context, build_step_variables
+from coterie.runner.jobs.job_state import JobRuntimeState
 from coterie.runner.output.step_records import StepOutput
-from coterie.runner.steps.step_use import Stage, StepEffects, StepScope, StepUse
-from coterie.sandbox.output_reader import Turns
+from coterie.runner.steps.step_use import Stage, StepEffects, StepInstance, StepScope
+from coterie.sandbox.output_reader import TimeSlicer
 from coterie_protocols.workflow.expressions import (
     CaseSensitive,
     ExpressionError,
@@ -25,16 +25,16 @@ _UNTITLED = "run"
 class StepContext:
     """`step_env` is the `env` of the step itself, and `github` is the step's private copy of the `github` context."""
 
-    def __init__(self, job: JobState, scope: StepScope, use: StepUse, stage: Stage) -> None:
+    def __init__(self, job: JobRuntimeState, scope: StepScope, use: StepInstance, stage: Stage) -> None:
         self.job = job
         self.scope = scope
         self.use = use
         self.stage: Stage = stage
         self.title = ""
-        self.is_begun = False
+        self.has_started = False
         self.effects = StepEffects()
         self.output = StepOutput(job.write)
-        self.own_env: dict[str, str] = {}
+        self.step_env: dict[str, str] = {}
         self.github = dict(scope.github)
         if not scope.path:
             self.github["action"] = use.step.id
@@ -46,90 +46,90 @@ class StepContext:
             "env": self.env,
             "github": self.github,
             "inputs": cast(Json, scope.inputs),
-            "job": {**job_context(job.setting, job.progress), **job.tools.containers.context()},
+            "job": {**build_job_context(job.config, job.progress), **job.resources.containers.build_context()},
             "steps": scope.steps,
         }
 
     def set_env(self, templates: Mapping[str, str]) -> None:
         """Evaluate the step's `env` and overlay it on the inherited one. Its entries cannot refer to each other."""
-        self.own_env = self.texts(templates)
-        self.env.update(self.own_env)
+        self.step_env = self.render_all(templates)
+        self.env.update(self.step_env)
 
-    def functions(self) -> dict[str, Function]:
+    def build_functions(self) -> dict[str, Function]:
         """Return the expression functions.
 
         The status functions refer to the enclosing composite action in the `main` stage, and otherwise to the job.
         """
-        return self.job.functions(self.scope.status if self.stage == "main" else None)
+        return self.job.build_functions(self.scope.status if self.stage == "main" else None)
 
-    def text(self, template: str | None) -> str:
+    def render(self, template: str | None) -> str:
         """Evaluate a template to a string; None yields "". Raise ExpressionError on failure."""
-        return interpolate(template, self.contexts, self.functions()) if template else ""
+        return interpolate(template, self.contexts, self.build_functions()) if template else ""
 
-    def texts(self, templates: Mapping[str, str]) -> dict[str, str]:
+    def render_all(self, templates: Mapping[str, str]) -> dict[str, str]:
         """Evaluate a mapping of templates."""
-        return evaluate_templates(templates, self.contexts, self.functions()) if templates else {}
+        return evaluate_templates(templates, self.contexts, self.build_functions()) if templates else {}
 
-    def value(self, source: str) -> Json:
+    def evaluate_expression(self, source: str) -> Json:
         """Evaluate an expression. Raise ExpressionError on failure."""
-        return evaluate_template("${{ " + source + " }}", self.contexts, self.functions())
+        return evaluate_template("${{ " + source + " }}", self.contexts, self.build_functions())
 
-    def json(self, template: str) -> Json:
+    def evaluate_value(self, template: str) -> Json:
         """Evaluate a template, preserving the type if it is a single expression. Raise ExpressionError on failure."""
-        return evaluate_template(template, self.contexts, self.functions())
+        return evaluate_template(template, self.contexts, self.build_functions())
 
-    async def evaluated(self, read: Callable[[], T]) -> T:
+    async def evaluate_with_hashes(self, read: Callable[[], T]) -> T:
         """Call `read` with `hashFiles` available to its expressions."""
-        return await self.job.hashes.evaluated(read)
+        return await self.job.hashes.evaluate(read)
 
-    def variables(self) -> dict[str, str]:
+    def build_variables(self) -> dict[str, str]:
         """Return the environment of the step's process."""
-        return self.job.variables(self._own_variables(), step_variables(self.github))
+        return self.job.build_variables(self._stringify_env(), build_step_variables(self.github))
 
-    def host_variables(self) -> dict[str, str]:
+    def build_host_variables(self) -> dict[str, str]:
         """Return the environment of a process that runs on the host, even if the job has a container."""
-        return self.job.host_variables(self._own_variables(), step_variables(self.github))
+        return self.job.build_host_variables(self._stringify_env(), build_step_variables(self.github))
 
-    def container_variables(self) -> dict[str, str]:
+    def build_container_variables(self) -> dict[str, str]:
         """Return the variables for an action's container, without any host variables."""
-        return self.job.container_variables(self._own_variables(), step_variables(self.github))
+        return self.job.build_container_variables(self._stringify_env(), build_step_variables(self.github))
 
-    def _own_variables(self) -> dict[str, str]:
+    def _stringify_env(self) -> dict[str, str]:
         return {name: str(value) for name, value in self.env.items()}
 
-    async def begin(self, lines: Iterable[str] = ()) -> None:
+    async def log_start(self, lines: Iterable[str] = ()) -> None:
         """Write the step's log group, containing `lines` that describe what is about to run."""
-        self.is_begun = True
-        yielder = Turns()
+        self.has_started = True
+        yielder = TimeSlicer()
         for line in (f"##[group]{self.title}", *lines, "##[endgroup]"):
             self.job.write(line)
-            await yielder.share()
+            await yielder.yield_if_due()
 
 
-def listed(title: str, values: Mapping[str, object]) -> list[str]:
+def format_section(title: str, values: Mapping[str, object]) -> list[str]:
     """Return the log lines for a titled list of names and values, omitting empty values."""
     shown = [f"  {name}: {value}" for name, value in values.items() if value != ""]
     return [f"{title}:", *shown] if shown else []
 
 
-def written_title(use: StepUse, stage: Stage) -> str:
+def format_raw_title(use: StepInstance, stage: Stage) -> str:
     """Return a step's unevaluated title: its name, or `Run ` and the first line of its command.
 
     Source: actions/runner, src/Runner.Worker/ActionRunner.cs (GenerateDisplayName).
     """
-    return _titled(stage, *_parts(use.step))
+    return _format_title(stage, *_split_title(use.step))
 
 
-def evaluated_title(step: StepContext) -> str:
+def evaluate_title(step: StepContext) -> str:
     """Return the title with its expressions evaluated, or the raw title if they cannot be evaluated yet."""
-    prefix, template = _parts(step.use.step)
+    prefix, template = _split_title(step.use.step)
     try:
-        return _titled(step.stage, prefix, step.text(template))
+        return _format_title(step.stage, prefix, step.render(template))
     except ExpressionError:
-        return _titled(step.stage, prefix, template)
+        return _format_title(step.stage, prefix, template)
 
 
-def _parts(step: Step) -> tuple[str, str]:
+def _split_title(step: Step) -> tuple[str, str]:
     """Return the fixed prefix of a title and the template for the remainder."""
     if step.name:
         return "", step.name
@@ -140,7 +140,7 @@ def _parts(step: Step) -> tuple[str, str]:
     return "Run ", step.run if step.run is not None else step.uses or ""
 
 
-def _titled(stage: Stage, prefix: str, text: str) -> str:
+def _format_title(stage: Stage, prefix: str, text: str) -> str:
     line = next(iter(text.strip().splitlines()), "")
     title = prefix + line if line else _UNTITLED
     return title if stage == "main" else f"{stage.capitalize()} {title}"

@@ -18,24 +18,24 @@ from coterie.runner.steps.environment_files import (
     SUMMARY_BYTES_MAX,
     BadFileCommand,
     EnvironmentFiles,
-    key_values,
-    paths,
+    parse_key_values,
+    parse_paths,
 )
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed, StepEffects
 from coterie.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, LimitExceeded, SupervisorLost
-from coterie.sandbox.output_reader import Listener, Turns
+from coterie.sandbox.output_reader import OutputListener, TimeSlicer
 
-Run = Callable[[JobCommand, Listener], Awaitable[Exit]]
+CommandRunner = Callable[[JobCommand, OutputListener], Awaitable[Exit]]
 
 
 def open_files(step: StepContext) -> EnvironmentFiles:
     """Create the step's environment files and add them to its `github` context. Raise JobStepFailed on failure."""
     try:
-        files = EnvironmentFiles(step.job.exchange, step.job.next_number())
+        files = EnvironmentFiles(step.job.exchange, step.job.allocate_number())
     except UnexpectedFile as error:
         raise JobStepFailed(str(error)) from None
-    step.github.update(files.context())
+    step.github.update(files.get_paths())
     return files
 
 
@@ -44,7 +44,7 @@ async def run_process(
     files: EnvironmentFiles,
     command: JobCommand,
     report_exit: Callable[[str], None],
-    run: Run | None = None,
+    run: CommandRunner | None = None,
 ) -> None:
     """Run `command` to completion. Raise JobStepFailed on failure.
 
@@ -53,30 +53,36 @@ async def run_process(
     """
     job = step.job
     reader = CommandReader(
-        step.output, step.effects, job.masker, job.matchers, job.setting.workspace.source, command.env, job.tools.causes
+        step.output,
+        step.effects,
+        job.masker,
+        job.matchers,
+        job.config.workspace.source,
+        command.env,
+        job.resources.failure_hints,
     )
     failure: str | None = None
     try:
-        exit_ = await (run or job.run)(command, reader.listener())
+        exit_ = await (run or job.run)(command, reader.create_listener())
         if not exit_.ok:
-            report_exit(f"Process completed with exit code {_code(exit_)}.")
+            report_exit(f"Process completed with exit code {_to_shell_exit_code(exit_)}.")
     except (CannotStart, LimitExceeded, SupervisorLost) as error:
         raise JobStepFailed(str(error)) from None
     finally:
-        failure = await take_files(files, step.effects, step.output)
+        failure = await process_files(files, step.effects, step.output)
         files.remove()
     if not exit_.ok:
-        raise JobStepFailed(" ".join((_describe(exit_), *reader.explanations)), told=True)
+        raise JobStepFailed(" ".join((_describe_exit(exit_), *reader.explanations)), already_logged=True)
     if (failure := reader.failure or failure) is not None:
-        raise JobStepFailed(failure, told=True)
+        raise JobStepFailed(failure, already_logged=True)
 
 
-def _code(exit_: Exit) -> int | None:
+def _to_shell_exit_code(exit_: Exit) -> int | None:
     """Return the exit code as shells report it: 128 plus the signal number for a process that was killed."""
     return exit_.code if exit_.signal is None else 128 + exit_.signal
 
 
-def _describe(exit_: Exit) -> str:
+def _describe_exit(exit_: Exit) -> str:
     if exit_.signal is None:
         return f"Process completed with exit code {exit_.code}."
     hint = ""
@@ -89,7 +95,7 @@ OUTPUTS_MAX: Final = 1_000
 
 
 @dataclass(slots=True)
-class _Taken:
+class _FileResults:
     """The parsed contents of the environment files, and the errors to log."""
 
     effects: StepEffects
@@ -98,24 +104,24 @@ class _Taken:
     failure: str | None = None
 
 
-async def take_files(files: EnvironmentFiles, effects: StepEffects, output: StepOutput) -> str | None:
+async def process_files(files: EnvironmentFiles, effects: StepEffects, output: StepOutput) -> str | None:
     """Apply the environment files to `effects` and log any errors. Return the first error that fails the step.
 
     The files may be large, so they are read in a thread. They are read completely even if the step was cancelled.
     """
-    results = _Taken(effects)
+    results = _FileResults(effects)
     with trio.CancelScope(shield=True):
-        await trio.to_thread.run_sync(_take_all, files, results)
+        await trio.to_thread.run_sync(_read_all, files, results)
     output.summary = results.summary
-    yielder = Turns()
+    yielder = TimeSlicer()
     for error in results.errors:
         output.error(error)
-        await yielder.share()
+        await yielder.yield_if_due()
     return results.failure
 
 
-def _take_all(files: EnvironmentFiles, results: _Taken) -> None:
-    for kind, read in _TAKERS.items():
+def _read_all(files: EnvironmentFiles, results: _FileResults) -> None:
+    for kind, read in _READERS.items():
         try:
             read(files, results)
         except BadFileCommand as error:
@@ -123,46 +129,46 @@ def _take_all(files: EnvironmentFiles, results: _Taken) -> None:
             results.failure = results.failure or f"Unable to process file command '{kind}': {error}"
 
 
-def _take_output(files: EnvironmentFiles, results: _Taken) -> None:
+def _read_output(files: EnvironmentFiles, results: _FileResults) -> None:
     outputs = results.effects.outputs
-    outputs.update(key_values(files.text("output")))
+    outputs.update(parse_key_values(files.read_text("output")))
     if len(outputs) > OUTPUTS_MAX:
         outputs.clear()
         raise BadFileCommand(f"more than {OUTPUTS_MAX} outputs")
 
 
-def _take_state(files: EnvironmentFiles, results: _Taken) -> None:
-    results.effects.state.update(key_values(files.text("state")))
+def _read_state(files: EnvironmentFiles, results: _FileResults) -> None:
+    results.effects.state.update(parse_key_values(files.read_text("state")))
 
 
-def _take_path(files: EnvironmentFiles, results: _Taken) -> None:
-    results.effects.path.extend(paths(files.text("path")))
+def _read_path(files: EnvironmentFiles, results: _FileResults) -> None:
+    results.effects.path.extend(parse_paths(files.read_text("path")))
 
 
-def _take_env(files: EnvironmentFiles, results: _Taken) -> None:
-    for name, value in key_values(files.text("env")):
+def _read_env(files: EnvironmentFiles, results: _FileResults) -> None:
+    for name, value in parse_key_values(files.read_text("env")):
         if name.upper() in ENV_BLOCKED:
             results.errors.append(f"Can't store {name.upper()} output parameter using '$GITHUB_ENV' command.")
         else:
             results.effects.env[name] = value
 
 
-def _take_summary(files: EnvironmentFiles, results: _Taken) -> None:
+def _read_summary(files: EnvironmentFiles, results: _FileResults) -> None:
     try:
-        results.summary = files.text("step_summary")
+        results.summary = files.read_text("step_summary")
     except BadFileCommand:
         results.errors.append(
             f"$GITHUB_STEP_SUMMARY upload aborted, supports content up to a size of {SUMMARY_BYTES_MAX // 1024}k, got "
-            f"{files.size_bytes('step_summary') // 1024}k. For more information see: https://docs.github.com/actions/"
+            f"{files.get_size_bytes('step_summary') // 1024}k. For more information see: https://docs.github.com/actions/"
             "using-workflows/workflow-commands-for-github-actions#adding-a-markdown-summary"
         )
 
 
-_TAKERS: Final[dict[str, Callable[[EnvironmentFiles, _Taken], None]]] = {
-    "path": _take_path,
-    "env": _take_env,
-    "step_summary": _take_summary,
-    "state": _take_state,
-    "output": _take_output,
+_READERS: Final[dict[str, Callable[[EnvironmentFiles, _FileResults], None]]] = {
+    "path": _read_path,
+    "env": _read_env,
+    "step_summary": _read_summary,
+    "state": _read_state,
+    "output": _read_output,
 }
 """The file readers in GitHub's order, which determines the order of error messages."""

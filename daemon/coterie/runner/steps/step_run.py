@@ -11,12 +11,12 @@ from typing import Final
 
 import trio
 
-from coterie.runner.jobs.job_state import JobState
-from coterie.runner.output.step_records import StepEnd, masked
-from coterie.runner.steps.conditions import Decision, decide
+from coterie.runner.jobs.job_state import JobRuntimeState
+from coterie.runner.output.step_records import StepResult, mask_annotation
+from coterie.runner.steps.conditions import Decision, decide_step
 from coterie.runner.steps.script_step import run_script
-from coterie.runner.steps.step_context import StepContext, evaluated_title, written_title
-from coterie.runner.steps.step_use import FoundAction, JobStepFailed, Stage, StepScope, StepStopped, StepUse
+from coterie.runner.steps.step_context import StepContext, evaluate_title, format_raw_title
+from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, Stage, StepInstance, StepScope, StepStopped
 from coterie_protocols.names import Status
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Expr, Json
@@ -25,73 +25,73 @@ MINUTES_MAX: Final = 7 * 24 * 60.0
 
 
 @dataclass(slots=True)
-class _Ending:
+class _StageState:
     """`has_started` is False if the step's `env` or `if` cannot be evaluated. `continue-on-error` then has no
     effect.
     """
 
     outcome: Status = "cancelled"
-    why: str = ""
-    has_begun: bool = False
+    reason: str = ""
+    has_started: bool = False
 
 
-async def run_step(job: JobState, scope: StepScope, use: StepUse, stage: Stage) -> None:
+async def run_step(job: JobRuntimeState, scope: StepScope, use: StepInstance, stage: Stage) -> None:
     """Run one stage of a step if its condition holds. Failures are logged and recorded in `scope` or the job."""
     started_at = trio.current_time()
     step = StepContext(job, scope, use, stage)
-    step.title = written_title(use, stage)
-    state = _Ending()
+    step.title = format_raw_title(use, stage)
+    state = _StageState()
     try:
         await _decide_and_run(step, state)
     except StepStopped as stopped:
         state.outcome = "cancelled"
-        if not stopped.told:
+        if not stopped.already_logged:
             step.output.error("The operation was canceled.")
     except (ExpressionError, JobStepFailed) as error:
-        state.outcome, state.why = "failure", str(error)
-        if not step.is_begun:
-            await step.begin()
-        if not (isinstance(error, JobStepFailed) and error.told):
+        state.outcome, state.reason = "failure", str(error)
+        if not step.has_started:
+            await step.log_start()
+        if not (isinstance(error, JobStepFailed) and error.already_logged):
             step.output.error(str(error))
     finally:
         conclusion = _conclude(step, state)
-        job.tools.on_step(_end_of(step, state, conclusion, trio.current_time() - started_at))
+        job.resources.on_step(_build_result(step, state, conclusion, trio.current_time() - started_at))
 
 
-def _end_of(step: StepContext, state: _Ending, conclusion: Status, seconds: float) -> StepEnd:
+def _build_result(step: StepContext, state: _StageState, conclusion: Status, seconds: float) -> StepResult:
     mask, output = step.job.masker.mask, step.output
-    return StepEnd(
+    return StepResult(
         path=(*step.scope.path, step.use.step.id),
         stage=step.stage,
         title=mask(step.title),
         outcome=state.outcome,
         conclusion=conclusion,
         seconds=seconds,
-        reason=mask(state.why),
-        annotations=tuple(masked(annotation, mask) for annotation in output.annotations.kept),
+        reason=mask(state.reason),
+        annotations=tuple(mask_annotation(annotation, mask) for annotation in output.annotations.items),
         summary=mask(output.summary),
     )
 
 
-async def _decide_and_run(step: StepContext, state: _Ending) -> None:
+async def _decide_and_run(step: StepContext, state: _StageState) -> None:
     definition = step.use.step
-    await step.evaluated(lambda: step.set_env(definition.env))
-    step.title = evaluated_title(step)
+    await step.evaluate_with_hashes(lambda: step.set_env(definition.env))
+    step.title = evaluate_title(step)
     try:
-        decision = await step.evaluated(lambda: _decision(step))
+        decision = await step.evaluate_with_hashes(lambda: _evaluate_step_condition(step))
     except ExpressionError:
         step.scope.is_broken = True
         raise
     if not decision.holds:
-        state.outcome, state.why = "skipped", decision.why
+        state.outcome, state.reason = "skipped", decision.reason
         if step.job.progress == "success":
-            step.job.write(f"Skipped {step.title}: {decision.why}")
+            step.job.write(f"Skipped {step.title}: {decision.reason}")
         return
-    step.job.tools.report(step.job.masker.mask(step.title), len(step.scope.path))
-    state.has_begun = True
-    minutes = await _minutes(step)
+    step.job.resources.report(step.job.masker.mask(step.title), len(step.scope.path))
+    state.has_started = True
+    minutes = await _evaluate_step_timeout(step)
     with trio.move_on_after(minutes * 60 if minutes else math.inf) as limit:
-        await _perform(step)
+        await _execute(step)
         state.outcome = "success"
     if limit.cancelled_caught:
         is_composite = step.use.action is not None and step.use.action.is_composite
@@ -100,38 +100,38 @@ async def _decide_and_run(step: StepContext, state: _Ending) -> None:
         raise JobStepFailed(f"The action '{step.title}' has timed out after {minutes:g} minutes.", is_composite)
 
 
-def _decision(step: StepContext) -> Decision:
-    functions, definition = step.functions(), step.use.step
+def _evaluate_step_condition(step: StepContext) -> Decision:
+    functions, definition = step.build_functions(), step.use.step
     if definition.wait is not None or definition.cancel is not None:
         return Decision(True)
     if step.stage == "main":
-        return decide(definition.if_, step.contexts, functions)
-    from coterie.runner.actions.action_step import inputs_of
+        return decide_step(definition.if_, step.contexts, functions)
+    from coterie.runner.actions.action_step import evaluate_inputs
 
     action = step.use.action
     assert action is not None, "only actions have pre and post stages"
     # The condition belongs to the action, so `inputs` refers to the action's inputs.
-    inputs: Json = dict(inputs_of(step, action.definition))
-    return decide(action.condition(step.stage), {**step.contexts, "inputs": inputs}, functions)
+    inputs: Json = dict(evaluate_inputs(step, action.definition))
+    return decide_step(action.get_condition(step.stage), {**step.contexts, "inputs": inputs}, functions)
 
 
-async def _perform(step: StepContext) -> None:
+async def _execute(step: StepContext) -> None:
     """Execute the step. Raise StepStopped if the job is cancelled and the step's condition no longer holds."""
     use, background = step.use, step.job.background
     if use.step.wait is not None:
-        await step.begin()
+        await step.log_start()
         await background.wait(use.step.wait)
         return
     if use.step.cancel is not None:
-        await step.begin()
+        await step.log_start()
         await background.stop(use.step.cancel)
         return
     if use.step.uses is not None and use.action is None:
-        await step.job.tools.actions.find_late(use, len(step.scope.path))
+        await step.job.resources.actions.resolve_deferred(use, len(step.scope.path))
     if use.action is not None and use.action.is_composite:
         await _run_action(step, use.action)  # each nested step handles cancellation itself
         return
-    with step.job.stoppable(lambda: _decision(step).holds) as scope:
+    with step.job.stoppable(lambda: _evaluate_step_condition(step).holds) as scope:
         if use.action is None:
             await run_script(step)
         else:
@@ -140,23 +140,23 @@ async def _perform(step: StepContext) -> None:
         raise StepStopped
 
 
-async def _run_action(step: StepContext, action: FoundAction) -> None:
+async def _run_action(step: StepContext, action: ResolvedAction) -> None:
     from coterie.runner.actions.action_step import run_action  # lazy: script-only jobs do not need it
 
     await run_action(step, action, run_step)
 
 
-def _conclude(step: StepContext, state: _Ending) -> Status:
+def _conclude(step: StepContext, state: _StageState) -> Status:
     """Determine the step's conclusion and publish its results. A background step publishes them when waited for."""
     conclusion = state.outcome
-    if conclusion == "failure" and state.has_begun and _continues(step):
+    if conclusion == "failure" and state.has_started and _should_continue_on_error(step):
         conclusion = "success"
-    publish = partial(_leave, step, state.outcome, conclusion)
+    publish = partial(_publish_results, step, state.outcome, conclusion)
     if _is_in_background(step):
-        step.use.leave, step.use.conclusion = publish, conclusion
+        step.use.publish_results, step.use.conclusion = publish, conclusion
         return conclusion
     publish()
-    scope, reason = step.scope, f"step '{step.title}': {state.why}"
+    scope, reason = step.scope, f"step '{step.title}': {state.reason}"
     if scope.status is None:
         if conclusion == "failure":
             step.job.fail(reason)
@@ -165,15 +165,15 @@ def _conclude(step: StepContext, state: _Ending) -> Status:
     return conclusion
 
 
-def _leave(step: StepContext, outcome: Status, conclusion: Status) -> None:
-    step.job.take(step.effects)
+def _publish_results(step: StepContext, outcome: Status, conclusion: Status) -> None:
+    step.job.apply_effects(step.effects)
     step.use.state.update(step.effects.state)
     if step.stage == "main" and not step.use.step.id.startswith("__"):
-        outputs: Json = dict(_by_name(step.effects.outputs))
+        outputs: Json = dict(_deduplicate_outputs(step.effects.outputs))
         step.scope.steps[step.use.step.id] = {"outputs": outputs, "outcome": outcome, "conclusion": conclusion}
 
 
-def _by_name(outputs: Mapping[str, str]) -> dict[str, str]:
+def _deduplicate_outputs(outputs: Mapping[str, str]) -> dict[str, str]:
     """Merge output names that differ only in case. The first spelling and the last value win."""
     names: dict[str, str] = {}
     return {names.setdefault(name.lower(), name): value for name, value in outputs.items()}
@@ -183,9 +183,9 @@ def _is_in_background(step: StepContext) -> bool:
     return step.use.step.background and step.stage == "main"
 
 
-def _continues(step: StepContext) -> bool:
+def _should_continue_on_error(step: StepContext) -> bool:
     try:
-        return is_true(step, step.use.step.continue_on_error)
+        return evaluate_boolean(step, step.use.step.continue_on_error)
     except ExpressionError as error:
         step.output.error(
             "The step failed and an error occurred when attempting to determine whether to continue on error."
@@ -194,24 +194,24 @@ def _continues(step: StepContext) -> bool:
         return False
 
 
-async def _minutes(step: StepContext) -> float:
+async def _evaluate_step_timeout(step: StepContext) -> float:
     """Return the step's timeout in minutes. If it is invalid, report an error and return 0 (no timeout)."""
     try:
-        return await step.evaluated(lambda: minutes_of(step, step.use.step.timeout_minutes))
+        return await step.evaluate_with_hashes(lambda: evaluate_timeout_minutes(step, step.use.step.timeout_minutes))
     except (ExpressionError, JobStepFailed) as error:
         step.output.error("An error occurred when attempting to determine the step timeout.")
         step.output.error(str(error))
         return 0.0
 
 
-def is_true(step: StepContext, source_value: bool | Expr) -> bool:
+def evaluate_boolean(step: StepContext, source_value: bool | Expr) -> bool:
     """Evaluate a boolean literal or expression. Raise ExpressionError on failure."""
-    return source_value if isinstance(source_value, bool) else step.value(source_value.source) is True
+    return source_value if isinstance(source_value, bool) else step.evaluate_expression(source_value.source) is True
 
 
-def minutes_of(step: StepContext, timeout: float | Expr | None, default: float = 0.0) -> float:
+def evaluate_timeout_minutes(step: StepContext, timeout: float | Expr | None, default: float = 0.0) -> float:
     """Evaluate a timeout. Return `default` if it is unset or not positive. Raise ExpressionError or JobStepFailed."""
-    value = step.value(timeout.source) if isinstance(timeout, Expr) else timeout
+    value = step.evaluate_expression(timeout.source) if isinstance(timeout, Expr) else timeout
     if value is None:
         return default
     if isinstance(value, bool) or not isinstance(value, int | float):

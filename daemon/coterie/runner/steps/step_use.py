@@ -14,12 +14,12 @@ from coterie_protocols.workflow.model import Defaults, Json, Step
 
 
 @dataclass(frozen=True, slots=True)
-class FoundAction:
+class ResolvedAction:
     """The action that `reference` names. `directory` holds its files if it was read from a repository."""
 
     reference: ActionReference
     definition: ActionFile | BuiltInAction
-    folder: Path | None = None
+    directory: Path | None = None
 
     @property
     def is_composite(self) -> bool:
@@ -43,7 +43,7 @@ class FoundAction:
         runs = self.definition.runs
         return not isinstance(runs, Composite) and runs.post is not None
 
-    def condition(self, stage: str) -> str:
+    def get_condition(self, stage: str) -> str:
         """Return the condition of the action's `pre` or `post` stage."""
         if isinstance(self.definition, BuiltInAction):
             return "success()"  # their post stages only save caches
@@ -60,17 +60,17 @@ Stage = Literal["pre", "main", "post"]
 class JobStepFailed(Exception):
     """A step failed. The message is written to the log unless `already_logged` is true."""
 
-    def __init__(self, message: str, told: bool = False) -> None:
+    def __init__(self, message: str, already_logged: bool = False) -> None:
         super().__init__(message)
-        self.told = told
+        self.already_logged = already_logged
 
 
 class StepStopped(Exception):
     """A step was interrupted because its job was cancelled. This is logged unless `already_logged` is true."""
 
-    def __init__(self, told: bool = False) -> None:
+    def __init__(self, already_logged: bool = False) -> None:
         super().__init__()
-        self.told = told
+        self.already_logged = already_logged
 
 
 @dataclass(slots=True)
@@ -104,7 +104,7 @@ class StepScope:
 
 
 @dataclass(slots=True)
-class StepUse:
+class StepInstance:
     """The state of one step across the `pre`, `main` and `post` stages of its action.
 
     `state` is passed between the stages. A composite action has `inner` steps and, once started, a scope for them.
@@ -116,14 +116,14 @@ class StepUse:
     """
 
     step: Step
-    action: FoundAction | None = None
+    action: ResolvedAction | None = None
     missing: str = ""
-    inner: "tuple[StepUse, ...]" = ()
+    inner: "tuple[StepInstance, ...]" = ()
     inner_scope: StepScope | None = None
     state: dict[str, str] = field(default_factory=dict[str, str])
     post_due: bool = False
     image: str = ""
-    leave: Callable[[], None] | None = None
+    publish_results: Callable[[], None] | None = None
     conclusion: Status = "skipped"
 
     @property

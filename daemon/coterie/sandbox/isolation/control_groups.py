@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coterie.sandbox.isolation.isolation import Limits
+from coterie.sandbox.isolation.isolation import ResourceLimits
 from coterie.sandbox.processes.limits import SPARE_PROCESSES
 
 CONTROLLERS: Final = ("cpu", "memory", "pids")
@@ -23,8 +23,8 @@ _PERIOD_US: Final = 100_000
 class ControlGroup:
     """A job's cgroups, as the paths of their `cgroup.procs` files and of the files that count OOM kills."""
 
-    joins: tuple[str, ...] = ()
-    events: tuple[str, ...] = ()
+    procs_files: tuple[str, ...] = ()
+    oom_event_files: tuple[str, ...] = ()
 
 
 class ControlGroups:
@@ -33,10 +33,10 @@ class ControlGroups:
     def __init__(self, parents: Mapping[str, Path]) -> None:
         self._parents = parents
         for parent in set(parents.values()):
-            _sweep(parent)
+            _remove_stale_groups(parent)
 
     @contextmanager
-    def one(self, job: str, limits: Limits) -> Generator[ControlGroup]:
+    def create_for_job(self, job: str, limits: ResourceLimits) -> Generator[ControlGroup]:
         """Create a job's cgroups, and remove them on exit. Yield an empty ControlGroup if they cannot be created."""
         name = f"{_PREFIX}{os.getpid()}-{job}"
         unified = len(set(self._parents.values())) == 1
@@ -49,12 +49,12 @@ class ControlGroups:
         try:
             for directory in set(directories.values()):
                 directory.mkdir()
-            for file, value in _settings(directories, limits, unified):
+            for file, value in _build_limit_settings(directories, limits, unified):
                 file.write_text(value)
             events = "memory.events" if unified else "memory.oom_control"
             group = ControlGroup(
-                joins=tuple(str(directory / "cgroup.procs") for directory in set(directories.values())),
-                events=(str(directories["memory"] / events),) if directories and limits.memory else (),
+                procs_files=tuple(str(directory / "cgroup.procs") for directory in set(directories.values())),
+                oom_event_files=(str(directories["memory"] / events),) if directories and limits.memory else (),
             )
         except OSError:
             group = ControlGroup()  # the supervisor enforces the limits by polling instead
@@ -66,7 +66,7 @@ class ControlGroups:
                     directory.rmdir()
 
 
-def _sweep(parent: Path) -> None:
+def _remove_stale_groups(parent: Path) -> None:
     """Remove the cgroups left behind by Coterie processes that were killed."""
     for group_dir in parent.glob(f"{_PREFIX}*-*"):
         if not Path("/proc", group_dir.name.removeprefix(_PREFIX).partition("-")[0]).exists():
@@ -74,7 +74,9 @@ def _sweep(parent: Path) -> None:
                 group_dir.rmdir()
 
 
-def _settings(directories: Mapping[str, Path], limits: Limits, unified: bool) -> Generator[tuple[Path, str]]:
+def _build_limit_settings(
+    directories: Mapping[str, Path], limits: ResourceLimits, unified: bool
+) -> Generator[tuple[Path, str]]:
     if directories and limits.memory:
         yield directories["memory"] / ("memory.max" if unified else "memory.limit_in_bytes"), str(limits.memory)
     if directories and limits.processes:
@@ -100,10 +102,10 @@ def find_control_groups(root: Path = _ROOT, cgroup_file: Path = Path("/proc/self
     ):
         return ControlGroups(v1_parents)
     directory = root / paths.get("", "")
-    return ControlGroups(dict.fromkeys(CONTROLLERS, directory) if _opened(directory) else {})
+    return ControlGroups(dict.fromkeys(CONTROLLERS, directory) if _enable_controllers(directory) else {})
 
 
-def _opened(directory: Path) -> bool:
+def _enable_controllers(directory: Path) -> bool:
     """Enable the controllers for the children of a v2 cgroup, and return whether that succeeded.
 
     A cgroup that distributes resources cannot contain processes. If this process is the only member, it moves into a

@@ -11,32 +11,32 @@ from typing import Final, Literal
 
 import coterie
 import coterie_protocols
-from coterie.sandbox.isolation.toolchains import installation_of, toolchain_folders, user_homes
-from coterie.sandbox.processes.landlock import keeps_abstract_sockets
+from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
+from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.sandbox.workspace import Workspace
-from coterie.system.locations import SYSTEM_DATA_DIR, user_data_dir
+from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import OFFLINE_LABEL
 
 Level = Literal["bwrap", "landlock", "host"]
-Wanted = Literal["auto", "walled", "bwrap", "landlock", "host"]
+RequestedLevel = Literal["auto", "walled", "bwrap", "landlock", "host"]
 """The configured level: a specific one, the best available (`auto`), or the best that has a sandbox (`walled`)."""
-MEANING: Final[Mapping[Level, str]] = {
+LEVEL_DESCRIPTIONS: Final[Mapping[Level, str]] = {
     "bwrap": "private namespaces; changes to the host are discarded when the job ends; users' files are hidden",
     "landlock": "the host is read-only; users' files and the daemon's files are inaccessible; processes are visible",
     "host": "separate directories only, no sandbox",
 }
-Network = bool | Literal["own"]
+JobNetwork = bool | Literal["own"]
 """The network that steps use: the host's (True), none (False), or a private one for each job (`own`)."""
-GATEWAY: Final = "slirp4netns"
+SLIRP_PROGRAM: Final = "slirp4netns"
 """The program that connects a job's private network to the outside. Its package has the same name."""
-_PRIVATE: Final = frozenset({"/tmp", "/var/tmp"})
-_NEVER_HIDDEN: Final = _PRIVATE | {"/"}  # may contain a socket; jobs get a private /tmp anyway
-_HIDDEN: Final = ("/home", "/root", "/run")
-_MACHINE: Final = ("/usr", "/etc", "/var", "/opt", "/srv", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
+_PRIVATE_DIRS: Final = frozenset({"/tmp", "/var/tmp"})
+_NEVER_HIDDEN: Final = _PRIVATE_DIRS | {"/"}  # may contain a socket; jobs get a private /tmp anyway
+_HIDDEN_DIRS: Final = ("/home", "/root", "/run")
+_SYSTEM_DIRS: Final = ("/usr", "/etc", "/var", "/opt", "/srv", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
 """The directories that packages are installed into."""
-_USERS: Final = Path("/etc/passwd")
-_STATE: Final = Path(".local/state")
+_PASSWD_FILE: Final = Path("/etc/passwd")
+_STATE_DIR: Final = Path(".local/state")
 _DATA_DIRS: Final = ("coterie", "coterie-testnet")
 _SYSCTLS: Final = (
     ("kernel/unprivileged_userns_clone", "0", "1"),
@@ -44,9 +44,9 @@ _SYSCTLS: Final = (
     ("user/max_user_namespaces", "0", "15000"),
 )
 """Sysctls that can deny namespaces to unprivileged users, as (name, value that denies, value that allows)."""
-KERNEL_SWITCHES: Final = tuple(switch for switch, _, _ in _SYSCTLS)
-_TUNNEL: Final = "give the daemon access to /dev/net/tun (for the systemd service: PrivateDevices=no)"
-_ELSE: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
+NAMESPACE_SYSCTLS: Final = tuple(switch for switch, _, _ in _SYSCTLS)
+_TUN_HINT: Final = "give the daemon access to /dev/net/tun (for the systemd service: PrivateDevices=no)"
+_FALLBACK_HINT: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
 
 
 class IsolationFailed(UserError):
@@ -63,11 +63,11 @@ class NotConfined(IsolationFailed):
         super().__init__(
             message, "restart the daemon or the run to probe the isolation levels again and get a suggested fix"
         )
-        self.why = reason
+        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class ResourceLimits:
     """A job's resource limits, where 0 means unlimited.
 
     `memory` and `disk` are in bytes. `files` is the number of open files per process.
@@ -101,20 +101,20 @@ class Confinement:
     gateway: str | None = None
     groups: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
-    limits: Limits = Limits()
+    limits: ResourceLimits = ResourceLimits()
 
-    def arguments(self) -> tuple[object, ...]:
+    def to_arguments(self) -> tuple[object, ...]:
         """Return the field values in the order that the fork server expects."""
         return (*(getattr(self, definition.name) for definition in fields(self)[:-1]), astuple(self.limits))
 
     @property
-    def reach(self) -> str:
+    def network_description(self) -> str:
         """A description of the steps' network, including whether the host's abstract sockets are reachable."""
         if not self.network:
             return "none"
         if self.gateway is not None:
-            return f"private to the job, with outbound access through {GATEWAY}"
-        has_scoped_sockets = self.level != "host" and keeps_abstract_sockets()
+            return f"private to the job, with outbound access through {SLIRP_PROGRAM}"
+        has_scoped_sockets = self.level != "host" and can_scope_abstract_sockets()
         return "shared with the host" + (
             "" if has_scoped_sockets else ", including the abstract sockets of the daemon's user"
         )
@@ -130,10 +130,10 @@ class IsolationSettings:
     `hidden` lists the daemon's directories. `shown` lists directories inside hidden ones that steps may still read.
     """
 
-    level: Wanted = "host"
+    level: RequestedLevel = "host"
     hidden: tuple[Path, ...] = ()
     shown: tuple[Path, ...] = ()
-    network: Network = True
+    network: JobNetwork = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,9 +145,9 @@ class Isolation:
     """
 
     confinement: Confinement
-    refused: Mapping[Level, str] = field(default_factory=dict[Level, str])
-    wanted: Wanted = "host"
-    takes_jobs: bool = True
+    rejected: Mapping[Level, str] = field(default_factory=dict[Level, str])
+    requested: RequestedLevel = "host"
+    accepts_jobs: bool = True
 
     @property
     def level(self) -> Level:
@@ -155,31 +155,31 @@ class Isolation:
         return self.confinement.level
 
     @property
-    def meaning(self) -> str:
+    def description(self) -> str:
         """A description of what jobs can access at this level."""
-        return f"{MEANING[self.level]}; network: {self.confinement.reach}"
+        return f"{LEVEL_DESCRIPTIONS[self.level]}; network: {self.confinement.network_description}"
 
     def __str__(self) -> str:
-        level = self.level if self.takes_jobs else "none"
-        return level + "".join(f"; {better} is not available: {reason}" for better, reason in self.refused.items())
+        level = self.level if self.accepts_jobs else "none"
+        return level + "".join(f"; {better} is not available: {reason}" for better, reason in self.rejected.items())
 
     @property
     def problem(self) -> str:
         """A warning for the machine's owner. Empty if jobs are sandboxed or the level was chosen explicitly."""
-        reasons = "; ".join(f"{level}: {reason}" for level, reason in self.refused.items())
-        if not self.takes_jobs:
+        reasons = "; ".join(f"{level}: {reason}" for level, reason in self.rejected.items())
+        if not self.accepts_jobs:
             return (
                 "this machine accepts no jobs: `isolation: walled` requires a sandbox, but none is available "
                 f"({reasons})"
             )
-        if self.wanted == "auto" and self.level == "host":
+        if self.requested == "auto" and self.level == "host":
             return f"jobs are not isolated and have all the permissions of the daemon's user ({reasons})"
         return ""
 
     @property
-    def remedy(self) -> str:
+    def suggest_remedy(self) -> str:
         """A hint that explains how to fix `problem` or enable a stronger level."""
-        if not self.refused:
+        if not self.rejected:
             return ""
         fallback = "have the permissions of the daemon's user: `isolation: host`"
         if self.confinement.gateway is not None:
@@ -192,10 +192,10 @@ class Isolation:
         """The runner labels that this level lets a peer offer."""
         return (OFFLINE_LABEL,) if self.level == "bwrap" else ()
 
-    def of_job(self, workspace: Workspace, limits: Limits, network: bool) -> Confinement:
+    def build_job_confinement(self, workspace: Workspace, limits: ResourceLimits, network: bool) -> Confinement:
         """Return the confinement for the job that uses `workspace`. Raise IsolationFailed if no jobs are accepted."""
-        if not self.takes_jobs:
-            raise IsolationFailed(self.problem, self.remedy)
+        if not self.accepts_jobs:
+            raise IsolationFailed(self.problem, self.suggest_remedy)
         base, job_dir = self.confinement, os.path.realpath(workspace.root)
         tmp = os.path.join(job_dir, workspace.system_temp.name)
         hidden = tuple(path for path in base.hidden if os.path.isdir(path))  # may have been created since startup
@@ -206,7 +206,7 @@ class Isolation:
         )
 
 
-def candidates(requested: Wanted) -> tuple[Level, ...]:
+def list_candidate_levels(requested: RequestedLevel) -> tuple[Level, ...]:
     """Return the acceptable levels, strongest first."""
     match requested:
         case "auto":
@@ -217,53 +217,53 @@ def candidates(requested: Wanted) -> tuple[Level, ...]:
             return (requested,)
 
 
-def confinement_for(settings: IsolationSettings, work_dir: Path, search_path: str) -> Confinement:
+def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: str) -> Confinement:
     """Build the confinement shared by all jobs: the directories to hide, and the paths to expose inside them.
 
     Toolchains, the directories on the search path, and Python are exposed.
     """
-    homes = user_homes()
+    homes = get_user_homes()
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
     private_dirs = (*homes, runtime, str(work_dir), *map(str, settings.hidden))
-    dirs_to_hide = (*_HIDDEN, *private_dirs, *map(str, _data_dirs()))
+    dirs_to_hide = (*_HIDDEN_DIRS, *private_dirs, *map(str, _find_data_dirs()))
     hidden = {os.path.realpath(path) for path in dirs_to_hide if path} - _NEVER_HIDDEN
-    toolchains, read_only_paths = toolchain_folders(homes)
+    toolchains, read_only_paths = find_toolchain_dirs(homes)
     needed = (
         *map(str, settings.shown),
-        *(installation_of(path) for path in search_path.split(":") if path.startswith("/")),
+        *(find_installation_root(path) for path in search_path.split(":") if path.startswith("/")),
         *(*toolchains, *read_only_paths),
         *(sys.prefix, sys.base_prefix),
         *(str(Path(module.__path__[0]).parent) for module in (coterie, coterie_protocols)),
         os.path.dirname(os.path.realpath("/etc/resolv.conf")),
     )
-    covered = hidden | _PRIVATE
+    covered = hidden | _PRIVATE_DIRS
     shown = {path for path in map(os.path.realpath, needed) if _is_below(path, covered) and path not in covered}
     overlay_dirs = {path for path in map(os.path.realpath, toolchains) if os.stat(path).st_uid == os.geteuid()}
     overlay_dirs = {path for path in overlay_dirs if not _is_below(path, overlay_dirs)}
     shown -= {path for path in shown if _is_below(path, overlay_dirs)}  # exposed through the enclosing overlay
     if os.geteuid() == 0:
-        system_dirs = {path for path in _MACHINE if os.path.isdir(path) and not os.path.islink(path)}
+        system_dirs = {path for path in _SYSTEM_DIRS if os.path.isdir(path) and not os.path.islink(path)}
         overlay_dirs = {path for path in overlay_dirs if not _is_below(path, system_dirs)} | system_dirs
     return Confinement(
         shown=tuple(sorted(shown)),
         hidden=tuple(sorted(hidden)),
         layered=tuple(sorted(overlay_dirs)),
         network=bool(settings.network),
-        gateway=shutil.which(GATEWAY, path=search_path) or "" if settings.network == "own" else None,
+        gateway=shutil.which(SLIRP_PROGRAM, path=search_path) or "" if settings.network == "own" else None,
     )
 
 
-def _data_dirs() -> Iterator[Path]:
+def _find_data_dirs() -> Iterator[Path]:
     """Yield the default data directories, which hold keys and data, of every Coterie installation on this machine.
 
     Users from a directory service are skipped: there can be thousands, and accessing a home may trigger an automount.
     """
     yield SYSTEM_DATA_DIR
-    bases = {user_data_dir().parent}
+    bases = {get_user_data_dir().parent}
     with suppress(OSError):
-        lines = _USERS.read_text(errors="surrogateescape").splitlines()
+        lines = _PASSWD_FILE.read_text(errors="surrogateescape").splitlines()
         homes = (fields[5] for line in lines if len(fields := line.split(":")) > 5)
-        bases |= {Path(home) / _STATE for home in homes if home.startswith("/")}
+        bases |= {Path(home) / _STATE_DIR for home in homes if home.startswith("/")}
     for base in bases:
         yield from (base / name for name in _DATA_DIRS)
 
@@ -276,10 +276,12 @@ def remedy(slirp_program: str | None) -> str:
     """Return a hint for enabling the sandbox, such as the sysctls to change. For `slirp_program`, see `Confinement`."""
     if slirp_program == "":
         return "apt install slirp4netns"
-    return " and ".join(_switches(Path("/proc/sys"))) or (f"{_TUNNEL}, or {_ELSE}" if slirp_program else _ELSE)
+    return " and ".join(_suggest_sysctl_commands(Path("/proc/sys"))) or (
+        f"{_TUN_HINT}, or {_FALLBACK_HINT}" if slirp_program else _FALLBACK_HINT
+    )
 
 
-def _switches(sysctl_dir: Path) -> Iterator[str]:
+def _suggest_sysctl_commands(sysctl_dir: Path) -> Iterator[str]:
     for name, denying_value, allowing_value in _SYSCTLS:
         file = sysctl_dir / name
         if file.exists() and file.read_text().strip() == denying_value:

@@ -11,10 +11,10 @@ import trio
 
 from coterie.sandbox.isolation.isolation import NOT_CONFINED, Confinement, NotConfined
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.output_reader import Listener, Output
+from coterie.sandbox.output_reader import OutputListener, OutputReader
 from coterie.sandbox.processes.client import (
+    FIRST_READ_DELAY_S,
     KILLED_DRAIN_S,
-    YOUNG_S,
     CannotStart,
     Command,
     Exit,
@@ -67,7 +67,7 @@ async def job_processes(
 ) -> AsyncGenerator["JobProcesses"]:
     """Start a supervisor for one job. All of the job's processes are killed when the context exits."""
     async with trio.open_nursery() as readers:
-        async with supervisors.supervised(confinement) as supervisor:
+        async with supervisors.open_supervisor(confinement) as supervisor:
             processes = JobProcesses(supervisor, readers, grace)
             try:
                 yield processes
@@ -91,7 +91,7 @@ class JobProcesses:
         self._grace = grace
         self.orphans_killed = 0
 
-    async def run(self, command: JobCommand, listener: Callable[[str], None] | Listener) -> Exit:
+    async def run(self, command: JobCommand, listener: Callable[[str], None] | OutputListener) -> Exit:
         """Run a command to completion, passing each line of its interleaved stdout and stderr to `listener`.
 
         On cancellation, send SIGINT and then SIGTERM to its process group, and finally SIGKILL to its whole process
@@ -99,7 +99,7 @@ class JobProcesses:
         exits. Raise CannotStart, NotConfined or SupervisorLost.
         """
         read_end, write_end = os.pipe2(os.O_CLOEXEC)
-        output = Output(read_end, listener if isinstance(listener, Listener) else Listener(listener))
+        output = OutputReader(read_end, listener if isinstance(listener, OutputListener) else OutputListener(listener))
         state: Command | None = None
         try:
             try:
@@ -113,8 +113,8 @@ class JobProcesses:
             if state is not None and not state.has_ended:
                 with trio.CancelScope(shield=True):
                     await self._stop(state, command, output)
-            if not output.is_over:
-                self._readers.start_soon(_read_on, output)
+            if not output.is_closed:
+                self._readers.start_soon(_drain_background_output, output)
         if state.exceeded_limit is not None:
             await self._client.wait_for_limit_kills()  # otherwise the next command would be killed too
             raise LimitExceeded(state.exceeded_limit)
@@ -133,21 +133,21 @@ class JobProcesses:
         """Kill all of the job's processes and add their number to `orphans_killed`."""
         self.orphans_killed += await self._client.kill_leftovers()
 
-    async def _wait_for_exit(self, state: Command, output: Output) -> None:
-        with trio.move_on_after(YOUNG_S):
+    async def _wait_for_exit(self, state: Command, output: OutputReader) -> None:
+        with trio.move_on_after(FIRST_READ_DELAY_S):
             await self._client.wait(state)
             return
-        async with output.being_read():
+        async with output.read_in_background():
             await self._client.wait(state)
 
-    async def _stop(self, state: Command, command: JobCommand, output: Output) -> None:
+    async def _stop(self, state: Command, command: JobCommand, output: OutputReader) -> None:
         """Terminate the running command and read its remaining output."""
-        async with output.being_read():
-            await self._end(state, command)
+        async with output.read_in_background():
+            await self._terminate(state, command)
         with trio.move_on_after(KILLED_DRAIN_S):
             await output.read()
 
-    async def _end(self, state: Command, command: JobCommand) -> None:
+    async def _terminate(self, state: Command, command: JobCommand) -> None:
         for number, wait_s in ((signal.SIGINT, self._grace.interrupt_s), (signal.SIGTERM, self._grace.terminate_s)):
             if command.send_signal is None:
                 await self._client.send_signal(state, number)
@@ -161,7 +161,7 @@ class JobProcesses:
         await self._client.kill(state)
 
 
-async def _read_on(output: Output) -> None:
+async def _drain_background_output(output: OutputReader) -> None:
     """Read the output that background processes write after their command has exited."""
     try:
         await output.read()

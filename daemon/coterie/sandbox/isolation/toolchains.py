@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from glob import glob
 from typing import Final
 
-from coterie.system.locations import home_dir
+from coterie.system.locations import get_home_dir
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,17 +26,17 @@ class Toolchain:
     name: str
     root: str
     variable: str = ""
-    folders: tuple[str, ...] = ()
-    programs: str = ""
+    extra_dirs: tuple[str, ...] = ()
+    bin_dir: str = ""
     depth: int = 0
 
 
 _DOTNET: Final = tuple(f".dotnet/{part}" for part in ("dotnet", "host", "packs", "sdk", "sdk-manifests", "shared"))
-_KNOWN: Final = (
+_TOOLCHAINS: Final = (
     Toolchain("rustup", ".rustup", "RUSTUP_HOME", (".cargo/bin",), ".cargo/bin", depth=2),
-    Toolchain("go", "sdk", folders=("go/bin",)),
-    Toolchain("pyenv", ".pyenv", "PYENV_ROOT", programs=".pyenv/shims", depth=2),
-    Toolchain("uv", ".local/share/uv/python", folders=(".local/share/uv/tools",)),
+    Toolchain("go", "sdk", extra_dirs=("go/bin",)),
+    Toolchain("pyenv", ".pyenv", "PYENV_ROOT", bin_dir=".pyenv/shims", depth=2),
+    Toolchain("uv", ".local/share/uv/python", extra_dirs=(".local/share/uv/tools",)),
     Toolchain("pipx", ".local/share/pipx/venvs"),
     Toolchain("pipx", ".local/pipx/venvs"),
     Toolchain("poetry", ".local/share/pypoetry/venv"),
@@ -46,42 +46,42 @@ _KNOWN: Final = (
     ),
     Toolchain("nvm", ".nvm", "NVM_DIR", depth=3),
     Toolchain("fnm", ".local/share/fnm", "FNM_DIR", depth=2),
-    Toolchain("volta", ".volta", "VOLTA_HOME", programs=".volta/bin", depth=4),
-    Toolchain("nodenv", ".nodenv", "NODENV_ROOT", programs=".nodenv/shims", depth=2),
+    Toolchain("volta", ".volta", "VOLTA_HOME", bin_dir=".volta/bin", depth=4),
+    Toolchain("nodenv", ".nodenv", "NODENV_ROOT", bin_dir=".nodenv/shims", depth=2),
     Toolchain("pnpm", ".local/share/pnpm"),
-    Toolchain("bun", ".bun", programs=".bun/bin"),
-    Toolchain("deno", ".deno", programs=".deno/bin"),
-    Toolchain("asdf", ".asdf", "ASDF_DATA_DIR", programs=".asdf/shims", depth=3),
+    Toolchain("bun", ".bun", bin_dir=".bun/bin"),
+    Toolchain("deno", ".deno", bin_dir=".deno/bin"),
+    Toolchain("asdf", ".asdf", "ASDF_DATA_DIR", bin_dir=".asdf/shims", depth=3),
     Toolchain("mise", ".local/share/mise", "MISE_DATA_DIR", depth=3),
-    Toolchain("rbenv", ".rbenv", "RBENV_ROOT", programs=".rbenv/shims", depth=2),
+    Toolchain("rbenv", ".rbenv", "RBENV_ROOT", bin_dir=".rbenv/shims", depth=2),
     Toolchain("rvm", ".rvm", "rvm_path"),
     Toolchain("sdkman", ".sdkman", "SDKMAN_DIR", depth=3),
     Toolchain("java", ".sdkman/candidates/java/current", "JAVA_HOME"),
     Toolchain("android", "Android/Sdk", "ANDROID_HOME"),
-    Toolchain("ghcup", ".ghcup", folders=(".cabal/bin",), programs=".ghcup/bin"),
+    Toolchain("ghcup", ".ghcup", extra_dirs=(".cabal/bin",), bin_dir=".ghcup/bin"),
     Toolchain("opam", ".opam", "OPAMROOT"),
-    Toolchain("elan", ".elan", "ELAN_HOME", programs=".elan/bin", depth=2),
+    Toolchain("elan", ".elan", "ELAN_HOME", bin_dir=".elan/bin", depth=2),
     Toolchain("juliaup", ".julia/juliaup"),
     Toolchain("dotnet", ".dotnet", "DOTNET_ROOT", _DOTNET),
-    Toolchain("homebrew", "/home/linuxbrew/.linuxbrew", programs="/home/linuxbrew/.linuxbrew/bin"),
+    Toolchain("homebrew", "/home/linuxbrew/.linuxbrew", bin_dir="/home/linuxbrew/.linuxbrew/bin"),
 )
-_SHOWN_IN_PARTS: Final = frozenset({".dotnet"})
-_ENVIRONMENT_MARKS: Final = ("pyvenv.cfg", "conda-meta")
+_PARTIALLY_EXPOSED: Final = frozenset({".dotnet"})
+_ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 
 
-def user_homes() -> tuple[str, ...]:
+def get_user_homes() -> tuple[str, ...]:
     """Return the home directories from HOME and from the passwd database, which may lack a container's user."""
     try:
-        return tuple(dict.fromkeys((str(home_dir()), pwd.getpwuid(os.geteuid()).pw_dir)))
+        return tuple(dict.fromkeys((str(get_home_dir()), pwd.getpwuid(os.geteuid()).pw_dir)))
     except KeyError:
-        return (str(home_dir()),)
+        return (str(get_home_dir()),)
 
 
-def found_toolchains(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> Iterator[tuple[Toolchain, str]]:
+def find_toolchains(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> Iterator[tuple[Toolchain, str]]:
     """Yield each installed toolchain with its root: the value of its variable, or else the first match in `homes`."""
     homes = tuple(dict.fromkeys(homes))
     seen_variables: set[str] = set()
-    for toolchain in _KNOWN:
+    for toolchain in _TOOLCHAINS:
         configured = environ.get(toolchain.variable, "") if toolchain.variable else ""
         contains_home = any(f"{home}/".startswith(configured.rstrip("/") + "/") for home in homes)
         candidates = (
@@ -95,56 +95,56 @@ def found_toolchains(homes: Iterable[str], environ: Mapping[str, str] = os.envir
             yield toolchain, directory
 
 
-def toolchain_folders(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> tuple[list[str], list[str]]:
+def find_toolchain_dirs(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> tuple[list[str], list[str]]:
     """Return the version managers' root directories, which they write to, and the extra paths, which are read-only."""
     homes = tuple(homes)
     roots: list[str] = []
     read_only_paths: list[str] = []
-    for toolchain, directory in found_toolchains(homes, environ):
-        if toolchain.root not in _SHOWN_IN_PARTS:
+    for toolchain, directory in find_toolchains(homes, environ):
+        if toolchain.root not in _PARTIALLY_EXPOSED:
             roots.append(directory)
         read_only_paths += (
             path
             for home in homes
-            for extra_dir in toolchain.folders
+            for extra_dir in toolchain.extra_dirs
             if os.path.exists(path := os.path.join(home, extra_dir))
         )
     return roots, read_only_paths
 
 
-def toolchain_variables(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+def build_toolchain_variables(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the environment variables that let version managers find their directories regardless of HOME."""
     return {
-        toolchain.variable: directory for toolchain, directory in found_toolchains(homes, environ) if toolchain.variable
+        toolchain.variable: directory for toolchain, directory in find_toolchains(homes, environ) if toolchain.variable
     }
 
 
-def with_programs(path: str, homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> str:
+def append_toolchain_bins(path: str, homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> str:
     """Return the search path with any missing toolchain `bin` directories appended."""
     homes = tuple(homes)
     directories = path.split(":")
-    for toolchain, _ in found_toolchains(homes, environ):
-        candidates = [os.path.join(home, toolchain.programs) for home in homes if toolchain.programs]
+    for toolchain, _ in find_toolchains(homes, environ):
+        candidates = [os.path.join(home, toolchain.bin_dir) for home in homes if toolchain.bin_dir]
         directories += [
             directory for directory in candidates if os.path.isdir(directory) and directory not in directories
         ]
     return ":".join(directories)
 
 
-def without_links(path: str, homes: Iterable[str]) -> str:
+def resolve_home_symlinks(path: str, homes: Iterable[str]) -> str:
     """Return the search path with symlinks under home directories resolved, because jobs cannot see those symlinks."""
     home_prefixes = tuple(f"{home}/" for home in homes)
     return ":".join(os.path.realpath(entry) if entry.startswith(home_prefixes) else entry for entry in path.split(":"))
 
 
-def installation_of(directory: str) -> str:
+def find_installation_root(directory: str) -> str:
     """Return the directory to expose for a PATH entry: the enclosing virtual environment or node_modules, if any."""
     parent = os.path.dirname(directory.rstrip("/"))
-    is_environment = any(os.path.exists(os.path.join(parent, marker)) for marker in _ENVIRONMENT_MARKS)
+    is_environment = any(os.path.exists(os.path.join(parent, marker)) for marker in _ENVIRONMENT_MARKERS)
     return parent if is_environment or directory.rstrip("/").endswith("/node_modules/.bin") else directory
 
 
-def without_environment(path: str, prefix: str, base_prefix: str) -> str:
+def remove_coterie_venv(path: str, prefix: str, base_prefix: str) -> str:
     """Return the search path without Coterie's virtual environment, whose packages steps should not see.
 
     If that leaves no Python on the path, append the environment's base interpreter.

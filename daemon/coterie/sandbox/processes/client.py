@@ -11,7 +11,7 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coterie.sandbox.processes.connection import Answer, SupervisorSocket
+from coterie.sandbox.processes.connection import SupervisorReply, SupervisorSocket
 from coterie.sandbox.processes.event_loop import create_event, move_on_after, wait_readable
 from coterie.sandbox.processes.process_table import UNKNOWN
 from coterie.sandbox.processes.supervisor import ALL, KILL_S_MAX
@@ -27,7 +27,7 @@ KILL_REPLY_S_MAX: Final = 2 * KILL_S_MAX
 """The timeout for the reply to a kill request. The supervisor gives up after half of it."""
 KILLED_DRAIN_S: Final = 0.2
 """The timeout for reading the output of killed processes, which is already in the pipe."""
-YOUNG_S: Final = 0.01
+FIRST_READ_DELAY_S: Final = 0.01
 """The delay before a command's output is first read. Most commands exit sooner, and then one read is enough."""
 
 
@@ -39,7 +39,7 @@ class Exit:
     signal: int | None = None
 
     @classmethod
-    def of_status(cls, status: int) -> "Exit":
+    def from_wait_status(cls, status: int) -> "Exit":
         """Convert a status from waitpid(2)."""
         code = os.waitstatus_to_exitcode(status)
         return cls(code) if code >= 0 else cls(None, -code)
@@ -50,7 +50,7 @@ class Exit:
         return self.code == 0
 
     @property
-    def number(self) -> int:
+    def returncode(self) -> int:
         """The exit code, or the negated signal number, like `subprocess.Popen.returncode`."""
         return -(self.signal or 0) if self.code is None else self.code
 
@@ -189,7 +189,7 @@ class SupervisorClient:
 
     def receive(self) -> Command | None:
         """Handle one reply and return the command that it updated. Raise BlockingIOError if there is no reply."""
-        reply = self._connection.take()
+        reply = self._connection.receive_reply()
         if reply is None:
             self.is_connected = False
             return None
@@ -208,7 +208,7 @@ class SupervisorClient:
 
     async def _request(self, *request: str | int) -> None:
         if self.is_connected:
-            await self._connection.ask(*request)
+            await self._connection.send_request(*request)
 
     async def _read_reply(self) -> None:
         """Read one reply on behalf of all waiting tasks, then wake them so that another one can take over."""
@@ -219,7 +219,7 @@ class SupervisorClient:
                     self.receive()
                     break
                 except BlockingIOError:
-                    await wait_readable(self._connection.end.fileno())
+                    await wait_readable(self._connection.sock.fileno())
             if not self.is_connected:
                 kill_tracked(self._connection.name)
                 self.fail_commands()
@@ -227,7 +227,7 @@ class SupervisorClient:
             self._has_reader = False
             self._notify_all()
 
-    def _apply(self, reply: Answer) -> Command | None:
+    def _apply(self, reply: SupervisorReply) -> Command | None:
         match reply:
             case ("limited", _, str(limit)):
                 self._pending_limit_kills += 1
@@ -245,10 +245,10 @@ class SupervisorClient:
                 return command
         return None
 
-    def _update(self, command: Command, reply: Answer) -> None:
+    def _update(self, command: Command, reply: SupervisorReply) -> None:
         match reply:
             case ("exited", _, int(status), bool(has_leftovers)):
-                command.exit = Exit.of_status(status)
+                command.exit = Exit.from_wait_status(status)
                 command.has_leftovers = has_leftovers
                 self._had_leftovers |= has_leftovers
             case ("opened", _):

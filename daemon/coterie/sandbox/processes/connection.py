@@ -17,17 +17,17 @@ import anyio
 
 from coterie.sandbox.processes.event_loop import move_on_after, wait_readable
 from coterie.sandbox.processes.process_table import TRACKING_VARIABLE
-from coterie.sandbox.processes.supervisor import ENGINE, MESSAGE_BYTES_MAX
+from coterie.sandbox.processes.supervisor import ENGINE_FD, MESSAGE_BYTES_MAX
 from coterie.sandbox.processes.tracking import JOB_MARK, SUPERVISOR_VARIABLE, kill_tracked
 from coterie_protocols.errors import UserError
 
 CLOSE_S_MAX: Final = 8.0
-_SOURCES: Final = str(Path(__file__).parents[3])
-_PROGRAM: Final = (
+_SOURCE_ROOT: Final = str(Path(__file__).parents[3])
+_BOOTSTRAP_CODE: Final = (
     "import sys; sys.path.insert(0, sys.argv[1]); from coterie.sandbox.processes.{module} import main; main()"
 )
 """The bootstrap code. It imports the module instead of running it as a script, so that cached bytecode is used."""
-Answer = tuple[Any, ...]
+SupervisorReply = tuple[Any, ...]
 
 
 class SupervisorSocket:
@@ -39,10 +39,10 @@ class SupervisorSocket:
     def __init__(self, name: str, sock: socket.socket) -> None:
         sock.setblocking(False)
         self.name = name
-        self.end = sock
-        self._waiting: anyio.Lock | None = None
+        self.sock = sock
+        self._write_lock: anyio.Lock | None = None
 
-    async def ask(self, *request: Any, descriptors: Sequence[int] = ()) -> bool:
+    async def send_request(self, *request: Any, descriptors: Sequence[int] = ()) -> bool:
         """Send a request, waiting for buffer space if necessary. Return False if the other end is closed."""
         return await self._send(marshal.dumps(request), descriptors)
 
@@ -57,9 +57,9 @@ class SupervisorSocket:
         if len(message) <= MESSAGE_BYTES_MAX:
             await self._send(message, descriptors)
             return
-        file = memory_file(marshal.dumps((id_, *spec)))
+        file = create_memfd(marshal.dumps((id_, *spec)))
         try:
-            await self.ask("spec", roles, descriptors=(*descriptors, file))
+            await self.send_request("spec", roles, descriptors=(*descriptors, file))
         finally:
             os.close(file)
 
@@ -67,28 +67,28 @@ class SupervisorSocket:
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))] if descriptors else []
         while True:
             try:
-                self.end.sendmsg([message], rights)
+                self.sock.sendmsg([message], rights)
             except BlockingIOError:
-                self._waiting = self._waiting or anyio.Lock()
-                async with self._waiting:  # only one task at a time can wait on a socket
-                    await anyio.wait_writable(self.end)
+                self._write_lock = self._write_lock or anyio.Lock()
+                async with self._write_lock:  # only one task at a time can wait on a socket
+                    await anyio.wait_writable(self.sock)
             except (BrokenPipeError, ConnectionResetError):
                 return False
             else:
                 return True
 
-    def take(self) -> Answer | None:
+    def receive_reply(self) -> SupervisorReply | None:
         """Return the next reply, or None at EOF. Raise BlockingIOError if no reply has arrived yet."""
         while True:
             try:
-                data = self.end.recv(MESSAGE_BYTES_MAX)
+                data = self.sock.recv(MESSAGE_BYTES_MAX)
             except ConnectionResetError:
                 continue  # raised once, before the final replies, if the other end exited with an unread request
-            reply: Answer | None = marshal.loads(data) if data else None
+            reply: SupervisorReply | None = marshal.loads(data) if data else None
             return reply
 
 
-def memory_file(data: bytes) -> int:
+def create_memfd(data: bytes) -> int:
     """Return a memfd that contains `data`, positioned at the start."""
     descriptor = os.memfd_create("coterie", os.MFD_CLOEXEC)
     with open(descriptor, "wb", closefd=False) as file:
@@ -110,16 +110,16 @@ def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, S
             "from pyenv",
         )
     local_socket, remote_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    mark = [JOB_MARK] if module == "foreman" else []
+    mark = [JOB_MARK] if module == "fork_server" else []
     with remote_socket:
         pid = os.posix_spawn(
             sys.executable,
-            [sys.executable, "-I", "-S", "-c", _PROGRAM.format(module=module), _SOURCES, *mark],
+            [sys.executable, "-I", "-S", "-c", _BOOTSTRAP_CODE.format(module=module), _SOURCE_ROOT, *mark],
             {SUPERVISOR_VARIABLE: name},
             file_actions=[
                 (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
                 (os.POSIX_SPAWN_OPEN, 1, "/dev/null", os.O_WRONLY, 0),
-                (os.POSIX_SPAWN_DUP2, remote_socket.fileno(), ENGINE),
+                (os.POSIX_SPAWN_DUP2, remote_socket.fileno(), ENGINE_FD),
             ],
             setsid=True,
         )
@@ -128,9 +128,9 @@ def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, S
     return pid, SupervisorSocket(name, local_socket)
 
 
-async def see_out(pid: int, control: SupervisorSocket) -> None:
+async def stop_interpreter(pid: int, control: SupervisorSocket) -> None:
     """Disconnect from a supervisor or fork server, and wait for it to kill its remaining processes and exit."""
-    control.end.close()
+    control.sock.close()
     descriptor = os.pidfd_open(pid)
     try:
         with move_on_after(CLOSE_S_MAX, shield=True) as timeout:
@@ -139,11 +139,11 @@ async def see_out(pid: int, control: SupervisorSocket) -> None:
             os.kill(pid, signal.SIGKILL)
     finally:
         os.close(descriptor)
-    if ended_badly(pid, 0):
+    if has_exited_abnormally(pid, 0):
         kill_tracked(control.name)
 
 
-def ended_badly(pid: int, options: int = os.WNOHANG) -> bool:
+def has_exited_abnormally(pid: int, options: int = os.WNOHANG) -> bool:
     """Reap the process and return whether it failed, in which case its descendants may have survived.
 
     Return False if it is still running.

@@ -6,4 +6,4 @@ DEVICES = ("null", "zero", "full", "random", "urandom", "tty", "fuse", "kvm", "d
 # The capabilities that root keeps in order to unpack archives and switch users: chown, dac_override, fowner, fsetid,
 # kill, setgid, setuid, net_bind_service and sys_chroot. It also keeps setfcap, which it needs to be root in a nested
 # user namespace (`unshare -Ur`). See capabilities(7) and user_namespaces(7).
-KEPT_BY_ROOT = (0, 1, 3, 4, 5, 6, 7, 10, 18, 31)
+ROOT_CAPABILITIES = (0, 1, 3, 4, 5, 6, 7, 10, 18, 31)

@@ -9,7 +9,7 @@ READ_BYTES = 4096
 TRACKING_VARIABLE = "COTERIE_TRACKING_ID"
 
 
-def send(pid: int, number: int) -> None:
+def try_signal(pid: int, number: int) -> None:
     """Signal a process, or a process group if `pid` is negative. Ignore a missing process or a permission error."""
     try:
         os.kill(pid, number)
@@ -17,18 +17,18 @@ def send(pid: int, number: int) -> None:
         return
 
 
-def children_file() -> int | None:
+def open_children_file() -> int | None:
     try:
         return os.open(f"/proc/self/task/{os.getpid()}/children", os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return None  # a kernel built without CONFIG_PROC_CHILDREN
 
 
-def children_of_ours(file: int | None) -> list[int]:
+def list_children(file: int | None) -> list[int]:
     """Return the PIDs of this process's children, including zombies."""
     current_pid = os.getpid()
     if file is None:
-        return [pid for pid, (parent, _) in living().items() if parent == current_pid]
+        return [pid for pid, (parent, _) in list_live_processes().items() if parent == current_pid]
     os.lseek(file, 0, os.SEEK_SET)
     text = b""
     while chunk := os.read(file, READ_BYTES):
@@ -36,13 +36,13 @@ def children_of_ours(file: int | None) -> list[int]:
     return [int(name) for name in text.split()]
 
 
-def living() -> dict[int, tuple[int, int]]:
+def list_live_processes() -> dict[int, tuple[int, int]]:
     """Return the parent PID and session ID of every process except zombies."""
-    states = {int(name): state_of(int(name)) for name in os.listdir("/proc") if name.isdigit()}
+    states = {int(name): read_process_state(int(name)) for name in os.listdir("/proc") if name.isdigit()}
     return {pid: state for pid, state in states.items() if state is not None}
 
 
-def state_of(pid: int) -> tuple[int, int] | None:
+def read_process_state(pid: int) -> tuple[int, int] | None:
     """Return a process's parent PID and session ID, or None if it is dead."""
     try:
         with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
@@ -53,7 +53,7 @@ def state_of(pid: int) -> tuple[int, int] | None:
     return None if fields[0] in (b"Z", b"X") else (int(fields[1]), int(fields[3]))
 
 
-def owner_of(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int | None:
+def find_owner(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int | None:
     """Return the owner of the nearest ancestor in `owners`, or UNKNOWN. Return None if `pid` is not a descendant."""
     current_pid = os.getpid()
     owner = None if pid == current_pid else UNKNOWN
@@ -68,13 +68,13 @@ def owner_of(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int |
     return None
 
 
-def descendants() -> list[int]:
+def list_descendants() -> list[int]:
     """Return the PIDs of this process's live descendants."""
-    parents = {pid: state[0] for pid, state in living().items()}
-    return [pid for pid in parents if owner_of(pid, parents, {}) is not None]
+    parents = {pid: state[0] for pid, state in list_live_processes().items()}
+    return [pid for pid in parents if find_owner(pid, parents, {}) is not None]
 
 
-def memory_of(pid: int, exact: bool) -> int:
+def measure_process_memory(pid: int, exact: bool) -> int:
     """Return a process's memory use in bytes.
 
     With `exact`, return its proportional share of anonymous memory (PSS). Otherwise, return its resident anonymous
@@ -88,7 +88,7 @@ def memory_of(pid: int, exact: bool) -> int:
         return 0
 
 
-def open_files(processes: list[int]) -> Iterator[os.stat_result]:
+def stat_open_files(processes: list[int]) -> Iterator[os.stat_result]:
     """Yield the status of each file that `processes` have open, once per descriptor."""
     for pid in processes:
         try:
@@ -102,7 +102,7 @@ def open_files(processes: list[int]) -> Iterator[os.stat_result]:
                 continue
 
 
-def writable_paths(pid: int) -> Iterator[str]:
+def list_writable_paths(pid: int) -> Iterator[str]:
     """Yield the paths that a process has opened or mapped for writing."""
     try:
         for number in os.listdir(f"/proc/{pid}/fd"):
@@ -118,7 +118,7 @@ def writable_paths(pid: int) -> Iterator[str]:
         return  # the process has exited or changed its user
 
 
-def group_lives(group: int) -> bool:
+def is_group_alive(group: int) -> bool:
     """Return whether a process group still has members."""
     try:
         os.killpg(group, 0)
@@ -129,7 +129,7 @@ def group_lives(group: int) -> bool:
     return True
 
 
-def tracked_command(pid: int) -> int:
+def read_tracked_command(pid: int) -> int:
     """Return the command ID from a process's tracking variable, or UNKNOWN."""
     prefix = TRACKING_VARIABLE.encode() + b"="
     try:

@@ -7,7 +7,8 @@ them are counted, and they are freed with the job. Otherwise, only those that po
 import fcntl
 import os
 
-from coterie.sandbox.processes.process_table import open_files, writable_paths
+from coterie.sandbox.processes.namespaces import build_shm_options
+from coterie.sandbox.processes.process_table import list_writable_paths, stat_open_files
 from coterie.sandbox.processes.system_calls import (
     CLONE_NEWIPC,
     CLONE_NEWNS,
@@ -18,9 +19,8 @@ from coterie.sandbox.processes.system_calls import (
     remove_segment,
     unshare,
 )
-from coterie.sandbox.processes.walls import shared_memory_options
 
-FOLDER = "/dev/shm"
+SHM_DIR = "/dev/shm"
 _SEGMENTS = "/proc/sysvipc/shm"
 _CREATOR, _ATTACHED, _RSS = 4, 6, 14  # columns: creator PID, attach count, resident bytes
 
@@ -28,25 +28,25 @@ _CREATOR, _ATTACHED, _RSS = 4, 6, 14  # columns: creator PID, attach count, resi
 _BLOCK_BYTES = 512
 
 
-def keep_apart(memory: int) -> None:
+def isolate_shared_memory(memory: int) -> None:
     """Give a job that runs as root a private /dev/shm and IPC namespace, if permitted. `memory` is its memory limit.
 
     Other users would need a user namespace, in which root's files appear to belong to `nobody`, and ssh rejects such
     files.
     """
-    if os.geteuid() != 0 or not os.path.ismount(FOLDER):
+    if os.geteuid() != 0 or not os.path.ismount(SHM_DIR):
         return
     try:
         unshare(CLONE_NEWNS | CLONE_NEWIPC)
-        mount("", FOLDER, MS_PRIVATE)  # otherwise the new mount would propagate to the host
-        mount("tmpfs", FOLDER, MS_NOSUID | MS_NODEV, shared_memory_options(memory))
+        mount("", SHM_DIR, MS_PRIVATE)  # otherwise the new mount would propagate to the host
+        mount("tmpfs", SHM_DIR, MS_NOSUID | MS_NODEV, build_shm_options(memory))
     except OSError:
         return  # the job uses the host's shared memory instead
 
 
-def places() -> tuple[int, str]:
+def get_shm_identity() -> tuple[int, str]:
     """Return the device of /dev/shm and the ID of the IPC namespace, which together identify the shared memory."""
-    device = os.stat(FOLDER).st_dev if os.path.isdir(FOLDER) else 0
+    device = os.stat(SHM_DIR).st_dev if os.path.isdir(SHM_DIR) else 0
     try:
         return device, os.readlink("/proc/self/ns/ipc")
     except OSError:
@@ -57,37 +57,37 @@ class SharedMemory:
     """The current job's shared memory. `host_identity` is the result of `get_shm_identity` outside the sandbox."""
 
     def __init__(self, host_identity: tuple[int, str]) -> None:
-        shm_device, ipc_namespace = places()
-        self._is_own = shm_device != host_identity[0] and ipc_namespace != host_identity[1]
+        shm_device, ipc_namespace = get_shm_identity()
+        self._is_private = shm_device != host_identity[0] and ipc_namespace != host_identity[1]
         file = os.memfd_create("coterie", os.MFD_CLOEXEC)
-        self._nameless = os.fstat(file).st_dev  # the device of all shared memory outside /dev/shm
+        self._anonymous_device = os.fstat(file).st_dev  # the device of all shared memory outside /dev/shm
         os.close(file)
-        self._devices = {self._nameless, shm_device}
-        self._noticed = None if self._is_own else NoticedMemory()
+        self._devices = {self._anonymous_device, shm_device}
+        self._tracker = None if self._is_private else HostMemoryTracker()
 
-    def notice(self, processes: list[int]) -> None:
+    def poll(self, processes: list[int]) -> None:
         """Attribute new shared memory to the job. Call this periodically, and before killing its processes."""
-        if self._noticed is not None:
-            self._noticed.notice(processes)
+        if self._tracker is not None:
+            self._tracker.poll(processes)
 
-    def kept(self, processes: list[int]) -> dict[tuple[int, int], int]:
+    def measure_files(self, processes: list[int]) -> dict[tuple[int, int], int]:
         """Return the sizes of open unlinked files and of tracked shared memory, by device and inode."""
-        devices = {self._nameless} if self._is_own else self._devices
-        tracked = {} if self._noticed is None else self._noticed.sizes(self._nameless)
+        devices = {self._anonymous_device} if self._is_private else self._devices
+        tracked = {} if self._tracker is None else self._tracker.measure(self._anonymous_device)
         return tracked | {
             (status.st_dev, status.st_ino): status.st_blocks * _BLOCK_BYTES
-            for status in open_files(processes)
+            for status in stat_open_files(processes)
             if status.st_nlink == 0 and status.st_dev in devices
         }
 
-    def stored(self) -> int:
+    def measure_private(self) -> int:
         """Return the bytes used by the job's private /dev/shm and System V segments."""
-        if not self._is_own:
+        if not self._is_private:
             return 0
-        state = os.statvfs(FOLDER)
-        return (state.f_blocks - state.f_bfree) * state.f_frsize + sum(segment_sizes().values())
+        state = os.statvfs(SHM_DIR)
+        return (state.f_blocks - state.f_bfree) * state.f_frsize + sum(read_segment_sizes().values())
 
-    def mapped(self, pid: int, counted_files: dict[tuple[int, int], int]) -> int:
+    def measure_mappings(self, pid: int, counted_files: dict[tuple[int, int], int]) -> int:
         """Return a process's proportional share of its shared mappings.
 
         Skip what `measure_files` (passed as `counted_files`) and `measure_private` already count.
@@ -99,7 +99,7 @@ class SharedMemory:
                     fields = line.split(None, 5)
                     if not fields[0].endswith(b":"):  # a new mapping: address, perms, offset, device, inode, path
                         is_counted = (
-                            self._is_shared(fields) and (_device(fields[3]), int(fields[4])) not in counted_files
+                            self._is_shared(fields) and (_parse_device(fields[3]), int(fields[4])) not in counted_files
                         )
                     elif is_counted and fields[0] == b"Pss:":
                         total += int(fields[1]) * 1024
@@ -108,41 +108,41 @@ class SharedMemory:
         return total
 
     def _is_shared(self, mapping: list[bytes]) -> bool:
-        if self._is_own:
-            return _device(mapping[3]) == self._nameless and not mapping[-1].startswith(b"/SYSV")
-        return _device(mapping[3]) in self._devices
+        if self._is_private:
+            return _parse_device(mapping[3]) == self._anonymous_device and not mapping[-1].startswith(b"/SYSV")
+        return _parse_device(mapping[3]) in self._devices
 
-    def leave(self) -> None:
+    def release(self) -> None:
         """Remove the job's leftovers from the host's shared memory."""
-        if self._noticed is not None:
-            self._noticed.remove()
+        if self._tracker is not None:
+            self._tracker.remove()
 
     def clear(self) -> None:
         """Remove the job's private shared memory, or its unused shared memory on the host. Leave everything else."""
-        if self._noticed is not None:
-            self._noticed.remove()
+        if self._tracker is not None:
+            self._tracker.remove()
             return
-        for directory, _, names in os.walk(FOLDER):
+        for directory, _, names in os.walk(SHM_DIR):
             for name in names:
                 try:
                     os.unlink(os.path.join(directory, name))
                 except OSError:
                     continue  # already removed, or owned by another user
-        for id_ in segment_sizes():
+        for id_ in read_segment_sizes():
             remove_segment(id_)
 
 
-def _device(text: bytes) -> int:
+def _parse_device(text: bytes) -> int:
     major, minor = text.split(b":")
     return os.makedev(int(major, 16), int(minor, 16))
 
 
-def segment_sizes() -> dict[int, int]:
+def read_segment_sizes() -> dict[int, int]:
     """Return the resident bytes of all visible System V segments, by ID."""
-    return {id_: row[_RSS] for id_, row in _segments().items()}
+    return {id_: row[_RSS] for id_, row in _read_segments().items()}
 
 
-class NoticedMemory:
+class HostMemoryTracker:
     """A tracker for the files and System V segments of a job that shares the host's /dev/shm.
 
     The kernel does not record which process created a file. So each poll attributes a new file to the job if one of its
@@ -151,27 +151,29 @@ class NoticedMemory:
     """
 
     def __init__(self) -> None:
-        self._names = _names()
-        self._ids = set(_segments())
+        self._list_shm_files = _names()
+        self._ids = set(_read_segments())
         self._files: dict[str, tuple[int, int]] = {}
         """The device and inode of each path, because a path can later refer to a different file."""
-        self._made: set[int] = set()
+        self._job_segments: set[int] = set()
 
-    def notice(self, processes: list[int]) -> None:
+    def poll(self, processes: list[int]) -> None:
         """Attribute the files and segments created since the last poll to the job if they belong to `processes`."""
-        names, segments = _names(), _segments()
-        if new_names := names - self._names:
-            writable = {path for pid in processes for path in writable_paths(pid)}
-            self._files |= {path: _identity(path) for path in writable & {f"{FOLDER}/{name}" for name in new_names}}
-        self._made |= {id_ for id_ in segments.keys() - self._ids if segments[id_][_CREATOR] in processes}
-        self._names, self._ids = names, set(segments)
+        names, segments = _names(), _read_segments()
+        if new_names := names - self._list_shm_files:
+            writable = {path for pid in processes for path in list_writable_paths(pid)}
+            self._files |= {
+                path: _get_file_identity(path) for path in writable & {f"{SHM_DIR}/{name}" for name in new_names}
+            }
+        self._job_segments |= {id_ for id_ in segments.keys() - self._ids if segments[id_][_CREATOR] in processes}
+        self._list_shm_files, self._ids = names, set(segments)
 
-    def sizes(self, anonymous_device: int) -> dict[tuple[int, int], int]:
+    def measure(self, anonymous_device: int) -> dict[tuple[int, int], int]:
         """Return the resident bytes by device and inode. `anonymous_device` is the device of System V segments."""
-        segments = segment_sizes() if self._made else {}
-        sizes = {(anonymous_device, id_): size for id_, size in segments.items() if id_ in self._made}
+        segments = read_segment_sizes() if self._job_segments else {}
+        sizes = {(anonymous_device, id_): size for id_, size in segments.items() if id_ in self._job_segments}
         for path, identity in self._files.items():
-            if identity == _identity(path):
+            if identity == _get_file_identity(path):
                 sizes[identity] = os.stat(path).st_blocks * _BLOCK_BYTES
         return sizes
 
@@ -179,16 +181,16 @@ class NoticedMemory:
         """Remove the tracked files and segments that no process of any user is using."""
         for path, identity in self._files.items():
             _remove_unused(path, identity)
-        for id_, row in _segments().items():
-            if id_ in self._made and not row[_ATTACHED]:
+        for id_, row in _read_segments().items():
+            if id_ in self._job_segments and not row[_ATTACHED]:
                 remove_segment(id_)
 
 
 def _names() -> set[str]:
-    return set(os.listdir(FOLDER)) if os.path.isdir(FOLDER) else set()
+    return set(os.listdir(SHM_DIR)) if os.path.isdir(SHM_DIR) else set()
 
 
-def _segments() -> dict[int, list[int]]:
+def _read_segments() -> dict[int, list[int]]:
     """Return the rows of /proc/sysvipc/shm by segment ID."""
     try:
         with open(_SEGMENTS, "rb") as file:
@@ -198,7 +200,7 @@ def _segments() -> dict[int, list[int]]:
     return {row[1]: row for row in rows}
 
 
-def _identity(path: str) -> tuple[int, int]:
+def _get_file_identity(path: str) -> tuple[int, int]:
     try:
         status = os.lstat(path)
     except FileNotFoundError:
@@ -214,7 +216,7 @@ def _remove_unused(path: str, identity: tuple[int, int]) -> None:
     try:
         # The kernel only grants a write lease if no other process has the file open or mapped. See fcntl(2).
         fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-        if identity == _identity(path):
+        if identity == _get_file_identity(path):
             os.unlink(path)
     except OSError:
         return

@@ -38,49 +38,49 @@ import resource
 import select
 import time
 
-from coterie.sandbox.processes.limits import LOOK_S, LimitKeeper
-from coterie.sandbox.processes.own_network import NetworkGateway
+from coterie.sandbox.processes.limits import POLL_INTERVAL_S, LimitEnforcer
+from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.process_table import (
     READ_BYTES,
     UNKNOWN,
-    children_file,
-    children_of_ours,
-    group_lives,
-    living,
-    owner_of,
-    send,
-    state_of,
-    tracked_command,
+    find_owner,
+    is_group_alive,
+    list_children,
+    list_live_processes,
+    open_children_file,
+    read_process_state,
+    read_tracked_command,
+    try_signal,
 )
-from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX, adopt_orphans, open_deaths
+from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX, become_subreaper, open_sigchld_fd
 
 MESSAGE_BYTES_MAX = 64 * 1024
 DESCRIPTORS_MAX = 5
-ENGINE = 3
-CHANNEL = 3  # the channel's descriptor number in the child
+ENGINE_FD = 3
+CHANNEL_FD = 3  # the channel's descriptor number in the child
 ALL = -1
 KILL_S_MAX = 2.0
 KILL_POLL_MS = 5
-_NUMBERS = {0: "i", 1: "om", 2: "em", CHANNEL: "c"}  # the roles that can supply each descriptor
+_DESCRIPTOR_ROLES = {0: "i", 1: "om", 2: "em", CHANNEL_FD: "c"}  # the roles that can supply each descriptor
 TEXT_BYTES_MAX = 128 * 1024  # per argument or variable: MAX_ARG_STRLEN in execve(2)
-_IGNORED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE)
+_IGNORED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE)
 # Reset every signal disposition that the engine inherited. For example, a shell's background jobs ignore SIGINT and
 # SIGQUIT.
-_RESET = sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
+_RESET_SIGNALS = sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
 
 
 def main() -> None:
     """Serve one engine until it disconnects."""
-    os.set_inheritable(ENGINE, False)
-    os.closerange(ENGINE + 1, DESCRIPTOR_MAX)  # descriptors leaked by the host program
-    take_charge()
-    Supervisor(socket.socket(fileno=ENGINE)).serve()
+    os.set_inheritable(ENGINE_FD, False)
+    os.closerange(ENGINE_FD + 1, DESCRIPTOR_MAX)  # descriptors leaked by the host program
+    prepare_supervision()
+    Supervisor(socket.socket(fileno=ENGINE_FD)).serve()
 
 
-def take_charge() -> None:
+def prepare_supervision() -> None:
     """Make this process a child subreaper that ignores termination signals and writes no core dumps."""
-    adopt_orphans()
-    for number in _IGNORED:
+    become_subreaper()
+    for number in _IGNORED_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
     gc.disable()  # this code creates no reference cycles
@@ -90,35 +90,35 @@ class Supervisor:
     """The supervisor of one engine's commands and of the orphans that they leave behind."""
 
     def __init__(
-        self, engine: socket.socket, limits: LimitKeeper | None = None, private_network: NetworkGateway | None = None
+        self, engine: socket.socket, limits: LimitEnforcer | None = None, private_network: PrivateNetwork | None = None
     ) -> None:
         self._engine = engine
         self._limits = limits
-        self._gateway = private_network
-        self._look_at = math.inf
+        self._private_network = private_network
+        self._next_poll_at = math.inf
         self._pids: dict[int, int] = {}  # command ID -> PID, while it runs or has leftovers
         self._leaders: dict[int, int] = {}  # PID -> command ID, for running commands
-        self._strays: dict[int, int] = {}  # PID of an adopted child -> ID of the command that started it
+        self._orphans: dict[int, int] = {}  # PID of an adopted child -> ID of the command that started it
         self._killing: dict[int, tuple[float, set[int]]] = {}
-        self._children = children_file()
+        self._children = open_children_file()
 
     def serve(self) -> None:
         """Handle requests and reap children until the engine disconnects, then kill all remaining processes."""
-        sigchld_fd = open_deaths()
+        sigchld_fd = open_sigchld_fd()
         poll = select.poll()
-        poll.register(ENGINE, select.POLLIN)
+        poll.register(ENGINE_FD, select.POLLIN)
         poll.register(sigchld_fd, select.POLLIN)
         try:
             while True:
-                ready = [descriptor for descriptor, _ in poll.poll(self._wait_ms())]
+                ready = [descriptor for descriptor, _ in poll.poll(self._get_poll_timeout_ms())]
                 if sigchld_fd in ready:
                     os.read(sigchld_fd, READ_BYTES)
                     self._reap()
-                if ENGINE in ready and not self._serve_request():
+                if ENGINE_FD in ready and not self._serve_request():
                     return
-                if self._limits is not None and time.monotonic() >= self._look_at:
-                    self._look_at = time.monotonic() + LOOK_S
-                    self._enforce(self._limits.exceeded())
+                if self._limits is not None and time.monotonic() >= self._next_poll_at:
+                    self._next_poll_at = time.monotonic() + POLL_INTERVAL_S
+                    self._enforce(self._limits.check_limits())
                 if self._killing:
                     self._kill_round()
         except (BrokenPipeError, ConnectionResetError):
@@ -126,20 +126,20 @@ class Supervisor:
         finally:
             self._kill_everything()
 
-    def _wait_ms(self) -> float | None:
+    def _get_poll_timeout_ms(self) -> float | None:
         if self._killing:
             return KILL_POLL_MS
         if self._limits is None or not self._pids:
-            self._look_at = math.inf
+            self._next_poll_at = math.inf
             return None
-        if self._look_at == math.inf:
-            self._look_at = time.monotonic() + LOOK_S
-        return max(0.0, self._look_at - time.monotonic()) * 1000
+        if self._next_poll_at == math.inf:
+            self._next_poll_at = time.monotonic() + POLL_INTERVAL_S
+        return max(0.0, self._next_poll_at - time.monotonic()) * 1000
 
     def _enforce(self, reason: str) -> None:
         """Start killing all processes if `reason` describes an exceeded limit."""
         if reason and ALL not in self._killing:
-            self._answer(("limited", ALL, reason))
+            self._reply(("limited", ALL, reason))
             self._killing[ALL] = time.monotonic() + KILL_S_MAX, set()
 
     def _serve_request(self) -> bool:
@@ -173,22 +173,24 @@ class Supervisor:
 
     def _spawn(self, id_: int, descriptors: dict[str, int], argv: list[str], env: dict[str, str], cwd: str) -> None:
         actions = [
-            _action(number, roles, descriptors)
-            for number, roles in _NUMBERS.items()
-            if number != CHANNEL or "c" in descriptors
+            _build_file_action(number, roles, descriptors)
+            for number, roles in _DESCRIPTOR_ROLES.items()
+            if number != CHANNEL_FD or "c" in descriptors
         ]
         try:
             os.chdir(cwd)
         except (OSError, ValueError) as error:
             cause = error.strerror if isinstance(error, OSError) else error
             text = f"An error occurred trying to start process '{argv[0]}' with working directory '{cwd}'. {cause}"
-            self._answer(("failed", id_, text))
+            self._reply(("failed", id_, text))
             return
         try:
-            pid = os.posix_spawn(argv[0], argv, env, file_actions=actions, setsid=True, setsigmask=[], setsigdef=_RESET)
+            pid = os.posix_spawn(
+                argv[0], argv, env, file_actions=actions, setsid=True, setsigmask=[], setsigdef=_RESET_SIGNALS
+            )
         except (OSError, ValueError) as error:  # ValueError: a NUL in a string, or `=` in a variable name
             too_long = isinstance(error, OSError) and error.errno == errno.E2BIG
-            self._answer(("failed", id_, _what_is_too_long(argv, env) if too_long else str(error)))
+            self._reply(("failed", id_, _explain_e2big(argv, env) if too_long else str(error)))
         else:
             self._pids[id_] = pid
             self._leaders[pid] = id_
@@ -197,16 +199,16 @@ class Supervisor:
 
     def _signal(self, id_: int, number: int) -> None:
         if (pid := self._pids.get(id_)) is not None:
-            send(-pid, number)
+            try_signal(-pid, number)
 
     def _open_port(self, id_: int, port: int, job_port: int) -> None:
         try:
-            if self._gateway is not None:  # otherwise the job shares the host's ports
-                self._gateway.open_port(port, job_port)
+            if self._private_network is not None:  # otherwise the job shares the host's ports
+                self._private_network.open_port(port, job_port)
         except OSError as error:
-            self._answer(("failed", id_, str(error)))
+            self._reply(("failed", id_, str(error)))
         else:
-            self._answer(("opened", id_))
+            self._reply(("opened", id_))
 
     def _reap(self) -> None:
         """Reap dead children and report the commands that have exited."""
@@ -214,41 +216,41 @@ class Supervisor:
         try:
             while (dead := os.waitpid(-1, os.WNOHANG))[0] != 0:
                 pid, status = dead
-                self._strays.pop(pid, None)
+                self._orphans.pop(pid, None)
                 if pid in self._leaders:
                     exited.append((self._leaders.pop(pid), pid, status))
         except ChildProcessError:
             pass  # no children remain
         if not exited:
             return
-        self._find_strays()
+        self._find_orphans()
         for id_, pid, status in exited:
             if self._limits is not None and status != 0:
-                self._enforce(self._limits.reason_for(status))
-            has_leftovers = group_lives(pid) or id_ in self._strays.values()
-            self._answer(("exited", id_, status, has_leftovers))
+                self._enforce(self._limits.explain_exit(status))
+            has_leftovers = is_group_alive(pid) or id_ in self._orphans.values()
+            self._reply(("exited", id_, status, has_leftovers))
             if not has_leftovers:
-                self._forget(id_)
+                self._untrack(id_)
 
-    def _forget(self, id_: int) -> None:
+    def _untrack(self, id_: int) -> None:
         """Stop tracking a command. After the last command, kill the orphans that could not be attributed to any."""
-        if self._pids.pop(id_, None) is not None and not self._pids and UNKNOWN in self._strays.values():
+        if self._pids.pop(id_, None) is not None and not self._pids and UNKNOWN in self._orphans.values():
             self._killing[UNKNOWN] = time.monotonic() + KILL_S_MAX, set()
 
-    def _find_strays(self) -> None:
+    def _find_orphans(self) -> None:
         """Attribute each newly adopted child to a command."""
-        for pid in children_of_ours(self._children):
-            if pid not in self._leaders and pid not in self._strays:
-                self._strays[pid] = self._origin(pid)
+        for pid in list_children(self._children):
+            if pid not in self._leaders and pid not in self._orphans:
+                self._orphans[pid] = self._find_origin(pid)
 
-    def _origin(self, pid: int) -> int:
+    def _find_origin(self, pid: int) -> int:
         """Return the command that started a process, based on its session or environment, or the only command."""
-        state = state_of(pid)
+        state = read_process_state(pid)
         session = 0 if state is None else state[1]
         for id_, leader in self._pids.items():
             if leader == session:
                 return id_
-        if (id_ := tracked_command(pid)) in self._pids:
+        if (id_ := read_tracked_command(pid)) in self._pids:
             return id_
         return next(iter(self._pids)) if len(self._pids) == 1 else UNKNOWN
 
@@ -257,36 +259,36 @@ class Supervisor:
 
         The rounds have a timeout, because setuid programs and processes stuck in the kernel cannot be killed.
         """
-        members = self._members()
+        members = self._group_by_command()
         for id_, (deadline, victims) in list(self._killing.items()):
             pids = members.get(id_, set())
             if self._limits is not None and pids - victims:
                 self._limits.before_kill(list(members[ALL]))
             if not pids or time.monotonic() > deadline:
                 del self._killing[id_]
-                self._forget(id_)
+                self._untrack(id_)
                 if self._limits is not None and id_ == ALL:
                     self._limits.after_kill()
-                self._answer(("killed", id_, len(victims)))
+                self._reply(("killed", id_, len(victims)))
                 continue
             for pid in pids:
                 # Stop each process first so that it cannot fork, and kill it in the next round.
-                send(pid, signal.SIGKILL if pid in victims else signal.SIGSTOP)
+                try_signal(pid, signal.SIGKILL if pid in victims else signal.SIGSTOP)
             victims |= pids
 
-    def _members(self) -> dict[int, set[int]]:
+    def _group_by_command(self) -> dict[int, set[int]]:
         """Return the live processes of each command. The key ALL has the processes of all commands."""
-        self._find_strays()
-        if not self._strays and not self._leaders:
+        self._find_orphans()
+        if not self._orphans and not self._leaders:
             return {}
-        parents = {pid: state[0] for pid, state in living().items()}
-        owners = {**self._strays, **self._leaders}
+        parents = {pid: state[0] for pid, state in list_live_processes().items()}
+        owners = {**self._orphans, **self._leaders}
         for id_, (_, victims) in self._killing.items():
             if id_ != ALL:
                 owners.update(dict.fromkeys(victims, id_))
         members: dict[int, set[int]] = {}
         for pid in parents:
-            owner = owner_of(pid, parents, owners)
+            owner = find_owner(pid, parents, owners)
             if owner is not None:
                 members.setdefault(owner, set()).add(pid)
                 members.setdefault(ALL, set()).add(pid)
@@ -300,16 +302,16 @@ class Supervisor:
             if self._killing:
                 time.sleep(KILL_POLL_MS / 1000)  # let the kernel finish, and reparent the children
         if self._limits is not None:
-            self._limits.end()
+            self._limits.close()
 
-    def _answer(self, message: tuple[str | int, ...]) -> None:
+    def _reply(self, message: tuple[str | int, ...]) -> None:
         try:
             self._engine.send(marshal.dumps(message))
         except (BrokenPipeError, ConnectionResetError):
             return  # serve() detects the disconnect
 
 
-def _what_is_too_long(argv: list[str], env: dict[str, str]) -> str:
+def _explain_e2big(argv: list[str], env: dict[str, str]) -> str:
     """Return a message that names the longest argument or variable, which E2BIG does not identify."""
     sizes = {f"the variable {name}": len(name) + len(os.fsencode(value)) + 2 for name, value in env.items()}
     sizes |= {f"argument {number}": len(os.fsencode(text)) + 1 for number, text in enumerate(argv) if number}
@@ -321,7 +323,7 @@ def _what_is_too_long(argv: list[str], env: dict[str, str]) -> str:
     return f"{summary}; the longest is {longest} at {sizes[longest]} bytes: {hint}"
 
 
-def _action(
+def _build_file_action(
     number: int, roles: str, descriptors: dict[str, int]
 ) -> tuple[int, int, int] | tuple[int, int, str, int, int]:
     """Return the posix_spawn file action for one of the child's descriptors.

@@ -26,52 +26,52 @@ _CAPABILITIES = 64
 _SIGSET_BYTES = 128
 
 
-def _checked(result: int, context: str) -> int:
+def _check_result(result: int, context: str) -> int:
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number), context)
     return result
 
 
-def call(number: int, context: str, *arguments: object) -> int:
+def syscall(number: int, context: str, *arguments: object) -> int:
     """Make a system call by number. `context` becomes the `filename` of any OSError."""
-    return _checked(LIBC.syscall(ctypes.c_long(number), *arguments), context)
+    return _check_result(LIBC.syscall(ctypes.c_long(number), *arguments), context)
 
 
 def unshare(flags: int) -> None:
     """Move this process into new namespaces. See unshare(2)."""
-    _checked(LIBC.unshare(flags), "unshare")
+    _check_result(LIBC.unshare(flags), "unshare")
 
 
 def mount(kind: str, target: str, flags: int, options: str = "") -> None:
     """Mount a file system or, if `kind` is empty, change the flags of an existing mount. See mount(2)."""
     source = kind.encode() or None
-    _checked(LIBC.mount(source, target.encode(), source, ctypes.c_ulong(flags), options.encode() or None), target)
+    _check_result(LIBC.mount(source, target.encode(), source, ctypes.c_ulong(flags), options.encode() or None), target)
 
 
 def clone_tree(path: str) -> int:
     """Return a descriptor for a recursive clone of the mounts at `path`. See open_tree(2)."""
     flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
-    return call(_OPEN_TREE, path, _AT_FDCWD, os.fsencode(path), ctypes.c_uint(flags))
+    return syscall(_OPEN_TREE, path, _AT_FDCWD, os.fsencode(path), ctypes.c_uint(flags))
 
 
 def attach_tree(tree: int, path: str) -> None:
     """Mount a tree from `clone_tree` at `path`. See move_mount(2)."""
-    call(_MOVE_MOUNT, path, tree, b"", _AT_FDCWD, os.fsencode(path), ctypes.c_uint(_MOVE_MOUNT_F_EMPTY_PATH))
+    syscall(_MOVE_MOUNT, path, tree, b"", _AT_FDCWD, os.fsencode(path), ctypes.c_uint(_MOVE_MOUNT_F_EMPTY_PATH))
 
 
-def make_read_only(target: str | int, below: bool = True) -> None:
+def make_read_only(target: str | int, recursive: bool = True) -> None:
     """Make the mount at a path, or a cloned tree, read-only. Requires Linux 5.12; see mount_setattr(2)."""
     tree, path = (target, b"") if isinstance(target, int) else (_AT_FDCWD, os.fsencode(target))
     attributes = (ctypes.c_uint64 * 4)(ATTR_RDONLY, 0, 0, 0)  # attr_set, attr_clr, propagation, userns_fd
-    flags = ctypes.c_uint((_AT_RECURSIVE if below else 0) | (_AT_EMPTY_PATH if isinstance(target, int) else 0))
+    flags = ctypes.c_uint((_AT_RECURSIVE if recursive else 0) | (_AT_EMPTY_PATH if isinstance(target, int) else 0))
     size = ctypes.c_size_t(ctypes.sizeof(attributes))
-    call(_MOUNT_SETATTR, str(target), tree, path, flags, ctypes.byref(attributes), size)
+    syscall(_MOUNT_SETATTR, str(target), tree, path, flags, ctypes.byref(attributes), size)
 
 
 def detach_mount(path: str) -> None:
     """Lazily unmount `path`: the mount is released when it is no longer in use. See umount2(2)."""
-    _checked(LIBC.umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW), path)
+    _check_result(LIBC.umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW), path)
 
 
 def remove_segment(id_: int) -> None:
@@ -79,14 +79,14 @@ def remove_segment(id_: int) -> None:
     LIBC.shmctl(id_, _IPC_RMID, None)
 
 
-def adopt_orphans() -> None:
+def become_subreaper() -> None:
     """Have orphaned descendants reparented to this process."""
-    _checked(LIBC.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "prctl(PR_SET_CHILD_SUBREAPER)")
+    _check_result(LIBC.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "prctl(PR_SET_CHILD_SUBREAPER)")
 
 
 def die_with_parent(signal: int) -> None:
     """Have the kernel send `signal` to this process when its parent exits."""
-    _checked(LIBC.prctl(_PR_SET_PDEATHSIG, signal, 0, 0, 0), "prctl(PR_SET_PDEATHSIG)")
+    _check_result(LIBC.prctl(_PR_SET_PDEATHSIG, signal, 0, 0, 0), "prctl(PR_SET_PDEATHSIG)")
 
 
 def deny_tracing() -> None:
@@ -94,12 +94,12 @@ def deny_tracing() -> None:
 
     Programs that it starts are not affected. Afterward, root owns its /proc/self.
     """
-    _checked(LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0), "prctl(PR_SET_DUMPABLE)")
+    _check_result(LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0), "prctl(PR_SET_DUMPABLE)")
 
 
-def renounce_privileges(retained: tuple[int, ...] = ()) -> None:
+def drop_privileges(retained: tuple[int, ...] = ()) -> None:
     """Permanently drop all capabilities except `retained`. Neither setuid programs nor root can regain them."""
-    _checked(LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(PR_SET_NO_NEW_PRIVS)")
+    _check_result(LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(PR_SET_NO_NEW_PRIVS)")
     for number in range(_CAPABILITIES):
         if number not in retained and LIBC.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0) != 0:
             break  # unknown capability, or this process cannot drop any
@@ -107,12 +107,12 @@ def renounce_privileges(retained: tuple[int, ...] = ()) -> None:
     halves = bits & 0xFFFFFFFF, bits >> 32
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)(halves[0], halves[0], 0, halves[1], halves[1], 0)  # effective, permitted, inheritable
-    _checked(LIBC.capset(header, sets), "capset")
+    _check_result(LIBC.capset(header, sets), "capset")
 
 
-def open_deaths() -> int:
+def open_sigchld_fd() -> int:
     """Return a signalfd(2) that becomes readable when a child exits. Unlike a handler, it interrupts no system call."""
     # typeshed does not declare this function for `_signal`.
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])  # type: ignore[attr-defined]
     signals = (1 << signal.SIGCHLD - 1).to_bytes(_SIGSET_BYTES, sys.byteorder)
-    return _checked(LIBC.signalfd(-1, signals, os.O_NONBLOCK | os.O_CLOEXEC), "signalfd")
+    return _check_result(LIBC.signalfd(-1, signals, os.O_NONBLOCK | os.O_CLOEXEC), "signalfd")

@@ -14,7 +14,7 @@ from typing import Final, Literal
 
 import anyio
 
-from coterie.sandbox.processes.process_table import TRACKING_VARIABLE, state_of
+from coterie.sandbox.processes.process_table import TRACKING_VARIABLE, read_process_state
 
 SUPERVISOR_VARIABLE: Final = "COTERIE_SUPERVISOR_ID"
 JOB_MARK: Final = "import sys; sys.path.insert(0, sys.argv[1]); from coterie.supervision.foreman import main; main()"
@@ -25,10 +25,10 @@ The value is the fork server's bootstrap code in release 0.2.0, and must never c
 
 SUPERVISORS_S_MAX: Final = 8.0
 _ROUNDS_MAX: Final = 100
-_numbers: Final = count(1)
+_spawner_numbers: Final = count(1)
 
 
-def tracking_prefix(work_dir: Path | None) -> str:
+def make_tracking_prefix(work_dir: Path | None) -> str:
     """Return the tracking ID prefix shared by all engines that use `work_dir`, or a random prefix if it is None."""
     name = os.fsencode(work_dir.resolve()) if work_dir is not None else os.urandom(16)
     return hashlib.sha256(name).hexdigest()[:16]
@@ -36,14 +36,16 @@ def tracking_prefix(work_dir: Path | None) -> str:
 
 def new_spawner_id(prefix: str) -> str:
     """Return a unique supervisor ID, which includes the engine's PID and start time."""
-    return f"{prefix}-{os.getpid()}.{_start_of(os.getpid())}.{next(_numbers)}"
+    return f"{prefix}-{os.getpid()}.{_read_start_time(os.getpid())}.{next(_spawner_numbers)}"
 
 
 def kill_tracked(spawner: str) -> int:
     """Kill all processes that a spawner started, and return their number."""
     killed: set[int] = set()
     for _ in range(_ROUNDS_MAX):
-        pids = {pid for pid, value in _processes_with(TRACKING_VARIABLE, spawner) if _spawner_of(value) == spawner}
+        pids = {
+            pid for pid, value in _find_by_variable(TRACKING_VARIABLE, spawner) if _get_spawner_id(value) == spawner
+        }
         if not pids:
             break
         for pid in pids:
@@ -58,19 +60,21 @@ async def kill_orphans(prefix: str) -> int:
     Their supervisors get SUPERVISORS_S_MAX seconds to clean up first. Running engines are not affected.
     """
     with anyio.move_on_after(SUPERVISORS_S_MAX):
-        for pid, value in list(_processes_with(SUPERVISOR_VARIABLE, prefix)):
-            if not engine_lives(value):
-                await _ended(pid)
-    for pid, value in _processes_with(SUPERVISOR_VARIABLE, prefix):
-        if not engine_lives(value):
+        for pid, value in list(_find_by_variable(SUPERVISOR_VARIABLE, prefix)):
+            if not is_engine_alive(value):
+                await _wait_for_exit(pid)
+    for pid, value in _find_by_variable(SUPERVISOR_VARIABLE, prefix):
+        if not is_engine_alive(value):
             _kill(pid)
     dead_spawners = {
-        _spawner_of(value) for _, value in _processes_with(TRACKING_VARIABLE, prefix) if not engine_lives(value)
+        _get_spawner_id(value)
+        for _, value in _find_by_variable(TRACKING_VARIABLE, prefix)
+        if not is_engine_alive(value)
     }
     return sum(kill_tracked(spawner) for spawner in dead_spawners)
 
 
-async def _ended(pid: int) -> None:
+async def _wait_for_exit(pid: int) -> None:
     try:
         descriptor = os.pidfd_open(pid)
     except ProcessLookupError:
@@ -81,18 +85,18 @@ async def _ended(pid: int) -> None:
         os.close(descriptor)
 
 
-def _spawner_of(tracking_id: str) -> str:
+def _get_spawner_id(tracking_id: str) -> str:
     """Remove the command part from `prefix-pid.start.number-command`."""
     return "-".join(tracking_id.split("-")[:2])
 
 
-def engine_lives(tracking_id: str) -> bool:
+def is_engine_alive(tracking_id: str) -> bool:
     """Return whether the process that issued `tracking_id` is still running."""
     process = tracking_id.split("-")[1].split(".") if "-" in tracking_id else []
-    return len(process) == 3 and process[0].isdigit() and process[1] == _start_of(int(process[0]))
+    return len(process) == 3 and process[0].isdigit() and process[1] == _read_start_time(int(process[0]))
 
 
-def _start_of(pid: int) -> str:
+def _read_start_time(pid: int) -> str:
     """Return a process's start time in clock ticks since boot, or an empty string if it is dead. See proc(5)."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
@@ -108,7 +112,7 @@ def _kill(pid: int) -> None:
         return
 
 
-def _processes_with(variable: str, prefix: str) -> Iterator[tuple[int, str]]:
+def _find_by_variable(variable: str, prefix: str) -> Iterator[tuple[int, str]]:
     name = f"{variable}=".encode()
     entry_prefix = name + prefix.encode()
     current_pid = os.getpid()
@@ -129,27 +133,27 @@ def _processes_with(variable: str, prefix: str) -> Iterator[tuple[int, str]]:
 
 Origin = Literal["job", "unknown", "elsewhere"]
 
-_FOREMAN: Final = JOB_MARK.encode()
+_JOB_MARK_BYTES: Final = JOB_MARK.encode()
 """Supervisors are forked from the fork server, so their command line contains the mark too."""
 _ANCESTORS_MAX: Final = 10_000
-_LOOKS_MAX: Final = 10
+_ATTEMPTS_MAX: Final = 10
 
 
-def origin_of(pid: int) -> Origin:
+def find_process_origin(pid: int) -> Origin:
     """Return whether a job step started a process. The result is `unknown` if /proc hides it (hidepid).
 
     This check is needed because Landlock cannot stop a job from connecting to a socket, even in a directory that the
     job cannot read. A process that has exited is attributed to a job, because it may have passed its connection to any
     other process. PID 0 means a process in another container, which cannot belong to a local job.
     """
-    for _ in range(_LOOKS_MAX):
-        origin = _look(pid)
+    for _ in range(_ATTEMPTS_MAX):
+        origin = _inspect_ancestors(pid)
         if origin is not None:
             return origin
     return "job"
 
 
-def _look(client: int) -> Origin | None:
+def _inspect_ancestors(client: int) -> Origin | None:
     """Return the origin of `client`, or None if an ancestor cannot be read.
 
     Either the ancestor has exited and its child has been reparented, so a retry can succeed, or it denies tracing, as
@@ -159,18 +163,18 @@ def _look(client: int) -> Origin | None:
     for _ in range(_ANCESTORS_MAX):
         if pid == 0:
             return "elsewhere"
-        state = state_of(pid)
+        state = read_process_state(pid)
         if state is None:
-            if _is_of_others(pid):
+            if _belongs_to_other_user(pid):
                 return "unknown" if pid == client else "elsewhere"  # supervisors run as the same user as their steps
             return "job" if pid == client else None
-        if _FOREMAN in _command_line(pid):
+        if _JOB_MARK_BYTES in _read_command_line(pid):
             return "job"
         pid = state[0]
     return "job"
 
 
-def _is_of_others(pid: int) -> bool:
+def _belongs_to_other_user(pid: int) -> bool:
     """Return whether a process exists and belongs to another user."""
     try:
         os.kill(pid, 0)
@@ -181,7 +185,7 @@ def _is_of_others(pid: int) -> bool:
     return False
 
 
-def _command_line(pid: int) -> list[bytes]:
+def _read_command_line(pid: int) -> list[bytes]:
     try:
         with open(f"/proc/{pid}/cmdline", "rb") as file:
             return file.read().split(b"\0")

@@ -14,19 +14,19 @@ import pwd
 from coterie.sandbox.processes.system_calls import attach_tree, clone_tree, unshare
 
 CLONE_NEWUSER = 0x10000000
-ROOT = "/dev/coterie-root"
+ROOT_NAMESPACE_FILE = "/dev/coterie-root"
 """A file in the job's /dev. The runner's `as_root.py` uses the same path."""
-READ_ALL = 2
+CAP_DAC_READ_SEARCH = 2
 """The capability that lets the supervisor measure files written by the job's other users. See capabilities(7)."""
-Subordinate = tuple[int, ...]
+SubordinateIds = tuple[int, ...]
 """The first UID, the first GID, and the number of each. Empty if there are no subordinate IDs."""
 
-_FILES = ("/etc/subuid", "/etc/subgid")
+_SUBID_FILES = ("/etc/subuid", "/etc/subgid")
 _COUNT_MIN = 1000
 """The minimum number of subordinate IDs. System users have IDs below this value."""
 
 
-def enter_namespaces(flags: int, subordinate: Subordinate) -> None:
+def enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
     """Enter a new user namespace, and the other namespaces in `flags`. The user's UID and GID stay the same."""
     user, group = os.geteuid(), os.getegid()
     if not subordinate:
@@ -39,8 +39,8 @@ def enter_namespaces(flags: int, subordinate: Subordinate) -> None:
     if (helper := os.fork()) == 0:  # only a process outside the namespace can map subordinate IDs
         os.close(wait_writer)
         os.read(wait_reader, 1)
-        users = "newuidmap", _ranges(user, user, first_user, count)
-        groups = "newgidmap", _ranges(group, group, first_group, count)
+        users = "newuidmap", _build_id_map(user, user, first_user, count)
+        groups = "newgidmap", _build_id_map(group, group, first_group, count)
         commands = [(program, str(os.getppid()), *" ".join(ranges).split()) for program, ranges in (users, groups)]
         os._exit(any(os.spawnvp(os.P_WAIT, command[0], command) for command in commands))
     os.close(wait_reader)
@@ -50,7 +50,7 @@ def enter_namespaces(flags: int, subordinate: Subordinate) -> None:
         raise OSError(errno.EPERM, "cannot map this user's subordinate IDs", "newuidmap")
 
 
-def offer_root(subordinate: Subordinate) -> None:
+def create_root_namespace(subordinate: SubordinateIds) -> None:
     """Create the nested namespace in which the user is root, and mount it on the empty file ROOT_NAMESPACE_FILE."""
     user, group = os.geteuid(), os.getegid()
     wait_reader, wait_writer = os.pipe()
@@ -64,14 +64,14 @@ def offer_root(subordinate: Subordinate) -> None:
     os.close(ready_writer)
     os.read(ready_reader, 1)
     for file, own_id in (("uid_map", user), ("gid_map", group)):
-        _write(f"/proc/{holder}/{file}", "\n".join(_ranges(own_id, 0, 1, subordinate[2])))
-    attach_tree(tree := clone_tree(f"/proc/{holder}/ns/user"), ROOT)
+        _write(f"/proc/{holder}/{file}", "\n".join(_build_id_map(own_id, 0, 1, subordinate[2])))
+    attach_tree(tree := clone_tree(f"/proc/{holder}/ns/user"), ROOT_NAMESPACE_FILE)
     for descriptor in (tree, ready_reader, wait_reader, wait_writer):
         os.close(descriptor)
     os.waitpid(holder, 0)
 
 
-def _ranges(own_id: int, mapped_id: int, first: int, count: int) -> list[str]:
+def _build_id_map(own_id: int, mapped_id: int, first: int, count: int) -> list[str]:
     """Return the lines of an ID map in which `own_id` appears as `mapped_id`.
 
     The other IDs from 1 to `count` map to the range that starts at `first`.
@@ -81,19 +81,19 @@ def _ranges(own_id: int, mapped_id: int, first: int, count: int) -> list[str]:
     return [" ".join(map(str, line)) for line in lines if line[2] > 0]
 
 
-def subordinate_ids() -> Subordinate:
+def read_subordinate_ids() -> SubordinateIds:
     """Return the current user's subordinate IDs. Root needs none, so its result is empty."""
     user = os.geteuid()
     try:
         names = (pwd.getpwuid(user).pw_name, str(user)) if user else ()
-        ranges = [_range(file, names) for file in _FILES]
+        ranges = [_find_largest_range(file, names) for file in _SUBID_FILES]
     except (KeyError, OSError, ValueError):
         return ()
     count = min(count for _, count in ranges)
     return (*(first for first, _ in ranges), count) if count >= _COUNT_MIN else ()
 
 
-def _range(file: str, names: tuple[str, ...]) -> tuple[int, int]:
+def _find_largest_range(file: str, names: tuple[str, ...]) -> tuple[int, int]:
     """Return the first ID and the size of the largest range that `file` assigns to any of `names`."""
     with open(file, errors="surrogateescape") as lines:
         entries = [line.split(":") for line in lines if line.startswith(tuple(f"{name}:" for name in names))]
@@ -102,9 +102,9 @@ def _range(file: str, names: tuple[str, ...]) -> tuple[int, int]:
     )
 
 
-def take_back(directory: str) -> None:
+def reclaim_ownership(directory: str) -> None:
     """Make this user the owner of everything in `directory`. Call this in a dedicated process."""
-    enter_namespaces(0, subordinate_ids())
+    enter_namespaces(0, read_subordinate_ids())
     user, group, pending = os.geteuid(), os.getegid(), [directory]
     while pending:
         try:

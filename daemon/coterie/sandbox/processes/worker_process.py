@@ -5,10 +5,10 @@ from typing import Final
 
 import trio
 
-from coterie.sandbox.processes.process_table import state_of
+from coterie.sandbox.processes.process_table import read_process_state
 from coterie_protocols.errors import UserError
 
-INIT: Final = 1
+INIT_PID: Final = 1
 FORKS_MAX: Final = 64
 SHELLS: Final = frozenset({"ash", "bash", "busybox", "dash", "ksh", "mksh", "sh", "yash", "zsh"})
 
@@ -19,16 +19,16 @@ def watch(client: int, *, is_command: bool) -> "WatchedProcess":
     Call this while the client is waiting for its response, so that its PID cannot have been reused. Raise UserError if
     the process cannot be watched.
     """
-    worker = _script_of(client) if is_command else client
+    worker = _find_calling_script(client) if is_command else client
     try:
-        if worker <= INIT:
+        if worker <= INIT_PID:
             raise ProcessLookupError
         descriptor = os.pidfd_open(worker)
     except OSError:
         message = "cannot watch the process that requested the task"
         raise UserError(message, "use --lease SECONDS to set how long a task may run without a heartbeat") from None
     process = WatchedProcess(worker, descriptor)
-    if is_command and _script_of(client) != worker:
+    if is_command and _find_calling_script(client) != worker:
         process.close()
         raise UserError(
             "the script that requested the task has exited", "run `coterie task next` from a script that keeps running"
@@ -43,37 +43,37 @@ class WatchedProcess:
         self.pid = pid
         self._descriptor = descriptor
 
-    async def ended(self) -> None:
+    async def wait_for_exit(self) -> None:
         await trio.lowlevel.wait_readable(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)
 
 
-def _script_of(command: int) -> int:
+def _find_calling_script(command: int) -> int:
     """Return the PID of the process that started `command`, skipping subshells for pipelines and `$(...)`."""
-    worker = _parent_of(command)
+    worker = _get_parent_pid(command)
     for _ in range(FORKS_MAX):
-        parent = _parent_of(worker)
-        if parent <= INIT or not _is_fork_of(worker, parent):
+        parent = _get_parent_pid(worker)
+        if parent <= INIT_PID or not _is_subshell(worker, parent):
             break
         worker = parent
     return worker
 
 
-def _parent_of(pid: int) -> int:
-    state = state_of(pid)
+def _get_parent_pid(pid: int) -> int:
+    state = read_process_state(pid)
     return 0 if state is None else state[0]
 
 
-def _is_fork_of(child: int, parent: int) -> bool:
+def _is_subshell(child: int, parent: int) -> bool:
     """Return whether `child` is a subshell of `parent`, in which case both have the same command line."""
-    command_line = _command_line(child)
+    command_line = _read_command_line(child)
     name = os.path.basename(command_line.split(b"\0")[0]).decode(errors="replace").removeprefix("-")
-    return name in SHELLS and command_line == _command_line(parent)
+    return name in SHELLS and command_line == _read_command_line(parent)
 
 
-def _command_line(pid: int) -> bytes:
+def _read_command_line(pid: int) -> bytes:
     try:
         with open(f"/proc/{pid}/cmdline", "rb") as file:
             return file.read()

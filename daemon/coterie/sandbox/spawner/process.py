@@ -49,7 +49,7 @@ class HeadAndTail:
         self._head_bytes = 0
         self._tail: deque[bytes] = deque()
         self._tail_bytes = 0
-        self.left_out = 0
+        self.omitted_bytes = 0
 
     def add(self, data: bytes) -> None:
         """Append a chunk of output."""
@@ -61,9 +61,9 @@ class HeadAndTail:
         if data:
             self._tail.append(data)
             self._tail_bytes += len(data)
-            self._shorten()
+            self._trim_tail()
 
-    def _shorten(self) -> None:
+    def _trim_tail(self) -> None:
         surplus = self._tail_bytes - self._tail_max
         while surplus > 0:
             chunk = self._tail.popleft()
@@ -71,13 +71,13 @@ class HeadAndTail:
             if dropped < len(chunk):
                 self._tail.appendleft(chunk[dropped:])
             self._tail_bytes -= dropped
-            self.left_out += dropped
+            self.omitted_bytes += dropped
             surplus -= dropped
 
     @property
     def value(self) -> bytes:
         """The captured bytes, with a marker line in place of the omitted part."""
-        gap = f"\n[... {self.left_out} bytes omitted ...]\n".encode() if self.left_out else b""
+        gap = f"\n[... {self.omitted_bytes} bytes omitted ...]\n".encode() if self.omitted_bytes else b""
         return b"".join([*self._head, gap, *self._tail])
 
 
@@ -108,7 +108,7 @@ class Process:
         await self.stop()
 
     @property
-    def ended(self) -> bool:
+    def has_ended(self) -> bool:
         """True if the main process has exited or could not be started."""
         return self._command.has_ended
 
@@ -138,7 +138,7 @@ class Process:
             self._close(descriptor)
 
     async def _stop(self) -> None:
-        if not self.ended:
+        if not self.has_ended:
             await self._client.send_signal(self._command, signal.SIGTERM)
             with anyio.move_on_after(self._grace_s):
                 await self._client.wait(self._command)
@@ -172,5 +172,5 @@ class Process:
         del self.pipes[descriptor]
         self._on_pipe_closed(descriptor)
         os.close(descriptor)
-        if self.ended:
+        if self.has_ended:
             self._client.notify(self._command.id)

@@ -12,13 +12,13 @@ from typing import Final, Protocol
 import anyio
 from anyio.abc import TaskStatus
 
-from coterie.sandbox.processes.client import YOUNG_S, Exit, SupervisorClient, SupervisorLost
-from coterie.sandbox.processes.connection import SupervisorSocket, memory_file, see_out, start_interpreter
-from coterie.sandbox.processes.tracking import kill_orphans, new_spawner_id, tracking_prefix
+from coterie.sandbox.processes.client import FIRST_READ_DELAY_S, Exit, SupervisorClient, SupervisorLost
+from coterie.sandbox.processes.connection import SupervisorSocket, create_memfd, start_interpreter, stop_interpreter
+from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix, new_spawner_id
 from coterie.sandbox.spawner.process import OnOutput, Process, SpawnedCommand, Stream
 
-ANSWERS_A_TURN: Final = 64
-EVENTS_A_TURN: Final = 256
+REPLIES_PER_ITERATION: Final = 64
+EVENTS_PER_ITERATION: Final = 256
 _LOST_MESSAGE: Final = "the supervisor process exited unexpectedly"
 
 
@@ -46,14 +46,14 @@ class Dispatcher:
 
     def __init__(self, control: SupervisorSocket, grace_s: float) -> None:
         self.client = SupervisorClient(control, _LOST_MESSAGE, has_reader=True)
-        self._socket = control.end
+        self._socket = control.sock
         self._grace_s = grace_s
         self._epoll = select.epoll()
-        self._epoll.register(control.end, select.EPOLLIN)
+        self._epoll.register(control.sock, select.EPOLLIN)
         self._readers: dict[int, Process] = {}
-        self._young: dict[int, Process] = {}
+        self._unwatched: dict[int, Process] = {}
         """The processes whose output is not being polled yet, by command ID."""
-        self._born = anyio.Event()
+        self._process_started = anyio.Event()
         self.was_used = False
 
     async def start(self, command: SpawnedCommand, on_output: OnOutput) -> Process:
@@ -64,7 +64,7 @@ class Dispatcher:
         pipes: dict[int, Stream] = {}
         child_descriptors: list[int] = []
         try:
-            roles = _open(command, pipes, child_descriptors)
+            roles = _open_streams(command, pipes, child_descriptors)
             descriptors = child_descriptors if command.channel is None else [*child_descriptors, command.channel]
             state = await self.client.spawn(roles, descriptors, command.argv, command.env, command.cwd)
         except BaseException:  # cancelled or out of descriptors: nothing started, so close the read ends
@@ -74,25 +74,27 @@ class Dispatcher:
         finally:
             for descriptor in child_descriptors:
                 os.close(descriptor)
-        process = self._young[state.id] = Process(self.client, state, pipes, on_output, self._grace_s, self._unwatch)
-        self._born.set()
+        process = self._unwatched[state.id] = Process(
+            self.client, state, pipes, on_output, self._grace_s, self._unwatch
+        )
+        self._process_started.set()
         return process
 
     async def dispatch(self) -> None:
         """Dispatch replies and output until the supervisor exits or the task is cancelled."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._watch_output)
-            await self._take_events()
+            await self._handle_events()
             tasks.cancel_scope.cancel()
 
     async def _watch_output(self) -> None:
         while True:
-            await self._born.wait()
-            self._born = anyio.Event()
-            ids = set(self._young)
-            await anyio.sleep(YOUNG_S)
-            for id_ in ids & self._young.keys():
-                self._watch(self._young.pop(id_))
+            await self._process_started.wait()
+            self._process_started = anyio.Event()
+            ids = set(self._unwatched)
+            await anyio.sleep(FIRST_READ_DELAY_S)
+            for id_ in ids & self._unwatched.keys():
+                self._watch(self._unwatched.pop(id_))
 
     def _watch(self, process: Process) -> None:
         for descriptor in process.pipes:
@@ -102,13 +104,13 @@ class Dispatcher:
     def _unwatch(self, descriptor: int) -> None:
         self._readers.pop(descriptor, None)
 
-    async def _take_events(self) -> None:
+    async def _handle_events(self) -> None:
         try:
             while self.client.is_connected:
                 await anyio.wait_readable(self._epoll)
-                for descriptor, _ in self._epoll.poll(0, EVENTS_A_TURN):
+                for descriptor, _ in self._epoll.poll(0, EVENTS_PER_ITERATION):
                     if descriptor == self._socket.fileno():
-                        self._take_answers()
+                        self._handle_replies()
                     elif (process := self._readers.get(descriptor)) is not None:
                         process.read(descriptor)
         finally:
@@ -116,25 +118,25 @@ class Dispatcher:
             self._readers.clear()
             self._epoll.close()
 
-    def _take_answers(self) -> None:
-        for _ in range(ANSWERS_A_TURN):
+    def _handle_replies(self) -> None:
+        for _ in range(REPLIES_PER_ITERATION):
             try:
                 command = self.client.receive()
             except BlockingIOError:
                 return
             if not self.client.is_connected:
                 return
-            if command is not None and command.has_ended and command.id in self._young:
-                process = self._young.pop(command.id)
+            if command is not None and command.has_ended and command.id in self._unwatched:
+                process = self._unwatched.pop(command.id)
                 process.read_all()
                 self._watch(process)
 
 
-def _open(command: SpawnedCommand, pipes: dict[int, Stream], child_descriptors: list[int]) -> str:
+def _open_streams(command: SpawnedCommand, pipes: dict[int, Stream], child_descriptors: list[int]) -> str:
     """Open the command's streams, and return the role of each of `child_descriptors` (see supervisor.py)."""
     roles = ""
     if command.stdin is not None:
-        child_descriptors.append(memory_file(command.stdin))
+        child_descriptors.append(create_memfd(command.stdin))
         roles += "i"
     streams: tuple[Stream, ...] = (1,) if command.merged else (1, 2)
     for stream in streams:
@@ -156,14 +158,14 @@ class Spawner:
     def __init__(self, settings: SpawnerSettings) -> None:
         self._grace_s = settings.grace_s
         self._niceness = settings.niceness
-        self._is_named = settings.work_dir is not None
-        self._prefix = tracking_prefix(settings.work_dir)
+        self._has_work_dir = settings.work_dir is not None
+        self._prefix = make_tracking_prefix(settings.work_dir)
         self._dispatcher: Dispatcher | None = None
-        self._opened = anyio.Event()
+        self._ready = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled. All started processes are dead by the time this returns."""
-        if self._is_named:
+        if self._has_work_dir:
             await kill_orphans(self._prefix)
         while True:
             await self._supervise(new_spawner_id(self._prefix), task_status)
@@ -172,14 +174,14 @@ class Spawner:
         pid, control = start_interpreter("supervisor", name, self._niceness)
         is_first = self._dispatcher is None
         self._dispatcher = Dispatcher(control, self._grace_s)
-        self._opened.set()
+        self._ready.set()
         if is_first:
             task_status.started()
         try:
             await self._dispatcher.dispatch()
         finally:
-            self._opened = anyio.Event()
-            await see_out(pid, control)
+            self._ready = anyio.Event()
+            await stop_interpreter(pid, control)
             self._dispatcher.client.fail_commands()
         if not self._dispatcher.was_used:
             raise RuntimeError("the engine's supervisor process exited before it received any command")
@@ -188,8 +190,8 @@ class Spawner:
         """Start a command. Raise SupervisorLost; CannotStart is raised later by `Process.wait`."""
         if self._dispatcher is None:
             raise RuntimeError("the spawner is not running")
-        if not self._opened.is_set():
-            await self._opened.wait()  # wait for the replacement supervisor
+        if not self._ready.is_set():
+            await self._ready.wait()  # wait for the replacement supervisor
         return await self._dispatcher.start(command, on_output)
 
     async def run_command(self, command: SpawnedCommand, on_output: OnOutput) -> Exit:

@@ -4,23 +4,23 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.source.git.git_command import GitFailed, ask_git, run_git
+from coterie.source.git.git_command import GitFailed, query_git, run_git
 from coterie_protocols.workflow.model import Json
-from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, text_at
+from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, get_string_at
 
 DIFF_S_MAX: Final = 10.0
 COMMITS_MAX: Final = 1000
 """The commit limit for path filters. A larger push is not diffed and matches every path filter."""
-COMMITS_TOLD_MAX: Final = 20
-NOTHING: Final = "0" * 40
+PAYLOAD_COMMITS_MAX: Final = 20
+NULL_SHA: Final = "0" * 40
 """Git's object ID for a ref that does not exist."""
 COMMIT_FORMAT: Final = "%H%x00%T%x00%cI%x00%an%x00%ae%x00%cn%x00%ce%x00%B%x00%x01"
 """The `git log` format that `parse_commit` reads."""
 
-_READERS: Final = ("event", "uses:", "paths")
+_PAYLOAD_KEYWORDS: Final = ("event", "uses:", "paths")
 
 
-def commit_in(text: str) -> dict[str, Json]:
+def parse_commit(text: str) -> dict[str, Json]:
     """Convert a commit in COMMIT_FORMAT to its representation in event payloads."""
     id, tree, time, author, author_mail, committer, committer_mail, message, _ = text.split("\0", 8)
     return {
@@ -34,34 +34,36 @@ def commit_in(text: str) -> dict[str, Json]:
     }
 
 
-def push_payload(directory: Path, workflows: Iterable[str]) -> dict[str, Json]:
+def build_push_payload(directory: Path, workflows: Iterable[str]) -> dict[str, Json]:
     """Return the payload for a push of the unpushed commits, or at least of HEAD.
 
     The payload is empty outside a repository, and if the text of the workflows shows that they cannot use it.
     """
-    if not any(word in text for text in workflows for word in _READERS):
+    if not any(word in text for text in workflows for word in _PAYLOAD_KEYWORDS):
         return {}
-    before = _pushed(directory)
+    before = _find_push_base(directory)
     exclusions = [f"^{before}"] if before else []
     format_options = ("--topo-order", "--no-show-signature", f"--format={COMMIT_FORMAT}")
-    output = ask_git(directory, "log", *format_options, f"--max-count={COMMITS_TOLD_MAX}", "HEAD", *exclusions, "--")
-    commits = [commit_in(f"{text}\1") for text in output.lstrip("\n").split("\1") if text.strip()]
+    output = query_git(
+        directory, "log", *format_options, f"--max-count={PAYLOAD_COMMITS_MAX}", "HEAD", *exclusions, "--"
+    )
+    commits = [parse_commit(f"{text}\1") for text in output.lstrip("\n").split("\1") if text.strip()]
     if not commits:
         return {}
-    return {"before": before or NOTHING, "commits": [*reversed(commits)], "head_commit": commits[0]}
+    return {"before": before or NULL_SHA, "commits": [*reversed(commits)], "head_commit": commits[0]}
 
 
-def _pushed(directory: Path) -> str:
+def _find_push_base(directory: Path) -> str:
     """Return the newest commit that the remote has. Return HEAD's parent if HEAD is pushed or there is no remote."""
-    before = ask_git(directory, "rev-parse", "--verify", "--quiet", "HEAD^")
-    if not before or not ask_git(directory, "for-each-ref", "--count=1", "refs/remotes/"):
+    before = query_git(directory, "rev-parse", "--verify", "--quiet", "HEAD^")
+    if not before or not query_git(directory, "for-each-ref", "--count=1", "refs/remotes/"):
         return before
-    output = ask_git(directory, "rev-list", "--boundary", f"--max-count={COMMITS_MAX}", "HEAD", "--not", "--remotes")
+    output = query_git(directory, "rev-list", "--boundary", f"--max-count={COMMITS_MAX}", "HEAD", "--not", "--remotes")
     boundary = [line[1:] for line in output.splitlines() if line.startswith("-")]
     return boundary[-1] if boundary else before
 
 
-def changed_paths(directory: Path, event: str, payload: Mapping[str, Any]) -> list[str] | None:
+def find_changed_paths(directory: Path, event: str, payload: Mapping[str, Any]) -> list[str] | None:
     """Return the paths that an event changed, or None if git cannot determine them.
 
     For a push, compare the payload's `before` and `after`, or else use the last commit. For a pull request, compare
@@ -71,7 +73,7 @@ def changed_paths(directory: Path, event: str, payload: Mapping[str, Any]) -> li
         after = str(payload.get("after") or "HEAD")
         return _diff(directory, str(payload.get("before") or f"{after}^"), after)
     if event in DEFAULT_TYPES:
-        bases = (text_at(payload, "pull_request", "base", name) for name in ("sha", "ref"))
+        bases = (get_string_at(payload, "pull_request", "base", name) for name in ("sha", "ref"))
         diffs = (_diff(directory, f"{base}...HEAD") for base in bases if base)
         return next((paths for paths in diffs if paths is not None), None)
     return None
@@ -85,10 +87,10 @@ def _diff(directory: Path, *commits: str) -> list[str] | None:
     return [name for name in names.split("\0") if name]
 
 
-def uncommitted_paths(directory: Path) -> list[str]:
+def find_uncommitted_paths(directory: Path) -> list[str]:
     """Return the paths that differ from HEAD, and the untracked paths."""
     changed = _diff(directory, "HEAD") or []
-    untracked = ask_git(
+    untracked = query_git(
         directory, "ls-files", "--others", "--exclude-standard", "--full-name", "-z", timeout_s=DIFF_S_MAX
     )
     return [*changed, *filter(None, untracked.split("\0"))]

@@ -10,11 +10,11 @@ from typing import IO, Final
 
 from coterie_protocols.errors import UserError
 
-ASK_S_MAX: Final = 10.0
+QUERY_S_MAX: Final = 10.0
 GIT_S_MAX: Final = 60.0
-PRINTED_BYTES_MAX: Final = 64 * 1024 * 1024
+OUTPUT_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit on output that the daemon reads. Anyone who can push to a repository controls the size of that output."""
-_QUIET: Final = {
+_NON_INTERACTIVE_ENV: Final = {
     "GIT_TERMINAL_PROMPT": "0",
     "GIT_ASKPASS": "true",
     "SSH_ASKPASS": "true",
@@ -23,13 +23,13 @@ _QUIET: Final = {
     "GIT_OPTIONAL_LOCKS": "0",
     "LC_ALL": "C.UTF-8",
 }
-_SAFE: Final = ("safe.directory=*", "core.hooksPath=/dev/null", "core.fsmonitor=false", "core.quotePath=false")
+_SAFE_CONFIG: Final = ("safe.directory=*", "core.hooksPath=/dev/null", "core.fsmonitor=false", "core.quotePath=false")
 """Trust a repository regardless of its owner, since the daemon's operator configured it, but never run its programs."""
-_OF_ANOTHER: Final = frozenset(
+_REPOSITORY_VARIABLES: Final = frozenset(
     ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_COMMON_DIR", "GIT_PREFIX")
 )
 """The variables that git sets for hooks. If inherited, they would redirect git to the hook's repository."""
-_NOTHING: Final[Mapping[str, str]] = {}
+_EMPTY_ENV: Final[Mapping[str, str]] = {}
 _REPOSITORY: Final = re.compile(r"[:/]([^/:]+/[^/]+?)(?:\.git)?/?$")
 
 
@@ -41,18 +41,18 @@ async def git(*arguments: str, timeout_s: float, env: Mapping[str, str] | None =
     """Run git for the daemon and return its output. Raise GitFailed with the relevant line of the error."""
     import trio
 
-    command = ["git", *(word for setting in _SAFE for word in ("-c", setting)), *arguments]
+    command = ["git", *(word for setting in _SAFE_CONFIG for word in ("-c", setting)), *arguments]
     try:
         with trio.fail_after(timeout_s):
-            result = await _run(command, {**_environment(), **(env or {})}, stdin)
+            result = await _run(command, {**_build_environment(), **(env or {})}, stdin)
     except trio.TooSlowError:
         raise GitFailed(f"git timed out after {timeout_s:g} s") from None
     if result is None:
         raise GitFailed("git is not installed")
     if result.returncode != 0:
-        raise GitFailed(_reason(_told(result).splitlines()))
-    if len(result.stdout) > PRINTED_BYTES_MAX:
-        raise GitFailed(f"git's output exceeds {PRINTED_BYTES_MAX} bytes")
+        raise GitFailed(_extract_reason(_get_error_output(result).splitlines()))
+    if len(result.stdout) > OUTPUT_BYTES_MAX:
+        raise GitFailed(f"git's output exceeds {OUTPUT_BYTES_MAX} bytes")
     return result.stdout.decode("utf-8", "replace")
 
 
@@ -64,7 +64,7 @@ async def _run(command: list[str], env: Mapping[str, str], stdin: str) -> subpro
 
     async def gather(stream: trio.abc.ReceiveStream, buffer: bytearray) -> None:
         async for chunk in stream:
-            if len(buffer) <= PRINTED_BYTES_MAX:
+            if len(buffer) <= OUTPUT_BYTES_MAX:
                 buffer += chunk
 
     pipes = {"stdin": stdin.encode(), "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
@@ -84,7 +84,7 @@ def run_git(
     timeout_s: float,
     stdin: str = "",
     out: IO[bytes] | None = None,
-    environment: Mapping[str, str] = _NOTHING,
+    environment: Mapping[str, str] = _EMPTY_ENV,
 ) -> str:
     """Run git in a user's directory and return its output, or write it to `out`. Blocks. Raise GitFailed on failure."""
     try:
@@ -94,7 +94,7 @@ def run_git(
             stdout=out or subprocess.PIPE,
             stderr=subprocess.PIPE,
             timeout=timeout_s,
-            env={**_environment(), **environment},
+            env={**_build_environment(), **environment},
             check=False,
         )
     except subprocess.TimeoutExpired:
@@ -102,11 +102,11 @@ def run_git(
     except FileNotFoundError:
         raise GitFailed("git is not installed") from None
     if result.returncode != 0:
-        raise GitFailed(_told(result))
+        raise GitFailed(_get_error_output(result))
     return os.fsdecode(result.stdout or b"")
 
 
-def ask_git(directory: Path, *arguments: str, timeout_s: float = ASK_S_MAX) -> str:
+def query_git(directory: Path, *arguments: str, timeout_s: float = QUERY_S_MAX) -> str:
     """Run git and return its stripped output, or an empty string if it fails."""
     try:
         return run_git(directory, *arguments, timeout_s=timeout_s).strip()
@@ -114,19 +114,19 @@ def ask_git(directory: Path, *arguments: str, timeout_s: float = ASK_S_MAX) -> s
         return ""
 
 
-def source_root(workflow: Path) -> Path:
+def find_source_root(workflow: Path) -> Path:
     """Return the root of the work tree that contains `workflow`.
 
     Outside git, return the parent of `.github` for a file in `.github/workflows`, and otherwise the file's directory.
     """
     directory = workflow.resolve().parent
-    top = git_or_none(directory, "rev-parse", "--show-toplevel")
+    top = run_git_if_repository(directory, "rev-parse", "--show-toplevel")
     if top is not None:
         return Path(top.removesuffix("\n"))
     return directory.parent.parent if directory.parts[-2:] == (".github", "workflows") else directory
 
 
-def git_or_none(directory: Path, *arguments: str) -> str | None:
+def run_git_if_repository(directory: Path, *arguments: str) -> str | None:
     """Run git and return its output, or None outside a work tree. Raise UserError if the work tree is unreadable."""
     try:
         return run_git(directory, *arguments, timeout_s=GIT_S_MAX)
@@ -138,21 +138,24 @@ def git_or_none(directory: Path, *arguments: str) -> str | None:
         return None
 
 
-def repository_in(url: str) -> str:
+def parse_repository_slug(url: str) -> str:
     """Return the `owner/name` part of a remote URL such as git@host:owner/name.git, or an empty string."""
     match = _REPOSITORY.search(url)
     return match[1] if match else ""
 
 
-def _environment() -> dict[str, str]:
-    return {**{name: value for name, value in os.environ.items() if name not in _OF_ANOTHER}, **_QUIET}
+def _build_environment() -> dict[str, str]:
+    return {
+        **{name: value for name, value in os.environ.items() if name not in _REPOSITORY_VARIABLES},
+        **_NON_INTERACTIVE_ENV,
+    }
 
 
-def _told(result: subprocess.CompletedProcess[bytes]) -> str:
+def _get_error_output(result: subprocess.CompletedProcess[bytes]) -> str:
     return os.fsdecode(result.stderr).strip() or f"git exited with code {result.returncode}"
 
 
-def _reason(lines: list[str]) -> str:
+def _extract_reason(lines: list[str]) -> str:
     """Return the line that states the error, skipping the advice that git prints after it."""
     line = next((line for line in lines if line.lower().startswith(("fatal: ", "error: "))), lines[-1])
     return line.removeprefix("fatal: ").rstrip(".")

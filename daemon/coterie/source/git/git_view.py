@@ -11,16 +11,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from coterie.sandbox.untrusted_files import EVERYWHERE, read_guarded
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, read_guarded
 
-OURS_ALONE: Final[Mapping[str, str]] = {
+LOCAL_CONFIG_ONLY_ENV: Final[Mapping[str, str]] = {
     "GIT_CONFIG_NOSYSTEM": "1",
     "GIT_CONFIG_GLOBAL": "/dev/null",
     "GIT_ATTR_NOSYSTEM": "1",
 }
 """The environment variables that make git ignore all configuration except the repository's."""
 FILE_BYTES_MAX: Final = 1024 * 1024
-_SHARED: Final = ("objects", "refs", "packed-refs", "reftable", "shallow")
+_LINKED_ENTRIES: Final = ("objects", "refs", "packed-refs", "reftable", "shallow")
 _SHA256: Final = re.compile(rb"^\s*objectformat\s*=\s*sha256\b", re.MULTILINE | re.IGNORECASE)
 
 
@@ -31,30 +31,34 @@ def git_view(git_dir: Path, origin: str = "") -> Generator[Path]:
     `origin` is the URL or path to configure as its remote.
     """
     # For a linked worktree, `git_dir` only has HEAD. The rest is in the common directory.
-    common = (git_dir / _text(git_dir / "commondir").decode("utf-8", "surrogateescape").rstrip("\n")).resolve()
+    common = (
+        git_dir / _read_small_file(git_dir / "commondir").decode("utf-8", "surrogateescape").rstrip("\n")
+    ).resolve()
     with tempfile.TemporaryDirectory(prefix="coterie-git-") as temp_dir:
         view = Path(temp_dir) / ".git"
         view.mkdir()
-        for name in _SHARED:
+        for name in _LINKED_ENTRIES:
             if (common / name).exists():
                 (view / name).symlink_to(common / name)
-        (view / "HEAD").write_bytes(_text(git_dir / "HEAD"))
-        has_sha256 = _SHA256.search(_text(common / "config")) is not None
-        (view / "config").write_text(_config(has_sha256, (common / "reftable").exists(), _absolute(git_dir, origin)))
+        (view / "HEAD").write_bytes(_read_small_file(git_dir / "HEAD"))
+        has_sha256 = _SHA256.search(_read_small_file(common / "config")) is not None
+        (view / "config").write_text(
+            _build_config(has_sha256, (common / "reftable").exists(), _resolve_origin(git_dir, origin))
+        )
         yield view
 
 
-def _text(path: Path) -> bytes:
+def _read_small_file(path: Path) -> bytes:
     """Return the content of a small file in the repository, or empty bytes if it is missing."""
-    return (read_guarded(path, EVERYWHERE, FILE_BYTES_MAX) or b"")[:FILE_BYTES_MAX]
+    return (read_guarded(path, FILE_SYSTEM_ROOT, FILE_BYTES_MAX) or b"")[:FILE_BYTES_MAX]
 
 
-def _absolute(git_dir: Path, origin: str) -> str:
+def _resolve_origin(git_dir: Path, origin: str) -> str:
     is_path = origin and ":" not in origin.partition("/")[0]
     return str((git_dir / origin).resolve()) if is_path else origin
 
 
-def _config(has_sha256: bool, has_reftable: bool, origin: str) -> str:
+def _build_config(has_sha256: bool, has_reftable: bool, origin: str) -> str:
     lines = ["[core]", "repositoryformatversion = 1", "bare = true", "attributesFile = /dev/null", "[extensions]"]
     if has_sha256:
         lines.append("objectFormat = sha256")

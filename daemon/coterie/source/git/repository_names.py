@@ -8,41 +8,41 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from coterie.source.git.git_command import ask_git
-from coterie_protocols.workflow.known_contexts import FOLDER, ORIGIN
-from coterie_protocols.workflow.value_names import BadValue
+from coterie.source.git.git_command import query_git
+from coterie_protocols.workflow.secret_validation import BadValue
+from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
 
 NAME_CHARS_MAX: Final = 4096
-_FOLDER_CHARS: Final = 16
-_USUAL_PORTS: Final = {"https": 443, "http": 80, "ssh": 22, "git+ssh": 22, "git": 9418}
+_DIRECTORY_HASH_CHARS: Final = 16
+_DEFAULT_PORTS: Final = {"https": 443, "http": 80, "ssh": 22, "git+ssh": 22, "git": 9418}
 _WITH_USER: Final = re.compile(r"[^@/]*@(\[[^]/]+\]|[^:/]+):(.+)")
 _WITH_HOST: Final = re.compile(r"((?:\[[^]/]+\]|[^:/]+)(?::\d+(?=/))?)[:/](.+)")
 _HINT: Final = "include the host, as in github.com/acme/app, or give the path of the watched directory"
-_EXPLICIT: Final = ("-c", "safe.bareRepository=explicit")
+_EXPLICIT_BARE_ONLY: Final = ("-c", "safe.bareRepository=explicit")
 """Stops git from discovering embedded bare repositories, which a commit can contain with an arbitrary origin.
 
 Git ignores this setting before 2.38, so callers also check for `.git`, which no commit can contain.
 """
 
 
-def repository_name(text: str) -> str:
+def normalize_repository_name(text: str) -> str:
     """Return the canonical name for a clone URL or an absolute directory path. Raise BadValue if it is invalid."""
     text = text.strip()
-    if not _is_name(text):
+    if not _is_valid_name(text):
         raise BadValue(f"invalid repository name {text[:80]!r}", "use a shorter name with only printable characters")
     if text.startswith("file://"):
         text = unquote(urlsplit(text).path)
     if text.startswith("/"):
-        return _folder(text)
-    host, path = _parts(text)
+        return _normalize_directory(text)
+    host, path = _split_host_and_path(text)
     path = "/".join(part for part in path.lower().split("/") if part not in ("", ".")).removesuffix(".git")
     has_host = ":" in text or "." in host or host.lower() == "localhost" or "/" in path  # acme/app has no host
     if not host or not path or not has_host:
-        raise BadValue(f"{_without_password(text)[:80]!r} does not identify a repository", _HINT)
+        raise BadValue(f"{_strip_credentials(text)[:80]!r} does not identify a repository", _HINT)
     return f"{host.lower()}/{path}"
 
 
-def _parts(text: str) -> tuple[str, str]:
+def _split_host_and_path(text: str) -> tuple[str, str]:
     """Return the host and path of a URL. A non-default port is part of the host, because it may be another server."""
     if "://" in text:
         try:
@@ -51,12 +51,12 @@ def _parts(text: str) -> tuple[str, str]:
         except ValueError:
             return "", ""
         host = f"[{url.hostname}]" if ":" in (url.hostname or "") else url.hostname or ""
-        return host if port in (None, _USUAL_PORTS.get(url.scheme)) else f"{host}:{port}", unquote(url.path)
+        return host if port in (None, _DEFAULT_PORTS.get(url.scheme)) else f"{host}:{port}", unquote(url.path)
     match = _WITH_USER.fullmatch(text) or _WITH_HOST.fullmatch(text)
     return (match[1], match[2]) if match else ("", "")
 
 
-def _folder(path: str) -> str:
+def _normalize_directory(path: str) -> str:
     """Return a directory's real path. A work tree and its `.git` directory get the same name."""
     real = os.path.realpath(path)
     if not os.path.exists(real) and os.path.isdir(f"{real}.git"):
@@ -64,44 +64,48 @@ def _folder(path: str) -> str:
     return real.removesuffix("/.git")
 
 
-def _without_password(text: str) -> str:
+def _strip_credentials(text: str) -> str:
     return re.sub(r"//[^/]*@", "//", text)
 
 
-def names_of(directory: str, origin: str) -> tuple[str, ...]:
+def list_repository_names(directory: str, origin: str) -> tuple[str, ...]:
     """Return the names to which secrets and variables for `directory` can be bound, most specific last.
 
     `origin` is the URL or path of its remote. It is ignored if it does not identify a repository.
     """
-    local_name = _folder(directory)
+    local_name = _normalize_directory(directory)
     is_path = ":" not in origin.partition("/")[0]
     try:
-        remote = repository_name(os.path.join(local_name, origin) if is_path else origin)
+        remote = normalize_repository_name(os.path.join(local_name, origin) if is_path else origin)
     except BadValue:
         remote = local_name
-    return tuple(name for name in dict.fromkeys((remote, local_name)) if _is_name(name))
+    return tuple(name for name in dict.fromkeys((remote, local_name)) if _is_valid_name(name))
 
 
-def hosted_name(names: Iterable[str]) -> str:
+def find_hosted_name(names: Iterable[str]) -> str:
     """Return the name that includes a host, and so is valid on other machines too, or an empty string."""
     return next((name for name in names if not name.startswith("/")), "")
 
 
-def repository_facts(names: Iterable[str]) -> dict[str, str]:
+def build_repository_facts(names: Iterable[str]) -> dict[str, str]:
     """Return the facts that identify a repository in a submission. A local path is hashed so that it stays private."""
     names = tuple(names)
-    hosted = hosted_name(names)
-    directory_hash = "" if hosted or not names else hashlib.sha256(os.fsencode(names[0])).hexdigest()[:_FOLDER_CHARS]
-    return {ORIGIN: hosted, FOLDER: directory_hash}
+    hosted = find_hosted_name(names)
+    directory_hash = (
+        "" if hosted or not names else hashlib.sha256(os.fsencode(names[0])).hexdigest()[:_DIRECTORY_HASH_CHARS]
+    )
+    return {ORIGIN_KEY: hosted, DIRECTORY_KEY: directory_hash}
 
 
-def _is_name(text: str) -> bool:
+def _is_valid_name(text: str) -> bool:
     return text.isprintable() and len(text) <= NAME_CHARS_MAX
 
 
-def names_around(directory: Path) -> tuple[str, ...]:
+def find_repository_names(directory: Path) -> tuple[str, ...]:
     """Return the names of the work tree that contains `directory`, or of the directory itself outside git."""
-    top = ask_git(directory, *_EXPLICIT, "rev-parse", "--show-toplevel")
+    top = query_git(directory, *_EXPLICIT_BARE_ONLY, "rev-parse", "--show-toplevel")
     if not top or not os.path.exists(os.path.join(top, ".git")):
-        return names_of(str(directory), "")
-    return names_of(top, ask_git(Path(top), *_EXPLICIT, "config", "--local", "--get", "remote.origin.url"))
+        return list_repository_names(str(directory), "")
+    return list_repository_names(
+        top, query_git(Path(top), *_EXPLICIT_BARE_ONLY, "config", "--local", "--get", "remote.origin.url")
+    )

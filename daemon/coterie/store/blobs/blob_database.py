@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.store.errors import failures_of
-from coterie.store.opening import open_database, shipped
+from coterie.store.database import load_migrations, open_database
+from coterie.store.errors import translate_store_errors
 
 FILE_NAME: Final = "packed.db"
-PAGES_GIVEN_BACK: Final = 2_000
+VACUUM_STEP_PAGES: Final = 2_000
 """The number of pages released per vacuum step (8 MB). Other writers are blocked during a step."""
 _INCREMENTAL: Final = 2
 
@@ -21,22 +21,22 @@ class BlobDatabase:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._writer = open_database(path, shipped("coterie.store.blobs"), any_thread=True)
-        self._writing = threading.Lock()
-        self._reading = threading.Lock()
-        with failures_of(path):
+        self._writer = open_database(path, load_migrations("coterie.store.blobs"), any_thread=True)
+        self._write_lock = threading.Lock()
+        self._read_lock = threading.Lock()
+        with translate_store_errors(path):
             if self._writer.execute("PRAGMA auto_vacuum").fetchone()[0] != _INCREMENTAL:
                 self._writer.executescript("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # cheap while the file is new
             self._reader = sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, check_same_thread=False)
 
-    def rows(self, sql: str, values: Sequence[object] = ()) -> list[tuple[Any, ...]]:
-        with failures_of(self.path), self._reading:
+    def fetch_all(self, sql: str, values: Sequence[object] = ()) -> list[tuple[Any, ...]]:
+        with translate_store_errors(self.path), self._read_lock:
             return self._reader.execute(sql, values).fetchall()
 
     @contextmanager
     def transaction(self) -> Generator[sqlite3.Connection]:
         """Run an atomic transaction, which is durable once the context exits."""
-        with failures_of(self.path), self._writing:
+        with translate_store_errors(self.path), self._write_lock:
             self._writer.execute("BEGIN IMMEDIATE")
             try:
                 yield self._writer
@@ -45,17 +45,17 @@ class BlobDatabase:
                 if self._writer.in_transaction:
                     self._writer.execute("ROLLBACK")
 
-    def used_bytes(self) -> int:
+    def measure_used_bytes(self) -> int:
         """Return the database size, excluding free pages."""
         pages, free, size = (
-            self.rows(f"PRAGMA {name}")[0][0] for name in ("page_count", "freelist_count", "page_size")
+            self.fetch_all(f"PRAGMA {name}")[0][0] for name in ("page_count", "freelist_count", "page_size")
         )
         return int((pages - free) * size)
 
-    def give_back(self) -> bool:
+    def vacuum_step(self) -> bool:
         """Release some free pages to the file system, and return whether more remain."""
-        with failures_of(self.path), self._writing:
-            self._writer.executescript(f"PRAGMA incremental_vacuum({PAGES_GIVEN_BACK})")
+        with translate_store_errors(self.path), self._write_lock:
+            self._writer.executescript(f"PRAGMA incremental_vacuum({VACUUM_STEP_PAGES})")
             free: int = self._writer.execute("PRAGMA freelist_count").fetchone()[0]
             if not free:
                 self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from coterie.store.blobs.file_blobs import FileBlobs
-from coterie_protocols.encoding import Cid, cid_of_blob
+from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.formats.protobuf import DAG_PB_PREFIX, RAW_PREFIX, DagLink
 from coterie_protocols.formats.unixfs import LEAF_BYTES, FileTree
 
@@ -45,14 +45,14 @@ class BlockIndex:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._table = self._open()
+        self._connection = self._open()
 
     def find(self, digest: bytes) -> Block | None:
         """Return the location of a block. Its blob may have been removed since it was indexed."""
         try:
-            row = self._table.execute("SELECT blob, leaf, node FROM block WHERE digest = ?", (digest,)).fetchone()
+            row = self._connection.execute("SELECT blob, leaf, node FROM block WHERE digest = ?", (digest,)).fetchone()
         except sqlite3.Error as error:
-            self._renew(error)
+            self._fall_back_to_memory(error)
             return None
         return None if row is None else Block(digest, *row)
 
@@ -60,15 +60,15 @@ class BlockIndex:
         """Record all blocks of a blob, replacing their previous locations."""
         rows = [(block.digest, block.blob, block.leaf, block.node) for block in blocks]
         try:
-            with self._table:
-                if self._table.execute("SELECT count(*) FROM block").fetchone()[0] > BLOCKS_MAX:
-                    self._table.execute("DELETE FROM block")
-                self._table.executemany("INSERT OR REPLACE INTO block VALUES (?, ?, ?, ?)", rows)
+            with self._connection:
+                if self._connection.execute("SELECT count(*) FROM block").fetchone()[0] > BLOCKS_MAX:
+                    self._connection.execute("DELETE FROM block")
+                self._connection.executemany("INSERT OR REPLACE INTO block VALUES (?, ?, ?, ?)", rows)
         except sqlite3.Error as error:
-            self._renew(error)
+            self._fall_back_to_memory(error)
 
     def close(self) -> None:
-        self._table.close()
+        self._connection.close()
 
     def _open(self) -> sqlite3.Connection:
         for _ in range(2):
@@ -84,16 +84,16 @@ class BlockIndex:
                     self._file.unlink(missing_ok=True)
             else:
                 return connection
-        return _in_memory()
+        return _open_in_memory()
 
-    def _renew(self, error: sqlite3.Error) -> None:
+    def _fall_back_to_memory(self, error: sqlite3.Error) -> None:
         """Switch to an in-memory index. The components that depend on the disk report its failure."""
         log.warning("falling back to an in-memory block index", reason=str(error))
-        self._table.close()
-        self._table = _in_memory()
+        self._connection.close()
+        self._connection = _open_in_memory()
 
 
-def _in_memory() -> sqlite3.Connection:
+def _open_in_memory() -> sqlite3.Connection:
     connection = sqlite3.connect(":memory:")
     connection.execute(_TABLE)
     return connection
@@ -111,16 +111,16 @@ class BlockFiles:
     async def has(self, digest: bytes) -> bool:
         """Return whether a block is available. A leaf is only available once its blob has been requested."""
         await trio.lowlevel.checkpoint()
-        if any(map(self._blobs.has, (cid_of_blob(digest), _cid_of_root(digest)))):
+        if any(map(self._blobs.has, (blob_cid_from_digest(digest), _make_root_cid(digest)))):
             return True
         block = self._index.find(digest)
         return block is not None and self._blobs.has(block.blob)
 
     async def read(self, digest: bytes) -> bytes | None:
         """Return a block, or None if it is not available."""
-        raw_cid, root = cid_of_blob(digest), _cid_of_root(digest)
+        raw_cid, root = blob_cid_from_digest(digest), _make_root_cid(digest)
         if self._blobs.has(raw_cid):
-            return await trio.to_thread.run_sync(self._cut, raw_cid, 0, BLOCK_BYTES_MAX + 1)
+            return await trio.to_thread.run_sync(self._read_range, raw_cid, 0, BLOCK_BYTES_MAX + 1)
         if self._blobs.has(root) and self._index.find(digest) is None:
             await self._make_index(root)
         block = self._index.find(digest)
@@ -128,12 +128,12 @@ class BlockFiles:
             return None
         if block.leaf is None:
             return block.node
-        return await trio.to_thread.run_sync(self._cut, block.blob, block.leaf * LEAF_BYTES, LEAF_BYTES)
+        return await trio.to_thread.run_sync(self._read_range, block.blob, block.leaf * LEAF_BYTES, LEAF_BYTES)
 
-    def _cut(self, blob: Cid, start: int, length: int) -> bytes | None:
+    def _read_range(self, blob: Cid, start: int, length: int) -> bytes | None:
         """Read a byte range of a blob. Return None if the blob was removed or the data does not fit in a block."""
         try:
-            with self._blobs.opened(blob) as file:
+            with self._blobs.open_blob(blob) as file:
                 file.seek(start)
                 data = file.read(length)
         except (KeyError, FileNotFoundError):
@@ -147,22 +147,22 @@ class BlockFiles:
             return
         done = self._indexing[blob] = trio.Event()
         try:
-            self._index.add(await trio.to_thread.run_sync(self._blocks_of, blob, limiter=self._readers))
+            self._index.add(await trio.to_thread.run_sync(self._compute_blocks, blob, limiter=self._readers))
         finally:
             del self._indexing[blob]
             done.set()
 
-    def _blocks_of(self, blob: Cid) -> list[Block]:
+    def _compute_blocks(self, blob: Cid) -> list[Block]:
         blocks = list[Block]()
         tree = FileTree(lambda digest, node: blocks.append(Block(digest, blob, node=node)))
-        with self._blobs.opened(blob) as file:
+        with self._blobs.open_blob(blob) as file:
             for number, leaf in enumerate(iter(partial(file.read, LEAF_BYTES), b"")):
                 digest = hashlib.sha256(leaf).digest()
                 blocks.append(Block(digest, blob, leaf=number))
                 tree.add(DagLink(RAW_PREFIX + digest, len(leaf), len(leaf)))
-        tree.root()
+        tree.finish()
         return blocks
 
 
-def _cid_of_root(digest: bytes) -> Cid:
+def _make_root_cid(digest: bytes) -> Cid:
     return Cid(libipld.encode_cid(DAG_PB_PREFIX + digest))

@@ -15,17 +15,17 @@ from typing import Final
 
 import trio
 
-from coterie.ports.blobs import Removal
-from coterie.system.disk import disk_errors, write_sparing
+from coterie.ports.blobs import BlobRemoval
+from coterie.system.disk import translate_disk_errors, write_with_reserve
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.formats.unixfs import LEAF_BYTES, FileNaming, Naming, naming_like
+from coterie_protocols.formats.unixfs import LEAF_BYTES, CidHasher, UnixfsHasher, create_hasher_for
 
 _CID_CHARS = 59
 INCOMING = "incoming"
 """The directory for files whose CID is not known yet."""
 
-AT_ONCE_BYTES_MAX: Final = 1024 * 1024
+INLINE_HASH_BYTES_MAX: Final = 1024 * 1024
 """Files up to this size are hashed on the event loop, within a millisecond. Larger ones are hashed in a thread."""
 
 
@@ -40,7 +40,7 @@ class FileBlobs:
         self._directory = directory
         self._incoming = directory / INCOMING
         self._blob_bytes_max = blob_bytes_max
-        with disk_errors(directory):
+        with translate_disk_errors(directory):
             self._incoming.mkdir(parents=True, exist_ok=True, mode=0o700)
             _sync_directory(directory.parent)  # otherwise a power failure could lose the new directory
             for leftover in () if shared else self._incoming.iterdir():
@@ -48,46 +48,46 @@ class FileBlobs:
 
     def has(self, cid: Cid) -> bool:
         """Return whether the complete blob is stored."""
-        return self._place(cid).is_file()
+        return self._get_blob_path(cid).is_file()
 
-    def use(self, cid: Cid) -> bool:
+    def touch(self, cid: Cid) -> bool:
         """Return whether the complete blob is stored, and mark it as recently used to delay its eviction."""
-        return self._lies_there(cid)
+        return self._touch(cid)
 
-    def path(self, cid: Cid) -> Path:
+    def get_path(self, cid: Cid) -> Path:
         """Return the path of the blob's file. Raise KeyError if the blob is not stored."""
-        blob_path = self._place(cid)
+        blob_path = self._get_blob_path(cid)
         if not blob_path.is_file():
             raise KeyError(cid)
         return blob_path
 
-    def opened(self, cid: Cid) -> BufferedReader:
+    def open_blob(self, cid: Cid) -> BufferedReader:
         """Open a blob for reading. Raise KeyError if it is not stored."""
-        return self.path(cid).open("rb")
+        return self.get_path(cid).open("rb")
 
-    def content(self, cid: Cid) -> bytes:
+    def read_bytes(self, cid: Cid) -> bytes:
         """Return the content of a small blob. Raise KeyError if it is not stored."""
-        with self.opened(cid) as file:
+        with self.open_blob(cid) as file:
             return file.read()
 
-    def size(self, cid: Cid) -> int:
+    def get_size(self, cid: Cid) -> int:
         """Return a blob's size in bytes. Raise KeyError if it is not stored."""
-        return self.path(cid).stat().st_size
+        return self.get_path(cid).stat().st_size
 
-    def removal_of(self, cid: Cid) -> Removal | None:
+    def get_removal(self, cid: Cid) -> BlobRemoval | None:
         """Return None, because this store does not record evictions."""
         del cid
         return None
 
-    async def file(self, cid: Cid) -> Path:
-        """Return the blob's path like `path`. Subclasses may have to write the file first."""
+    async def materialize(self, cid: Cid) -> Path:
+        """Return the blob's path like `get_path`. Subclasses may have to write the file first."""
         await trio.lowlevel.checkpoint()
-        return self.path(cid)
+        return self.get_path(cid)
 
     def remove(self, cid: Cid) -> None:
         """Remove a blob if it is stored. Readers that have it open can continue."""
-        with disk_errors(self._directory):
-            self._place(cid).unlink(missing_ok=True)
+        with translate_disk_errors(self._directory):
+            self._get_blob_path(cid).unlink(missing_ok=True)
 
     def put(self, data: bytes) -> Cid:
         """Store bytes durably and return their CID. Raise UserError if they exceed the size limit."""
@@ -95,52 +95,52 @@ class FileBlobs:
 
     def put_file(self, path: Path) -> Cid:
         """Store a file's content durably, using constant memory. Raise UserError if it exceeds the size limit."""
-        return self._put(_chunks_of(path), str(path))
+        return self._put(_read_chunks(path), str(path))
 
     async def adopt(self, path: Path) -> Cid:
         """Store an immutable file, using a hard link if possible. Raise UserError if it exceeds the size limit."""
-        if _bytes_in(path) <= AT_ONCE_BYTES_MAX:
+        if _get_file_size(path) <= INLINE_HASH_BYTES_MAX:
             return self._adopt(path)
         return await trio.to_thread.run_sync(self._adopt, path)
 
     async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
         """Store a stream that must hash to `cid`. Raise BadMessage if it does not or exceeds the size limit."""
         if not self.has(cid):
-            await self._take(chunks, naming_like(cid), cid)
+            await self._store_stream(chunks, create_hasher_for(cid), cid)
 
     async def add(self, chunks: AsyncIterator[bytes]) -> Cid:
         """Store a stream and return its CID. Raise BadMessage if it exceeds the size limit."""
-        return await self._take(chunks, FileNaming(), None)
+        return await self._store_stream(chunks, UnixfsHasher(), None)
 
-    async def _take(self, chunks: AsyncIterator[bytes], hasher: Naming, expected: Cid | None) -> Cid:
+    async def _store_stream(self, chunks: AsyncIterator[bytes], hasher: CidHasher, expected: Cid | None) -> Cid:
         size = 0
-        with self._temporary() as (file, name):
+        with self._open_temp_file() as (file, name):
             async for chunk in chunks:
                 size += len(chunk)
                 if size > self._blob_bytes_max:
                     raise BadMessage(f"the blob is larger than {self._blob_bytes_max} bytes")
                 hasher.update(chunk)
-                with disk_errors(self._directory):
-                    write_sparing(file, chunk)
+                with translate_disk_errors(self._directory):
+                    write_with_reserve(file, chunk)
             cid = hasher.cid()
             if expected not in (cid, None):
                 raise BadMessage(f"the {size} bytes received do not hash to {expected}")
-            if not self._lies_there(cid):
-                await trio.to_thread.run_sync(self._keep, file, name, cid)
+            if not self._touch(cid):
+                await trio.to_thread.run_sync(self._commit, file, name, cid)
         return cid
 
     def _put(self, chunks: Iterator[bytes], description: str) -> Cid:
-        hasher = FileNaming()
-        with disk_errors(self._directory), self._temporary() as (file, name):
-            for chunk in self._measured(chunks, description):
+        hasher = UnixfsHasher()
+        with translate_disk_errors(self._directory), self._open_temp_file() as (file, name):
+            for chunk in self._limit_size(chunks, description):
                 hasher.update(chunk)
-                write_sparing(file, chunk)
+                write_with_reserve(file, chunk)
             cid = hasher.cid()
-            if not self._lies_there(cid):
-                self._keep(file, name, cid)
+            if not self._touch(cid):
+                self._commit(file, name, cid)
         return cid
 
-    def _measured(self, chunks: Iterator[bytes], description: str) -> Iterator[bytes]:
+    def _limit_size(self, chunks: Iterator[bytes], description: str) -> Iterator[bytes]:
         """Yield the chunks. Raise UserError if their total size exceeds the limit."""
         size = 0
         for chunk in chunks:
@@ -153,21 +153,21 @@ class FileBlobs:
             yield chunk
 
     def _adopt(self, path: Path) -> Cid:
-        with disk_errors(self._directory), path.open("rb") as file, self._beside() as name:
+        with translate_disk_errors(self._directory), path.open("rb") as file, self._reserve_temp_path() as name:
             try:
                 os.link(path, name)
             except OSError:  # another file system, or one without hard links
                 return self.put_file(path)
-            hasher = FileNaming()
-            for chunk in self._measured(iter(partial(file.read, LEAF_BYTES), b""), str(path)):
+            hasher = UnixfsHasher()
+            for chunk in self._limit_size(iter(partial(file.read, LEAF_BYTES), b""), str(path)):
                 hasher.update(chunk)
             cid = hasher.cid()
-            if not self._lies_there(cid):
-                self._keep(file.fileno(), name, cid)
+            if not self._touch(cid):
+                self._commit(file.fileno(), name, cid)
         return cid
 
     @contextmanager
-    def _beside(self) -> Generator[Path]:
+    def _reserve_temp_path(self) -> Generator[Path]:
         """Yield an unused temporary path, and remove any file at it on exit."""
         name = self._incoming / secrets.token_hex(8)
         try:
@@ -176,9 +176,9 @@ class FileBlobs:
             name.unlink(missing_ok=True)
 
     @contextmanager
-    def _temporary(self) -> Generator[tuple[int, Path]]:
+    def _open_temp_file(self) -> Generator[tuple[int, Path]]:
         """Yield a new temporary file, which is removed on exit unless `_commit` has renamed it."""
-        with disk_errors(self._directory):
+        with translate_disk_errors(self._directory):
             file, name = tempfile.mkstemp(dir=self._incoming)
         try:
             yield file, Path(name)
@@ -186,17 +186,17 @@ class FileBlobs:
             os.close(file)
             Path(name).unlink(missing_ok=True)
 
-    def _lies_there(self, cid: Cid) -> bool:
+    def _touch(self, cid: Cid) -> bool:
         """Update the last-use time of the blob's file, and return whether the file exists."""
         try:
-            os.utime(self._place(cid))
+            os.utime(self._get_blob_path(cid))
         except FileNotFoundError:
             return False
         return True
 
-    def _keep(self, file: int, name: Path, cid: Cid) -> None:
-        blob_path = self._place(cid)
-        with disk_errors(self._directory):
+    def _commit(self, file: int, name: Path, cid: Cid) -> None:
+        blob_path = self._get_blob_path(cid)
+        with translate_disk_errors(self._directory):
             if not blob_path.parent.is_dir():
                 blob_path.parent.mkdir(exist_ok=True, mode=0o700)
                 _sync_directory(self._directory)
@@ -204,18 +204,18 @@ class FileBlobs:
             name.replace(blob_path)
             _sync_directory(blob_path.parent)
 
-    def _place(self, cid: Cid) -> Path:
+    def _get_blob_path(self, cid: Cid) -> Path:
         # CIDs from peers are validated when they are decoded. This check only prevents path traversal.
         if len(cid) != _CID_CHARS or not cid.isalnum():
             raise KeyError(cid)
         return self._directory / cid[-2:] / cid
 
 
-def _bytes_in(path: Path) -> int:
+def _get_file_size(path: Path) -> int:
     return path.stat().st_size
 
 
-def _chunks_of(path: Path) -> Iterator[bytes]:
+def _read_chunks(path: Path) -> Iterator[bytes]:
     with path.open("rb") as file:
         while chunk := file.read(LEAF_BYTES):
             yield chunk

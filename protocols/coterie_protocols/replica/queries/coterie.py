@@ -11,8 +11,8 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.entries import Member
 from coterie_protocols.replica.group_keys import GroupKeys
-from coterie_protocols.replica.inviting_key import InvitingKey
-from coterie_protocols.scheduling.notes import Noted
+from coterie_protocols.replica.issuer_key import IssuerKey
+from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.state import State
 
@@ -24,7 +24,7 @@ class CoterieQueries:
     _clock: Clock
     _state: State
     _group_keys: GroupKeys
-    _inviting: InvitingKey
+    _issuer_key: IssuerKey
 
     @property
     def id(self) -> Cid:
@@ -41,9 +41,9 @@ class CoterieQueries:
         """The registered workflows by name."""
         return self._state.registrations
 
-    def notes(self, topic: str) -> Mapping[str, Noted]:
+    def get_notes(self, topic: str) -> Mapping[str, NoteValue]:
         """Return the notes (replicated key-value entries) of a topic by key."""
-        return self._state.notes(topic)
+        return self._state.get_notes(topic)
 
     @property
     def caches(self) -> tuple[Cache, ...]:
@@ -57,7 +57,7 @@ class CoterieQueries:
 
     def references(self, blob: Cid) -> bool:
         """Return whether any event references a blob other than as a cache."""
-        return self._state.names(blob)
+        return self._state.references_blob(blob)
 
     @property
     def group_secret(self) -> bytes:
@@ -65,26 +65,26 @@ class CoterieQueries:
         key = self._group_keys.current
         return key.secret if key else b""
 
-    def aliases(self) -> Aliases:
+    def get_aliases(self) -> Aliases:
         """Return the names under which the members currently find each other."""
-        return self._group_keys.aliases()
+        return self._group_keys.get_aliases()
 
-    def awaited_members(self) -> tuple[PeerId, ...]:
+    def get_awaited_members(self) -> tuple[PeerId, ...]:
         """Return the offline members that may lack the group key and need a private rendezvous."""
-        return self._group_keys.awaited()
+        return self._group_keys.get_awaited_members()
 
-    def inviting_key(self) -> SigningKey | None:
+    def get_issuer_key(self) -> SigningKey | None:
         """Return the key with which this peer signs invitations, if it has one."""
-        return self._inviting.get()
+        return self._issuer_key.get()
 
-    def inviting_lineage(self) -> tuple[Event, ...]:
+    def get_issuer_lineage(self) -> tuple[Event, ...]:
         """Return the entries that authorize the key from `get_issuer_key`, genesis first. The key must exist."""
-        return self._inviting.lineage()
+        return self._issuer_key.get_lineage()
 
-    def accepts_invitations_of(self, peer: PeerId) -> bool:
+    def is_valid_issuer(self, peer: PeerId) -> bool:
         """Return whether a peer joined as an admin, so that all releases accept its invitations."""
-        return self._clock.invites(peer)
+        return self._clock.entered_as_admin(peer)
 
-    def overused_invitations(self) -> list[list[Member]]:
+    def find_overused_invitations(self) -> list[list[Member]]:
         """Return the members admitted by each invitation that was used more often than it allows."""
-        return self._state.authority.overused()
+        return self._state.authority.find_overused_invitations()

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.twin import Twin
+from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.scheduling.open_tasks import TaskKey
-from coterie_protocols.scheduling.rights import may_change
+from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.workers import Tags
@@ -21,11 +21,11 @@ class LocalQueries:
     _me: PeerId
     _state: State
     _scheduler: Scheduler
-    _twin: Twin
+    _duplicate_detector: DuplicateIdentityDetector
 
     def may(self, role: Role) -> bool:
         """Return whether this peer may act in a role."""
-        return self._state.authority.may(self._me, role)
+        return self._state.authority.has_role(self._me, role)
 
     def may_change(self, owners: Collection[PeerId]) -> bool:
         """Return whether this peer may cancel or replace something that belongs to `owners`."""
@@ -39,7 +39,7 @@ class LocalQueries:
     @property
     def free_slots(self) -> int:
         """The number of additional jobs that this peer would accept now."""
-        return self._scheduler.claimer.free_here()
+        return self._scheduler.claimer.count_local_free_slots()
 
     @property
     def jobs(self) -> list[TaskKey]:
@@ -59,7 +59,7 @@ class LocalQueries:
     @property
     def duplicate_identity(self) -> str:
         """A description of another machine that runs with this peer's key; empty if there is none."""
-        return self._twin.machine
+        return self._duplicate_detector.machine
 
     def holds(self, claim: Cid) -> bool:
         """Return whether this peer still holds a claim."""
@@ -68,4 +68,4 @@ class LocalQueries:
     def has_task_for(self, worker: int, tags: Tags) -> bool:
         """Return whether a task has been assigned to a worker, or is open for its tags."""
         workers = self._scheduler.claimer.workers
-        return worker not in workers.here.waiting or bool(workers.fitting([tags]))
+        return worker not in workers.local.waiting or bool(workers.find_queues([tags]))

@@ -6,7 +6,7 @@ from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Frontier
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.forgetting import Forgetting, Hindrance
+from coterie_protocols.replica.pruning import Pruner, PruningBlocker
 from coterie_protocols.scheduling.state import State
 
 
@@ -16,7 +16,7 @@ class LogQueries:
 
     _clock: Clock
     _state: State
-    _forgetting: Forgetting
+    _pruner: Pruner
 
     @property
     def event_count(self) -> int:
@@ -46,11 +46,11 @@ class LogQueries:
     @property
     def size_bytes(self) -> int:
         """The total size of all events."""
-        return self._clock.bytes_of.total()
+        return self._clock.bytes_by_author.total()
 
-    def bytes_of(self, author: PeerId) -> int:
+    def get_author_bytes(self, author: PeerId) -> int:
         """Return the total size of one author's events."""
-        return self._clock.bytes_of[author]
+        return self._clock.bytes_by_author[author]
 
     def digest(self) -> str:
         """Return a hash of the derived state, which is equal for equal sets of events."""
@@ -59,24 +59,24 @@ class LogQueries:
     @property
     def is_partial(self) -> bool:
         """Whether this peer started from a partial snapshot and is still receiving older runs."""
-        return self._state.is_excerpt
+        return self._state.is_partial
 
     @property
     def is_pruned(self) -> bool:
         """Whether the log has a pruning horizon."""
-        return bool(self._clock.cut)
+        return bool(self._clock.horizon)
 
     @property
     def horizon_ms(self) -> int:
         """The Unix time of the pruning horizon; 0 if there is none."""
-        return self._clock.cut.time_ms
+        return self._clock.horizon.time_ms
 
-    def pruning_blocker(self) -> Hindrance | None:
+    def find_pruning_blocker(self) -> PruningBlocker | None:
         """Return what prevents this peer from pruning old runs."""
-        return self._forgetting.held_up_by()
+        return self._pruner.find_blocker()
 
-    def invalidated_authors(self) -> list[PeerId]:
+    def find_invalidated_authors(self) -> list[PeerId]:
         """Return the former members that kept writing events after their removal."""
         authority, frontier = self._state.authority, self.frontier
         tips = (self._clock.header(frontier[peer].cid) for peer in authority.former if peer in frontier)
-        return [tip.author for tip in tips if tip is not None and authority.voids(tip)]
+        return [tip.author for tip in tips if tip is not None and authority.is_after_removal(tip)]

@@ -19,7 +19,7 @@ class PeerStatus:
     """The local view of another peer."""
 
     liveness: Liveness
-    heard_at: float | None
+    last_heartbeat_at: float | None
     """The monotonic time of its last heartbeat."""
     ahead_ms: int | None
     """How far its wall clock is ahead of ours."""
@@ -62,48 +62,48 @@ class MemberQueries(Mapping[PeerId, Member]):
 
     def may(self, peer: PeerId, role: Role) -> bool:
         """Return whether a peer may act in a role."""
-        return self._state.authority.may(peer, role)
+        return self._state.authority.has_role(peer, role)
 
-    def with_role(self, *roles: Role) -> list[PeerId]:
+    def find_with_role(self, *roles: Role) -> list[PeerId]:
         """Return the members that may act in at least one of the roles."""
         return [peer for peer in self if any(self.may(peer, role) for role in roles)]
 
-    def name_of(self, peer: PeerId) -> str:
+    def get_name(self, peer: PeerId) -> str:
         """Return the latest known name of a current or former member."""
-        return self._scheduler.name_of(peer)
+        return self._scheduler.get_name(peer)
 
-    def names(self) -> dict[str, str]:
+    def get_names(self) -> dict[str, str]:
         """Return the names of all members by peer ID."""
-        return {peer: self.name_of(peer) for peer in self}
+        return {peer: self.get_name(peer) for peer in self}
 
     def has_name(self, peer: PeerId) -> bool:
         """Return False for a founder that has not published a name yet: its entry names only the coterie."""
-        is_published = self._presence.sighting(peer).announcement or self._state.noted_name(peer)
+        is_published = self._presence.get_status(peer).announcement or self._state.get_name_note(peer)
         return bool(is_published) or not self._state.is_founder(peer)
 
-    def invited_labels(self, peer: PeerId) -> tuple[str, ...]:
+    def get_invited_labels(self, peer: PeerId) -> tuple[str, ...]:
         """Return the labels that a member received with its invitation."""
-        entry = self._credentials.entry_of(peer).ops[0]
+        entry = self._credentials.get_entry(peer).ops[0]
         return entry.certificate.labels if isinstance(entry, Join) else ()
 
     def is_alive(self, peer: PeerId) -> bool:
         """Return whether the failure detector considers a remote peer alive, connected or not."""
-        return self._presence.alive(peer)
+        return self._presence.is_alive(peer)
 
     def is_online(self, peer: PeerId) -> bool:
         """Return whether a peer is this peer or is considered alive."""
         return peer == self._me or self.is_alive(peer)
 
-    def status(self, peer: PeerId) -> PeerStatus:
+    def get_status(self, peer: PeerId) -> PeerStatus:
         """Return the local view of a peer."""
-        observed = self._presence.sighting(peer)
+        observed = self._presence.get_status(peer)
         announcement = observed.announcement
         announced = announcement.addresses if announcement else ()
         return PeerStatus(
-            liveness=self._presence.liveness(peer),
-            heard_at=observed.heard_at,
-            ahead_ms=observed.ahead_ms,
+            liveness=self._presence.get_liveness(peer),
+            last_heartbeat_at=observed.last_seen_at,
+            ahead_ms=observed.clock_skew_ms,
             addresses=self._announcer.addresses if peer == self._me else announced,
             version=announcement.version if announcement else None,
-            is_missing=observed.gone and not (announcement and announcement.leaving),
+            is_missing=observed.offline and not (announcement and announcement.leaving),
         )

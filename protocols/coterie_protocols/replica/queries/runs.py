@@ -4,14 +4,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Artifact, Cancel, Occasion, Rerun, RunId, TaskSpec
+from coterie_protocols.clock.ops import Artifact, Cancel, Rerun, RunId, TaskSpec, TriggerKey
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling import reruns
-from coterie_protocols.scheduling.approval import Gate, approval_of, asking
+from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
 from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.run_numbers import next_number, runs_named
+from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.task import DoneRecord, TaskStanding, TaskView
+from coterie_protocols.scheduling.task import DoneRecord, TaskAttemptState, TaskView
 from coterie_protocols.scheduling.workers import is_for_workers
 
 
@@ -47,98 +47,98 @@ class RunQueries:
 
     def find(self, name: str) -> list[Run]:
         """Return the runs whose IDs start with `name`, or else those with that numeric ID."""
-        return runs_named(name, self.all)
+        return find_runs(name, self.all)
 
-    def for_trigger(self, key: Occasion) -> Run | None:
+    def find_by_trigger(self, key: TriggerKey) -> Run | None:
         """Return the winning run for a trigger key."""
-        return self._state.run_for(key)
+        return self._state.get_run_for_trigger(key)
 
-    def for_workflow(self, name: str) -> tuple[Run, ...]:
+    def find_by_workflow(self, name: str) -> tuple[Run, ...]:
         """Return the triggered runs of a registered workflow, in order of arrival."""
-        return self._state.runs_for(name)
+        return self._state.get_triggered_runs(name)
 
-    def next_number(self, repository: str, file: str) -> int:
+    def get_next_number(self, repository: str, file: str) -> int:
         """Return the number of a workflow's next run. Pruned runs are included in the count."""
-        return next_number(repository, file, self.all, self._state.forgotten_runs(repository, file))
+        return compute_next_number(repository, file, self.all, self._state.count_pruned_runs(repository, file))
 
-    def status(self, run: Run) -> RunStatus:
+    def get_status(self, run: Run) -> RunStatus:
         """Return the status of the run as a whole."""
-        return run.status(self._state.authority)
+        return run.get_status(self._state.authority)
 
     def has_ended(self, run: Run) -> bool:
         """Return whether the run is neither queued nor running."""
         return run.has_ended(self._state.authority)
 
-    def ended_ms(self, run: Run) -> int | None:
+    def get_ended_ms(self, run: Run) -> int | None:
         """Return the Unix time at which the run ended, or None if it has not."""
-        return run.ended_ms(self._state.authority)
+        return run.get_ended_ms(self._state.authority)
 
-    def cancellation(self, run: Run, task: str = "") -> tuple[Header, Cancel] | None:
+    def get_cancellation(self, run: Run, task: str = "") -> tuple[Header, Cancel] | None:
         """Return the effective cancellation of the run or, if `task` is set, of only that task."""
-        return run.cancellation(self._state.authority, task)
+        return run.get_cancellation(self._state.authority, task)
 
-    def artifacts(self, run: Run) -> tuple[Artifact, ...]:
+    def get_artifacts(self, run: Run) -> tuple[Artifact, ...]:
         """Return the newest artifact of each name."""
-        return run.artifacts(self._state.authority)
+        return run.get_artifacts(self._state.authority)
 
-    def task(self, run: Run, task: str) -> TaskView:
+    def get_task(self, run: Run, task: str) -> TaskView:
         """Return a task, taking its needs and any cancellation into account."""
-        return run.view(task, self._state.authority)
+        return run.get_view(task, self._state.authority)
 
-    def task_state(self, run: Run, task: str) -> TaskStanding:
+    def get_task_state(self, run: Run, task: str) -> TaskAttemptState:
         """Return the phase, claim and result of a task, regardless of other tasks."""
-        return run.standing(task, self._state.authority)
+        return run.get_task_state(task, self._state.authority)
 
-    def result(self, run: Run, task: str) -> DoneRecord | None:
+    def get_result(self, run: Run, task: str) -> DoneRecord | None:
         """Return the accepted result of a task."""
-        return self.task_state(run, task).done
+        return self.get_task_state(run, task).done
 
-    def results(self, run: Run) -> list[DoneRecord]:
+    def get_results(self, run: Run) -> list[DoneRecord]:
         """Return the accepted results of all tasks of a run."""
-        return [done for task in run.specs if (done := self.result(run, task)) is not None]
+        return [done for task in run.specs if (done := self.get_result(run, task)) is not None]
 
-    def need_results(self, run: Run, spec: TaskSpec) -> Mapping[str, NeedResult]:
+    def get_need_results(self, run: Run, spec: TaskSpec) -> Mapping[str, NeedResult]:
         """Return the `needs` context of a task."""
-        return run.need_results(spec, self._state.authority)
+        return run.get_need_results(spec, self._state.authority)
 
-    def last_setback(self, run: Run, task: str) -> tuple[Header, str] | None:
+    def get_last_failed_attempt(self, run: Run, task: str) -> tuple[Header, str] | None:
         """Return the latest event by which an attempt was abandoned or failed, and the reason."""
-        return run.setback(task, self._state.authority)
+        return run.get_last_failed_attempt(task, self._state.authority)
 
-    def ready_since_ms(self, run: Run, task: str) -> int:
+    def get_ready_since_ms(self, run: Run, task: str) -> int:
         """Return the Unix time at which a task became ready: its submission, or the end of its last need."""
-        needed = (self.task(run, need).done for need in run.specs[task].needs if need in run.specs)
+        needed = (self.get_task(run, need).done for need in run.specs[task].needs if need in run.specs)
         submitted = run.submission.header.time_ms if run.submission else 0
         return max([submitted, *(done.op.ended_ms for done in needed if done is not None)])
 
-    def concurrency_wait(self, run: Run, spec: TaskSpec) -> str:
+    def get_concurrency_wait(self, run: Run, spec: TaskSpec) -> str:
         """Return why a concurrency group blocks a ready task, or "" if none does."""
-        return self._state.groups.wait(run, spec, self._state.authority) if run.groups else ""
+        return self._state.groups.get_wait_reason(run, spec, self._state.authority) if run.groups else ""
 
-    def pending_approvals(self, run: Run) -> tuple[tuple[TaskSpec, Gate], ...]:
+    def get_pending_approvals(self, run: Run) -> tuple[tuple[TaskSpec, Gate], ...]:
         """Return the tasks that are waiting only for an approval."""
-        return asking(run, self._state.authority)
+        return get_pending_approvals(run, self._state.authority)
 
-    def approval(self, run: Run, task: str) -> tuple[Gate, DoneRecord] | None:
+    def get_approval(self, run: Run, task: str) -> tuple[Gate, DoneRecord] | None:
         """Return the gate that a task passed, and the approver's result."""
-        return approval_of(run, task, self._state.authority)
+        return get_approval(run, task, self._state.authority)
 
-    def original(self, run: Run) -> Run:
+    def get_original(self, run: Run) -> Run:
         """Return the first run in a chain of reruns."""
-        return reruns.first_try(run, self._state)
+        return reruns.get_original_run(run, self._state)
 
-    def reused_from(self, run: Run, task: str) -> Run | None:
+    def find_result_source(self, run: Run, task: str) -> Run | None:
         """Return the earlier run that executed a task whose result this rerun reuses."""
-        return reruns.kept_from(run, task, self._state)
+        return reruns.find_result_source(run, task, self._state)
 
-    def next_attempt(self, run: Run) -> int:
+    def get_next_attempt(self, run: Run) -> int:
         """Return the attempt number of the next rerun."""
-        return reruns.next_attempt(run, self._state)
+        return reruns.get_next_attempt(run, self._state)
 
-    def tasks_to_rerun(self, run: Run, rerun: Rerun) -> set[str]:
+    def select_tasks_to_rerun(self, run: Run, rerun: Rerun) -> set[str]:
         """Return the tasks that a rerun would execute again."""
-        return reruns.tasks_again(run, rerun, self._state.authority)
+        return reruns.select_tasks_to_rerun(run, rerun, self._state.authority)
 
-    def rerun_specs(self, specs: Iterable[TaskSpec], run: Run, rerun: Rerun) -> tuple[TaskSpec, ...]:
+    def build_rerun_specs(self, specs: Iterable[TaskSpec], run: Run, rerun: Rerun) -> tuple[TaskSpec, ...]:
         """Return `specs` adjusted for a rerun of `run`."""
-        return reruns.repeated_tasks(specs, run, rerun, self._state.authority)
+        return reruns.build_rerun_specs(specs, run, rerun, self._state.authority)

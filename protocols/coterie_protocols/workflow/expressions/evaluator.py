@@ -8,7 +8,7 @@ from coterie_protocols.workflow.expressions.functions import BUILT_IN, Function
 from coterie_protocols.workflow.expressions.parser import CONTEXTS, parse_expression
 from coterie_protocols.workflow.expressions.syntax import (
     Compare,
-    CompareSign,
+    ComparisonOperator,
     Constant,
     Context,
     Expression,
@@ -25,9 +25,9 @@ from coterie_protocols.workflow.expressions.values import (
     ExpressionError,
     FilteredArray,
     equals,
+    find_member,
+    is_less,
     is_primitive,
-    less,
-    member,
     to_boolean,
     to_number,
     to_text,
@@ -51,10 +51,10 @@ def evaluate(
         expression = parse_expression(expression, CONTEXTS.union(name.lower() for name in contexts))
     if expression.tree is None:
         return None
-    return _Evaluator(contexts, functions).value(expression.tree)
+    return _Evaluator(contexts, functions).evaluate_node(expression.tree)
 
 
-def condition(
+def evaluate_condition(
     source: str | None,
     contexts: Mapping[str, Json],
     functions: Mapping[str, Function],
@@ -78,29 +78,29 @@ class _Evaluator:
         self._contexts = {name.lower(): value for name, value in contexts.items()}
         self._functions = {name.lower(): function for name, function in functions.items()}
 
-    def value(self, node: Node) -> Json:
+    def evaluate_node(self, node: Node) -> Json:
         match node:
             case Constant():
                 return node.value
             case Context():
-                return self._context(node.name.lower())
+                return self._get_context(node.name.lower())
             case Index():
-                index = self.value(node.index)
-                return _item(self.value(node.target), index)
+                index = self.evaluate_node(node.index)
+                return _apply_index(self.evaluate_node(node.target), index)
             case Filter():
-                return _filtered(self.value(node.target))
+                return _apply_filter(self.evaluate_node(node.target))
             case Not():
-                return not to_boolean(self.value(node.operand))
+                return not to_boolean(self.evaluate_node(node.operand))
             case Compare():
                 return self._compare(node)
             case Logical():
-                return self._logical(node)
+                return self._evaluate_logical(node)
             case ExpressionCall():
                 return self._call(node)
             case _:
                 assert_never(node)
 
-    def _context(self, name: str) -> Json:
+    def _get_context(self, name: str) -> Json:
         value = self._contexts.get(name)
         if name == "env" and isinstance(value, dict) and not isinstance(value, CaseSensitive):
             value = self._contexts[name] = CaseSensitive(value)
@@ -111,60 +111,60 @@ class _Evaluator:
         # iterative, because the depth limit does not apply to `a == b == c == …`.
         while isinstance(chain[-1].left, Compare):
             chain.append(chain[-1].left)
-        value = self.value(chain[-1].left)
+        value = self.evaluate_node(chain[-1].left)
         for comparison in reversed(chain):
-            value = _compared(comparison.sign, value, self.value(comparison.right))
+            value = _apply_comparison(comparison.operator, value, self.evaluate_node(comparison.right))
         return value
 
-    def _logical(self, node: Logical) -> Json:
-        short_circuit_value = node.sign == "||"
+    def _evaluate_logical(self, node: Logical) -> Json:
+        short_circuit_value = node.operator == "||"
         result: Json = None
         for operand in node.operands:
-            result = self.value(operand)
+            result = self.evaluate_node(operand)
             if to_boolean(result) is short_circuit_value:
                 break
         return result
 
     def _call(self, node: ExpressionCall) -> Json:
         if node.name == "case":
-            return self._case(node)
+            return self._evaluate_case(node)
         function = self._functions.get(node.name) or BUILT_IN.get(node.name)
         if function is None:
             raise ExpressionError(
                 "evaluation", f"the function '{node.name}' is not available in this context", node.offset
             )
-        return function(*(self.value(argument) for argument in node.arguments))
+        return function(*(self.evaluate_node(argument) for argument in node.arguments))
 
-    def _case(self, node: ExpressionCall) -> Json:
+    def _evaluate_case(self, node: ExpressionCall) -> Json:
         *pairs, default = node.arguments
         for predicate, value in zip(pairs[::2], pairs[1::2], strict=True):
-            is_true = self.value(predicate)
+            is_true = self.evaluate_node(predicate)
             if not isinstance(is_true, bool):
                 raise ExpressionError("evaluation", "case predicate must evaluate to a boolean value", node.offset)
             if is_true:
-                return self.value(value)
-        return self.value(default)
+                return self.evaluate_node(value)
+        return self.evaluate_node(default)
 
 
-def _compared(operator: CompareSign, left: Json, right: Json) -> bool:
+def _apply_comparison(operator: ComparisonOperator, left: Json, right: Json) -> bool:
     match operator:
         case "==":
             return equals(left, right)
         case "!=":
             return not equals(left, right)
         case "<":
-            return less(left, right)
+            return is_less(left, right)
         case "<=":
-            return equals(left, right) or less(left, right)
+            return equals(left, right) or is_less(left, right)
         case ">":
-            return less(right, left)
+            return is_less(right, left)
         case ">=":
-            return equals(left, right) or less(right, left)
+            return equals(left, right) or is_less(right, left)
         case _:
             assert_never(operator)
 
 
-def _item(target: Json, index: Json) -> Json:
+def _apply_index(target: Json, index: Json) -> Json:
     if isinstance(target, FilteredArray):
         lookups = [_lookup(element, index) for element in target]
         return FilteredArray(value for present, value in lookups if present)
@@ -173,7 +173,7 @@ def _item(target: Json, index: Json) -> Json:
 
 def _lookup(target: Json, index: Json) -> tuple[bool, Json]:
     if isinstance(target, dict):
-        return member(target, to_text(index)) if is_primitive(index) else (False, None)
+        return find_member(target, to_text(index)) if is_primitive(index) else (False, None)
     if not isinstance(target, list):
         return False, None
     position = to_number(index)
@@ -182,13 +182,13 @@ def _lookup(target: Json, index: Json) -> tuple[bool, Json]:
     return True, target[math.floor(position)]
 
 
-def _filtered(target: Json) -> FilteredArray:
+def _apply_filter(target: Json) -> FilteredArray:
     if isinstance(target, FilteredArray):
-        return FilteredArray(item for element in target for item in _filtered_items(element))
-    return FilteredArray(_filtered_items(target))
+        return FilteredArray(item for element in target for item in _get_children(element))
+    return FilteredArray(_get_children(target))
 
 
-def _filtered_items(target: Json) -> list[Json]:
+def _get_children(target: Json) -> list[Json]:
     if isinstance(target, dict):
         return list(target.values())
     return target if isinstance(target, list) else []

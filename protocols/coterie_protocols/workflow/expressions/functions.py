@@ -7,9 +7,9 @@ from typing import Final, NoReturn, cast
 
 from coterie_protocols.workflow.expressions.values import (
     ExpressionError,
-    bounded,
+    check_result_length,
     equals,
-    fold,
+    fold_case,
     is_primitive,
     to_text,
 )
@@ -22,7 +22,7 @@ ARGUMENTS_MAX: Final = 255
 JSON_DEPTH_MAX: Final = 100
 
 _INDEX = re.compile(r"[0-9]+")
-_quoted: Final = json.JSONEncoder(ensure_ascii=False).encode
+_quote_json: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
 def contains(search: Json, item: Json) -> bool:
@@ -32,17 +32,19 @@ def contains(search: Json, item: Json) -> bool:
     """
     if isinstance(search, list):
         return any(equals(item, element) for element in search)
-    return is_primitive(search) and is_primitive(item) and fold(to_text(item)) in fold(to_text(search))
+    return is_primitive(search) and is_primitive(item) and fold_case(to_text(item)) in fold_case(to_text(search))
 
 
 def starts_with(text: Json, prefix: Json) -> bool:
     """Return whether `text` starts with `prefix`, ignoring case."""
-    return is_primitive(text) and is_primitive(prefix) and fold(to_text(text)).startswith(fold(to_text(prefix)))
+    return (
+        is_primitive(text) and is_primitive(prefix) and fold_case(to_text(text)).startswith(fold_case(to_text(prefix)))
+    )
 
 
 def ends_with(text: Json, suffix: Json) -> bool:
     """Return whether `text` ends with `suffix`, ignoring case."""
-    return is_primitive(text) and is_primitive(suffix) and fold(to_text(text)).endswith(fold(to_text(suffix)))
+    return is_primitive(text) and is_primitive(suffix) and fold_case(to_text(text)).endswith(fold_case(to_text(suffix)))
 
 
 def format_text(template: Json, *arguments: Json) -> str:
@@ -51,7 +53,7 @@ def format_text(template: Json, *arguments: Json) -> str:
     parts: list[str] = []
     offset = total = 0
     while offset < len(text):
-        brace = _next_brace(text, offset)
+        brace = _find_next_brace(text, offset)
         parts.append(text[offset:brace])
         if brace == len(text):
             break
@@ -59,22 +61,22 @@ def format_text(template: Json, *arguments: Json) -> str:
             parts.append(text[brace])
             offset = brace + 2
         else:
-            index, offset = _placeholder(text, brace)
+            index, offset = _parse_placeholder(text, brace)
             if index >= len(arguments):
                 message = f"The following format string references more arguments than were supplied: {text}"
                 raise ExpressionError("evaluation", message)
             parts.append(to_text(arguments[index]))
         total += len(parts[-1]) + len(parts[-2])
-        bounded(total)
+        check_result_length(total)
     return "".join(parts)
 
 
-def _next_brace(text: str, offset: int) -> int:
+def _find_next_brace(text: str, offset: int) -> int:
     positions = [position for position in (text.find("{", offset), text.find("}", offset)) if position >= 0]
     return min(positions, default=len(text))
 
 
-def _placeholder(text: str, brace: int) -> tuple[int, int]:
+def _parse_placeholder(text: str, brace: int) -> tuple[int, int]:
     """Parse the `{n}` at offset `brace`. Return the argument index and the offset that follows the placeholder."""
     match = _INDEX.match(text, brace + 1)
     if text[brace] != "{" or match is None or text[match.end() : match.end() + 1] != "}" or len(match[0]) > 3:
@@ -88,24 +90,24 @@ def join(items: Json, separator: Json = ",") -> str:
         return to_text(items) if is_primitive(items) else ""
     delimiter = to_text(separator) if is_primitive(separator) else ","
     strings = [to_text(item) for item in items]
-    bounded(sum(map(len, strings)) + len(delimiter) * len(strings))
+    check_result_length(sum(map(len, strings)) + len(delimiter) * len(strings))
     return delimiter.join(strings)
 
 
 def to_json(value: Json) -> str:
     """Format a value as JSON, indented by two spaces. Numbers have 15 significant digits, as in all expressions."""
     try:
-        text = "".join(_json(value, "\n"))
+        text = "".join(_iter_json_chunks(value, "\n"))
     except RecursionError:
         raise ExpressionError("evaluation", "the value is nested too deeply for toJSON") from None
-    bounded(len(text))
+    check_result_length(len(text))
     return text
 
 
-def _json(value: Json, newline: str) -> Iterator[str]:
+def _iter_json_chunks(value: Json, newline: str) -> Iterator[str]:
     """Yield the JSON text of a value in chunks. `newline` is a line break followed by the value's indentation."""
     if isinstance(value, str):
-        yield _quoted(value)
+        yield _quote_json(value)
     elif not isinstance(value, list | dict):
         yield "null" if value is None else to_text(value)
     elif not value:
@@ -114,8 +116,8 @@ def _json(value: Json, newline: str) -> Iterator[str]:
         brackets, separator, inner_newline = ("[]" if isinstance(value, list) else "{}"), "", newline + "  "
         yield brackets[0]
         for key, item in value.items() if isinstance(value, dict) else ((None, item) for item in value):
-            yield separator + inner_newline if key is None else f"{separator}{inner_newline}{_quoted(key)}: "
-            yield from _json(item, inner_newline)
+            yield separator + inner_newline if key is None else f"{separator}{inner_newline}{_quote_json(key)}: "
+            yield from _iter_json_chunks(item, inner_newline)
             separator = ","
         yield newline + brackets[1]
 
@@ -128,7 +130,7 @@ def from_json(text: Json) -> Json:
             "evaluation", "empty input: fromJSON received an empty string, possibly from an output that was not set"
         )
     try:
-        value = cast(Json, json.loads(source, object_pairs_hook=_object, parse_constant=_no_constant))
+        value = cast(Json, json.loads(source, object_pairs_hook=_build_object, parse_constant=_reject_constant))
     except (ValueError, RecursionError):
         raise ExpressionError("evaluation", "Error parsing JSON when evaluating fromJson") from None
     if not _is_shallow(value):
@@ -151,15 +153,15 @@ def _is_shallow(value: Json) -> bool:
     return False
 
 
-def _no_constant(name: str) -> NoReturn:
+def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not valid JSON")
 
 
-def _object(pairs: list[tuple[str, Json]]) -> dict[str, Json]:
+def _build_object(pairs: list[tuple[str, Json]]) -> dict[str, Json]:
     seen: set[str] = set()
     result: dict[str, Json] = {}
     for key, value in pairs:
-        folded = fold(key)
+        folded = fold_case(key)
         if folded not in seen:
             seen.add(folded)
             result[key] = value

@@ -4,7 +4,7 @@ import math
 from enum import Enum
 from typing import Final, NamedTuple
 
-from coterie_protocols.workflow.expressions.values import ExpressionError, located, parse_number
+from coterie_protocols.workflow.expressions.values import ExpressionError, build_symbol_error, parse_number
 
 SOURCE_CHARS_MAX: Final = 21_000
 
@@ -42,10 +42,10 @@ class ExpressionToken(NamedTuple):
     value: bool | float | str | None = None
 
 
-_SIGNS: Final = {kind.value: kind for kind in TokenKind if not kind.value.isalpha()}
+_OPERATORS: Final = {kind.value: kind for kind in TokenKind if not kind.value.isalpha()}
 _BOUNDARIES: Final = frozenset("([)],.!><=&|")
 _DIGITS: Final = frozenset("0123456789")
-_AFTER_A_VALUE: Final = frozenset({TokenKind.NAME, TokenKind.RIGHT_BRACKET, TokenKind.RIGHT_PAREN, TokenKind.STAR})
+_VALUE_END_TOKENS: Final = frozenset({TokenKind.NAME, TokenKind.RIGHT_BRACKET, TokenKind.RIGHT_PAREN, TokenKind.STAR})
 _LETTERS: Final = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_")
 _NAME_CHARACTERS: Final = _LETTERS | _DIGITS | {"-"}
 _KEYWORDS: Final[dict[str, bool | float | None]] = {
@@ -57,7 +57,7 @@ _KEYWORDS: Final[dict[str, bool | float | None]] = {
 }
 
 
-def tokens_of(source: str) -> list[ExpressionToken]:
+def tokenize(source: str) -> list[ExpressionToken]:
     """Return the tokens of `source`, followed by an END token.
 
     Raise ExpressionError of kind `lexing` for an invalid token, and of kind `parsing` if the source is too long.
@@ -70,28 +70,28 @@ def tokens_of(source: str) -> list[ExpressionToken]:
         if source[offset].isspace():
             offset += 1
             continue
-        token = _token_at(source, offset, tokens[-1].kind if tokens else TokenKind.END)
+        token = _read_token(source, offset, tokens[-1].kind if tokens else TokenKind.END)
         tokens.append(token)
         offset += len(token.text)
     tokens.append(ExpressionToken(TokenKind.END, "", length))
     return tokens
 
 
-def _token_at(source: str, offset: int, previous_kind: TokenKind) -> ExpressionToken:
+def _read_token(source: str, offset: int, previous_kind: TokenKind) -> ExpressionToken:
     character = source[offset]
     if character == "'":
-        return _string(source, offset)
-    if character in _DIGITS or character in "+-" or (character == "." and previous_kind not in _AFTER_A_VALUE):
-        return _number(source, offset)
+        return _read_string(source, offset)
+    if character in _DIGITS or character in "+-" or (character == "." and previous_kind not in _VALUE_END_TOKENS):
+        return _read_number(source, offset)
     operator = source[offset : offset + 2]
-    if operator in _SIGNS:
-        return ExpressionToken(_SIGNS[operator], operator, offset)
-    if character in _SIGNS:
-        return ExpressionToken(_SIGNS[character], character, offset)
-    return _name(source, offset, previous_kind)
+    if operator in _OPERATORS:
+        return ExpressionToken(_OPERATORS[operator], operator, offset)
+    if character in _OPERATORS:
+        return ExpressionToken(_OPERATORS[character], character, offset)
+    return _read_name(source, offset, previous_kind)
 
 
-def _word_end(source: str, offset: int, allowed: str = "") -> int:
+def _find_word_end(source: str, offset: int, allowed: str = "") -> int:
     """Return the offset of the next whitespace or boundary character. Characters in `allowed` do not end a word."""
     end = offset + 1
     while end < len(source):
@@ -102,20 +102,20 @@ def _word_end(source: str, offset: int, allowed: str = "") -> int:
     return end
 
 
-def _number(source: str, offset: int) -> ExpressionToken:
-    text = source[offset : _word_end(source, offset, ".")]
+def _read_number(source: str, offset: int) -> ExpressionToken:
+    text = source[offset : _find_word_end(source, offset, ".")]
     number = parse_number(text)
     if math.isnan(number):
-        raise located("lexing", "Unexpected symbol", text, offset, source)
+        raise build_symbol_error("lexing", "Unexpected symbol", text, offset, source)
     return ExpressionToken(TokenKind.LITERAL, text, offset, number)
 
 
-def _string(source: str, offset: int) -> ExpressionToken:
+def _read_string(source: str, offset: int) -> ExpressionToken:
     end = offset + 1
     while True:
         end = source.find("'", end)
         if end < 0:
-            raise located("lexing", "Unexpected symbol", source[offset:], offset, source)
+            raise build_symbol_error("lexing", "Unexpected symbol", source[offset:], offset, source)
         if source[end + 1 : end + 2] != "'":
             break
         end += 2
@@ -123,10 +123,10 @@ def _string(source: str, offset: int) -> ExpressionToken:
     return ExpressionToken(TokenKind.LITERAL, text, offset, text[1:-1].replace("''", "'"))
 
 
-def _name(source: str, offset: int, previous_kind: TokenKind) -> ExpressionToken:
-    text = source[offset : _word_end(source, offset)]
+def _read_name(source: str, offset: int, previous_kind: TokenKind) -> ExpressionToken:
+    text = source[offset : _find_word_end(source, offset)]
     if text in _KEYWORDS and previous_kind is not TokenKind.DOT:
         return ExpressionToken(TokenKind.LITERAL, text, offset, _KEYWORDS[text])
     if text[0] not in _LETTERS or not _NAME_CHARACTERS.issuperset(text):
-        raise located("lexing", "Unexpected symbol", text, offset, source)
+        raise build_symbol_error("lexing", "Unexpected symbol", text, offset, source)
     return ExpressionToken(TokenKind.NAME, text, offset)

@@ -5,10 +5,10 @@ from functools import lru_cache
 from typing import Final, cast
 
 from coterie_protocols.workflow.expressions.functions import ARGUMENTS_MAX, ARITIES
-from coterie_protocols.workflow.expressions.lexer import ExpressionToken, TokenKind, tokens_of
+from coterie_protocols.workflow.expressions.lexer import ExpressionToken, TokenKind, tokenize
 from coterie_protocols.workflow.expressions.syntax import (
     Compare,
-    CompareSign,
+    ComparisonOperator,
     Constant,
     Context,
     Expression,
@@ -19,10 +19,10 @@ from coterie_protocols.workflow.expressions.syntax import (
     Node,
     Not,
 )
-from coterie_protocols.workflow.expressions.values import ExpressionError, located
+from coterie_protocols.workflow.expressions.values import ExpressionError, build_symbol_error
 
 DEPTH_MAX: Final = 50
-PARSED_MAX: Final = 4096
+PARSE_CACHE_SIZE: Final = 4096
 """The size of the cache of parsed expressions. A matrix evaluates the same few expressions many times."""
 
 Arity = tuple[int, int]
@@ -52,8 +52,10 @@ HOST_FUNCTIONS: Final[Mapping[str, Arity]] = {
 }
 """The functions that the caller must supply, because they depend on the job and its files."""
 
-_EQUALITIES: Final = frozenset({TokenKind.EQUAL, TokenKind.NOT_EQUAL})
-_ORDERS: Final = frozenset({TokenKind.LESS, TokenKind.LESS_EQUAL, TokenKind.GREATER, TokenKind.GREATER_EQUAL})
+_EQUALITY_OPERATORS: Final = frozenset({TokenKind.EQUAL, TokenKind.NOT_EQUAL})
+_RELATIONAL_OPERATORS: Final = frozenset(
+    {TokenKind.LESS, TokenKind.LESS_EQUAL, TokenKind.GREATER, TokenKind.GREATER_EQUAL}
+)
 
 
 def parse_expression(
@@ -70,7 +72,7 @@ def parse_expression(
     return _parse(source, frozenset(contexts), tuple(sorted(functions.items())))
 
 
-@lru_cache(maxsize=PARSED_MAX)
+@lru_cache(maxsize=PARSE_CACHE_SIZE)
 def _parse(source: str, contexts: frozenset[str], functions: tuple[tuple[str, Arity], ...]) -> Expression:
     return _Parser(source, contexts, {**ARITIES, **dict(functions)}).parse()
 
@@ -80,7 +82,7 @@ class _Parser:
 
     def __init__(self, source: str, contexts: frozenset[str], functions: Mapping[str, Arity]) -> None:
         self._source = source
-        self._tokens = tokens_of(source)
+        self._tokens = tokenize(source)
         self._contexts = contexts
         self._functions = functions
         self._index = 0
@@ -89,9 +91,9 @@ class _Parser:
     def parse(self) -> Expression:
         if self._peek().kind is TokenKind.END:
             return Expression(self._source, None)
-        tree = self._expression()
+        tree = self._parse_expression()
         if self._peek().kind is not TokenKind.END:
-            raise self._unexpected()
+            raise self._build_syntax_error()
         return Expression(self._source, tree)
 
     def _peek(self) -> ExpressionToken:
@@ -109,120 +111,120 @@ class _Parser:
 
     def _expect(self, kind: TokenKind) -> None:
         if not self._match(kind):
-            raise self._unexpected()
+            raise self._build_syntax_error()
 
-    def _unexpected(self) -> ExpressionError:
+    def _build_syntax_error(self) -> ExpressionError:
         token = self._peek()
         if token.kind is not TokenKind.END:
-            return located("parsing", "Unexpected symbol", token.text, token.offset, self._source)
+            return build_symbol_error("parsing", "Unexpected symbol", token.text, token.offset, self._source)
         last = self._tokens[self._index - 1]
-        return located("parsing", "Unexpected end of expression", last.text, last.offset, self._source)
+        return build_symbol_error("parsing", "Unexpected end of expression", last.text, last.offset, self._source)
 
-    def _deeper(self) -> None:
+    def _increase_depth(self) -> None:
         self._depth += 1
         if self._depth > DEPTH_MAX:
             raise ExpressionError("parsing", f"Exceeded max expression depth {DEPTH_MAX}", self._peek().offset)
 
-    def _expression(self) -> Node:
-        self._deeper()
-        node = self._or()
+    def _parse_expression(self) -> Node:
+        self._increase_depth()
+        node = self._parse_or()
         self._depth -= 1
         return node
 
-    def _or(self) -> Node:
-        first = self._and()
+    def _parse_or(self) -> Node:
+        first = self._parse_and()
         if self._peek().kind is not TokenKind.OR:
             return first
-        self._deeper()
+        self._increase_depth()
         operands = [first]
         while self._match(TokenKind.OR):
-            operands.append(self._and())
+            operands.append(self._parse_and())
         self._depth -= 1
         return Logical("||", tuple(operands))
 
-    def _and(self) -> Node:
-        first = self._equality()
+    def _parse_and(self) -> Node:
+        first = self._parse_equality()
         if self._peek().kind is not TokenKind.AND:
             return first
-        self._deeper()
+        self._increase_depth()
         operands = [first]
         while self._match(TokenKind.AND):
-            operands.append(self._equality())
+            operands.append(self._parse_equality())
         self._depth -= 1
         return Logical("&&", tuple(operands))
 
-    def _equality(self) -> Node:
-        node = self._order()
-        while self._peek().kind in _EQUALITIES:
-            operator = cast(CompareSign, self._next().text)
-            node = Compare(operator, node, self._order())
+    def _parse_equality(self) -> Node:
+        node = self._parse_relational()
+        while self._peek().kind in _EQUALITY_OPERATORS:
+            operator = cast(ComparisonOperator, self._next().text)
+            node = Compare(operator, node, self._parse_relational())
         return node
 
-    def _order(self) -> Node:
-        node = self._unary()
-        while self._peek().kind in _ORDERS:
-            operator = cast(CompareSign, self._next().text)
-            node = Compare(operator, node, self._unary())
+    def _parse_relational(self) -> Node:
+        node = self._parse_unary()
+        while self._peek().kind in _RELATIONAL_OPERATORS:
+            operator = cast(ComparisonOperator, self._next().text)
+            node = Compare(operator, node, self._parse_unary())
         return node
 
-    def _unary(self) -> Node:
+    def _parse_unary(self) -> Node:
         if not self._match(TokenKind.NOT):
-            return self._indexed()
-        self._deeper()
-        node = Not(self._unary())
+            return self._parse_postfix()
+        self._increase_depth()
+        node = Not(self._parse_unary())
         self._depth -= 1
         return node
 
-    def _indexed(self) -> Node:
+    def _parse_postfix(self) -> Node:
         depth = self._depth
-        node, indexable = self._primary()
+        node, indexable = self._parse_primary()
         while indexable:
             if self._match(TokenKind.LEFT_BRACKET):
-                node = self._bracket(node)
+                node = self._parse_bracket(node)
             elif self._match(TokenKind.DOT):
-                node = self._dot(node)
+                node = self._parse_dot(node)
             else:
                 break
-            self._deeper()
+            self._increase_depth()
         self._depth = depth
         return node
 
-    def _bracket(self, target: Node) -> Node:
-        node = Filter(target) if self._match(TokenKind.STAR) else Index(target, self._expression())
+    def _parse_bracket(self, target: Node) -> Node:
+        node = Filter(target) if self._match(TokenKind.STAR) else Index(target, self._parse_expression())
         self._expect(TokenKind.RIGHT_BRACKET)
         return node
 
-    def _dot(self, target: Node) -> Node:
+    def _parse_dot(self, target: Node) -> Node:
         if self._match(TokenKind.STAR):
             return Filter(target)
         if self._peek().kind is not TokenKind.NAME:
-            raise self._unexpected()
+            raise self._build_syntax_error()
         return Index(target, Constant(self._next().text))
 
-    def _primary(self) -> tuple[Node, bool]:
+    def _parse_primary(self) -> tuple[Node, bool]:
         """Parse a primary expression. Return its node and whether `.` or `[` can follow it."""
         token = self._peek()
         if self._match(TokenKind.LITERAL):
             return Constant(token.value), False
         if self._match(TokenKind.NAME):
-            return (self._call(token) if self._match(TokenKind.LEFT_PAREN) else self._context(token)), True
+            return (self._parse_call(token) if self._match(TokenKind.LEFT_PAREN) else self._parse_context(token)), True
         if not self._match(TokenKind.LEFT_PAREN):
-            raise self._unexpected()
-        node = self._expression()
+            raise self._build_syntax_error()
+        node = self._parse_expression()
         self._expect(TokenKind.RIGHT_PAREN)
         return node, True
 
-    def _context(self, token: ExpressionToken) -> Node:
+    def _parse_context(self, token: ExpressionToken) -> Node:
         if token.text.lower() not in self._contexts:
-            raise located("parsing", "Unrecognized named-value", token.text, token.offset, self._source)
+            raise build_symbol_error("parsing", "Unrecognized named-value", token.text, token.offset, self._source)
         return Context(token.text, token.offset)
 
-    def _call(self, token: ExpressionToken) -> Node:
+    def _parse_call(self, token: ExpressionToken) -> Node:
         arguments: list[Node] = []
         if not self._match(TokenKind.RIGHT_PAREN):
-            arguments.append(self._expression())
+            arguments.append(self._parse_expression())
             while self._match(TokenKind.COMMA):
-                arguments.append(self._expression())
+                arguments.append(self._parse_expression())
             self._expect(TokenKind.RIGHT_PAREN)
         self._check_call(token, len(arguments))
         return ExpressionCall(token.text.lower(), tuple(arguments), token.offset)
@@ -239,4 +241,4 @@ class _Parser:
             problem = "Even number of parameters supplied, requires an odd number of parameters"
         else:
             return
-        raise located("parsing", problem, token.text, token.offset, self._source)
+        raise build_symbol_error("parsing", problem, token.text, token.offset, self._source)

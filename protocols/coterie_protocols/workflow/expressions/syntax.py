@@ -6,7 +6,7 @@ from typing import Final, Literal, assert_never
 
 STATUS_FUNCTIONS: Final = frozenset({"success", "failure", "cancelled", "always"})
 
-CompareSign = Literal["==", "!=", "<", "<=", ">", ">="]
+ComparisonOperator = Literal["==", "!=", "<", "<=", ">", ">="]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Not:
 class Compare:
     """A comparison. Comparisons are left-associative."""
 
-    sign: CompareSign
+    operator: ComparisonOperator
     left: "Node"
     right: "Node"
 
@@ -59,7 +59,7 @@ class Compare:
 class Logical:
     """`a && b && …` or `a || b || …`, which evaluates to the last operand that had to be evaluated."""
 
-    sign: Literal["&&", "||"]
+    operator: Literal["&&", "||"]
     operands: tuple["Node", ...]
 
 
@@ -89,10 +89,10 @@ def walk(node: Node | None) -> Iterator[Node]:
     while pending:
         current = pending.pop()
         yield current
-        pending.extend(_children(current))
+        pending.extend(_get_children(current))
 
 
-def _children(node: Node) -> tuple[Node, ...]:
+def _get_children(node: Node) -> tuple[Node, ...]:
     match node:
         case Constant() | Context():
             return ()
@@ -112,16 +112,16 @@ def _children(node: Node) -> tuple[Node, ...]:
             assert_never(node)
 
 
-def contexts_used(expression: Expression) -> frozenset[str]:
+def find_contexts(expression: Expression) -> frozenset[str]:
     """Return the lower-case names of the contexts that the expression reads."""
     return frozenset(node.name.lower() for node in walk(expression.tree) if isinstance(node, Context))
 
 
-def functions_used(expression: Expression) -> frozenset[str]:
+def find_functions(expression: Expression) -> frozenset[str]:
     """Return the lower-case names of the functions that the expression calls."""
     return frozenset(node.name for node in walk(expression.tree) if isinstance(node, ExpressionCall))
 
 
 def has_status_function(expression: Expression) -> bool:
     """Return whether the expression calls success, failure, cancelled or always."""
-    return not STATUS_FUNCTIONS.isdisjoint(functions_used(expression))
+    return not STATUS_FUNCTIONS.isdisjoint(find_functions(expression))

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from coterie_protocols.workflow.expressions.evaluator import NO_FUNCTIONS, evaluate
 from coterie_protocols.workflow.expressions.functions import Function
-from coterie_protocols.workflow.expressions.values import ExpressionError, bounded, to_text
+from coterie_protocols.workflow.expressions.values import ExpressionError, check_result_length, to_text
 from coterie_protocols.workflow.model import Json
 
 OPEN: Final = "${{"
@@ -20,7 +20,7 @@ _UP_TO_CLOSE: Final = re.compile(r"[^'}]*(?:(?:'[^']*'|}(?!}))[^'}]*)*(?=}})")
 
 Possessive quantifiers (`*+`) would prevent backtracking, but they match incorrectly before Python 3.11.5.
 """
-TEMPLATES_MAX: Final = 1024
+TEMPLATE_CACHE_SIZE: Final = 1024
 """The size of the cache of split templates."""
 
 
@@ -32,8 +32,8 @@ class TemplatePart(NamedTuple):
     offset: int
 
 
-@lru_cache(maxsize=TEMPLATES_MAX)
-def parts_of(template: str) -> tuple[TemplatePart, ...]:
+@lru_cache(maxsize=TEMPLATE_CACHE_SIZE)
+def split_template(template: str) -> tuple[TemplatePart, ...]:
     """Split a template into literal text and expressions. `}}` in a string literal does not close an expression.
 
     Raise ExpressionError if an expression is empty or not closed.
@@ -43,7 +43,7 @@ def parts_of(template: str) -> tuple[TemplatePart, ...]:
     while (start := template.find(OPEN, offset)) >= 0:
         if start > offset:
             parts.append(TemplatePart(template[offset:start], False, offset))
-        end = _close_of(template, start)
+        end = _find_close(template, start)
         source = template[start + len(OPEN) : end]
         stripped = source.strip()
         if not stripped:
@@ -55,7 +55,7 @@ def parts_of(template: str) -> tuple[TemplatePart, ...]:
     return tuple(parts)
 
 
-def _close_of(template: str, start: int) -> int:
+def _find_close(template: str, start: int) -> int:
     """Return the offset of the `}}` that closes the expression at `start`."""
     match = _UP_TO_CLOSE.match(template, start + len(OPEN))
     if match:
@@ -67,14 +67,14 @@ def _close_of(template: str, start: int) -> int:
     )
 
 
-def whole_expression(template: str) -> str | None:
+def get_sole_expression(template: str) -> str | None:
     """Return the expression's source if the template is a single expression with nothing around it, or else None.
 
     Whitespace outside the braces counts as text.
     """
     if OPEN not in template:
         return None
-    parts = parts_of(template)
+    parts = split_template(template)
     return parts[0].text if len(parts) == 1 and parts[0].is_expression else None
 
 
@@ -87,7 +87,7 @@ def evaluate_template(
     """
     if OPEN not in template:
         return template
-    source = whole_expression(template)
+    source = get_sole_expression(template)
     return interpolate(template, contexts, functions) if source is None else evaluate(source, contexts, functions)
 
 
@@ -96,9 +96,9 @@ def interpolate(template: str, contexts: Mapping[str, Json], functions: Mapping[
     if OPEN not in template:
         return template
     chunks: list[str] = []
-    for part in parts_of(template):
+    for part in split_template(template):
         chunks.append(to_text(evaluate(part.text, contexts, functions)) if part.is_expression else part.text)
-    bounded(sum(map(len, chunks)))
+    check_result_length(sum(map(len, chunks)))
     return "".join(chunks)
 
 
@@ -118,22 +118,22 @@ def evaluate_templates(
     return evaluated
 
 
-def condition_source(text: str) -> str:
+def to_condition_source(text: str) -> str:
     """Return the expression of an `if` value, for which the surrounding `${{ }}` is optional.
 
     As on GitHub, a mixture of text and expressions becomes a format string, which is true unless it is empty.
     """
     if OPEN not in text:
         return text.strip()
-    source = whole_expression(text)
-    return format_source(text) if source is None else source
+    source = get_sole_expression(text)
+    return to_format_expression(text) if source is None else source
 
 
-def format_source(template: str) -> str:
+def to_format_expression(template: str) -> str:
     """Convert a template to an equivalent `format('…', …)` expression."""
     pattern: list[str] = []
     arguments: list[str] = []
-    for part in parts_of(template):
+    for part in split_template(template):
         if part.is_expression:
             pattern.append(f"{{{len(arguments)}}}")
             arguments.append(part.text)

@@ -22,7 +22,7 @@ _DECIMAL = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)
 _HEX = re.compile(r"0x[0-9a-fA-F]+")
 _OCTAL = re.compile(r"0o[0-7]+")
 _INFINITIES: Final = {"Infinity": math.inf, "+Infinity": math.inf, "-Infinity": -math.inf}
-_DIGITS = 15
+_SIGNIFICANT_DIGITS = 15
 
 
 class ExpressionError(UserError):
@@ -41,7 +41,7 @@ class ExpressionError(UserError):
         self.offset = offset
 
 
-def located(kind: ErrorKind, problem: str, symbol: str, offset: int, source: str) -> ExpressionError:
+def build_symbol_error(kind: ErrorKind, problem: str, symbol: str, offset: int, source: str) -> ExpressionError:
     """Build an error that names a symbol and its position. As on GitHub, the position in the message is one-based."""
     message = f"{problem}: '{symbol}'. Located at position {offset + 1} within expression: {source}"
     return ExpressionError(kind, message, offset)
@@ -76,7 +76,7 @@ def to_number(value: Json) -> float:
     if value is None:
         return 0.0
     if isinstance(value, bool | int | float):
-        return _double(value)
+        return _to_double(value)
     return parse_number(value) if isinstance(value, str) else math.nan
 
 
@@ -88,13 +88,13 @@ def parse_number(text: str) -> float:
     if _DECIMAL.fullmatch(text):
         return float(text)
     if _HEX.fullmatch(text):
-        return _double(int(text[2:], 16))
+        return _to_double(int(text[2:], 16))
     if _OCTAL.fullmatch(text):
-        return _double(int(text[2:], 8))
+        return _to_double(int(text[2:], 8))
     return _INFINITIES.get(text, math.nan)
 
 
-def _double(number: float) -> float:
+def _to_double(number: float) -> float:
     try:
         return float(number)
     except OverflowError:
@@ -116,24 +116,24 @@ def to_text(value: Json) -> str:
 
 def number_to_text(number: float) -> str:
     """Format a number like .NET's G15: 15 significant digits, with exponents as in 1.5E+18 and 1E-05."""
-    number = _double(number)
+    number = _to_double(number)
     if number == 0:
         return "0"
     if math.isnan(number):
         return "NaN"
     if math.isinf(number):
         return "Infinity" if number > 0 else "-Infinity"
-    mantissa, _, exponent = format(number, f".{_DIGITS}g").partition("e")
+    mantissa, _, exponent = format(number, f".{_SIGNIFICANT_DIGITS}g").partition("e")
     return f"{mantissa}E{exponent}" if exponent else mantissa
 
 
-def tidy_number(number: float) -> int | float:
+def normalize_number(number: float) -> int | float:
     """Convert a double to an int if it is a whole number that a double represents exactly."""
     is_integer = math.isfinite(number) and number == math.floor(number) and abs(number) < 2**53
     return int(number) if is_integer else number
 
 
-def fold(text: str) -> str:
+def fold_case(text: str) -> str:
     """Return the key for case-insensitive comparison, by converting each character to upper case.
 
     This matches .NET's OrdinalIgnoreCase: no character expands to several (ß), and no non-ASCII character maps to an
@@ -156,7 +156,7 @@ def equals(left: Json, right: Json) -> bool:
     Strings are compared case-insensitively, and objects and arrays by identity. Other values are coerced to numbers.
     """
     if isinstance(left, str) and isinstance(right, str):
-        return left == right or fold(left) == fold(right)
+        return left == right or fold_case(left) == fold_case(right)
     if isinstance(left, list | dict) or isinstance(right, list | dict):
         return left is right
     if left is None and right is None:
@@ -164,19 +164,19 @@ def equals(left: Json, right: Json) -> bool:
     return to_number(left) == to_number(right)
 
 
-def less(left: Json, right: Json) -> bool:
+def is_less(left: Json, right: Json) -> bool:
     """Return whether `left` is less than `right`. This is always false for objects, arrays and NaN."""
     if isinstance(left, str) and isinstance(right, str):
-        return _utf16(fold(left)) < _utf16(fold(right))
+        return _encode_utf16(fold_case(left)) < _encode_utf16(fold_case(right))
     return to_number(left) < to_number(right)
 
 
-def _utf16(text: str) -> bytes:
+def _encode_utf16(text: str) -> bytes:
     """Return a sort key that orders strings by UTF-16 code unit, as .NET does."""
     return text.encode("utf-16-be", "surrogatepass")
 
 
-def member(container: Mapping[str, Json], name: str) -> tuple[bool, Json]:
+def find_member(container: Mapping[str, Json], name: str) -> tuple[bool, Json]:
     """Return whether `name` is in the container, and its value.
 
     The lookup is case-insensitive unless the container is `CaseSensitive`.
@@ -185,21 +185,21 @@ def member(container: Mapping[str, Json], name: str) -> tuple[bool, Json]:
         return True, container[name]
     if isinstance(container, CaseSensitive):
         return False, None
-    folded = fold(name)
+    folded = fold_case(name)
     for key, value in container.items():
-        if fold(key) == folded:
+        if fold_case(key) == folded:
             return True, value
     return False, None
 
 
-def misfit(value: Json) -> str:
+def format_unexpected(value: Json) -> str:
     """Return GitHub's error message for a value of the wrong type."""
     if is_primitive(value):
         return f"Unexpected value '{to_text(value)}'"
     return f"A {'sequence' if isinstance(value, list) else 'mapping'} was not expected"
 
 
-def bounded(length: int) -> None:
+def check_result_length(length: int) -> None:
     """Raise ExpressionError if `length` exceeds RESULT_CHARS_MAX."""
     if length > RESULT_CHARS_MAX:
         raise ExpressionError(

@@ -18,17 +18,17 @@ log = structlog.get_logger(__name__)
 
 UDP_PORT: Final = 5351
 """The gateway's port for both PCP and NAT-PMP (RFC 6887, section 19.4)."""
-ANSWER_BYTES_MAX: Final = 1100
+RESPONSE_BYTES_MAX: Final = 1100
 """The maximum size of a PCP response (RFC 6887, section 7). NAT-PMP responses are shorter."""
 
-Answer = TypeVar("Answer")
+ResponseT = TypeVar("ResponseT")
 
 RENEWAL_INTERVAL_S_MIN: Final = 4.0
 """RFC 6887, section 11.2.1."""
 
 
 @dataclass(frozen=True, slots=True)
-class Forwarded:
+class PortMapping:
     """A mapping from `host`:`external_port` to the local TCP `port`, valid for `lifetime_s` after the response.
 
     `epoch_s` is the age of the gateway's mapping table, or None if the protocol does not report it.
@@ -36,19 +36,19 @@ class Forwarded:
 
     port: int
     host: IPv4Address
-    outside_port: int
+    external_port: int
     lifetime_s: int
     epoch_s: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class MappingRefused:
+class MappingRejected:
     """An error response from the gateway. `reason` completes a sentence that starts with "the router"."""
 
     reason: str
 
 
-class NotForwarded(Exception):
+class PortMappingError(Exception):
     """Port mapping failed. The message completes a sentence that starts with the protocol name."""
 
 
@@ -60,28 +60,28 @@ class Mapper(Protocol):
         """The protocol name."""
         ...
 
-    async def forward(self, port: int, suggested_port: int, lifetime_s: int) -> Forwarded:
+    async def add_mapping(self, port: int, suggested_port: int, lifetime_s: int) -> PortMapping:
         """Create or renew a mapping for the TCP `port`. Raise PortMappingError on failure.
 
         The gateway may assign an external port other than `suggested_port`.
         """
         ...
 
-    async def end(self, mapping: Forwarded) -> None:
+    async def remove_mapping(self, mapping: PortMapping) -> None:
         """Delete the mapping. Raise PortMappingError if the gateway does not confirm."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class GatewayLine:
+class GatewaySocket:
     """A UDP socket connected to the gateway. `local_host` is its source address."""
 
-    own_host: IPv4Address
+    local_host: IPv4Address
     _socket: trio.socket.SocketType
 
-    async def ask(
-        self, request: bytes, decode_untrusted: Callable[[bytes], Answer | MappingRefused], waits_s: Iterable[float]
-    ) -> Answer:
+    async def request(
+        self, request: bytes, decode_untrusted: Callable[[bytes], ResponseT | MappingRejected], waits_s: Iterable[float]
+    ) -> ResponseT:
         """Send `request`, retransmitting after each of `waits_s`, and return the first valid response.
 
         Raise PortMappingError on rejection or timeout.
@@ -89,15 +89,17 @@ class GatewayLine:
         for wait_s in waits_s:
             await self._socket.send(request)
             with trio.move_on_after(wait_s):
-                response = await self._answer(decode_untrusted)
-                if isinstance(response, MappingRefused):
-                    raise NotForwarded(f"failed: the router {response.reason}")
+                response = await self._receive(decode_untrusted)
+                if isinstance(response, MappingRejected):
+                    raise PortMappingError(f"failed: the router {response.reason}")
                 return response
-        raise NotForwarded("timed out")
+        raise PortMappingError("timed out")
 
-    async def _answer(self, decode_untrusted: Callable[[bytes], Answer | MappingRefused]) -> Answer | MappingRefused:
+    async def _receive(
+        self, decode_untrusted: Callable[[bytes], ResponseT | MappingRejected]
+    ) -> ResponseT | MappingRejected:
         while True:
-            data = await self._socket.recv(ANSWER_BYTES_MAX + 1)
+            data = await self._socket.recv(RESPONSE_BYTES_MAX + 1)
             try:
                 return decode_untrusted(data)
             except BadMessage as error:
@@ -105,19 +107,19 @@ class GatewayLine:
 
 
 @asynccontextmanager
-async def line_to(gateway: IPv4Address) -> AsyncGenerator[GatewayLine]:
+async def open_gateway_socket(gateway: IPv4Address) -> AsyncGenerator[GatewaySocket]:
     """Open a socket to `gateway`. Socket errors within the context are raised as PortMappingError."""
     with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as socket:
         try:
             await socket.connect((str(gateway), UDP_PORT))
-            yield GatewayLine(IPv4Address(socket.getsockname()[0]), socket)
+            yield GatewaySocket(IPv4Address(socket.getsockname()[0]), socket)
         except ConnectionRefusedError:
-            raise NotForwarded("is not supported by the router") from None
+            raise PortMappingError("is not supported by the router") from None
         except OSError as error:
-            raise NotForwarded(f"request could not be sent: {error.strerror}") from error
+            raise PortMappingError(f"request could not be sent: {error.strerror}") from error
 
 
-def retransmissions(first_s: float, timeout_s: float, rng: Random) -> Generator[float]:
+def iter_retry_timeouts(first_s: float, timeout_s: float, rng: Random) -> Generator[float]:
     """Yield the timeout for each retransmission, doubling each time, for a total of `timeout_s`.
 
     See RFC 6886, section 3.1, and RFC 6887, section 8.1.1. The 10% jitter that PCP requires is harmless for NAT-PMP.
@@ -130,7 +132,7 @@ def retransmissions(first_s: float, timeout_s: float, rng: Random) -> Generator[
         wait_s = increase_backoff(wait_s, first_s)
 
 
-def renewal_in_s(remaining_s: float, rng: Random) -> float:
+def get_renewal_delay_s(remaining_s: float, rng: Random) -> float:
     """Return the delay before renewing a mapping: between 1/2 and 5/8 of its remaining lifetime.
 
     Calling this again after each failure gives the series of RFC 6887, section 11.2.1: 1/2, 3/4, 7/8 and so on.
@@ -142,15 +144,15 @@ def renewal_in_s(remaining_s: float, rng: Random) -> float:
 class Epoch:
     """The age of a gateway's mapping table (`reported_s`), received at the monotonic time `at`."""
 
-    told_s: int
+    reported_s: int
     at: float
 
-    def continues_in(self, later: "Epoch") -> bool:
+    def is_consistent_with(self, later: "Epoch") -> bool:
         """Return whether the gateway has kept its mappings, allowing for clock drift of 2 s plus 1/16.
 
         This is the rule of RFC 6887, section 8.5, which is slightly stricter than NAT-PMP's (RFC 6886, section 3.6).
         """
-        if later.told_s < self.told_s - 1:
+        if later.reported_s < self.reported_s - 1:
             return False
-        client_delta_s, server_delta_s = later.at - self.at, later.told_s - self.told_s
+        client_delta_s, server_delta_s = later.at - self.at, later.reported_s - self.reported_s
         return client_delta_s + 2 >= server_delta_s * 15 / 16 and server_delta_s + 2 >= client_delta_s * 15 / 16

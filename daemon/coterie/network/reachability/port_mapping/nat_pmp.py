@@ -6,19 +6,24 @@ from random import Random
 from struct import Struct
 from typing import Final
 
-from coterie.network.reachability.port_mapping.gateways import Forwarded, MappingRefused, line_to, retransmissions
+from coterie.network.reachability.port_mapping.gateways import (
+    MappingRejected,
+    PortMapping,
+    iter_retry_timeouts,
+    open_gateway_socket,
+)
 from coterie.network.report import MappingProtocol
 from coterie_protocols.errors import BadMessage
 
-FIRST_WAIT_S: Final = 0.25
+INITIAL_TIMEOUT_S: Final = 0.25
 """The initial retransmission timeout (section 3.1)."""
 _VERSION: Final = 0
 _ADDRESS: Final = 0
 _MAP_TCP: Final = 2
-_IS_ANSWER: Final = 0x80
+_RESPONSE_BIT: Final = 0x80
 _REQUEST: Final = Struct("!BBHHHI")
 """Version, opcode, reserved, internal port, suggested external port, lifetime (section 3.3)."""
-_ANSWER: Final = Struct("!BBHI")
+_RESPONSE: Final = Struct("!BBHI")
 """The response header: version, opcode, result, epoch."""
 _MAPPING: Final = Struct("!HHI")
 """Internal port, external port, lifetime."""
@@ -36,7 +41,7 @@ ADDRESS_REQUEST: Final = bytes((_VERSION, _ADDRESS))
 
 
 @dataclass(frozen=True, slots=True)
-class OutsideAddress:
+class ExternalAddress:
     """The gateway's external address."""
 
     host: IPv4Address
@@ -48,41 +53,41 @@ def encode_map(port: int, suggested_port: int, lifetime_s: int) -> bytes:
     return _REQUEST.pack(_VERSION, _MAP_TCP, 0, port, suggested_port, lifetime_s)
 
 
-def decode_map_answer_untrusted(data: bytes, port: int, host: IPv4Address) -> Forwarded | MappingRefused:
+def decode_map_response_untrusted(data: bytes, port: int, host: IPv4Address) -> PortMapping | MappingRejected:
     """Decode the response for `port` from a gateway with the external address `host`. Raise BadMessage if invalid."""
-    result, epoch_s = _head_untrusted(data, _MAP_TCP)
+    result, epoch_s = _decode_header_untrusted(data, _MAP_TCP)
     if result:
-        return _refused(result)
-    if len(data) != _ANSWER.size + _MAPPING.size:
+        return _build_rejection(result)
+    if len(data) != _RESPONSE.size + _MAPPING.size:
         raise BadMessage("the NAT-PMP mapping response has the wrong size")
-    internal_port, external_port, lifetime_s = _MAPPING.unpack_from(data, _ANSWER.size)
+    internal_port, external_port, lifetime_s = _MAPPING.unpack_from(data, _RESPONSE.size)
     if internal_port != port:
         raise BadMessage("the NAT-PMP response does not match the request")
-    return Forwarded(port, host, external_port, lifetime_s, epoch_s)
+    return PortMapping(port, host, external_port, lifetime_s, epoch_s)
 
 
-def decode_address_answer_untrusted(data: bytes) -> OutsideAddress | MappingRefused:
+def decode_address_response_untrusted(data: bytes) -> ExternalAddress | MappingRejected:
     """Decode the response to `ADDRESS_REQUEST`, which gateways also multicast after a restart (section 3.2.1)."""
-    result, epoch_s = _head_untrusted(data, _ADDRESS)
+    result, epoch_s = _decode_header_untrusted(data, _ADDRESS)
     if result:
-        return _refused(result)
-    if len(data) != _ANSWER.size + 4:
+        return _build_rejection(result)
+    if len(data) != _RESPONSE.size + 4:
         raise BadMessage("the NAT-PMP address response has the wrong size")
-    return OutsideAddress(IPv4Address(data[_ANSWER.size :]), epoch_s)
+    return ExternalAddress(IPv4Address(data[_RESPONSE.size :]), epoch_s)
 
 
-def _head_untrusted(data: bytes, opcode: int) -> tuple[int, int]:
+def _decode_header_untrusted(data: bytes, opcode: int) -> tuple[int, int]:
     """Return the result code and the epoch."""
-    if len(data) < _ANSWER.size:
+    if len(data) < _RESPONSE.size:
         raise BadMessage("the NAT-PMP response is too short")
-    version, kind, result, epoch_s = _ANSWER.unpack_from(data)
-    if (version, kind) != (_VERSION, _IS_ANSWER | opcode):
+    version, kind, result, epoch_s = _RESPONSE.unpack_from(data)
+    if (version, kind) != (_VERSION, _RESPONSE_BIT | opcode):
         raise BadMessage("unexpected NAT-PMP version or opcode")
     return result, epoch_s
 
 
-def _refused(result: int) -> MappingRefused:
-    return MappingRefused(_REASONS.get(result, f"returned NAT-PMP error {result}"))
+def _build_rejection(result: int) -> MappingRejected:
+    return MappingRejected(_REASONS.get(result, f"returned NAT-PMP error {result}"))
 
 
 @dataclass(slots=True)
@@ -90,29 +95,29 @@ class NatPmpMapper:
     """A NAT-PMP client for `gateway` that waits up to `timeout_s` for each response."""
 
     gateway: IPv4Address
-    patience_s: float
+    timeout_s: float
     rng: Random
 
     @property
     def protocol(self) -> MappingProtocol:
         return "NAT-PMP"
 
-    async def forward(self, port: int, suggested_port: int, lifetime_s: int) -> Forwarded:
+    async def add_mapping(self, port: int, suggested_port: int, lifetime_s: int) -> PortMapping:
         """See `Mapper`."""
-        async with line_to(self.gateway) as channel:
-            waits_s = retransmissions(FIRST_WAIT_S, self.patience_s, self.rng)
-            external = await channel.ask(ADDRESS_REQUEST, decode_address_answer_untrusted, waits_s)
+        async with open_gateway_socket(self.gateway) as channel:
+            waits_s = iter_retry_timeouts(INITIAL_TIMEOUT_S, self.timeout_s, self.rng)
+            external = await channel.request(ADDRESS_REQUEST, decode_address_response_untrusted, waits_s)
         return await self._map(port, suggested_port, lifetime_s, external.host)
 
-    async def end(self, mapping: Forwarded) -> None:
+    async def remove_mapping(self, mapping: PortMapping) -> None:
         """See `Mapper`."""
         await self._map(mapping.port, 0, 0, mapping.host)
 
-    async def _map(self, port: int, suggested_port: int, lifetime_s: int, host: IPv4Address) -> Forwarded:
-        async with line_to(self.gateway) as channel:
-            waits_s = retransmissions(FIRST_WAIT_S, self.patience_s, self.rng)
-            return await channel.ask(
+    async def _map(self, port: int, suggested_port: int, lifetime_s: int, host: IPv4Address) -> PortMapping:
+        async with open_gateway_socket(self.gateway) as channel:
+            waits_s = iter_retry_timeouts(INITIAL_TIMEOUT_S, self.timeout_s, self.rng)
+            return await channel.request(
                 encode_map(port, suggested_port, lifetime_s),
-                lambda data: decode_map_answer_untrusted(data, port, host),
+                lambda data: decode_map_response_untrusted(data, port, host),
                 waits_s,
             )

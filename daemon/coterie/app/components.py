@@ -1,0 +1,121 @@
+"""The components that are built before the network starts: the replica, the peer and the engine."""
+
+import gc
+import random
+import secrets
+from dataclasses import dataclass, replace
+from importlib.metadata import version
+from typing import Final
+
+import structlog
+
+from coterie.app.init_and_join import MembershipRecord
+from coterie.app.peer_settings import build_engine_settings, build_replica_settings, resolve_retention_days
+from coterie.app.pending_join import store_invitation_contacts
+from coterie.app.snapshot_file import SnapshotFile
+from coterie.cluster.triggers.launcher import WorkflowLauncher
+from coterie.cluster.views import IsolationView
+from coterie.engine.service.prometheus import EngineMetrics
+from coterie.engine.service.service import ExecutionService
+from coterie.engine.service.tracing import ExecutionTracer, open_tracing
+from coterie.peer.checks.signature_checks import SubprocessVerifier
+from coterie.peer.disk_quotas import DiskQuotas
+from coterie.peer.named_submitters import SubmitterResolver
+from coterie.peer.peer import Peer, PeerSettings
+from coterie.peer.task_log import ExecutionLog
+from coterie.peer.unfinished_tasks import UnfinishedTasks
+from coterie.runner.output.logs import FileLogs
+from coterie.runner.runner import LocalRunner
+from coterie.settings.settings import Settings
+from coterie.store.blobs.blob_store import BlobStore
+from coterie.store.sqlite import SqliteStore
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.identity import SigningKey
+from coterie_protocols.replica.replica import Replica
+
+KILLED_HINT: Final = "if you did not kill it, check the kernel log (journalctl -k); a job may have exhausted memory"
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(slots=True)
+class DaemonComponents:
+    """The daemon's components that do not depend on the network."""
+
+    store: SqliteStore
+    blobs: BlobStore
+    logs: FileLogs
+    peer: Peer
+    checks: SubprocessVerifier
+    executions: ExecutionService
+    tracing: ExecutionTracer | None
+    isolation: IsolationView
+    submitters: SubmitterResolver
+    quotas: DiskQuotas
+    snapshot: SnapshotFile
+
+
+def build_components(
+    settings: Settings,
+    key: SigningKey,
+    membership: MembershipRecord,
+    store: SqliteStore,
+    blobs: BlobStore,
+    runner: LocalRunner,
+    detected_labels: tuple[str, ...],
+    isolation: IsolationView,
+) -> DaemonComponents:
+    """Build the components and load the stored state. `detected_labels` come from the software on this machine."""
+    missing_events = [event for event in membership.events if store.header(event.cid) is None]
+    store.append(missing_events)
+    store_invitation_contacts(membership, store)
+    submitters = SubmitterResolver(settings.policy.to_policy(), store, settings.name)
+    days = resolve_retention_days(settings, store, len(membership.events))
+    replica_config = replace(
+        build_replica_settings(settings, (*membership.labels, *detected_labels), submitters.policy),
+        keeps_pruned_runs=days is None,
+    )
+    rng = random.Random(secrets.randbits(64))
+    replica = Replica(key, membership.coterie, store, replica_config, rng, store.staged)
+    unfinished = UnfinishedTasks(settings.data_dir / "unfinished")
+    if interrupted_tasks := unfinished.find_interrupted():
+        log.warning(
+            "the previous daemon was killed while running jobs", jobs=len(interrupted_tasks), remedy=KILLED_HINT
+        )
+    snapshot = SnapshotFile(settings.data_dir, key, store)
+    snapshot.load(replica, interrupted_tasks)
+    gc.freeze()  # the history is never garbage, and scanning it costs half a second per collection
+    replica.persistence.restore_peer_records(
+        known_peer.record for known_peer in store.load_peers() if known_peer.record
+    )
+    logs = FileLogs(settings.data_dir / "logs", settings.log_bytes_max, unix_ms)
+    launcher, peer_settings = WorkflowLauncher(blobs, key), PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
+    checks = SubprocessVerifier()
+    peer = Peer(replica, store, runner, blobs, logs, launcher, unix_ms, peer_settings, checks, unfinished)
+    executions, tracing = _build_executions(settings, blobs, peer)
+    quotas = DiskQuotas(
+        settings.data_dir / "room.db",
+        key.peer_id,
+        settings.policy.limits.disk,
+        replica.log.get_author_bytes,
+    )
+    return DaemonComponents(
+        store, blobs, logs, peer, checks, executions, tracing, isolation, submitters, quotas, snapshot
+    )
+
+
+def _build_executions(
+    settings: Settings, blobs: BlobStore, peer: Peer
+) -> tuple[ExecutionService, ExecutionTracer | None]:
+    resource = {
+        "service.name": "coterie",
+        "service.version": version("coterie"),
+        "service.instance.id": peer.replica.me,
+    }
+    tracing = open_tracing(settings.otel_endpoint, resource) if settings.otel_endpoint else None
+    metrics = EngineMetrics()
+    observers = (metrics, ExecutionLog(), *(() if tracing is None else (tracing,)))
+    executions = ExecutionService(build_engine_settings(settings), blobs, observers)
+    metrics.watch(executions.engine.submissions.live)
+    peer.metrics.register(metrics)
+    return executions, tracing

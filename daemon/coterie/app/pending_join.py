@@ -1,0 +1,220 @@
+"""The daemon's behavior while this machine is not a member: before admission, and after removal.
+
+A machine invited with a short token searches for any member that admits it, even one running an earlier release. Until
+then, the log and every command report why it is waiting. A removed machine only reports its removal.
+"""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final
+
+import structlog
+import trio
+
+from coterie.api.server import serve_without_daemon
+from coterie.api.socket_file import open_control_socket
+from coterie.app.data_directory import MembershipRecord, build_membership, write_membership
+from coterie.app.event_loop import get_shutdown_signals, stop_on_first_signal
+from coterie.app.service_notify import SystemdNotifier
+from coterie.network.adapter import Libp2pNetwork, open_network
+from coterie.network.bootstrap.methods import extract_peer_id
+from coterie.network.connections.address_book import NoPeerStore
+from coterie.network.settings import NetworkSettings
+from coterie.ports.network import KnownAddress, KnownPeer
+from coterie.settings.settings import Settings
+from coterie.store.sqlite import SqliteStore
+from coterie_protocols.backoff import increase_backoff
+from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError
+from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.membership.joining_peer import JoiningPeer
+from coterie_protocols.stimuli import FrameReceived, HandshakeCompleted, PeerConnected, Stimulus
+
+log = structlog.get_logger(__name__)
+
+INBOX_MAX: Final = 64
+WARNING_DELAY_S: Final = 15.0
+"""The delay before the first warning that this machine has not been admitted. It doubles after each warning."""
+WARNING_DELAY_S_MAX: Final = 3600.0
+REMOVED_HINT: Final = (
+    "to rejoin or join another coterie, run `coterie down`, then `coterie join TOKEN`; old data is kept"
+)
+
+
+async def await_admission(
+    key: SigningKey, membership: MembershipRecord, settings: Settings, network: NetworkSettings, notify: SystemdNotifier
+) -> MembershipRecord | None:
+    """Wait until a member admits this peer, then save and return the completed membership record.
+
+    Return None if the daemon is stopped first. Raise NotAllowed if the coterie rejects the invitation.
+    """
+    handshake = _JoinHandshake(membership, frozenset(map(extract_peer_id, network.bootstrap)))
+    async with (
+        _reject_commands(settings, notify, handshake.build_pending_error) as stopping,
+        open_network(
+            key,
+            network,
+            handshake.deliver,
+            _reject_request,
+            handshake.known_members.__contains__,
+            members=handshake.members,
+            peer_store=handshake,
+        ) as open_net,
+        trio.open_nursery() as nursery,
+    ):
+        notify.ready(handshake.activity)
+        nursery.start_soon(_cancel_on_event, stopping, nursery.cancel_scope)
+        nursery.start_soon(handshake.log_progress)
+        await handshake.request_admission(open_net)
+        nursery.cancel_scope.cancel()
+    if stopping.is_set():
+        return None
+    admitted = handshake.build_admitted_record(key)
+    write_membership(settings.data_dir, admitted)
+    log.info(f"admitted to {admitted.coterie_name}", roles=", ".join(admitted.roles))
+    return admitted
+
+
+async def serve_removed(settings: Settings, notice: str, notify: SystemdNotifier) -> None:
+    """Reject every command with the removal notice until the daemon is stopped."""
+    async with _reject_commands(settings, notify, lambda: NotAllowed(notice, REMOVED_HINT)) as stopping:
+        notify.ready(notice)
+        log.warning(notice, hint=REMOVED_HINT)
+        await stopping.wait()
+
+
+@asynccontextmanager
+async def _reject_commands(
+    settings: Settings, notify: SystemdNotifier, build_error: Callable[[], UserError]
+) -> AsyncGenerator[trio.Event]:
+    """Reject all commands with an error. The yielded event is set when the daemon is asked to stop."""
+    stopping = trio.Event()
+    with (
+        open_control_socket(settings.socket, settings.socket_group) as listener,
+        trio.open_signal_receiver(*get_shutdown_signals()) as signals,
+    ):
+        async with trio.open_nursery() as nursery:
+            serve = partial(serve_without_daemon, data_dir=settings.data_dir)
+            nursery.start_soon(serve, listener, build_error, stopping.set, bool(settings.socket_group))
+            nursery.start_soon(notify.watchdog, lambda: True)
+            nursery.start_soon(stop_on_first_signal, signals, stopping)
+            yield stopping
+            nursery.cancel_scope.cancel()
+
+
+class _JoinHandshake(NoPeerStore):
+    """Finds members and requests admission from them. It also acts as a peer store for the invitation's contacts.
+
+    `bootstrap_peers` are assumed to be members, because the user configured them.
+    """
+
+    def __init__(self, membership: MembershipRecord, bootstrap_peers: frozenset[PeerId]) -> None:
+        self.activity = f"looking for a member of {membership.coterie_name or 'the coterie'}"
+        self.known_members = {*membership.contacts, *bootstrap_peers}
+        self._membership = membership
+        self._joining_peer = JoiningPeer(membership.coterie, membership.events[0])
+        self._has_reached_member = False
+        self._inbox_sender, self._inbox = trio.open_memory_channel[Stimulus](INBOX_MAX)
+
+    async def deliver(self, stimulus: Stimulus) -> None:
+        """Queue a stimulus from the network."""
+        await self._inbox_sender.send(stimulus)
+
+    def members(self) -> set[PeerId]:
+        """Return the members known so far, including this peer."""
+        return self.known_members | {self._membership.peer}
+
+    def load_peers(self) -> tuple[KnownPeer, ...]:  # type: ignore[override]
+        """Return the members listed in the invitation."""
+        return list_invitation_contacts(self._membership)
+
+    async def request_admission(self, network: Libp2pNetwork) -> None:
+        """Send the join event to each member that connects, until one admits or rejects this peer."""
+        joining_peer = self._joining_peer
+        while not joining_peer.rejection_reason and not joining_peer.get_entry_chain():
+            match await self._inbox.receive():
+                case PeerConnected(peer) if peer in self.known_members:
+                    self._send_join_request(peer, network)
+                case HandshakeCompleted(peer):
+                    self.known_members.add(peer)
+                    self._send_join_request(peer, network)
+                case FrameReceived(peer, data) if peer in self.known_members:
+                    self._handle_frame(peer, data, network)
+                case _:
+                    pass
+
+    def _send_join_request(self, peer: PeerId, network: Libp2pNetwork) -> None:
+        self._has_reached_member = True
+        for frame in self._joining_peer.build_join_frames():
+            network.post(peer, frame)
+
+    def _handle_frame(self, peer: PeerId, data: bytes, network: Libp2pNetwork) -> None:
+        try:
+            self._joining_peer.handle_frame(peer, data)
+        except BadMessage as error:
+            network.drop(peer, str(error))
+
+    def build_admitted_record(self, key: SigningKey) -> MembershipRecord:
+        """Return the completed membership record after `request_admission`. Raise NotAllowed if it was rejected."""
+        if rejection := self._joining_peer.rejection_reason:
+            raise NotAllowed(
+                f"{self._membership.coterie_name or 'the coterie'} did not admit this machine: {rejection}",
+                "ask an admin for a new token (`coterie invite`), then run `coterie join TOKEN` here",
+            )
+        pending = self._membership
+        return build_membership(
+            self._joining_peer.get_entry_chain(), key, pending.name, pending.labels, pending.slots, pending.contacts
+        )
+
+    def build_pending_error(self) -> UserError:
+        """Return an error that explains why this machine is not a member yet."""
+        if self._has_reached_member:
+            return TryLater(
+                f"still {self.activity}: a member responded but has not admitted this machine",
+                "if this persists, the invitation may be used up; ask for a new one (coterie invite)",
+            )
+        address_list = ", ".join(address for addresses in self._membership.contacts.values() for address in addresses)
+        return TryLater(
+            f"still {self.activity}: no response from {address_list or 'any address'}",
+            "run `coterie up` on the machine that issued the invitation, or add a member's address to `bootstrap`",
+        )
+
+    async def log_progress(self) -> None:
+        """Log a warning periodically, with exponential backoff."""
+        log.info(
+            self.activity, at=[address for addresses in self._membership.contacts.values() for address in addresses]
+        )
+        delay_s = WARNING_DELAY_S
+        while True:
+            await trio.sleep(delay_s)
+            error = self.build_pending_error()
+            log.warning(error.message, hint=error.hint)
+            delay_s = increase_backoff(delay_s, WARNING_DELAY_S, WARNING_DELAY_S_MAX)
+
+
+def list_invitation_contacts(membership: MembershipRecord) -> tuple[KnownPeer, ...]:
+    """Return the members listed in the invitation, with their addresses."""
+    return tuple(
+        KnownPeer(peer, addresses=tuple(KnownAddress(address, "given") for address in addresses))
+        for peer, addresses in membership.contacts.items()
+    )
+
+
+@asynccontextmanager
+async def _reject_request(_peer: PeerId, _request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
+    """Reject requests for blobs and logs."""
+    raise BadMessage("this peer has no data yet")
+    yield
+
+
+async def _cancel_on_event(event: trio.Event, scope: trio.CancelScope) -> None:
+    await event.wait()
+    scope.cancel()
+
+
+def store_invitation_contacts(membership: MembershipRecord, store: SqliteStore) -> None:
+    """Add the invitation's contacts to the address book, unless they are already in it."""
+    stored_ids = {contact.peer for contact in store.load_peers()}
+    new_contacts = [contact for contact in list_invitation_contacts(membership) if contact.peer not in stored_ids]
+    if new_contacts:
+        store.save_peers(new_contacts)

@@ -1,0 +1,76 @@
+"""Registers engine workflows with the daemon, which runs them on a schedule."""
+
+import re
+import sys
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from coterie.client.calls.client import Client, Document
+from coterie.client.calls.connection import RequestRejected
+from coterie.client.request import PreparedWorkflow, iter_all_steps, upload_tree
+from coterie.client.schedule import Schedule
+from coterie.formats.documents import RegistrationDocument
+
+_FILE_POSITION: Final = re.compile(r"^\S+?:(\d+):\d+: ", re.MULTILINE)
+
+
+def register_scheduled(
+    calls: Client,
+    name: str,
+    prepared: PreparedWorkflow,
+    inputs: Mapping[str, Any],
+    schedule: Schedule,
+    *,
+    priority: float | None = None,
+    with_source: bool = True,
+    on_warning: Callable[[str], None] | None = None,
+) -> RegistrationDocument:
+    """Register a workflow and its source tree, replacing any with the same name. Return coterie.registration/1.
+
+    Without labels it runs on this machine with the current interpreter. With labels it runs on a matching machine with
+    that daemon's interpreter. `schedule.python` overrides both. Raise InvalidWorkflow or another UserError.
+    """
+    from coterie.engine.distributed.scheduled import build_scheduled_workflow
+    from coterie.engine.planning.spec_document import spec_from_json
+
+    python = schedule.python or (None if schedule.labels else sys.executable)
+    _set_interpreter(python, prepared.document)
+    tree = prepared.root if with_source else None
+    text = build_scheduled_workflow(
+        spec_from_json(prepared.document),
+        inputs,
+        crons=schedule.crons,
+        timezone=schedule.timezone,
+        labels=schedule.labels or (str(calls.status()["peer"]),),
+        python=python,
+        env=schedule.env,
+        source=tree is not None,
+    )
+    submit: Document = {
+        "file": f"{prepared.spec.id}.yml",
+        "text": text,
+        "priority": prepared.spec.priority if priority is None else priority,
+    }
+    if tree is not None:
+        submit["source"] = upload_tree(calls, tree) if on_warning is None else upload_tree(calls, tree, on_warning)
+    request = {"name": name, "missed": schedule.missed, "overlap": schedule.overlap, "submit": submit}
+    try:
+        return calls.register(request)
+    except RequestRejected as error:
+        raise _replace_file_positions(error, text) from None
+
+
+def _replace_file_positions(error: RequestRejected, text: str) -> RequestRejected:
+    """Replace file positions in the error with the lines they refer to. The user never sees the generated file."""
+    lines = text.splitlines()
+    detail = _FILE_POSITION.sub(lambda match: f"register: {lines[int(match[1]) - 1].strip()}: ", error.message)
+    return RequestRejected({**error.problem, "detail": detail})
+
+
+def _set_interpreter(python: str | None, document: Document) -> None:
+    """Set the interpreter of every function step that does not specify one."""
+    if python is None:
+        return
+    for step in iter_all_steps(document["steps"]):
+        if step["type"] == "process" and "function" in step["config"]:
+            step["config"].setdefault("python", python)

@@ -1,0 +1,87 @@
+"""Environment protection rules, and the approvals that this machine can give."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from coterie.cluster.secrets.environment_store import EnvironmentStore
+from coterie.cluster.view_builders import find_task_specs, format_run_command
+from coterie.cluster.views import EnvironmentView
+from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.environments import EnvironmentRules
+
+
+@dataclass(frozen=True, slots=True)
+class EnvironmentService:
+    """Implements `interface.Environments`, resolving approvers to members of the coterie."""
+
+    store: EnvironmentStore
+    replica: Replica
+
+    def list(self) -> tuple[EnvironmentView, ...]:
+        """Return all environments that have rules."""
+        return tuple(_build_view(*entry) for entry in self.store.list())
+
+    def set(self, environment: EnvironmentView) -> EnvironmentView:
+        """Replace the rules of an environment. May raise UserError or DiskFailed."""
+        approvers = tuple(dict.fromkeys(self._resolve_approver(text) for text in environment.approvers))
+        rules = EnvironmentRules(environment.branches, environment.tags, approvers)
+        repository, name = self.store.set(environment.name, environment.repository, rules)
+        return _build_view(repository, name, rules)
+
+    def remove(self, name: str, repository: str = "") -> None:
+        """Delete the rules of an environment. May raise NotFound or DiskFailed."""
+        self.store.remove(name, repository)
+
+    def _resolve_approver(self, text: str) -> PeerId:
+        """Resolve a member's name or ID to its ID. Rules store IDs, because any machine can adopt another's name."""
+        matches = [peer for peer in self.replica.members if text in (peer, self.replica.members.get_name(peer))]
+        if not matches:
+            raise NotFound(f"member {text!r} not found", "see: coterie peer list")
+        if len(matches) > 1:
+            raise NotFound(f"{len(matches)} members are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
+        if not self.replica.members.may(matches[0], "work"):
+            raise UserError(
+                f"{text} cannot be an approver: it does not have the `work` role", "choose a member that has this role"
+            )
+        return matches[0]
+
+
+def _build_view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
+    return EnvironmentView(name, repository, rules.branches, rules.tags, rules.approvers)
+
+
+def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
+    """Yield the IDs of the runs that are waiting for this peer's approval."""
+    for run in replica.runs.all:
+        if not replica.runs.has_ended(run) and any(
+            replica.me in gate.approvers for _, gate in replica.runs.get_pending_approvals(run)
+        ):
+            yield run.id
+
+
+def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:
+    """Return the tasks of a run, or of one job, that wait for this peer's approval. Raise UserError if there are
+    none.
+    """
+    selected_ids = None if job is None else {spec.id for spec in find_task_specs(run, job)}
+    waiting = [
+        (spec, gate)
+        for spec, gate in replica.runs.get_pending_approvals(run)
+        if selected_ids is None or spec.id in selected_ids
+    ]
+    approvable = tuple(spec.id for spec, gate in waiting if replica.me in gate.approvers)
+    if approvable:
+        return approvable
+    if not waiting:
+        subject = f"run {run.id}" if job is None else f"job {job} of run {run.id}"
+        raise UserError(f"{subject} is not waiting for approval", f"see: coterie workflow status {run.id}")
+    approver_names = " or ".join(
+        dict.fromkeys(replica.members.get_name(peer) for _, gate in waiting for peer in gate.approvers)
+    )
+    command = format_run_command("approve", run)
+    raise NotAllowed(
+        f"only {approver_names} can approve or reject {waiting[0][0].job}", f"on that machine, run: {command}"
+    )

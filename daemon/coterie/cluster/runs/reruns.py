@@ -1,0 +1,216 @@
+"""Builds the op that resubmits a finished run."""
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from coterie.cluster.requests import RerunRequest
+from coterie.cluster.runs.submission import attach_facts
+from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.view_builders import find_task_specs
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.ports.blobs import Blobs
+from coterie.runner.jobs.contexts import build_needs_context
+from coterie_protocols.clock.ops import Rerun, Submit, get_referenced_blobs
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
+from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.deferred_jobs import expand_job
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.model import PlannedJob, Submission
+from coterie_protocols.workflow.sealed_secrets import (
+    NotARecipient,
+    ScopedValues,
+    open_sealed_untrusted,
+    parse_recipients_untrusted,
+)
+from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+
+MEMBERS_NAMED_MAX = 5
+
+
+class RunNotFinished(UserError):
+    """A run cannot be rerun until it has finished."""
+
+    code = "still-runs"
+
+
+class NothingToRerun(UserError):
+    """The request selects no job to rerun."""
+
+    code = "nothing-to-repeat"
+
+
+class SecretsMissing(UserError):
+    """The secrets of the run were sealed for other members."""
+
+    code = "secrets-missing"
+
+
+@dataclass(frozen=True, slots=True)
+class RerunPlanner:
+    """Plans reruns on behalf of the local peer, whose signing key is `key`."""
+
+    key: SigningKey
+    replica: Replica
+    blobs: Blobs
+    blob_fetcher: BlobFetcher
+    values: ValueStores
+
+    async def build_op(self, run: Run, request: RerunRequest) -> Submit:
+        """Build the op that reruns `run` with the same plan, source, secrets and variables. May raise UserError."""
+        assert run.submission is not None, "lookups return only submitted runs"
+        if not self.replica.runs.has_ended(run):
+            raise RunNotFinished(
+                f"run {run.id} is still running",
+                f"wait for it with `coterie workflow watch {run.id}`, or cancel it with `coterie workflow cancel "
+                f"{run.id}`",
+            )
+        op, author = run.submission.op, run.submission.header.author
+        submission = await self._fetch_plan(op, author)
+        attempt, job = self.replica.runs.get_next_attempt(run), self._resolve_job(run, submission, request.job)
+        rerun = Rerun(run.id, attempt, request.failed, job)
+        self._require_jobs(run, rerun)
+        secrets = self._reseal_secrets(submission, author, request)
+        plan = op.plan  # Other peers already have this blob, so the rerun does not need this machine to stay online.
+        if secrets != submission.secrets:
+            plan = self.blobs.put(encode_submission(replace(submission, secrets=secrets)))
+        rerun_op = replace(
+            op,
+            plan=plan,
+            tasks=self.replica.runs.build_rerun_specs(op.tasks, run, rerun),
+            trigger_key=None,
+            rerun=rerun,
+        )
+        return attach_facts(rerun_op, submission)
+
+    async def _fetch_plan(self, op: Submit, author: PeerId) -> Submission:
+        """Fetch the plan and source tree, so that other peers can get them from this machine, and return the plan."""
+        try:
+            await self.blob_fetcher.require(get_referenced_blobs(op), (author,))
+            return decode_submission_untrusted(self.blobs.read_bytes(op.plan))
+        except TryLater as error:
+            message = f"cannot fetch the run's plan or source tree: {error.message}"
+            raise TryLater(message, "check `coterie peer list`, or submit the workflow again") from None
+        except BadMessage as error:
+            raise UserError(f"cannot read the run's plan: {error}", "submit the workflow again") from None
+
+    def _require_jobs(self, run: Run, rerun: Rerun) -> None:
+        """Raise NothingToRerun if the rerun would not run any job."""
+        assert run.submission is not None
+        if not (rerun.failed or rerun.job):
+            return
+        if run.submission.op.placement == "run":
+            message = "the run's jobs ran together on one machine (--placement run), so they can only be rerun together"
+            raise NothingToRerun(message, f"coterie workflow rerun {run.id}")
+        views = [self.replica.runs.get_task(run, task) for task in self.replica.runs.select_tasks_to_rerun(run, rerun)]
+        if not views:
+            raise NothingToRerun(
+                f"run {run.id} has no failed jobs", f"to rerun all jobs: coterie workflow rerun {run.id}"
+            )
+        selected = [view for view in views if rerun.job in (view.spec.id, view.spec.job)]
+        if selected and all(view.status == "skipped" and view.done is None for view in selected):
+            raise NothingToRerun(
+                f"{rerun.job} would be skipped again: {selected[0].reason}",
+                "rerun the job that it depends on, which also reruns this job",
+            )
+
+    def _resolve_job(self, run: Run, submission: Submission, job: str | None) -> str:
+        """Resolve the user's job name to a job key, or to the ID of one matrix job. May raise NotFound."""
+        if job is None:
+            return ""
+        is_exact = job in run.specs or any(spec.job == job for spec in run.specs.values())
+        name_matches = (
+            [] if is_exact else [run.specs[id] for name, id in self._iter_job_names(run, submission) if name == job]
+        )
+        specs = name_matches or find_task_specs(run, job)
+        if len(specs) == 1:
+            return specs[0].id
+        keys = {spec.job for spec in specs}
+        if len(keys) == 1 and (name_matches or job in keys):
+            return keys.pop()
+        job_ids = ", ".join(spec.id for spec in specs or run.specs.values())
+        raise NotFound(
+            f"{'several jobs match' if specs else 'no job matches'} {job!r} in run {run.id}", f"jobs: {job_ids}"
+        )
+
+    def _iter_job_names(self, run: Run, submission: Submission) -> Iterator[tuple[str, str]]:
+        """Yield the display name and ID of each job."""
+        for job in submission.plan.jobs:
+            matrix_jobs = [spec for spec in run.specs.values() if spec.job == job.job]
+            planned: tuple[PlannedJob, ...] = (job,)
+            if job.deferred and matrix_jobs:
+                with suppress(UserError):
+                    needs = self.replica.runs.get_need_results(run, matrix_jobs[0])
+                    planned = expand_job(submission, job.job, build_needs_context(needs))
+            yield from ((planned_job.name, planned_job.id) for planned_job in planned if planned_job.id in run.specs)
+
+    # -- secrets --------------------------------------------------------------------------------------------------
+
+    def _reseal_secrets(self, submission: Submission, author: PeerId, request: RerunRequest) -> str:
+        """Return the run's secrets, with the request's overrides, sealed for the current members with the `work`
+        role.
+        """
+        used = find_secret_usage(submission.files.values())
+        workers = self.replica.members.find_with_role("work")
+        if not request.secrets and (
+            not submission.secrets or self._is_seal_current(submission.secrets, author, workers)
+        ):
+            return submission.secrets
+        original = self._recover_secrets(submission, author, used, request)
+        return self.values.seal_secrets(used, request.secrets, self.key.peer_id, workers, original)
+
+    def _is_seal_current(self, sealed: str, author: PeerId, workers: Collection[PeerId]) -> bool:
+        """Return whether this machine sealed the secrets, and all current workers are recipients."""
+        try:
+            return author == self.key.peer_id and parse_recipients_untrusted(sealed).issuperset(workers)
+        except BadMessage:
+            return False
+
+    def _recover_secrets(
+        self, submission: Submission, author: PeerId, used: SecretUsage, request: RerunRequest
+    ) -> ScopedValues:
+        if not submission.secrets:
+            return {}
+        try:
+            return open_sealed_untrusted(submission.secrets, author, self.key)
+        except BadMessage as error:
+            raise UserError(f"cannot read the run's secrets: {error}", "submit the workflow again") from None
+        except NotARecipient:
+            stored = self.values.secrets.get_values() if author == self.key.peer_id else {}
+        # The plan does not record its repository, so a name that any repository overrides is ambiguous.
+        repository_scoped = (
+            self.values.secrets.get_repository_scoped_names() if author == self.key.peer_id else frozenset[str]()
+        )
+        protected = self.values.environments.get_names()  # Nor does it record the allowed environments.
+        stored = {
+            scope: {name: values[name] for name in values if name not in repository_scoped}
+            for scope, values in stored.items()
+            if scope not in protected
+        }
+        available = {name.upper() for name in request.secrets}.union(*stored.values())
+        missing = (used.secrets | (repository_scoped if ALL in used.secrets else set())) - available - {ALL, TOKEN_NAME}
+        if missing or not available:
+            raise self._build_missing_error(submission, missing)
+        return stored
+
+    def _build_missing_error(self, submission: Submission, missing: set[str]) -> SecretsMissing:
+        holders = parse_recipients_untrusted(submission.secrets)
+        names = [self.replica.members.get_name(peer) or peer for peer in self.replica.members if peer in holders]
+        rerun_hint = f"rerun it on {' or '.join(names[:MEMBERS_NAMED_MAX])}, " if names else ""
+        options = " ".join(f"--secret {name}" for name in sorted(missing)) or "--secret or --secret-file"
+        missing_names = f" ({', '.join(sorted(missing))})" if missing else ""
+        return SecretsMissing(
+            f"cannot decrypt the run's secrets{missing_names}: they were sealed before this machine could run jobs",
+            f"{rerun_hint}or provide them again: {options}".removeprefix("or "),
+        )
+
+
+def list_reused_blobs(run: Run, runs: RunQueries) -> list[Cid]:
+    """Return the logs and artifacts of the jobs whose results a rerun reuses."""
+    results = runs.get_results(run)
+    return [blob for done in results for blob in get_referenced_blobs(done.op)]

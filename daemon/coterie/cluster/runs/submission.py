@@ -1,0 +1,249 @@
+"""Turns a submission request into a `Submit` op: plans the workflow and stores the plan."""
+
+import secrets
+import tempfile
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from coterie.cluster.diagnosis.scheduling import format_limits
+from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.secrets.value_store import ValueStores
+from coterie.ports.blobs import Blobs
+from coterie.runner.actions.action_finder import load_called_workflows
+from coterie.runner.actions.action_sources import ActionSources
+from coterie_protocols.clock.op_limits import find_op_error
+from coterie_protocols.clock.ops import Submit, TaskSpec, TriggerKey
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.task_facts import collect_task_facts
+from coterie_protocols.sync.messages import DISK, QUEUED
+from coterie_protocols.workflow.calls import WORKFLOWS_DIR
+from coterie_protocols.workflow.deferred_jobs import add_called_labels
+from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.environments import (
+    EnvironmentAccess,
+    EnvironmentRules,
+    Rules,
+    build_gates,
+    evaluate_access,
+)
+from coterie_protocols.workflow.garbage_collection import pause_gc
+from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
+from coterie_protocols.workflow.model import Json, Submission
+from coterie_protocols.workflow.plan import plan_jobs, read_workflow, resolve_event
+from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage, resolve_for_environment
+from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
+from coterie_protocols.workflow.task_specs import (
+    build_group,
+    build_run_facts,
+    build_task_specs,
+    get_repository_name,
+    limit_run_facts,
+)
+
+TITLE_CHARS_MAX: Final = 256
+LIMIT_HINTS: Final = {
+    QUEUED: "wait for some runs to finish, or cancel some: coterie workflow cancel RUN",
+    DISK: "ask a machine's owner to raise `limits` in its `policy` setting, or run jobs on your own machine",
+}
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class RunValues:
+    """The variables (by environment) and the sealed secrets that are sent with a run.
+
+    `rules` are the protection rules of the environments that the workflow references.
+    """
+
+    variables: ScopedValues = field(default_factory=dict[str, Mapping[str, str]])
+    secrets: str = field(default="", repr=False)
+    rules: Rules = field(default_factory=dict[str, EnvironmentRules])
+
+
+class Submitter:
+    """Assembles the workflow files, secrets and variables of the runs that are submitted on this machine."""
+
+    def __init__(
+        self, replica: Replica, blobs: Blobs, values: ValueStores, sources: ActionSources, work_dir: Path
+    ) -> None:
+        """`sources` provides reusable workflows from other repositories, which are extracted under `work_dir`."""
+        self._replica = replica
+        self._blobs = blobs
+        self._values = values
+        self._sources = sources
+        self._work_dir = work_dir
+
+    async def build_op(
+        self, request: SubmitRequest, source: Cid | None, trigger_key: TriggerKey | None = None
+    ) -> Submit:
+        """Build the op that submits a run. May raise InvalidWorkflow or UserError."""
+        request = await self.resolve_called_workflows(apply_event_context(request))
+        return plan_submission(
+            request, source, self._blobs, self.collect_values(request), self._replica.runs, trigger_key
+        )
+
+    async def resolve_called_workflows(self, request: SubmitRequest) -> SubmitRequest:
+        """Add all called reusable workflows to the request, including remote ones. May raise UserError."""
+        if WORKFLOWS_DIR not in request.text and not request.files:
+            return replace(request, files={})
+        self._work_dir.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=self._work_dir) as staging_dir:
+            files = await load_called_workflows(
+                request.text, request.files.get, self._sources, Path(staging_dir), log.info
+            )
+        return replace(request, files=files)
+
+    def collect_values(self, request: SubmitRequest, *, for_registration: bool = False) -> RunValues:
+        """Return only the variables and secrets that the run can read, excluding those of other repositories.
+
+        Secrets are sealed for the members with the `work` role. With `for_registration`, they are also sealed for the
+        members with the `submit` role, which may start the workflow later.
+        """
+        used = find_secret_usage((request.text, *request.files.values()))
+        members = self._replica.members
+        readers = members.find_with_role("work", "submit") if for_registration else members.find_with_role("work")
+        stores, names = self._values, used.environments
+        all_rules = stores.environments.get_rules(request.repositories)
+        rules = {name: all_rules[name] for name in all_rules if name in names or ALL in names}
+        # For a registered workflow, the ref and the event are not known until a run starts.
+        access = (
+            EnvironmentAccess()
+            if for_registration
+            else evaluate_access(rules, request.event, request.payload, request.git)
+        )
+        variables = access.filter_variables(stores.merge_variables(request.variables, request.repositories))
+        secrets = access.filter_secrets(stores.secrets.get_values(request.repositories))
+        return RunValues(
+            used.select_variables(variables),
+            stores.seal_secrets(used, request.secrets, self._replica.me, readers, secrets),
+            rules,
+        )
+
+
+def apply_event_context(request: SubmitRequest) -> SubmitRequest:
+    """Complete the request's pull request payload, and derive its git ref from the event and the payload."""
+    payload = build_pull_request_payload(request.event, request.payload, request.git)
+    return replace(request, payload=payload, git=merge_git_metadata(request.event, payload, request.git))
+
+
+def plan_submission(
+    request: SubmitRequest,
+    source: Cid | None,
+    blobs: Blobs,
+    run_values: RunValues,
+    runs: RunQueries,
+    trigger_key: TriggerKey | None = None,
+) -> Submit:
+    """Plan a run whose source tree is the blob `source`, and return its op. May raise InvalidWorkflow or UserError.
+
+    Inputs normally require `workflow_dispatch`, but a registered workflow gets its registered inputs on every event.
+    """
+    access = evaluate_access(run_values.rules, request.event, request.payload, request.git)
+    file = get_repository_name(request.git), request.file
+    number = runs.get_next_number(*file)
+    request = replace(request, git={"run_number": str(number), **request.git})
+    with pause_gc():
+        submission = access.apply_to(_build_submission(request, run_values, allow_inputs=trigger_key is not None))
+        gates = build_gates(submission, access.approvers)
+    plan = submission.plan
+    op = Submit(
+        workflow=(plan.run_name or plan.name)[:TITLE_CHARS_MAX],
+        event=request.event,
+        plan=blobs.put(encode_submission(submission)),
+        source=source,
+        inputs=dict(request.inputs),
+        priority=request.priority,
+        placement=request.placement,
+        guarantee=request.care,
+        retries=request.retries,
+        tasks=build_task_specs(plan, request.placement, gates),
+        group=build_group(plan.concurrency),
+        trigger_key=trigger_key,
+    )
+    return attach_facts(op, submission)
+
+
+def attach_facts(op: Submit, submission: Submission) -> Submit:
+    """Attach the facts that policies evaluate, dropping actions and then tags if the op would exceed its limits."""
+    facts = limit_run_facts(build_run_facts(submission, op.placement))
+    without_actions = replace(facts, actions=None)
+    candidates = (
+        replace(op, facts=candidate) for candidate in (facts, without_actions, replace(without_actions, tags={}))
+    )
+    return next((candidate for candidate in candidates if not find_op_error(candidate)), op)
+
+
+def _build_submission(request: SubmitRequest, run_values: RunValues, *, allow_inputs: bool) -> Submission:
+    """Build the plan and its context. With `allow_inputs`, inputs are accepted for any event."""
+    workflow, reading, needs = read_workflow(request.file, request.text, request.files)
+    event = resolve_event(request.file, workflow, request.event)
+    if request.inputs and event != DISPATCH and not allow_inputs:
+        raise UserError(f"the event {event} does not accept inputs", f"inputs require the {DISPATCH} event")
+    inputs = resolve_inputs(workflow.inputs, request.inputs) if event == DISPATCH or request.inputs else {}
+    git = {"run_id": _generate_placeholder_run_id(), **request.git}
+    payload = complete_payload(event, request.payload, git, request.file, inputs)
+    contexts: dict[str, Json] = {
+        "github": {"workflow": workflow.name or request.file, **build_static_github_context(event, payload, git)},
+        "inputs": inputs,
+        "vars": dict(resolve_for_environment(run_values.variables, "")),
+    }
+    plan = plan_jobs(request.file, workflow, reading, needs, contexts)
+    submission = Submission(
+        plan=plan,
+        event=event,
+        payload=payload,
+        inputs=inputs,
+        git=git,
+        files={**request.files, plan.file: request.text},
+        variables=run_values.variables,
+        secrets=run_values.secrets,
+    )
+    jobs = tuple(add_called_labels(submission, job) for job in plan.jobs)
+    return replace(submission, plan=replace(plan, jobs=jobs))
+
+
+def _generate_placeholder_run_id() -> str:
+    """Return a stand-in for the run ID, which is not assigned yet. Concurrency groups often use it for uniqueness."""
+    return str(secrets.randbits(48))
+
+
+class LimitReached(TryLater):
+    """No machine accepts a run, because its submitter has reached a per-member limit on each of them."""
+
+    code = "limit-reached"
+
+
+def require_capacity(op: Submit, replica: Replica) -> None:
+    """Raise LimitReached if this peer has reached a limit on every machine that could run one of the op's tasks."""
+    reached = {peer: replica.capacity.get_reached_limits(peer, replica.me, DISK, QUEUED) for peer in replica.members}
+    limits = {peer: usage for peer, usage in reached.items() if usage}
+    for spec in op.tasks if limits else ():
+        eligible = [peer for peer in replica.members if _is_eligible(peer, op, spec, replica)]
+        if eligible and limits.keys() >= set(eligible):
+            details = "; ".join(
+                sorted(f"{replica.members.get_name(peer)}: {format_limits(limits[peer])}" for peer in eligible)
+            )
+            kinds = {usage.limit for peer in eligible for usage in limits[peer]}
+            hint = "; or ".join(hint for limit, hint in LIMIT_HINTS.items() if limit in kinds)
+            raise LimitReached(f"no machine can accept {spec.id} now: you have reached your limits ({details})", hint)
+
+
+def _is_eligible(peer: PeerId, op: Submit, spec: TaskSpec, replica: Replica) -> bool:
+    """Return whether the machine would accept the task, ignoring per-member limits."""
+    capacity = replica.capacity
+    works = replica.members.may(peer, "work") and capacity.get_slots(peer) > 0
+    return (
+        works
+        and capacity.offers(peer, spec.labels)
+        and not capacity.get_policy_rejection(peer, collect_task_facts(op, (replica.me,), spec))
+    )

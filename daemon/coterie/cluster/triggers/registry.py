@@ -1,0 +1,251 @@
+"""Registers and lists workflows, and starts those that match a manually triggered event."""
+
+import secrets
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
+from coterie.cluster.runs.submission import RunValues, Submitter, plan_submission
+from coterie.cluster.triggers.launcher import build_request, read_registration, reseal_values
+from coterie.cluster.triggers.listeners import Listener, ListenerCache
+from coterie.cluster.triggers.views import InputsView, InputView, OutcomeView, RegistrationView, ScheduleView
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.peer import Peer
+from coterie.ports.blobs import Blobs
+from coterie.system.wall_clock import format_rfc3339, unix_ms
+from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, RunId, TriggerKey, Unregister
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage, NotFound, UserError
+from coterie_protocols.identity import SigningKey
+from coterie_protocols.scheduling.cron import find_next_time
+from coterie_protocols.scheduling.registrations import Registration
+from coterie_protocols.workflow.calls import CALL
+from coterie_protocols.workflow.inputs import resolve_inputs
+from coterie_protocols.workflow.model import InputSpec, Plan
+from coterie_protocols.workflow.plan import plan_workflow, read_workflow
+from coterie_protocols.workflow.registration import RegisteredWorkflow, encode_registration
+from coterie_protocols.workflow.trigger_filters import format_missing_trigger
+
+NAME_CHARS_MAX: Final = 200
+CRON_CHARS_MAX: Final = 200
+"""The cron expression becomes part of a trigger key, which is limited to 256 characters."""
+
+
+class WorkflowRegistry:
+    """Registers, lists and unregisters workflows through the local peer, whose signing key is `key`."""
+
+    def __init__(
+        self, peer: Peer, blobs: Blobs, blob_fetcher: BlobFetcher, key: SigningKey, submitter: Submitter
+    ) -> None:
+        self._peer = peer
+        self._blobs = blobs
+        self._blob_fetcher = blob_fetcher
+        self._key = key
+        self._submitter = submitter
+        self._listeners = ListenerCache(blobs)
+
+    def list_registrations(self) -> tuple[RegistrationView, ...]:
+        """Return all registered workflows, ordered by name."""
+        return tuple(
+            self._build_view(registration) for registration in self._peer.replica.coterie.registrations.values()
+        )
+
+    def _build_view(self, registration: Registration) -> RegistrationView:
+        op, header = registration.op, registration.header
+        runs = self._peer.replica.runs.find_by_workflow(op.name)
+        last_run = runs[-1] if runs else None
+        submitted_ms = last_run.origin.submitted_ms if last_run is not None and last_run.origin is not None else None
+        return RegistrationView(
+            name=op.name,
+            events=op.events,
+            schedules=tuple(_build_schedule_view(cron, zone) for cron, zone in op.schedules),
+            missed=op.missed,
+            overlap=op.overlap,
+            registered_by=header.author,
+            registered_at=format_rfc3339(header.time_ms),
+            last_run=last_run.id if last_run is not None else None,
+            last_status=self._peer.replica.runs.get_status(last_run) if last_run is not None else None,
+            last_at=None if submitted_ms is None else format_rfc3339(submitted_ms),
+        )
+
+    async def register(self, request: RegisterRequest, source: Path | None = None) -> RegistrationView:
+        """Register a workflow, replacing any with the same name. May raise UserError."""
+        tree = None if source is None else await trio.to_thread.run_sync(self._blobs.put_file, source)
+        name = await self.ensure_registered(request.name, request.submit, tree, request.missed, request.overlap)
+        return self._build_view(self._peer.replica.coterie.registrations[name])
+
+    async def ensure_registered(
+        self,
+        name: str,
+        submit: SubmitRequest,
+        source: Cid | None,
+        missed: MissedRunPolicy = "latest",
+        overlap: OverlapPolicy = "allow",
+        *,
+        shared: bool = False,
+    ) -> str:
+        """Register a workflow whose source tree is a blob, unless it is already registered identically.
+
+        Return its name. A `shared` registration belongs to whichever member currently polls the repository, and this
+        call transfers it to the local peer.
+        """
+        submit = await self._submitter.resolve_called_workflows(submit)
+        plan = _validate_registration(submit)
+        name = name or plan.name
+        schedules = tuple(dict.fromkeys(pair for trigger in plan.triggers for pair in trigger.schedules))
+        if len(name) > NAME_CHARS_MAX or any(len(cron) > CRON_CHARS_MAX for cron, _ in schedules):
+            raise UserError(
+                f"the name is limited to {NAME_CHARS_MAX} characters, and each schedule to {CRON_CHARS_MAX}",
+                "use --name",
+            )
+        blob = self._blobs.put(
+            encode_registration(
+                _build_registered_workflow(submit, self._submitter.collect_values(submit, for_registration=True))
+            )
+        )
+        op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
+        existing = self._peer.replica.coterie.registrations.get(name)
+        if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
+            await self._peer.register(op)
+        return name
+
+    async def unregister(self, name: str) -> None:
+        """Unregister a workflow. Raise NotFound if it is not registered."""
+        existing = self._peer.replica.coterie.registrations.get(name)
+        await self._peer.register(Unregister(name, shared=existing is not None and existing.op.shared))
+
+    async def unregister_stale(self, prefix: str, names: Collection[str], *, shared: bool = False) -> None:
+        """Unregister the workflows whose names start with `prefix` and are not in `names`.
+
+        Workflows that another member registered are left unchanged, unless they are `shared`.
+        """
+        replica = self._peer.replica
+        for name, existing in tuple(replica.coterie.registrations.items()):
+            may_change = shared or replica.local.may_change((existing.header.author,))
+            if name.startswith(prefix) and name not in names and may_change and existing.op.shared == shared:
+                await self._peer.register(Unregister(name, shared))
+
+    async def submit(self, request: SubmitRequest, source: Cid, trigger_key: TriggerKey) -> RunId:
+        """Submit a run for a trigger key unless one exists, and return its ID. May raise UserError."""
+        existing = self._peer.replica.runs.find_by_trigger(trigger_key)
+        if existing is not None:
+            return existing.id
+        return await self._peer.submit(await self._submitter.build_op(request, source, trigger_key))
+
+    async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
+        """Start every registered workflow whose triggers and filters match the event."""
+        nonce = secrets.token_hex(8)
+        registrations = (
+            (self._get_registration(request.workflow),)
+            if request.workflow
+            else tuple(self._peer.replica.coterie.registrations.values())
+        )
+        return tuple(
+            [
+                await self._trigger_workflow(registration, request, f"{request.event}/{nonce}")
+                for registration in registrations
+            ]
+        )
+
+    async def fetch_inputs(self, name: str) -> InputsView:
+        """Return a registered workflow's inputs, with the registered values as defaults. May raise NotFound."""
+        workflow = await self._fetch_workflow(self._get_registration(name))
+        file, _, _ = read_workflow(workflow.file, workflow.text, workflow.files)
+        return InputsView(
+            name,
+            tuple(_build_input_view(input_name, spec, workflow.inputs) for input_name, spec in file.inputs.items()),
+        )
+
+    def _get_registration(self, name: str) -> Registration:
+        registration = self._peer.replica.coterie.registrations.get(name)
+        if registration is None:
+            raise NotFound(f"the workflow {name!r} is not registered", "see: coterie workflow registered")
+        return registration
+
+    async def _fetch_workflow(self, registration: Registration) -> RegisteredWorkflow:
+        """Read a registered workflow, fetching its blob if necessary. May raise UserError or BadMessage."""
+        cid = registration.op.workflow
+        await self._blob_fetcher.require((cid,), (registration.header.author,))
+        return read_registration(self._blobs, cid)
+
+    async def _fetch_listener(self, registration: Registration) -> Listener:
+        """Return the listener of a registered workflow. May raise UserError or BadMessage."""
+        if not self._listeners.is_cached(registration.op.workflow):
+            await self._fetch_workflow(registration)
+            await trio.lowlevel.checkpoint()  # Parsing takes 0.5 ms per workflow, and there may be a thousand.
+        return self._listeners.read(registration.op.workflow)
+
+    async def _trigger_workflow(self, registration: Registration, request: TriggerRequest, key: str) -> OutcomeView:
+        op, author = registration.op, registration.header.author
+        if op.shared and author != self._peer.replica.me:
+            return OutcomeView(
+                op.name,
+                None,
+                f"it is managed by {self._peer.replica.members.get_name(author)}: trigger it on that machine",
+            )
+        if request.event not in op.events:
+            return OutcomeView(op.name, None, format_missing_trigger(op.events, request.event))
+        try:
+            decision = (await self._fetch_listener(registration)).decide(
+                request.event, request.payload, request.changed
+            )
+            if not decision.starts:
+                return OutcomeView(op.name, None, decision.reason)
+            workflow = await self._fetch_workflow(registration)
+            submit_request = build_request(
+                workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}
+            )
+            run_values = reseal_values(
+                workflow, submit_request, registration.header.author, self._key, self._peer.replica
+            )
+            trigger_key = TriggerKey(op.name, key)
+            run = await self._peer.submit(
+                plan_submission(
+                    submit_request, op.source, self._blobs, run_values, self._peer.replica.runs, trigger_key
+                )
+            )
+        except (UserError, BadMessage) as error:
+            return OutcomeView(op.name, None, f"it cannot be started: {error}")
+        return OutcomeView(op.name, run, decision.reason)
+
+
+def _validate_registration(request: SubmitRequest) -> Plan:
+    """Check that a workflow can start automatically, and return its plan. May raise InvalidWorkflow or UserError."""
+    plan = plan_workflow(request.file, request.text, event=None, files=request.files, require_inputs=False)
+    if set(plan.events) == {CALL}:
+        raise UserError(
+            f"{request.file} runs only when another workflow calls it", "register the calling workflow instead"
+        )
+    if request.inputs:
+        resolve_inputs(plan.inputs, request.inputs)
+    return plan
+
+
+def _build_registered_workflow(submit: SubmitRequest, run_values: RunValues) -> RegisteredWorkflow:
+    return RegisteredWorkflow(
+        file=submit.file,
+        text=submit.text,
+        git=submit.git,
+        inputs=submit.inputs,
+        files=submit.files,
+        variables=run_values.variables,
+        secrets=run_values.secrets,
+        environments=run_values.rules,
+        priority=submit.priority,
+        placement=submit.placement,
+        care=submit.care,
+        retries=submit.retries,
+    )
+
+
+def _build_input_view(name: str, spec: InputSpec, registered_inputs: Mapping[str, str]) -> InputView:
+    default = registered_inputs.get(name, spec.default)
+    return InputView(name, spec.type, spec.required, default, spec.options, spec.description)
+
+
+def _build_schedule_view(cron: str, zone: str) -> ScheduleView:
+    at_ms = find_next_time(cron, zone, unix_ms())
+    return ScheduleView(cron, zone or "UTC", None if at_ms is None else format_rfc3339(at_ms))

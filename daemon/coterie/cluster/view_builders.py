@@ -1,0 +1,224 @@
+"""Builds API views from the state of the replica."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from coterie.cluster.diagnosis.scheduling import explain_queued, find_rejections, format_limits
+from coterie.cluster.views import ClockView, JobStatus, JobView, MemberView, RunView
+from coterie.ports.network import KnownPeer
+from coterie.system.wall_clock import format_rfc3339, unix_ms
+from coterie_protocols.clock.ops import JobReport, TaskSpec
+from coterie_protocols.encoding import Cid
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.reruns import get_run_attempt
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.task import TaskView
+from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.sync.messages import DISK
+
+HEADS_SHOWN_MAX: Final = 64
+RUN_CHARS_SHOWN: Final = 12
+"""The length of the run ID prefix in suggested commands, which is enough to identify a run."""
+
+
+def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0) -> RunView:
+    """Build the view of a submitted run.
+
+    `steps` maps the claim of each locally running task to its current step. `now` is in monotonic seconds.
+    """
+    submission = run.submission
+    assert submission is not None, "only submitted runs are shown"
+    views = [replica.runs.get_task(run, task) for task in run.specs]
+    if submission.op.placement == "run":
+        jobs = _expand_single_task_run(_build_job_view(views[0], replica, run, steps, now), views[0])
+    else:
+        jobs = tuple(_build_job_view(view, replica, run, steps, now) for view in views)
+    status = replica.runs.get_status(run)
+    end_times = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
+    if not end_times:  # No job ever started, so the run finished when it was cancelled.
+        cancellation = replica.runs.get_cancellation(run)
+        end_times = [format_rfc3339((submission.header if cancellation is None else cancellation[0]).time_ms)]
+    has_finished = status not in ("queued", "running")
+    return RunView(
+        run=run.id,
+        status=status,
+        workflow=submission.op.workflow,
+        event=submission.op.event,
+        submitter=submission.header.author,
+        priority=submission.op.priority,
+        placement=submission.op.placement,
+        submitted_at=format_rfc3339(submission.header.time_ms),
+        ended_at=max(end_times) if has_finished else None,
+        jobs=jobs,
+        occasion=submission.op.trigger_key.key if submission.op.trigger_key is not None else None,
+        rerun_of=submission.op.rerun.run if submission.op.rerun is not None else None,
+        run_attempt=get_run_attempt(run),
+        limits={} if has_finished else _describe_limits(replica, submission.header.author),
+    )
+
+
+def _describe_limits(replica: Replica, member: PeerId) -> Mapping[str, str]:
+    """Describe the limits that a member has reached, by machine."""
+    descriptions = {
+        peer: format_limits(replica.capacity.get_reached_limits(peer, member, DISK)) for peer in replica.members
+    }
+    return {peer: description for peer, description in descriptions.items() if description}
+
+
+def format_run_command(verb: str, run: Run) -> str:
+    """Return the command line that applies `verb` to a run."""
+    return f"coterie {verb} {run.id[:RUN_CHARS_SHOWN]}"
+
+
+def _describe_approval(view: TaskView, replica: Replica, run: Run) -> str:
+    """Return the approver and comment of an approved job, or an empty string."""
+    approval = replica.runs.get_approval(run, view.spec.id)
+    return "" if approval is None else f"{replica.members.get_name(approval[1].header.author)} {approval[1].op.reason}"
+
+
+def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, ...], str]:
+    """Return the approvers of a task that is waiting only for approval, and a message that names them."""
+    gate = get_gate(view.spec) if view.ready else None
+    if gate is None:
+        return (), ""
+    names = " or ".join(replica.members.get_name(peer) for peer in gate.approvers if peer in replica.members)
+    return gate.approvers, f"waiting for approval by {names}: {format_run_command('approve', run)}"
+
+
+def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float) -> JobView:
+    claim, done = view.state.claim, view.done
+    concurrency_reason = replica.runs.get_concurrency_wait(run, view.spec) if view.ready else ""
+    running = view.status is None and view.state.phase == "claimed"
+    started = None
+    if done is not None:
+        started = format_rfc3339(done.op.started_ms)
+    elif running and claim is not None:
+        started = format_rfc3339(claim.header.time_ms)
+    reused_run = replica.runs.find_result_source(run, view.spec.id)
+    original_claim = claim if reused_run is None else replica.runs.get_task_state(reused_run, view.spec.id).claim
+    visible_claim = claim if running or done is not None else None
+    approvers, approval_reason = _describe_pending_approval(view, replica, run)
+    rejections = () if running or view.status is not None else find_rejections(view.spec, replica, run)
+    return JobView(
+        id=view.spec.id,
+        job=view.spec.job,
+        status="waiting" if concurrency_reason or approvers else _get_job_status(view),
+        peer=original_claim.author if visible_claim and original_claim else None,
+        attempt=visible_claim.op.attempt if visible_claim else 0,
+        started_at=started,
+        ended_at=format_rfc3339(done.op.ended_ms) if done else None,
+        needs=view.spec.needs,
+        labels=() if get_gate(view.spec) or is_for_workers(run) else view.spec.labels,
+        step=steps.get(claim.cid) if running and claim else None,
+        reason=_describe_end_reason(view)
+        or concurrency_reason
+        or approval_reason
+        or explain_queued(view, replica, run, is_rejected=bool(rejections)),
+        log=done.op.log if done else None,
+        outputs=done.op.outputs if done else {},
+        kept_from=reused_run.id if reused_run is not None else None,
+        refused_by=rejections,
+        approvers=approvers,
+        approval=_describe_approval(view, replica, run),
+        priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
+    )
+
+
+def _describe_end_reason(view: TaskView) -> str:
+    """Return why a job ended. A cancelled job may still finish before it is stopped, and then its own result wins."""
+    is_stopping = view.status == "cancelled" and view.state.phase == "claimed"
+    return f"{view.reason}; it is being stopped" if is_stopping else view.reason
+
+
+def _get_job_status(view: TaskView) -> JobStatus:
+    if view.status is not None:
+        return view.status
+    if view.state.phase == "claimed":
+        return "running"
+    return "queued" if view.ready else "waiting"
+
+
+def _expand_single_task_run(task_job: JobView, view: TaskView) -> tuple[JobView, ...]:
+    """Return the jobs that a run's single task reported, or the task itself if it has not reported yet."""
+    reports = view.done.op.jobs if view.done else ()
+    return tuple(_build_reported_job_view(report, task_job) for report in reports) or (task_job,)
+
+
+def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
+    has_started = report.status != "skipped" and report.started_ms
+    return JobView(
+        id=report.id,
+        job=report.id.split(" (")[0],
+        status=report.status,
+        peer=task_job.peer,
+        attempt=task_job.attempt,
+        started_at=format_rfc3339(report.started_ms) if has_started else None,
+        ended_at=format_rfc3339(report.ended_ms) if has_started else None,
+        needs=(),
+        labels=task_job.labels,
+        step=None,
+        reason="",
+        log=task_job.log,
+        outputs={},
+    )
+
+
+def build_member_view(
+    replica: Replica, peer: PeerId, now: float, connected: frozenset[PeerId], name: str, free: int
+) -> MemberView:
+    """Build the view of a member with `free` free slots. `name` is the local peer's configured name."""
+    member = replica.members[peer]
+    status = replica.members.get_status(peer)
+    is_self = peer == replica.me
+    return MemberView(
+        peer=peer,
+        name=name if is_self else replica.members.get_name(peer),
+        roles=tuple(sorted(member.roles)),
+        labels=tuple(sorted(replica.capacity.get_labels(peer))),
+        slots=replica.capacity.get_slots(peer),
+        free=max(0, free),
+        state="self" if is_self else status.liveness,
+        connected=is_self or peer in connected,
+        seen_s=None if is_self or status.last_heartbeat_at is None else round(now - status.last_heartbeat_at, 3),
+        addresses=status.addresses,
+        ahead_s=None if status.ahead_ms is None else status.ahead_ms / 1000,
+        draining=replica.capacity.is_draining(peer),
+    )
+
+
+def build_clock_view(replica: Replica) -> ClockView:
+    """Build the view of the Merkle clock and the state digest."""
+    log = replica.log
+    return ClockView(
+        coterie=replica.coterie.id,
+        heads=log.heads[:HEADS_SHOWN_MAX],
+        frontier={author: (tip.seq, tip.cid) for author, tip in sorted(log.frontier.items())},
+        digest=log.digest(),
+        events=log.event_count,
+        pending=log.pending_count,
+        bytes=log.size_bytes,
+        forgotten_until=format_rfc3339(log.horizon_ms) if log.horizon_ms else None,
+        is_excerpt=log.is_partial,
+    )
+
+
+def find_task_specs(run: Run, job: str) -> list[TaskSpec]:
+    """Return the task with the ID `job`, else the tasks with that job key, else those whose ID starts with it."""
+    if job in run.specs:
+        return [run.specs[job]]
+    exact = [spec for spec in run.specs.values() if spec.job == job]
+    return exact or [spec for spec in run.specs.values() if spec.id.startswith(job)]
+
+
+def add_address_book_data(view: MemberView, known_peer: KnownPeer, wall_ms: Callable[[], int] = unix_ms) -> MemberView:
+    """Add the last-seen time and the last working address from the address book, which persists across restarts."""
+    seen_s = view.seen_s
+    if seen_s is None and known_peer.seen_ms:
+        seen_s = max(0.0, (wall_ms() - known_peer.seen_ms) / 1000)
+    last_working = max(known_peer.addresses, key=lambda address: address.worked_ms, default=None)
+    return replace(
+        view, seen_s=seen_s, reached_at=last_working.address if last_working and last_working.worked_ms else None
+    )

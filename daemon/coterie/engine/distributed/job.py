@@ -1,0 +1,278 @@
+"""The job side of a distributed run: reads its assignment, builds a local execution and reports the outcome."""
+
+import json
+import secrets
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final, Literal, cast
+
+from coterie.engine.distributed.payload import STEP_VARIABLE, find_required_steps, read_json, read_payload
+from coterie.engine.executor.execution import LOST_ATTEMPTS_MAX
+from coterie.engine.executor.state import ExecutionState
+from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
+from coterie.engine.model import Json, StepSpec, WorkflowSpec
+from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, Status
+from coterie_protocols.errors import UserError
+
+NULL: Final = "null"
+RUNNER_VARIABLES: Final = frozenset({STEP_VARIABLE, "GITHUB_OUTPUT", "GITHUB_ENV", "GITHUB_PATH", "GITHUB_STATE"})
+"""Variables that the job's process uses to communicate with the runner. Child processes do not inherit them."""
+
+RESULT_BYTES_MAX: Final = 3 * OUTPUT_CHARS_MAX
+"""Maximum size of a result in UTF-8. The entire event that reports a job must fit in 64 KiB."""
+
+ERROR_CHARS_MAX: Final = 1000
+SUCCESS_STATES: Final = frozenset({"completed", "skipped"})
+MS: Final = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class NeededJob:
+    """The result and outputs of a dependency's job."""
+
+    result: Status
+    outputs: Mapping[str, str]
+
+
+def extract_step_workflow(spec: WorkflowSpec, step: StepSpec) -> WorkflowSpec:
+    """Return a workflow that contains `step` and stubs for the finished steps whose results it reads.
+
+    The step's branch conditions and resources are dropped, because they were checked before its job started.
+    """
+    required_ids = set(find_required_steps(step, spec))
+    steps = tuple(
+        replace(other, arms={}, resources={}, queue_timeout_s=None)
+        if other.id == step.id
+        else _build_stub(other, required_ids)
+        for other in spec.steps
+        if other.id == step.id or other.id in required_ids
+    )
+    return replace(spec, steps=steps, outputs={}, max_parallel=0, fail_fast=False, timeout_s=None)
+
+
+def _build_stub(step: StepSpec, required_ids: set[str]) -> StepSpec:
+    needs = tuple(need for need in step.needs if need in required_ids)
+    return StepSpec(step.id, "process", needs, step.name, {"expression": NULL}, merge="ended")
+
+
+def build_initial_rows(part: WorkflowSpec, step: str, needs: Mapping[str, NeededJob], attempt: int) -> list[StepRow]:
+    """Build the initial journal rows: the other steps have finished, and earlier attempts of `step` were lost.
+
+    An attempt on a peer that failed is treated like an attempt in an engine that crashed.
+    """
+    now_ms = time.time_ns() // 1_000_000
+    rows: list[StepRow] = []
+    for position, other in enumerate(part.steps):
+        if other.id != step:
+            rows.append(replace(_build_dependency_row(position, needs.get(other.id)), ended_ms=now_ms))
+        elif attempt > 1:
+            lost = min(attempt - 1, LOST_ATTEMPTS_MAX - 1)
+            rows.append(StepRow(position, "running", attempt=lost, lost=lost - 1, ready_ms=now_ms, started_ms=now_ms))
+    return rows
+
+
+def _build_dependency_row(position: int, need: NeededJob | None) -> StepRow:
+    if need is None:
+        raise UserError("the result of a dependency of this step is missing", "submit the workflow again")
+    state, arm = need.outputs.get("state", ""), need.outputs.get("arm")
+    if need.result == "skipped" or (need.result == "success" and state == "skipped"):
+        return StepRow(position, "skipped")
+    if need.result == "success" and state == "completed":
+        result = need.outputs.get("value") or need.outputs.get("result", NULL)
+        return StepRow(position, "completed", attempt=1, result=None if result == NULL else result.encode(), arm=arm)
+    if need.result == "cancelled":
+        return StepRow(position, "cancelled")
+    reason = need.outputs.get("error", "")
+    return StepRow(position, "failed", attempt=1, tolerated=need.result == "success", reason=reason)
+
+
+@dataclass(frozen=True, slots=True)
+class JobAssignment:
+    """The work assigned to one job.
+
+    `step` is empty if the job runs the whole workflow. `attempt` is the number of times that a peer has started the
+    job. Implements `DirectoryProvider` with the job's checkout and temporary directory.
+    """
+
+    spec: WorkflowSpec
+    inputs: Mapping[str, Json]
+    step: str
+    needs: Mapping[str, NeededJob]
+    run: str
+    attempt: int
+    submitter: str
+    checkout: Path
+    temporary: Path
+    output: Path
+    env: Mapping[str, str]
+
+    def build_spec(self) -> WorkflowSpec:
+        """Return the part of the workflow that this job runs. Raise UserError if the step does not exist."""
+        if not self.step:
+            return self.spec
+        for step in self.spec.steps:
+            if step.id == self.step:
+                return extract_step_workflow(self.spec, step)
+        raise UserError(f"the workflow {self.spec.id} has no step '{self.step}'", "submit the workflow again")
+
+    def source_dir(self, record: ExecutionRecord) -> Path | None:
+        """Return the directory from which functions are imported and in which scripts run."""
+        return self.checkout
+
+    def work_dir(self, record: ExecutionRecord) -> Path | None:
+        """Return the temporary directory, which is deleted with the job."""
+        return self.temporary
+
+
+def read_assignment(environ: Mapping[str, str], cwd: Path) -> JobAssignment:
+    """Read the assignment from the runner's environment variables. Raise UserError if one is missing."""
+    try:
+        spec, inputs = read_payload(read_json(Path(environ["GITHUB_EVENT_PATH"])))
+        return JobAssignment(
+            spec=spec,
+            inputs=inputs,
+            step=environ.get(STEP_VARIABLE, ""),
+            needs=_parse_needs(read_json(Path(environ["COTERIE_NEEDS_PATH"]))),
+            run=environ["COTERIE_RUN"],
+            attempt=int(environ["COTERIE_ATTEMPT"]),
+            submitter=environ.get("GITHUB_ACTOR", ""),
+            checkout=cwd,
+            temporary=Path(environ["RUNNER_TEMP"]),
+            output=Path(environ["GITHUB_OUTPUT"]),
+            env={name: value for name, value in environ.items() if name not in RUNNER_VARIABLES},
+        )
+    except KeyError as error:
+        raise UserError(
+            f"environment variable {error.args[0]} is not set",
+            "this command only works as a step of a job: see `coterie workflow submit`",
+        ) from None
+
+
+def _parse_needs(document: object) -> dict[str, NeededJob]:
+    needs = cast("dict[str, dict[str, Any]]", document)
+    return {id_: NeededJob(need["result"], need["outputs"]) for id_, need in needs.items()}
+
+
+Write = Callable[[str], None]
+
+
+@dataclass(frozen=True, slots=True)
+class StepReport:
+    """The outcome of a step.
+
+    `result` is JSON. `value` is the encoding for functions, if that differs from `result`. `error` is the reason for a
+    failure.
+    """
+
+    state: Literal["completed", "failed", "skipped", "cancelled"]
+    arm: str = ""
+    result: str = NULL
+    error: str = ""
+    value: str = ""
+
+    @property
+    def ok(self) -> bool:
+        """Whether the job should succeed."""
+        return self.state in SUCCESS_STATES
+
+    def enforce_size_limit(self, subject: str) -> "StepReport":
+        """Return this report, or a failure if the result is too large for job outputs. `subject` names its producer."""
+        size = len(self.result.encode()) + len(self.value)
+        if max(len(self.result), len(self.value)) <= OUTPUT_CHARS_MAX and size <= RESULT_BYTES_MAX:
+            return self
+        error = (
+            f"{subject} returned {len(self.result)} characters ({size} bytes) of JSON, but job outputs are limited "
+            f"to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes): write the data to shared storage and "
+            "return its location, or submit with placement run"
+        )
+        return replace(self, state="failed", arm="", result=NULL, value="", error=error)
+
+    def write(self, path: Path) -> None:
+        """Append the outputs to the GITHUB_OUTPUT file. Source: docs.github.com, "Workflow commands"."""
+        delimiter = f"end-{secrets.token_hex(16)}"
+        outputs = {"state": self.state, "arm": self.arm, "result": self.result}
+        outputs["error"] = self.error[:ERROR_CHARS_MAX]
+        if self.value:
+            outputs["value"] = self.value
+        with path.open("a", encoding="utf-8") as file:
+            for name, value in outputs.items():
+                file.write(f"{name}<<{delimiter}\n{value}\n{delimiter}\n")
+
+
+def serialize_outputs(outputs: Mapping[str, Json]) -> str:
+    """Serialize the outputs of a workflow as compact JSON."""
+    return json.dumps(dict(outputs), ensure_ascii=False, separators=(",", ":"))
+
+
+def format_workflow_command(name: str, text: str) -> str:
+    """Format a workflow command for the runner. Source: docs.github.com, "Workflow commands"."""
+    return f"::{name}::" + text.replace("%", "%25").replace("\r", "%0D").replace("\n", "%0A")
+
+
+class StepPrinter:
+    """Prints a job's output and progress. Implements `OutputSink` and `ExecutionObserver`.
+
+    If `step` is empty, the job runs the whole workflow and each line is prefixed with its step. The caller reports the
+    error that fails the job.
+    """
+
+    def __init__(self, write: Write, step: str) -> None:
+        self._write = write
+        self._step = step
+        self._is_whole_workflow = not step
+        self._started: set[tuple[str, int, int]] = set()
+
+    def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
+        """Print one line of a step's output."""
+        self._write(self._add_prefix(step, text))
+
+    def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
+        """Do nothing, since lines are not buffered."""
+
+    def committed(
+        self,
+        live: ExecutionState,
+        rows: Sequence[StepRow],
+        notes: Sequence[JournalNote],
+        change: ExecutionChange | None,
+    ) -> None:
+        """Print failed attempts and, for a whole workflow, the start and end of each step."""
+        for note in notes:
+            if note.kind == "failed" and note.position is not None:
+                self._print_failure(live.steps.id(note.position), note)
+        if self._is_whole_workflow:
+            for row in rows:
+                self._print_transition(live, row)
+
+    def _print_failure(self, step: str, note: JournalNote) -> None:
+        body = note.body
+        message = f"{step}: {body['class']}: {body['message']}"
+        retry_at_ms = body["retry_at_ms"]
+        if retry_at_ms is not None:
+            wait_s = max(0, retry_at_ms - note.at_ms) / MS
+            self._write(
+                format_workflow_command("warning", f"{message} (attempt {body['attempt']}; retrying in {wait_s:.1f} s)")
+            )
+        elif step != self._step:
+            self._write(format_workflow_command("warning", message))
+
+    def _add_prefix(self, step: str, text: str) -> str:
+        return f"[{step}] {text}" if self._is_whole_workflow else text
+
+    def _print_transition(self, live: ExecutionState, row: StepRow) -> None:
+        step = live.steps.id(row.position)
+        match row.state:
+            case "running":
+                key = (live.record.id, row.position, row.attempt)
+                if key not in self._started:
+                    self._started.add(key)
+                    self._write(f"[{step}] started" + (f", attempt {row.attempt}" if row.attempt > 1 else ""))
+            case "completed" | "failed" | "cancelled":
+                duration_s = ((row.ended_ms or 0) - (row.started_ms or row.ended_ms or 0)) / MS
+                self._write(f"[{step}] {row.state} in {duration_s:.1f} s")
+            case "skipped":
+                self._write(f"[{step}] skipped" + (f": {row.reason}" if row.reason else ""))
+            case _:
+                return

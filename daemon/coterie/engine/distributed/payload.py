@@ -1,0 +1,114 @@
+"""Builds and reads the event payload that carries a workflow and its inputs to the jobs of a run.
+
+A step receives the event as a file, so its content is never interpreted by a shell or an expression, and it is not
+subject to size limits on environment variables.
+"""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final, cast
+
+from coterie.engine.functions import binding
+from coterie.engine.functions.values import contains_markers
+from coterie.engine.model import Json, StepSpec, WorkflowSpec
+from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_json
+from coterie.engine.templates import find_condition_references, find_template_references
+from coterie_protocols.errors import UserError
+
+KEY: Final = "coterie"
+SCHEMA: Final = "coterie.spread/1"
+SCHEMA_WITH_VALUES: Final = "coterie.spread/2"
+"""The schema for workflows with non-JSON arguments (see functions/values.py).
+
+Older peers reject it, because they would pass the wrong arguments.
+"""
+
+STEP_VARIABLE: Final = "COTERIE_STEP"
+"""The environment variable that names the step for a job to run. If unset, the job runs the whole workflow."""
+
+OUTPUT_NAMES: Final = ("state", "arm", "result", "value", "error")
+"""The outputs of each job.
+
+- `state`: completed, failed or skipped.
+- `arm`: the branch that a conditional step chose.
+- `result`: the result as JSON.
+- `value`: the result as functions receive it, if JSON cannot represent it. Older peers do not write or read this.
+- `error`: the failure message.
+"""
+
+COMMAND: Final = 'exec "$COTERIE_PYTHON" -P -m coterie.engine.remote_step'
+
+
+def build_payload(spec: WorkflowSpec, inputs: Mapping[str, Json]) -> dict[str, Json]:
+    """Build the event payload of a run."""
+    workflow = spec_to_json(spec)
+    schema = SCHEMA_WITH_VALUES if contains_markers(workflow) else SCHEMA
+    return {KEY: {"schema": schema, "workflow": workflow, "inputs": dict(inputs)}}
+
+
+def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json]]:
+    """Return the workflow and its inputs. Raise UserError if the event has no workflow that this version supports."""
+    payload = cast("dict[str, Any]", event).get(KEY) if isinstance(event, dict) else None
+    if not isinstance(payload, dict):
+        raise UserError(
+            "the event of this run does not contain an engine workflow", "start the run with `coterie workflow submit`"
+        )
+    document = cast("dict[str, Any]", payload)
+    if document.get("schema") not in (SCHEMA, SCHEMA_WITH_VALUES):
+        raise UserError(
+            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA_WITH_VALUES}",
+            "upgrade all peers to the same version of coterie",
+        )
+    return spec_from_json(document["workflow"]), dict(document["inputs"])
+
+
+def read_json(path: Path) -> object:
+    """Read a JSON file written by the runner. Raise UserError if it is unreadable."""
+    try:
+        value: object = json.loads(path.read_bytes())
+    except (OSError, ValueError) as error:
+        raise UserError(f"cannot read {path}: {error}", "this command only works as a step of a job") from None
+    return value
+
+
+def iter_with_nested(step: StepSpec) -> Iterator[StepSpec]:
+    """Yield the step and, if it is a map step, its nested steps at every depth."""
+    yield step
+    inner = step.config.get("step")
+    if step.type == "map" and isinstance(inner, Mapping):
+        yield from iter_with_nested(parse_nested_step(cast("Mapping[str, Any]", inner)))
+
+
+def find_required_steps(step: StepSpec, spec: WorkflowSpec) -> tuple[str, ...]:
+    """Return the IDs of the steps whose results this step reads: its needs, then other referenced steps, each once."""
+    referenced = set[str]().union(*map(_find_references, iter_with_nested(step)))
+    others = [other.id for other in spec.steps if other.id in referenced and other.id != step.id]
+    return tuple(dict.fromkeys((*step.needs, *others)))
+
+
+def _find_references(step: StepSpec) -> set[str]:
+    used = find_template_references(step.config)
+    for expression in _iter_bare_expressions(step):
+        used |= find_condition_references(expression)
+    arguments = binding.find_references([step.config.get("args"), step.config.get("kwargs")])
+    return {*used.steps, *used.needs, *arguments}
+
+
+def _iter_bare_expressions(step: StepSpec) -> Iterator[str]:
+    """Yield the step's expressions that are written without `${{ }}`."""
+    yield step.if_
+    expression = step.config.get("expression")
+    if step.type == "process" and isinstance(expression, str):
+        yield expression
+    branches: Json = step.config.get("branches")
+    if step.type == "conditional" and isinstance(branches, list):
+        for branch in cast("Iterable[Json]", branches):
+            condition = cast("dict[str, Any]", branch).get("if") if isinstance(branch, dict) else None
+            if isinstance(condition, str):
+                yield condition
+
+
+def iter_nested_steps(spec: WorkflowSpec) -> Iterator[tuple[StepSpec, StepSpec]]:
+    """Yield (step, inner) for each step, where `inner` is the step itself and then each of its nested steps."""
+    return ((step, inner) for step in spec.steps for inner in iter_with_nested(step))

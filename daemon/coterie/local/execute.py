@@ -1,0 +1,213 @@
+"""Executes a prepared workflow until it finishes or the user interrupts it."""
+
+import fcntl
+import os
+import platform
+import signal
+import sys
+from collections.abc import Callable, Generator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from itertools import count
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import Final, NamedTuple
+
+import trio
+
+from coterie.local.local_artifact_store import LocalArtifactStore
+from coterie.local.preparation import PreparedRun
+from coterie.local.recorder import LocalRunRecorder, RunReporter
+from coterie.local.resume import ReusableOutcomes
+from coterie.local.standalone_settings import LocalLabels, load_standalone_settings
+from coterie.local.store.run_file import SavedRun
+from coterie.runner.jobs.contexts import JobAttempt
+from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.runs.run_machine import RunMachine
+from coterie.runner.runs.workflow_instance import MatrixJob
+from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.sandbox.isolation.probe_cache import ProbeCache
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.workspace import TRASH_DIR
+from coterie.system.disk import translate_disk_errors
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.names import Cid, RunId, Status
+from coterie_protocols.workflow.expressions import to_text
+from coterie_protocols.workflow.model import PlannedJob, Position, Step
+
+GRACE: Final = Grace(interrupt_s=7.5, terminate_s=2.5)
+"""The grace periods of GitHub's runner. Only the user waits for them, and can cut them short with Ctrl-C."""
+_CLEANUP_SCRIPT: Final = """
+import sys
+from pathlib import Path
+from coterie.sandbox.untrusted_files import remove_tree
+for directory in sys.argv[1:]:
+    remove_tree(Path(directory))
+"""
+CHECKOUT_ACTION: Final = "actions/checkout@v4"
+
+
+class RunExit(NamedTuple):
+    """The final status of a run, and whether the user interrupted it."""
+
+    status: Status
+    interrupted: bool
+
+
+def execute_local_run(
+    prepared: PreparedRun, run: SavedRun, reporter: RunReporter, jobs_max: int | None, on_warning: Callable[[str], None]
+) -> RunExit:
+    """Run all jobs that have not succeeded yet, by default one per CPU. One Ctrl-C cancels the run; a second kills it.
+
+    `on_warning` is called for each file excluded from the source tree. Raise DiskFailed on a disk error, and
+    KeyboardInterrupt if the run was killed.
+    """
+    settings = _build_settings(prepared, run, jobs_max or os.cpu_count() or 1)
+    labels = LocalLabels(run.request.labels, settings.containers, run.request.as_act)
+    probe_cache = ProbeCache(prepared.state_dir / "isolation-trial")
+    with lock_work_dir(prepared.state_dir / "local-work") as work:
+        jobs = JobRunner(work, settings, leaves_large=True, probe_cache=probe_cache)
+        machine = trio.run(_execute, prepared, run, reporter, jobs, labels, on_warning)
+    status = _compute_status(machine, labels)
+    run.record_status(status)
+    if not machine.is_finished:
+        raise KeyboardInterrupt
+    return RunExit(status, machine.top.cancelled is not None)
+
+
+def _build_settings(prepared: PreparedRun, run: SavedRun, jobs_max: int) -> RunnerSettings:
+    settings = load_standalone_settings()
+    if run.request.isolation is not None:
+        settings = replace(settings, isolation=replace(settings.isolation, level=run.request.isolation))
+    return replace(settings, name=platform.node(), grace=GRACE, jobs_max=jobs_max, actions=prepared.sources)
+
+
+async def _execute(
+    prepared: PreparedRun,
+    run: SavedRun,
+    reporter: RunReporter,
+    jobs: JobRunner,
+    labels: LocalLabels,
+    on_warning: Callable[[str], None],
+) -> RunMachine:
+    work = build_run_work(prepared, run, _pack_source(prepared, run, on_warning), labels)
+    running = WorkflowRun(work, jobs, LocalRunRecorder(run, reporter, unix_ms))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_handle_signals, running, nursery.cancel_scope)
+        await running.run()
+        nursery.cancel_scope.cancel()
+    in_order = sorted(running.machine.iter_jobs(), key=lambda job: job.order)
+    run.jobs = {job.id: run.jobs[job.id] for job in in_order if job.id in run.jobs}
+    return running.machine
+
+
+def _compute_status(machine: RunMachine, labels: LocalLabels) -> Status:
+    """Return the run's status. It is a failure if a job needs labels that this machine does not have."""
+    status = machine.get_status() if machine.is_finished else "cancelled"
+    if status != "cancelled" or machine.top.cancelled is not None:
+        return status
+    has_unmatched_labels = not labels.as_act and any(
+        labels.explain_rejection(job.planned) for job in machine.iter_jobs()
+    )
+    return "failure" if has_unmatched_labels else status
+
+
+async def _handle_signals(run: WorkflowRun, cancel_scope: trio.CancelScope) -> None:
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
+        count = 0
+        async for _ in signals:
+            count += 1
+            if count > 1:
+                cancel_scope.cancel()
+                return
+            run.cancel("cancelled by the user")
+
+
+def build_run_work(
+    prepared: PreparedRun, run: SavedRun, source: Path | None, labels: LocalLabels
+) -> RunExecutionRequest:
+    """Build the input of `WorkflowRun`."""
+    request = run.request
+    reusable = ReusableOutcomes(run)
+
+    def find_known_outcome(job: MatrixJob) -> JobOutcome | None:
+        if job.planned.call is None and (outcome := reusable.find_outcome(job)) is not None:
+            return outcome
+        return labels.find_rejected_outcome(job.planned)
+
+    task = JobAttempt(RunId(run.id), "run", run.attempt, claim=Cid(f"{run.id}.{run.attempt}"))
+    return RunExecutionRequest(
+        task=task,
+        workflow=prepared.workflow,
+        source=source,
+        store=LocalArtifactStore(run.directory, prepared.state_dir / "caches"),
+        preset_outcome=find_known_outcome,
+        is_selected=lambda job: _matches_matrix(job, request.matrix),
+        adapt=lambda job: _adapt_job(job, request.env, request.checked_out),
+    )
+
+
+def _pack_source(prepared: PreparedRun, run: SavedRun, on_warning: Callable[[str], None]) -> Path | None:
+    """Archive the working tree and its history, or return None if no step can need it."""
+    workflows = prepared.workflow.submission.files.values()
+    if not run.request.checked_out and not any("uses:" in text for text in workflows):
+        return None
+    from coterie.source.tree import pack_for_run
+
+    tar, tree = run.directory / "source.tar", Path(run.request.tree)
+    tar.unlink(missing_ok=True)  # left by an earlier attempt
+    for name in pack_for_run(tree, tar, "\n".join(workflows), for_others=False):
+        on_warning(f"excluded from the source tree: {name}")
+    return tar
+
+
+def _matches_matrix(job: PlannedJob, matrix: Mapping[str, tuple[str, ...]]) -> bool:
+    """Return whether the job has a requested value for each --matrix key in its matrix."""
+    values = {key.lower(): to_text(value) for key, value in job.matrix.items()}
+    return all(values[key.lower()] in allowed for key, allowed in matrix.items() if key.lower() in values)
+
+
+def _adapt_job(job: PlannedJob, env: Mapping[str, str], checked_out: bool) -> PlannedJob:
+    escaped_env = {name: value.replace("${{", "${{ '${{' }}") for name, value in env.items()}
+    steps = job.steps
+    if checked_out:
+        steps = (Step("__source_tree", Position(0, 0), name="Source tree", uses=CHECKOUT_ACTION), *steps)
+    return replace(job, env={**job.env, **escaped_env}, steps=steps)
+
+
+@contextmanager
+def lock_work_dir(parent_dir: Path) -> Generator[Path]:
+    """Lock the first unused directory under `parent_dir`, and clear leftovers. Raise DiskFailed on a disk error."""
+    with translate_disk_errors(parent_dir):
+        parent_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        work_dir, lock = next(
+            acquired for number in count(1) if (acquired := _try_lock(parent_dir / str(number))) is not None
+        )
+    try:
+        if work_dir.exists():
+            remove_tree(work_dir)
+        yield work_dir
+    finally:
+        if (work_dir / TRASH_DIR).exists():
+            _remove_in_background(work_dir / TRASH_DIR, parent_dir)
+        os.close(lock)
+
+
+def _remove_in_background(directory: Path, parent_dir: Path) -> None:
+    """Delete large workspaces in a detached process, along with those left by interrupted cleanups."""
+    directory.rename(Path(mkdtemp(prefix=f"{TRASH_DIR}-", dir=parent_dir)) / directory.name)
+    null_stdio = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
+    command = [sys.executable, "-I", "-c", _CLEANUP_SCRIPT, *map(str, parent_dir.glob(f"{TRASH_DIR}-*"))]
+    os.posix_spawn(sys.executable, command, os.environ, file_actions=null_stdio, setsid=True)
+
+
+def _try_lock(work_dir: Path) -> tuple[Path, int] | None:
+    lock = os.open(work_dir.with_suffix(".lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        os.close(lock)
+        return None
+    return work_dir, lock

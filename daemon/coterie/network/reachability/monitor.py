@@ -1,0 +1,206 @@
+"""Determines this peer's external addresses and whether peers outside its local networks can dial it."""
+
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+import trio
+from libp2p.network.connection.swarm_connection import SwarmConn
+from libp2p.rcmgr import Direction
+
+from coterie.network.addresses import (
+    CIRCUIT,
+    expand_wildcards,
+    extract_ip,
+    get_local_networks,
+    is_on_local_network,
+    split_multiaddr,
+)
+from coterie.network.connections.links import Link
+from coterie.network.node import Node
+from coterie.network.reachability.autonat import AutoNat, DialBackResults
+from coterie.network.reachability.observed import AddressObservers, Endpoint, Observations
+from coterie.network.reachability.source_port import AddressProber, PortReuseDialer
+from coterie.network.report import NatReport, NatType, Reachable
+from coterie.network.transport.connection import iter_layers
+from coterie_protocols.identity import PeerId
+
+log = structlog.get_logger(__name__)
+
+POLL_INTERVAL_S: Final = 2.0
+SETTLE_S: Final = 1.0
+"""The minimum age of a connection before probing, so that the peer's observed address is known."""
+PROBE_INTERVAL_S: Final = 900.0
+UNREACHABLE_PROBE_INTERVAL_S: Final = 60.0
+"""The probe interval while unreachable. It is short because the user may be setting up port forwarding."""
+RETRY_S: Final = 15.0
+"""The delay before retrying a peer that gave no result. It may have been busy or not have known us yet."""
+OBSERVED_MAX: Final = 3
+CONCURRENT_PROBES_MAX: Final = 3
+
+
+@dataclass(slots=True)
+class _Probe:
+    """A dial-back request: when it was sent, on trio's clock, and the addresses it covered."""
+
+    at: float
+    addresses: tuple[str, ...]
+    has_result: bool = False
+
+
+class ReachabilityMonitor:
+    """Collects observed addresses and requests dial-backs, periodically and whenever the addresses change."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._autonat = AutoNat(node)
+        self._observations = Observations()
+        self._dial_backs = DialBackResults()
+        self._networks = get_local_networks()
+        self._probes: dict[PeerId, _Probe] = {}
+        self.changed = trio.Event()
+        """Set, then replaced, when `reachable` changes."""
+        self.port_reuse_dialer = PortReuseDialer(node.host, node.swarm)
+        node.dialer.dial_direct = self.port_reuse_dialer
+        node.reporters.nat = self._report
+        self._observers = AddressObservers(node.connections, self._is_observer, self._record_observation)
+        self._prober = AddressProber(
+            node.swarm, self.port_reuse_dialer, self._get_unobserved_links, lambda: self._nat != "unknown"
+        )
+
+    @property
+    def reachable(self) -> Reachable:
+        """Whether external peers can dial this one."""
+        return self._dial_backs.get_reachability()
+
+    @property
+    def needs_relay(self) -> bool:
+        """Whether this peer is unreachable, or is behind a NAT and has not been probed yet."""
+        behind_gateway = bool(self._observations.get_endpoints(1)) and self._nat != "open"
+        return self.reachable == "no" or (self.reachable == "unknown" and behind_gateway)
+
+    def get_candidates(self) -> tuple[str, ...]:
+        """Return the candidate external addresses. Observed ones come first, because peers read only the first few."""
+        observed = (endpoint.multiaddr for endpoint in self._observations.get_endpoints(1)[:OBSERVED_MAX])
+        advertised = (text for text in self._node.addresses.get_multiaddrs() if CIRCUIT not in text)
+        return tuple(dict.fromkeys((*observed, *advertised)))
+
+    def _get_probe_addresses(self) -> tuple[str, ...]:
+        """Return the candidates plus the listening ports at the observed IP addresses, for manual port forwarding."""
+        forwarded = (
+            Endpoint(entry.host, port)
+            for entry in self._observations.get_endpoints(1)
+            for port in self._get_listen_ports()
+        )
+        return tuple(dict.fromkeys((*(endpoint.multiaddr for endpoint in forwarded), *self.get_candidates())))
+
+    def is_external(self, link: Link) -> bool:
+        """Return whether `link` is a direct connection to a peer outside the local networks."""
+        return bool(link.host) and not is_on_local_network(link.host, self._networks)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._observers.run)
+            nursery.start_soon(self._prober.run)
+            nursery.start_soon(self._run_probes)
+
+    async def _run_probes(self) -> None:
+        while True:
+            self._check_networks()
+            previous = self.reachable
+            async with trio.open_nursery() as nursery:
+                for link in self._get_due_links()[:CONCURRENT_PROBES_MAX]:
+                    nursery.start_soon(self._probe, link)
+            self._announce()
+            if self.reachable != previous:
+                log.info("reachability changed", reachable=self.reachable)
+                self.changed.set()
+                self.changed = trio.Event()
+            await trio.sleep(POLL_INTERVAL_S)
+
+    def _check_networks(self) -> None:
+        """Discard all observations and results if the local networks have changed."""
+        networks = get_local_networks()
+        if networks != self._networks:
+            self._networks = networks
+            self._observations.clear()
+            self._dial_backs.clear()
+
+    def _get_due_links(self) -> list[Link]:
+        """Return the links to probe, members first. A probe is repeated periodically and after address changes."""
+        now, addresses, node = trio.current_time(), self._get_probe_addresses(), self._node
+        due: list[Link] = []
+        for session in node.connections:
+            link = session.rank_links()[0]
+            is_trusted = node.is_member(link.peer) or link.peer in node.neighbors
+            probe = self._probes.get(link.peer)
+            is_due = (
+                probe is None or probe.addresses != addresses or now >= probe.at + self._get_probe_interval_s(probe)
+            )
+            if is_trusted and is_due and now - link.since >= SETTLE_S and self.is_external(link):
+                due.append(link)
+        self._probes = {peer: entry for peer, entry in self._probes.items() if now < entry.at + PROBE_INTERVAL_S}
+        return sorted(due, key=lambda link: not node.is_member(link.peer))
+
+    def _get_probe_interval_s(self, probe: "_Probe") -> float:
+        if not probe.has_result:
+            return RETRY_S
+        return UNREACHABLE_PROBE_INTERVAL_S if self.reachable == "no" else PROBE_INTERVAL_S
+
+    async def _probe(self, link: Link) -> None:
+        addresses = self._get_probe_addresses()
+        probe = self._probes[link.peer] = _Probe(trio.current_time(), addresses)
+        reached = await self._autonat.request_dial_back(link, addresses)
+        if reached is not None:
+            probe.has_result = True
+            self._dial_backs.record(link.peer, reached, self._node.is_member(link.peer), trio.current_time())
+
+    def _announce(self) -> None:
+        """Advertise the confirmed addresses, and the observed ones unless this peer is known to be unreachable."""
+        may_advertise = self.reachable != "no" and self._nat != "open"
+        observed = (endpoint.multiaddr for endpoint in self._observations.get_endpoints()) if may_advertise else ()
+        confirmed = (
+            address for address in self._dial_backs.get_confirmed_addresses() if address in self._get_probe_addresses()
+        )
+        self._node.addresses.put("observed", (*confirmed, *observed), "observed or confirmed by other peers")
+
+    @property
+    def _nat(self) -> NatType:
+        listen_addresses = expand_wildcards(self._node.host.get_transport_addrs())
+        local_hosts = {split_multiaddr(str(address))[1] for address in listen_addresses}
+        if any(str(extract_ip(address)) in local_hosts for address in self._dial_backs.get_confirmed_addresses()):
+            return "open"
+        return self._observations.classify_nat(local_hosts)
+
+    def _get_listen_ports(self) -> frozenset[int]:
+        return frozenset(int(split_multiaddr(str(address))[3]) for address in self._node.host.get_transport_addrs())
+
+    def _is_observer(self, link: Link) -> bool:
+        """Return whether the peer's observation is valid for others, which requires a dial from the listening port."""
+        is_outbound = link.connection.direction is Direction.OUTBOUND
+        return is_outbound and self.is_external(link) and _get_local_port(link.connection) in self._get_listen_ports()
+
+    def _get_unobserved_links(self) -> list[Link]:
+        """Return the external connections to peers that do not see our listening port on any connection."""
+        link_groups = (session.links for session in self._node.connections)
+        without_observer = (links for links in link_groups if not any(map(self._is_observer, links)))
+        return [link for links in without_observer for link in links if self.is_external(link)]
+
+    def _record_observation(self, link: Link, endpoint: Endpoint) -> None:
+        self._observations.record(link.peer, link.host, endpoint, trio.current_time())
+
+    def _report(self) -> NatReport:
+        endpoints = self._observations.get_endpoints(1)
+        observed = tuple(
+            f"[{entry.host}]:{entry.port}" if ":" in entry.host else f"{entry.host}:{entry.port}" for entry in endpoints
+        )
+        return NatReport(self.reachable, self._nat, len(self._dial_backs), observed)
+
+
+def _get_local_port(connection: SwarmConn) -> int | None:
+    """Return the local port of a TCP connection."""
+    for layer in iter_layers(connection.muxed_conn):
+        if isinstance(layer, trio.SocketStream) and layer.socket.fileno() >= 0:
+            return int(layer.socket.getsockname()[1])
+    return None

@@ -1,0 +1,208 @@
+"""Fetching of blobs from other peers: in the background for replication, or on demand for a task."""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from contextlib import aclosing
+from typing import Final
+
+import structlog
+import trio
+
+from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
+from coterie.ports.blobs import BlobRemoval, Blobs
+from coterie.ports.network import Network, Unreachable
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage, TryLater, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.sync.requests import BlobRequest, encode_request
+
+QUEUED_FETCHES_MAX: Final = 4096
+CONCURRENT_FETCHES_MAX: Final = 4
+STALL_TIMEOUT_S: Final = 120.0
+"""How long a fetch may go without progress. There is no total limit, since large blobs on slow links take long."""
+REJOIN_S_MAX: Final = 10.0
+"""How long to wait for a source that is online but disconnected, for example because its relay failed."""
+CONNECTION_POLL_S: Final = 0.5
+RESUME_DELAYS_S: Final = (0.5, 1.0, 2.0, 4.0)
+"""The delays before resuming an interrupted transfer. Any progress restarts the sequence."""
+WARNING_INTERVAL_S: Final = 600.0
+
+log = structlog.get_logger(__name__)
+
+
+class BlobFetcher:
+    """A fetcher of blobs. `members` lists the peers to query, and `is_alive` is whether a peer is considered online.
+
+    A blob fetched on behalf of a `member` is charged to its quota. Without a `member`, it is for the local user.
+    """
+
+    def __init__(
+        self,
+        blobs: Blobs,
+        network: Network,
+        members: Callable[[], Sequence[PeerId]],
+        is_alive: Callable[[PeerId], bool],
+        quotas: DiskQuotas,
+    ) -> None:
+        self._blobs = blobs
+        self._network = network
+        self._members = members
+        self._is_alive = is_alive
+        self.quotas = quotas
+        self._send_channel, self._receive_channel = trio.open_memory_channel[
+            tuple[Cid, tuple[PeerId, ...], PeerId | None]
+        ](QUEUED_FETCHES_MAX)
+        self._fetching: dict[Cid, trio.Event] = {}
+        self._stall_timeouts: set[trio.CancelScope] = set()
+        self._next_warning_at = float("-inf")
+
+    def prefetch(self, blobs: Sequence[Cid], sources: Sequence[PeerId], member: PeerId | None = None) -> None:
+        """Queue blobs for background fetching. If the queue is full, the new request is dropped.
+
+        Blobs that were evicted from this machine are not fetched again.
+        """
+        for cid in blobs:
+            if not self._blobs.has(cid) and self._blobs.get_removal(cid) is None:
+                try:
+                    self._send_channel.send_nowait((cid, tuple(sources), member))
+                except trio.WouldBlock:
+                    log.warning("blob not replicated: the fetch queue is full", blob=cid)
+
+    async def require(
+        self, blobs: Sequence[Cid], sources: Sequence[PeerId], return_s: float = 0.0, member: PeerId | None = None
+    ) -> None:
+        """Wait until all the blobs are stored locally.
+
+        Wait up to `return_s` seconds for disconnected members, since one that is restarting may have the only copy.
+        Sources that are online always get at least REJOIN_S_MAX to reconnect.
+
+        Raise TryLater if no reachable peer has a blob or the transfer stalls, QuotaExceeded if the member's quota is
+        used up, and UserError on a disk error.
+        """
+        started_at = trio.current_time()
+        with trio.move_on_after(STALL_TIMEOUT_S) as stall_timeout:
+            self._stall_timeouts.add(stall_timeout)
+            try:
+                for cid in blobs:
+                    while not await self._ensure_present(cid, tuple(sources), member):
+                        if not await self._wait_for_reconnect(sources, started_at, return_s):
+                            hint = "try again when more peers are connected"
+                            removal = self._blobs.get_removal(cid)
+                            eviction_detail = (
+                                ""
+                                if removal is None
+                                else f", which was evicted from this machine {format_removal(removal)}"
+                            )
+                            raise TryLater(f"no reachable peer has blob {cid}{eviction_detail}", hint)
+            finally:
+                self._stall_timeouts.remove(stall_timeout)
+        if stall_timeout.cancelled_caught:
+            raise TryLater(
+                f"the blob transfer stalled for {STALL_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
+            )
+
+    async def _wait_for_reconnect(self, sources: Sequence[PeerId], started_at: float, return_s: float) -> bool:
+        """Wait for a disconnected peer to reconnect. Return False on timeout or if there is none to wait for."""
+        disconnected = self._find_disconnected(self._members()) if return_s else set[PeerId]()
+        rejoining = {peer for peer in self._find_disconnected(sources) if self._is_alive(peer)}
+        awaited = disconnected | rejoining
+        deadline = started_at + max(return_s, REJOIN_S_MAX if rejoining else 0.0)
+        while awaited and trio.current_time() < deadline:
+            await trio.sleep(CONNECTION_POLL_S)  # the network has no notification for new connections
+            if awaited & self._network.connected():
+                return True
+        return False
+
+    def _find_disconnected(self, peers: Iterable[PeerId]) -> set[PeerId]:
+        return set(peers) - self._network.connected() - {self._network.peer_id}
+
+    async def run(self) -> None:
+        """Process the background queue until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for _ in range(CONCURRENT_FETCHES_MAX):
+                nursery.start_soon(self._process_queue)
+
+    async def _process_queue(self) -> None:
+        async for cid, sources, member in self._receive_channel.clone():
+            try:
+                if not await self._ensure_present(cid, sources, member):
+                    log.debug("blob not replicated: no reachable peer has it", blob=cid)
+            except QuotaExceeded as error:  # DiskQuotas logs one warning for this
+                log.debug("blob not replicated", blob=cid, reason=error.message)
+            except UserError as error:  # a disk error; the peer can do without the replica
+                if (
+                    trio.current_time() >= self._next_warning_at
+                ):  # a full disk fails every blob, so throttle the warning
+                    log.warning("cannot store replicated blobs", reason=str(error))
+                    self._next_warning_at = trio.current_time() + WARNING_INTERVAL_S
+
+    async def _ensure_present(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
+        """Fetch a blob unless it is present, sharing one transfer among concurrent callers."""
+        while not self._blobs.touch(cid):
+            in_progress = self._fetching.get(cid)
+            if in_progress is None:
+                return await self._fetch_from_any(cid, sources, member)
+            await in_progress.wait()
+        return True
+
+    async def _fetch_from_any(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
+        done = self._fetching[cid] = trio.Event()
+        try:
+            connected = self._network.connected()
+            connected_peers = [peer for peer in dict.fromkeys((*sources, *self._members())) if peer in connected]
+            # In a large coterie, an online peer may need to be dialed first.
+            unconnected_sources = [peer for peer in sources if peer not in connected]
+            for peer in (*connected_peers, *unconnected_sources):
+                if await self._fetch(cid, peer, member):
+                    return True
+            return False
+        finally:
+            del self._fetching[cid]
+            done.set()
+
+    async def _fetch(self, cid: Cid, peer: PeerId, member: PeerId | None) -> bool:
+        try:
+            with self.quotas.open_reservation(member) as reservation:
+                async with aclosing(stream_remote_blob(self._network, peer, cid)) as chunks:
+                    async with aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
+                        await self._blobs.receive(cid, tracked_chunks)
+                reservation.commit(cid)
+        except (Unreachable, BadMessage) as error:
+            log.debug("blob not fetched", blob=cid, peer=peer, reason=str(error))
+            return False
+        return True
+
+    async def _track_progress(
+        self, chunks: AsyncIterator[bytes], reservation: QuotaReservation
+    ) -> AsyncGenerator[bytes]:
+        """Yield the chunks, reserving quota for each and resetting the stall timeouts."""
+        async for chunk in chunks:
+            reservation.add(len(chunk))
+            for stall_timeout in self._stall_timeouts:
+                stall_timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
+            yield chunk
+
+
+def format_removal(removal: BlobRemoval) -> str:
+    """Describe when and why a blob was evicted, for example "on 2026-11-21 after 30 days"."""
+    return f"on {format_rfc3339(removal.at_ms)[:10]} {removal.why}"
+
+
+async def stream_remote_blob(network: Network, peer: PeerId, cid: Cid) -> AsyncGenerator[bytes]:
+    """Yield a blob's chunks from `peer`, resuming interrupted transfers. Raise Unreachable on failure.
+
+    Public relays limit the data per connection, so every large transfer through one is interrupted.
+    """
+    offset, pauses_s = 0, iter(RESUME_DELAYS_S)
+    while True:
+        try:
+            async with network.fetch(peer, encode_request(BlobRequest(cid, offset))) as chunks:
+                async for chunk in chunks:
+                    offset, pauses_s = offset + len(chunk), iter(RESUME_DELAYS_S)
+                    yield chunk
+            return
+        except Unreachable:
+            pause_s = next(pauses_s, None)
+            if pause_s is None or not offset:
+                raise
+            await trio.sleep(pause_s)

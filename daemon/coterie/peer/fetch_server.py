@@ -1,0 +1,92 @@
+"""The handler for members' `fetch` requests: serves blobs, and the logs of attempts that ran on this machine."""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager
+from os import SEEK_END
+from typing import Final, assert_never
+
+import trio
+
+from coterie.formats.lines import resolve_log_offset
+from coterie.ports.blobs import Blobs
+from coterie.ports.network import Serve
+from coterie.ports.tasks import Logs
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage, NotFound
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
+
+CHUNK_BYTES: Final = 64 * 1024
+
+
+FindLogBlob = Callable[[LogRequest], Cid | None]
+
+
+def _find_no_log(request: LogRequest) -> None:
+    """The default lookup, which never finds a log blob."""
+    del request
+
+
+def create_fetch_handler(blobs: Blobs, logs: Logs, find_log: FindLogBlob = _find_no_log) -> Serve:
+    """Return a handler for fetch requests. `find_log` returns the blob of a finished log, whose file may be deleted."""
+
+    @asynccontextmanager
+    async def serve(peer: PeerId, data: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
+        del peer  # every member may read, and the network admits only members
+        request = decode_request_untrusted(data)
+        match request:
+            case BlobRequest():
+                if not blobs.has(request.blob):
+                    raise BadMessage("blob not found")
+                async with aclosing(read_blob(blobs, request.blob, request.offset)) as chunks:
+                    yield chunks
+            case LogRequest():
+                log_blob = find_log(request)
+                is_stored = log_blob is not None and blobs.has(log_blob)
+                log = read_blob(blobs, log_blob, request.offset) if log_blob and is_stored else _read_log(logs, request)
+                async with aclosing(log) as chunks:
+                    yield chunks
+            case _:
+                assert_never(request)
+
+    return serve
+
+
+def create_log_finder(runs: RunQueries) -> FindLogBlob:
+    """Return a function that looks up log blobs in the task results in the clock."""
+
+    def log_of(request: LogRequest) -> Cid | None:
+        run = runs.get(request.run)
+        done = None if run is None else runs.get_result(run, request.task)
+        return None if done is None or done.op.attempt != request.attempt else done.op.log
+
+    return log_of
+
+
+async def _read_log(logs: Logs, request: LogRequest) -> AsyncGenerator[bytes]:
+    log = logs.read(request.run, request.task, request.attempt, request.offset, request.follow)
+    try:
+        async with closing(log):
+            async for chunk in log:
+                yield chunk
+    except NotFound:
+        raise BadMessage("log not found") from None
+
+
+async def read_blob(blobs: Blobs, cid: Cid, offset: int) -> AsyncGenerator[bytes]:
+    """Yield a local blob in chunks, starting at `offset`. A negative offset counts from the end."""
+    async with trio.wrap_file(await trio.to_thread.run_sync(blobs.open_blob, cid)) as file:
+        await file.seek(resolve_log_offset(await file.seek(0, SEEK_END), offset))
+        while chunk := await file.read(CHUNK_BYTES):
+            yield chunk
+
+
+@asynccontextmanager
+async def closing(chunks: AsyncIterator[bytes]) -> AsyncGenerator[AsyncIterator[bytes]]:
+    """Close an unfinished async generator on exit instead of leaving it to the garbage collector."""
+    try:
+        yield chunks
+    finally:
+        if isinstance(chunks, AsyncGenerator):
+            await chunks.aclose()

@@ -1,0 +1,46 @@
+"""Finds the blobs that must be retained: those of unfinished runs, pinned runs and registered workflows."""
+
+from collections.abc import Iterator
+from typing import Final
+
+import trio
+
+from coterie_protocols.clock.ops import RunId, get_referenced_blobs
+from coterie_protocols.encoding import Cid
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
+
+PINNED_RUNS: Final = "kept-runs"
+"""The topic of the notes (replicated key-value entries) that pin runs. The keys are run IDs."""
+RUNS_PER_CHECKPOINT: Final = 200
+"""The number of runs to inspect (in a few milliseconds) before yielding to other tasks."""
+
+
+async def find_required_blobs(replica: Replica) -> set[Cid]:
+    """Return the blobs that must be retained. Blobs used after the scan starts are protected by the grace period."""
+    required = {
+        blob
+        for registration in replica.coterie.registrations.values()
+        for blob in get_referenced_blobs(registration.op)
+    }
+    pinned = replica.coterie.get_notes(PINNED_RUNS)
+    for number, run in enumerate(replica.runs.all):
+        if run.id in pinned or not replica.runs.has_ended(run):
+            required.update(iter_run_blobs(run, replica))
+        if number % RUNS_PER_CHECKPOINT == RUNS_PER_CHECKPOINT - 1:
+            await trio.lowlevel.checkpoint()
+    return required
+
+
+def list_pinned_runs(replica: Replica) -> list[Run]:
+    """Return the pinned runs that are known to this peer."""
+    runs = [replica.runs.get(RunId(id_)) for id_ in replica.coterie.get_notes(PINNED_RUNS)]
+    return [run for run in runs if run is not None]
+
+
+def iter_run_blobs(run: Run, replica: Replica) -> Iterator[Cid]:
+    """Yield a run's plan and source tree, and the logs, artifacts and step records that it has produced so far."""
+    if run.submission is not None:
+        yield from get_referenced_blobs(run.submission.op)
+    for done in replica.runs.get_results(run):
+        yield from get_referenced_blobs(done.op)

@@ -1,0 +1,80 @@
+"""Runs the helpers in `coterie.runner.job_helpers` as job processes, so that they access files with the job's
+privileges.
+"""
+
+import json
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from types import MappingProxyType
+from uuid import uuid4
+
+import trio
+
+from coterie.runner.built_in.action import ActionCall, ActionFailed
+from coterie.runner.files.exchange import UnexpectedFile
+from coterie.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
+from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, SupervisorLost
+from coterie.sandbox.output_reader import OutputListener
+from coterie_protocols.workflow.model import Json
+
+
+async def run_helper(
+    call: ActionCall, task: str, env: Mapping[str, str] = MappingProxyType({}), **request: Json
+) -> dict[str, Json]:
+    """Run a job helper in the workspace, log its output and return its response. Raise ActionFailed on failure.
+
+    The response comes from the job and must be treated as untrusted input.
+    """
+    responses: list[str] = []
+
+    def on_line(line: str) -> None:
+        if line.startswith(RESPONSE_PREFIX):
+            responses.append(line.removeprefix(RESPONSE_PREFIX))
+        else:
+            call.write(line)
+
+    argv = (sys.executable, "-I", "-m", "coterie.runner.job_helpers", task)
+    variables = {**call.variables, **env, REQUEST_VARIABLE: json.dumps(request)}
+    try:
+        exit_status = await call.processes.run(
+            JobCommand(argv, variables, call.workspace.source), OutputListener(on_line, split_policy=call.masker)
+        )
+    except (CannotStart, SupervisorLost) as error:
+        raise ActionFailed(str(error)) from None
+    response = _decode_response(responses[-1]) if responses else None
+    if response is None:
+        raise ActionFailed(f"the job helper process exited without a response: {exit_status}")
+    if "failed" in response:
+        raise ActionFailed(str(response["failed"]))
+    return response
+
+
+def _decode_response(line: str) -> dict[str, Json] | None:
+    with suppress(ValueError):
+        response: Json = json.loads(line)
+        if isinstance(response, dict):
+            return response
+    return None
+
+
+def generate_file_name(kind: str) -> str:
+    """Return a unique name for a file in the exchange directory."""
+    return f"{kind}-{uuid4().hex}"
+
+
+async def copy_to_job(call: ActionCall, file: Path, kind: str) -> str:
+    """Copy a daemon file to the exchange directory and return the copy's path. Raise ActionFailed or DiskFailed."""
+    name = generate_file_name(kind)
+    try:
+        await trio.to_thread.run_sync(call.exchange.copy_in, file, name, trio.from_thread.check_cancelled)
+    except UnexpectedFile as error:
+        raise ActionFailed(str(error)) from None
+    return call.exchange.get_path(name)
+
+
+def get_response_int(response: dict[str, Json], name: str) -> int:
+    """Return an integer field of a helper's response, or 0 if it is missing or not an integer."""
+    value = response.get(name)
+    return value if isinstance(value, int) else 0

@@ -1,0 +1,215 @@
+"""Creates the containers of one job, and pulls images or prepares build contexts for them.
+
+Source: actions/runner, DockerCommandManager.cs.
+"""
+
+import base64
+import json
+import os
+import re
+import shlex
+import stat
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from coterie.runner.containers.engine import Engine, EngineClient, EngineFailed
+from coterie.runner.containers.engines import OWNER_LABEL, ContainerInfo, inspect
+from coterie.runner.containers.rules import ContainerRules, format_port_option
+from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.untrusted_files import remove_tree
+
+_REFERENCE: Final = re.compile(
+    r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII
+)
+"""A valid image reference. Excludes options and local files, which Podman would also accept."""
+_HUB: Final = "docker.io"
+_HUB_KEY: Final = "https://index.docker.io/v1/"
+
+
+CI_VARIABLES: Final[Mapping[str, str]] = {"CI": "true", "GITHUB_ACTIONS": "true"}
+_LINE_BYTES_MAX: Final = 60_000
+"""The maximum line length that Docker accepts in an env file."""
+_ENGINE_VARIABLE_PREFIXES: Final = (
+    *("BUILDAH", "CONTAINER", "DBUS_", "DOCKER", "GO", "HOME", "LD_", "NETAVARK", "NOTIFY_", "PATH", "PODMAN"),
+    *("REGISTRY_", "SSL_", "STORAGE_", "TMPDIR", "XDG_", "_"),
+)
+"""Prefixes of variables that would let a workflow control the engine's client, which runs on the host."""
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerFactory:
+    """Creates containers subject to `rules`. `images` records the images that were used."""
+
+    client: EngineClient
+    rules: ContainerRules
+    write: Callable[[str], None]
+    images: list[str] = field(default_factory=list[str])
+
+    async def start(
+        self, spec: ContainerSpec, options: Sequence[str], env: Mapping[str, str], arguments: Sequence[str] = ()
+    ) -> ContainerInfo:
+        """Start a container and return its details. Raise JobStepFailed on failure.
+
+        `options` and `env` come from the runner, not from the workflow.
+        """
+        rules, client = self.rules, self.client
+        workflow_options = rules.parse_options(spec.options)
+        image = await self.ensure_image(spec)
+        env_options, client_env = build_env_options({**CI_VARIABLES, **spec.env, **env}, client.allocate_path("env"))
+        id_file = client.allocate_path("id")
+        await client.run_checked(
+            *("create", *options),
+            *(word for port in spec.ports for word in ("--publish", format_port_option(port))),
+            *(word for volume in spec.volumes for word in ("--volume", rules.resolve_volume(volume))),
+            *(*workflow_options, *env_options, *self.build_enforced_options(workflow_options)),
+            *("--cidfile", str(id_file), image, *arguments),
+            env=client_env,
+        )
+        id_ = id_file.read_text().strip()
+        await client.run_checked("start", id_)
+        try:
+            return await inspect(client.engine, id_)
+        except EngineFailed as error:
+            raise JobStepFailed(f"{client.engine}: {error}") from None
+
+    def build_enforced_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
+        """Return the options for every container of the job. They go last, so that no other option can override
+        them.
+        """
+        return [*self.rules.build_enforced_options(workflow_options), "--label", f"{OWNER_LABEL}={self.rules.owner}"]
+
+    async def ensure_image(self, spec: ContainerSpec) -> str:
+        """Pull the image if necessary and return its local name. Raise JobStepFailed on failure."""
+        engine, image = self.client.engine, validate_image_name(spec.image)
+        if not await has_image(engine, image):
+            image = qualify_image_name(image)
+            if not await has_image(engine, image):
+                await self._pull(spec)
+        self.images.append(image)
+        return image
+
+    async def _pull(self, spec: ContainerSpec) -> None:
+        directory = self.client.allocate_path("pull")
+        directory.mkdir(mode=0o700)
+        try:
+            exit_status = await self.client.run(
+                *build_pull_command(self.client.engine, spec, directory), listener=self.write
+            )
+        finally:
+            remove_tree(directory)  # it contains the registry credentials
+        if not exit_status.ok:
+            raise JobStepFailed(f"image {spec.image} is not available locally and cannot be pulled")
+
+
+def split_command(text: str) -> list[str]:
+    """Split a command line into arguments. Raise JobStepFailed if it is malformed."""
+    try:
+        return shlex.split(text)
+    except ValueError as error:
+        raise JobStepFailed(f"cannot parse the command {text!r}: {error}") from None
+
+
+def build_env_options(env: Mapping[str, str], file: Path) -> tuple[list[str], dict[str, str]]:
+    """Return the options that pass `env` to a container, and the variables to set for the engine's client.
+
+    Single-line variables are written to `file`; multi-line variables are passed through the client's environment. Raise
+    JobStepFailed for a multi-line variable that would affect the client itself.
+    """
+    lines, client_env = list[str](), dict[str, str]()
+    for name, value in env.items():
+        if _fits_env_file(name, value):
+            lines.append(f"{name}={value}\n")
+        elif name.upper().startswith(_ENGINE_VARIABLE_PREFIXES):
+            raise JobStepFailed(f"cannot pass the variable {name} to a container: its value has multiple lines")
+        else:
+            client_env[name] = value
+    file.touch(0o600)
+    file.write_text("".join(lines), encoding="utf-8")
+    return ["--env-file", str(file), *(word for name in client_env for word in ("--env", name))], client_env
+
+
+def _fits_env_file(name: str, value: str) -> bool:
+    return (
+        not name.startswith("#")
+        and not any(character.isspace() for character in name)
+        and "\n" not in value
+        and "\r" not in value
+        and len(value.encode("utf-8", "replace")) < _LINE_BYTES_MAX
+    )
+
+
+def validate_image_name(image: str) -> str:
+    """Return `image` unchanged. Raise JobStepFailed if it is not a valid image name."""
+    if not _REFERENCE.fullmatch(image) or image.startswith("-"):
+        raise JobStepFailed(f"invalid container image name '{image}'")
+    return image
+
+
+def qualify_image_name(image: str) -> str:
+    """Return the image name with its registry, which defaults to Docker Hub."""
+    registry, slash, _ = image.partition("/")
+    if slash and (registry == "localhost" or "." in registry or ":" in registry):
+        return image
+    return f"{_HUB}/{image}" if slash else f"{_HUB}/library/{image}"
+
+
+async def has_image(engine: Engine, image: str) -> bool:
+    try:
+        await engine.query("image", "inspect", image)
+    except EngineFailed:
+        return False
+    return True
+
+
+def build_pull_command(engine: Engine, spec: ContainerSpec, directory: Path) -> list[str]:
+    """Return the arguments that pull an image.
+
+    Credentials are written to a file in `directory`, which the caller removes after the pull.
+    """
+    name = qualify_image_name(spec.image)
+    if not spec.username:
+        return ["pull", name]
+    registry = name.partition("/")[0]
+    secret = base64.b64encode(f"{spec.username}:{spec.password}".encode()).decode()
+    config = {"auths": {_HUB_KEY if registry == _HUB else registry: {"auth": secret}}}
+    file = directory / "config.json"
+    file.touch(0o600)
+    file.write_text(json.dumps(config), encoding="utf-8")
+    if engine.is_podman:
+        return ["pull", "--authfile", str(file), name]
+    return ["--config", str(directory), "pull", name]
+
+
+def copy_context(source: Path, root: Path, dest: Path) -> None:
+    """Copy a build context to `dest`, where steps cannot replace its files.
+
+    The engine reads the context with the daemon's privileges, so no symlink may lead it to files that the job cannot
+    see. Raise JobStepFailed if `source` is outside `root`, which must be a resolved path.
+    """
+    try:
+        source_fd = os.open(source, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    except OSError as error:
+        raise JobStepFailed(f"{source}: {error.strerror}") from None
+    try:
+        if not Path(os.readlink(f"/proc/self/fd/{source_fd}")).is_relative_to(root):
+            raise JobStepFailed(f"{source} is outside the job's directories")
+        dest.mkdir(mode=0o700, parents=True)
+        for path, directories, files, dir_fd in os.fwalk(".", dir_fd=source_fd):
+            for name in directories + files:
+                _link_entry(dir_fd, name, dest / path / name)
+    finally:
+        os.close(source_fd)
+
+
+def _link_entry(dir_fd: int, name: str, dest: Path) -> None:
+    """Hard-link a regular file, or recreate a directory or symlink, at `dest`. Skip other file types."""
+    mode = os.stat(name, dir_fd=dir_fd, follow_symlinks=False).st_mode
+    if stat.S_ISDIR(mode):
+        dest.mkdir(mode=stat.S_IMODE(mode) | 0o700)
+    elif stat.S_ISLNK(mode):
+        dest.symlink_to(os.readlink(name, dir_fd=dir_fd))
+    elif stat.S_ISREG(mode):
+        os.link(name, dest, src_dir_fd=dir_fd, follow_symlinks=False)

@@ -1,0 +1,275 @@
+"""Emulates `sudo`, `apt-get` and `apt` in steps. GitHub's runners give steps root access, but this machine is shared.
+
+If the job has a writable overlay mount of the host, the commands work as usual. An unprivileged job becomes root in a
+user namespace, which has further users if the host user has subordinate IDs. Without an overlay, `sudo` runs the
+command as the job's user, who owns all of the job's files, and `apt-get install` only checks that the packages are
+installed.
+
+This script is started by path and may use only the standard library.
+"""
+
+import ctypes
+import os
+import pwd
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from typing import NoReturn
+
+COMMANDS = ("sudo", "apt-get", "apt")
+_SUDO_VALUE_OPTIONS = frozenset("CDRTUghprtu")
+_SUDO_LONG_OPTIONS = {"--user": "u", "--group": "g", "--chdir": "D", "--host": "h", "--prompt": "p"}
+_APT_VALUE_OPTIONS = ("-o", "-c", "-t", "-a", "--option", "--config-file", "--target-release", "--host-architecture")
+_APT_MAINTENANCE_COMMANDS = ("update", "upgrade", "dist-upgrade", "full-upgrade", "autoremove", "autoclean", "clean")
+_APT_DEFAULT_OPTIONS = ("-o", "APT::Get::Assume-Yes=true", "-o", "APT::Sandbox::User=root")
+"""Assume yes, as on GitHub, and download as root, because the namespace has no `_apt` user."""
+_CLONE_NEWUSER = 0x10000000
+_ROOT_NAMESPACE = "/dev/coterie-root"
+"""The user namespace with subordinate IDs, if there is one: see `coterie.sandbox.processes.users`."""
+_OWNERSHIP_COMMANDS = ("chown", "chgrp")
+"""Commands whose arguments may name users that are not mapped in the root namespace."""
+_BIN_DIR = "/usr/bin"
+_APT_INDEX_TRIGGERS = ("/var/lib/man-db/auto-update", "/etc/apt/apt.conf.d/50appstream")
+"""Files that make apt index man pages and AppStream data.
+
+Jobs need neither, and the indexers print errors about host files that they do not own.
+"""
+_OVERLAY_HINT = "run the job in a `container`, or use the isolation level `bwrap` (see `coterie doctor`)"
+_SUBUID_HINT = "run the job in a `container`, or give its user subordinate IDs (`apt install uidmap`; see subuid(5))"
+_DPKG_FORMAT = "${Package}\t${db:Status-Status}\t${Provides}\n"
+
+
+def main() -> None:
+    """Emulate the command that the first argument names."""
+    name, arguments = sys.argv[1], sys.argv[2:]
+    sys.exit(_run_sudo(arguments) if name == "sudo" else _run_apt(name, arguments))
+
+
+def _run_sudo(arguments: list[str]) -> int:
+    options, command = parse_sudo_arguments(arguments)
+    while command and command[0].partition("=")[1] and command[0].partition("=")[0].isidentifier():
+        name, _, value = command.pop(0).partition("=")
+        os.environ[name] = value
+    if options.keys() & {"s", "i"}:
+        command = ["/bin/sh", *(["-c", " ".join(command)] if command else [])]
+    if not command:
+        return 0
+    if "D" in options:
+        os.chdir(options["D"])
+    user = options.get("u", "root")
+    if user not in ("root", "#0", str(os.geteuid()), _get_user_name()):
+        if os.geteuid() != 0 and not _has_subordinate_ids():
+            return _report_error("sudo", f"jobs cannot run as user {user} on this machine; {_SUBUID_HINT}")
+        _become_root()
+        _switch_user(user)
+        _exec(command)
+    if command[0] in COMMANDS:
+        return _run_apt(command[0], command[1:])
+    if not may_change_machine():
+        code = _run(command)
+        if code:  # the failure may be unrelated or expected, so this is not an annotation
+            print(
+                f"sudo {command[0]}: jobs do not have root privileges on this machine; {_OVERLAY_HINT}", file=sys.stderr
+            )
+        return code
+    if (
+        command[0] in _OWNERSHIP_COMMANDS
+        and subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode == 0
+    ):
+        return 0
+    _become_root()
+    return _exec(command)
+
+
+def parse_sudo_arguments(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
+    """Return sudo's options, keyed by their short names, and the command to run."""
+    options: dict[str, str] = {}
+    remaining = list(arguments)
+    while remaining and remaining[0].startswith("-") and remaining[0] != "-":
+        option = remaining.pop(0)
+        if option == "--":
+            break
+        if option.startswith("--"):
+            name, equals, value = option.partition("=")
+            if name in _SUDO_LONG_OPTIONS:
+                options[_SUDO_LONG_OPTIONS[name]] = value if equals or not remaining else remaining.pop(0)
+            continue
+        for value_start, letter in enumerate(option[1:], 2):
+            options[letter] = ""
+            if letter in _SUDO_VALUE_OPTIONS:
+                options[letter] = option[value_start:] or (remaining.pop(0) if remaining else "")
+                break
+    return options, remaining
+
+
+def _get_user_name() -> str:
+    try:
+        return pwd.getpwuid(os.geteuid()).pw_name
+    except KeyError:
+        return ""
+
+
+def _switch_user(user: str) -> None:
+    try:
+        entry = pwd.getpwuid(int(user[1:])) if user.startswith("#") else pwd.getpwnam(user)
+    except KeyError:
+        sys.exit(_report_error("sudo", f"unknown user {user}"))
+    try:
+        os.initgroups(entry.pw_name, entry.pw_gid)
+        os.setgid(entry.pw_gid)
+        os.setuid(entry.pw_uid)
+    except OSError:  # the namespace maps only root
+        sys.exit(_report_error("sudo", f"jobs cannot run as user {user} on this machine; {_SUBUID_HINT}"))
+    os.environ.update(HOME=entry.pw_dir, USER=entry.pw_name, LOGNAME=entry.pw_name)
+
+
+def _run_apt(name: str, arguments: list[str]) -> int:
+    if not may_change_machine():
+        return _emulate_apt(name, arguments)
+    os.environ.setdefault("DEBIAN_FRONTEND", "noninteractive")
+    command = [f"{_BIN_DIR}/{name}", *_APT_DEFAULT_OPTIONS, *arguments]
+    if os.stat(command[0]).st_uid == os.geteuid():
+        _exec(command)  # this is the real owner of the system files, not just root in a namespace
+    for package in parse_replaced_packages(_capture_output(f"{_BIN_DIR}/apt-get", "--simulate", *arguments)):
+        _take_ownership(_capture_output("dpkg-query", "--listfiles", package).splitlines())
+    _become_root()
+    for file in _APT_INDEX_TRIGGERS:
+        with suppress(OSError):
+            os.unlink(file)
+    code = _run(command)
+    if (
+        code and not _has_subordinate_ids() and _capture_output("dpkg", "--audit")
+    ):  # some packages are only partially installed
+        reason = "packages that create users, such as servers, cannot be installed on this machine"
+        _report_error(name, f"{reason}; run the server as one of the job's `services`, or {_SUBUID_HINT}")
+    return code
+
+
+def _emulate_apt(name: str, arguments: list[str]) -> int:
+    """Emulate apt without changing the machine. `install` succeeds if the packages are already installed."""
+    operands = strip_apt_options(arguments)
+    if not operands or operands[0] not in ("install", *_APT_MAINTENANCE_COMMANDS):
+        _exec([f"{_BIN_DIR}/{name}", *arguments])
+    if operands[0] != "install":
+        print(f"{name} {operands[0]}: skipped, because jobs cannot change this machine's packages")
+        return 0
+    missing = find_missing_packages(operands[1:], _list_installed())
+    if missing:
+        packages = " ".join(missing)
+        reason = f"{packages} not installed, and jobs cannot install packages on this machine"
+        return _report_error(name, f"{reason}; run `sudo apt-get install {packages}` yourself, {_OVERLAY_HINT}", 100)
+    print(f"{name} install: already installed: {' '.join(operands[1:])}")
+    return 0
+
+
+def may_change_machine() -> bool:
+    """Return whether system directories are writable. In a sandbox, this requires a per-job overlay mount."""
+    try:
+        with tempfile.TemporaryFile(dir="/usr"):
+            return True
+    except OSError:
+        return False
+
+
+def parse_replaced_packages(simulation: str) -> list[str]:
+    """Return the packages that apt would replace or remove, according to the output of `--simulate`."""
+    return re.findall(r"^(?:Inst|Remv) (\S+) \[", simulation, re.MULTILINE)
+
+
+def _take_ownership(files: list[str]) -> None:
+    """Replace files with copies that the job's user owns, because dpkg cannot replace another user's files."""
+    for path in files:
+        is_link = os.path.islink(path)
+        if (is_link or os.path.isfile(path)) and os.lstat(path).st_uid != os.geteuid():
+            shutil.copy2(path, copy := f"{path}.of-the-job", follow_symlinks=False)
+            os.replace(copy, path)
+
+
+def _capture_output(*command: str) -> str:
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+
+def _has_subordinate_ids() -> bool:
+    """Return whether the job can switch to other users."""
+    return os.path.exists(_ROOT_NAMESPACE)
+
+
+def _become_root() -> None:
+    """Become UID 0, which package managers check for, in a user namespace that may have no other users."""
+    user, group = os.geteuid(), os.getegid()
+    if user == 0:
+        return
+    libc = ctypes.CDLL(None, use_errno=True)
+    if _has_subordinate_ids():
+        with open(_ROOT_NAMESPACE) as namespace:
+            if libc.setns(namespace.fileno(), _CLONE_NEWUSER) == 0:
+                return
+    if libc.unshare(_CLONE_NEWUSER) != 0:
+        return  # the command will report the missing privileges
+    for name, text in (("setgroups", "deny"), ("uid_map", f"0 {user} 1"), ("gid_map", f"0 {group} 1")):
+        with open(f"/proc/self/{name}", "w") as file:
+            file.write(text)
+
+
+def strip_apt_options(arguments: list[str]) -> list[str]:
+    """Return the apt subcommand and package names, without options."""
+    operands: list[str] = []
+    remaining = iter(arguments)
+    for argument in remaining:
+        if argument in _APT_VALUE_OPTIONS:
+            next(remaining, None)
+        elif not argument.startswith("-"):
+            operands.append(argument)
+    return operands
+
+
+def find_missing_packages(requested: list[str], installed: set[str]) -> list[str]:
+    """Return the packages in `requested` (in apt syntax) that are not installed. Package files are always included."""
+    return [
+        package for package in requested if package.partition("=")[0].partition(":")[0].split("/")[0] not in installed
+    ]
+
+
+def _list_installed() -> set[str]:
+    """Return the names of the installed packages and of the virtual packages that they provide."""
+    try:
+        listing = subprocess.run(("dpkg-query", "-W", "-f", _DPKG_FORMAT), capture_output=True, text=True, check=False)
+    except FileNotFoundError:
+        return set()
+    names: set[str] = set()
+    for line in listing.stdout.splitlines():
+        package, status, provides = line.split("\t")
+        if status == "installed":
+            names |= {package, *(provided.split()[0] for provided in provides.split(",") if provided.strip())}
+    return names
+
+
+def _report_error(name: str, reason: str, code: int = 1) -> int:
+    """Print an error annotation and return `code`."""
+    print(f"::error::{name}: {reason}", file=sys.stderr, flush=True)
+    return code
+
+
+def _run(command: list[str]) -> int:
+    try:
+        code = subprocess.run(command, check=False).returncode
+    except OSError as error:
+        print(f"sudo: {command[0]}: {error.strerror}", file=sys.stderr)
+        return 127 if isinstance(error, FileNotFoundError) else 126
+    return code if code >= 0 else 128 - code
+
+
+def _exec(command: list[str]) -> NoReturn:
+    """Replace this process with `command`."""
+    try:
+        os.execvp(command[0], command)
+    except OSError as error:
+        print(f"{command[0]}: {error.strerror}", file=sys.stderr)
+        sys.exit(127)
+
+
+if __name__ == "__main__":
+    main()

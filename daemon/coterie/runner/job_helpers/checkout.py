@@ -1,0 +1,291 @@
+"""Checks out a repository into the workspace, either from the submitted tar file or from its URL.
+
+Source: actions/checkout, src/{git-source-provider,ref-helper,git-directory-helper}.ts.
+"""
+
+import os
+import re
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import Any, Final
+
+from coterie.runner.job_helpers import log_line
+from coterie.runner.job_helpers.git_program import Git, configure_ssh_key, configure_token, remove_token, to_ssh_url
+from coterie.runner.job_helpers.submitted_source import (
+    check_out_submodules,
+    compute_depth_to_remote,
+    create_origin,
+    import_pack,
+    import_refs,
+    init,
+    select_fetched_refs,
+    to_tracking_ref,
+    update_submodules,
+    write_files,
+)
+from coterie.source.extraction import unpack_history, unpack_source
+from coterie.source.history import COTERIE_REFS, FILES, LFS_PATHSPEC, REMOTE, HistoryFacts, read_facts
+from coterie_protocols.errors import BadMessage, UserError
+
+_COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")
+
+
+@dataclass(frozen=True, slots=True)
+class _CheckoutOptions:
+    """The Git-related inputs of the action. A `depth` of 0 means the full history of all branches and tags."""
+
+    ref: str
+    depth: int
+    tags: bool
+    clean: bool
+    submodules: str
+    lfs: bool
+    sparse: list[str]
+    cone: bool
+    safe: bool
+    persist: bool
+    filter: str
+    ssh_user: str
+    ssh_hosts: str
+    ssh_strict: bool
+
+
+def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[str, str]:
+    """Check out into `directory` and return the `commit`. Raise UserError on failure.
+
+    `archive` holds the submitted tree or a locally mirrored repository. If it is empty, `url` is fetched instead.
+    """
+    options, dest = _CheckoutOptions(**inputs), Path(directory)
+    if archive:
+        return {"commit": _check_out_archive(Path(archive), dest, options)}
+    if shutil.which("git") is None:
+        raise UserError("git is not installed")
+    return {"commit": _check_out_remote(dest, url, options)}
+
+
+def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> str:
+    staging_dir = archive.with_name(f"{archive.name}.git")
+    staging_dir.mkdir()
+    try:
+        facts = _read_history(archive, staging_dir)
+        if facts is not None and facts.commit:
+            return _check_out_submitted(archive, dest, staging_dir / "pack", facts, options)
+        _prepare_directory(dest, options.clean)
+        if facts is not None:
+            log_line("The submitted repository has no commits yet, so all of its files are untracked.")
+            _init(dest, "", facts.origin, options).run("symbolic-ref", "HEAD", facts.ref)
+        log_line(f"Unpacked {unpack_source(archive, dest)} files into {dest}")
+        return ""
+    except BadMessage as error:
+        raise UserError(str(error)) from None
+    finally:
+        shutil.rmtree(staging_dir)
+        archive.unlink()
+
+
+def _read_history(archive: Path, staging_dir: Path) -> HistoryFacts | None:
+    unpack_history(archive, staging_dir)
+    if not (staging_dir / "facts").exists():
+        log_line("The submitted source is not a Git repository, so the workspace has no Git history.")
+        return None
+    if shutil.which("git") is None:
+        log_line("##[warning]git is not installed, so the workspace has no Git history")
+        return None
+    return read_facts((staging_dir / "facts").read_bytes())
+
+
+def _prepare_directory(dest: Path, clean: bool) -> None:
+    """Create or empty `dest`. Without `clean`, remove only its `.git`; other files are overwritten later."""
+    if dest.is_symlink() or dest.is_file():
+        dest.unlink()
+    dest.mkdir(parents=True, exist_ok=True)
+    leftovers = list(dest.iterdir()) if clean else [dest / ".git"] if (dest / ".git").exists() else []
+    if leftovers:
+        log_line(f"Deleting the contents of '{dest}'")
+    for path in leftovers:
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+
+
+def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFacts, options: _CheckoutOptions) -> str:
+    if options.depth != 1 and facts.commit in facts.shallow:
+        log_line(
+            "##[warning]Only the latest commit was submitted, because the workflow file does not set `fetch-depth`"
+        )
+    _prepare_directory(dest, options.clean)
+    git = _init(dest, facts.commit, facts.origin, options)
+    import_pack(git, pack, facts.shallow)
+    ref, commit = _resolve_target(git, facts, options.ref)
+    refs = {name.removeprefix(COTERIE_REFS): id_ for name, id_ in facts.refs.items() if name.startswith(COTERIE_REFS)}
+    depth = max(options.depth, compute_depth_to_remote(git, commit, refs)) if options.depth else 0
+    import_refs(
+        git, commit, select_fetched_refs(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth
+    )
+    if REMOTE in refs and not facts.origin:
+        create_origin(git, facts.refs)
+    if commit != facts.commit:
+        _switch(git, ref, commit, options)
+        return _finish(git, options)
+    _point_head(git, ref, commit)
+    if FILES in refs:
+        write_files(git, refs[FILES])
+        missing = check_out_submodules(git, refs, facts.shallow, options.depth, options.submodules)
+        if missing and options.submodules:
+            update_submodules(git, missing, options.depth, options.submodules)
+        if options.lfs:
+            lfs_files = {*git.run("ls-files", "-z", LFS_PATHSPEC).split("\0")}
+            unpack_source(archive, dest, only=lfs_files)
+    else:  # releases before 2027 submitted the files separately from the Git objects
+        unpack_source(archive, dest)
+        git.run("reset", "--quiet")
+        _empty_submodules(git, options)
+    if options.sparse:
+        _make_sparse(git, options)
+    return _finish(git, options)
+
+
+def _resolve_target(git: Git, facts: HistoryFacts, requested: str) -> tuple[str, str]:
+    """Return the full ref name (empty for a bare commit) and the commit to check out."""
+    if not requested:
+        return facts.ref, facts.commit
+    if _COMMIT.fullmatch(requested):
+        if not git.query("rev-parse", "--verify", "--quiet", f"{requested}^{{commit}}"):
+            raise UserError(f"commit {requested} was not submitted with the run")
+        return "", requested.lower()
+    names = [requested] if requested.startswith("refs/") else [f"refs/heads/{requested}", f"refs/tags/{requested}"]
+    for name in names:
+        if name == facts.ref:
+            return name, facts.commit
+        if name in facts.refs:
+            return name, git.run("rev-parse", f"{facts.refs[name]}^{{commit}}").strip()
+    raise UserError(f"A branch or tag with the name '{requested}' could not be found")
+
+
+def _init(dest: Path, commit: str, origin: str, options: _CheckoutOptions) -> Git:
+    git = Git(dest)
+    if options.safe:
+        git.run("config", "--global", "--add", "safe.directory", str(dest))
+    init(git, commit)
+    if origin:
+        git.run("remote", "add", "origin", to_ssh_url(origin, options.ssh_user))
+        configure_ssh_key(git, options.ssh_hosts, options.ssh_strict, options.persist)
+        configure_token(git, origin)
+        if os.path.isabs(origin) and options.persist and not _is_writable(origin):
+            log_line(f"Steps cannot push to origin ({origin}): the host is read-only unless you use --isolation host")
+    return git
+
+
+def _is_writable(directory: str) -> bool:
+    try:
+        with TemporaryFile(dir=directory):
+            return True
+    except OSError:
+        return False
+
+
+def _fetch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
+    """Fetch as actions/checkout does: all branches and tags, or one commit with `depth` commits of history."""
+    specs = ["+refs/tags/*:refs/tags/*"] if options.tags or not options.depth else []
+    if not options.depth:
+        specs.append("+refs/heads/*:refs/remotes/origin/*")
+    if ref.startswith("refs/heads/"):
+        specs += [f"+{commit}:{to_tracking_ref(ref)}"] if options.depth else []
+    elif ref.startswith("refs/tags/") and options.depth and not options.tags:
+        specs.append(f"+{ref}:{ref}")
+    elif ref.startswith("refs/pull/"):
+        specs.append(f"+{commit}:{to_tracking_ref(ref)}")
+    elif not ref:
+        specs.append(commit)
+    limit_options = [f"--depth={options.depth}"] if options.depth else []
+    limit_options += [f"--filter={options.filter}"] if options.filter else []
+    git.run(
+        "fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--update-shallow", *limit_options, "origin", *specs
+    )
+    (git.directory / ".git" / "FETCH_HEAD").unlink(missing_ok=True)
+
+
+def _point_head(git: Git, ref: str, commit: str) -> None:
+    """Point HEAD at the branch and make it track the remote. For other refs, detach HEAD at the commit."""
+    if not ref.startswith("refs/heads/"):
+        git.run("update-ref", "--no-deref", "HEAD", commit)
+        return
+    git.run("symbolic-ref", "HEAD", ref)
+    git.run("update-ref", ref, commit)
+    if git.query("config", "--get", "remote.origin.url"):
+        branch = ref.removeprefix("refs/heads/")
+        git.run("config", f"branch.{branch}.remote", "origin")
+        git.run("config", f"branch.{branch}.merge", ref)
+
+
+def _switch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
+    """Check out the files of `commit`."""
+    if options.lfs:
+        git.run("lfs", "install", "--local")
+    _point_head(git, ref, commit)
+    if options.sparse:
+        _make_sparse(git, options)
+    git.run("reset", "--quiet", "--hard")
+    if options.submodules:
+        update_submodules(git, (), options.depth, options.submodules)
+
+
+def _make_sparse(git: Git, options: _CheckoutOptions) -> None:
+    git.run("sparse-checkout", "set", "--cone" if options.cone else "--no-cone", *options.sparse)
+
+
+def _empty_submodules(git: Git, options: _CheckoutOptions) -> None:
+    """Empty the submodule directories of the submitted tree unless submodules were requested."""
+    if options.submodules:
+        return
+    for entry in git.run("ls-files", "--stage", "-z").split("\0"):
+        if entry.startswith("160000 "):
+            directory = git.directory / entry.partition("\t")[2]
+            shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir(parents=True)
+
+
+def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
+    _prepare_directory(dest, options.clean)
+    git = _init(dest, "", url, options)
+    ref, commit = _resolve_remote_ref(git, options.ref)
+    _fetch(git, ref, commit, options)
+    _switch(git, ref, commit, options)
+    return _finish(git, options)
+
+
+def _resolve_remote_ref(git: Git, requested: str) -> tuple[str, str]:
+    """Return the full name and the commit of a remote ref, which defaults to the remote's HEAD."""
+    if _COMMIT.fullmatch(requested):
+        return "", requested.lower()
+    if not requested:
+        lines = git.run("ls-remote", "--symref", "origin", "HEAD").splitlines()
+        requested = next((line.split()[1] for line in lines if line.startswith("ref:")), "")
+    names = [requested] if requested.startswith("refs/") else [f"refs/heads/{requested}", f"refs/tags/{requested}"]
+    ref_lines = git.run("ls-remote", "origin", *names, *(f"{name}^{{}}" for name in names)).splitlines()
+    commits = {name: id_ for id_, name in (line.split("\t", 1) for line in ref_lines)}
+    for name in names:
+        if name in commits:
+            return name, commits.get(f"{name}^{{}}", commits[name])
+    raise UserError(f"A branch or tag with the name '{requested}' could not be found")
+
+
+def _finish(git: Git, options: _CheckoutOptions) -> str:
+    url = git.query("config", "--get", "remote.origin.url")
+    if url and not options.persist:
+        remove_token(git, url)
+    if options.lfs:
+        _fetch_large_files(git)
+    commit = git.run("rev-parse", "HEAD").strip()
+    log_line(f"HEAD is now at {git.run('log', '-1', '--format=%h %s').strip()}")
+    return commit
+
+
+def _fetch_large_files(git: Git) -> None:
+    """Download the Git LFS files for which the tree has only pointers."""
+    git.run("lfs", "install", "--local")
+    if any(" - " in line for line in git.run("lfs", "ls-files").splitlines()):  # `-` marks a pointer, `*` the content
+        git.run("lfs", "pull")

@@ -1,0 +1,101 @@
+"""Runs `git` non-interactively, with the job's configuration and the credentials of a checkout.
+
+Source: actions/checkout, src/{git-auth-helper,url-helper}.ts; docs.github.com, "GitHub's SSH key fingerprints".
+"""
+
+import base64
+import os
+import shlex
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+from uuid import uuid4
+
+from coterie_protocols.errors import UserError
+
+_NO_PROMPT_ENV = {"GIT_TERMINAL_PROMPT": "0", "GCM_INTERACTIVE": "Never", "GIT_ASKPASS": "true", "SSH_ASKPASS": "true"}
+
+
+@dataclass(frozen=True, slots=True)
+class Git:
+    """Runs Git commands in a directory."""
+
+    directory: Path
+
+    def run(self, *arguments: str, stdin: str = "") -> str:
+        """Run git and return its output. Raise UserError with git's error message on failure."""
+        command = ["git", "-C", str(self.directory), *arguments]
+        env = {**os.environ, **_NO_PROMPT_ENV}
+        process = subprocess.run(command, input=os.fsencode(stdin), capture_output=True, env=env, check=False)
+        if process.returncode != 0:
+            message = os.fsdecode(process.stderr).strip() or f"exit code {process.returncode}"
+            raise UserError(f"git {arguments[0]} failed: {message}")
+        return os.fsdecode(process.stdout)
+
+    def query(self, *arguments: str) -> str:
+        """Return the first line of git's output, or "" if the command fails."""
+        try:
+            return self.run(*arguments).partition("\n")[0]
+        except UserError:
+            return ""
+
+
+TOKEN_VARIABLE: Final = "COTERIE_CHECKOUT_TOKEN"
+_HEADER_PLACEHOLDER: Final = "AUTHORIZATION: basic ***"
+KEY_VARIABLE: Final = "COTERIE_CHECKOUT_SSH_KEY"
+GITHUB_HOST_KEY: Final = "github.com ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+
+
+def to_ssh_url(url: str, user: str) -> str:
+    """Return the repository's SSH URL if an SSH key was supplied, otherwise `url`."""
+    parts = urlsplit(url)
+    if not os.environ.get(KEY_VARIABLE) or parts.scheme not in ("http", "https"):
+        return url
+    return f"{user}@{parts.hostname}:{parts.path.strip('/').removesuffix('.git')}.git"
+
+
+def configure_ssh_key(git: Git, hosts: str, strict: bool, persist: bool) -> None:
+    """Configure git to use the SSH key, if any, and with `persist` also in later steps.
+
+    `hosts` holds additional known_hosts lines.
+    """
+    key = os.environ.pop(KEY_VARIABLE, "")
+    if not key:
+        return
+    key_file = Path(os.environ["RUNNER_TEMP"]) / uuid4().hex
+    with open(os.open(key_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+        file.write(key.strip() + "\n")
+    hosts_file = key_file.with_name(f"{key_file.name}_known_hosts")
+    hosts_file.write_text(f"{hosts}\n{GITHUB_HOST_KEY}\n")
+    checks = ("-o", "StrictHostKeyChecking=yes", "-o", "CheckHostIP=no") if strict else ()
+    command = shlex.join(("ssh", "-i", str(key_file), *checks, "-o", f"UserKnownHostsFile={hosts_file}"))
+    os.environ["GIT_SSH_COMMAND"] = command
+    if persist:
+        git.run("config", "core.sshCommand", command)
+
+
+def configure_token(git: Git, url: str) -> None:
+    """Configure git to send the token only to the repository's server.
+
+    Command lines are visible to all users, so git receives a placeholder that is then replaced in the config file.
+    """
+    token, parts = os.environ.get(TOKEN_VARIABLE, ""), urlsplit(url)
+    if token and parts.scheme in ("https", "http"):
+        basic = base64.b64encode(f"x-access-token:{token}".encode()).decode()
+        git.run("config", _format_header_key(url), _HEADER_PLACEHOLDER)
+        config = git.directory / ".git" / "config"
+        config.write_bytes(
+            config.read_bytes().replace(_HEADER_PLACEHOLDER.encode(), f"AUTHORIZATION: basic {basic}".encode())
+        )
+
+
+def remove_token(git: Git, url: str) -> None:
+    """Remove the token from the repository's configuration, so that later steps cannot read it."""
+    git.query("config", "--unset-all", _format_header_key(url))
+
+
+def _format_header_key(url: str) -> str:
+    parts = urlsplit(url)
+    return f"http.{parts.scheme}://{parts.netloc}/.extraheader"

@@ -1,0 +1,124 @@
+"""Makes a job's environment resemble GitHub's runners: PATH, locale, time zone, package managers and `sudo`.
+
+Source: github.com/actions/runner-images, images/ubuntu.
+"""
+
+import os
+import shlex
+import shutil
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from coterie.runner.job_helpers import as_root
+from coterie.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.toolchains import (
+    append_toolchain_bins,
+    build_toolchain_variables,
+    find_toolchains,
+    get_user_homes,
+    remove_coterie_venv,
+    resolve_home_symlinks,
+)
+from coterie.sandbox.workspace import Workspace
+
+_USER_BIN_DIRS: Final = (".local/bin", ".cargo/bin", ".config/composer/vendor/bin", ".dotnet/tools")
+"""The directories under the job's HOME where installers put programs. They are added to PATH."""
+_SBIN_DIRS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+"""System directories that `sudo` searches, which may be missing from an ordinary user's PATH."""
+_LOCALE_VARIABLES: Final = ("LANG", "LC_ALL", "LC_CTYPE")
+_NPM_SETTINGS: Final = tuple(map(Path, ("/usr/etc/npmrc", "/usr/local/etc/npmrc", "/etc/npmrc")))
+_ASDF_VERSIONS: Final = ".tool-versions"
+_SETTING_BYTES_MAX: Final = 64 * 1024
+
+
+def build_base_environment(host_env: Mapping[str, str]) -> dict[str, str]:
+    """Return the base environment of all jobs: the host's, without its locale, time zone and Coterie's virtualenv."""
+    homes = get_user_homes()
+    env = {name: value for name, value in host_env.items() if name not in _LOCALE_VARIABLES}
+    if "PATH" in env:
+        path = append_toolchain_bins(remove_coterie_venv(env["PATH"], sys.prefix, sys.base_prefix), homes)
+        path = resolve_home_symlinks(path, homes)
+        env["PATH"] = ":".join((path, *(directory for directory in _SBIN_DIRS if directory not in path.split(":"))))
+    return {**env, **build_toolchain_variables(homes), "LANG": "C.UTF-8", "TZ": "UTC"}
+
+
+def prepare_job_environment(workspace: Workspace, env: Mapping[str, str], confinement: Confinement) -> dict[str, str]:
+    """Create the files that package managers and scripts expect, and return the job's environment."""
+    level = confinement.level
+    commands = _create_command_shims(workspace)
+    path = env.get("PATH", "")
+    # Setuid programs do not work in a sandbox. Without one, the host's sudo takes precedence if it is installed.
+    system_path = f"{path}:{commands}" if level == "host" else f"{commands}:{path}"
+    user_path = ":".join(f"{workspace.home}/{directory}" for directory in _USER_BIN_DIRS)
+    job_env = {
+        **env,
+        "PATH": f"{user_path}:{system_path}",
+        "NPM_CONFIG_GLOBALCONFIG": str(_write_npm_settings(workspace)),
+    }
+    if level != "host" or os.geteuid() != 0:
+        job_env["PIP_BREAK_SYSTEM_PACKAGES"] = "1"  # safe: pip installs for the job's user only
+    if level != "host" and not confinement.layered:
+        job_env |= _link_toolchains(workspace)
+    _copy_asdf_versions(workspace)
+    return job_env
+
+
+def _link_toolchains(workspace: Workspace) -> dict[str, str]:
+    """Give the job writable version manager directories that link to the user's read-only installed versions.
+
+    Return the variables that point to them.
+    """
+    variables: dict[str, str] = {}
+    for toolchain, location in find_toolchains(get_user_homes()):
+        if toolchain.depth:
+            variables[toolchain.variable] = str(job_dir := workspace.root / "toolchains" / toolchain.name)
+            job_dir.parent.mkdir(exist_ok=True)
+            _create_link_tree(location, job_dir, toolchain.depth)
+    return variables
+
+
+def _create_link_tree(directory: str, dest: Path, depth: int) -> None:
+    """Recreate `depth` levels of directories at `dest`, copying small settings files and linking everything else."""
+    dest.mkdir()
+    for entry in os.scandir(directory):
+        if depth > 1 and entry.is_dir(follow_symlinks=False):
+            _create_link_tree(entry.path, dest / entry.name, depth - 1)
+        elif entry.is_file(follow_symlinks=False) and entry.stat().st_size <= _SETTING_BYTES_MAX:
+            shutil.copy(entry.path, dest / entry.name)
+        else:
+            (dest / entry.name).symlink_to(entry.path)
+
+
+def _create_command_shims(workspace: Workspace) -> Path:
+    directory = workspace.root / "commands"
+    directory.mkdir()
+    program = " ".join(map(shlex.quote, (sys.executable, "-I", "-S", as_root.__file__)))
+    for name in as_root.COMMANDS:
+        (directory / name).write_text(f'#!/bin/sh\nexec {program} {name} "$@"\n')
+        (directory / name).chmod(0o755)
+    return directory
+
+
+def _write_npm_settings(workspace: Workspace) -> Path:
+    """Write the host's npm settings with a per-job prefix, so that `npm install --global` works.
+
+    Setting the prefix through an environment variable would break nvm.
+    """
+    lines: list[str] = []
+    with suppress(StopIteration, OSError):
+        text = next(file for file in _NPM_SETTINGS if file.is_file()).read_text(encoding="utf-8", errors="replace")
+        lines = [line for line in text.splitlines() if not line.startswith("prefix")]
+    file = workspace.root / "npmrc"
+    file.write_text("\n".join([*lines, f"prefix={workspace.home}/.local", ""]), encoding="utf-8")
+    return file
+
+
+def _copy_asdf_versions(workspace: Workspace) -> None:
+    """Copy the user's default asdf versions to the job's HOME, where asdf looks if a project specifies none."""
+    for home in get_user_homes():
+        with suppress(OSError):
+            (workspace.home / _ASDF_VERSIONS).write_bytes(Path(home, _ASDF_VERSIONS).read_bytes())
+            return

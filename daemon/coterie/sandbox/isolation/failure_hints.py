@@ -1,0 +1,26 @@
+"""Hints for step failures that are caused by job isolation rather than by the workflow."""
+
+import os
+from collections.abc import Mapping
+from typing import Final
+
+from coterie.sandbox.isolation.isolation import Confinement
+
+DOCKER_SOCKET: Final = "/var/run/docker.sock"
+_PORT_HINT: Final = (
+    "If another job or program on this machine is using the port, set `job_network: own` "
+    "(COTERIE_JOB_NETWORK=own) to give each job a private network."
+)
+_DOCKER_HINT: Final = (
+    "Isolated jobs cannot access the host's Docker daemon. To allow it, set `isolation: host` (--isolation host)."
+)
+
+
+def build_failure_hints(confinement: Confinement, docker_socket: str = DOCKER_SOCKET) -> Mapping[str, str]:
+    """Return a mapping from substrings of step output to the hints that explain them."""
+    hints: dict[str, str] = {}
+    if confinement.network and confinement.gateway is None:
+        hints["ddress already in use"] = _PORT_HINT
+    if confinement.level != "host" and os.path.exists(docker_socket):
+        hints["connect to the Docker daemon"] = _DOCKER_HINT
+    return hints

@@ -1,0 +1,119 @@
+"""Selects the strongest working isolation level by probing, because a kernel can support a feature but deny its use."""
+
+import os
+import tempfile
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from coterie.sandbox.isolation.isolation import (
+    SLIRP_PROGRAM,
+    Confinement,
+    Isolation,
+    IsolationFailed,
+    IsolationSettings,
+    Level,
+    NotConfined,
+    RequestedLevel,
+    ResourceLimits,
+    list_candidate_levels,
+    remedy,
+)
+from coterie.sandbox.isolation.job_processes import CannotStart, Exit, Grace, JobCommand, SupervisorLost, job_processes
+from coterie.sandbox.isolation.probe_cache import ProbeCache
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.workspace import Workspace, make_workspace
+
+_PROBE_COMMAND: Final = ("/bin/sh", "-c", "touch here && ! cat ../../other 2>/dev/null")
+
+
+async def find_isolation(
+    settings: IsolationSettings,
+    confinement: Confinement,
+    supervisors: Supervisors,
+    work_dir: Path,
+    probe_cache: ProbeCache | None = None,
+) -> Isolation:
+    """Return the configured level, or the strongest that works. Raise IsolationFailed if the configured one fails.
+
+    A result in `probe_cache` is only used for the first candidate.
+    """
+    rejected: dict[Level, str] = {}
+    for candidate in _list_candidates(confinement, settings.level):
+        isolation = Isolation(candidate, rejected, settings.level)
+        if probe_cache is not None and not rejected and probe_cache.take(candidate):
+            return isolation
+        reason = await probe_isolation(isolation, supervisors, work_dir)
+        if reason is None:
+            rejected.pop(candidate.level, None)
+            return isolation
+        rejected[candidate.level] = reason
+    if settings.level == "walled":
+        return Isolation(confinement, rejected, "walled", accepts_jobs=False)
+    hint = "set `isolation: auto` to use the strongest available level; `coterie doctor` shows which one that is"
+    if confinement.gateway is not None:
+        hint = f"{remedy(confinement.gateway)}; or set `job_network: true`"
+    raise IsolationFailed(
+        "; ".join(f"isolation {level} is not available: {reason}" for level, reason in rejected.items()), hint
+    )
+
+
+def _list_candidates(confinement: Confinement, requested: RequestedLevel) -> Iterator[Confinement]:
+    """Yield the confinements to probe, strongest first.
+
+    Some file systems, such as a container's, do not support overlay mounts, so `bwrap` is also tried without them.
+    """
+    for level in list_candidate_levels(requested):
+        if level == "bwrap" and confinement.layered:
+            yield replace(confinement, level=level)
+        yield replace(confinement, level=level, layered=())
+
+
+async def probe_isolation(isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> str | None:
+    """Return the reason why an isolation level cannot be used, or None if it works."""
+    confinement = isolation.confinement
+    if isolation.level != "bwrap" and not confinement.network:
+        return "it cannot block network access, which job_network requires"
+    if isolation.level != "bwrap" and confinement.gateway is not None:
+        return "it cannot give jobs a private network, which job_network requires"
+    if confinement.gateway == "":
+        return f"`job_network: own` requires {SLIRP_PROGRAM}, which is not installed"
+    if isolation.level == "host":
+        return None
+    with tempfile.TemporaryDirectory(prefix="try-", dir=work_dir) as probe_dir:
+        workspace = Workspace(Path(probe_dir) / "own")
+        make_workspace(workspace)
+        (Path(probe_dir) / "other").touch()
+        job_confinement = isolation.build_job_confinement(workspace, ResourceLimits(), network=True)
+        try:
+            exit_status = await _run_probe(
+                supervisors,
+                replace(job_confinement, layered=_sample_file_systems(job_confinement.layered)),
+                workspace.source,
+            )
+        except NotConfined as error:
+            return error.reason
+        except (CannotStart, SupervisorLost) as error:
+            return str(error)
+    return None if exit_status.ok else "a step could read another job's files, or could not write its own"
+
+
+def _sample_file_systems(directories: Iterable[str]) -> tuple[str, ...]:
+    """Pick one directory per file system, because overlay support depends on the file system."""
+    return tuple({os.stat(directory).st_dev: directory for directory in directories}.values())
+
+
+async def _run_probe(supervisors: Supervisors, confinement: Confinement, directory: Path) -> Exit:
+    async with job_processes(supervisors, Grace(), confinement) as processes:
+        try:
+            return await processes.run(
+                JobCommand(_PROBE_COMMAND, {"PATH": "/usr/bin:/bin"}, directory), _discard_output
+            )
+        except (CannotStart, NotConfined, SupervisorLost) as error:
+            failure = error
+    raise failure  # outside the context manager, which would wrap it in an exception group
+
+
+def _discard_output(_: str) -> None:
+    """Ignore the probe's output. Only its exit code matters."""

@@ -1,0 +1,58 @@
+"""Caches a successful isolation probe until the next reboot, for CLI commands that exit after one run.
+
+Reading the cache removes the entry, and the caller saves it again after a job has run in the sandbox. A stale entry
+therefore fails at most one run, and no step ever runs without the expected sandbox.
+"""
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from coterie.sandbox.isolation.isolation import NAMESPACE_SYSCTLS, Confinement
+from coterie.sandbox.processes import namespaces as walls
+
+_BOOT_ID_FILE: Final = "/proc/sys/kernel/random/boot_id"
+_LSM_PROFILE_FILE: Final = "/proc/self/attr/current"
+_STATUS_FIELDS: Final = ("Uid", "Gid", "Groups", "NoNewPrivs", "Seccomp", "CapEff", "CapBnd")
+"""The fields of /proc/self/status that describe this process's privileges."""
+_NAMESPACES: Final = ("mnt", "net", "pid", "user")
+
+
+class ProbeCache:
+    """A file with a fingerprint of everything that a successful probe depended on."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def take(self, confinement: Confinement) -> bool:
+        """Remove the cache entry, and return whether it matches `confinement` and the current system state."""
+        try:
+            fingerprint = self._path.read_text(encoding="utf-8")
+            self._path.unlink()
+        except (OSError, ValueError):
+            return False
+        return fingerprint == _build_fingerprint(confinement)
+
+    def save(self, confinement: Confinement) -> None:
+        """Record that a job has run with `confinement`."""
+        with suppress(OSError):
+            self._path.write_text(_build_fingerprint(confinement), encoding="utf-8")
+
+
+def _build_fingerprint(confinement: Confinement) -> str:
+    files = (_BOOT_ID_FILE, _LSM_PROFILE_FILE, *(f"/proc/sys/{sysctl}" for sysctl in NAMESPACE_SYSCTLS))
+    status = [line for line in _read("/proc/self/status").splitlines() if line.startswith(_STATUS_FIELDS)]
+    namespaces = [os.readlink(f"/proc/self/ns/{name}") for name in _NAMESPACES]
+    program = (sys.version, os.stat(walls.__file__).st_ctime_ns)
+    return ascii((confinement, program, namespaces, status, [_read(file) for file in files]))
+
+
+def _read(file: str) -> str:
+    """Return a file's content, or an empty string if this kernel does not provide the file."""
+    try:
+        with open(file, errors="replace") as stream:
+            return stream.read()
+    except OSError:
+        return ""

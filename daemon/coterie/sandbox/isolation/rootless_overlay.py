@@ -1,0 +1,165 @@
+"""Lets an unprivileged user's jobs install packages, using a skeleton copy of the system directories.
+
+In an overlay mount, a user can only modify what that user owns, and the system directories belong to root. So a
+user-owned skeleton is stacked between them and the job's upper layer. It contains every directory, empty, and the few
+files that are modified in place. Packages can create files in these directories without extra privileges. The skeleton
+is created when a job first needs root, and is reused afterward.
+"""
+
+import os
+import shutil
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from coterie.sandbox.isolation.isolation import Isolation
+from coterie.sandbox.isolation.probe import probe_isolation
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.processes.users import SubordinateIds, read_subordinate_ids
+from coterie.system.locations import get_default_data_dir
+
+_SYSTEM_DIRS: Final = ("/usr", "/etc", "/opt", "/var")
+_CONFIG_DIR: Final = "/etc"
+_DPKG_DIRS: Final = ("/var/lib/dpkg", "/var/cache/debconf", "/var/lib/ucf")
+_APT_LISTS_DIR: Final = "/var/lib/apt/lists"
+_EMPTY_FILES: Final = (
+    *("/var/lib/dpkg/triggers/Lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock"),
+    *("/var/log/dpkg.log", "/var/log/alternatives.log", "/var/log/apt/term.log", "/var/log/apt/history.log"),
+)
+_DPKG_STATUS: Final = Path("/var/lib/dpkg/status")
+_SHALLOW_DIR: Final = "/opt"
+"""A directory whose content is not copied: new programs create their own subdirectories, and existing ones are
+large.
+"""
+_MOUNTINFO: Final = Path("/proc/self/mountinfo")
+_STAMP: Final = "made-for"
+_FORMAT_VERSION: Final = "2"
+"""The skeleton's format version. A skeleton with a different version is updated."""
+_SHADOW_FILES: Final = (("passwd", "shadow", "*:1:0:99999:7:::"), ("group", "gshadow", "*::"))
+"""For users and groups: the account file, its shadow file, and the shadow entry for an account with no password."""
+_OPAQUE_XATTR: Final = "user.overlay.opaque"
+
+
+class RootlessOverlay:
+    """The skeleton copy of the system directories for the current user."""
+
+    def __init__(self) -> None:
+        self._directory = get_default_data_dir() / "machine"
+        self._lock = trio.Lock()
+        self._is_usable: bool | None = None
+        self._subordinate: SubordinateIds = ()
+
+    async def apply_to(
+        self, isolation: Isolation, supervisors: Supervisors, work_dir: Path, write: Callable[[str], None]
+    ) -> Isolation:
+        """Return `isolation` with overlay mounts on the system directories, or unchanged if they do not work here."""
+        if os.geteuid() == 0 or isolation.level != "bwrap" or not _DPKG_STATUS.exists():
+            return isolation
+        base = isolation.confinement
+        overlay_dirs = tuple(sorted({*base.layered, *find_dirs_without_mounts()}))
+        overlaid = replace(isolation, confinement=replace(base, layered=overlay_dirs, owned=str(self._directory)))
+        async with self._lock:
+            if self._is_usable is None:
+                if not self._directory.exists():
+                    write("Copying the system directory structure so that jobs can install packages (first time only)")
+                self._is_usable = await trio.to_thread.run_sync(_try_update_skeleton, self._directory) and (
+                    await self._probe(overlaid, supervisors, work_dir)
+                )
+        return _add_subordinate_ids(overlaid, self._subordinate) if self._is_usable else isolation
+
+    async def _probe(self, isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> bool:
+        """Return whether the overlay works. Prefer subordinate IDs, because some packages, such as servers, add
+        users.
+        """
+        for self._subordinate in dict.fromkeys((read_subordinate_ids(), ())):
+            if await probe_isolation(_add_subordinate_ids(isolation, self._subordinate), supervisors, work_dir) is None:
+                return True
+        return False
+
+
+def _add_subordinate_ids(isolation: Isolation, subordinate: SubordinateIds) -> Isolation:
+    return replace(isolation, confinement=replace(isolation.confinement, subordinate=subordinate))
+
+
+def find_dirs_without_mounts(directories: tuple[str, ...] = _SYSTEM_DIRS) -> Iterator[str]:
+    """Yield the system directories, replacing any that contains a mount point with its mount-free subdirectories.
+
+    An unprivileged overlay cannot cover mount points. Docker has some in /var/lib, and WSL has some in /usr/lib.
+    """
+    lines = _MOUNTINFO.read_text(errors="surrogateescape").splitlines()
+    mount_points = tuple(line.split(" ")[4] for line in lines)
+    yield from _exclude_mounts(directories, mount_points)
+
+
+def _exclude_mounts(directories: Iterable[str], mount_points: tuple[str, ...]) -> Iterator[str]:
+    for directory in directories:
+        if not any(mount_point.startswith(f"{directory}/") for mount_point in mount_points):
+            yield directory
+        elif os.access(directory, os.R_OK):
+            yield from _exclude_mounts(
+                (entry.path for entry in os.scandir(directory) if entry.is_dir(follow_symlinks=False)), mount_points
+            )
+
+
+def _try_update_skeleton(skeleton_dir: Path) -> bool:
+    try:
+        update_skeleton(skeleton_dir)
+    except OSError:  # the destination is not writable, or the disk is full
+        return False
+    return True
+
+
+def update_skeleton(skeleton_dir: Path, directories: tuple[str, ...] = _SYSTEM_DIRS) -> None:
+    """Create the skeleton, or update it if the host's installed packages have changed."""
+    stamp, current_stamp = skeleton_dir / _STAMP, f"{_DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION}"
+    if stamp.exists() and stamp.read_text() == current_stamp:
+        return
+    for directory in directories:
+        os.makedirs(os.path.dirname(f"{skeleton_dir}{directory}"), exist_ok=True)
+        _copy_skeleton(directory, skeleton_dir)
+    _write_shadow_files(Path(f"{skeleton_dir}{_CONFIG_DIR}"))
+    for file in _EMPTY_FILES:
+        with suppress(FileNotFoundError):  # the parent directory does not exist on this machine
+            Path(f"{skeleton_dir}{file}").touch()
+    stamp.write_text(current_stamp)
+
+
+def _write_shadow_files(config_dir: Path) -> None:
+    """Give every account a shadow entry with no password. Without an entry, `su` rejects the switch even for root."""
+    for account_file, shadow_file, entry in _SHADOW_FILES:
+        with suppress(FileNotFoundError):
+            lines = (config_dir / account_file).read_text(errors="surrogateescape").splitlines()
+            text = "".join(f"{line.partition(':')[0]}:{entry}\n" for line in lines)
+            (config_dir / shadow_file).write_text(text, errors="surrogateescape")
+
+
+def _copy_skeleton(directory: str, skeleton_dir: Path) -> None:
+    """Copy a directory tree into the skeleton. Anything that this user cannot read appears empty to jobs."""
+    target = f"{skeleton_dir}{directory}"
+    with suppress(FileExistsError):
+        os.mkdir(target)
+    if directory == str(skeleton_dir.parent) or not os.access(directory, os.R_OK | os.X_OK):
+        os.setxattr(target, _OPAQUE_XATTR, b"y")
+        return
+    if directory == _SHALLOW_DIR:
+        return
+    suffixes = _get_copied_suffixes(directory)
+    for entry in os.scandir(directory):
+        if entry.is_dir(follow_symlinks=False):
+            _copy_skeleton(entry.path, skeleton_dir)
+        elif suffixes and entry.name.endswith(suffixes) and entry.is_file(follow_symlinks=False):
+            Path(copy := f"{skeleton_dir}{entry.path}").touch()
+            with suppress(PermissionError):  # the file then appears empty to jobs
+                shutil.copyfile(entry.path, copy)
+                os.chmod(copy, entry.stat().st_mode & 0o777 | 0o600)
+
+
+def _get_copied_suffixes(directory: str) -> tuple[str, ...]:
+    """Return the name suffixes of the files in `directory` that programs modify in place."""
+    if directory in _DPKG_DIRS or f"{directory}/".startswith(f"{_CONFIG_DIR}/"):
+        return ("",)
+    return ("Release",) if directory == _APT_LISTS_DIR else ()

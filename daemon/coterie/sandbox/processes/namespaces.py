@@ -1,0 +1,235 @@
+"""The namespace sandbox of a supervisor and its job. It is equivalent to bubblewrap's, at a tenth of the cost.
+
+The forked supervisor sandboxes itself in about two milliseconds, whereas bubblewrap would have to start a new
+interpreter. The root is read-only, and hidden directories are covered by empty ones. Only the job's directories are
+writable, at the same paths as on the host. Some other directories get private overlay mounts, and if these include
+system directories, the job also gets a private root. /tmp, /dev, /proc, PIDs, IPC and the hostname are private.
+
+When the supervisor or its parent outside the sandbox exits, the kernel kills every process inside.
+"""
+
+import _signal as signal  # see supervisor.py
+import _socket as socket
+import fcntl
+import os
+import struct
+
+from coterie.sandbox.processes.overlayfs import attach_overlay, clone_submounts, create_overlay, enter_private_root
+from coterie.sandbox.processes.permissions import DEVICES, ROOT_CAPABILITIES
+from coterie.sandbox.processes.private_network import PrivateNetwork, build_resolv_conf
+from coterie.sandbox.processes.system_calls import (
+    CLONE_NEWIPC,
+    CLONE_NEWNET,
+    CLONE_NEWNS,
+    CLONE_NEWPID,
+    CLONE_NEWUTS,
+    DESCRIPTOR_MAX,
+    MS_NODEV,
+    MS_NOEXEC,
+    MS_NOSUID,
+    MS_PRIVATE,
+    MS_REC,
+    attach_tree,
+    clone_tree,
+    die_with_parent,
+    drop_privileges,
+    make_read_only,
+    mount,
+    unshare,
+)
+from coterie.sandbox.processes.users import (
+    CAP_DAC_READ_SEARCH,
+    ROOT_NAMESPACE_FILE,
+    SubordinateIds,
+    create_root_namespace,
+    enter_namespaces,
+)
+
+PRIVATE_DIRS = ("/tmp", "/var/tmp")
+_EMPTY_TMPFS_OPTIONS = "size=1m,mode=755"
+_SHARED_MEMORY_SPARE = 64 * 2**20
+_DEV_SYMLINKS = {"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stderr": "fd/2", "ptmx": "pts/ptmx"}
+_HOST_PROC_ENTRIES = ("sys", "sysrq-trigger", "irq", "bus")
+_RESOLV_CONF = "/etc/resolv.conf"
+_RUN_DIR = "/run"
+"""The directory for servers' sockets. It stays writable if the job has system overlays and so can install servers."""
+_SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
+
+
+def build_shm_options(memory: int) -> str:
+    """Return the /dev/shm mount options for a job with a limit of `memory` bytes, where 0 means unlimited.
+
+    /dev/shm must be smaller than the limit. Otherwise the OOM killer would kill every process, including the
+    supervisor, without freeing anything.
+    """
+    return f"mode=1777,size={max(memory - _SHARED_MEMORY_SPARE, memory // 2)}" if memory else "mode=1777"
+
+
+def enter_sandbox(
+    job_dir: str,
+    tmp: str,
+    shown: list[str],
+    hidden: list[str],
+    network: bool,
+    memory: int = 0,
+    private_network: PrivateNetwork | None = None,
+    overlay_dirs: tuple[str, ...] = (),
+    skeleton_dir: str = "",
+    subordinate: SubordinateIds = (),
+) -> None:
+    """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
+
+    Only `job_dir` is writable, and its subdirectory `tmp` is also mounted on /tmp. `shown` paths are readable even
+    inside `hidden` ones, and a hidden directory inside a shown one stays hidden. Paths must be absolute and free of
+    symlinks.
+
+    `memory` is the job's memory limit. Without a `private_network`, the job shares the host's network. `overlay_dirs`
+    are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs let an
+    unprivileged user's job have other users.
+    """
+    is_root = os.geteuid() == 0
+    flags = (
+        CLONE_NEWNS
+        | CLONE_NEWUTS
+        | CLONE_NEWIPC
+        | CLONE_NEWPID
+        | (CLONE_NEWNET if private_network or not network else 0)
+    )
+    if is_root:
+        unshare(flags)
+    else:
+        enter_namespaces(flags, subordinate)
+    mount("", "/", MS_REC | MS_PRIVATE)
+    if private_network or not network:
+        _bring_up_loopback()
+    if private_network:
+        private_network.connect()
+    features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
+    _build_mounts(job_dir, tmp, shown, hidden, (overlay_dirs, skeleton_dir), build_shm_options(memory), **features)
+    _fork_init(is_root, subordinate)
+
+
+def _build_mounts(
+    job_dir: str,
+    tmp: str,
+    shown: list[str],
+    hidden: list[str],
+    overlay_config: tuple[tuple[str, ...], str],
+    shared_memory: str,
+    has_gateway: bool,
+    has_users: bool,
+) -> None:
+    overlay_dirs, skeleton_dir = overlay_config
+    overlays = {
+        path: create_overlay(path, f"{job_dir}/layers/{number}", skeleton_dir)
+        for number, path in enumerate(overlay_dirs)
+    }
+    system_overlays = [path for path in overlay_dirs if path not in shown]
+    submounts = clone_submounts(system_overlays) if system_overlays else {}
+    devices = [f"/dev/{name}" for name in DEVICES if os.path.exists(f"/dev/{name}")]
+    mount_points = {path: os.path.isdir(path) for path in sorted({job_dir, *shown, *devices}) if os.path.exists(path)}
+    trees = {path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points}
+    private = [(path, clone_tree(tmp)) for path in PRIVATE_DIRS if os.path.isdir(path)]
+    for path in (trees.keys() & set(shown)) - overlays.keys():
+        make_read_only(trees[path])
+    make_read_only("/")
+    for path in system_overlays:
+        attach_overlay(overlays[path], path, submounts)
+    for path, tree in private:
+        attach_tree(tree, path)
+        os.close(tree)
+    covers = [path for path in sorted({*hidden, "/dev"}) if _mount_tmpfs(path, _EMPTY_TMPFS_OPTIONS)]
+    for path, is_dir in mount_points.items():
+        _create_mount_point(path, is_dir)
+        attach_tree(trees[path], path)
+        os.close(trees[path])
+        covers += [
+            hidden_path
+            for hidden_path in sorted(hidden)
+            if hidden_path.startswith(f"{path}/") and _mount_tmpfs(hidden_path, _EMPTY_TMPFS_OPTIONS)
+        ]
+    _populate_dev(shared_memory)
+    if has_users:
+        _create_mount_point(ROOT_NAMESPACE_FILE, is_dir=False)
+    if has_gateway and os.path.exists(_RESOLV_CONF):
+        _replace_resolv_conf()
+    for path in covers:
+        if path != _RUN_DIR or not system_overlays:
+            make_read_only(path, recursive=False)
+    if system_overlays:
+        enter_private_root(f"{job_dir}/layers/root")
+
+
+def _mount_tmpfs(path: str, options: str) -> bool:
+    """Mount an empty tmpfs on a directory. Return False if the directory does not exist."""
+    if not os.path.isdir(path):
+        return False
+    mount("tmpfs", path, MS_NOSUID | MS_NODEV, options)
+    return True
+
+
+def _create_mount_point(path: str, is_dir: bool) -> None:
+    """Create a directory or an empty file to mount on, unless the path exists."""
+    if os.path.exists(path):
+        return
+    os.makedirs(path if is_dir else os.path.dirname(path), exist_ok=True)
+    if not is_dir:
+        os.close(os.open(path, os.O_CREAT | os.O_CLOEXEC, 0o444))
+
+
+def _populate_dev(shared_memory: str) -> None:
+    for name, target in _DEV_SYMLINKS.items():
+        os.symlink(target, f"/dev/{name}")
+    os.mkdir("/dev/pts")
+    mount("devpts", "/dev/pts", MS_NOSUID | MS_NOEXEC, "newinstance,ptmxmode=0666,mode=620")
+    os.mkdir("/dev/shm")
+    _mount_tmpfs("/dev/shm", shared_memory)
+
+
+def _replace_resolv_conf() -> None:
+    """Bind-mount the job's resolv.conf, using a temporary file in the new /dev, the only suitable writable
+    directory.
+    """
+    with open(_RESOLV_CONF, errors="surrogateescape") as file:
+        text = build_resolv_conf(file.read())
+    with open(temporary_path := "/dev/resolv.conf", "w", errors="surrogateescape") as file:
+        file.write(text)
+    tree = clone_tree(temporary_path)
+    make_read_only(tree)
+    attach_tree(tree, os.path.realpath(_RESOLV_CONF))
+    os.close(tree)
+    os.unlink(temporary_path)
+
+
+def _fork_init(is_root: bool, subordinate: SubordinateIds) -> None:
+    """Fork PID 1 of the new PID namespace and return in it. The parent waits outside, then exits."""
+    inner = os.fork()
+    if inner:
+        os.closerange(0, DESCRIPTOR_MAX)
+        os.waitpid(inner, 0)
+        os._exit(0)
+    mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
+    if is_root:
+        for name in _HOST_PROC_ENTRIES:
+            _remount_read_only(f"/proc/{name}")
+    if subordinate:
+        create_root_namespace(subordinate)
+    drop_privileges(ROOT_CAPABILITIES if is_root else (CAP_DAC_READ_SEARCH,) if subordinate else ())
+    die_with_parent(signal.SIGKILL)
+
+
+def _remount_read_only(path: str) -> None:
+    if os.path.exists(path):
+        tree = clone_tree(path)
+        make_read_only(tree)
+        attach_tree(tree, path)
+        os.close(tree)
+
+
+def _bring_up_loopback() -> None:
+    """Bring up the loopback interface, which is initially down in a new network namespace."""
+    sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    request = struct.pack("16sh14x", b"lo", 0)
+    flags = struct.unpack("16sh14x", fcntl.ioctl(sock, _SIOCGIFFLAGS, request))[1]
+    fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", flags | _IFF_UP))
+    sock.close()

@@ -1,0 +1,93 @@
+"""Per-job overlay mounts on host directories. A job's changes are private and are discarded when it ends.
+
+Since Linux 5.11, unprivileged users can mount overlays on directories that they own. See
+docs.kernel.org/filesystems/overlayfs.html. This module may only import the standard library; see supervisor.py.
+"""
+
+import os
+
+from coterie.sandbox.processes.system_calls import attach_tree, clone_tree, make_read_only, syscall
+
+_FSOPEN, _FSCONFIG, _FSMOUNT = 430, 431, 432
+_CLOEXEC = 1
+_SET_FLAG, _SET_STRING, _CREATE = 0, 1, 6
+_NODEV = 4
+_MOUNTINFO = "/proc/self/mountinfo"
+
+
+def create_overlay(path: str, scratch_dir: str, skeleton_dir: str = "") -> int:
+    """Return a descriptor for a writable overlay to mount on `path`. Changes are stored in `scratch_dir`.
+
+    If another user owns the directory, its copy under `skeleton_dir` makes it writable for this user. Raise OSError on
+    failure, for example if `scratch_dir` is itself on an overlay file system.
+    """
+    lower_dirs = [path] if not skeleton_dir or not os.path.isdir(skeleton_dir + path) else [skeleton_dir + path, path]
+    options = {"lowerdir": ":".join(lower_dir.replace("\\", "\\\\").replace(":", "\\:") for lower_dir in lower_dirs)}
+    for option, name in (("upperdir", "changes"), ("workdir", "work")):
+        os.makedirs(directory := os.path.join(scratch_dir, name))
+        options[option] = directory
+    status = os.stat(path)
+    os.chmod(options["upperdir"], status.st_mode)  # the overlay's root takes its mode and owner from upperdir
+    if os.geteuid() == 0:
+        os.chown(options["upperdir"], status.st_uid, status.st_gid)
+    context = syscall(_FSOPEN, "overlay", b"overlay", _CLOEXEC)
+    try:
+        for option, value in options.items():
+            syscall(_FSCONFIG, path, context, _SET_STRING, option.encode(), os.fsencode(value), 0)
+        # The changes need not survive a crash, so `volatile` skips syncing to disk.
+        for flag in ("volatile", *(() if os.geteuid() == 0 else ("userxattr",))):
+            syscall(_FSCONFIG, path, context, _SET_FLAG, flag.encode(), None, 0)
+        syscall(_FSCONFIG, path, context, _CREATE, None, None, 0)
+        return syscall(_FSMOUNT, path, context, _CLOEXEC, _NODEV)
+    finally:
+        os.close(context)
+
+
+def attach_overlay(overlay: int, path: str, submounts: dict[str, int]) -> None:
+    """Mount an overlay on `path`, then restore the submounts, which an overlay would otherwise hide."""
+    attach_tree(overlay, path)
+    os.close(overlay)
+    for mount_point, tree in submounts.items():
+        if mount_point.startswith(f"{path}/") and os.path.exists(mount_point):
+            make_read_only(tree)
+            attach_tree(tree, mount_point)
+
+
+def enter_private_root(root_dir: str) -> None:
+    """Create the directory `root_dir`, bind-mount every top-level entry into it, and chroot to it.
+
+    This lets packages such as libc6-i386 create directories and symlinks next to /usr. An overlay on the root would
+    hide all submounts.
+    """
+    os.mkdir(root_dir)
+    names = os.listdir("/")
+    links = {name: os.readlink(f"/{name}") for name in names if os.path.islink(f"/{name}")}
+    trees = {name: clone_tree(f"/{name}") for name in names if name not in links}
+    attach_tree(root := clone_tree(root_dir), "/")
+    os.fchdir(root)
+    for name, target in links.items():
+        os.symlink(target, name)
+    for name, tree in trees.items():
+        if os.path.isdir(f"/{name}"):
+            os.mkdir(name)
+        else:
+            os.close(os.open(name, os.O_CREAT | os.O_CLOEXEC, 0o444))
+        attach_tree(tree, name)
+        os.close(tree)
+    os.chroot(".")
+    os.close(root)
+
+
+def clone_submounts(paths: list[str]) -> dict[str, int]:
+    """Clone the mounts under `paths` recursively, and return their descriptors by mount point."""
+    submounts: dict[str, int] = {}
+    with open(_MOUNTINFO, errors="surrogateescape") as file:
+        mount_points = sorted({line.split(" ")[4].replace("\\040", " ") for line in file})
+    for mount_point in mount_points:
+        if _is_below(mount_point, paths) and not _is_below(mount_point, list(submounts)):
+            submounts[mount_point] = clone_tree(mount_point)
+    return submounts
+
+
+def _is_below(path: str, directories: list[str]) -> bool:
+    return path.startswith(tuple(f"{directory}/" for directory in directories))

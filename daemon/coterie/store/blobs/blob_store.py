@@ -1,0 +1,224 @@
+"""The daemon's blob store: plain files, compressed copies of idle blobs, and a record of evictions."""
+
+import os
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from io import BufferedReader
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from coterie.ports.blobs import BlobRemoval, StoredBlob
+from coterie.store.blobs.blob_database import FILE_NAME, BlobDatabase
+from coterie.store.blobs.compressed_blobs import HEAD_BYTES, CompressedBlobs, is_worth_compressing
+from coterie.store.blobs.file_blobs import INCOMING, FileBlobs
+from coterie.store.errors import StoreFailed
+from coterie.system.disk import translate_disk_errors, write_with_reserve
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.encoding import Cid
+
+REMOVALS_MAX: Final = 200_000
+"""The number of eviction records to retain (about 25 MB). The oldest are deleted first."""
+BLOCK_BYTES: Final = 512
+"""The unit of `st_blocks`, regardless of the file system's block size."""
+_PRUNE_REMOVALS: Final = """
+DELETE FROM removed WHERE at_ms < (SELECT at_ms FROM removed ORDER BY at_ms DESC LIMIT 1 OFFSET ?)
+"""
+_CHUNK_BYTES: Final = 1024 * 1024
+_NS_PER_MS: Final = 1_000_000
+
+
+class BlobStore(FileBlobs):
+    """A blob store that can compress and evict blobs. All synchronous methods are thread-safe."""
+
+    def __init__(self, directory: Path, blob_bytes_max: int) -> None:
+        super().__init__(directory, blob_bytes_max)
+        self._database = BlobDatabase(directory / FILE_NAME)
+        self._compressed = CompressedBlobs(self._database)
+        self._removal_lock = threading.Lock()
+        self._incompressible = set[Cid]()
+        self._used_ms: dict[Cid, int] = {}
+        """The last-use times of compressed blobs that were used since the last listing."""
+
+    # -- reading ------------------------------------------------------------------------------------------------------
+
+    def has(self, cid: Cid) -> bool:
+        """Return whether the complete blob is stored."""
+        return super().has(cid) or self._compressed.get_size(cid) is not None
+
+    def touch(self, cid: Cid) -> bool:
+        """Return whether the complete blob is stored, and mark it as recently used to delay its eviction."""
+        with self._removal_lock:
+            if super()._touch(cid):
+                return True
+            is_compressed = self._compressed.get_size(cid) is not None
+            if is_compressed:
+                self._used_ms[cid] = unix_ms()
+            return is_compressed
+
+    def get_path(self, cid: Cid) -> Path:
+        """Return the path of the blob's file, decompressing it if necessary, and mark it as used. Raise KeyError."""
+        if not self._touch(cid):
+            self._materialize(cid)
+        return super().get_path(cid)
+
+    async def materialize(self, cid: Cid) -> Path:
+        """Return the blob's path like `get_path`, but decompress in a thread."""
+        if super().has(cid):
+            return await super().materialize(cid)
+        return await trio.to_thread.run_sync(self.get_path, cid)
+
+    def open_blob(self, cid: Cid) -> BufferedReader:
+        """Open a blob for reading. Raise KeyError if it is not stored."""
+        try:
+            return self._get_blob_path(cid).open("rb")
+        except FileNotFoundError:  # it may have just been compressed
+            return self._compressed.open(cid)
+
+    def get_size(self, cid: Cid) -> int:
+        """Return a blob's size in bytes. Raise KeyError if it is not stored."""
+        with self.open_blob(cid) as file:
+            return file.seek(0, os.SEEK_END)
+
+    def _materialize(self, cid: Cid) -> None:
+        """Write a compressed blob to a plain file. The compressed copy remains, so the file can be deleted at any
+        time.
+        """
+        with (
+            translate_disk_errors(self._directory),
+            self._compressed.open(cid) as compressed,
+            self._open_temp_file() as (file, name),
+        ):
+            while chunk := compressed.read(_CHUNK_BYTES):
+                write_with_reserve(file, chunk)
+            self._commit(file, name, cid)
+
+    # -- eviction -----------------------------------------------------------------------------------------------------
+
+    def list_blobs(self) -> list[StoredBlob]:
+        """Return all stored blobs in arbitrary order."""
+        with self._removal_lock:
+            used, self._used_ms = self._used_ms, {}
+        for cid, used_ms in used.items():
+            self._compressed.mark_used(cid, used_ms)
+        blobs = {blob.cid: blob for blob in self._compressed.list_blobs()}
+        for file in self._scan_files():
+            compressed = blobs.get(file.cid, StoredBlob(file.cid, 0, 0))
+            blobs[file.cid] = StoredBlob(file.cid, file.bytes + compressed.bytes, max(file.used_ms, compressed.used_ms))
+        self._incompressible &= blobs.keys()
+        return list(blobs.values())
+
+    def _scan_files(self) -> Iterator[StoredBlob]:
+        with translate_disk_errors(self._directory):
+            for shard_dir in filter(os.DirEntry.is_dir, os.scandir(self._directory)):
+                for entry in os.scandir(shard_dir) if shard_dir.name != INCOMING else ():
+                    with suppress(FileNotFoundError):
+                        status = entry.stat()
+                        yield StoredBlob(
+                            Cid(entry.name), status.st_blocks * BLOCK_BYTES, status.st_mtime_ns // _NS_PER_MS
+                        )
+
+    def compress(self, blob: StoredBlob, checkpoint: Callable[[], None] = lambda: None) -> StoredBlob | None:
+        """Compress a blob, remove its file if it has not been used since it was listed, and return its new disk usage.
+
+        Return None if compression would not save space. `checkpoint` is called periodically and may raise to abort.
+        """
+        if blob.cid in self._incompressible or not super().has(blob.cid):
+            return None  # incompressible, or removed or compressed in the meantime
+        with translate_disk_errors(self._directory), self.open_blob(blob.cid) as file:
+            if self._compressed.get_size(blob.cid) is not None:
+                self._compressed.mark_used(blob.cid, blob.used_ms)
+            elif is_worth_compressing(file.read(HEAD_BYTES)):
+                file.seek(0)
+                self._compressed.add(blob.cid, file, blob.used_ms, checkpoint)
+            else:
+                self._incompressible.add(blob.cid)
+                return None
+        self._remove_file(blob)
+        return StoredBlob(blob.cid, self._compressed.get_added_bytes(blob.cid), blob.used_ms, is_file=False)
+
+    def evict(self, blobs: Sequence[StoredBlob], removal: BlobRemoval) -> list[StoredBlob]:
+        """Evict blobs, except those that were used since they were listed. Return the evicted blobs."""
+        try:
+            self._record_removals(blobs, removal)  # safe to do first: the record is ignored while the blob exists
+        except StoreFailed:  # the disk is too full for the record, so delete the files first
+            blobs = [blob for blob in blobs if blob.is_file and self._remove_file(blob)]
+            self._record_removals(blobs, removal)
+        return [blob for blob in blobs if self._remove_file(blob) and self._compressed.remove(blob.cid)]
+
+    def _record_removals(self, blobs: Iterable[StoredBlob], removal: BlobRemoval) -> None:
+        with self._database.transaction() as connection:
+            rows = [(blob.cid, removal.at_ms, removal.why) for blob in blobs]
+            connection.executemany("INSERT OR REPLACE INTO removed VALUES (?, ?, ?)", rows)
+            connection.execute(_PRUNE_REMOVALS, (REMOVALS_MAX,))
+
+    def _remove_file(self, blob: StoredBlob) -> bool:
+        """Remove a blob's file if it exists. Return False if the blob was used since it was listed."""
+        blob_path = self._get_blob_path(blob.cid)
+        with translate_disk_errors(self._directory), self._removal_lock:
+            if blob.cid in self._used_ms:
+                return False
+            try:
+                if blob_path.stat().st_mtime_ns // _NS_PER_MS > blob.used_ms:
+                    return False
+                blob_path.unlink()
+            except FileNotFoundError:
+                pass
+        return True
+
+    def _touch(self, cid: Cid) -> bool:
+        with self._removal_lock:
+            return super()._touch(cid)
+
+    def remove(self, cid: Cid) -> None:
+        """Remove a blob if it is stored. Readers can continue, and a compressed blob that is open is not removed
+        yet.
+        """
+        super().remove(cid)
+        self._compressed.remove(cid)
+
+    def give_back(self) -> None:
+        """Release the disk space of removed blobs to the file system."""
+        while self._database.vacuum_step():
+            pass
+
+    def get_removal(self, cid: Cid) -> BlobRemoval | None:
+        """Return when and why a blob was evicted, or None if it was not or has been fetched again."""
+        rows = self._database.fetch_all("SELECT at_ms, why FROM removed WHERE blob = ?", (cid,))
+        return BlobRemoval(*rows[0]) if rows and not self.has(cid) else None
+
+    # -- blobs pinned by the owner ------------------------------------------------------------------------------------
+
+    def pin(self, cids: Iterable[Cid]) -> None:
+        """Pin blobs that the machine's owner added, so that they are not evicted."""
+        with self._database.transaction() as connection:
+            connection.executemany("INSERT OR IGNORE INTO given VALUES (?)", [(cid,) for cid in cids])
+
+    def get_pinned(self) -> frozenset[Cid]:
+        """Return the blobs that the machine's owner has pinned."""
+        return frozenset(cid for (cid,) in self._database.fetch_all("SELECT blob FROM given"))
+
+    def get_legacy_cutoff_ms(self) -> int | None:
+        """Return the cutoff for legacy blobs: those last used before it are retained until the owner decides.
+
+        Legacy blobs predate the first version with eviction. Return 0 if there are none, and None if no cutoff is
+        recorded.
+        """
+        rows = self._database.fetch_all("SELECT until_ms FROM found")
+        return int(rows[0][0]) if rows else None
+
+    def set_legacy_cutoff(self, until_ms: int) -> None:
+        """Record the cutoff for legacy blobs. It is stored with the blobs, so it survives a change of coterie."""
+        with self._database.transaction() as connection:
+            connection.execute("INSERT OR REPLACE INTO found VALUES (1, ?)", (until_ms,))
+
+    def unpin_and_remove(self, cid: Cid) -> None:
+        """Unpin and remove a blob that the owner added."""
+        with self._database.transaction() as connection:
+            connection.execute("DELETE FROM given WHERE blob = ?", (cid,))
+        self.remove(cid)
+
+    def close(self) -> None:
+        self._database.close()

@@ -1,0 +1,269 @@
+"""Conversion of ops and certificates to their wire representation."""
+
+from collections.abc import Iterable, Mapping
+
+from coterie_protocols.clock.ops import (
+    Cancel,
+    Certificate,
+    Checkpoint,
+    Claim,
+    ConcurrencyGroup,
+    Done,
+    Expand,
+    Genesis,
+    HorizonPart,
+    Join,
+    Note,
+    Op,
+    RecoveryKey,
+    Register,
+    Release,
+    Remove,
+    Rerun,
+    Rules,
+    RunFacts,
+    SetRoles,
+    SetSuccessor,
+    Submit,
+    TaskSpec,
+    Unknown,
+    Unregister,
+)
+from coterie_protocols.encoding import Value
+from coterie_protocols.identity import PeerId
+
+
+def build_certificate_body(certificate: Certificate) -> dict[str, Value]:
+    """Return the map that the issuer of a certificate signs."""
+    return {
+        "coterie": certificate.coterie,
+        "issuer": certificate.issuer,
+        "invite": certificate.invite,
+        "roles": list(certificate.roles),
+        "labels": list(certificate.labels),
+        "expires": certificate.expires_ms,
+        "uses": certificate.uses,
+    }
+
+
+def certificate_to_value(certificate: Certificate) -> dict[str, Value]:
+    """Return the wire representation of a certificate."""
+    return {**build_certificate_body(certificate), "signature": certificate.signature.hex()}
+
+
+def op_to_value(op: Op) -> dict[str, Value]:
+    """Return the wire representation of an op."""
+    match op:
+        case Genesis():
+            return {"op": "genesis", "name": op.name, "nonce": op.nonce.hex(), "policy": dict(op.policy)}
+        case Join():
+            return {
+                "op": "join",
+                "certificate": certificate_to_value(op.certificate),
+                "proof": op.proof.hex(),
+                "name": op.name,
+                "labels": list(op.labels),
+                "slots": op.slots,
+            }
+        case Rules():
+            return {"op": "rules", "version": op.version, "void": list(op.invalidated_entries)}
+        case Remove():
+            return {"op": "remove", "member": op.member, **_log_position_to_value(op), "reason": op.reason}
+        case SetRoles():
+            return {
+                "op": "role",
+                "member": op.member,
+                "roles": list(op.roles),
+                **_log_position_to_value(op),
+                **({"after": list(op.supersedes)} if op.supersedes else {}),
+                **({"certificate": certificate_to_value(op.certificate)} if op.certificate else {}),
+            }
+        case SetSuccessor():
+            return {"op": "heir", "member": op.member}
+        case RecoveryKey():
+            return {"op": "recovery", "invite": op.invite}
+        case Submit():
+            return _submit_to_value(op)
+        case Claim():
+            return {
+                **_attempt_to_value("claim", op),
+                "supersedes": op.supersedes,
+                "consumed": dict(op.consumed),
+            }
+        case Release():
+            stopped: dict[str, Value] = {"stopped": True} if op.stopped else {}
+            return {**_attempt_to_value("release", op), "claim": op.claim, "reason": op.reason, **stopped}
+        case Done():
+            return _done_to_value(op)
+        case Cancel():
+            return {
+                "op": "cancel",
+                "run": op.run,
+                "reason": op.reason,
+                **({"task": op.task} if op.task else {}),
+                **({"waiting": True} if op.waiting else {}),
+            }
+        case Expand():
+            return {
+                **_attempt_to_value("expand", op),
+                "claim": op.claim,
+                "tasks": _tasks_to_value(op.tasks),
+            }
+        case Register():
+            return {
+                "op": "register_shared" if op.shared else "register",
+                "name": op.name,
+                "workflow": op.workflow,
+                "source": op.source,
+                "events": list(op.events),
+                "schedules": [list(pair) for pair in op.schedules],
+                "missed": op.missed,
+                "overlap": op.overlap,
+            }
+        case Unregister():
+            return {"op": "unregister_shared" if op.shared else "unregister", "name": op.name}
+        case Note():
+            return {"op": "note", "topic": op.topic, "texts": dict(op.entries)}
+        case Checkpoint():
+            return _checkpoint_to_value(op)
+        case HorizonPart():
+            return {"op": "cut", "cut": horizon_to_value(op.horizon)}
+        case Unknown():
+            raise ValueError(f"cannot encode an op of unknown kind {op.kind!r}")
+
+
+def _checkpoint_to_value(op: Checkpoint) -> dict[str, Value]:
+    parts: list[Value] = [part.hex() for part in op.parts]
+    runs: list[Value] = [list(run_count) for run_count in op.run_counts]
+    retained_runs: list[Value] = [*sorted(op.retained_runs)]
+    summary: dict[str, Value] = {"lamport": op.lamport, "time": op.time_ms, "lasting": op.permanent_fingerprint.hex()}
+    return {
+        "op": "checkpoint",
+        "cut": parts or horizon_to_value(op.horizon),
+        **summary,
+        "runs": runs,
+        "kept": retained_runs,
+    }
+
+
+def horizon_to_value(horizon: Mapping[PeerId, int]) -> dict[str, Value]:
+    """Return the wire representation of a horizon."""
+    return dict(zip(horizon, horizon.values(), strict=True))
+
+
+def _log_position_to_value(op: Remove | SetRoles) -> dict[str, Value]:
+    keep: list[Value] = [prefix.hex() for prefix in sorted(op.retained_entries)]
+    return {"seq": op.seq, "last": op.last, **({"keep": keep} if keep else {})}
+
+
+def _attempt_to_value(kind: str, op: Claim | Release | Done | Expand) -> dict[str, Value]:
+    return {"op": kind, "run": op.run, "task": op.task, "attempt": op.attempt}
+
+
+def _group_to_value(group: ConcurrencyGroup) -> dict[str, Value]:
+    return {
+        "name": group.name,
+        **({"cancel": True} if group.cancel_in_progress else {}),
+        **({"pending": group.pending_max} if group.pending_max != 1 else {}),
+    }
+
+
+def _tasks_to_value(tasks: Iterable[TaskSpec]) -> list[Value]:
+    """Return the wire representation of tasks. Each matrix combination lists only its changes from the previous one."""
+    values: list[Value] = []
+    previous: TaskSpec | None = None
+    for task in tasks:
+        is_new_job = previous is None or previous.job != task.job
+        defaults = _task_to_value(TaskSpec(task.job, task.job, (), ()) if is_new_job or previous is None else previous)
+        changes = {name: value for name, value in _task_to_value(task).items() if value != defaults[name]}
+        values.append({"job": task.job, **changes} if is_new_job else {"id": task.id, **changes})
+        previous = task
+    return values
+
+
+def _task_to_value(task: TaskSpec) -> dict[str, Value]:
+    return {
+        "id": task.id,
+        "needs": list(task.needs),
+        "labels": list(task.labels),
+        "if": task.conditional,
+        "coe": task.continue_on_error,
+        "fail_fast": task.fail_fast,
+        "max_parallel": task.max_parallel,
+        "deferred": task.deferred,
+        "group": _group_to_value(task.group) if task.group else None,
+    }
+
+
+def _submit_to_value(op: Submit) -> dict[str, Value]:
+    return {
+        "op": "submit",
+        "workflow": op.workflow,
+        "event": op.event,
+        "plan": op.plan,
+        "source": op.source,
+        "inputs": dict(op.inputs),
+        "priority": op.priority,
+        "placement": op.placement,
+        "care": op.guarantee,
+        "retries": op.retries,
+        "tasks": _tasks_to_value(op.tasks),
+        **({"group": _group_to_value(op.group)} if op.group else {}),
+        **({"occasion": [op.trigger_key.workflow, op.trigger_key.key]} if op.trigger_key else {}),
+        **({"rerun": _rerun_to_value(op.rerun)} if op.rerun else {}),
+        **({"facts": _facts_to_value(op.facts)} if op.facts else {}),
+    }
+
+
+def _rerun_to_value(rerun: Rerun) -> dict[str, Value]:
+    return {
+        "run": rerun.run,
+        "attempt": rerun.attempt,
+        **({"failed": True} if rerun.failed else {}),
+        **({"job": rerun.job} if rerun.job else {}),
+    }
+
+
+def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
+    """Return the wire representation of run facts. Each action is listed once, to save space in the clock."""
+    origin = {"repository": facts.repository, "ref": facts.ref, "workflow": facts.workflow}
+    value: dict[str, Value] = {key: text for key, text in origin.items() if text}
+    if facts.actions is not None:
+        actions = sorted({action for job_actions in facts.actions.values() for action in job_actions})
+        indexes = {action: index for index, action in enumerate(actions)}
+        value["actions"] = list(actions)
+        value["jobs"] = {
+            job: [indexes[action] for action in job_actions]
+            for job, job_actions in facts.actions.items()
+            if job_actions
+        }
+    if facts.tags:
+        value["tags"] = {job: list(tags) for job, tags in facts.tags.items()}
+    return value
+
+
+def _done_to_value(op: Done) -> dict[str, Value]:
+    jobs: list[Value] = [
+        {"id": job.id, "status": job.status, "started": job.started_ms, "ended": job.ended_ms} for job in op.jobs
+    ]
+    artifacts: list[Value] = [
+        {"name": artifact.name, "blob": artifact.blob, "size": artifact.size_bytes} for artifact in op.artifacts
+    ]
+    caches: list[Value] = [
+        {"key": cache.key, "version": cache.version, "scope": cache.scope, "blob": cache.blob, "size": cache.size_bytes}
+        for cache in op.caches
+    ]
+    return {
+        **_attempt_to_value("done", op),
+        "claim": op.claim,
+        "status": op.status,
+        "outputs": dict(op.outputs),
+        "log": op.log,
+        "started": op.started_ms,
+        "ended": op.ended_ms,
+        "reason": op.reason,
+        **({"jobs": jobs} if jobs else {}),
+        **({"artifacts": artifacts} if artifacts else {}),
+        **({"caches": caches} if caches else {}),
+        **({"steps": op.steps} if op.steps else {}),
+    }

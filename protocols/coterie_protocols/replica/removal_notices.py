@@ -1,0 +1,87 @@
+"""Removal notices: tells former members who removed them and when, then disconnects them.
+
+The notice includes the event that removed the peer. The removed peer may lack that event's ancestors and will not
+receive them, but it can still verify that the author was an admin with the right to remove it.
+"""
+
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+
+from coterie_protocols.clock.event import decode_event_untrusted
+from coterie_protocols.effects import LocalPeerRemoved, SendRemovalNotice
+from coterie_protocols.identity import PeerId
+from coterie_protocols.membership.authority import FormerMember, extract_authority_ops
+from coterie_protocols.presence.presence import Presence
+from coterie_protocols.replica.credentials import Credentials
+from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.scheduling.state import State
+from coterie_protocols.sync.message_encoding import encode_message
+from coterie_protocols.sync.messages import Events, JoinRejected
+
+
+class RemovalNotices:
+    """Sends removal notices to former members, and detects the removal of the local peer `me`."""
+
+    def __init__(
+        self,
+        me: PeerId,
+        state: State,
+        presence: Presence,
+        credentials: Credentials,
+        get_name: Callable[[PeerId], str],
+    ) -> None:
+        self._me = me
+        self._state = state
+        self._presence = presence
+        self._credentials = credentials
+        self._get_name = get_name
+        self._notified = set[PeerId]()
+        self._is_removed = False
+
+    def notify_removed(self, reaction: Reaction) -> None:
+        """Notify and disconnect the former members that are connected, or report that this peer has been removed."""
+        former = self._state.authority.former
+        if not former:
+            return
+        if self._me in former:
+            self._report_own_removal(former[self._me], reaction)
+            return
+        connected = set(self._presence.list_connected(former))
+        for peer in sorted(connected - self._notified):
+            reaction.effects.append(SendRemovalNotice(peer, self._build_notice(former[peer])))
+        self._notified = connected
+
+    def _build_notice(self, former: FormerMember) -> tuple[bytes, ...]:
+        event = self._credentials.get_revocation(former.event)
+        reason = f"{format_removal(former, self._get_name)}; to rejoin, use a new invitation"
+        return encode_message(Events((event.data,))), encode_message(JoinRejected(reason[:512]))
+
+    def on_events(self, events: Sequence[bytes], reaction: Reaction) -> None:
+        """Detect a removal notice for this peer, even if its event is still pending. Raise BadMessage if it is
+        malformed.
+        """
+        if len(events) != 1 or self._is_removed:
+            return
+        event = decode_event_untrusted(events[0], verify=False)  # verified when it was ingested
+        if membership_ops := extract_authority_ops(event):
+            authority = self._state.simulate_authority(event.header, *(op for _, op in membership_ops))
+            if self._me in authority.former:
+                self._report_own_removal(authority.former[self._me], reaction)
+
+    def _report_own_removal(self, former: FormerMember, reaction: Reaction) -> None:
+        if not self._is_removed:
+            self._is_removed = True
+            description = format_removal(former, self._get_name)
+            reaction.effects.append(LocalPeerRemoved(description, is_voluntary=former.by == self._me))
+
+
+def format_removal(former: FormerMember, get_name: Callable[[PeerId], str]) -> str:
+    """Describe who removed this machine, when, and why."""
+    try:
+        time_suffix = f" at {datetime.fromtimestamp(former.time_ms // 1000, UTC):%Y-%m-%d %H:%M} UTC"
+    except (OverflowError, ValueError):
+        time_suffix = ""
+    if former.by == former.member.peer:
+        return f"this machine left the coterie{time_suffix}"
+    reason = f": {former.reason}" if former.reason else ""
+    return f"{get_name(former.by)} removed this machine from the coterie{time_suffix}{reason}"

@@ -1,0 +1,44 @@
+"""Decides which members may cancel the runs and replace the workflows of other members.
+
+The rules of the first release allow every member with the `submit` role to do so. They still apply to events written
+before the rules were upgraded.
+"""
+
+from collections.abc import Collection
+
+from coterie_protocols.clock.clock import Clock
+from coterie_protocols.clock.event import Header
+from coterie_protocols.clock.ops import Cancel, Submit
+from coterie_protocols.identity import PeerId
+from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.automatic_cancels import AutomaticCancels
+from coterie_protocols.scheduling.registrations import RegistrationIndex
+
+
+def may_change(peer: PeerId, owners: Collection[PeerId], authority: Authority) -> bool:
+    """Return whether a peer may now cancel or replace something that belongs to `owners`."""
+    return peer in owners or authority.rules_from is None or authority.has_role(peer, "admin")
+
+
+class RunPermissions:
+    """The permissions on runs, evaluated against the authority passed to each call."""
+
+    def __init__(self, clock: Clock, registrations: RegistrationIndex) -> None:
+        self.automatic_cancels = AutomaticCancels(clock)
+        self._registrations = registrations
+
+    def get_owners(self, header: Header, op: Submit, authority: Authority) -> tuple[PeerId, ...]:
+        """Return the submitter of a run and, if different, the member that had registered its workflow at that time."""
+        registrar = None
+        if op.trigger_key is not None:
+            registrar = self._registrations.get_registrar(op.trigger_key.workflow, header.lamport, authority)
+        return (header.author,) if registrar in (None, header.author) else (header.author, registrar)
+
+    def may_cancel(self, header: Header, op: Cancel, run: tuple[Header, Submit], authority: Authority) -> bool:
+        """Return whether a cancel is effective, assuming that its author has the required role."""
+        return (
+            not authority.uses_current_rules(header)
+            or authority.had_role(header, "admin")
+            or header.author in self.get_owners(*run, authority)
+            or self.automatic_cancels.is_justified(header, op, run)
+        )

@@ -1,0 +1,104 @@
+"""Picks the winning run when peers have started several for the same trigger key, such as one time of a schedule.
+
+Partitioned peers may each start a run. Once they see each other's runs, they all pick the same winner. A finished run
+beats an unfinished one, so that completed work is not repeated. Ties go to the least (Lamport time, run id). The
+remaining tasks of the other runs are cancelled.
+"""
+
+from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
+
+from coterie_protocols.clock.horizon import Horizon
+from coterie_protocols.clock.ops import RunId, TriggerKey
+from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.run import Run
+
+
+class TriggerDeduplicator:
+    """The runs for each trigger key."""
+
+    def __init__(self) -> None:
+        self._runs: dict[TriggerKey, tuple[Run, ...]] = {}
+        self._by_workflow: dict[str, dict[RunId, Run]] = {}
+
+    def add_run(self, run: Run) -> None:
+        trigger_key = _get_trigger_key(run)
+        if trigger_key is not None:
+            self._runs[trigger_key] = (*self._runs.get(trigger_key, ()), run)
+            self._by_workflow.setdefault(trigger_key.workflow, {})[run.id] = run
+
+    def get_winner(self, trigger_key: TriggerKey, authority: Authority) -> Run | None:
+        """Return the winning run for a trigger key, if there is one."""
+        runs = self._runs.get(trigger_key, ())
+        return next((run for run in runs if not run.invalidation and run.is_valid(authority)), None)
+
+    def get_all_runs(self, workflow: str) -> Iterable[Run]:
+        """Return all triggered runs of a workflow, including duplicates and unauthorized runs."""
+        return self._by_workflow.get(workflow, {}).values()
+
+    def get_winners(self, workflow: str, authority: Authority) -> tuple[Run, ...]:
+        """Return the winning triggered runs of a workflow, in order of arrival."""
+        runs = self._by_workflow.get(workflow, {}).values()
+        return tuple(run for run in runs if not run.invalidation and run.is_valid(authority))
+
+    def drop_runs(self, run_ids: AbstractSet[RunId]) -> set[RunId]:
+        """Drop runs, and return the remaining runs that share a trigger key with them."""
+        changed = {key: runs for key, runs in self._runs.items() if any(run.id in run_ids for run in runs)}
+        remaining = {
+            trigger_key: survivors for trigger_key, runs in changed.items() if (survivors := _exclude(runs, run_ids))
+        }
+        self._runs = {**{key: runs for key, runs in self._runs.items() if key not in changed}, **remaining}
+        self._by_workflow = {
+            workflow: workflow_runs
+            for workflow, by_id in self._by_workflow.items()
+            if (workflow_runs := {id: run for id, run in by_id.items() if id not in run_ids})
+        }
+        return {run.id for runs in remaining.values() for run in runs}
+
+    def update_winner(self, run: Run, authority: Authority, horizon: Horizon) -> set[RunId]:
+        """Pick the winner for the trigger key of `run` again, and return the runs whose validity changed.
+
+        An unfinished run that was submitted before the time of the horizon, and is not retained, is invalidated:
+        another run for its trigger key may have finished and been pruned.
+        """
+        trigger_key = _get_trigger_key(run)
+        competitors = () if trigger_key is None else self._runs.get(trigger_key, ())
+        if len(competitors) < 2 and not any(
+            competitor.invalidation or _is_late(competitor, horizon) for competitor in competitors
+        ):
+            return set()
+        authorized = [competitor for competitor in competitors if competitor.is_valid(authority)]
+        winner = min(authorized, key=lambda competitor: _get_precedence(competitor, authority), default=None)
+        is_late = winner is not None and _is_late(winner, horizon) and not winner.is_complete(authority)
+        changed: set[RunId] = set()
+        for competitor in competitors:
+            is_unaffected = (competitor is winner and not is_late) or competitor not in authorized
+            duplicate_reason = "" if winner is None else f"run {winner.id} was started for the same trigger"
+            reason = (
+                ""
+                if is_unaffected
+                else "its trigger is older than the retained history"
+                if is_late
+                else duplicate_reason
+            )
+            if competitor.invalidation != reason:
+                competitor.invalidation = reason
+                changed.add(competitor.id)
+        return changed
+
+
+def _is_late(run: Run, horizon: Horizon) -> bool:
+    return run.origin is not None and run.origin.submitted_ms <= horizon.time_ms and run.id not in horizon.retained_runs
+
+
+def _exclude(runs: tuple[Run, ...], run_ids: AbstractSet[RunId]) -> tuple[Run, ...]:
+    return tuple(run for run in runs if run.id not in run_ids)
+
+
+def _get_trigger_key(run: Run) -> TriggerKey | None:
+    return run.origin.trigger_key if run.origin is not None else None
+
+
+def _get_precedence(run: Run, authority: Authority) -> tuple[bool, int, RunId]:
+    assert run.submission is not None, "only submitted runs have a trigger key"
+    return not run.is_complete(authority), run.submission.header.lamport, run.id

@@ -1,0 +1,122 @@
+"""Build the event payload and the contexts that are available to expressions before a job starts.
+
+Source: docs.github.com, "Webhook events and payloads". Fields that only GitHub's web interface needs are omitted.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from coterie_protocols.workflow.expressions.values import to_text
+from coterie_protocols.workflow.inputs import DISPATCH, stringify_inputs
+from coterie_protocols.workflow.model import Json, Strategy, Submission
+from coterie_protocols.workflow.trigger_filters import get_string_at
+
+SERVER_URL: Final = "https://github.com"
+ORIGIN_KEY: Final = "origin"
+"""The git metadata key for the repository including its host, as in github.com/acme/app."""
+DIRECTORY_KEY: Final = "folder"
+"""The git metadata key for the hash of a repository's directory, used if the repository has no host."""
+PLACEHOLDER_RUN_NUMBERS: Final[Mapping[str, Json]] = {"run_id": "1", "run_number": "1", "run_attempt": "1"}
+"""Placeholder run numbers for planning, since concurrency groups and names often use them before the run exists."""
+
+
+def build_static_github_context(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, Json]:
+    """Return the part of the `github` context that is available at planning time. `git` is `Submission.git`."""
+    return {
+        **PLACEHOLDER_RUN_NUMBERS,
+        **git,
+        "repository_owner": git.get("repository", "").partition("/")[0],
+        "triggering_actor": git.get("actor", ""),
+        "event_name": event,
+        "event": dict(payload),
+    }
+
+
+def build_static_contexts(submission: Submission) -> dict[str, Json]:
+    """Return the github, inputs and vars contexts, which are the same on every peer."""
+    github = build_static_github_context(submission.event, submission.payload, submission.git)
+    return {
+        "github": {"workflow": submission.plan.name, **github},
+        "inputs": dict(submission.inputs),
+        "vars": dict(submission.variables.get("", {})),
+    }
+
+
+def build_strategy_context(strategy: Strategy) -> dict[str, Json]:
+    """Return the `strategy` context of a matrix job."""
+    return {
+        "fail-fast": strategy.fail_fast,
+        "job-index": strategy.job_index,
+        "job-total": strategy.job_total,
+        "max-parallel": strategy.max_parallel or strategy.job_total,
+    }
+
+
+def complete_payload(
+    event: str, overrides: Mapping[str, Json], git: Mapping[str, str], workflow: str, inputs: Mapping[str, Json]
+) -> dict[str, Json]:
+    """Build the event payload for the file `workflow`. Values in `overrides` take precedence; `inputs` are typed."""
+    defaults: dict[str, Json] = {
+        "repository": build_repository_payload(git),
+        "sender": build_user_payload(git.get("actor", "")),
+    }
+    if event in (DISPATCH, "schedule"):
+        defaults["workflow"] = workflow
+    if event == DISPATCH:
+        defaults["ref"] = git.get("ref", "")
+        defaults["inputs"] = stringify_inputs(inputs)
+    elif event == "push":
+        defaults |= {"ref": git.get("ref", ""), "after": git.get("sha", ""), "created": False, "deleted": False}
+        defaults |= {"forced": False, "pusher": {"name": git.get("actor", "")}}
+    return {**defaults, **overrides}
+
+
+def build_repository_payload(git: Mapping[str, str]) -> dict[str, Json]:
+    """Build the `repository` object of a payload from a submission's git metadata."""
+    full_name = git.get("repository", "")
+    owner, _, name = full_name.rpartition("/")
+    return {
+        "name": name,
+        "full_name": full_name,
+        "owner": {"login": owner, "name": owner},
+        "default_branch": git.get("default_branch", "") or git.get("ref_name", ""),
+        "html_url": f"{SERVER_URL}/{full_name}",
+        "clone_url": f"{SERVER_URL}/{full_name}.git",
+    }
+
+
+def build_user_payload(name: str) -> dict[str, Json]:
+    """Build the object that represents a user in a payload."""
+    return {"login": name, "type": "User"}
+
+
+def merge_git_metadata(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, str]:
+    """Return the git metadata of the source tree, overridden by the values in the event payload."""
+    overrides: dict[str, str] = {}
+    if event == "push":
+        overrides = {"ref": get_string_at(payload, "ref"), "sha": get_string_at(payload, "after")}
+    elif event in ("pull_request", "pull_request_target"):
+        number = payload.get("number")
+        side_paths = ("pull_request", "head"), ("pull_request", "base")
+        overrides = {
+            "head_ref": get_string_at(payload, *side_paths[0], "ref"),
+            "base_ref": get_string_at(payload, *side_paths[1], "ref"),
+        }
+        overrides["sha"] = get_string_at(payload, "pull_request", "merge_commit_sha") or get_string_at(
+            payload, *side_paths[0], "sha"
+        )
+        overrides["ref"] = f"refs/pull/{to_text(number)}/merge" if isinstance(number, int) else ""
+    overrides |= {
+        "actor": get_string_at(payload, "sender", "login"),
+        "repository": get_string_at(payload, "repository", "full_name"),
+    }
+    metadata = {**git, **{name: value for name, value in overrides.items() if value}}
+    return {**metadata, **parse_ref_metadata(metadata.get("ref", ""))}
+
+
+def parse_ref_metadata(ref: str) -> dict[str, str]:
+    """Return `ref_name` and `ref_type` for a full ref, or an empty dict for any other string."""
+    for prefix, kind in (("refs/heads/", "branch"), ("refs/tags/", "tag"), ("refs/pull/", "branch")):
+        if ref.startswith(prefix):
+            return {"ref_name": ref.removeprefix(prefix), "ref_type": kind}
+    return {}

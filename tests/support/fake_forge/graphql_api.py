@@ -1,0 +1,116 @@
+"""Exposes the fake forge's state through GitHub's GraphQL API."""
+
+from typing import Any
+
+from support.fake_forge.forge import Reply, RouteCall, make_error_reply, make_json_reply
+from support.fake_forge.graphql_executor import QueryError, QueryExecutor, QueryParser, find_argument_values
+from support.fake_forge.state import Repo, compute_oid, format_rfc3339
+
+
+def handle_graphql(call: RouteCall) -> Reply:
+    """Execute a query. A query whose page size exceeds `page_max` fails with status 502."""
+    query, variables = call.body["query"], call.body.get("variables") or {}
+    if not call.token:
+        return make_error_reply(401, "This endpoint requires you to be authenticated.")
+    try:
+        sizes = list(find_argument_values("first", QueryParser(query, variables).parse_query()))
+    except QueryError as error:
+        return make_json_reply({"errors": [{"message": str(error)}]})
+    quota = call.forge.get_quota(call.token, "graphql")
+    if max(sizes, default=0) > call.forge.page_max:
+        quota.remaining -= 10
+        return Reply(502, {"Content-Type": "text/html"}, (b"<html>Unicorn!</html>",))
+    limit = {
+        "__typename": "RateLimit",
+        "cost": 1,
+        "remaining": quota.remaining - 1,
+        "resetAt": format_rfc3339(quota.reset),
+    }
+    root = {
+        "__typename": "Query",
+        "repositoryOwner": lambda login: _resolve_owner(call, login),
+        "repository": lambda owner, name, **_: _resolve_repository(call, owner, name),
+        "rateLimit": {**limit, "limit": quota.limit, "used": quota.limit - quota.remaining},
+    }
+    response = QueryExecutor(call.forge.description.graphql).run(query, variables, root)
+    is_forbidden = any(error.get("type") == "FORBIDDEN" for error in response.get("errors", ()))
+    sso_header = "required; url=https://github.com/orgs/acme/sso?authorization_request=A1"
+    return make_json_reply(response, headers={"X-GitHub-SSO": sso_header} if is_forbidden else {})
+
+
+def _resolve_owner(call: RouteCall, login: str) -> Any:
+    repos = call.forge.state.list_repos(login)
+    if login in call.forge.sso:
+        return RuntimeError("Resource protected by organization SAML enforcement.", "FORBIDDEN")
+    if not repos and login.lower() not in call.forge.state.users:
+        return None
+
+    def connection(first: int, after: str | None = None, **filters: Any) -> dict[str, Any]:
+        matching = [repo for repo in repos if filters.get("isArchived") in (None, repo.archived)]
+        start = int(after or 0)
+        info = {"__typename": "PageInfo", "endCursor": str(start + first), "hasNextPage": start + first < len(matching)}
+        nodes = [_make_repo_node(repo) for repo in matching[start : start + first]]
+        return {"__typename": "RepositoryConnection", "totalCount": len(matching), "pageInfo": info, "nodes": nodes}
+
+    return {"__typename": "Organization", "login": login, "repositories": connection}
+
+
+def _resolve_repository(call: RouteCall, owner: str, name: str) -> Any:
+    repo = call.forge.state.repos.get(f"{owner}/{name}".lower())
+    missing = RuntimeError(f"Could not resolve to a Repository with the name '{owner}/{name}'.", "NOT_FOUND")
+    return _make_repo_node(repo) if repo else missing
+
+
+def _make_repo_node(repo: Repo) -> Any:
+    if repo.fails:
+        return RuntimeError("Something went wrong while executing your query.")
+    commit = {"__typename": "Commit", "oid": repo.commit}
+    return {
+        "__typename": "Repository",
+        "databaseId": repo.id,
+        "name": repo.name,
+        "nameWithOwner": repo.full_name,
+        "isPrivate": repo.private,
+        "isArchived": repo.archived,
+        "isDisabled": False,
+        "isEmpty": not repo.files,
+        "isFork": repo.fork,
+        "pushedAt": format_rfc3339(repo.pushed_at),
+        "defaultBranchRef": {"__typename": "Ref", "name": repo.branch, "target": commit} if repo.files else None,
+        "object": lambda expression=None, oid=None: _resolve_object(repo, expression, oid),
+    }
+
+
+def _resolve_object(repo: Repo, expression: str | None, oid: str | None) -> Any:
+    if oid:
+        content = next((text for text in repo.files.values() if compute_oid("blob", text) == oid), None)
+        return _make_blob_node(content) if content is not None else None
+    path = (expression or "").partition(":")[2]
+    entries = repo.list_entries(path)
+    if not entries:
+        return None
+    nodes = [
+        {
+            "__typename": "TreeEntry",
+            "name": name,
+            "type": "tree" if text is None else "blob",
+            "oid": repo.compute_tree_oid(f"{path}/{name}") if text is None else compute_oid("blob", text),
+            "object": {"__typename": "Tree", "oid": "", "entries": []} if text is None else _make_blob_node(text),
+        }
+        for name, text in entries.items()
+    ]
+    return {"__typename": "Tree", "oid": repo.compute_tree_oid(path), "entries": nodes}
+
+
+def _make_blob_node(text: bytes) -> dict[str, Any]:
+    is_binary = b"\0" in text
+    is_truncated = len(text) > 512_000
+    decoded = None if is_binary else text.decode("utf-8", "replace")[: 512_000 if is_truncated else None]
+    return {
+        "__typename": "Blob",
+        "oid": compute_oid("blob", text),
+        "byteSize": len(text),
+        "isBinary": is_binary,
+        "isTruncated": is_truncated,
+        "text": decoded,
+    }

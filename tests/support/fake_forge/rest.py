@@ -1,0 +1,285 @@
+"""GitHub's REST routes for repositories, files, workflows, statuses and checks."""
+
+import base64
+from collections.abc import Callable
+from typing import Any
+
+from support.fake_forge.forge import Reply, Route, RouteCall, make_error_reply, make_json_reply
+from support.fake_forge.graphql_api import handle_graphql
+from support.fake_forge.state import Repo, compute_oid, format_rfc3339
+
+WORKFLOWS = ".github/workflows"
+
+
+def with_repo(route: Callable[[RouteCall, Repo], Reply]) -> Route:
+    """Wrap a handler of a repository route. Respond with 404 if the repository is missing or hidden from the caller."""
+
+    def handle(call: RouteCall) -> Reply:
+        repo = call.forge.state.repos.get(f"{call.parameters['owner']}/{call.parameters['repo']}".lower())
+        if repo is None or (repo.private and not call.token):
+            return make_error_reply(404, "Not Found")
+        if repo.owner in call.forge.sso:
+            sso_url = f"https://github.com/orgs/{repo.owner}/sso?authorization_request=A1"
+            return make_error_reply(
+                403,
+                "Resource protected by organization SAML enforcement.",
+                {"X-GitHub-SSO": f"required; url={sso_url}"},
+            )
+        return make_error_reply(500, "Server Error") if repo.fails else route(call, repo)
+
+    return handle
+
+
+def serialize_repo(call: RouteCall, repo: Repo, schema: str = "minimal-repository") -> dict[str, Any]:
+    owner = call.forge.description.fill_required("simple-user", {"login": repo.owner})
+    payload = {
+        "id": repo.id,
+        "name": repo.name,
+        "full_name": repo.full_name,
+        "private": repo.private,
+        "archived": repo.archived,
+        "disabled": False,
+        "fork": repo.fork,
+        "default_branch": repo.branch,
+        "pushed_at": format_rfc3339(repo.pushed_at),
+        "owner": owner,
+        "size": len(repo.files),
+    }
+    return call.forge.description.fill_required(schema, payload)
+
+
+def list_owner_repos(call: RouteCall) -> Reply:
+    """List the repositories of an organization, or the public repositories of a user."""
+    owner = call.parameters.get("org") or call.parameters["username"]
+    is_user = owner.lower() in call.forge.state.users
+    repos = call.forge.state.list_repos(owner)
+    if (not repos and not is_user) or ("org" in call.parameters and is_user):
+        return make_error_reply(404, "Not Found")
+    visible = [repo for repo in repos if not repo.private or (call.token and not is_user)]
+    return call.paginate([serialize_repo(call, repo) for repo in _sort_repos(call, visible)])
+
+
+def list_user_repos(call: RouteCall) -> Reply:
+    """List the repositories of the authenticated user."""
+    repos = [repo for login in call.forge.state.users for repo in call.forge.state.list_repos(login)]
+    return call.paginate([serialize_repo(call, repo, "repository") for repo in _sort_repos(call, repos)])
+
+
+def _sort_repos(call: RouteCall, repos: list[Repo]) -> list[Repo]:
+    return repos if call.query.get("sort") == "pushed" else sorted(repos, key=lambda repo: repo.full_name)
+
+
+def get_user(call: RouteCall) -> Reply:
+    """Return the authenticated user."""
+    name = min(call.forge.state.users, default="ada")
+    return (
+        make_json_reply(call.forge.description.fill_required("private-user", {"login": name}))
+        if call.token
+        else make_error_reply(401, "no")
+    )
+
+
+def get_account(call: RouteCall) -> Reply:
+    """Return a user or an organization."""
+    name = call.parameters["username"]
+    is_user = name.lower() in call.forge.state.users
+    if not is_user and not call.forge.state.list_repos(name):
+        return make_error_reply(404, "Not Found")
+    payload = {"login": name, "type": "User" if is_user else "Organization"}
+    return make_json_reply(call.forge.description.fill_required("public-user", payload))
+
+
+def get_contents(call: RouteCall, repo: Repo) -> Reply:
+    """Return a file or a directory listing."""
+    path = call.parameters["path"]
+    if path in repo.files:
+        return Reply(200, {"Content-Type": "application/vnd.github.raw+json"}, (repo.files[path],))
+    entries = repo.list_entries(path)
+    if not entries:
+        return make_error_reply(404, "Not Found")
+    return make_json_reply([_serialize_entry(call, repo, f"{path}/{name}", text) for name, text in entries.items()])
+
+
+def _serialize_entry(call: RouteCall, repo: Repo, path: str, text: bytes | None) -> dict[str, Any]:
+    oid = repo.compute_tree_oid(path) if text is None else compute_oid("blob", text)
+    links = {"git": "", "html": "", "self": ""}
+    payload = {
+        "type": "dir" if text is None else "file",
+        "size": len(text or b""),
+        "name": path.rpartition("/")[2],
+        "path": path,
+    }
+    return {**payload, "sha": oid, "url": "", "git_url": "", "html_url": "", "download_url": "", "_links": links}
+
+
+def get_blob(call: RouteCall, repo: Repo) -> Reply:
+    text = next(
+        (text for text in repo.files.values() if compute_oid("blob", text) == call.parameters["file_sha"]), None
+    )
+    if text is None:
+        return make_error_reply(404, "Not Found")
+    if "raw" in call.request.headers.get("accept", ""):
+        return Reply(200, {"Content-Type": "application/vnd.github.raw+json"}, (text,))
+    payload = {
+        "content": base64.b64encode(text).decode(),
+        "encoding": "base64",
+        "sha": compute_oid("blob", text),
+        "size": len(text),
+    }
+    return make_json_reply({**payload, "url": "", "node_id": ""})
+
+
+def list_workflows(call: RouteCall, repo: Repo) -> Reply:
+    """List the workflows and their states, including a dynamic workflow that has no file."""
+    paths = [path for path in sorted(repo.files) if path.startswith(f"{WORKFLOWS}/")]
+    paths.append("dynamic/dependabot/dependabot-updates")
+    entries = [
+        call.forge.description.fill_required(
+            "workflow",
+            {
+                "id": index + 1,
+                "name": path,
+                "path": path,
+                "state": "disabled_manually" if path in repo.disabled else "active",
+            },
+        )
+        for index, path in enumerate(paths)
+    ]
+    return call.paginate(entries, lambda items: {"total_count": len(entries), "workflows": items})
+
+
+def set_workflow_state(call: RouteCall, repo: Repo) -> Reply:
+    """Disable or enable a workflow by file name."""
+    path = f"{WORKFLOWS}/{call.parameters['workflow_id']}"
+    if path not in repo.files:
+        return make_error_reply(404, "Not Found")
+    (repo.disabled.add if call.path.endswith("/disable") else repo.disabled.discard)(path)
+    return Reply(204)
+
+
+def add_status(call: RouteCall, repo: Repo) -> Reply:
+    payload = {"id": len(repo.statuses) + 1, "sha": call.parameters["sha"], "context": "default", **call.body}
+    repo.statuses.append(payload)
+    return make_json_reply(
+        call.forge.description.fill_required("status", {key: payload[key] for key in payload if key != "sha"}), 201
+    )
+
+
+def list_statuses(call: RouteCall, repo: Repo) -> Reply:
+    """List the statuses of a commit, newest first."""
+    matching = [status for status in reversed(repo.statuses) if status["sha"] == call.parameters["ref"]]
+    return call.paginate(
+        [
+            call.forge.description.fill_required("status", {k: status[k] for k in status if k != "sha"})
+            for status in matching
+        ]
+    )
+
+
+def add_check(call: RouteCall, repo: Repo) -> Reply:
+    """Create a check run. GitHub allows this only for Apps, whose tokens start with `ghs_`."""
+    if not call.token.startswith("ghs_"):
+        return make_error_reply(403, "You must authenticate via a GitHub App.")
+    repo.checks.append({"id": len(repo.checks) + 1, "status": "queued", "annotations": [], **call.body})
+    return make_json_reply(_serialize_check(call, repo.checks[-1]), 201)
+
+
+def update_check(call: RouteCall, repo: Repo) -> Reply:
+    number = int(call.parameters["check_run_id"])
+    if not call.token.startswith("ghs_") or number > len(repo.checks):
+        return make_error_reply(404, "Not Found")
+    repo.checks[number - 1] |= call.body
+    return make_json_reply(_serialize_check(call, repo.checks[number - 1]))
+
+
+def list_checks(call: RouteCall, repo: Repo) -> Reply:
+    check_runs = [_serialize_check(call, check) for check in repo.checks if check["head_sha"] == call.parameters["ref"]]
+    return call.paginate(check_runs, lambda items: {"total_count": len(check_runs), "check_runs": items})
+
+
+def _serialize_check(call: RouteCall, check: dict[str, Any]) -> dict[str, Any]:
+    payload = {
+        key: check[key] for key in ("id", "name", "head_sha", "status", "conclusion", "external_id") if key in check
+    }
+    return call.forge.description.fill_required("check-run", payload)
+
+
+def add_comment(call: RouteCall, repo: Repo) -> Reply:
+    number = len(repo.comments) + 1
+    url = f"https://github.test/{repo.full_name}/commit/{call.parameters['commit_sha']}#commitcomment-{number}"
+    repo.comments.append({"id": number, "commit_id": call.parameters["commit_sha"], "html_url": url, **call.body})
+    return make_json_reply(call.forge.description.fill_required("commit-comment", repo.comments[-1]), 201)
+
+
+def update_comment(call: RouteCall, repo: Repo) -> Reply:
+    number = int(call.parameters["comment_id"])
+    if number > len(repo.comments):
+        return make_error_reply(404, "Not Found")
+    repo.comments[number - 1] |= call.body
+    return make_json_reply(call.forge.description.fill_required("commit-comment", repo.comments[number - 1]))
+
+
+def list_comments(call: RouteCall, repo: Repo) -> Reply:
+    """List the comments on a commit, oldest first."""
+    matching = [comment for comment in repo.comments if comment["commit_id"] == call.parameters["commit_sha"]]
+    return call.paginate([call.forge.description.fill_required("commit-comment", comment) for comment in matching])
+
+
+def get_installation(call: RouteCall, repo: Repo) -> Reply:
+    """Return the installation of the App that the JWT identifies."""
+    if call.token.count(".") != 2:
+        return make_error_reply(401, "A JSON web token could not be decoded")
+    if not repo.has_app:
+        return make_error_reply(404, "Not Found")
+    return make_json_reply(call.forge.description.fill_required("installation", {"id": 77}))
+
+
+def create_installation_token(call: RouteCall) -> Reply:
+    """Issue a token that is valid for one hour."""
+    if call.token.count(".") != 2:
+        return make_error_reply(401, "A JSON web token could not be decoded")
+    token = f"ghs_{len(call.forge.tokens)}"
+    call.forge.tokens.add(token)
+    payload = {
+        "token": token,
+        "expires_at": format_rfc3339(int(call.forge.clock()) + 3600),
+        "permissions": {"checks": "write"},
+    }
+    return make_json_reply(call.forge.description.fill_required("installation-token", payload), 201)
+
+
+def get_rate_limit(call: RouteCall) -> Reply:
+    resources = {}
+    for bucket in ("core", "graphql"):
+        quota = call.forge.get_quota(call.token, bucket)
+        resources[bucket] = {"limit": quota.limit, "remaining": quota.remaining, "reset": quota.reset, "used": 0}
+    resources["search"] = {"limit": 30, "remaining": 30, "reset": 0, "used": 0}
+    return make_json_reply({"resources": resources, "rate": resources["core"]})
+
+
+REPO = "/repos/{owner}/{repo}"
+ROUTES: dict[str, Route] = {
+    "POST /graphql": handle_graphql,
+    "GET /rate_limit": get_rate_limit,
+    "GET /user": get_user,
+    "GET /users/{username}": get_account,
+    "GET /user/repos": list_user_repos,
+    "GET /orgs/{org}/repos": list_owner_repos,
+    "GET /users/{username}/repos": list_owner_repos,
+    f"GET {REPO}": with_repo(lambda call, repo: make_json_reply(serialize_repo(call, repo, "full-repository"))),
+    f"GET {REPO}/contents/{{path}}": with_repo(get_contents),
+    f"GET {REPO}/git/blobs/{{file_sha}}": with_repo(get_blob),
+    f"GET {REPO}/actions/workflows": with_repo(list_workflows),
+    f"PUT {REPO}/actions/workflows/{{workflow_id}}/disable": with_repo(set_workflow_state),
+    f"PUT {REPO}/actions/workflows/{{workflow_id}}/enable": with_repo(set_workflow_state),
+    f"POST {REPO}/statuses/{{sha}}": with_repo(add_status),
+    f"GET {REPO}/commits/{{ref}}/statuses": with_repo(list_statuses),
+    f"POST {REPO}/check-runs": with_repo(add_check),
+    f"PATCH {REPO}/check-runs/{{check_run_id}}": with_repo(update_check),
+    f"GET {REPO}/commits/{{ref}}/check-runs": with_repo(list_checks),
+    f"GET {REPO}/commits/{{commit_sha}}/comments": with_repo(list_comments),
+    f"POST {REPO}/commits/{{commit_sha}}/comments": with_repo(add_comment),
+    f"PATCH {REPO}/comments/{{comment_id}}": with_repo(update_comment),
+    f"GET {REPO}/installation": with_repo(get_installation),
+    "POST /app/installations/{installation_id}/access_tokens": create_installation_token,
+}

@@ -1,0 +1,129 @@
+"""Serves a fake forge on a free port of 127.0.0.1, including its repositories for `git clone`.
+
+To start it manually with two sample repositories, and print the environment variables for using it:
+
+    cd tests && python -m support.fake_forge.server
+"""
+
+import os
+import shlex
+import socket
+import subprocess
+import threading
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+from urllib.parse import urlsplit
+
+from support.fake_forge.forge import FakeForge
+from support.fake_web_server import HttpRequest, Reply
+
+
+class ForgeRequestHandler(BaseHTTPRequestHandler):
+    """Handles one keep-alive connection."""
+
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    wbufsize = 64 * 1024
+    server: "ForgeServer"
+
+    def handle_request(self) -> None:
+        """Pass the request to the fake forge or to git."""
+        body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        request = HttpRequest(self.command, self.path, headers, body)
+        is_git = ".git/" in urlsplit(self.path).path and self.server.forge.state.git_root
+        reply = handle_git_request(self.server.forge, request) if is_git else self.server.forge.handle_request(request)
+        content = b"".join(reply.chunks)
+        self.send_response_only(reply.status)
+        for name, value in reply.headers.items():
+            self.send_header(name, value)
+        if reply.status != 204:
+            self.send_header("Content-Length", str(len(content)))
+        self.end_headers()
+        self.wfile.write(content)
+
+    do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = handle_request
+
+    def log_message(self, *_: Any) -> None:
+        """Suppress request logging. The fake records all requests."""
+
+
+class ForgeServer(ThreadingHTTPServer):
+    """The HTTP server of a fake forge. It tracks client connections so that they can be closed on shutdown."""
+
+    daemon_threads = True
+    request_queue_size = 128
+
+    def __init__(self, forge: FakeForge) -> None:
+        super().__init__(("127.0.0.1", 0), ForgeRequestHandler)
+        self.forge = forge
+        self.connections: set[socket.socket] = set()
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        self.connections.add(request)
+        super().process_request(request, client_address)
+
+    def shutdown_request(self, request: Any) -> None:
+        self.connections.discard(request)
+        super().shutdown_request(request)
+
+    def close_connections(self) -> None:
+        """Close the keep-alive connections of all clients."""
+        for connection in list(self.connections):
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+
+
+def handle_git_request(forge: FakeForge, request: HttpRequest) -> Reply:
+    """Serve a clone or fetch through `git http-backend`. Private repositories require a token as the password."""
+    url = urlsplit(request.target)
+    repo = forge.state.repos.get(url.path.partition(".git/")[0].strip("/").lower())
+    if repo is None or (repo.private and "authorization" not in request.headers):
+        return Reply(401, {"WWW-Authenticate": 'Basic realm="GitHub"'})
+    variables = {
+        "GIT_PROJECT_ROOT": str(forge.state.git_root),
+        "GIT_HTTP_EXPORT_ALL": "1",
+        "PATH_INFO": url.path,
+        "QUERY_STRING": url.query,
+        "REQUEST_METHOD": request.method,
+        "CONTENT_TYPE": request.headers.get("content-type", ""),
+        "CONTENT_LENGTH": str(len(request.body)),
+        "HTTP_CONTENT_ENCODING": request.headers.get("content-encoding", ""),
+        "GIT_PROTOCOL": request.headers.get("git-protocol", ""),
+    }
+    output = subprocess.run(
+        ["git", "http-backend"], input=request.body, env={**os.environ, **variables}, capture_output=True, check=True
+    ).stdout
+    head, _, body = output.partition(b"\r\n\r\n")
+    headers = dict(line.split(": ", 1) for line in head.decode().splitlines())
+    return Reply(int(headers.pop("Status", "200").split()[0]), headers, (body,))
+
+
+@contextmanager
+def serve_forge(forge: FakeForge) -> Generator[FakeForge]:
+    """Serve the forge within the context. Fail on exit if any exchange violated the API description."""
+    server = ForgeServer(forge)
+    forge.url = f"http://127.0.0.1:{server.server_port}"
+    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
+    thread.start()
+    try:
+        yield forge
+    finally:
+        server.shutdown()
+        thread.join()
+        server.close_connections()
+        server.server_close()
+    assert not forge.validation_errors, "\n".join(forge.validation_errors)
+
+
+if __name__ == "__main__":
+    github = FakeForge()
+    text = "on: push\nenv:\n  P2P_TAGS: scrape\njobs:\n  a:\n    runs-on: ubuntu-latest\n    steps: [{run: date}]\n"
+    github.state.push("acme/app", {".github/workflows/scrape.yml": text})
+    github.state.push("acme/site", {".github/workflows/ci.yml": text.replace("  P2P_TAGS: scrape", "  CI: yes")})
+    with serve_forge(github), suppress(KeyboardInterrupt):
+        for name, value in github.get_environment().items():
+            print(f"export {name}={shlex.quote(value)}", flush=True)
+        threading.Event().wait()

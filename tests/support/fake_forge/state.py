@@ -1,0 +1,118 @@
+"""The state of a fake forge: owners, repositories and files."""
+
+import hashlib
+import subprocess
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+FIRST_PUSH_TIME = 1_790_000_000
+"""The Unix time of the first push. Each later push is one second after the previous one."""
+
+
+def compute_oid(kind: str, content: bytes) -> str:
+    """Return the git object ID."""
+    return hashlib.sha1(f"{kind} {len(content)}\0".encode() + content).hexdigest()
+
+
+def format_rfc3339(seconds: int) -> str:
+    """Format a Unix time as GitHub does."""
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+@dataclass
+class Repo:
+    """A repository. `files` is the content of its default branch. If `fails` is set, all requests for it fail."""
+
+    owner: str
+    name: str
+    id: int
+    files: dict[str, bytes] = field(default_factory=dict)
+    pushed_at: int = FIRST_PUSH_TIME
+    commit: str = "0" * 40
+    branch: str = "main"
+    private: bool = False
+    archived: bool = False
+    fork: bool = False
+    fails: bool = False
+    disabled: set[str] = field(default_factory=set)
+    """The paths of the disabled workflows."""
+    statuses: list[dict[str, Any]] = field(default_factory=list)
+    checks: list[dict[str, Any]] = field(default_factory=list)
+    comments: list[dict[str, Any]] = field(default_factory=list)
+    """Comments on commits."""
+    has_app: bool = True
+    """Whether the test's GitHub App is installed."""
+
+    @property
+    def full_name(self) -> str:
+        """The name with its owner, such as `acme/app`."""
+        return f"{self.owner}/{self.name}"
+
+    def list_entries(self, directory: str) -> dict[str, bytes | None]:
+        """Map the names in a directory to file contents, or to None for subdirectories."""
+        descendants = {
+            path.removeprefix(f"{directory}/"): text
+            for path, text in self.files.items()
+            if path.startswith(f"{directory}/")
+        }
+        return {path.partition("/")[0]: None if "/" in path else text for path, text in sorted(descendants.items())}
+
+    def compute_tree_oid(self, directory: str) -> str:
+        """Return an ID that changes whenever anything under the directory changes."""
+        descendants = [
+            f"{path} {compute_oid('blob', text)}"
+            for path, text in self.files.items()
+            if path.startswith(f"{directory}/")
+        ]
+        return compute_oid("tree", "\n".join(sorted(descendants)).encode())
+
+
+@dataclass
+class ForgeState:
+    """All repositories, keyed by lowercase `owner/name`. If `git_root` is set, they can also be cloned."""
+
+    repos: dict[str, Repo] = field(default_factory=dict)
+    users: set[str] = field(default_factory=set)
+    """The owners that are users. All other owners are organizations."""
+    git_root: Path | None = None
+    pushes: int = 0
+
+    def push(self, full_name: str, files: Mapping[str, str | bytes | None], **attributes: Any) -> Repo:
+        """Commit files to the default branch, creating the repository if necessary. A value of None deletes a file."""
+        owner, _, name = full_name.partition("/")
+        repo = self.repos.setdefault(full_name.lower(), Repo(owner, name, id=1000 + len(self.repos)))
+        for key, value in attributes.items():
+            setattr(repo, key, value)
+        contents = {path: text.encode() if isinstance(text, str) else text for path, text in files.items()}
+        repo.files = {path: text for path, text in {**repo.files, **contents}.items() if text is not None}
+        self.pushes += 1
+        repo.pushed_at = FIRST_PUSH_TIME + self.pushes
+        repo.commit = (
+            self._commit(repo) if self.git_root else compute_oid("commit", f"{full_name} {self.pushes}".encode())
+        )
+        return repo
+
+    def list_repos(self, owner: str) -> list[Repo]:
+        """Return the repositories of an owner, most recently pushed first."""
+        repos = [repo for repo in self.repos.values() if repo.owner.lower() == owner.lower()]
+        return sorted(repos, key=lambda repo: repo.pushed_at, reverse=True)
+
+    def _commit(self, repo: Repo) -> str:
+        assert self.git_root is not None
+        git_dir = self.git_root / f"{repo.full_name}.git"
+        if not git_dir.exists():
+            subprocess.run(["git", "init", "-q", "--bare", f"--initial-branch={repo.branch}", git_dir], check=True)
+        ref = f"refs/heads/{repo.branch}"
+        parent = f"from {repo.commit}\n" if repo.commit.strip("0") else ""
+        stream = (
+            f"commit {ref}\ncommitter Ada <ada@example.org> {repo.pushed_at} +0000\ndata 4\npush\n{parent}deleteall\n"
+        )
+        import_data = stream.encode()
+        for path, text in repo.files.items():
+            import_data += f"M 100644 inline {path}\ndata {len(text)}\n".encode() + text + b"\n"
+        subprocess.run(["git", "-C", git_dir, "fast-import", "--quiet", "--force"], input=import_data, check=True)
+        command = ["git", "-C", git_dir, "rev-parse", ref]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()

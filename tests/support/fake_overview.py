@@ -1,0 +1,100 @@
+"""A fake overview service that derives its views from the runs of a fake daemon."""
+
+from collections import Counter
+from itertools import islice
+
+from coterie.cluster.diagnosis.waiting import find_blocked_jobs
+from coterie.cluster.interface import Daemon
+from coterie.cluster.overview.log_pages import LogPages
+from coterie.cluster.overview.run_index import RunFilter
+from coterie.cluster.overview.views import (
+    ExplainView,
+    FailureView,
+    JobRow,
+    NowView,
+    RunRow,
+    RunRowsView,
+    WaitingView,
+)
+from coterie.cluster.views import JobView, RunView
+
+
+class FakeOverview:
+    """Implements `Overviews` on top of a fake daemon. All runs are on branch main, and all failures are in line 7."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self.daemon = daemon
+        self.logs = LogPages(daemon, lambda *_: True)
+
+    async def get_snapshot(self) -> NowView:
+        runs, machines = self.daemon.list_runs(1000), self.daemon.list_members()
+        running = tuple(_make_job_row(run, job) for run in runs for job in run.jobs if job.status == "running")
+        waiting = tuple(_make_job_row(run, job) for run in runs for job in find_blocked_jobs(run.jobs))
+        failed = tuple(_make_run_row(run) for run in runs if run.status == "failure")
+        lists = {"machines": machines, "running": running, "failed": failed, "waiting": waiting}
+        return NowView(
+            **lists, totals={"free": 1, "draining": 0, "away": 0, **{name: len(items) for name, items in lists.items()}}
+        )
+
+    async def list_rows(self, wanted: RunFilter, before: str, limit: int) -> RunRowsView:
+        runs = self.daemon.list_runs(100_000)
+        older = runs[[run.run for run in runs].index(self.daemon.run(before).run) + 1 :] if before else runs
+        rows = [row for row in map(_make_run_row, older) if _matches_filter(row, wanted)]
+        page = tuple(islice(rows, limit))
+        names = tuple(sorted({run.workflow for run in runs}))
+        return RunRowsView(page, page[-1].run if len(rows) > limit else None, names, ("main",), ())
+
+    async def get_row(self, run: str) -> RunRow:
+        return _make_run_row(self.daemon.run(run))
+
+    def explain(self, run: str) -> ExplainView:
+        view = self.daemon.run(run)
+        waiting = (job for job in view.jobs if job.status in ("queued", "waiting"))
+        return ExplainView(view.run, tuple(WaitingView(job.id, job.status, job.reason, ()) for job in waiting))
+
+
+def _matches_filter(row: RunRow, run_filter: RunFilter) -> bool:
+    comparisons = (run_filter.status, row.status), (run_filter.workflow, row.workflow), (run_filter.branch, row.branch)
+    searchable = f"{row.run} {row.workflow} {row.branch} {row.commit} {row.title} {row.submitter}".casefold()
+    names_match = all(
+        name.casefold() in ("", actual.casefold()) for name, actual in (*comparisons, (run_filter.tag, row.tag))
+    )
+    return names_match and run_filter.text.casefold() in searchable
+
+
+def _make_run_row(run: RunView) -> RunRow:
+    failed_job = next((job for job in run.jobs if job.status == "failure"), None)
+    failure = FailureView(failed_job.id, "Test", failed_job.reason, "src/a.py", 7, 3) if failed_job else None
+    return RunRow(
+        run=run.run,
+        workflow=run.workflow,
+        status=run.status,
+        event=run.event,
+        branch="main",
+        tag="",
+        commit="0123456789abcdef0123456789abcdef01234567",
+        title="Add a test",
+        submitter="peer-1",
+        submitted_at=run.submitted_at,
+        ended_at=run.ended_at,
+        jobs=Counter(job.status for job in run.jobs),
+        failure=failure,
+        why=next((job.reason for job in find_blocked_jobs(run.jobs)), None),
+    )
+
+
+def _make_job_row(run: RunView, job: JobView) -> JobRow:
+    name, submitted_at, needs_approval = "peer-1" if job.peer else "", run.submitted_at, bool(job.approvers)
+    return JobRow(
+        run.run,
+        run.workflow,
+        job.id,
+        job.status,
+        job.peer,
+        name,
+        job.started_at,
+        submitted_at,
+        job.step,
+        job.reason,
+        needs_approval,
+    )

@@ -1,0 +1,86 @@
+"""A peer with its service, for testing user-visible behavior."""
+
+from pathlib import Path
+
+import trio
+
+from coterie.cluster.daemon_service import DaemonService
+from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.views import RunView
+from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.output.logs import FileLogs
+from coterie.store.blobs import BlobStore
+from coterie.system.wall_clock import unix_ms
+from protocols.building import Pen, key
+from support.peer_harness import PeerHarness
+
+OTHER = key(2).peer_id
+WORKFLOW_TEXT = """
+name: ci
+on: {workflow_dispatch: {inputs: {target: {type: choice, options: [test, prod], default: test}}}, push: {}}
+jobs:
+  build: {runs-on: ubuntu-latest, steps: [{run: make}]}
+  test:
+    needs: build
+    runs-on: ubuntu-latest
+    strategy: {matrix: {os: [a, b]}}
+    steps: [{run: make test}]
+"""
+REQUEST = SubmitRequest("ci.yml", WORKFLOW_TEXT, "push")
+INVALID_WORKFLOW_TEXT = "on: push\njobs: {build: {steps: 7}}\n"
+
+
+class ServiceHarness:
+    """A peer with its service. Blobs and logs are stored in real files."""
+
+    def __init__(
+        self,
+        tmp_path: Path,
+        author: Pen | None = None,
+        number: int = 1,
+        slots: int = 1,
+        labels: tuple[str, ...] = ("ubuntu-latest",),
+    ) -> None:
+        blobs = BlobStore(tmp_path / "blobs", 10_000_000)
+        logs = FileLogs(tmp_path / "logs", 1_000_000, unix_ms)
+        self.peer_harness = PeerHarness(author, number, slots=slots, labels=labels, blobs=blobs, logs=logs)
+        self.blobs, self.logs, self.stopping = blobs, logs, trio.Event()
+        secret_store = ValueStores.in_directory(tmp_path, unix_ms)
+        self.submitter = Submitter(self.peer_harness.replica, blobs, secret_store, ActionSources(), tmp_path / "called")
+        self.service = DaemonService(
+            key=self.peer_harness.key,
+            name="home",
+            data_dir=tmp_path,
+            peer=self.peer_harness.peer,
+            store=self.peer_harness.store,
+            network=self.peer_harness.network,
+            blobs=blobs,
+            local_logs=logs,
+            blob_fetcher=self.peer_harness.blob_fetcher,
+            values=secret_store,
+            submitter=self.submitter,
+            stopping=self.stopping,
+            started_at=0.0,
+        )
+
+    async def read_log(
+        self, run: str, job: str, attempt: int | None = None, offset: int = 0, follow: bool = False
+    ) -> bytes:
+        async with self.service.open_log(run, job, attempt, offset, follow) as chunks:
+            return b"".join([chunk async for chunk in chunks])
+
+    async def wait_for_status(self, run: str, status: str) -> RunView:
+        """Wait until the run has this status, and return it."""
+        with self.service.watch_changes() as changes:
+            while (view := self.service.run(run)).status != status:
+                await anext(changes)
+            return view
+
+
+def make_two_member_harness(tmp_path: Path, slots: int = 0) -> tuple[Pen, ServiceHarness]:
+    """Return the history of a two-member coterie and a harness for its founder, which has no slots by default."""
+    author = Pen()
+    author.join(2)
+    return author, ServiceHarness(tmp_path, author, slots=slots)
