@@ -90,8 +90,8 @@ class SharedBlobs:
     async def get(self, text: str, source: str | None) -> AsyncGenerator[Download]:
         """Open the file with the CID `text`. May raise UserError; reading it may raise Unreachable or BadMessage.
 
-        `source` is an IPFS node in the format of `coterie.ports.network.FileDownloader`. If it is given, no other peer is
-        queried.
+        `source` is an IPFS node in the format of `coterie.ports.network.FileDownloader`. If it is given, no other peer
+        is queried.
         """
         cid = parse_user_cid(text)
         async with AsyncExitStack() as exit_stack:

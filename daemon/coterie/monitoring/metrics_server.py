@@ -72,7 +72,7 @@ class MetricsServer:
             ) from error
 
     async def run(self, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled, and report the port through `get_task_status`. If binding fails, log it and report 0."""
+        """Serve until cancelled, and report the port through `task_status`. If binding fails, log it and report 0."""
         host, _, port = self.address.rpartition(":")
         try:
             listeners = await trio.open_tcp_listeners(int(port), host=host.strip("[]"))

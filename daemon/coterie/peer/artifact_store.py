@@ -24,9 +24,9 @@ def _select_latest(artifacts: Iterable[Artifact]) -> tuple[Artifact, ...]:
 class BlobArtifactStore:
     """The artifact store of one attempt: the existing artifacts and caches, plus those that the attempt adds.
 
-    `list_artifacts` returns the current artifacts of a run, and `list_caches` returns all caches, newest first. `fetch` downloads
-    a missing blob or raises UserError; its second argument is whether the job requires the blob. `added_artifacts` and
-    `added_caches` are published when the attempt finishes.
+    `list_artifacts` returns the current artifacts of a run, and `list_caches` returns all caches, newest first. `fetch`
+    downloads a missing blob or raises UserError; its second argument is whether the job requires the blob.
+    `added_artifacts` and `added_caches` are published when the attempt finishes.
     """
 
     def __init__(

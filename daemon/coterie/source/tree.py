@@ -40,7 +40,7 @@ def pack_for_run(root: Path, out: Path, workflows: str, for_others: bool) -> tup
     """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
 
     `workflows` is the source of the run's workflows. Content that git has is normally stored only in the git pack. With
-    `for_other_peers`, or if actions are referenced as `$/path`, it is also stored as plain files, the only form that older
+    `for_others`, or if actions are referenced as `$/path`, it is also stored as plain files, the only form that older
     releases read. Raise UserError on failure.
     """
     sources = [*collect_workflow_sources(root, workflows)]

@@ -39,7 +39,9 @@ OWN_EVENTS_MAX: Final = 100
 
 
 class EventExchange:
-    """Synchronizes the clock with other peers. `SyncScheduler` decides when to send a request; this class chooses the peer."""
+    """Synchronizes the clock with other peers. `SyncScheduler` decides when to send a request; this class chooses the
+    peer.
+    """
 
     def __init__(
         self,
@@ -71,7 +73,8 @@ class EventExchange:
         self._snapshot_source: PeerId | None = None
 
     def request_events(self, peer: PeerId, reaction: Reaction, *, concurrent: bool = False) -> bool:
-        """Request missing events from a peer, unless a request is already open. For `concurrent`, see `SyncScheduler.begin`.
+        """Request missing events from a peer, unless a request is already open. For `concurrent`, see
+        `SyncScheduler.begin`.
 
         A joining peer always sends a request to the first admin, because it accepts a partial snapshot only from an
         admin.

@@ -34,7 +34,7 @@ def unwrap_task(function: Function) -> Function:
 def get_import_path(function: Function, source_root: Path | None = None) -> str:
     """Return the `module:qualname` by which another process can import the function.
 
-    For a function in the main script, the module name is the script's path relative to `find_source_root` (by default the
+    For a function in the main script, the module name is the script's path relative to `source_root` (by default the
     script's directory): `etl:fetch` for etl.py. Raise UserError for lambdas, nested functions, bound methods and
     partials.
     """

@@ -81,7 +81,8 @@ def encode_execution(record: ExecutionRecord, plan: int) -> Row:
     """Return the parameters of `PUT_EXECUTION`."""
     return (
         record.id, plan, record.workflow, record.name, record.submitter, record.priority, record.key, record.origin,
-        record.source, record.created_ms, record.state, record.started_ms, record.ended_ms, escape_surrogates(record.reason),
+        record.source, record.created_ms, record.state, record.started_ms, record.ended_ms,
+        escape_surrogates(record.reason),
         encode_json_column(record.outputs), encode_json_column(record.counts),
     )  # fmt: skip
 
@@ -96,7 +97,8 @@ def decode_execution(row: Row, document: bytes) -> ExecutionRecord:
         raise ValueError(f"invalid execution state {state!r}")
     return ExecutionRecord(
         id=id_, workflow=workflow, name=name, document=document, plan_hash=plan_hash, created_ms=created,
-        state=cast(RunState, state), inputs=_decode_json_column(inputs), submitter=submitter, priority=priority, key=key,
+        state=cast(RunState, state), inputs=_decode_json_column(inputs), submitter=submitter, priority=priority,
+        key=key,
         origin=origin, source=source, code=_decode_json_column(code), started_ms=started, ended_ms=ended, reason=reason,
         outputs=_decode_json_column(outputs), counts=_decode_json_column(counts),
     )  # fmt: skip
@@ -146,6 +148,7 @@ def encode_step_row(execution: int, row: StepRow, result: bytes | None, blob: st
     """Return the parameters of `PUT_STEP`. The step's result is either inline in `result` or referenced by `blob`."""
     return (
         (execution << POSITION_BITS) + row.position, row.state, row.attempt, row.lost, row.ready_ms, row.started_ms,
-        row.ended_ms, row.due_ms, row.arm, row.tolerated, row.reason if row.reason.isascii() else escape_surrogates(row.reason),
+        row.ended_ms, row.due_ms, row.arm, row.tolerated,
+        row.reason if row.reason.isascii() else escape_surrogates(row.reason),
         row.compensation if row.compensation.isascii() else escape_surrogates(row.compensation), blob, result,
     )  # fmt: skip

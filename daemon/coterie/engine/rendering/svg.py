@@ -97,7 +97,8 @@ def _render_node(node: DiagramNode, x: float, y: float) -> str:
     elements = [
         f'<g class="node {kind}" transform="translate({x:g} {y:.1f})"><title>{tooltip}</title>',
         f'<rect width="{NODE_WIDTH}" height="{NODE_HEIGHT}" rx="6"/>{mark}',
-        f'<text x="{left}" y="{20 if note else 27}">{escape(truncate_to_width(label, LABEL_CHARS - bool(node.state) * 2))}</text>',
+        f'<text x="{left}" y="{20 if note else 27}">'
+        f"{escape(truncate_to_width(label, LABEL_CHARS - bool(node.state) * 2))}</text>",
     ]
     if note:
         elements.append(

@@ -53,7 +53,7 @@ class WebhookServer:
     _wakeup: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled, and report the port through `get_task_status`. Raise OSError if the address cannot be
+        """Serve until cancelled, and report the port through `task_status`. Raise OSError if the address cannot be
         bound.
         """
         listeners = await trio.open_tcp_listeners(port, host=host)

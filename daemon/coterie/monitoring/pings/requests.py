@@ -23,7 +23,7 @@ _PLACEHOLDER: Final = re.compile(r"\{(\w*)\}")
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """One ping. `id` identifies the run and is the same for its start and its result. `duration_ms` is its run time."""
+    """One ping. `id` identifies the run and is the same for its start and its result. `lasted_ms` is its run time."""
 
     event: PingEvent
     workflow: str = ""
