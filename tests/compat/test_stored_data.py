@@ -116,9 +116,9 @@ def test_its_files_stay_until_the_owner_decides(stored):
     a = DaemonProcess(stored / "a", settings=QUIET)
     with kill_on_exit(a):
         a.start().wait_until_ready()
-        until(lambda: says(a, "stay until you decide: `coterie disk free`", "disk"), bool, 10)
+        until(lambda: says(a, "not subject to retention yet; run `coterie disk free`", "disk"), bool, 10)
         assert a.run_command("disk", "free").code == 0
-        assert not says(a, "until you decide", "disk")
+        assert not says(a, "not subject to retention yet", "disk")
 
 
 def test_an_execution_that_waited_goes_on(stored):

@@ -68,7 +68,7 @@ def test_production_is_for_main_and_waits_for_an_approval(tmp_path: Path) -> Non
         work.git("checkout", "--quiet", "-b", "side")
         side = shop.wait_until_finished(run_of(shop, work.commit({"a": "1"}, "on the side")), RUN_S_MAX)
         status, reason = ended(side)["deploy"]
-        assert (status, "open to the branch main" in reason) == ("failure", True), reason
+        assert (status, "restricted to the branch main" in reason) == ("failure", True), reason
         assert shop.run_command("workflow", "logs", side["run"], "tell").stdout.rstrip().endswith("failure")
         assert "the key has" not in shop.run_command("workflow", "logs", side["run"], "deploy").stdout
 

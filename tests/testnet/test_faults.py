@@ -83,13 +83,13 @@ def test_one_place_one_daemon(home: Path, tmp_path: Path) -> None:
         status = first.start().wait_until_ready()
         port = int(status["addresses"][0].split("/")[4])
         with kill_on_exit(same):
-            same.start().wait_for_exit().assert_error(2, "another daemon uses", f"pid {first.pid}")
+            same.start().wait_for_exit().assert_error(2, "another daemon is using", f"pid {first.pid}")
         second = DaemonProcess(tmp_path / "b", listen=f"/ip4/127.0.0.1/tcp/{port}")
         with kill_on_exit(second):
             second.start().wait_for_exit().assert_error(2, f"/tcp/{port}", "Address already in use")
         thief = DaemonProcess(tmp_path / "b", options=("--socket", str(first.socket)))
         with kill_on_exit(thief):
-            thief.start().wait_for_exit().assert_error(2, "another daemon listens on", str(first.socket))
+            thief.start().wait_for_exit().assert_error(2, "another daemon is listening on", str(first.socket))
         _shout_at(first, port)
         assert first.client.status()["peer"] == status["peer"]
         first.assert_store_valid()
@@ -176,7 +176,7 @@ def test_a_full_disk_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None
             ballast.write_bytes(bytes(4 * 1024 * 1024))
             submitted = _submit_until_it_is_full(one)
             cancelled = _cancel_until_it_ends(one, submitted)
-            one.wait_for_exit().assert_error(EXIT_DISK, "no room is left", STORE_FILE)
+            one.wait_for_exit().assert_error(EXIT_DISK, "no disk space left", STORE_FILE)
             ballast.unlink()
             one.start().wait_until_ready()
             for run in submitted:
@@ -234,7 +234,7 @@ def test_a_damaged_store_is_told_at_the_start(home: Path) -> None:
             changed = data[:-1] + bytes([data[-1] ^ 1])  # of the signature: it decodes all the same
             database.execute("UPDATE event SET data = ? WHERE position = 2", (changed,))
         database.close()
-        one.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE, "other bytes than were written")
+        one.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE, "does not match its hash")
         (home / STORE_FILE).write_bytes(sound[:5_000])
         one.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE)
         (home / STORE_FILE).write_bytes(sound)
@@ -321,7 +321,7 @@ def test_an_observer_may_look_and_not_submit_and_a_worker_with_the_label_is_wait
     founder = several.founder
     observer = several.newcomer("observer", ["observe"])
     observer.run_command("workflow", "submit", flow(tmp_path, "ci.yml", QUICK)).assert_error(
-        EXIT_NOT_ALLOWED, "may not submit"
+        EXIT_NOT_ALLOWED, "does not have the `submit` role"
     )
     wanted = flow(tmp_path, "gpu.yml", QUICK.replace("ubuntu-latest", "[self-hosted, gpu]"))
     run = founder.submit(wanted)
@@ -371,4 +371,4 @@ def test_what_a_stopped_daemon_ran_is_finished_by_another(several: Coterie, tmp_
         worker.kill()
         several.all.remove(worker)
     run = founder.submit(flow(tmp_path, "ci.yml", QUICK))
-    founder.run_command("workflow", "logs", run, "quick").assert_error(5, "nobody has run it")
+    founder.run_command("workflow", "logs", run, "quick").assert_error(5, "it has not started")

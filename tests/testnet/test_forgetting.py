@@ -20,7 +20,7 @@ def test_a_coterie_forgets_and_newcomers_take_over_what_is_left(tmp_path: Path) 
     with kill_on_exit(one, two):
         one.start().wait_until_ready()
         until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, FORGET_S_MAX)
-        assert "the clock has runs since 20" in one.run_command("disk").stdout
+        assert "history: runs since 20" in one.run_command("disk").stdout
         one.assert_store_valid()
         one.stop()
         assert (tmp_path / "one/coterie.db").stat().st_size < before / 2
@@ -53,7 +53,7 @@ def test_a_member_that_is_away_is_named_until_it_is_removed(tmp_path: Path) -> N
         one.start().wait_until_ready()
         until(one.client.status, lambda it: it["old_runs"], FORGET_S_MAX)
         for command in ("status", "clock", "disk"):
-            assert "two has been away" in one.run_command(command).stdout
+            assert "two has been offline" in one.run_command(command).stdout
         removed = one.run_command("peer", "remove", "two", "--yes")
         assert removed.code == 0, removed.stderr
         until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, FORGET_S_MAX)

@@ -56,7 +56,9 @@ def test_any_member_lets_a_newcomer_in_and_who_comes_second_is_refused(
         until(lambda: {each.client.clock()["digest"] for each in (two, three)}, lambda it: len(it) == 1, 30)
         late = newcomer(tmp_path, "late", token)
         with kill_on_exit(late):
-            late.wait_for_exit().assert_error(4, "the invitation is used up: it has let in three", "coterie invite")
+            late.wait_for_exit().assert_error(
+                4, "the invitation is used up: it was already used by three", "coterie invite"
+            )
         assert two.client.status()["members"] == 3
 
 
@@ -72,7 +74,7 @@ def test_who_finds_nobody_says_so_and_goes_on_when_somebody_comes(
     with kill_on_exit(three):
         until(lambda: still_looks(three), bool, 30)
         three.run_command("status").assert_error(
-            75, "still looking for the first member of office", "nobody answers at", "coterie up"
+            75, "still looking for a member of office", "no response from", "coterie up"
         )
         one.listen = address
         one.start().wait_until_ready()

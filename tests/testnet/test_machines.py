@@ -48,7 +48,7 @@ def test_a_machine_and_its_copy_notice_each_other_and_go_on_once_one_has_a_key_o
                 assert desk.start().wait_until_ready()["peer"] == copy.start().wait_until_ready()["peer"]
                 for one, other in ((desk, "copy"), (copy, "desk")):
                     until(one.client.status, lambda it, other=other: it["twin"].startswith(other), 30)
-                    assert "another machine has the key of this one" in one.run_command("peer", "list").stderr
+                    assert "another machine is using this machine's key" in one.run_command("peer", "list").stderr
                 file = office.data_dir.parent / "ci.yml"
                 file.write_text(LOOK)
                 run = office.submit(file)

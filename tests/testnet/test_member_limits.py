@@ -46,7 +46,7 @@ def test_who_floods_a_machine_fills_its_share_and_is_told_and_others_are_served(
                 until(each.client.status, lambda it: it["connected"], START_S_MAX)
             flooder.submit(tmp_path / "flood.yml")
             log = tmp_path / "host.log"
-            until(log.read_text, lambda text: "a member has used up its room" in text, 60.0)
+            until(log.read_text, lambda text: "member has used up its disk quota" in text, 60.0)
             assert other.wait_until_finished(other.submit(tmp_path / "small.yml"))["status"] == "success"
             assert host.wait_until_finished(host.submit(tmp_path / "small.yml"))["status"] == "success"
             told = until(
@@ -54,6 +54,6 @@ def test_who_floods_a_machine_fills_its_share_and_is_told_and_others_are_served(
                 lambda ended: ended.code != 0,  # once it has heard of it
                 30.0,
             )
-            told.refused(75, "you have reached your limits (host: ", "of the 2 MiB that it keeps for one member")
+            told.assert_error(75, "you have reached your limits (host: ", "of the per-member disk quota of 2 MiB")
             stored = sum(file.stat().st_size for file in (host.data_dir / "blobs").rglob("baf*"))
             assert stored < DISK

@@ -29,7 +29,7 @@ def test_a_newcomer_works_before_it_has_the_whole_clock_and_gets_it_though_it_is
         join(tmp_path / "new", token, "new", ("new",), 1)
         new.start().wait_until_ready()
         until(new.client.status, lambda it: it["is_excerpt"], WHOLE_S_MAX)
-        assert "older ones are still on their way" in new.run_command("status").stdout
+        assert "older runs are still syncing" in new.run_command("status").stdout
         new.stop(signal.SIGKILL)
         new.start().wait_until_ready()
         assert old.wait_until_finished(old.submit(tmp_path / "ci.yml"))["status"] == "success"

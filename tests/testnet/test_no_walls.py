@@ -22,8 +22,8 @@ def test_walled_leaves_jobs_to_others_until_there_are_walls(tmp_path: Path) -> N
         status = daemon.start().wait_until_ready()
         assert (status["slots"], status["isolation"]["level"]) == (0, "none")
         run = daemon.submit(tmp_path / "ci.yml")
-        assert "no fitting member takes jobs" in daemon.client.run(run)["jobs"][0]["reason"]
-        assert "no walls work here" in daemon.stop().stderr
+        assert "no eligible member is accepting jobs" in daemon.client.run(run)["jobs"][0]["reason"]
+        assert "requires a sandbox, but none is available" in daemon.stop().stderr
         daemon.wrapper = ()
         assert daemon.start().wait_until_ready()["isolation"]["level"] in ("bwrap", "landlock")
         assert daemon.wait_until_finished(run)["status"] == "success"
@@ -38,6 +38,6 @@ def test_auto_runs_jobs_without_sandbox_and_says_so(tmp_path: Path) -> None:
         run = daemon.submit(tmp_path / "ci.yml")
         assert daemon.wait_until_finished(run)["status"] == "success"
         log = until(lambda: b"".join(daemon.client.log(run, "a", None, False)).decode(), bool, 10.0)
-        assert "Isolation: host; bwrap does not work here: " in log
+        assert "Isolation: host; bwrap is not available: " in log
         assert "Fix: " in log
         assert "jobs are not isolated" in daemon.stop().stderr

@@ -157,7 +157,7 @@ def test_a_workflow_is_started_with_its_inputs_by_keyboard(daemon: DaemonProcess
 def test_an_execution_gets_the_answer_that_it_asks_for(daemon: DaemonProcess, chromium: Browser) -> None:
     script = """
         await page.getByRole("link", { name: "Release?" }).click();
-        const button = page.getByRole("button", { name: "Answer" });
+        const button = page.getByRole("button", { name: "Submit" });
         await button.click();
         const refused = await page.getByLabel("who").evaluate((field) => field.validity.valueMissing);
         await page.getByLabel("who").fill("Ada");
@@ -192,7 +192,7 @@ def test_runs_are_found_and_cancelled(daemon: DaemonProcess, chromium: Browser) 
         const row = page.locator("tbody tr", { hasText: "long" }); // those of the wider list may still stand there
         await row.getByRole("button", { name: "Cancel" }).click();
         await page.getByRole("button", { name: "Yes, cancel" }).click();
-        await page.getByText("No run is like that").waitFor();
+        await page.getByText("No runs match the filters").waitFor();
         await page.goBack();
         return page.url().split("/").pop();
     """

@@ -60,10 +60,10 @@ def test_a_machine_runs_no_job_of_a_repository_that_its_policy_refuses(
 
     refused = _repository(tmp_path / "other", "https://github.com/other/app")
     told = first.run_command("workflow", "submit", refused, "--no-source")
-    assert [line for line in told.stderr.splitlines() if "follow it" not in line] == [
-        "warning: no member may run there:",
+    assert [line for line in told.stderr.splitlines() if "to watch it" not in line] == [
+        "warning: no member can run there:",
         "  open: does not offer big",
-        "  strict: policy: the repository github.com/other/app is not among `repositories`",
+        "  strict: policy: the repository github.com/other/app is not allowed by `repositories`",
     ]
     run = first.wait_for_run(told.stdout.strip(), lambda it: all(job["ended_at"] for job in it["jobs"][:-1]))
     assert {job["peer"] for job in run["jobs"][:-1]} == {first.client.status()["peer"]}

@@ -150,7 +150,7 @@ def test_the_log_of_a_running_job_is_followed_until_one_scrolls_up(daemon: Daemo
         await page.waitForFunction(hasMore, last);
         const followed = await page.waitForFunction(isAtEnd).then(() => true);
         await page.evaluate(() => scrollTo(0, 0));
-        const button = page.getByRole("button", { name: "Go to the end" });
+        const button = page.getByRole("button", { name: "Jump to end" });
         await button.waitFor();
         const height = await page.evaluate(() => document.documentElement.scrollHeight);
         await page.waitForFunction((before) => document.documentElement.scrollHeight > before, height);
@@ -161,14 +161,14 @@ def test_the_log_of_a_running_job_is_followed_until_one_scrolls_up(daemon: Daemo
     """
     followed, stayed, steps = visit(daemon, chromium, f"/runs/{run}/jobs/tick", script)
     assert (followed, stayed) == (True, 0)
-    assert [step.split("\n")[-1] for step in steps] == ["Set up the job", "First", "Tick"]
+    assert [step.split("\n")[-1] for step in steps] == ["Set up job", "First", "Tick"]
     daemon.client.cancel(run, "seen")
 
 
 def test_the_failed_jobs_are_run_again(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
     script = """
         await page.getByRole("button", { name: "Rerun failed" }).click();
-        await page.getByText("repeats").waitFor();
+        await page.getByText("rerun of").waitFor();
         return page.url();
     """
     run = daemon.wait_until_finished(visit(daemon, chromium, f"/runs/{failed}", script).rpartition("/")[2], RUN_S_MAX)

@@ -174,5 +174,5 @@ def test_peers_share_the_steps_and_survive_the_loss_of_one(three: Shop, tree: Pa
     assert jobs["slow"]["attempt"] == 2
     assert len({job["peer"], *(each["peer"] for each in jobs.values() if each["peer"])}) >= 2
     log = left.run_command("workflow", "logs", run, "fetch")
-    assert "fetch: connection: the shop is closed (attempt 1; the next in 0.0 s)" in log.stdout, log.stdout
+    assert "fetch: connection: the shop is closed (attempt 1; retrying in 0.0 s)" in log.stdout, log.stdout
     left.assert_store_valid()

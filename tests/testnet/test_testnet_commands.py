@@ -67,7 +67,7 @@ def test_up_status_down(directory: Path) -> None:
 
     again = coterie("testnet", "up", "--dir", str(directory))
     assert (again.returncode, again.stdout) == (2, "")
-    assert "there is a testnet in" in again.stderr
+    assert "a testnet already exists in" in again.stderr
 
     os.kill(second["pid"], signal.SIGKILL)
     psutil.wait_procs([psutil.Process(second["pid"])] if psutil.pid_exists(second["pid"]) else [], timeout=10)

@@ -32,7 +32,7 @@ def test_a_state_is_read_back_as_it_was_written(tmp_path: Path) -> None:
 
 def test_a_second_testnet_in_the_same_place_is_refused(tmp_path: Path) -> None:
     create_state(tmp_path / "net", 1)
-    with pytest.raises(UserError, match="there is a testnet in") as error:
+    with pytest.raises(UserError, match="a testnet already exists in") as error:
         create_state(tmp_path / "net", 1)
     assert "coterie testnet down --dir" in error.value.hint
 
@@ -48,7 +48,7 @@ def test_no_testnet_and_a_damaged_one(tmp_path: Path) -> None:
     with pytest.raises(NotFound):
         load_state(tmp_path)
     (tmp_path / STATE_FILE).write_text('{"peers": [{}]}')
-    with pytest.raises(UserError, match="damaged"):
+    with pytest.raises(UserError, match="corrupt"):
         load_state(tmp_path)
 
 

@@ -133,7 +133,7 @@ def test_a_task_goes_on_when_the_daemon_of_its_worker_is_killed(pair: tuple[Daem
     assert again is not None
     two.start().wait_until_ready()
     with lost:  # its daemon has begun anew, and knows that the task has moved on
-        until(lambda: _heartbeat(lost), lambda told: "another worker has the task, on one" in told, WAIT_S)
+        until(lambda: _heartbeat(lost), lambda told: "the task is held by another worker, on one" in told, WAIT_S)
         lost.complete("late")
     again.complete("in time")
     assert task.wait(WAIT_S).output == "in time"

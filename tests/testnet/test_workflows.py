@@ -97,7 +97,7 @@ def test_a_concurrency_group_is_one_for_all_peers_and_outlives_the_one_that_has_
     runs += [daemon.submit(file) for daemon in three.daemons[1:]]
     three.founder.wait_for_run(runs[1], lambda it: it["status"] == "cancelled")
     waiting = three.founder.wait_for_run(runs[2], lambda it: it["jobs"][0]["status"] == "waiting")
-    assert f"waits for run {runs[0]}" in waiting["jobs"][0]["reason"]
+    assert f"waiting for run {runs[0]}" in waiting["jobs"][0]["reason"]
 
     holder = three.find_job_daemon(going, "deploy")
     left = next(daemon for daemon in three.daemons if daemon is not holder)

@@ -40,7 +40,7 @@ def test_a_page_without_its_daemon_names_the_command_that_opens_it_again(chromiu
         await page.waitForFunction(() => !location.hash);
         await context.route(/[/](v1|session)/, (route) => route.abort());
         await page.click('nav a[href="/runs"]');
-        return page.locator(".notice", { hasText: "does not answer" }).innerText();
+        return page.locator(".notice", { hasText: "is not responding" }).innerText();
     """
     assert "coterie dashboard" in chromium.visit(address(), script, allowed_errors=("ERR_FAILED",))
 
@@ -68,7 +68,7 @@ def test_three_pages_tell_who_drains_and_whose_key_is_used_twice(chromium: Brows
         const told = [];
         for (const path of ["/", "/machines", "/health"]) {
             await page.goto(new URL(path, page.url()).href);
-            await page.getByText("another machine has the key of this one").waitFor();
+            await page.getByText("another machine is using this machine's key").waitFor();
             told.push((await page.locator("main").innerText()).replaceAll(/\\s+/g, " "));
         }
         return told;
@@ -77,11 +77,11 @@ def test_three_pages_tell_who_drains_and_whose_key_is_used_twice(chromium: Brows
         now, machines, health = chromium.visit(address(), script)
     assert "alpha draining build" in now
     assert "draining: beta" in now
-    assert machines.count("here, draining") == 2
-    assert "this machine takes nothing new" in health
-    assert "others that take nothing new: beta" in health
+    assert machines.count("online, draining") == 2
+    assert "this machine is draining" in health
+    assert "other members are draining: beta" in health
     for page in (now, machines, health):
-        assert f"another machine has the key of this one: {status.twin}; both take nothing new" in page
+        assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
 
 
 def test_of_a_thousand_machines_the_first_are_drawn_and_each_is_found(chromium: Browser, tmp_path: Path) -> None:
