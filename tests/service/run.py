@@ -168,7 +168,7 @@ def first_day(one: Machine) -> None:
     wait_for(one, submit(one, CONTAINER_JOB), "success")
     one.run("sudo coterie service uninstall --purge")
     one.run("test ! -e /var/lib/coterie && test ! -e /opt/coterie && ! getent group coterie")
-    for command in pages["A service of your own"]:
+    for command in pages["Run as a user service"]:
         one.run(command)
     check_jobs(one)
     one.run("coterie service uninstall --user")

@@ -160,7 +160,7 @@ class JobContainer:
         return True
 
     async def find_node(self) -> str:
-        """Return a `find_node` that runs in the container, preferring the host's. Raise JobStepFailed if there is none."""
+        """Return a Node.js that runs in the container, preferably the host's. Raise JobStepFailed if there is none."""
         for program in (_NODE_PATH, "node"):
             try:
                 await self.client.engine.query("exec", self.id, program, "--version")
