@@ -44,7 +44,7 @@ class MemoryLog:
         self.lines: list[str] = []
         self._waiting: dict[str, trio.Event] = {}
 
-    def line(self, text: str) -> None:
+    def handle_line(self, text: str) -> None:
         self.lines.extend(text.split("\n"))
         for expected, event in self._waiting.items():
             if expected in text:
