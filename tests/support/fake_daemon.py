@@ -103,9 +103,9 @@ class FakeEnvironments:
     def list(self) -> tuple[EnvironmentView, ...]:
         return tuple(self.entries.values())
 
-    def set(self, wanted: EnvironmentView) -> EnvironmentView:
-        self.entries[wanted.repository, wanted.name.lower()] = wanted
-        return wanted
+    def set(self, environment: EnvironmentView) -> EnvironmentView:
+        self.entries[environment.repository, environment.name.lower()] = environment
+        return environment
 
     def remove(self, name: str, repository: str = "") -> None:
         if self.entries.pop((repository, name.lower()), None) is None:
@@ -342,10 +342,10 @@ class FakeDisk:
         workflows = (WorkflowSizeView("ci.yml", 3 * 2**20),)
         return DiskView("/data", 2**30, 30.0, 2**28, parts, workflows, (RUN,), self.found_bytes)
 
-    async def free(self, bytes_wanted: int, try_only: bool) -> FreedView:
+    async def free(self, target_bytes: int, dry_run: bool) -> FreedView:
         await trio.lowlevel.checkpoint()
-        self.requests.append((bytes_wanted, try_only))
-        return FreedView((GoneView(1, 3 * 2**20, "after 30 days"),) if bytes_wanted else ())
+        self.requests.append((target_bytes, dry_run))
+        return FreedView((GoneView(1, 3 * 2**20, "after 30 days"),) if target_bytes else ())
 
 
 class FakeNetworkReporter:

@@ -36,10 +36,10 @@ class FakeOverview:
             **lists, totals={"free": 1, "draining": 0, "away": 0, **{name: len(items) for name, items in lists.items()}}
         )
 
-    async def list_rows(self, wanted: RunFilter, before: str, limit: int) -> RunRowsView:
+    async def list_rows(self, run_filter: RunFilter, before: str, limit: int) -> RunRowsView:
         runs = self.daemon.list_runs(100_000)
         older = runs[[run.run for run in runs].index(self.daemon.run(before).run) + 1 :] if before else runs
-        rows = [row for row in map(_make_run_row, older) if _matches_filter(row, wanted)]
+        rows = [row for row in map(_make_run_row, older) if _matches_filter(row, run_filter)]
         page = tuple(islice(rows, limit))
         names = tuple(sorted({run.workflow for run in runs}))
         return RunRowsView(page, page[-1].run if len(rows) > limit else None, names, ("main",), ())
