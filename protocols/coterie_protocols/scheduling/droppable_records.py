@@ -38,7 +38,7 @@ class DroppableRecords(ABC):
     if not TYPE_CHECKING:  # with `__getattr__`, a type checker would accept any attribute name
 
         def __getattr__(self, name: str) -> Any:
-            if name not in self._names_of_records():
+            if name not in self._get_record_names():
                 raise AttributeError(f"a run has no attribute {name!r}")
             self.load()
             return getattr(self, name)
