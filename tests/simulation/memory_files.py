@@ -137,7 +137,7 @@ class _Writer:
     def __init__(self, logs: dict[Path, bytes], path: Path) -> None:
         self._logs, self._path = logs, path
 
-    def line(self, text: str) -> None:
+    def handle_line(self, text: str) -> None:
         self._logs[self._path] += f"{text}\n".encode()
 
 
