@@ -22,7 +22,7 @@ def speed_up_relaying(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(service, "SETTLE_S", 0.5)
     patch.setattr(service, "GRACE_S", 0.2)
     for module in (monitor, reservations, service):
-        patch.setattr(module, "LOOK_INTERVAL_S", 0.05)
+        patch.setattr(module, "POLL_INTERVAL_S", 0.05)
 
 
 def _is_never_local(*_: object) -> bool:

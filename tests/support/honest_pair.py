@@ -36,7 +36,7 @@ class HonestPair:
         """Send a frame and fetch a response in each direction."""
         for sender, receiver in ((self.left, self.right), (self.right, self.left)):
             assert await sender.network.send(receiver.peer, b"what do you have?")
-            await receiver.wait_until(lambda receiver=receiver: bool(receiver.frames()))
+            await receiver.wait_until(lambda receiver=receiver: bool(receiver.get_frames()))
             receiver.stimuli.clear()
             assert await fetch_all(sender.network, receiver.peer, b"all") == RESPONSE
 
