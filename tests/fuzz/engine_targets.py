@@ -1,4 +1,4 @@
-"""Feeds the engine with files and documents of users: it takes them, or refuses them with a UserError."""
+"""Fuzz targets for engine files and documents. Each must accept its input or raise UserError."""
 
 import json
 from collections.abc import Callable
@@ -14,14 +14,14 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "config" / "examples"
 
 
 def file(data: bytes) -> None:
-    """The text of a workflow file."""
+    """Parse the text of a workflow file."""
     text = data.decode("utf-8", "replace")
     is_engine_file(text)
     read_workflow_text(text, "fuzzed.yml")
 
 
 def document(data: bytes) -> None:
-    """A document from the control socket: what is taken is planned, and means the same when it is written and read."""
+    """Parse a control socket document, and check that an accepted one round-trips and can be planned."""
     try:
         decoded = json.loads(data)
     except (ValueError, RecursionError):
@@ -35,15 +35,15 @@ TARGETS: tuple[Callable[[bytes], None], ...] = (file, document)
 
 
 def corpus() -> list[bytes]:
-    """The example files and their documents."""
+    """Return the example files and their JSON documents."""
     texts = [path.read_text() for path in sorted(EXAMPLES.glob("*.yml"))]
-    ours = [text for text in texts if is_engine_file(text)]
-    documents = [spec_to_bytes(read_workflow_text(text, "example.yml")) for text in ours]
-    return [*(text.encode() for text in ours), *documents]
+    engine_texts = [text for text in texts if is_engine_file(text)]
+    documents = [spec_to_bytes(read_workflow_text(text, "example.yml")) for text in engine_texts]
+    return [*(text.encode() for text in engine_texts), *documents]
 
 
 def try_all(data: bytes) -> None:
-    """Every target; UserError is an answer."""
+    """Run every target, ignoring UserError."""
     for target in TARGETS:
         try:
             target(data)

@@ -1,7 +1,7 @@
-"""Fuzzes every decoder: `python tests/fuzz/run.py --seconds 60 [--seed N] [--engine | --workflow]`.
+"""Fuzz every decoder: `python tests/fuzz/run.py --seconds 60 [--seed N] [--engine | --workflow]`.
 
-With atheris installed the search is guided by coverage; without it the vectors are spliced and spoilt at random. Ends
-with status 1 and the bytes in hex at the first exception that is neither BadMessage nor, of the engine, UserError.
+With atheris installed, fuzzing is coverage-guided. Otherwise the test vectors are mutated at random. At the first
+exception other than BadMessage (or UserError, for the engine), prints the input in hex and exits with status 1.
 """
 
 import argparse
@@ -23,13 +23,13 @@ HEADS = (b"\x00", b"\xff", b"\x1b", b"\xf6", b"\xd8\x2a", b"\x80", b"\xa0", b"\x
 
 
 def main() -> int:
-    """Runs for as long as the arguments say."""
+    """Run the fuzzer that the command line selects."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=60)
     parser.add_argument("--seed", type=int, default=0)
-    parser.add_argument("--plain", action="store_true", help="do without atheris")
-    parser.add_argument("--engine", action="store_true", help="files and documents of the engine")
-    parser.add_argument("--workflow", action="store_true", help="workflow files, actions, expressions and plans")
+    parser.add_argument("--plain", action="store_true", help="do not use atheris")
+    parser.add_argument("--engine", action="store_true", help="fuzz engine files and documents")
+    parser.add_argument("--workflow", action="store_true", help="fuzz workflow files, actions, expressions and plans")
     arguments = parser.parse_args()
     if arguments.workflow:
         from fuzz import workflow_targets
@@ -47,7 +47,7 @@ def main() -> int:
 
 
 def run_guided(seconds: int, seed: int) -> int:
-    """Lets libFuzzer search; it ends the process itself."""
+    """Run libFuzzer, which exits the process when it finishes."""
     atheris: Any = import_module("atheris")
     with atheris.instrument_imports(include=["coterie_protocols"]):
         from fuzz.targets import corpus, try_all
@@ -60,40 +60,40 @@ def run_guided(seconds: int, seed: int) -> int:
     return 0
 
 
-def run_plain(seconds: int, chance: Random, seeds: list[bytes], try_all: Callable[[bytes], None]) -> int:
-    """Random splices, flips and cuts of the seeds."""
-    until, count = time.monotonic() + seconds, 0
-    while time.monotonic() < until:
-        data = mangle(seeds, chance)
+def run_plain(seconds: int, rng: Random, seeds: list[bytes], try_all: Callable[[bytes], None]) -> int:
+    """Run random mutations of the seeds for `seconds` and return the exit status."""
+    deadline, count = time.monotonic() + seconds, 0
+    while time.monotonic() < deadline:
+        data = mangle(seeds, rng)
         try:
             try_all(data)
-        except Exception:  # noqa: BLE001 - whatever it is, it is what we look for
+        except Exception:  # noqa: BLE001 - any exception is a finding
             traceback.print_exc()
             print(data.hex())
             return 1
         count += 1
-    print(f"{count} inputs, nothing but what is allowed")
+    print(f"{count} inputs, no unexpected exceptions")
     return 0
 
 
-def mangle(seeds: list[bytes], chance: Random) -> bytes:
-    """Changes one of the seeds a few times."""
-    data = bytearray(chance.choice(seeds))
-    for _ in range(chance.randrange(1, 6)):
-        at = chance.randrange(len(data) + 1)
-        match chance.randrange(5):
+def mangle(seeds: list[bytes], rng: Random) -> bytes:
+    """Return a random seed with one to five mutations."""
+    data = bytearray(rng.choice(seeds))
+    for _ in range(rng.randrange(1, 6)):
+        offset = rng.randrange(len(data) + 1)
+        match rng.randrange(5):
             case 0 if data:
-                data[at % len(data)] ^= 1 << chance.randrange(8)
+                data[offset % len(data)] ^= 1 << rng.randrange(8)
             case 1:
-                del data[at : at + chance.randrange(1, 16)]
+                del data[offset : offset + rng.randrange(1, 16)]
             case 2:
-                data[at:at] = chance.randbytes(chance.randrange(1, 9))
+                data[offset:offset] = rng.randbytes(rng.randrange(1, 9))
             case 3:
-                other = chance.choice(seeds)
-                start = chance.randrange(len(other))
-                data[at : at + chance.randrange(1, 64)] = other[start : start + chance.randrange(1, 64)]
+                other = rng.choice(seeds)
+                start = rng.randrange(len(other))
+                data[offset : offset + rng.randrange(1, 64)] = other[start : start + rng.randrange(1, 64)]
             case _:
-                data[at : at + 1] = chance.choice(HEADS)
+                data[offset : offset + 1] = rng.choice(HEADS)
     return bytes(data[:INPUT_BYTES_MAX])
 
 

@@ -1,4 +1,4 @@
-"""Every decoder of what peers send: whatever the bytes, it answers, or it says BadMessage."""
+"""Fuzz targets for every decoder of peer input. Each must return a value or raise BadMessage."""
 
 import json
 from collections.abc import Callable
@@ -50,78 +50,78 @@ BYTES_MAX = 1 << 20
 
 
 def value(data: bytes) -> None:
-    """Any value: one spelling."""
+    """Check that a decoded value has exactly one encoding."""
     assert encode(decode_value_untrusted(data, BYTES_MAX)) == data
 
 
 def op(data: bytes) -> None:
-    """Any op: what was read can be written and read again."""
-    read = parse_op_untrusted(decode_value_untrusted(data, BYTES_MAX))
-    if not isinstance(read, Unknown):
-        assert parse_op_untrusted(decode_value_untrusted(encode(op_to_value(read)), BYTES_MAX)) == read
+    """Check that a decoded op round-trips."""
+    decoded = parse_op_untrusted(decode_value_untrusted(data, BYTES_MAX))
+    if not isinstance(decoded, Unknown):
+        assert parse_op_untrusted(decode_value_untrusted(encode(op_to_value(decoded)), BYTES_MAX)) == decoded
 
 
 def event(data: bytes) -> None:
-    """An event as if it had been verified, so that the fuzzer gets beyond the signature; then into a clock."""
-    read = decode_event_untrusted(data, verify=False)
-    assert read.data == data
-    Clock(read.header.coterie or read.cid, EmptyEventReader()).insert(read)
+    """Decode an event without verifying its signature, and insert it into a clock."""
+    decoded = decode_event_untrusted(data, verify=False)
+    assert decoded.data == data
+    Clock(decoded.header.coterie or decoded.cid, EmptyEventReader()).insert(decoded)
 
 
 def verified_event(data: bytes) -> None:
-    """An event whose signature is looked at."""
+    """Decode an event and verify its signature."""
     assert decode_event_untrusted(data).data == data
 
 
 def body(data: bytes) -> None:
-    """An event with a signature that fits in form."""
+    """Decode an event body with a well-formed dummy signature appended."""
     if data:
         event(bytes(((data[0] + 1) % 256,)) + data[1:] + TAIL + bytes(64))
 
 
 def frame(data: bytes) -> None:
-    """A frame."""
-    read = decode_frame_untrusted(data)
-    assert decode_frame_untrusted(encode_message(read)) == read
+    """Check that a decoded frame round-trips."""
+    decoded = decode_frame_untrusted(data)
+    assert decode_frame_untrusted(encode_message(decoded)) == decoded
 
 
 def announcement(data: bytes) -> None:
-    """An announcement."""
-    read = decode_announcement_untrusted(data)
-    assert decode_announcement_untrusted(encode_message(read)) == read
+    """Check that a decoded announcement round-trips."""
+    decoded = decode_announcement_untrusted(data)
+    assert decode_announcement_untrusted(encode_message(decoded)) == decoded
 
 
 def request(data: bytes) -> None:
-    """A request."""
-    read = decode_request_untrusted(data)
-    assert decode_request_untrusted(encode_request(read)) == read
+    """Check that a decoded request round-trips."""
+    decoded = decode_request_untrusted(data)
+    assert decode_request_untrusted(encode_request(decoded)) == decoded
 
 
 def token(data: bytes) -> None:
-    """A token, as text."""
-    read = token_from_text_untrusted(TOKEN_PREFIX + data.decode("latin-1"))
-    assert token_from_text_untrusted(token_to_text(read)) == read
+    """Check that a decoded text token round-trips."""
+    decoded = token_from_text_untrusted(TOKEN_PREFIX + data.decode("latin-1"))
+    assert token_from_text_untrusted(token_to_text(decoded)) == decoded
 
 
 def short_token(data: bytes) -> None:
-    """A short token with the right checksum."""
-    read = invitation_from_text_untrusted(INVITATION_PREFIX + b58encode(data + sha256(data).digest()[:4]).decode())
-    assert invitation_from_text_untrusted(invitation_to_text(read)) == read
+    """Check that a short token with a valid checksum round-trips."""
+    decoded = invitation_from_text_untrusted(INVITATION_PREFIX + b58encode(data + sha256(data).digest()[:4]).decode())
+    assert invitation_from_text_untrusted(invitation_to_text(decoded)) == decoded
 
 
 def pasted(data: bytes) -> None:
-    """Text around a token."""
+    """Extract a token from surrounding text."""
     extract_token_untrusted(data.decode("latin-1"))
 
 
 def steps(data: bytes) -> None:
-    """A record of steps."""
-    read = decode_steps_untrusted(data)
-    assert decode_steps_untrusted(encode_steps(read)) == read
+    """Check that decoded step records round-trip."""
+    decoded = decode_steps_untrusted(data)
+    assert decode_steps_untrusted(encode_steps(decoded)) == decoded
 
 
 def sealed(data: bytes) -> None:
-    """Sealed secrets: garbage for everybody, and so is what others can read."""
+    """Open sealed secrets, ignoring those for other recipients."""
     try:
         open_sealed_untrusted(data.decode("latin-1"), SIGNER.peer_id, SIGNER)
     except NotARecipient:
@@ -129,9 +129,9 @@ def sealed(data: bytes) -> None:
 
 
 def registration(data: bytes) -> None:
-    """A registered workflow."""
-    read = decode_registration_untrusted(data)
-    assert decode_registration_untrusted(encode_registration(read)) == read
+    """Check that a decoded workflow registration round-trips."""
+    decoded = decode_registration_untrusted(data)
+    assert decode_registration_untrusted(encode_registration(decoded)) == decoded
 
 
 TARGETS: tuple[Callable[[bytes], None], ...] = (
@@ -141,7 +141,7 @@ TARGETS: tuple[Callable[[bytes], None], ...] = (
 
 
 def try_all(data: bytes) -> None:
-    """Gives the bytes to every decoder; raises whatever is not BadMessage."""
+    """Run every target, ignoring BadMessage."""
     for target in TARGETS:
         try:
             target(data)
@@ -150,7 +150,7 @@ def try_all(data: bytes) -> None:
 
 
 def corpus() -> list[bytes]:
-    """Good and bad bytes to begin with: the vectors."""
+    """Return valid and invalid seed inputs, mostly from the test vectors."""
 
     def load(name: str) -> dict[str, dict[str, str]]:
         loaded: dict[str, dict[str, str]] = json.loads((VECTORS / f"{name}.json").read_text(encoding="utf-8"))
@@ -158,15 +158,15 @@ def corpus() -> list[bytes]:
 
     events, messages, invites = load("events"), load("messages"), load("invites")
     texts = [
-        *(each["bytes"] for each in events["good"]),
+        *(item["bytes"] for item in events["good"]),
         *events["bad"].values(),
         *(text for kind in ("frames", "requests", "bad frames") for text in messages[kind].values()),
         *invites["bad"].values(),
     ]
     seeds = [bytes.fromhex(text) for text in texts]
-    bodies = [bytes(((each[0] - 1) % 256,)) + each[1 : -64 - len(TAIL)] for each in seeds if each[:1] == b"\xaa"]
+    bodies = [bytes(((item[0] - 1) % 256,)) + item[1 : -64 - len(TAIL)] for item in seeds if item[:1] == b"\xaa"]
     whole_token = str(invites["token"])
-    short = [b58decode(str(each["token"]).removeprefix(INVITATION_PREFIX))[:-4] for each in invites["short tokens"]]
+    short = [b58decode(str(item["token"]).removeprefix(INVITATION_PREFIX))[:-4] for item in invites["short tokens"]]
     step = StepRecord(1, "a", "success", "failure", 1, 2, "why", (Annotation("error", "x", line=1),), "# s")
     record = encode_steps([JobSteps("job", (step,))])
     secrets = seal({"": {"A": "b"}}, SIGNER.peer_id, [SIGNER.peer_id], bytes(RANDOM_BYTES)).encode()
@@ -185,5 +185,5 @@ def corpus() -> list[bytes]:
 
 
 def coterie_of_vectors() -> Cid:
-    """The coterie that the vectors are of."""
+    """Return the ID of the coterie in the test vectors."""
     return Cid(json.loads((VECTORS / "events.json").read_text(encoding="utf-8"))["coterie"])

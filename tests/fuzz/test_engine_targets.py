@@ -1,4 +1,4 @@
-"""A short run of the engine's fuzz targets; `run.py --engine` is the long one."""
+"""A short run of the engine fuzz targets. Use `run.py --engine` for a long run."""
 
 from random import Random
 
@@ -24,7 +24,7 @@ def test_every_target_accepts_some_seed() -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_spoilt_examples(seed: int) -> None:
-    chance = Random(seed)
+def test_mutated_examples(seed: int) -> None:
+    rng = Random(seed)
     for _ in range(25):
-        try_all(mangle(SEEDS, chance))
+        try_all(mangle(SEEDS, rng))

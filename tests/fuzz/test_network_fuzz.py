@@ -1,4 +1,4 @@
-"""Random and half-sound input on every protocol of the adapter. `COTERIE_FUZZ_ROUNDS` makes it longer."""
+"""Fuzz tests for every protocol of the adapter. Set `COTERIE_FUZZ_ROUNDS` for a longer run."""
 
 import os
 import random
@@ -47,27 +47,26 @@ MESSAGES: Mapping[str, type[Message]] = {
 LINES = (b"/multistream/1.0.0\n", b"ls\n", b"na\n", b"/coterie/frames/1\n", b"\xff\xfe\n", b"\n", b"no newline")
 
 
-class Chunks:
-    """A stream that hands out bytes in given pieces, then ends."""
+class FakeStream:
+    """A stream that returns the given chunks and then EOF."""
 
-    def __init__(self, pieces: list[bytes]) -> None:
-        self._pieces = [piece for piece in pieces if piece]
+    def __init__(self, chunks: list[bytes]) -> None:
+        self._chunks = [chunk for chunk in chunks if chunk]
 
     async def read(self, n: int | None = None) -> bytes:
-        """The next piece."""
         await trio.lowlevel.checkpoint()
-        return self._pieces.pop(0) if self._pieces else b""
+        return self._chunks.pop(0) if self._chunks else b""
 
 
-def cut_up(data: bytes, cuts: list[int]) -> list[bytes]:
-    """`data` in pieces."""
+def split_at(data: bytes, cuts: list[int]) -> list[bytes]:
+    """Split `data` at the given offsets, taken modulo its length plus one."""
     edges = [0, *sorted(cut % (len(data) + 1) for cut in cuts), len(data)]
     return [data[start:end] for start, end in pairwise(edges)]
 
 
-async def all_frames(pieces: list[bytes], frame_bytes_max: int) -> tuple[list[bytes], type[Exception] | None]:
-    """The frames that a reader finds, and how it ended."""
-    reader, frames = FrameReader(cast("INetStream", Chunks(pieces)), frame_bytes_max, timeout_s=5.0), list[bytes]()
+async def read_all_frames(chunks: list[bytes], frame_bytes_max: int) -> tuple[list[bytes], type[Exception] | None]:
+    """Return the frames read from `chunks` and the type of the exception that ended reading, if any."""
+    reader, frames = FrameReader(cast("INetStream", FakeStream(chunks)), frame_bytes_max, timeout_s=5.0), list[bytes]()
     try:
         while (frame := await reader.read_frame()) is not None:
             frames.append(frame)
@@ -77,57 +76,57 @@ async def all_frames(pieces: list[bytes], frame_bytes_max: int) -> tuple[list[by
 
 
 @given(frames=st.lists(st.binary(max_size=40)), cuts=st.lists(st.integers(0, 2000)))
-def test_frames_survive_any_cutting_of_the_stream(frames: list[bytes], cuts: list[int]) -> None:
-    pieces = cut_up(b"".join(map(encode_frame, frames)), cuts)
-    assert trio.run(all_frames, pieces, 40) == (frames, None)
+def test_frames_survive_any_chunking(frames: list[bytes], cuts: list[int]) -> None:
+    chunks = split_at(b"".join(map(encode_frame, frames)), cuts)
+    assert trio.run(read_all_frames, chunks, 40) == (frames, None)
 
 
 @given(frames=st.lists(st.binary(max_size=40), min_size=1), lost=st.integers(1, 43))
-def test_a_cut_off_end_is_never_a_frame(frames: list[bytes], lost: int) -> None:
+def test_truncated_frame_is_never_returned(frames: list[bytes], lost: int) -> None:
     whole = b"".join(map(encode_frame, frames))
     lost = min(lost, len(frames[-1]) + 3)
-    assert trio.run(all_frames, [whole[: len(whole) - lost]], 40) == (frames[:-1], StreamBroken)
+    assert trio.run(read_all_frames, [whole[: len(whole) - lost]], 40) == (frames[:-1], StreamBroken)
 
 
 @given(data=st.binary(max_size=200))
-def test_a_reader_raises_nothing_else(data: bytes) -> None:
-    frames, _ = trio.run(all_frames, [data], 64)
+def test_reader_raises_only_expected_errors(data: bytes) -> None:
+    frames, _ = trio.run(read_all_frames, [data], 64)
     assert all(len(frame) <= 64 for frame in frames)
 
 
-def some_bytes(rng: random.Random, most: int = 300) -> bytes:
-    """Random bytes, or one byte many times."""
-    length = rng.choice((0, 1, 2, 4, rng.randrange(most)))
+def generate_bytes(rng: random.Random, length_max: int = 300) -> bytes:
+    """Return random bytes, or one byte repeated."""
+    length = rng.choice((0, 1, 2, 4, rng.randrange(length_max)))
     return rng.randbytes(length) if rng.random() < 0.7 else bytes([rng.randrange(256)]) * length
 
 
-def some_message(rng: random.Random, authors: list[bytes]) -> bytes:
-    """A pubsub message whose every field may be missing, sound or not."""
+def generate_pubsub_message(rng: random.Random, authors: list[bytes]) -> bytes:
+    """Return a pubsub message in which each field may be missing, valid or invalid."""
     rpc = rpc_pb2.RPC()
     for _ in range(rng.randrange(3)):
         publication = rpc.publish.add()
         for name in ("from_id", "seqno", "data", "signature", "key"):
             if rng.random() < 0.7:
-                setattr(publication, name, rng.choice((*authors, some_bytes(rng))))
+                setattr(publication, name, rng.choice((*authors, generate_bytes(rng))))
         publication.topicIDs.extend(rng.choices([derive_topic(SETTINGS.coterie), "another", ""], k=rng.randrange(3)))
     for _ in range(rng.randrange(3)):
         rpc.subscriptions.add(subscribe=rng.random() < 0.5, topicid=rng.choice([derive_topic(SETTINGS.coterie), "x"]))
     if rng.random() < 0.5:
         control: Any = rpc.control
-        control.ihave.add(topicID="x", messageIDs=[some_bytes(rng)])
-        control.iwant.add(messageIDs=[some_bytes(rng), some_bytes(rng)])
+        control.ihave.add(topicID="x", messageIDs=[generate_bytes(rng)])
+        control.iwant.add(messageIDs=[generate_bytes(rng), generate_bytes(rng)])
         control.graft.add(topicID=derive_topic(SETTINGS.coterie))
         control.prune.add(topicID=derive_topic(SETTINGS.coterie), backoff=rng.randrange(2**40))
     if rng.random() < 0.2:
-        rpc.senderRecord = some_bytes(rng)
+        rpc.senderRecord = generate_bytes(rng)
     data = bytearray(rpc.SerializeToString())
     if data and rng.random() < 0.3:
         data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
     return bytes(encode_varint_prefixed(bytes(data)))
 
 
-def some_fields(rng: random.Random, message: Message, values: list[bytes], depth: int = 3) -> None:
-    """Sets some of the fields, whatever they are, to something that fits or is at least of the right type."""
+def fill_random_fields(rng: random.Random, message: Message, values: list[bytes], depth: int = 3) -> None:
+    """Set a random subset of the fields to values of the right type."""
     for field in message.DESCRIPTOR.fields:
         if rng.random() < 0.3:
             continue
@@ -137,13 +136,13 @@ def some_fields(rng: random.Random, message: Message, values: list[bytes], depth
                 inner = inner.add() if field.is_repeated else inner
                 inner.SetInParent()
                 if depth:
-                    some_fields(rng, inner, values, depth - 1)
+                    fill_random_fields(rng, inner, values, depth - 1)
                 continue
             value: object = rng.choice((0, 1, 2, 2**31 - 1))
             if field.enum_type is not None:
-                value = rng.choice([each.number for each in field.enum_type.values])
+                value = rng.choice([enum_value.number for enum_value in field.enum_type.values])
             elif field.type == field.TYPE_BYTES:
-                value = rng.choice((*values, some_bytes(rng)))
+                value = rng.choice((*values, generate_bytes(rng)))
             elif field.type == field.TYPE_STRING:
                 value = rng.choice(("", "x", "é" * 50))
             if field.is_repeated:
@@ -152,31 +151,31 @@ def some_fields(rng: random.Random, message: Message, values: list[bytes], depth
                 setattr(message, field.name, value)
 
 
-def some_input(rng: random.Random, protocol: str, authors: list[bytes]) -> bytes:
-    """Makes input that looks sound at first sight, more often than not."""
+def generate_input(rng: random.Random, protocol: str, authors: list[bytes]) -> bytes:
+    """Return input for `protocol` that is usually superficially valid."""
     if rng.random() < 0.3:
-        return some_bytes(rng)
+        return generate_bytes(rng)
     if not protocol:
-        return b"".join(encode_varint_prefixed(rng.choice((*LINES, some_bytes(rng)))) for _ in range(3))
+        return b"".join(encode_varint_prefixed(rng.choice((*LINES, generate_bytes(rng)))) for _ in range(3))
     if protocol.startswith("/meshsub"):
-        return some_message(rng, authors)
+        return generate_pubsub_message(rng, authors)
     if protocol.startswith("/coterie"):
-        return b"".join(encode_frame(some_bytes(rng)) for _ in range(3)) + some_bytes(rng, 8)
+        return b"".join(encode_frame(generate_bytes(rng)) for _ in range(3)) + generate_bytes(rng, 8)
     if protocol in MESSAGES:
-        told = [MESSAGES[protocol]() for _ in range(rng.randrange(1, 4))]
-        for message in told:
-            some_fields(rng, message, [*authors, Multiaddr("/ip4/127.0.0.1/tcp/9").to_bytes()])
-        return b"".join(bytes(encode_varint_prefixed(message.SerializePartialToString())) for message in told)
+        messages = [MESSAGES[protocol]() for _ in range(rng.randrange(1, 4))]
+        for message in messages:
+            fill_random_fields(rng, message, [*authors, Multiaddr("/ip4/127.0.0.1/tcp/9").to_bytes()])
+        return b"".join(bytes(encode_varint_prefixed(message.SerializePartialToString())) for message in messages)
     if protocol == BITSWAP_PROTOCOL and rng.random() < 0.5:
-        wants = [Want(some_bytes(rng, 100), rng.choice(("block", "have", "cancel"))) for _ in range(3)]
+        wants = [Want(generate_bytes(rng, 100), rng.choice(("block", "have", "cancel"))) for _ in range(3)]
         return bytes(
-            encode_varint_prefixed(encode_wants(wants) + encode_responses([(b"", some_bytes(rng))], [], [b"x"]))
+            encode_varint_prefixed(encode_wants(wants) + encode_responses([(b"", generate_bytes(rng))], [], [b"x"]))
         )
-    return bytes(encode_varint_prefixed(some_bytes(rng)))
+    return bytes(encode_varint_prefixed(generate_bytes(rng)))
 
 
-async def some_muxer_frames(rng: random.Random, hostile: HostilePeer, victim: Libp2pNode) -> None:
-    """Headers of every type and flag, on a connection of their own."""
+async def send_random_muxer_frames(rng: random.Random, hostile: HostilePeer, victim: Libp2pNode) -> None:
+    """Send yamux headers with random types and flags on a new connection."""
     connection = await hostile.dial(victim)
     session: Any = cast(Any, connection.muxed_conn).secured_conn
     with suppress(IOException):
@@ -190,19 +189,19 @@ async def some_muxer_frames(rng: random.Random, hostile: HostilePeer, victim: Li
 
 @pytest.mark.libp2p
 @pytest.mark.parametrize("seed", [1, 2])
-async def test_no_input_reaches_beyond_its_connection(seed: int) -> None:
+async def test_fuzzed_input_affects_only_its_own_connection(seed: int) -> None:
     settings = replace(SETTINGS, faults_max=1_000_000, handshake_burst_max=1e6)
     async with open_libp2p_node(1, settings) as victim, open_libp2p_node(2) as friend, open_hostile_peer(3) as hostile:
         await connect(victim, friend)
         authors = [ID.from_base58(peer).to_bytes() for peer in (victim.peer, friend.peer, hostile.peer)]
         for number in range(ROUNDS):
-            rng = random.Random(f"{seed} {number}")  # how far one round gets does not change the next
+            rng = random.Random(f"{seed} {number}")  # A separate seed keeps the rounds independent.
             protocol = rng.choice(PROTOCOLS)
             if rng.random() < 0.1:
-                await some_muxer_frames(rng, hostile, victim)
+                await send_random_muxer_frames(rng, hostile, victim)
             else:
-                with suppress(StreamBroken):  # who does not serve the protocol just now
-                    await hostile.send_raw(victim, protocol, some_input(rng, protocol, authors))
+                with suppress(StreamBroken):  # The victim may not currently serve the protocol.
+                    await hostile.send_raw(victim, protocol, generate_input(rng, protocol, authors))
         assert friend.network.post(victim.peer, b"still there?")
         await victim.wait_until(lambda: b"still there?" in victim.get_frames())
         assert victim.network.post(friend.peer, b"I am")
@@ -210,4 +209,5 @@ async def test_no_input_reaches_beyond_its_connection(seed: int) -> None:
         assert friend.network.connected() == {victim.peer}
         assert len(friend.stimuli) == 2
         await hostile.send_raw(victim, FRAMES_PROTOCOL, encode_frame(b"a stranger"))
-        await victim.wait_until(lambda: b"a stranger" in victim.get_frames())  # the input does reach the protocols
+        # Confirms that input reaches the handlers.
+        await victim.wait_until(lambda: b"a stranger" in victim.get_frames())

@@ -1,4 +1,4 @@
-"""A short run of the fuzzer's targets, so that they do not rot; `run.py` is the long one."""
+"""A short run of the decoder fuzz targets. Use `run.py` for a long run."""
 
 from random import Random
 
@@ -14,7 +14,7 @@ SEEDS = corpus()
 
 
 def test_every_target_accepts_some_seed() -> None:
-    """Else the search would never get beyond its first check."""
+    """Otherwise the fuzzer would never get past the target's first check."""
     for target in TARGETS:
         accepted = 0
         for data in SEEDS:
@@ -33,11 +33,11 @@ def test_any_bytes(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_spoilt_vectors(seed: int) -> None:
-    chance = Random(seed)
+def test_mutated_vectors(seed: int) -> None:
+    rng = Random(seed)
     for _ in range(60):
-        try_all(mangle(SEEDS, chance))
+        try_all(mangle(SEEDS, rng))
 
 
-def test_the_targets_are_those_of_the_wire() -> None:
+def test_wire_decoders_are_fuzzed() -> None:
     assert {event, frame, request, token} <= set(TARGETS)

@@ -1,4 +1,4 @@
-"""A short run of the fuzz targets for workflow files; `run.py --workflow` is the long one."""
+"""A short run of the workflow fuzz targets. Use `run.py --workflow` for a long run."""
 
 from random import Random
 
@@ -13,18 +13,18 @@ SEEDS = corpus()
 
 @pytest.mark.parametrize("number", range(len(TARGETS)))
 def test_every_target_accepts_its_seed(number: int) -> None:
-    """Else the search would never get beyond its first check."""
+    """Otherwise the fuzzer would never get past the target's first check."""
     TARGETS[number](SEEDS[number])
 
 
-def test_the_targets_refuse_in_words() -> None:
+def test_every_target_rejects_invalid_input() -> None:
     for target in TARGETS:
         with pytest.raises((UserError, BadMessage)):
             target(b"${{ [")
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_spoilt_files(seed: int) -> None:
-    chance = Random(seed)
+def test_mutated_files(seed: int) -> None:
+    rng = Random(seed)
     for _ in range(25):
-        try_all(mangle(SEEDS, chance))
+        try_all(mangle(SEEDS, rng))

@@ -1,4 +1,4 @@
-"""Feeds the planner with workflow files and plans of strangers: it plans them, or refuses them in words for authors."""
+"""Fuzz targets for untrusted workflow files and plans. Each must accept its input or raise a user-facing error."""
 
 import json
 from collections.abc import Callable
@@ -60,13 +60,13 @@ NEEDS: Final[dict[str, Json]] = {
 
 
 def file(data: bytes) -> None:
-    """A workflow file: planned, kept, read again, and planned on as a run would."""
+    """Plan a workflow file, round-trip the submission, and expand its jobs as a run would."""
     text = data.decode("utf-8", "replace")
     _plan(text, dict.fromkeys(find_called_workflows(text), CALLED))
 
 
 def called(data: bytes) -> None:
-    """A workflow file that another one calls."""
+    """Plan a workflow that calls the input as a reusable workflow."""
     _plan(CALLER, {"./b.yml": data.decode("utf-8", "replace")})
 
 
@@ -86,35 +86,35 @@ def _go_on(submission: Submission, job: PlannedJob) -> None:
 
 
 def action(data: bytes) -> None:
-    """The file of an action."""
+    """Parse an action file."""
     read_action_untrusted("action.yml", data)
 
 
 def expression(data: bytes) -> None:
-    """An expression, by itself and in a text."""
+    """Evaluate an expression, both alone and inside a template."""
     source = data.decode("utf-8", "replace")
     json.dumps(evaluate(source, CONTEXTS))
     evaluate_template(f"a ${{{{ {source} }}}}", CONTEXTS)
 
 
 def submission(data: bytes) -> None:
-    """The plan blob of a peer: what is taken can be written and read again."""
-    read = decode_submission_untrusted(data)
-    assert decode_submission_untrusted(encode_submission(read)) == read
+    """Check that a decoded plan blob round-trips."""
+    decoded = decode_submission_untrusted(data)
+    assert decode_submission_untrusted(encode_submission(decoded)) == decoded
 
 
 TARGETS: Final[tuple[Callable[[bytes], None], ...]] = (file, called, action, expression, submission)
 
 
 def corpus() -> list[bytes]:
-    """Makes a seed for each target, with most of what there is."""
+    """Return one seed per target, covering most of the syntax."""
     plan = plan_workflow("ci.yml", WORKFLOW, event="push")
-    written = encode_submission(Submission(plan, "push", {"a": [1]}, {"b": True}, {"sha": "1"}, {"x": "y"}))
-    return [WORKFLOW.encode(), CALLED.encode(), ACTION.encode(), EXPRESSION.encode(), written]
+    encoded = encode_submission(Submission(plan, "push", {"a": [1]}, {"b": True}, {"sha": "1"}, {"x": "y"}))
+    return [WORKFLOW.encode(), CALLED.encode(), ACTION.encode(), EXPRESSION.encode(), encoded]
 
 
 def try_all(data: bytes) -> None:
-    """Every target; words for the author and BadMessage are answers."""
+    """Run every target, ignoring UserError, ExpressionError and BadMessage."""
     for target in TARGETS:
         try:
             target(data)

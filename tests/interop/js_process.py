@@ -1,4 +1,4 @@
-"""Programs in JavaScript as processes that print lines of JSON."""
+"""Runs JavaScript programs that print JSON lines as subprocesses."""
 
 import json
 import subprocess
@@ -20,7 +20,7 @@ LOG_TAIL: Final = 2000
 
 
 class JsProcess:
-    """A running program; its methods block."""
+    """A running JavaScript program. All methods block."""
 
     def __init__(self, command: list[str], log: Path) -> None:
         self._log = log
@@ -40,30 +40,30 @@ class JsProcess:
                 self._lines.put(json.loads(line))
 
     def until(self, holds: Callable[[Any], bool]) -> Any:
-        """The first line that is as it should be; each is told once, and the others are kept."""
-        for place, line in enumerate(self._passed_over):
+        """Consume and return the first line that satisfies `holds`. Other lines stay buffered."""
+        for index, line in enumerate(self._passed_over):
             if holds(line):
-                return self._passed_over.pop(place)
+                return self._passed_over.pop(index)
         while True:
             try:
                 line = self._lines.get(timeout=LINE_S_MAX)
             except Empty:
                 log = self._log.read_text(errors="replace")
-                pytest.fail(f"nothing but {self._passed_over[-3:]}\n{log[-LOG_TAIL:]}")
+                pytest.fail(f"no matching line; last lines: {self._passed_over[-3:]}\n{log[-LOG_TAIL:]}")
             if holds(line):
                 return line
             self._passed_over.append(line)
 
     def has_said(self, key: str) -> bool:
-        """Was there a line with this key before those that were told?"""
+        """Return whether a buffered, unconsumed line contains `key`."""
         return any(key in line for line in self._passed_over)
 
     def say(self, line: str) -> None:
-        """Writes a line to its standard input."""
+        """Write a line to the program's standard input."""
         print(line, file=self._process.stdin, flush=True)
 
     def stop(self) -> None:
-        """Ends it in good order, or kills it when that takes too long."""
+        """Terminate the program, and kill it if it does not exit in time."""
         self._process.terminate()
         try:
             self._process.wait(STOP_S_MAX)
@@ -76,9 +76,11 @@ class JsProcess:
 
 
 @contextmanager
-def js_process(folder: Path, script: str, *arguments: str) -> Generator[JsProcess]:
-    """Runs one of the programs in `observer`; its complaints go to a file in `folder`."""
-    process = JsProcess(["node", str(install_locked_packages(OBSERVER) / script), *arguments], folder / f"{script}.log")
+def js_process(directory: Path, script: str, *arguments: str) -> Generator[JsProcess]:
+    """Run a script from the `observer` directory, writing its stderr to a file in `directory`."""
+    process = JsProcess(
+        ["node", str(install_locked_packages(OBSERVER) / script), *arguments], directory / f"{script}.log"
+    )
     try:
         yield process
     finally:

@@ -1,8 +1,8 @@
-"""The process that is a Kubo node: `python kubo_driver.py LIBRARY REPO`, driven by lines of JSON (see kubo.py).
+"""The Kubo node process, `python kubo_driver.py LIBRARY REPO`, controlled through JSON lines (see kubo.py).
 
-A request is `{"id": 1, "do": "connect", "with": ["/ip4/..."]}`, its answer `{"id": 1, "result": ...}` or
-`{"id": 1, "error": "..."}`. Each runs in a thread of its own, so that a long download holds up nothing. End of input
-closes the node.
+A request is `{"id": 1, "do": "connect", "with": ["/ip4/..."]}`, and its response is `{"id": 1, "result": ...}` or
+`{"id": 1, "error": "..."}`. Each request runs in its own thread so that a long download does not block others. End of
+input closes the node.
 """
 
 import ctypes
@@ -29,7 +29,7 @@ TEXTS: Final = (
 
 
 class Node:
-    """A Kubo node in this process; each method is a request."""
+    """An in-process Kubo node. Each public method implements one request."""
 
     def __init__(self, library: str, repo: Path) -> None:
         self._kubo = ctypes.CDLL(library)
@@ -40,23 +40,23 @@ class Node:
         self._kubo.PubSubNextMessage.argtypes = [ctypes.c_longlong]
 
     def _text(self, function: str, *arguments: object) -> str:
-        told: bytes | None = getattr(self._kubo, function)(self._repo, *arguments)
-        if not told:
-            raise OSError(f"{function} failed; kubo.log says why")
-        return told.decode()
+        reply: bytes | None = getattr(self._kubo, function)(self._repo, *arguments)
+        if not reply:
+            raise OSError(f"{function} failed; see kubo.log")
+        return reply.decode()
 
     def _check(self, function: str, *arguments: object, failed_below: int = 0) -> int:
         result = int(getattr(self._kubo, function)(self._repo, *arguments))
         if result < failed_below:
-            raise OSError(f"{function} failed with {result}; kubo.log says why")
+            raise OSError(f"{function} failed with {result}; see kubo.log")
         return result
 
     def create(self) -> None:
-        """Makes the repository, with a key and Kubo's own defaults."""
+        """Create the repository with a new key and Kubo's default configuration."""
         self._check("CreateRepo")
 
     def start(self) -> dict[str, Any]:
-        """Runs the node as its config says."""
+        """Start the node and return its peer ID and addresses."""
         self._check("RunNode", failed_below=1)
         return {"peer": self._text("GetNodeID"), "addresses": json.loads(self._text("GetNodeMultiAddrs"))}
 
@@ -67,7 +67,7 @@ class Node:
         return json.loads(self._text("ListPeersIDs"))
 
     def find(self, peer: str, timeout_s: int) -> Any:
-        """The addresses of a peer, by the DHT."""
+        """Look up a peer's addresses in the DHT."""
         return json.loads(self._text("FindPeer", peer.encode(), timeout_s))
 
     def add(self, path: str, only_hash: bool) -> str:
@@ -87,13 +87,13 @@ class Node:
         self._check("PubSubPublish", topic.encode(), message, len(message))
 
     def next(self, subscription: int, timeout_s: float) -> Any:
-        """The next message, or null when none came in time; the library knows no waiting."""
-        until = time.monotonic() + timeout_s
-        while not (told := self._kubo.PubSubNextMessage(subscription)):
-            if time.monotonic() > until:
+        """Return the next message, or None on timeout. Polls, because the library has no blocking call."""
+        deadline = time.monotonic() + timeout_s
+        while not (reply := self._kubo.PubSubNextMessage(subscription)):
+            if time.monotonic() > deadline:
                 return None
             time.sleep(LOOK_S)
-        return json.loads(told)
+        return json.loads(reply)
 
     def listen(self, protocol: str, target: str) -> None:
         self._check("P2PListen", protocol.encode(), target.encode())
@@ -106,28 +106,28 @@ class Node:
 
 
 def answer(node: Node, request: dict[str, Any], out: int) -> None:
-    """Does one thing and writes how it ended; a line is one write, so that threads do not mix theirs."""
-    told: dict[str, Any] = {"id": request["id"]}
+    """Execute one request and write the response in a single write, so that threads do not interleave lines."""
+    reply: dict[str, Any] = {"id": request["id"]}
     try:
-        told["result"] = getattr(node, request["do"])(*request["with"])
-    except (OSError, ValueError) as fault:
-        told["error"] = str(fault)
-    os.write(out, json.dumps(told).encode() + b"\n")
+        reply["result"] = getattr(node, request["do"])(*request["with"])
+    except (OSError, ValueError) as error:
+        reply["error"] = str(error)
+    os.write(out, json.dumps(reply).encode() + b"\n")
 
 
 def main() -> None:
-    """Answers until the end of input."""
+    """Serve requests until the end of input."""
     library, repo = sys.argv[1], Path(sys.argv[2])
     out = os.dup(1)
-    os.dup2(2, 1)  # the library prints what it likes
-    os.chdir(repo)  # and writes a log where it stands
+    os.dup2(2, 1)  # The library prints to stdout.
+    os.chdir(repo)  # The library writes its log to the working directory.
     node = Node(library, repo)
     for line in sys.stdin:
         threading.Thread(target=answer, args=(node, json.loads(line), out), daemon=True).start()
     closing = threading.Thread(target=node.close, daemon=True)
     closing.start()
     closing.join(CLOSE_S_MAX)
-    os._exit(0)  # Go's threads would hold the interpreter
+    os._exit(0)  # Go's threads would keep the interpreter from exiting.
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Two implementations refuse the same events, and draw the same from all others. Else their clocks would differ."""
+"""Tests that the Python and JavaScript implementations accept the same events and derive the same state."""
 
 import json
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ PEN: Final = Pen()
 EVENT, BLOB, LARGE_BLOB = PEN.coterie, blob_cid_from_digest(bytes(32)), compute_file_cid(bytes(LEAF_BYTES + 1))
 NUMBERS: Final = (*(0, 1, 64, 100, 1000, 1024, 10_000, 1_000_000, 2**53), *(-1, 1.0, 1.5, 1000.5, 2**64 - 1))
 LENGTHS: Final = (32, 64, 256, 400, 512, 16_384)
-BORDERS: Final[tuple[Value, ...]] = (
+BOUNDARY_VALUES: Final[tuple[Value, ...]] = (
     *(None, True, False, "", "é", "success", "skip", "00" * 16, "0A" * 16, "00" * 64),
     *(number + more for number in NUMBERS for more in (0, 1) if number + more < 2**64),
     *("x" * (length + more) for length in LENGTHS for more in (0, 1)),
@@ -48,16 +48,16 @@ BORDERS: Final[tuple[Value, ...]] = (
 )
 
 
-def signed(body: Any) -> Iterator[bytes]:
-    """The event, if there is such a thing."""
+def try_sign(body: Any) -> Iterator[bytes]:
+    """Yield the signed event, or nothing if the body cannot be encoded."""
     try:
         yield seal(key(2), body)
     except ValueError:
         return
 
 
-def is_taken(data: bytes) -> bool:
-    """Do we accept the event?"""
+def is_accepted(data: bytes) -> bool:
+    """Return whether the Python implementation accepts the event."""
     try:
         return bool(decode_event_untrusted(data))
     except BadMessage:
@@ -65,8 +65,8 @@ def is_taken(data: bytes) -> bool:
 
 
 @pytest.mark.parametrize("share", [5, *mark_nightly([1])])
-def test_both_refuse_the_same(tmp_path: Path, share: int) -> None:
-    """It tries one in `share` of all events that are spoilt in one place."""
+def test_both_implementations_reject_the_same_events(tmp_path: Path, share: int) -> None:
+    """Test one in `share` of all events that have a single mutation."""
     bodies: dict[str, Any] = {}
     for event in story().events:
         body: Any = raw_body(event)
@@ -74,30 +74,37 @@ def test_both_refuse_the_same(tmp_path: Path, share: int) -> None:
             if len(json.dumps(op, default=repr)) >= len(json.dumps(bodies.get(op["op"], ""), default=repr)):
                 bodies[op["op"]] = op
     frame: dict[str, Value] = {**raw_body(story().events[-1]), "author": key(2).peer_id, "ops": []}
-    events = [data for body in spoilt(frame, BORDERS) for data in signed(body)]
+    events = [data for body in spoilt(frame, BOUNDARY_VALUES) for data in try_sign(body)]
     events += [
-        data for op in bodies.values() for each in spoilt(op, BORDERS) for data in signed({**frame, "ops": [each]})
+        data
+        for op in bodies.values()
+        for mutated in spoilt(op, BOUNDARY_VALUES)
+        for data in try_sign({**frame, "ops": [mutated]})
     ]
     assert len(events) > 5_000
-    events = events[::share]  # each part is spoilt in 91 ways: a fifth has them all
-    with js_process(tmp_path, "compare.js") as other:
-        other.say(json.dumps({"events": [data.hex() for data in events]}))
-        theirs = other.until(lambda answer: isinstance(answer, list))
-    ours = list(map(is_taken, events))
-    assert True in ours
-    assert [data for data, we, they in zip(events, ours, theirs, strict=True) if we != they] == []
+    events = events[::share]  # Each field has 91 mutations, so every fifth event still covers them all.
+    with js_process(tmp_path, "compare.js") as process:
+        process.say(json.dumps({"events": [data.hex() for data in events]}))
+        js_results = process.until(lambda line: isinstance(line, list))
+    python_results = list(map(is_accepted, events))
+    assert True in python_results
+    assert [
+        data for data, by_python, by_js in zip(events, python_results, js_results, strict=True) if by_python != by_js
+    ] == []
 
 
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(10, 40, 10))])
-def test_both_draw_the_same_from_long_histories(seed: int, tmp_path: Path) -> None:
-    with js_process(tmp_path, "compare.js") as other:
-        for each in range(seed, seed + 10):
-            pen = History(random_moves(each, 150 + each % 4 // 2), RIVALS if each % 2 else PLANS).pen
-            ours = Observer(pen.coterie)
-            ours.receive_all(pen.events)
-            shuffled = Random(each).sample(pen.events, len(pen.events))
-            other.say(json.dumps({"coterie": pen.coterie, "events": [event.data.hex() for event in shuffled]}))
-            theirs = other.until(lambda answer: True)
-            assert theirs["fingerprint"] == ours.clock.fingerprint.hex()
-            assert theirs["heads"] == [head.cid for head in ours.clock.heads]
-            assert theirs["digest"] == ours.state.digest(), f"seed {each}"
+def test_both_implementations_derive_the_same_state_from_long_histories(seed: int, tmp_path: Path) -> None:
+    with js_process(tmp_path, "compare.js") as process:
+        for history_seed in range(seed, seed + 10):
+            pen = History(
+                random_moves(history_seed, 150 + history_seed % 4 // 2), RIVALS if history_seed % 2 else PLANS
+            ).pen
+            observer = Observer(pen.coterie)
+            observer.receive_all(pen.events)
+            shuffled = Random(history_seed).sample(pen.events, len(pen.events))
+            process.say(json.dumps({"coterie": pen.coterie, "events": [event.data.hex() for event in shuffled]}))
+            js_state = process.until(lambda line: True)
+            assert js_state["fingerprint"] == observer.clock.fingerprint.hex()
+            assert js_state["heads"] == [head.cid for head in observer.clock.heads]
+            assert js_state["digest"] == observer.state.digest(), f"seed {history_seed}"

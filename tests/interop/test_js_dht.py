@@ -1,4 +1,4 @@
-"""Members meet in the DHT of js-libp2p: one leaves word of itself there, and the other finds it."""
+"""Tests for member discovery through a js-libp2p DHT node."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -17,24 +17,24 @@ pytestmark = pytest.mark.libp2p
 
 
 @asynccontextmanager
-async def js_dht(folder: Path) -> AsyncGenerator[str]:
-    """The address of a js-libp2p node that serves a local DHT."""
-    starting = js_process(folder, "dht.js", make_node_key(9).seed.hex())
+async def js_dht(directory: Path) -> AsyncGenerator[str]:
+    """Run a js-libp2p node that serves a local DHT, and yield its address."""
+    starting = js_process(directory, "dht.js", make_node_key(9).seed.hex())
     process = await trio.to_thread.run_sync(starting.__enter__)
     try:
-        told = await trio.to_thread.run_sync(process.until, lambda line: "addresses" in line)
-        yield told["addresses"][0]
+        line_with_addresses = await trio.to_thread.run_sync(process.until, lambda line: "addresses" in line)
+        yield line_with_addresses["addresses"][0]
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(starting.__exit__, None, None, None)
 
 
-async def test_members_that_know_one_js_node_find_each_other(tmp_path: Path) -> None:
+async def test_members_discover_each_other_through_a_js_node(tmp_path: Path) -> None:
     async with js_dht(tmp_path) as node:
         settings = replace(SETTINGS, public=True, ipfs_nodes=(node,))
-        async with open_libp2p_node(1, settings) as here:
-            here.non_members.add(PeerId(node.rpartition("/")[2]))
-            await poll_until(lambda: (dht := here.libp2p.report().dht) is not None and dht.provided_age_s is not None)
-            async with open_libp2p_node(2, settings) as there:
-                there.non_members |= here.non_members
-                await wait_until_connected(there, here)
+        async with open_libp2p_node(1, settings) as local:
+            local.non_members.add(PeerId(node.rpartition("/")[2]))
+            await poll_until(lambda: (dht := local.libp2p.report().dht) is not None and dht.provided_age_s is not None)
+            async with open_libp2p_node(2, settings) as remote:
+                remote.non_members |= local.non_members
+                await wait_until_connected(remote, local)

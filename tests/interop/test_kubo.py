@@ -1,24 +1,24 @@
-"""The harness itself: what other tests expect of a Kubo node."""
+"""Tests for the Kubo harness."""
 
 from pathlib import Path
 
 from interop.kubo import all_but, kubo_node
 
 
-def test_filters_shut_out_every_other_network() -> None:
+def test_filters_block_all_other_networks() -> None:
     assert all_but(["0.0.0.0/0"]) == ["/ip6/::/ipcidr/0"]
     assert all_but(["0.0.0.0/1", "128.0.0.0/2"]) == ["/ip6/::/ipcidr/0", "/ip4/192.0.0.0/ipcidr/2"]
 
 
-def test_two_nodes_see_each_other_and_one_comes_back_after_a_kill(tmp_path: Path) -> None:
+def test_nodes_connect_and_restart_after_a_kill(tmp_path: Path) -> None:
     with kubo_node(tmp_path / "a") as a, kubo_node(tmp_path / "b") as b:
         a.connect(b.address)
         assert (a.peers(), b.peers()) == ({b.peer}, {a.peer})
 
-        was = b.address
+        old_address = b.address
         b.kill()
         b.start()
-        assert b.address == was
+        assert b.address == old_address
         b.connect(a.address)
         assert b.peers() == {a.peer}
 

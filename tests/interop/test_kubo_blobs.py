@@ -1,4 +1,4 @@
-"""Files between a real daemon and a real Kubo, by bitswap, both ways."""
+"""Tests for Bitswap transfers between a real daemon and Kubo, in both directions."""
 
 import hashlib
 import json
@@ -33,11 +33,11 @@ def kubo(tmp_path: Path) -> Generator[Kubo]:
         yield node
 
 
-def name_by_version_0(data: bytes) -> str:
-    """Names bytes as `ipfs add` does by default: leaves are nodes, too, and CIDs shorter. All else is as we have it."""
+def compute_cid_v0(data: bytes) -> str:
+    """Return the CID that `ipfs add` computes by default: the same tree layout, with dag-pb leaves and CIDv0."""
     tree = FileTree()
-    for at in range(0, len(data), LEAF_BYTES):
-        leaf = data[at : at + LEAF_BYTES]
+    for offset in range(0, len(data), LEAF_BYTES):
+        leaf = data[offset : offset + LEAF_BYTES]
         block = b"\x0a" + prefix_with_length(
             b"\x08\x02\x12" + prefix_with_length(leaf) + b"\x18" + encode_varint(len(leaf))
         )
@@ -45,70 +45,72 @@ def name_by_version_0(data: bytes) -> str:
     return libipld.encode_cid(tree.finish().cid)
 
 
-def test_our_trees_are_those_of_kubo(kubo: Kubo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The library can't be told to add as `--cid-version=1` does; `test_unixfs_importer.py` compares that."""
+def test_file_trees_match_kubo(kubo: Kubo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The library does not support `--cid-version=1`; `test_unixfs_importer.py` covers that."""
     monkeypatch.setattr("coterie_protocols.formats.unixfs.DAG_PB_PREFIX", V0_PREFIX)
     for size in (1, LEAF_BYTES + 1, LEAF_BYTES * LINKS_MAX, LEAF_BYTES * LINKS_MAX + 1):
         data = os.urandom(size)
         (tmp_path / "file").write_bytes(data)
-        assert kubo.add(tmp_path / "file", only_hash=True) == name_by_version_0(data)
+        assert kubo.add(tmp_path / "file", only_hash=True) == compute_cid_v0(data)
 
 
-def daemon_that_trusts(kubo: Kubo, folder: Path) -> DaemonProcess:
-    """A daemon whose blobs that node may have, and that is connected to it."""
-    init_coterie(folder / "one", "with a node")
-    daemon = DaemonProcess(folder / "one", wrapper=("env", f"COTERIE_BLOB_READERS={kubo.peer}"))
+def start_daemon_with_reader(kubo: Kubo, directory: Path) -> DaemonProcess:
+    """Start a daemon that lists `kubo` in `blob_readers`."""
+    init_coterie(directory / "one", "with a node")
+    daemon = DaemonProcess(directory / "one", wrapper=("env", f"COTERIE_BLOB_READERS={kubo.peer}"))
     daemon.start().wait_until_ready()
     return daemon
 
 
-def address_of(daemon: DaemonProcess) -> str:
+def format_address(daemon: DaemonProcess) -> str:
     status = daemon.client.status()
     return f"{status['addresses'][0]}/p2p/{status['peer']}"
 
 
 def test_kubo_fetches_the_artifacts_of_a_run(kubo: Kubo, tmp_path: Path) -> None:
     (tmp_path / "ci.yml").write_text(WORKFLOW)
-    daemon = daemon_that_trusts(kubo, tmp_path)
+    daemon = start_daemon_with_reader(kubo, tmp_path)
     with kill_on_exit(daemon):
         run = daemon.submit(tmp_path / "ci.yml")
         assert daemon.wait_until_finished(run)["status"] == "success"
-        kubo.connect(address_of(daemon))
+        kubo.connect(format_address(daemon))
         for artifact in daemon.client.artifacts(run)["artifacts"]:
-            fetched, own = tmp_path / artifact["name"], tmp_path / "own"
+            fetched, local_copy = tmp_path / artifact["name"], tmp_path / "own"
             kubo.download(artifact["blob"], fetched)
             assert fetched.stat().st_size == artifact["size_bytes"]
-            ended = daemon.run_command("blob", "get", artifact["blob"], "-o", own)
-            assert (ended.code, own.read_bytes()) == (0, fetched.read_bytes())
+            result = daemon.run_command("blob", "get", artifact["blob"], "-o", local_copy)
+            assert (result.code, local_copy.read_bytes()) == (0, fetched.read_bytes())
 
 
-def test_what_kubo_has_can_be_had_here(kubo: Kubo, tmp_path: Path) -> None:
-    file, folder, got = tmp_path / "file", tmp_path / "folder", tmp_path / "got"
+def test_daemon_downloads_files_from_kubo(kubo: Kubo, tmp_path: Path) -> None:
+    file, directory, output = tmp_path / "file", tmp_path / "folder", tmp_path / "got"
     file.write_bytes(os.urandom(3_000_000))
-    folder.mkdir()
-    (folder / "note").write_text("hello")
-    cid, of_folder = kubo.add(file), kubo.add(folder)
-    daemon = daemon_that_trusts(kubo, tmp_path)
+    directory.mkdir()
+    (directory / "note").write_text("hello")
+    cid, directory_cid = kubo.add(file), kubo.add(directory)
+    daemon = start_daemon_with_reader(kubo, tmp_path)
     with kill_on_exit(daemon):
-        ended = daemon.run_command("blob", "get", cid, "--from", kubo.address, "-o", got, "--json")
-        assert json.loads(ended.stdout)["size_bytes"] == 3_000_000
-        assert got.read_bytes() == file.read_bytes()
+        result = daemon.run_command("blob", "get", cid, "--from", kubo.address, "-o", output, "--json")
+        assert json.loads(result.stdout)["size_bytes"] == 3_000_000
+        assert output.read_bytes() == file.read_bytes()
 
-        got.unlink()
-        assert daemon.run_command("blob", "get", cid, "-o", got).code == 0, "our own node is asked without --from"
-        assert got.read_bytes() == file.read_bytes()
+        output.unlink()
+        assert daemon.run_command("blob", "get", cid, "-o", output).code == 0, (
+            "blob readers must be queried without --from"
+        )
+        assert output.read_bytes() == file.read_bytes()
 
-        ended = daemon.run_command("blob", "get", of_folder, "--from", kubo.peer, "-o", got)
-        ended.assert_error(2, "directory", f"note is {kubo.add(folder / 'note', only_hash=True)}")
+        result = daemon.run_command("blob", "get", directory_cid, "--from", kubo.peer, "-o", output)
+        result.assert_error(2, "directory", f"note is {kubo.add(directory / 'note', only_hash=True)}")
 
 
-def test_a_stranger_learns_nothing(kubo: Kubo, tmp_path: Path) -> None:
+def test_unauthorized_kubo_cannot_download_blobs(kubo: Kubo, tmp_path: Path) -> None:
     init_coterie(tmp_path / "one", "closed")
     daemon = DaemonProcess(tmp_path / "one").start()
     with kill_on_exit(daemon):
         daemon.wait_until_ready()
         (tmp_path / "secret").write_text("secret")
         cid = run_coterie("blob", "put", tmp_path / "secret", socket=daemon.socket).stdout.strip()
-        kubo.connect(address_of(daemon))
+        kubo.connect(format_address(daemon))
         with pytest.raises(TimeoutError):
             kubo.download(cid, tmp_path / "got", timeout_s=3)

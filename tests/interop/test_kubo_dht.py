@@ -1,4 +1,4 @@
-"""Members meet in the DHT of real Kubo nodes. On loopback that is the local one, `/ipfs/lan/kad/1.0.0`."""
+"""Tests for member discovery through Kubo's DHT, which on loopback is `/ipfs/lan/kad/1.0.0`."""
 
 import time
 from dataclasses import replace
@@ -18,32 +18,32 @@ from support.real_daemon import DaemonProcess, kill_on_exit, until
 pytestmark = pytest.mark.libp2p
 
 
-def knowing(node: Kubo) -> NetworkSettings:
-    """Settings of a station that knows this Kubo node and no members."""
+def make_settings(node: Kubo) -> NetworkSettings:
+    """Return settings that list one Kubo node and no members."""
     return replace(SETTINGS, public=True, ipfs_nodes=(node.address,))
 
 
-def has_provided(station: Libp2pNode) -> bool:
-    """Has it left word of itself?"""
-    report = station.libp2p.report().dht
+def has_provided(member: Libp2pNode) -> bool:
+    """Return whether the member has published a provider record."""
+    report = member.libp2p.report().dht
     return report is not None and report.provided_age_s is not None
 
 
-async def test_members_that_know_one_kubo_node_find_each_other(tmp_path: Path) -> None:
+async def test_members_discover_each_other_through_a_kubo_node(tmp_path: Path) -> None:
     with kubo_node(tmp_path / "kubo") as node:
-        async with open_libp2p_node(2, knowing(node)) as here:
-            here.non_members.add(PeerId(node.peer))
-            await poll_until(lambda: has_provided(here))
-            async with open_libp2p_node(3, knowing(node)) as there:
-                there.non_members.add(PeerId(node.peer))
-                began = trio.current_time()
-                await wait_until_connected(there, here)
-                print("found after", trio.current_time() - began)
+        async with open_libp2p_node(2, make_settings(node)) as local:
+            local.non_members.add(PeerId(node.peer))
+            await poll_until(lambda: has_provided(local))
+            async with open_libp2p_node(3, make_settings(node)) as remote:
+                remote.non_members.add(PeerId(node.peer))
+                started_at = trio.current_time()
+                await wait_until_connected(remote, local)
+                print("found after", trio.current_time() - started_at)
 
 
 @pytest.mark.nightly
-def test_daemons_that_know_one_kubo_node_find_each_other_also_after_it_was_gone(tmp_path: Path) -> None:
-    """Whenever one of them comes up, it is at another address than the other remembers."""
+def test_daemons_rediscover_each_other_after_kubo_restarts(tmp_path: Path) -> None:
+    """The first daemon restarts at a new address each time, so the stored address never works."""
     init_coterie(tmp_path / "one", "pair")
     with kubo_node(tmp_path / "kubo") as node:
         one, two = (
@@ -58,18 +58,18 @@ def test_daemons_that_know_one_kubo_node_find_each_other_also_after_it_was_gone(
             one.listen = "/ip4/127.0.0.2/tcp/0"
             one.start().wait_until_ready()
             two.start().wait_until_ready()
-            connected(two)
+            wait_until_peer_connected(two)
 
             node.kill()
             one.stop()
             one.listen = "/ip4/127.0.0.3/tcp/0"
             one.start().wait_until_ready()
             node.start()
-            connected(two)
+            wait_until_peer_connected(two)
 
 
-def connected(daemon: DaemonProcess) -> None:
-    """Waits until it has found the other one."""
-    began = time.monotonic()
+def wait_until_peer_connected(daemon: DaemonProcess) -> None:
+    """Wait until the daemon is connected to the other member."""
+    started_at = time.monotonic()
     until(daemon.client.status, lambda status: status["connected"] == 1, 90)
-    print("found after", time.monotonic() - began)
+    print("found after", time.monotonic() - started_at)

@@ -1,4 +1,4 @@
-"""Kubo over whatever else than plain TCP we speak: each side dials the other, which identify and a ping then prove."""
+"""Tests for transports other than plain TCP against Kubo, dialing in both directions."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -26,7 +26,7 @@ async def test_each_side_dials_the_other(listen: str, tmp_path: Path) -> None:
             with trio.fail_after(DEADLINE_S):
                 await host.swarm.dial_addr(Multiaddr(kubo.address.split("/p2p/")[0]), ID.from_base58(kubo.peer))
                 await PingService(host.host).ping(ID.from_base58(kubo.peer), 3)
-        async with open_libp2p_node(1, replace(SETTINGS, listen=(listen,))) as station:
-            address = f"{station.network.addresses()[0]}/p2p/{station.peer}"
+        async with open_libp2p_node(1, replace(SETTINGS, listen=(listen,))) as node:
+            address = f"{node.network.addresses()[0]}/p2p/{node.peer}"
             await trio.to_thread.run_sync(kubo.connect, address)
-            await station.wait_until(lambda: station.get_stimuli(PeerConnected) == [PeerConnected(PeerId(kubo.peer))])
+            await node.wait_until(lambda: node.get_stimuli(PeerConnected) == [PeerConnected(PeerId(kubo.peer))])

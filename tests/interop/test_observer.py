@@ -1,4 +1,4 @@
-"""A second implementation of SPEC.md, in JavaScript, comes to the same as ours: by all vectors, and beside daemons."""
+"""Tests that the JavaScript implementation of SPEC.md passes the test vectors and agrees with real daemons."""
 
 import json
 import subprocess
@@ -27,21 +27,21 @@ jobs:
 """
 
 
-def test_it_passes_all_vectors() -> None:
+def test_observer_passes_all_vectors() -> None:
     command = ["node", "check_vectors.js"]
-    ended = subprocess.run(
+    result = subprocess.run(
         command, cwd=install_locked_packages(OBSERVER), capture_output=True, text=True, timeout=60, check=False
     )
-    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
-def same(daemon: Document, observed: Any) -> bool:
-    """Do both hold the same, and draw the same from it?"""
-    told = {key: daemon[key] for key in ("coterie", "digest", "events", "heads", "frontier")}
-    return told == {key: observed[key] for key in told}
+def is_in_sync(daemon: Document, observed: Any) -> bool:
+    """Return whether the daemon and the observer have the same events and state."""
+    expected = {key: daemon[key] for key in ("coterie", "digest", "events", "heads", "frontier")}
+    return expected == {key: observed[key] for key in expected}
 
 
-def test_it_follows_a_coterie_by_gossip(tmp_path: Path) -> None:
+def test_observer_follows_a_coterie_by_gossip(tmp_path: Path) -> None:
     init_coterie(tmp_path / "one", "two")
     one, two = DaemonProcess(tmp_path / "one"), DaemonProcess(tmp_path / "two")
     with kill_on_exit(one, two):
@@ -59,37 +59,39 @@ def test_it_follows_a_coterie_by_gossip(tmp_path: Path) -> None:
 
         token = json.loads(one.run_command("invite", "--role", "observe", "--json").stdout)["token"]
         with js_process(tmp_path, "observe.js", token, "--json", "--state", str(tmp_path / "state")) as observer:
-            seen = observer.until(lambda it: same(one.client.clock(), it))
+            seen = observer.until(lambda document: is_in_sync(one.client.clock(), document))
             peer = seen["peer"]
-            until(one.client.members, lambda it: state_of(peer, it) == "alive", 15)
+            until(one.client.members, lambda document: get_member_state(peer, document) == "alive", 15)
 
             run = two.submit(tmp_path / "ci.yml")
             two.wait_until_finished(run)
-            later = observer.until(lambda it: same(two.client.clock(), it))
+            later = observer.until(lambda document: is_in_sync(two.client.clock(), document))
             assert later["events"] > seen["events"]
-            stored = json.loads(two.run_command("store", "verify", "--json").stdout)  # by now there may be newer events
+            stored = json.loads(two.run_command("store", "verify", "--json").stdout)  # Newer events may exist by now.
             assert stored["rebuilt_digest"] == stored["live_digest"]
 
-            assert one.run_command("peer", "remove", "two", "--yes").code == 0  # now members speak under another name
+            assert one.run_command("peer", "remove", "two", "--yes").code == 0  # Changes the coterie's alias.
             one.wait_until_finished(one.submit(tmp_path / "ci.yml"))
-            observer.until(lambda it: same(one.client.clock(), it))
-            assert state_of(peer, one.client.members()) == "alive"
-        until(one.client.members, lambda it: state_of(peer, it) == "gone", 15)
+            observer.until(lambda document: is_in_sync(one.client.clock(), document))
+            assert get_member_state(peer, one.client.members()) == "alive"
+        until(one.client.members, lambda document: get_member_state(peer, document) == "gone", 15)
 
         with js_process(tmp_path, "observe.js", "--json", "--once", "--state", str(tmp_path / "state")) as again:
-            assert again.until(lambda it: same(one.client.clock(), it))["peer"] == peer
+            assert again.until(lambda document: is_in_sync(one.client.clock(), document))["peer"] == peer
 
 
-def test_it_takes_over_a_clock_that_forgot(tmp_path: Path) -> None:
+def test_observer_syncs_from_a_pruned_clock(tmp_path: Path) -> None:
     one = make_pruning_daemon(tmp_path / "one")
     with kill_on_exit(one):
         one.start().wait_until_ready()
-        until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, 180)
+        until(
+            one.client.clock, lambda document: document["forgotten_until"] and document["events"] < OLD_EVENTS / 2, 180
+        )
         token = json.loads(one.run_command("invite", "--role", "observe", "--json").stdout)["token"]
         with js_process(tmp_path, "observe.js", token, "--json") as observer:
-            observer.until(lambda it: same(one.client.clock(), it))
+            observer.until(lambda document: is_in_sync(one.client.clock(), document))
 
 
-def state_of(peer: str, members: Document) -> str:
-    """The state of a member as a daemon sees it."""
-    return next((str(each["state"]) for each in members["members"] if each["peer"] == peer), "unheard of")
+def get_member_state(peer: str, members: Document) -> str:
+    """Return the state of `peer` in a daemon's member list."""
+    return next((str(member["state"]) for member in members["members"] if member["peer"] == peer), "unknown member")

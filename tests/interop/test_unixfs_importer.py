@@ -1,4 +1,4 @@
-"""Blobs have the names that IPFS's own importer gives to files with the options of `ipfs add --cid-version=1`."""
+"""Tests that blob CIDs match the IPFS importer with the options of `ipfs add --cid-version=1`."""
 
 import json
 
@@ -10,7 +10,7 @@ SCRIPT = """
 import { importer } from 'ipfs-unixfs-importer'
 import { fixedSize } from 'ipfs-unixfs-importer/chunker'
 import { balanced } from 'ipfs-unixfs-importer/layout'
-const forgetful = { put: async (cid) => cid, get: async () => { throw new Error('not kept') } }
+const discardingStore = { put: async (cid) => cid, get: async () => { throw new Error('not kept') } }
 const options = {
   cidVersion: 1, rawLeaves: true, reduceSingleLeafToSelf: true, wrapWithDirectory: false,
   chunker: fixedSize({ chunkSize: 262144 }), layout: balanced({ maxChildrenPerNode: 174 })
@@ -18,14 +18,14 @@ const options = {
 const names = []
 for (const size of JSON.parse(process.argv[2])) {
   const content = new Uint8Array(size).map((_, at) => at % 251)
-  for await (const file of importer([{ content }], forgetful, options)) names.push(file.cid.toString())
+  for await (const file of importer([{ content }], discardingStore, options)) names.push(file.cid.toString())
 }
 console.log(JSON.stringify(names))
 """
 
 
-def test_the_names_are_those_of_the_importer() -> None:
-    folder = install_node_packages("ipfs-unixfs-importer@15.4.0")
-    theirs = json.loads(run_node(folder, SCRIPT, json.dumps(SIZES)))
+def test_cids_match_the_importer() -> None:
+    directory = install_node_packages("ipfs-unixfs-importer@15.4.0")
+    importer_cids = json.loads(run_node(directory, SCRIPT, json.dumps(SIZES)))
     cycle = bytes(range(251))
-    assert theirs == [compute_file_cid((cycle * (size // 251 + 1))[:size]) for size in SIZES]
+    assert importer_cids == [compute_file_cid((cycle * (size // 251 + 1))[:size]) for size in SIZES]

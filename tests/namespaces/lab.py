@@ -1,7 +1,7 @@
-"""Networks of our own on one machine: namespaces joined by switches, with routers that translate addresses.
+"""Virtual networks on one machine: network namespaces joined by switches and NAT routers.
 
-Nothing in here has a route to the world outside. Everything that a lab made is gone when it is left. Needs root, `ip`
-and `nft`; `require_lab` skips a test where they are missing.
+No namespace has a route to the outside. A lab removes everything that it created on exit. Requires root, `ip` and
+`nft`; `require_lab` checks for them.
 
     with Lab() as lab:
         internet = lab.switch("internet", "198.51.100.0/24")
@@ -27,14 +27,14 @@ from namespaces.slow_link import SlowLink
 from support.tools import require_tool
 
 Nat = Literal["none", "cone", "symmetric"]
-"""`cone` keeps a connection's source port, whomever it goes to; `symmetric` draws a port for each destination."""
+"""`cone` preserves the source port for every destination; `symmetric` picks a random port for each destination."""
 
 COMMAND_S_MAX: Final = 60.0
 _numbers = count(1)
 
 
 def require_lab() -> None:
-    """Skips the test where no lab can be made."""
+    """Skip the test unless it runs as root, and require `ip` and `nft`."""
     if os.geteuid() != 0:
         pytest.skip("network namespaces need root")
     require_tool("ip")
@@ -43,27 +43,27 @@ def require_lab() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Namespace:
-    """A network stack of its own."""
+    """A network namespace."""
 
     name: str
 
     @property
     def prefix(self) -> tuple[str, ...]:
-        """The words before a command that is to run in here."""
+        """The command prefix that runs a command in this namespace."""
         return ("ip", "netns", "exec", self.name)
 
     def run(self, *command: str, stdin: str | None = None) -> str:
-        """The output of a command that has to succeed."""
-        ended = subprocess.run(
+        """Run a command, assert that it succeeds, and return its output."""
+        result = subprocess.run(
             [*self.prefix, *command], input=stdin, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
         )
-        assert ended.returncode == 0, f"{' '.join(command)}: {ended.stderr.strip()}"
-        return ended.stdout
+        assert result.returncode == 0, f"{' '.join(command)}: {result.stderr.strip()}"
+        return result.stdout
 
 
 @dataclass(slots=True)
 class Switch:
-    """A local network; `free` are the addresses that nobody has yet."""
+    """A local network. `free` lists its unassigned addresses."""
 
     namespace: Namespace
     network: IPv4Network
@@ -73,35 +73,35 @@ class Switch:
 
 @dataclass(slots=True)
 class Machine:
-    """A computer. Its interface is called `eth0`; that of a router to the outside `wan`, to the inside `lan`."""
+    """A host with the interface `eth0`, or a router with the interfaces `wan` and `lan`."""
 
     namespace: Namespace
     address: IPv4Address
     uplinks: dict[str, tuple[Namespace, str]] = field(default_factory=dict[str, tuple[Namespace, str]])
-    """The port of the switch that each interface is plugged into."""
+    """The switch port that each interface is connected to."""
 
     @property
     def prefix(self) -> tuple[str, ...]:
-        """The words before a command that is to run here."""
+        """The command prefix that runs a command on this machine."""
         return self.namespace.prefix
 
     def run(self, *command: str) -> str:
-        """The output of a command that has to succeed."""
+        """Run a command, assert that it succeeds, and return its output."""
         return self.namespace.run(*command)
 
     def unplug(self, interface: str = "eth0") -> None:
-        """Packets are lost from now on. The machine sees no change, as behind a switch whose own cable was cut."""
+        """Drop all packets from now on. The machine's link stays up, as in an upstream failure."""
         switch, port = self.uplinks[interface]
         switch.run("ip", "link", "set", port, "nomaster")
 
     def plug(self, interface: str = "eth0") -> None:
-        """Ends `unplug`."""
+        """Undo `unplug`."""
         switch, port = self.uplinks[interface]
         switch.run("ip", "link", "set", port, "master", "bridge")
 
 
 class Lab:
-    """Makes the parts, and takes them away again."""
+    """A context manager that creates switches, machines and routers, and removes them on exit."""
 
     def __init__(self) -> None:
         self._id = f"lab{os.getpid() % 100_000}x{next(_numbers)}"
@@ -116,7 +116,7 @@ class Lab:
         self._stack.close()
 
     def switch(self, name: str, network: str) -> Switch:
-        """A local network with addresses such as 192.168.1.0/24."""
+        """Create a local network with an address range such as 192.168.1.0/24."""
         namespace = self._namespace(name)
         namespace.run("ip", "link", "add", "bridge", "type", "bridge", "forward_delay", "0")
         namespace.run("ip", "link", "set", "bridge", "up")
@@ -124,7 +124,9 @@ class Lab:
         return Switch(namespace, hosts, list(hosts.hosts())[:200])
 
     def machine(self, name: str, switch: Switch, *, delay_ms: float = 0.0, loss: float = 0.0) -> Machine:
-        """A computer on `switch`. Packets take `delay_ms` each way, and a share `loss` (0 to 1) of them is lost."""
+        """Create a machine on `switch`, with a one-way delay of `delay_ms` and a packet loss rate of `loss` (0 to
+        1).
+        """
         machine = Machine(self._namespace(name), switch.free[0])
         self._plug(machine, "eth0", switch, delay_ms, loss)
         if switch.gateway is not None:
@@ -132,9 +134,9 @@ class Lab:
         return machine
 
     def router(self, name: str, *, outside: Switch, inside: Switch, nat: Nat = "cone") -> Machine:
-        """Leads from one network to the other. Machines that join `inside` later have it as their gateway.
+        """Create a router between two networks. It becomes the gateway of machines that join `inside` later.
 
-        With a NAT, nobody outside can begin a connection to the inside, nor to the router.
+        With NAT, the router rejects new connections from outside, both to the inside and to itself.
         """
         router = Machine(self._namespace(name), outside.free[0])
         self._plug(router, "wan", outside)
@@ -157,16 +159,22 @@ class Lab:
         self, machine: Machine, interface: str, switch: Switch, delay_ms: float = 0.0, loss: float = 0.0
     ) -> IPv4Address:
         port = f"port{next(_numbers)}"
-        here, there = machine.namespace, switch.namespace
+        machine_ns, switch_ns = machine.namespace, switch.namespace
         if delay_ms or loss:
-            self._stack.enter_context(SlowLink((here.name, interface), (there.name, port), delay_ms / 1000, loss))
+            self._stack.enter_context(
+                SlowLink((machine_ns.name, interface), (switch_ns.name, port), delay_ms / 1000, loss)
+            )
         else:
-            here.run("ip", "link", "add", interface, "type", "veth", "peer", "name", port, "netns", there.name)
-        there.run("ip", "link", "set", port, "master", "bridge", "up")
+            machine_ns.run(
+                "ip", "link", "add", interface, "type", "veth", "peer", "name", port, "netns", switch_ns.name
+            )
+        switch_ns.run("ip", "link", "set", port, "master", "bridge", "up")
         address = switch.free.pop(0)
-        here.run("ip", "address", "add", str(IPv4Interface((address, switch.network.prefixlen))), "dev", interface)
-        here.run("ip", "link", "set", interface, "up")
-        machine.uplinks[interface] = (there, port)
+        machine_ns.run(
+            "ip", "address", "add", str(IPv4Interface((address, switch.network.prefixlen))), "dev", interface
+        )
+        machine_ns.run("ip", "link", "set", interface, "up")
+        machine.uplinks[interface] = (switch_ns, port)
         return address
 
 
@@ -175,10 +183,10 @@ def _ip(*arguments: str) -> None:
 
 
 def _nat_rules(nat: Nat) -> str:
-    how = "masquerade fully-random" if nat == "symmetric" else "masquerade"
+    action = "masquerade fully-random" if nat == "symmetric" else "masquerade"
     return f"""
         table ip nat {{
-            chain out {{ type nat hook postrouting priority srcnat; oifname "wan" {how}; }}
+            chain out {{ type nat hook postrouting priority srcnat; oifname "wan" {action}; }}
         }}
         table inet guard {{
             chain forward {{
@@ -194,5 +202,5 @@ def _nat_rules(nat: Nat) -> str:
 
 
 def run_in(namespace: Namespace | Machine, command: Sequence[str]) -> list[str]:
-    """The command line that runs `command` in there."""
+    """Return the command line that runs `command` in the namespace."""
     return [*namespace.prefix, *command]

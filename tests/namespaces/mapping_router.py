@@ -1,4 +1,4 @@
-"""The real miniupnpd on a router of the lab: it forwards ports when asked by UPnP, NAT-PMP or PCP."""
+"""Runs miniupnpd on a lab router to serve UPnP, NAT-PMP and PCP."""
 
 import subprocess
 from collections.abc import Generator
@@ -11,7 +11,7 @@ from namespaces.lab import Machine
 from support.tools import require_tool
 
 INTERNET: Final = "11.0.0.0/24"
-"""miniupnpd forwards nothing at an address that looks private or reserved, as those for documentation do."""
+"""miniupnpd does not map ports on a private or reserved external address, which includes the documentation ranges."""
 STOP_S_MAX: Final = 30.0
 
 _CONFIG: Final = """
@@ -45,13 +45,13 @@ table inet filter {
 
 
 def require_miniupnpd() -> None:
-    """Requires the router program that port mapping is tested against."""
+    """Require miniupnpd to be installed."""
     require_tool("miniupnpd")
 
 
 @dataclass(slots=True)
 class MappingRouter:
-    """The program on `machine`, with its files in `folder`. Without `datagrams` it speaks UPnP alone."""
+    """A miniupnpd process on `machine`, with its files in `folder`. If `datagrams` is false, it serves only UPnP."""
 
     machine: Machine
     folder: Path
@@ -59,7 +59,7 @@ class MappingRouter:
     process: "subprocess.Popen[bytes] | None" = None
 
     def start(self) -> None:
-        """Starts with no port forwarded, as after a power cut."""
+        """Start miniupnpd with no mappings, as after a reboot."""
         config = self.folder / "miniupnpd.conf"
         config.write_text(_CONFIG.format(datagrams="yes" if self.datagrams else "no"))
         self.machine.namespace.run("nft", "-f", "-", stdin=_CHAINS)
@@ -68,21 +68,21 @@ class MappingRouter:
             self.process = subprocess.Popen([*self.machine.prefix, *command], stdout=log, stderr=log)
 
     def stop(self) -> None:
-        """Ends it."""
+        """Stop miniupnpd."""
         assert self.process is not None
         self.process.terminate()
         self.process.wait(STOP_S_MAX)
 
     def ports(self) -> set[int]:
-        """The ports outside that are forwarded now."""
+        """Return the external ports that are currently mapped."""
         rules = self.machine.run("nft", "list", "chain", "inet", "filter", "prerouting_miniupnpd")
         return {int(line.split("dport ")[1].split()[0]) for line in rules.splitlines() if "dport " in line}
 
 
 @contextmanager
-def mapping_router(machine: Machine, folder: Path, *, datagrams: bool = True) -> Generator[MappingRouter]:
-    """Runs while the block does."""
-    router = MappingRouter(machine, folder, datagrams)
+def mapping_router(machine: Machine, directory: Path, *, datagrams: bool = True) -> Generator[MappingRouter]:
+    """Run miniupnpd for the duration of the block."""
+    router = MappingRouter(machine, directory, datagrams)
     router.start()
     try:
         yield router

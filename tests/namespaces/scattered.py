@@ -1,4 +1,4 @@
-"""A coterie of real daemons on machines far from each other: some in public, some at home behind gateways."""
+"""A coterie of real daemons on separate networks, some with public addresses and some behind NATs."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,7 +15,7 @@ SETTINGS: Final = {"public_network": False, "port_mapping": False}
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """Packets take `delay_ms` each way, and a share `loss` (0 to 1) of them is lost."""
+    """A link with a one-way delay of `delay_ms` and a packet loss rate of `loss` (0 to 1)."""
 
     delay_ms: float = 0.0
     loss: float = 0.0
@@ -25,11 +25,11 @@ GOOD_LINE: Final = Line()
 
 
 class Scattered:
-    """The first member is the founder, in public; the others join by its invitations."""
+    """A cluster of daemons. The first member is the founder, which invites the others."""
 
-    def __init__(self, lab: Lab, folder: Path) -> None:
+    def __init__(self, lab: Lab, directory: Path) -> None:
         self._lab = lab
-        self._folder = folder
+        self._folder = directory
         self.daemons: dict[str, DaemonProcess] = {}
         self.machines: dict[str, Machine] = {}
         self._hosting = lab.switch("hosting", "203.0.113.0/24")
@@ -37,51 +37,51 @@ class Scattered:
         self._core = lab.router("core", outside=self._hosting, inside=self._internet, nat="none")
 
     def in_public(self, name: str, **settings: object) -> DaemonProcess:
-        """A member that anybody can dial."""
+        """Start a member with a public address."""
         return self._member(name, self.public_machine(name), settings)
 
     def public_machine(self, name: str) -> Machine:
-        """Makes a machine with a public address."""
+        """Create a machine with a public address."""
         machine = self._lab.machine(name, self._hosting)
         machine.run("ip", "route", "add", "default", "via", str(self._core.address))
         return machine
 
     def at_home(self, name: str, nat: Nat = "cone", line: Line = GOOD_LINE, **settings: object) -> DaemonProcess:
-        """A member behind a gateway of its own, which lets nobody in."""
+        """Start a member behind its own NAT, which blocks inbound connections."""
         home = self._lab.switch(f"{name}s", f"192.168.{len(self.daemons)}.0/24")
         self._lab.router(f"{name}-box", outside=self._internet, inside=home, nat=nat)
         machine = self._lab.machine(name, home, delay_ms=line.delay_ms, loss=line.loss)
         return self._member(name, machine, settings)
 
     def _member(self, name: str, machine: Machine, settings: dict[str, object]) -> DaemonProcess:
-        place = self._folder / name
+        data_dir = self._folder / name
         if self.daemons:
             for other in self.daemons.values():
-                other.wait_until_ready()  # several that begin at once take longer than one after the other
+                other.wait_until_ready()  # Starting in sequence is faster than starting concurrently.
             founder = next(iter(self.daemons.values()))
             invitation = founder.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})
-            join(place, invitation["token"], name, (), 2)
+            join(data_dir, invitation["token"], name, (), 2)
         else:
-            init_coterie(place, "scattered")
-        daemon = DaemonProcess(place, LISTEN, machine.prefix, settings={**SETTINGS, **settings})
+            init_coterie(data_dir, "scattered")
+        daemon = DaemonProcess(data_dir, LISTEN, machine.prefix, settings={**SETTINGS, **settings})
         self.daemons[name], self.machines[name] = daemon, machine
         return daemon.start()
 
     def end(self) -> None:
-        """Ends all daemons."""
+        """Kill all daemons."""
         for daemon in self.daemons.values():
             daemon.kill()
 
 
 def all_connected(*daemons: DaemonProcess) -> None:
-    """Each is connected to all others."""
+    """Wait until each daemon is connected to all the others."""
     for daemon in daemons:
         daemon.wait_until_ready()
     for daemon in daemons:
-        until(daemon.client.status, lambda it: it["connected"] >= len(daemons) - 1, CONNECTED_S_MAX)
+        until(daemon.client.status, lambda status: status["connected"] >= len(daemons) - 1, CONNECTED_S_MAX)
 
 
 def peer_of(daemon: DaemonProcess) -> str:
-    """Its id."""
+    """Return the daemon's peer ID."""
     peer: str = daemon.client.status()["peer"]
     return peer

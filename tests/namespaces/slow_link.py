@@ -1,6 +1,6 @@
-"""A cable on which packets take their time and get lost: two TAP devices in two namespaces, and a program between.
+"""A link with delay and packet loss: a process that forwards frames between TAP devices in two namespaces.
 
-The kernel's own `tc netem` does the same, but many kernels are built without it.
+`tc netem` does the same, but many kernels are built without it.
 """
 
 import ctypes
@@ -26,11 +26,11 @@ UNDER_WAY_MAX: Final = 10_000
 READY: Final = "ready"
 
 End = tuple[str, str]
-"""A namespace and the name of the device there."""
+"""A namespace name and a device name."""
 
 
 class SlowLink:
-    """While the context stands, the two devices are joined."""
+    """A context manager that connects the two devices."""
 
     def __init__(self, one: End, other: End, delay_s: float, loss: float, seed: int = 1) -> None:
         self._command = [sys.executable, __file__, *one, *other, str(delay_s), str(loss), str(seed)]
@@ -49,37 +49,37 @@ class SlowLink:
 
 
 def _open_tap(end: End) -> int:
-    """The device, made in its namespace; it is gone when the descriptor is closed."""
+    """Create a TAP device in its namespace and return the descriptor. Closing it removes the device."""
     namespace, name = end
-    with Path(f"/run/netns/{namespace}").open() as place:
-        if ctypes.CDLL(None, use_errno=True).setns(place.fileno(), _CLONE_NEWNET) != 0:
+    with Path(f"/run/netns/{namespace}").open() as namespace_file:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace_file.fileno(), _CLONE_NEWNET) != 0:
             raise OSError(ctypes.get_errno(), f"cannot enter {namespace}")
     tap = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     fcntl.ioctl(tap, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _IFF_TAP_NO_PI))
     return tap
 
 
-def _carry(ends: tuple[int, int], delay_s: float, loss: float, chance: random.Random) -> None:
-    """Takes frames from each end to the other, `delay_s` later, for ever."""
-    under_way: deque[tuple[float, int, bytes]] = deque()
+def _carry(ends: tuple[int, int], delay_s: float, loss: float, rng: random.Random) -> None:
+    """Forward frames between the two ends forever, each delayed by `delay_s`."""
+    in_flight: deque[tuple[float, int, bytes]] = deque()
     selector = selectors.DefaultSelector()
-    for here, there in (ends, ends[::-1]):
-        selector.register(here, selectors.EVENT_READ, there)
+    for source, target in (ends, ends[::-1]):
+        selector.register(source, selectors.EVENT_READ, target)
     while True:
-        wait_s = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
+        wait_s = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None
         for key, _ in selector.select(wait_s):
             frame = os.read(key.fd, FRAME_BYTES_MAX)
-            if chance.random() >= loss and len(under_way) < UNDER_WAY_MAX:
-                under_way.append((time.monotonic() + delay_s, key.data, frame))
-        while under_way and under_way[0][0] <= time.monotonic():
-            _, there, frame = under_way.popleft()
-            with suppress(OSError):  # that end is down, or its queue is full: the frame is lost, as on any cable
-                os.write(there, frame)
+            if rng.random() >= loss and len(in_flight) < UNDER_WAY_MAX:
+                in_flight.append((time.monotonic() + delay_s, key.data, frame))
+        while in_flight and in_flight[0][0] <= time.monotonic():
+            _, target, frame = in_flight.popleft()
+            with suppress(OSError):  # The device is down or its queue is full, so the frame is dropped.
+                os.write(target, frame)
 
 
 def _main(one_space: str, one: str, other_space: str, other: str, delay_s: str, loss: str, seed: str) -> None:
     ends = _open_tap((one_space, one)), _open_tap((other_space, other))
-    print(READY, flush=True)  # tells who started this
+    print(READY, flush=True)  # Signals the parent process.
     _carry(ends, float(delay_s), float(loss), random.Random(int(seed)))
 
 

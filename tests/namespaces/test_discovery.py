@@ -1,4 +1,4 @@
-"""Members find each other on a local network, and through the DHT of a small internet with addresses that look real."""
+"""Tests for member discovery on a local network and through the DHT of a simulated internet."""
 
 import time
 from collections.abc import Generator
@@ -18,38 +18,40 @@ LISTEN = "/ip4/0.0.0.0/tcp/7411"
 
 @pytest.fixture
 def lab() -> Generator[Lab]:
-    """Networks that are gone afterwards."""
+    """Yield an empty lab."""
     require_lab()
-    with Lab() as made:
-        yield made
+    with Lab() as network_lab:
+        yield network_lab
 
 
-def pair(folder: Path, machines: tuple[Machine, Machine], **settings: object) -> tuple[DaemonProcess, DaemonProcess]:
-    """Two members on two machines, of which neither knows an address of the other."""
-    init_coterie(folder / "one", "pair")
+def make_pair(
+    directory: Path, machines: tuple[Machine, Machine], **settings: object
+) -> tuple[DaemonProcess, DaemonProcess]:
+    """Return two members on two machines. Neither knows a usable address of the other."""
+    init_coterie(directory / "one", "pair")
     one, two = (
-        DaemonProcess(folder / name, LISTEN, machine.prefix, settings={"port_mapping": False, **settings})
+        DaemonProcess(directory / name, LISTEN, machine.prefix, settings={"port_mapping": False, **settings})
         for name, machine in zip(("one", "two"), machines, strict=True)
     )
-    one.listen = "/ip4/127.0.0.1/tcp/0"  # what the invitation says is of no use elsewhere
+    one.listen = "/ip4/127.0.0.1/tcp/0"  # Makes the address in the invitation unusable.
     with kill_on_exit(one):
         one.start().wait_until_ready()
         token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
         one.stop()
-    join(folder / "two", token, "two", (), 2)
+    join(directory / "two", token, "two", (), 2)
     one.listen = LISTEN
     return one, two
 
 
 @contextmanager
-def public_nodes(lab: Lab, internet: Switch, folder: Path, count: int) -> Generator[list[str]]:
-    """The addresses of so many Kubo nodes that know each other, serve the DHT and relay."""
+def run_public_nodes(lab: Lab, internet: Switch, directory: Path, count: int) -> Generator[list[str]]:
+    """Run `count` connected Kubo nodes that serve the DHT and act as relays, and yield their addresses."""
     config = {"Internal": {"Libp2pForceReachability": "public"}, "Swarm": {"RelayService": {"Enabled": True}}}
     with ExitStack() as stack:
         nodes = [
             stack.enter_context(
                 kubo_node(
-                    folder / f"kubo{number}",
+                    directory / f"kubo{number}",
                     swarm=["/ip4/0.0.0.0/tcp/4001"],
                     reaches=[str(internet.network)],
                     config=config,
@@ -64,56 +66,56 @@ def public_nodes(lab: Lab, internet: Switch, folder: Path, count: int) -> Genera
         yield addresses
 
 
-def meet(one: DaemonProcess, two: DaemonProcess, within_s: float) -> None:
-    """Waits until both know each other as members, and are connected."""
-    began = time.monotonic()
+def wait_until_joined(one: DaemonProcess, two: DaemonProcess, within_s: float) -> None:
+    """Wait until both daemons are connected and know each other as members."""
+    started_at = time.monotonic()
     for daemon in (one, two):
         until(daemon.client.status, lambda status: (status["members"], status["connected"]) == (2, 1), within_s)
-    print("met after", time.monotonic() - began)
+    print("connected after", time.monotonic() - started_at)
 
 
-def test_members_on_one_network_find_each_other_with_nothing_configured(lab: Lab, tmp_path: Path) -> None:
+def test_members_on_one_network_discover_each_other_without_configuration(lab: Lab, tmp_path: Path) -> None:
     home = lab.switch("home", "192.168.7.0/24")
-    one, two = pair(tmp_path, (lab.machine("one", home), lab.machine("two", home)), public_network=False)
+    one, two = make_pair(tmp_path, (lab.machine("one", home), lab.machine("two", home)), public_network=False)
     with kill_on_exit(one, two):
         one.start().wait_until_ready()
         two.start().wait_until_ready()
-        meet(one, two, 30)
+        wait_until_joined(one, two, 30)
 
 
-def test_newcomers_get_acquainted_while_who_invited_them_is_away(lab: Lab, tmp_path: Path) -> None:
-    """Neither has ever heard of the other."""
+def test_joining_peers_discover_each_other_while_the_inviter_is_offline(lab: Lab, tmp_path: Path) -> None:
+    """Neither peer knows about the other beforehand."""
     home = lab.switch("home", "192.168.7.0/24")
     init_coterie(tmp_path / "founder", "three")
     with kill_on_exit(founder := DaemonProcess(tmp_path / "founder")):
         founder.start().wait_until_ready()
         invitation = {"roles": ["work", "submit"], "uses": 2, "valid_s": 600.0}
-        token = founder.client.invite(invitation)["long_token"]  # with a short one, a member has to let them in first
-    newcomers = [
+        token = founder.client.invite(invitation)["long_token"]  # A short token needs a member to be online.
+    joining_peers = [
         DaemonProcess(tmp_path / name, LISTEN, lab.machine(name, home).prefix, settings={"public_network": False})
         for name in ("two", "three")
     ]
-    with kill_on_exit(*newcomers):
-        for newcomer in newcomers:
-            join(newcomer.data_dir, token, newcomer.data_dir.name, (), 2)
-            newcomer.start().wait_until_ready()
-        for newcomer in newcomers:
-            until(newcomer.client.status, lambda status: (status["members"], status["connected"]) == (3, 1), 30)
+    with kill_on_exit(*joining_peers):
+        for joining_peer in joining_peers:
+            join(joining_peer.data_dir, token, joining_peer.data_dir.name, (), 2)
+            joining_peer.start().wait_until_ready()
+        for joining_peer in joining_peers:
+            until(joining_peer.client.status, lambda status: (status["members"], status["connected"]) == (3, 1), 30)
 
 
-def test_members_anywhere_find_each_other_through_public_kubo_nodes(lab: Lab, tmp_path: Path) -> None:
-    """Addresses of the 45.0.0.0/8 are global ones, so these Kubo nodes speak the public DHT. Nothing leaves the lab."""
+def test_members_discover_each_other_through_public_kubo_nodes(lab: Lab, tmp_path: Path) -> None:
+    """45.0.0.0/8 is a global range, so the Kubo nodes use the public DHT. No traffic leaves the lab."""
     internet = lab.switch("internet", "45.7.7.0/24")
-    with public_nodes(lab, internet, tmp_path, 3) as addresses:
+    with run_public_nodes(lab, internet, tmp_path, 3) as addresses:
         settings = {"local_discovery": False, "public_network": True, "ipfs_nodes": addresses[1:2]}
-        one, two = pair(tmp_path, (lab.machine("one", internet), lab.machine("two", internet)), **settings)
+        one, two = make_pair(tmp_path, (lab.machine("one", internet), lab.machine("two", internet)), **settings)
         with kill_on_exit(one, two):
             one.start().wait_until_ready()
             two.start().wait_until_ready()
-            meet(one, two, 60)
+            wait_until_joined(one, two, 60)
 
 
-def test_kubo_sees_a_member_as_any_node_of_the_local_network(lab: Lab, tmp_path: Path) -> None:
+def test_kubo_discovers_a_member_by_mdns(lab: Lab, tmp_path: Path) -> None:
     home = lab.switch("home", "192.168.7.0/24")
     kubo, machine = lab.machine("kubo", home), lab.machine("one", home)
     init_coterie(tmp_path / "one", "alone")
@@ -135,16 +137,16 @@ def test_kubo_sees_a_member_as_any_node_of_the_local_network(lab: Lab, tmp_path:
 
 
 @pytest.mark.nightly
-def test_members_behind_two_gateways_find_each_other_with_public_nodes_alone(lab: Lab, tmp_path: Path) -> None:
-    """Nobody can dial either of them. A Kubo node relays, another keeps word of where."""
+def test_members_behind_symmetric_nats_connect_through_public_nodes(lab: Lab, tmp_path: Path) -> None:
+    """Neither member is dialable. One Kubo node relays, and another stores the provider record."""
     internet = lab.switch("internet", "45.7.7.0/24")
     homes = [lab.switch(name, f"192.168.{number}.0/24") for number, name in enumerate(("home", "office"), 11)]
     for home, name in zip(homes, ("box1", "box2"), strict=True):
         lab.router(name, outside=internet, inside=home, nat="symmetric")
-    with public_nodes(lab, internet, tmp_path, 2) as addresses:
+    with run_public_nodes(lab, internet, tmp_path, 2) as addresses:
         settings = {"local_discovery": False, "public_network": True, "ipfs_nodes": addresses}
-        one, two = pair(tmp_path, (lab.machine("one", homes[0]), lab.machine("two", homes[1])), **settings)
+        one, two = make_pair(tmp_path, (lab.machine("one", homes[0]), lab.machine("two", homes[1])), **settings)
         with kill_on_exit(one, two):
             one.start().wait_until_ready()
             two.start().wait_until_ready()
-            meet(one, two, 120)
+            wait_until_joined(one, two, 120)

@@ -1,4 +1,4 @@
-"""The lab itself: what is tested in it is worth no more than it."""
+"""Tests for the network lab that the other tests in this directory rely on."""
 
 import json
 import subprocess
@@ -19,11 +19,11 @@ for _ in range(int(sys.argv[1])):
     connection.sendall(f"{address[0]} {address[1]}".encode())
     connection.close()
 """
-ASK = """
+CONNECT = """
 import socket, sys
 with socket.socket() as connection:
     connection.settimeout(2)
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # the last call from here may still linger
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # the previous connection may be in TIME_WAIT
     connection.bind(("0.0.0.0", 7001))
     connection.connect((sys.argv[1], 7000))
     print(connection.recv(100).decode())
@@ -56,14 +56,14 @@ print(json.dumps(times))
 
 @pytest.fixture
 def lab() -> Generator[Lab]:
-    """An empty one."""
+    """Yield an empty lab."""
     require_lab()
-    with Lab() as made:
-        yield made
+    with Lab() as network_lab:
+        yield network_lab
 
 
 def listen(machine: Machine, times: int) -> "subprocess.Popen[str]":
-    """Tells each of so many callers from where it sees the call."""
+    """Start a server that sends each of `times` clients its observed address."""
     command = [*machine.prefix, sys.executable, "-c", LISTEN, str(times)]
     server = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     assert server.stdout is not None
@@ -71,40 +71,40 @@ def listen(machine: Machine, times: int) -> "subprocess.Popen[str]":
     return server
 
 
-def seen_from(machine: Machine, server: Machine) -> tuple[str, int]:
-    """The address and port from which the server sees a call from port 7001 of the machine."""
-    host, port = machine.run(sys.executable, "-c", ASK, str(server.address)).split()
+def get_observed_address(machine: Machine, server: Machine) -> tuple[str, int]:
+    """Connect from port 7001 of `machine` and return the address and port that `server` observes."""
+    host, port = machine.run(sys.executable, "-c", CONNECT, str(server.address)).split()
     return host, int(port)
 
 
 @pytest.mark.parametrize(("nat", "keeps_port"), [("cone", True), ("symmetric", False)])
-def test_a_router_hides_what_is_behind_it(lab: Lab, nat: Nat, keeps_port: bool) -> None:
+def test_router_translates_addresses_and_blocks_inbound_connections(lab: Lab, nat: Nat, keeps_port: bool) -> None:
     internet, home = lab.switch("internet", "198.51.100.0/24"), lab.switch("home", "192.168.1.0/24")
     one, two = lab.machine("one", internet), lab.machine("two", internet)
     router = lab.router("box", outside=internet, inside=home, nat=nat)
     laptop = lab.machine("laptop", home)
     servers = [listen(one, 1), listen(two, 1)]
-    calls = [seen_from(laptop, one), seen_from(laptop, two)]
+    calls = [get_observed_address(laptop, one), get_observed_address(laptop, two)]
     assert {host for host, _ in calls} == {str(router.address)}
     assert all((port == 7001) == keeps_port for _, port in calls)
     for server in servers:
         server.communicate(timeout=5)
     inner = listen(laptop, 1)
     with pytest.raises(AssertionError, match=r"timed out|unreachable"):
-        seen_from(one, laptop)
+        get_observed_address(one, laptop)
     inner.kill()
     inner.communicate()
 
 
 def ping(machine: Machine, other: Machine, times: int) -> list[float]:
-    """Calls the other machine so many times, and returns the seconds of each call that was answered."""
-    answered: list[float] = json.loads(machine.run(sys.executable, "-c", PING, str(other.address), str(times)))
-    return answered
+    """Ping `other` and return the round-trip time in seconds of each ping that got a reply."""
+    round_trips_s: list[float] = json.loads(machine.run(sys.executable, "-c", PING, str(other.address), str(times)))
+    return round_trips_s
 
 
 @contextmanager
 def echo(machine: Machine) -> Generator[None]:
-    """Answers pings."""
+    """Run a UDP echo server."""
     server = subprocess.Popen([*machine.prefix, sys.executable, "-c", ECHO], stdout=subprocess.PIPE, text=True)
     assert server.stdout is not None
     try:
@@ -115,16 +115,16 @@ def echo(machine: Machine) -> Generator[None]:
         server.communicate()
 
 
-def test_a_slow_link_delays_and_loses(lab: Lab) -> None:
+def test_slow_link_delays_and_drops_packets(lab: Lab) -> None:
     internet = lab.switch("internet", "198.51.100.0/24")
     near, far = lab.machine("near", internet), lab.machine("far", internet, delay_ms=20, loss=0.2)
     with echo(far):
-        answered = ping(near, far, 30)
-    assert 8 <= len(answered) <= 28  # 0.8 x 0.8 of them get through both ways
-    assert 0.040 <= min(answered) < 0.060
+        round_trips_s = ping(near, far, 30)
+    assert 8 <= len(round_trips_s) <= 28  # 0.8 x 0.8 of the pings survive both directions.
+    assert 0.040 <= min(round_trips_s) < 0.060
 
 
-def test_a_cable_that_is_cut(lab: Lab) -> None:
+def test_unplugged_machine_is_unreachable_until_plugged_in(lab: Lab) -> None:
     internet = lab.switch("internet", "198.51.100.0/24")
     one, two = lab.machine("one", internet), lab.machine("two", internet)
     with echo(one):

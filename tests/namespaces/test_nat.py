@@ -1,4 +1,4 @@
-"""Members behind gateways that let nobody in work together, through a hole in both or through a member between them."""
+"""Tests for members behind NATs, connected by hole punching or through a relay."""
 
 from collections.abc import Generator
 from pathlib import Path
@@ -22,7 +22,7 @@ jobs:
 
 @pytest.fixture
 def scattered(tmp_path: Path) -> Generator[Scattered]:
-    """Makes the networks, with no machine yet."""
+    """Yield an empty cluster, and kill its daemons afterward."""
     require_lab()
     with Lab() as lab:
         members = Scattered(lab, tmp_path)
@@ -32,32 +32,34 @@ def scattered(tmp_path: Path) -> Generator[Scattered]:
             members.end()
 
 
-def runs_afar(daemon: DaemonProcess, folder: Path, seconds: int = 0) -> None:
-    """A job of this daemon's runs at the one with the label `far`, once, and its output comes back."""
-    flow = folder / "flow.yml"
-    flow.write_text(FLOW.replace("SECONDS", str(seconds)))
-    run = daemon.submit(flow)
-    ended = daemon.wait_until_finished(run, 60.0)
-    assert (ended["status"], ended["jobs"][0]["attempt"]) == ("success", 1)
+def runs_afar(daemon: DaemonProcess, directory: Path, seconds: int = 0) -> None:
+    """Check that a job submitted to `daemon` succeeds in one attempt on the `far` member and that its log is
+    readable.
+    """
+    workflow = directory / "flow.yml"
+    workflow.write_text(FLOW.replace("SECONDS", str(seconds)))
+    run = daemon.submit(workflow)
+    result = daemon.wait_until_finished(run, 60.0)
+    assert (result["status"], result["jobs"][0]["attempt"]) == ("success", 1)
     assert "greetings from afar" in daemon.run_command("workflow", "logs", run).stdout
 
 
 def relayed(daemon: DaemonProcess) -> list[str]:
-    """The peers that it reaches through a relay alone."""
+    """Return the peers that `daemon` reaches only through a relay."""
     peers: list[str] = daemon.client.network()["report"]["relay"]["peers"]
     return peers
 
 
-def learns(daemon: DaemonProcess, reachable: str, nat: str) -> None:
-    """Waits until a daemon knows whether others can dial it, and what its gateway does."""
+def wait_for_nat_report(daemon: DaemonProcess, reachable: str, nat: str) -> None:
+    """Wait until the daemon reports the given reachability and NAT type."""
     until(
         lambda: daemon.client.network()["report"]["nat"],
-        lambda it: (it["reachable"], it["nat"]) == (reachable, nat),
+        lambda report: (report["reachable"], report["nat"]) == (reachable, nat),
         60,
     )
 
 
-def test_two_at_home_find_a_hole_in_both_gateways(scattered: Scattered, tmp_path: Path) -> None:
+def test_hole_punching_connects_members_behind_cone_nats(scattered: Scattered, tmp_path: Path) -> None:
     relay = scattered.in_public("relay", slots=0)
     near, far = scattered.at_home("near"), scattered.at_home("far", labels=["far"])
     all_connected(relay, near, far)
@@ -67,22 +69,22 @@ def test_two_at_home_find_a_hole_in_both_gateways(scattered: Scattered, tmp_path
     runs_afar(near, tmp_path)
 
 
-def test_where_there_is_no_hole_members_relay_and_stand_in_for_each_other(scattered: Scattered, tmp_path: Path) -> None:
+def test_symmetric_nat_falls_back_to_relays_with_failover(scattered: Scattered, tmp_path: Path) -> None:
     relays = [scattered.in_public(name, slots=0) for name in ("one", "two")]
     near, far = scattered.at_home("near"), scattered.at_home("far", "symmetric", labels=["far"])
     all_connected(*relays, near, far)
     runs_afar(near, tmp_path)
     assert relayed(near) == [peer_of(far)]
-    learns(relays[0], "yes", "open")
-    learns(near, "no", "cone")
-    learns(far, "no", "symmetric")
+    wait_for_nat_report(relays[0], "yes", "open")
+    wait_for_nat_report(near, "no", "cone")
+    wait_for_nat_report(far, "no", "symmetric")
     relays[0].kill()
     runs_afar(near, tmp_path)
 
 
 @pytest.mark.nightly
-def test_who_was_called_from_another_port_is_called_again(scattered: Scattered) -> None:
-    """Else it would stay unknown what the gateway does, since only what is sent from the listening port tells."""
+def test_peer_dialed_from_another_port_is_redialed_from_the_listen_port(scattered: Scattered) -> None:
+    """Only connections from the listen port reveal the NAT type."""
     relays = [scattered.in_public(name, slots=0) for name in ("one", "two")]
     far = scattered.at_home("far", "symmetric")
     all_connected(*relays, far)
@@ -93,4 +95,4 @@ def test_who_was_called_from_another_port_is_called_again(scattered: Scattered) 
     all_connected(far.start(), *relays)
     assert far.client.network()["report"]["nat"]["observed"] == []
     machine.run("nft", "delete table inet port")
-    learns(far, "no", "symmetric")
+    wait_for_nat_report(far, "no", "symmetric")

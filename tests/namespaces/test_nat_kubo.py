@@ -1,4 +1,4 @@
-"""Two members at home, and nobody in public but a Kubo node, which relays little and not for long."""
+"""Tests for two members behind NATs whose only public peer is a Kubo node with a limited relay."""
 
 from collections.abc import Generator
 from pathlib import Path
@@ -15,13 +15,13 @@ from support.real_daemon import until
 pytestmark = [pytest.mark.daemons, pytest.mark.nightly]
 
 CIRCUIT_S: Final = 10
-"""Instead of two minutes."""
-WORLD: Final = ("203.0.113.0/24", "198.51.100.0/24")
+"""Kubo's default is two minutes."""
+PUBLIC_NETWORKS: Final = ("203.0.113.0/24", "198.51.100.0/24")
 
 
 @pytest.fixture
 def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, Scattered]]:
-    """The node runs; nobody else is there yet."""
+    """Yield a running Kubo relay and an empty cluster."""
     require_lab()
     relaying = {
         "Internal": {"Libp2pForceReachability": "public"},
@@ -32,7 +32,7 @@ def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, Scattered]]:
         machine = members.public_machine("kubo")
         listen = f"/ip4/{machine.address}/tcp/4001"
         with kubo_node(
-            tmp_path / "kubo", swarm=(listen,), reaches=WORLD, config=relaying, wrapped_in=machine.prefix
+            tmp_path / "kubo", swarm=(listen,), reaches=PUBLIC_NETWORKS, config=relaying, wrapped_in=machine.prefix
         ) as node:
             try:
                 yield node, members
@@ -40,11 +40,13 @@ def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, Scattered]]:
                 members.end()
 
 
-def test_a_public_relay_will_do(kubo_and_members: tuple[Kubo, Scattered], tmp_path: Path) -> None:
+def test_members_run_jobs_through_a_limited_public_relay(
+    kubo_and_members: tuple[Kubo, Scattered], tmp_path: Path
+) -> None:
     node, members = kubo_and_members
     near = members.at_home("near", public_network=True, ipfs_nodes=[node.address])
     near.wait_until_ready()
-    until(near.client.status, lambda it: any("p2p-circuit" in address for address in it["addresses"]), 30.0)
+    until(near.client.status, lambda status: any("p2p-circuit" in address for address in status["addresses"]), 30.0)
     far = members.at_home("far", "symmetric", labels=["far"], public_network=True, ipfs_nodes=[node.address])
     all_connected(near, far)
     assert relayed(near) == [peer_of(far)]

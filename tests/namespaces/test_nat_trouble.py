@@ -1,4 +1,4 @@
-"""Lines that are slow, lose packets or are cut, between members that are at home."""
+"""Tests for members behind NATs on slow, lossy or failing links."""
 
 import time
 from pathlib import Path
@@ -14,25 +14,25 @@ from support.real_daemon import until
 pytestmark = [pytest.mark.daemons, pytest.mark.nightly]
 
 SLOW: Final = Line(200, 0.05)
-AS_SHIPPED: Final[dict[str, Any]] = {"lease_s": 12.0, "presence_interval_s": 10.0}
+DEFAULT_TIMING: Final[dict[str, Any]] = {"lease_s": 12.0, "presence_interval_s": 10.0}
 
 
-def test_a_slow_line_that_loses_packets_keeps_its_leases(scattered: Scattered, tmp_path: Path) -> None:
-    relay = scattered.in_public("relay", slots=0, **AS_SHIPPED)
-    near = scattered.at_home("near", **AS_SHIPPED)
-    far = scattered.at_home("far", "symmetric", SLOW, labels=["far"], **AS_SHIPPED)
+def test_leases_survive_a_slow_lossy_link(scattered: Scattered, tmp_path: Path) -> None:
+    relay = scattered.in_public("relay", slots=0, **DEFAULT_TIMING)
+    near = scattered.at_home("near", **DEFAULT_TIMING)
+    far = scattered.at_home("far", "symmetric", SLOW, labels=["far"], **DEFAULT_TIMING)
     all_connected(relay, near, far)
     runs_afar(near, tmp_path, seconds=20)
 
 
-def test_a_cut_heals_by_itself(scattered: Scattered, tmp_path: Path) -> None:
+def test_members_reconnect_after_a_link_failure(scattered: Scattered, tmp_path: Path) -> None:
     relay = scattered.in_public("relay", slots=0)
     near, far = scattered.at_home("near"), scattered.at_home("far", labels=["far"])
     all_connected(relay, near, far)
     scattered.machines["far"].unplug()
-    until(far.client.status, lambda it: it["connected"] == 0, 60.0)
+    until(far.client.status, lambda status: status["connected"] == 0, 60.0)
     scattered.machines["far"].plug()
-    began = time.monotonic()
+    started_at = time.monotonic()
     all_connected(relay, near, far)
-    print(f"connected again after {time.monotonic() - began:.1f} s")
+    print(f"connected again after {time.monotonic() - started_at:.1f} s")
     runs_afar(near, tmp_path)

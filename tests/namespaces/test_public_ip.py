@@ -1,4 +1,4 @@
-"""A daemon at home learns by https what its router is called outside."""
+"""Tests that a daemon behind a NAT looks up its public IP address over HTTPS."""
 
 import subprocess
 import sys
@@ -16,13 +16,13 @@ SERVICE = """
 import ssl, sys
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-class TellsWhoAsks(BaseHTTPRequestHandler):
+class ClientAddressHandler(BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200)
         self.end_headers()
         self.wfile.write(self.client_address[0].encode())
 
-server = HTTPServer(("0.0.0.0", 443), TellsWhoAsks)
+server = HTTPServer(("0.0.0.0", 443), ClientAddressHandler)
 context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
 context.load_cert_chain(sys.argv[1])
 server.socket = context.wrap_socket(server.socket, server_side=True)
@@ -32,7 +32,7 @@ server.serve_forever()
 
 
 @pytest.mark.daemons
-def test_the_address_outside_is_learned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_public_ip_is_discovered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     require_lab()
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "authority.pem")
@@ -41,23 +41,23 @@ def test_the_address_outside_is_learned(tmp_path: Path, monkeypatch: pytest.Monk
         internet, home = lab.switch("internet", INTERNET), lab.switch("home", "192.168.1.0/24")
         router = lab.router("box", outside=internet, inside=home)
         services = [lab.machine(name, internet) for name in ("one", "two")]
-        settings = {"ip_services": [f"https://{each.address}" for each in services], "ipfs_nodes": []}
+        settings = {"ip_services": [f"https://{machine.address}" for machine in services], "ipfs_nodes": []}
         laptop = DaemonProcess(
             tmp_path / "a", "/ip4/0.0.0.0/tcp/0", lab.machine("laptop", home).prefix, settings=settings
         )
         init_coterie(laptop.data_dir, "lab")
         running: list[subprocess.Popen[bytes]] = []
         try:
-            for each in services:
-                pem = tmp_path / f"{each.address}.pem"
-                authority.issue_cert(str(each.address)).private_key_and_cert_chain_pem.write_to_path(pem)
-                command = [*each.prefix, sys.executable, "-c", SERVICE, str(pem)]
+            for machine in services:
+                pem = tmp_path / f"{machine.address}.pem"
+                authority.issue_cert(str(machine.address)).private_key_and_cert_chain_pem.write_to_path(pem)
+                command = [*machine.prefix, sys.executable, "-c", SERVICE, str(pem)]
                 running.append(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL))
                 assert running[-1].stdout is not None
                 assert running[-1].stdout.readline() == b"listening\n"
             with kill_on_exit(laptop):
                 laptop.start().wait_until_ready()
-                network = until(laptop.client.network, lambda told: told["report"]["public_ip"]["ipv4"], 20.0)
+                network = until(laptop.client.network, lambda status: status["report"]["public_ip"]["ipv4"], 20.0)
                 assert network["report"]["public_ip"]["ipv4"] == str(router.address)
         finally:
             for process in running:

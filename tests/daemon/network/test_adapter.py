@@ -1,4 +1,4 @@
-"""The adapter between real hosts on loopback."""
+"""Tests for the libp2p adapter, with real hosts on loopback."""
 
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import replace
@@ -23,23 +23,23 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import GossipReceived, PeerConnected, PeerDisconnected, Stimulus
 
 pytestmark = pytest.mark.libp2p
-PATIENT_LEAVER = replace(SETTINGS, close_timeout_s=60.0)
-"""Would wait so long if something kept it from leaving."""
+LONG_CLOSE_SETTINGS = replace(SETTINGS, close_timeout_s=60.0)
+"""Settings with a long close timeout, which makes a blocked shutdown detectable."""
 
 
 @pytest.fixture
 async def pair() -> AsyncGenerator[NodePair]:
-    """Two connected stations."""
+    """Yield two connected nodes."""
     async with open_libp2p_node(1) as left, open_libp2p_node(2) as right:
         await connect(left, right)
         yield NodePair(left, right)
 
 
 class TestContract(NetworkContract):
-    """The adapter keeps the contract of the port."""
+    """The `Network` contract tests, run against the libp2p adapter."""
 
 
-def test_the_adapter_is_a_network() -> None:
+def test_adapter_implements_the_network_protocol() -> None:
     def needs(network: Network) -> Network:
         return network
 
@@ -60,75 +60,75 @@ async def test_an_announcement_reaches_all_members_once() -> None:
         assert b.get_stimuli(GossipReceived) == [GossipReceived(a.peer, b"first"), GossipReceived(c.peer, b"second")]
 
 
-async def test_a_stranger_is_in_the_gossip_once_it_is_a_member() -> None:
-    async with open_libp2p_node(1) as member, open_libp2p_node(2) as newcomer:
-        member.non_members.add(newcomer.peer)
-        newcomer.network.keep_connected(member.peer, member.network.addresses())
-        await wait_until_connected(newcomer, member)
-        newcomer.network.broadcast(b"let me in")
+async def test_non_member_joins_gossip_after_becoming_a_member() -> None:
+    async with open_libp2p_node(1) as member, open_libp2p_node(2) as joining_peer:
+        member.non_members.add(joining_peer.peer)
+        joining_peer.network.keep_connected(member.peer, member.network.addresses())
+        await wait_until_connected(joining_peer, member)
+        joining_peer.network.broadcast(b"let me in")
         member.network.broadcast(b"for members")
-        await poll_until(lambda: newcomer.libp2p.counters().gossip_out == 1)
+        await poll_until(lambda: joining_peer.libp2p.counters().gossip_out == 1)
         member.non_members.clear()
         member.network.broadcast(b"welcome")
-        await newcomer.wait_until(lambda: GossipReceived(member.peer, b"welcome") in newcomer.stimuli)
-        newcomer.network.broadcast(b"thanks")
-        await member.wait_until(lambda: GossipReceived(newcomer.peer, b"thanks") in member.stimuli)
+        await joining_peer.wait_until(lambda: GossipReceived(member.peer, b"welcome") in joining_peer.stimuli)
+        joining_peer.network.broadcast(b"thanks")
+        await member.wait_until(lambda: GossipReceived(joining_peer.peer, b"thanks") in member.stimuli)
 
 
-async def test_one_author_may_not_say_everything() -> None:
+async def test_announcements_are_rate_limited_per_author() -> None:
     settings = replace(SETTINGS, announcements_per_s_max=2.0, gossip_queued_max=50)
-    async with open_libp2p_node(1) as loud, open_libp2p_node(2, settings) as patient:
-        await connect(loud, patient)
-        loud.network.broadcast(b"to open the way")
-        await patient.wait_until(lambda: bool(patient.get_stimuli(GossipReceived)))
+    async with open_libp2p_node(1) as sender, open_libp2p_node(2, settings) as receiver:
+        await connect(sender, receiver)
+        sender.network.broadcast(b"to open the way")
+        await receiver.wait_until(lambda: bool(receiver.get_stimuli(GossipReceived)))
         for n in range(50):
-            loud.network.broadcast(bytes([n]))
-        await poll_until(lambda: patient.libp2p.counters().dropped.get("too many announcements", 0) >= 40)
-        assert len(patient.get_stimuli(GossipReceived)) < 10
+            sender.network.broadcast(bytes([n]))
+        await poll_until(lambda: receiver.libp2p.counters().dropped.get("too many announcements", 0) >= 40)
+        assert len(receiver.get_stimuli(GossipReceived)) < 10
 
 
-async def test_the_oldest_announcement_makes_room() -> None:
-    async with open_libp2p_node(1, replace(SETTINGS, gossip_queued_max=3)) as station:
+async def test_full_queue_drops_the_oldest_announcement() -> None:
+    async with open_libp2p_node(1, replace(SETTINGS, gossip_queued_max=3)) as node:
         for n in range(5):
-            station.network.broadcast(bytes([n]))
-        assert station.libp2p.counters().dropped == {"announcement queue full": 2}
+            node.network.broadcast(bytes([n]))
+        assert node.libp2p.counters().dropped == {"announcement queue full": 2}
 
 
-async def test_a_peer_that_restarts_on_its_port_is_found_again() -> None:
-    async with open_libp2p_node(1) as stayer:
+async def test_reconnects_to_a_peer_that_restarts_on_the_same_port() -> None:
+    async with open_libp2p_node(1) as remaining:
         async with open_libp2p_node(2) as first:
-            await connect(stayer, first)
+            await connect(remaining, first)
             port = first.libp2p.ports()[0]
-        await stayer.wait_until(lambda: bool(stayer.get_stimuli(PeerDisconnected)))
+        await remaining.wait_until(lambda: bool(remaining.get_stimuli(PeerDisconnected)))
         async with open_libp2p_node(2, replace(SETTINGS, listen=(f"/ip4/127.0.0.1/tcp/{port}",))) as second:
-            await stayer.wait_until(lambda: len(stayer.get_stimuli(PeerConnected)) == 2)
-            assert stayer.network.post(second.peer, b"welcome back")
+            await remaining.wait_until(lambda: len(remaining.get_stimuli(PeerConnected)) == 2)
+            assert remaining.network.post(second.peer, b"welcome back")
             await second.wait_until(lambda: second.get_frames() == [b"welcome back"])
-        await stayer.wait_until(lambda: len(stayer.get_stimuli(PeerDisconnected)) == 2)
-        assert [type(each) for each in stayer.stimuli] == [PeerConnected, PeerDisconnected] * 2
+        await remaining.wait_until(lambda: len(remaining.get_stimuli(PeerDisconnected)) == 2)
+        assert [type(stimulus) for stimulus in remaining.stimuli] == [PeerConnected, PeerDisconnected] * 2
 
 
-async def test_who_is_no_member_any_more_has_to_go_and_is_not_dialled_again() -> None:
+async def test_removed_member_is_disconnected_and_not_redialed() -> None:
     short = replace(SETTINGS, untrusted_s_max=0.5, watchdog_interval_s=0.2)
     async with open_libp2p_node(1, short) as member, open_libp2p_node(2) as revoked:
         await connect(member, revoked)
-        keepers = member.libp2p.components.reconnector
+        reconnector = member.libp2p.components.reconnector
         member.non_members.add(revoked.peer)
         await member.wait_until(lambda: bool(member.get_stimuli(PeerDisconnected)))
-        await poll_until(lambda: not keepers.get_selected())
+        await poll_until(lambda: not reconnector.get_selected())
         member.non_members.clear()
         await member.wait_until(lambda: len(member.get_stimuli(PeerConnected)) > 1)
-        await poll_until(lambda: bool(keepers.get_selected()))
+        await poll_until(lambda: bool(reconnector.get_selected()))
 
 
 class PeerStore:
-    """The peer book's place, in memory."""
+    """In-memory storage for the address book."""
 
     def __init__(self) -> None:
         self.peers: dict[PeerId, KnownPeer] = {}
 
     def save_peers(self, kept: Sequence[KnownPeer], forgotten: Sequence[PeerId] = ()) -> None:
-        self.peers |= {each.peer: each for each in kept}
+        self.peers |= {entry.peer: entry for entry in kept}
         for peer in forgotten:
             del self.peers[peer]
 
@@ -136,73 +136,73 @@ class PeerStore:
         return tuple(self.peers.values())
 
 
-async def test_who_was_known_is_found_again_after_a_restart() -> None:
+async def test_reconnects_to_stored_peers_after_a_restart() -> None:
     peer_store = PeerStore()
-    async with open_libp2p_node(1) as stayer:
+    async with open_libp2p_node(1) as remaining:
         async with open_libp2p_node(2, peer_store=peer_store) as first:
-            first.network.keep_connected(stayer.peer, stayer.network.addresses())
-            await wait_until_connected(first, stayer)
-        known = peer_store.peers[stayer.peer]
-        assert known.seen_ms
-        assert [address.worked_ms > 0 for address in known.addresses] == [True]
+            first.network.keep_connected(remaining.peer, remaining.network.addresses())
+            await wait_until_connected(first, remaining)
+        stored_peer = peer_store.peers[remaining.peer]
+        assert stored_peer.seen_ms
+        assert [address.worked_ms > 0 for address in stored_peer.addresses] == [True]
         async with open_libp2p_node(2, peer_store=peer_store) as second:
-            await wait_until_connected(second, stayer)
+            await wait_until_connected(second, remaining)
 
 
-async def test_who_is_not_dialled_since_members_are_so_many_is_dialled_when_needed() -> None:
+async def test_member_beyond_the_dial_limit_is_dialed_on_demand() -> None:
     async def blob(_: bytes) -> AsyncGenerator[bytes]:
         yield b"a blob"
 
-    few = replace(SETTINGS, members_dialed_max=1, on_demand_idle_s=0.2)
-    async with open_libp2p_node(1, few) as here, open_libp2p_node(2) as one, open_libp2p_node(3) as other:
-        one.responder = other.responder = blob
-        for there in (one, other):
-            here.network.keep_connected(there.peer, there.network.addresses())
-        await here.wait_until(lambda: bool(here.get_stimuli(PeerConnected)))
-        (near,) = here.network.connected()
-        far = other if near == one.peer else one
-        assert await fetch_all(here.network, far.peer, b"blob") == b"a blob"
-        assert far.peer in here.network.connected()
-        await here.wait_until(lambda: here.get_stimuli(PeerDisconnected) == [PeerDisconnected(far.peer)])
-        assert here.network.connected() == {near}
+    settings = replace(SETTINGS, members_dialed_max=1, on_demand_idle_s=0.2)
+    async with open_libp2p_node(1, settings) as local, open_libp2p_node(2) as first, open_libp2p_node(3) as second:
+        first.responder = second.responder = blob
+        for remote in (first, second):
+            local.network.keep_connected(remote.peer, remote.network.addresses())
+        await local.wait_until(lambda: bool(local.get_stimuli(PeerConnected)))
+        (near,) = local.network.connected()
+        far = second if near == first.peer else first
+        assert await fetch_all(local.network, far.peer, b"blob") == b"a blob"
+        assert far.peer in local.network.connected()
+        await local.wait_until(lambda: local.get_stimuli(PeerDisconnected) == [PeerDisconnected(far.peer)])
+        assert local.network.connected() == {near}
 
 
-async def test_new_addresses_are_tried_at_once() -> None:
+async def test_new_addresses_are_dialed_immediately() -> None:
     slow = replace(SETTINGS, redial_base_s=60.0, redial_cap_s=60.0)
-    async with open_libp2p_node(1, slow) as here, open_libp2p_node(2) as there:
-        here.network.keep_connected(there.peer, ["/ip4/127.0.0.1/tcp/1"])
-        await poll_until(lambda: here.libp2p.counters().dial_failures > 0)
-        here.network.keep_connected(there.peer, there.network.addresses())
-        await wait_until_connected(here, there)
+    async with open_libp2p_node(1, slow) as local, open_libp2p_node(2) as remote:
+        local.network.keep_connected(remote.peer, ["/ip4/127.0.0.1/tcp/1"])
+        await poll_until(lambda: local.libp2p.counters().dial_failures > 0)
+        local.network.keep_connected(remote.peer, remote.network.addresses())
+        await wait_until_connected(local, remote)
 
 
-async def test_the_first_address_that_answers_wins() -> None:
-    silent = await trio.open_tcp_listeners(0, host="127.0.0.1")  # accepts, and never says a word
+async def test_first_address_that_responds_is_used() -> None:
+    silent = await trio.open_tcp_listeners(0, host="127.0.0.1")  # Accepts connections but never responds.
     with silent[0].socket:
         port = silent[0].socket.getsockname()[1]
-        patient = replace(SETTINGS, dial_timeout_s=60.0)
-        async with open_libp2p_node(1, patient) as here, open_libp2p_node(2) as there:
-            suffixed = [f"{address}/p2p/{there.peer}" for address in there.network.addresses()]
-            began = trio.current_time()
-            here.network.keep_connected(there.peer, ["/ip4/127.0.0.1/tcp/1", f"/ip4/127.0.0.1/tcp/{port}", *suffixed])
-            await wait_until_connected(here, there)
-            assert trio.current_time() - began < patient.dial_timeout_s
+        settings = replace(SETTINGS, dial_timeout_s=60.0)
+        async with open_libp2p_node(1, settings) as local, open_libp2p_node(2) as remote:
+            suffixed = [f"{address}/p2p/{remote.peer}" for address in remote.network.addresses()]
+            started_at = trio.current_time()
+            local.network.keep_connected(remote.peer, ["/ip4/127.0.0.1/tcp/1", f"/ip4/127.0.0.1/tcp/{port}", *suffixed])
+            await wait_until_connected(local, remote)
+            assert trio.current_time() - started_at < settings.dial_timeout_s
 
 
-async def test_what_was_cut_does_not_come_back_with_a_stream_that_was_under_way() -> None:
-    async with open_libp2p_node(1) as here, open_libp2p_node(2) as there:
-        await connect(here, there)
-        connections = here.libp2p.components.connections
-        contact = connections.get_session(there.peer)
-        assert contact
-        for link in contact.links.copy():
+async def test_aborted_connection_is_not_readmitted() -> None:
+    async with open_libp2p_node(1) as local, open_libp2p_node(2) as remote:
+        await connect(local, remote)
+        connections = local.libp2p.components.connections
+        session = connections.get_session(remote.peer)
+        assert session
+        for link in session.links.copy():
             connections.abort(link)
             assert connections.admit(link.connection) is None
             connections.abort(link)
-        await here.wait_until(lambda: len(here.get_stimuli(PeerConnected)) == 2)
+        await local.wait_until(lambda: len(local.get_stimuli(PeerConnected)) == 2)
 
 
-async def test_two_that_dial_each_other_meet_once() -> None:
+async def test_simultaneous_dials_produce_one_connected_stimulus() -> None:
     async with open_libp2p_node(1) as left, open_libp2p_node(2) as right:
         await connect(left, right)
         left.network.post(right.peer, b"hello")
@@ -210,7 +210,7 @@ async def test_two_that_dial_each_other_meet_once() -> None:
         assert len(left.get_stimuli(PeerConnected)) == len(right.get_stimuli(PeerConnected)) == 1
 
 
-async def test_a_dropped_peer_is_refused_for_a_while() -> None:
+async def test_dropped_peer_is_rejected_during_its_penalty() -> None:
     async with open_libp2p_node(1, replace(SETTINGS, penalty_s=0.5)) as strict, open_libp2p_node(2) as other:
         other.network.keep_connected(strict.peer, strict.network.addresses())
         await wait_until_connected(strict, other)
@@ -219,31 +219,31 @@ async def test_a_dropped_peer_is_refused_for_a_while() -> None:
         assert strict.libp2p.counters().dropped["refused peer"] >= 1
 
 
-async def test_a_stranger_may_say_a_few_things() -> None:
+async def test_non_member_frames_are_limited() -> None:
     settings = replace(SETTINGS, non_member_frames_max=3)
-    async with open_libp2p_node(1, settings) as member, open_libp2p_node(2) as stranger:
-        member.non_members.add(stranger.peer)
-        stranger.network.keep_connected(member.peer, member.network.addresses())
-        await wait_until_connected(stranger, member)
+    async with open_libp2p_node(1, settings) as member, open_libp2p_node(2) as non_member:
+        member.non_members.add(non_member.peer)
+        non_member.network.keep_connected(member.peer, member.network.addresses())
+        await wait_until_connected(non_member, member)
         for n in range(10):
-            stranger.network.post(member.peer, bytes([n]))
+            non_member.network.post(member.peer, bytes([n]))
         await member.wait_until(lambda: bool(member.get_stimuli(PeerDisconnected)))
         assert member.get_frames() == [b"\x00", b"\x01", b"\x02"]
 
 
-async def test_a_stranger_may_not_stay() -> None:
-    async with open_libp2p_node(1, replace(SETTINGS, untrusted_s_max=0.3)) as member, open_libp2p_node(2) as stranger:
-        member.non_members.add(stranger.peer)
-        stranger.network.keep_connected(member.peer, member.network.addresses())
+async def test_non_member_is_disconnected_after_a_timeout() -> None:
+    async with open_libp2p_node(1, replace(SETTINGS, untrusted_s_max=0.3)) as member, open_libp2p_node(2) as non_member:
+        member.non_members.add(non_member.peer)
+        non_member.network.keep_connected(member.peer, member.network.addresses())
         await member.wait_until(lambda: bool(member.get_stimuli(PeerDisconnected)))
         assert member.libp2p.counters().dropped["stranger stayed"] == 1
 
 
-async def test_a_quiet_answer_is_not_given_up() -> None:
-    asked, settings = trio.Event(), replace(SETTINGS, fetch_idle_timeout_s=0.4, keepalive_s=0.05)
+async def test_keepalives_prevent_an_idle_fetch_from_timing_out() -> None:
+    requested, settings = trio.Event(), replace(SETTINGS, fetch_idle_timeout_s=0.4, keepalive_s=0.05)
 
     async def late(_: bytes) -> AsyncGenerator[bytes]:
-        asked.set()
+        requested.set()
         await trio.sleep(3 * settings.fetch_idle_timeout_s)
         yield b"at last"
 
@@ -253,7 +253,7 @@ async def test_a_quiet_answer_is_not_given_up() -> None:
         assert await fetch_all(client.network, server.peer, b"log") == b"at last"
 
 
-async def test_a_server_that_vanishes_gives_no_complete_answer() -> None:
+async def test_fetch_fails_if_the_server_disconnects() -> None:
     async def endless(_: bytes) -> AsyncGenerator[bytes]:
         yield b"the beginning"
         await trio.sleep_forever()
@@ -270,7 +270,7 @@ async def test_a_server_that_vanishes_gives_no_complete_answer() -> None:
                         await anext(chunks)
 
 
-async def test_only_so_many_fetches_at_once() -> None:
+async def test_concurrent_fetches_per_peer_are_limited() -> None:
     release = trio.Event()
 
     async def waiting(_: bytes) -> AsyncGenerator[bytes]:
@@ -289,15 +289,15 @@ async def test_only_so_many_fetches_at_once() -> None:
         assert await fetch_all(client.network, server.peer, b"third") == b"begun"
 
 
-async def test_a_taken_port_is_the_users_to_solve() -> None:
+async def test_port_in_use_raises_user_error() -> None:
     async with open_libp2p_node(1) as first:
-        with pytest.raises(UserError, match="Cannot listen") as caught:
+        with pytest.raises(UserError, match="cannot listen") as caught:
             async with open_libp2p_node(2, replace(SETTINGS, listen=first.network.addresses())):
                 pytest.fail("two daemons on one port")
         assert "another" in caught.value.hint
 
 
-async def test_addresses_are_real_and_announced_ones_replace_them() -> None:
+async def test_announced_addresses_replace_bound_addresses() -> None:
     async with open_libp2p_node(1) as plain:
         assert plain.network.addresses() == (f"/ip4/127.0.0.1/tcp/{plain.libp2p.ports()[0]}",)
         assert plain.libp2p.ports()[0] != 0
@@ -305,7 +305,7 @@ async def test_addresses_are_real_and_announced_ones_replace_them() -> None:
         assert announced.network.addresses() == ("/dns4/localhost/tcp/7411",)
 
 
-async def test_a_bug_in_what_is_called_ends_the_network_loudly() -> None:
+async def test_callback_exception_stops_the_network_and_propagates() -> None:
     class Bug(Exception):
         pass
 
@@ -314,10 +314,10 @@ async def test_a_bug_in_what_is_called_ends_the_network_loudly() -> None:
             raise Bug
 
     async with open_libp2p_node(2) as other:
-        station = NetworkNode()
+        node = NetworkNode()
 
         async def run() -> None:
-            async with open_network(make_node_key(1), SETTINGS, broken, station.serve, station.is_member) as network:
+            async with open_network(make_node_key(1), SETTINGS, broken, node.serve, node.is_member) as network:
                 other.network.keep_connected(network.peer_id, network.addresses())
                 await other.wait_until(lambda: bool(other.get_stimuli(PeerConnected)))
                 other.network.post(network.peer_id, b"boom")
@@ -327,35 +327,35 @@ async def test_a_bug_in_what_is_called_ends_the_network_loudly() -> None:
             await run()
 
 
-async def test_an_error_of_the_user_goes_through_as_itself() -> None:
+async def test_exception_in_the_with_block_propagates_unwrapped() -> None:
     with pytest.raises(ZeroDivisionError):
         async with open_libp2p_node(1):
             raise ZeroDivisionError
 
 
 async def test_cancellation_is_prompt() -> None:
-    async with open_libp2p_node(1) as stayer:
-        began = float("inf")
+    async with open_libp2p_node(1) as remaining:
+        started_at = float("inf")
         with trio.move_on_after(DEADLINE_S) as scope:
-            async with open_libp2p_node(2, PATIENT_LEAVER) as leaver:
-                await connect(stayer, leaver)
-                began = trio.current_time()
+            async with open_libp2p_node(2, LONG_CLOSE_SETTINGS) as departing:
+                await connect(remaining, departing)
+                started_at = trio.current_time()
                 scope.cancel()
                 await trio.sleep_forever()
-        assert trio.current_time() - began < PATIENT_LEAVER.close_timeout_s
-        await stayer.wait_until(lambda: bool(stayer.get_stimuli(PeerDisconnected)))
+        assert trio.current_time() - started_at < LONG_CLOSE_SETTINGS.close_timeout_s
+        await remaining.wait_until(lambda: bool(remaining.get_stimuli(PeerDisconnected)))
 
 
-async def test_leaving_sends_what_is_queued_and_leaves_no_task() -> None:
+async def test_shutdown_flushes_queued_frames_and_leaks_no_tasks() -> None:
     before = trio.lowlevel.current_statistics().tasks_living
-    async with open_libp2p_node(1) as stayer:
-        async with open_libp2p_node(2, PATIENT_LEAVER) as leaver:
-            await connect(stayer, leaver)
-            leaver.responder = reject_request
+    async with open_libp2p_node(1) as remaining:
+        async with open_libp2p_node(2, LONG_CLOSE_SETTINGS) as departing:
+            await connect(remaining, departing)
+            departing.responder = reject_request
             for n in range(50):
-                leaver.network.post(stayer.peer, bytes([n]))
-            began = trio.current_time()
-        assert trio.current_time() - began < PATIENT_LEAVER.close_timeout_s
-        await stayer.wait_until(lambda: len(stayer.get_frames()) == 50)
-        await stayer.wait_until(lambda: bool(stayer.get_stimuli(PeerDisconnected)))
+                departing.network.post(remaining.peer, bytes([n]))
+            started_at = trio.current_time()
+        assert trio.current_time() - started_at < LONG_CLOSE_SETTINGS.close_timeout_s
+        await remaining.wait_until(lambda: len(remaining.get_frames()) == 50)
+        await remaining.wait_until(lambda: bool(remaining.get_stimuli(PeerDisconnected)))
     await poll_until(lambda: trio.lowlevel.current_statistics().tasks_living <= before)

@@ -1,4 +1,4 @@
-"""Only addresses that lead to a peer are dialled and listened on, and strangers lead us to global ones alone."""
+"""Tests for validating dial and listen addresses and filtering addresses from untrusted peers."""
 
 import socket
 
@@ -30,7 +30,7 @@ LOCAL = (
     "/ip6/fd00::1/tcp/1",
     "/ip6/::1/tcp/1",
 )
-NOWHERE = (
+UNUSABLE = (
     "/dns4/router.lan/tcp/80",
     "/ip4/224.0.0.251/tcp/5353",
     "/ip4/999.1.1.1/tcp/1",
@@ -45,7 +45,7 @@ NOWHERE = (
     "text",
     ["/ip4/127.0.0.1/tcp/7411", "/ip6/::1/tcp/7411", "/dns4/example.org/tcp/1", "/dns/example.org/tcp/65535"],
 )
-def test_tcp_addresses_can_be_dialled_with_or_without_the_peer(text: str) -> None:
+def test_tcp_addresses_are_dialable_with_or_without_a_peer_id(text: str) -> None:
     assert str(parse_dialable_untrusted(text, PEER)) == text
     assert str(parse_dialable_untrusted(f"{text}/p2p/{PEER}", PEER)) == text
 
@@ -77,11 +77,11 @@ def test_tcp_addresses_can_be_dialled_with_or_without_the_peer(text: str) -> Non
         "/ip4/\x00/tcp/1",
     ],
 )
-def test_all_else_is_passed_over(text: str) -> None:
+def test_invalid_or_unsupported_addresses_are_not_dialable(text: str) -> None:
     assert parse_dialable_untrusted(text, PEER) is None
 
 
-def test_an_address_may_lead_through_a_relay() -> None:
+def test_relay_address_is_dialable() -> None:
     text = f"/ip4/192.0.2.9/tcp/4001/p2p/{OTHER}/p2p-circuit"
     assert str(parse_dialable_untrusted(text, PEER)) == text
     assert str(parse_dialable_untrusted(f"{text}/p2p/{PEER}", PEER)) == text
@@ -89,13 +89,13 @@ def test_an_address_may_lead_through_a_relay() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "7411", "/ip4/127.0.0.1", "/dns4/localhost/tcp/1", "/ip4/1.2.3/tcp/1"])
-def test_what_cannot_be_listened_on_is_refused_with_an_example(text: str) -> None:
-    with pytest.raises(UserError, match="Cannot listen") as caught:
+def test_invalid_listen_address_is_rejected_with_an_example(text: str) -> None:
+    with pytest.raises(UserError, match="invalid listen address") as caught:
         parse_listen_addresses([text])
     assert "/ip4/0.0.0.0/tcp/7411" in caught.value.hint
 
 
-def test_a_listening_socket_takes_its_port_even_when_it_would_share() -> None:
+def test_port_is_in_use_even_with_so_reuseport() -> None:
     with socket.socket() as taken:
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         taken.bind(("127.0.0.1", 0))
@@ -106,36 +106,39 @@ def test_a_listening_socket_takes_its_port_even_when_it_would_share() -> None:
     require_free(address)
 
 
-def test_an_address_of_another_machine_is_named_as_such() -> None:
+def test_non_local_listen_address_gets_a_hint() -> None:
     with pytest.raises(UserError) as caught:
         require_free(Multiaddr("/ip4/192.0.2.1/tcp/7411"))
-    assert "No interface" in caught.value.hint
+    assert "no local interface" in caught.value.hint
 
 
-def test_wildcards_come_to_addresses_of_this_machine() -> None:
-    expanded = [str(each) for each in expand_wildcards([Multiaddr("/ip4/0.0.0.0/tcp/7411")])]
+def test_wildcards_expand_to_local_addresses() -> None:
+    expanded = [str(address) for address in expand_wildcards([Multiaddr("/ip4/0.0.0.0/tcp/7411")])]
     assert expanded
-    assert all(each.startswith("/ip4/") and each.endswith("/tcp/7411") and "0.0.0.0" not in each for each in expanded)
+    assert all(
+        address.startswith("/ip4/") and address.endswith("/tcp/7411") and "0.0.0.0" not in address
+        for address in expanded
+    )
     assert expand_wildcards([Multiaddr("/ip4/127.0.0.1/tcp/1")]) == [Multiaddr("/ip4/127.0.0.1/tcp/1")]
 
 
-def fit(*addresses: str, local: bool = False) -> tuple[str, ...]:
-    """The addresses of a peer that are kept."""
+def filter_addresses(*addresses: str, local: bool = False) -> tuple[str, ...]:
+    """Return the addresses that pass the filter for untrusted peers."""
     return filter_untrusted_addresses(PeerInfo(PEER, addresses), local=local).addresses
 
 
-def test_strangers_lead_us_to_global_addresses_alone() -> None:
-    assert fit(*LOCAL, *GLOBAL, *NOWHERE) == GLOBAL
+def test_only_global_addresses_are_kept_by_default() -> None:
+    assert filter_addresses(*LOCAL, *GLOBAL, *UNUSABLE) == GLOBAL
 
 
-def test_on_a_local_network_to_its_own_alone() -> None:
-    assert fit(*GLOBAL, *LOCAL, *NOWHERE, local=True) == LOCAL
+def test_only_local_addresses_are_kept_in_local_mode() -> None:
+    assert filter_addresses(*GLOBAL, *LOCAL, *UNUSABLE, local=True) == LOCAL
 
 
 @pytest.mark.parametrize("disguised", ["::ffff:192.168.1.1", "2002:c0a8:0101::1", "64:ff9b::c0a8:101", "::192.168.1.1"])
-def test_a_local_address_in_the_dress_of_another(disguised: str) -> None:
-    assert fit(f"/ip6/{disguised}/tcp/80") == ()
+def test_private_ipv4_address_embedded_in_ipv6_is_rejected(disguised: str) -> None:
+    assert filter_addresses(f"/ip6/{disguised}/tcp/80") == ()
 
 
-def test_nobody_makes_us_try_for_long() -> None:
-    assert len(fit(*(f"/ip4/45.7.7.{n}/tcp/1" for n in range(99)))) == ADDRESSES_MAX
+def test_address_count_is_limited() -> None:
+    assert len(filter_addresses(*(f"/ip4/45.7.7.{n}/tcp/1" for n in range(99)))) == ADDRESSES_MAX

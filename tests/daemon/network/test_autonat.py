@@ -1,4 +1,4 @@
-"""Members dial back on request, and nobody but the asker; of those asked, the most are right."""
+"""Tests for AutoNAT: serving dial-back requests and deciding reachability by majority."""
 
 from collections.abc import Sequence
 
@@ -18,97 +18,97 @@ from coterie_protocols.identity import PeerId
 
 pytestmark = pytest.mark.libp2p
 
-HERE = "/ip4/198.51.100.7/tcp/7411"
+PUBLIC_ADDRESS = "/ip4/198.51.100.7/tcp/7411"
 
 
-async def ask(peer: HostilePeer, station: Libp2pNode, addresses: Sequence[str]) -> Message.DialResponse:
-    """Asks a station to dial `peer` at these addresses, and returns its answer."""
+async def request_dial_back(peer: HostilePeer, node: Libp2pNode, addresses: Sequence[str]) -> Message.DialResponse:
+    """Request a dial-back to `peer` at `addresses` and return the node's response."""
     info = Message.PeerInfo(
         id=ID.from_base58(peer.peer).to_bytes(), addrs=[Multiaddr(text).to_bytes() for text in addresses]
     )
-    stream = await open_stream(await peer.dial(station), AUTONAT_PROTOCOL, DEADLINE_S)
+    stream = await open_stream(await peer.dial(node), AUTONAT_PROTOCOL, DEADLINE_S)
     await write_message(stream, Message(type=Message.DIAL, dial=Message.Dial(peer=info)), DEADLINE_S)
-    answer = await read_message(stream, Message, DEADLINE_S)
+    response = await read_message(stream, Message, DEADLINE_S)
     await close_stream(stream)
-    return answer.dialResponse
+    return response.dialResponse
 
 
-async def test_it_tells_whether_the_asker_answers() -> None:
+async def test_dial_back_fails_for_a_closed_port_or_another_peer() -> None:
     async with (
-        open_libp2p_node(1) as station,
+        open_libp2p_node(1) as node,
         open_libp2p_node(2) as other,
-        open_hostile_peer(3) as deaf,
-        open_hostile_peer(4) as liar,
+        open_hostile_peer(3) as unreachable,
+        open_hostile_peer(4) as impostor,
     ):
-        nowhere = await ask(deaf, station, ["/ip4/127.0.0.1/tcp/9"])
-        assert nowhere.status == Message.E_DIAL_ERROR
-        somebody_else = await ask(liar, station, other.network.addresses())
-        assert somebody_else.status == Message.E_DIAL_ERROR
+        closed_port = await request_dial_back(unreachable, node, ["/ip4/127.0.0.1/tcp/9"])
+        assert closed_port.status == Message.E_DIAL_ERROR
+        wrong_peer = await request_dial_back(impostor, node, other.network.addresses())
+        assert wrong_peer.status == Message.E_DIAL_ERROR
 
 
-async def test_it_knocks_at_no_other_machine() -> None:
-    async with open_libp2p_node(1) as station, open_hostile_peer(2) as pushy:
-        with trio.fail_after(2.0):  # no dial is waited for
-            answer = await ask(pushy, station, ["/ip4/192.0.2.1/tcp/80", "/dns4/example.org/tcp/80"])
-        assert answer.status == Message.E_DIAL_REFUSED
+async def test_dial_back_to_another_host_is_rejected() -> None:
+    async with open_libp2p_node(1) as node, open_hostile_peer(2) as requester:
+        with trio.fail_after(2.0):  # The node must respond without dialing.
+            response = await request_dial_back(requester, node, ["/ip4/192.0.2.1/tcp/80", "/dns4/example.org/tcp/80"])
+        assert response.status == Message.E_DIAL_REFUSED
 
 
-async def test_it_dials_for_members_alone_and_not_all_the_time() -> None:
-    async with open_libp2p_node(1) as station, open_hostile_peer(2) as stranger, open_hostile_peer(3) as eager:
-        first = await ask(eager, station, ["/ip4/127.0.0.1/tcp/9"])
-        second = await ask(eager, station, ["/ip4/127.0.0.1/tcp/9"])
+async def test_dial_back_is_members_only_and_rate_limited() -> None:
+    async with open_libp2p_node(1) as node, open_hostile_peer(2) as non_member, open_hostile_peer(3) as member:
+        first = await request_dial_back(member, node, ["/ip4/127.0.0.1/tcp/9"])
+        second = await request_dial_back(member, node, ["/ip4/127.0.0.1/tcp/9"])
         assert (first.status, second.status) == (Message.E_DIAL_ERROR, Message.E_DIAL_REFUSED)
-        station.non_members.add(stranger.peer)
+        node.non_members.add(non_member.peer)
         with pytest.raises(Exception, match="protocol"):
-            await ask(stranger, station, ["/ip4/127.0.0.1/tcp/9"])
+            await request_dial_back(non_member, node, ["/ip4/127.0.0.1/tcp/9"])
 
 
-async def test_members_tell_each_other_whether_they_can_be_dialled(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_members_determine_each_others_reachability(monkeypatch: pytest.MonkeyPatch) -> None:
     speed_up_relaying(monkeypatch)
-    async with open_libp2p_node(1) as station, open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden:
-        hidden.network.keep_connected(station.peer, station.network.addresses())
-        await poll_until(lambda: _reachable(hidden) == "no")
-        await poll_until(lambda: _reachable(station) == "yes")
+    async with open_libp2p_node(1) as node, open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden:
+        hidden.network.keep_connected(node.peer, node.network.addresses())
+        await poll_until(lambda: _get_reachability(hidden) == "no")
+        await poll_until(lambda: _get_reachability(node) == "yes")
 
 
-def _reachable(station: Libp2pNode) -> str:
-    nat = station.libp2p.report().nat
+def _get_reachability(node: Libp2pNode) -> str:
+    nat = node.libp2p.report().nat
     return nat.reachable if nat else ""
 
 
-def answered(*answers: tuple[str, bool]) -> DialBackResults:
-    """After peers have answered (where they reached us, whether they are members)."""
-    made = DialBackResults()
-    for number, (reached, from_member) in enumerate(answers):
-        made.record(PeerId(f"peer {number}"), reached, from_member, now=0.0)
-    return made
+def make_results(*responses: tuple[str, bool]) -> DialBackResults:
+    """Build results from (address reached or "", whether the peer is a member) pairs."""
+    results = DialBackResults()
+    for number, (reached, from_member) in enumerate(responses):
+        results.record(PeerId(f"peer {number}"), reached, from_member, now=0.0)
+    return results
 
 
-def test_one_member_is_enough() -> None:
-    assert answered().get_reachability() == "unknown"
-    assert answered((HERE, True)).get_reachability() == "yes"
-    assert answered(("", True)).get_reachability() == "no"
+def test_one_member_result_is_sufficient() -> None:
+    assert make_results().get_reachability() == "unknown"
+    assert make_results((PUBLIC_ADDRESS, True)).get_reachability() == "yes"
+    assert make_results(("", True)).get_reachability() == "no"
 
 
-def test_strangers_have_to_be_three() -> None:
-    assert answered(("", False), ("", False)).get_reachability() == "unknown"
-    assert answered(("", False), ("", False), ("", False)).get_reachability() == "no"
+def test_three_non_member_results_are_required() -> None:
+    assert make_results(("", False), ("", False)).get_reachability() == "unknown"
+    assert make_results(("", False), ("", False), ("", False)).get_reachability() == "no"
 
 
-def test_the_most_are_right_and_a_tie_is_a_yes() -> None:
-    assert answered((HERE, True), ("", True)).get_reachability() == "yes"
-    assert answered((HERE, True), ("", True), ("", True)).get_reachability() == "no"
+def test_majority_decides_and_a_tie_means_reachable() -> None:
+    assert make_results((PUBLIC_ADDRESS, True), ("", True)).get_reachability() == "yes"
+    assert make_results((PUBLIC_ADDRESS, True), ("", True), ("", True)).get_reachability() == "no"
 
 
-def test_the_last_answer_of_each_counts_for_a_while() -> None:
-    asked = answered(("", True))
-    asked.record(PeerId("peer 0"), HERE, from_member=True, now=1.0)
-    assert asked.get_reachability() == "yes"
-    asked.record(PeerId("peer 1"), "", from_member=True, now=RESULT_AGE_S_MAX + 1.0)
-    assert (asked.get_reachability(), len(asked)) == ("no", 1)
+def test_latest_result_per_peer_counts_until_it_expires() -> None:
+    results = make_results(("", True))
+    results.record(PeerId("peer 0"), PUBLIC_ADDRESS, from_member=True, now=1.0)
+    assert results.get_reachability() == "yes"
+    results.record(PeerId("peer 1"), "", from_member=True, now=RESULT_AGE_S_MAX + 1.0)
+    assert (results.get_reachability(), len(results)) == ("no", 1)
 
 
-def test_members_are_believed_about_where_they_got_through() -> None:
-    assert answered(
-        (HERE, True), ("", True), (HERE, True), ("/ip4/198.51.100.8/tcp/1", False)
-    ).get_confirmed_addresses() == (HERE,)
+def test_only_members_confirm_addresses() -> None:
+    assert make_results(
+        (PUBLIC_ADDRESS, True), ("", True), (PUBLIC_ADDRESS, True), ("/ip4/198.51.100.8/tcp/1", False)
+    ).get_confirmed_addresses() == (PUBLIC_ADDRESS,)

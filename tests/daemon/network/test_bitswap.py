@@ -1,4 +1,4 @@
-"""Bitswap between real hosts. Kubo itself is asked in `tests/interop`."""
+"""Tests for Bitswap between real hosts. See `tests/interop` for tests against Kubo."""
 
 import hashlib
 import os
@@ -42,227 +42,227 @@ pytestmark = pytest.mark.libp2p
 
 
 class MemoryBlocks:
-    """The `Blocks` of files in memory."""
+    """An in-memory implementation of `Blocks`."""
 
     def __init__(self, *files: bytes) -> None:
         self.blocks: dict[bytes, bytes] = {}
-        self.read_out = 0
+        self.read_count = 0
         for data in files:
             tree = FileTree(self.blocks.__setitem__)
-            for at in range(0, len(data) or 1, LEAF_BYTES):
-                leaf = data[at : at + LEAF_BYTES]
+            for offset in range(0, len(data) or 1, LEAF_BYTES):
+                leaf = data[offset : offset + LEAF_BYTES]
                 digest = hashlib.sha256(leaf).digest()
                 self.blocks[digest] = leaf
                 tree.add(DagLink(RAW_PREFIX + digest, len(leaf), len(leaf)))
             tree.finish()
 
     async def has(self, digest: bytes) -> bool:
-        """Is it here?"""
         return digest in self.blocks
 
     async def read(self, digest: bytes) -> bytes | None:
-        """The block."""
-        self.read_out += 1
+        self.read_count += 1
         return self.blocks.get(digest)
 
 
-async def fetched(here: Libp2pNode, there: str, cid: Cid) -> bytes:
+async def download(node: Libp2pNode, source: str, cid: Cid) -> bytes:
     with trio.fail_after(DEADLINE_S):
-        async with here.libp2p.exchange.download(cid, there) as file:
+        async with node.libp2p.exchange.download(cid, source) as file:
             data = b"".join([chunk async for chunk in file.chunks])
     assert len(data) == file.size_bytes
     return data
 
 
-async def test_a_file_goes_from_peer_to_peer() -> None:
+async def test_downloads_a_file_from_a_peer() -> None:
     large = os.urandom(40 * LEAF_BYTES + 5)
     async with open_libp2p_node(1, blocks=MemoryBlocks(large, b"tiny")) as a, open_libp2p_node(2) as b:
         await connect(a, b)
-        assert await fetched(b, a.peer, compute_file_cid(large)) == large
-        assert await fetched(b, f"{a.network.addresses()[0]}/p2p/{a.peer}", compute_file_cid(b"tiny")) == b"tiny"
-        with pytest.raises(Unreachable, match="does not have it"):
-            await fetched(b, a.peer, compute_file_cid(b"other"))
+        assert await download(b, a.peer, compute_file_cid(large)) == large
+        assert await download(b, f"{a.network.addresses()[0]}/p2p/{a.peer}", compute_file_cid(b"tiny")) == b"tiny"
+        with pytest.raises(Unreachable, match="does not have the file"):
+            await download(b, a.peer, compute_file_cid(b"other"))
 
 
-async def test_a_file_that_loses_a_block_breaks_off() -> None:
+async def test_download_fails_if_a_block_is_missing() -> None:
     large = os.urandom(3 * LEAF_BYTES)
     blocks = MemoryBlocks(large)
     del blocks.blocks[hashlib.sha256(large[-LEAF_BYTES:]).digest()]
     async with open_libp2p_node(1, blocks=blocks) as a, open_libp2p_node(2) as b:
         await connect(a, b)
-        with pytest.raises(Unreachable, match="does not have it"):
-            await fetched(b, a.peer, compute_file_cid(large))
+        with pytest.raises(Unreachable, match="does not have the file"):
+            await download(b, a.peer, compute_file_cid(large))
 
 
 @pytest.mark.parametrize(("readers", "may"), [((), False), (("12D3KooWother",), False), ((ANYONE,), True)])
-async def test_a_stranger_is_told_what_one_is_told_who_asks_for_nothing_real(
+async def test_unauthorized_peer_cannot_distinguish_private_from_missing_blobs(
     readers: tuple[str, ...], may: bool
 ) -> None:
     blocks = MemoryBlocks(b"private")
     settings = replace(SETTINGS, blob_readers=frozenset(readers))
-    async with open_libp2p_node(1, settings, blocks=blocks) as a, open_libp2p_node(2) as stranger:
-        a.non_members.add(stranger.peer)
+    async with open_libp2p_node(1, settings, blocks=blocks) as a, open_libp2p_node(2) as non_member:
+        a.non_members.add(non_member.peer)
         address = f"{a.network.addresses()[0]}/p2p/{a.peer}"
         if may:
-            assert await fetched(stranger, address, compute_file_cid(b"private")) == b"private"
+            assert await download(non_member, address, compute_file_cid(b"private")) == b"private"
         else:
             for data in (b"private", b"nothing real"):
-                with pytest.raises(Unreachable, match="does not have it"):
-                    await fetched(stranger, address, compute_file_cid(data))
-            assert not blocks.read_out
+                with pytest.raises(Unreachable, match="does not have the file"):
+                    await download(non_member, address, compute_file_cid(data))
+            assert not blocks.read_count
 
 
-async def test_a_named_reader_may_stay() -> None:
+async def test_configured_reader_stays_connected() -> None:
     settings = replace(SETTINGS, blob_readers=frozenset({"reader"}), untrusted_s_max=0.2)
-    async with open_libp2p_node(2) as reader, open_libp2p_node(3) as stranger:
+    async with open_libp2p_node(2) as reader, open_libp2p_node(3) as non_member:
         settings = replace(settings, blob_readers=frozenset({reader.peer}))
         async with open_libp2p_node(1, settings, blocks=MemoryBlocks(b"x")) as a:
-            a.non_members |= {reader.peer, stranger.peer}
+            a.non_members |= {reader.peer, non_member.peer}
             await connect(reader, a)
-            stranger.network.keep_connected(a.peer, a.network.addresses())
-            await a.wait_until(lambda: PeerDisconnected(stranger.peer) in a.stimuli)  # whose time began later
-            assert await fetched(reader, a.peer, compute_file_cid(b"x")) == b"x"
+            non_member.network.keep_connected(a.peer, a.network.addresses())
+            # Its timeout started after the reader's.
+            await a.wait_until(lambda: PeerDisconnected(non_member.peer) in a.stimuli)
+            assert await download(reader, a.peer, compute_file_cid(b"x")) == b"x"
 
 
-async def test_addresses_that_lead_nowhere() -> None:
+async def test_unreachable_or_invalid_sources_raise() -> None:
     async with open_libp2p_node(1) as a:
-        nobody = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN"
+        unknown_peer = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN"
         for source, error in (
-            (nobody, Unreachable),
-            (f"/ip4/127.0.0.1/tcp/1/p2p/{nobody}", Unreachable),
+            (unknown_peer, Unreachable),
+            (f"/ip4/127.0.0.1/tcp/1/p2p/{unknown_peer}", Unreachable),
             ("/ip4/127.0.0.1/tcp/1", UserError),
             ("/nonsense", UserError),
         ):
             with pytest.raises(error):
-                await fetched(a, source, compute_file_cid(b""))
+                await download(a, source, compute_file_cid(b""))
 
 
-async def test_bad_messages_and_unasked_blocks_cost_the_sender_alone() -> None:
+async def test_invalid_messages_and_unsolicited_blocks_do_not_affect_other_peers() -> None:
     async with (
         open_libp2p_node(1, blocks=MemoryBlocks(b"x")) as a,
-        open_libp2p_node(2) as friend,
+        open_libp2p_node(2) as member,
         open_hostile_peer(3) as hostile,
     ):
-        await connect(a, friend)
+        await connect(a, member)
         await hostile.dial(a)
-        unasked = encode_responses([(encode_link(blob_cid_from_digest(bytes(32))), b"unasked")], [], [])
-        await hostile.send_raw(a, PROTOCOL, bytes([len(unasked)]) + unasked)
+        unsolicited = encode_responses([(encode_link(blob_cid_from_digest(bytes(32))), b"unasked")], [], [])
+        await hostile.send_raw(a, PROTOCOL, bytes([len(unsolicited)]) + unsolicited)
         await poll_until(lambda: a.libp2p.counters().dropped.get("blocks not wanted") == 1)
-        for said in (b"\xff" * 20, b"\x03abc", encode_varint(MESSAGE_BYTES_MAX + 1)):
-            await hostile.send_raw(a, PROTOCOL, said)
+        for payload in (b"\xff" * 20, b"\x03abc", encode_varint(MESSAGE_BYTES_MAX + 1)):
+            await hostile.send_raw(a, PROTOCOL, payload)
         await poll_until(lambda: a.libp2p.counters().dropped.get("broken bitswap message") == 3)
         flood = encode_wants([Want(RAW_PREFIX + number.to_bytes(32, "big")) for number in range(3000)])
         await hostile.send_raw(a, PROTOCOL, prefix_with_length(flood))
         await poll_until(lambda: bool(a.libp2p.counters().dropped.get("too many blocks wanted")))
-        assert await fetched(friend, a.peer, compute_file_cid(b"x")) == b"x"
+        assert await download(member, a.peer, compute_file_cid(b"x")) == b"x"
 
 
-class IpfsNode:
-    """An IPFS node, which hears what it is told by bitswap.
+class FakeIpfsNode:
+    """A fake IPFS node that records the Bitswap messages that it receives.
 
-    As Kubo does since 0.36, it asks those others alone whether they have a block that have sent it blocks, or word of
-    one. (It also asks those in its own network, and those that its owner named.)
+    Like Kubo 0.36 and later, it sends want-have only to peers that have sent it a block or a HAVE. (Kubo also queries
+    peers on its local network and configured peers.)
     """
 
     def __init__(self, peer: HostilePeer) -> None:
         self.peer = peer
-        self.heard = list[BitswapMessage]()
-        peer.host.set_stream_handler(cast(Any, PROTOCOL), self._hear)
+        self.messages = list[BitswapMessage]()
+        peer.host.set_stream_handler(cast(Any, PROTOCOL), self._receive)
 
-    async def _hear(self, stream: "INetStream") -> None:
+    async def _receive(self, stream: "INetStream") -> None:
         reader = BlockReader(stream, lambda: MESSAGE_BYTES_MAX, DEADLINE_S)
         while (data := await reader.read_frame()) is not None:
-            self.heard.append(decode_message_untrusted(data))
+            self.messages.append(decode_message_untrusted(data))
 
     def blocks(self) -> list[bytes]:
-        """Those that came."""
-        return [block for message in self.heard for block in message.blocks]
+        """Return the blocks received so far."""
+        return [block for message in self.messages for block in message.blocks]
 
-    async def say(self, connection: "SwarmConn", *wants: Want) -> None:
-        """Tells what it wants."""
+    async def send_wants(self, connection: "SwarmConn", *wants: Want) -> None:
         await write_message(await self.peer.open(connection, PROTOCOL), encode_wants(wants), DEADLINE_S)
 
     async def get(self, connection: "SwarmConn", data: bytes) -> None:
-        """Fetches a small file over this connection, once there is reason to ask there."""
+        """Wait for a block or HAVE from the peer, then fetch a small file over `connection`."""
         cid = encode_link(compute_file_cid(data))
-        await poll_until(lambda: any(message.blocks or message.present for message in self.heard))
-        await self.say(connection, Want(cid, "have"))
-        await poll_until(lambda: any(cid in message.present for message in self.heard))
-        await self.say(connection, Want(cid))
+        await poll_until(lambda: any(message.blocks or message.present for message in self.messages))
+        await self.send_wants(connection, Want(cid, "have"))
+        await poll_until(lambda: any(cid in message.present for message in self.messages))
+        await self.send_wants(connection, Want(cid))
         await poll_until(lambda: data in self.blocks())
 
 
-async def test_who_comes_back_at_once_is_answered_on_the_new_connection() -> None:
+async def test_reconnecting_peer_is_served_on_the_new_connection() -> None:
     async with open_libp2p_node(1, blocks=MemoryBlocks(b"a", b"b")) as a, open_hostile_peer(2) as visitor:
-        node = IpfsNode(visitor)
+        node = FakeIpfsNode(visitor)
         for data in (b"a", b"b"):
             connection = await visitor.dial(a)
-            await node.say(connection, Want(encode_link(compute_file_cid(data))))
-            await poll_until(lambda: data in node.blocks())  # noqa: B023 - asked in this round alone
+            await node.send_wants(connection, Want(encode_link(compute_file_cid(data))))
+            await poll_until(lambda: data in node.blocks())  # noqa: B023 - called only in this iteration
             get_transport(connection.muxed_conn).abort()
             await poll_until(lambda: visitor.peer not in a.network.connected())
         assert node.blocks() == [b"a", b"b"]
 
 
-async def test_a_named_reader_learns_each_time_it_connects_that_it_is_worth_asking() -> None:
-    async with open_hostile_peer(2) as visitor, open_hostile_peer(3) as stranger:
+async def test_configured_reader_receives_a_have_on_every_connection() -> None:
+    async with open_hostile_peer(2) as visitor, open_hostile_peer(3) as non_member:
         readers = replace(SETTINGS, blob_readers=frozenset({visitor.peer, ANYONE}))
         async with open_libp2p_node(1, readers, blocks=MemoryBlocks(b"private")) as a:
-            a.non_members |= {visitor.peer, stranger.peer}
-            untold = IpfsNode(stranger)
-            await stranger.dial(a)
+            a.non_members |= {visitor.peer, non_member.peer}
+            non_member_node = FakeIpfsNode(non_member)
+            await non_member.dial(a)
             for _ in range(2):
-                node = IpfsNode(visitor)
+                node = FakeIpfsNode(visitor)
                 connection = await visitor.dial(a)
                 await node.get(connection, b"private")
-                (empty,) = node.heard[0].present
-                await node.say(connection, Want(empty))
+                (empty,) = node.messages[0].present
+                await node.send_wants(connection, Want(empty))
                 await poll_until(lambda: b"" in node.blocks())  # noqa: B023 - as above
                 get_transport(connection.muxed_conn).abort()
                 await poll_until(lambda: visitor.peer not in a.network.connected())
-            assert untold.heard == []
+            assert non_member_node.messages == []
 
 
-async def test_long_wantlists_are_cut() -> None:
-    """Kubo sends up to 2 MiB of them at once."""
+async def test_long_wantlists_are_truncated() -> None:
+    """Kubo sends wantlists of up to 2 MiB."""
     wants = [Want(RAW_PREFIX + number.to_bytes(32, "big"), "have", send_dont_have=False) for number in range(45_000)]
     flood = encode_wants([Want(encode_link(compute_file_cid(b"x"))), *wants])
     assert len(flood) > 2 * 1024**2 > UNTRUSTED_MESSAGE_BYTES_MAX
     async with (
         open_libp2p_node(1, blocks=MemoryBlocks(b"x")) as a,
         open_hostile_peer(2) as member,
-        open_hostile_peer(3) as stranger,
+        open_hostile_peer(3) as non_member,
     ):
-        a.non_members.add(stranger.peer)
-        for visitor in (member, stranger):
-            node = IpfsNode(visitor)
+        a.non_members.add(non_member.peer)
+        for visitor in (member, non_member):
+            node = FakeIpfsNode(visitor)
             stream = await visitor.open(await visitor.dial(a), PROTOCOL)
             await write_message(stream, flood, DEADLINE_S)
             await write_message(stream, encode_wants([Want(RAW_PREFIX + b"?" * 32)]), DEADLINE_S)
-            await poll_until(lambda: any(RAW_PREFIX + b"?" * 32 in it.absent for it in node.heard))  # noqa: B023 - as above
+            await poll_until(lambda: any(RAW_PREFIX + b"?" * 32 in reply.absent for reply in node.messages))  # noqa: B023 - as above
             assert node.blocks() == ([b"x"] if visitor is member else [])
         dropped = a.libp2p.counters().dropped
         assert dropped["too many blocks wanted"] == WANTS_MAX - LEDGER_MAX
         assert "broken bitswap message" not in dropped
 
 
-async def test_a_download_that_is_given_up_is_called_off() -> None:
-    """Else all that was asked for would come."""
+async def test_abandoned_download_cancels_its_wants() -> None:
+    """Without the cancellation, the peer would still send every requested block."""
     large, withheld = os.urandom(3 * LEAF_BYTES), list[Want]()
     blocks = MemoryBlocks(large).blocks
 
     async with open_libp2p_node(1) as a, open_hostile_peer(2) as visitor:
 
         async def answer(stream: "INetStream") -> None:
-            """Gives the root, and nothing else."""
+            """Serve the root block and withhold the rest."""
             reader = BlockReader(stream, lambda: MESSAGE_BYTES_MAX, DEADLINE_S)
             while (data := await reader.read_frame()) is not None:
                 wants = decode_message_untrusted(data).wants
                 if withheld or wants[0].cid != encode_link(compute_file_cid(large)):
                     withheld.extend(wants)
                     continue
-                back = await visitor.open(connection, PROTOCOL)
-                await write_message(back, encode_responses([(wants[0].cid, blocks[wants[0].cid[-32:]])], [], []), 5.0)
+                response_stream = await visitor.open(connection, PROTOCOL)
+                await write_message(
+                    response_stream, encode_responses([(wants[0].cid, blocks[wants[0].cid[-32:]])], [], []), 5.0
+                )
 
         visitor.host.set_stream_handler(cast(Any, PROTOCOL), answer)
         connection = await visitor.dial(a)
@@ -274,5 +274,5 @@ async def test_a_download_that_is_given_up_is_called_off() -> None:
                     await poll_until(lambda: len(withheld) == 3)
                     reading.cancel()
         await poll_until(lambda: len(withheld) == 6)
-        assert [each.kind for each in withheld] == ["block"] * 3 + ["cancel"] * 3
-        assert len({each.cid for each in withheld}) == 3
+        assert [want.kind for want in withheld] == ["block"] * 3 + ["cancel"] * 3
+        assert len({want.cid for want in withheld}) == 3

@@ -1,4 +1,4 @@
-"""The search for peers on real hosts: at the start, and again when connections run low."""
+"""Tests for bootstrapping with real hosts, at startup and when there are too few connections."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -19,28 +19,28 @@ from coterie_protocols.stimuli import PeerConnected
 
 pytestmark = pytest.mark.libp2p
 
-LOOK_S_MAX = 60.0
+SEARCH_S_MAX = 60.0
 
 
-def named(station: Libp2pNode) -> str:
-    """Its address, as an owner writes it into `bootstrap`."""
-    return f"{station.network.addresses()[0]}/p2p/{station.peer}"
+def format_bootstrap_address(node: Libp2pNode) -> str:
+    """Return the node's address in the format of the `bootstrap` setting."""
+    return f"{node.network.addresses()[0]}/p2p/{node.peer}"
 
 
-def state(station: Libp2pNode) -> BootstrapState:
-    """The state of the station's search."""
-    report = station.libp2p.report().bootstrap
+def get_state(node: Libp2pNode) -> BootstrapState:
+    """Return the node's bootstrap state."""
+    report = node.libp2p.report().bootstrap
     assert report is not None
     return report.state
 
 
-async def test_named_peers_are_dialled_at_once() -> None:
-    async with open_libp2p_node(1) as there:
-        settings = replace(SETTINGS, bootstrap=(named(there),))
-        async with open_libp2p_node(2, settings) as here:
-            await here.wait_until(lambda: PeerConnected(there.peer) in here.stimuli)
-            await poll_until(lambda: state(here) == "idle")
-            assert [(each.method, each.outcome) for each in here.libp2p.tries()] == [("custom", "connected")]
+async def test_configured_peers_are_dialed_at_startup() -> None:
+    async with open_libp2p_node(1) as remote:
+        settings = replace(SETTINGS, bootstrap=(format_bootstrap_address(remote),))
+        async with open_libp2p_node(2, settings) as local:
+            await local.wait_until(lambda: PeerConnected(remote.peer) in local.stimuli)
+            await poll_until(lambda: get_state(local) == "idle")
+            assert [(attempt.method, attempt.outcome) for attempt in local.libp2p.tries()] == [("custom", "connected")]
 
 
 @pytest.fixture
@@ -49,47 +49,47 @@ def logs() -> Iterator[list[EventDict]]:
         yield entries
 
 
-async def test_a_peer_that_is_away_is_a_state_and_not_an_end(logs: list[EventDict]) -> None:
-    async with open_libp2p_node(1) as there:
-        address = named(there)
-    async with open_libp2p_node(2, replace(SETTINGS, bootstrap=(address,))) as here:
-        with trio.fail_after(LOOK_S_MAX):
-            tries = await here.libp2p.look_for_peers()
-        assert {(each.peer, each.outcome, each.reason) for each in tries} == {
-            (there.peer, "failed", "Connection refused")
+async def test_offline_bootstrap_peer_is_reported_and_retried(logs: list[EventDict]) -> None:
+    async with open_libp2p_node(1) as remote:
+        address = format_bootstrap_address(remote)
+    async with open_libp2p_node(2, replace(SETTINGS, bootstrap=(address,))) as local:
+        with trio.fail_after(SEARCH_S_MAX):
+            attempts = await local.libp2p.look_for_peers()
+        assert {(attempt.peer, attempt.outcome, attempt.reason) for attempt in attempts} == {
+            (remote.peer, "failed", "Connection refused")
         }
-        report = here.libp2p.report().bootstrap
+        report = local.libp2p.report().bootstrap
         assert report is not None
-        assert (report.state, report.last) == ("waiting", "reached nobody, too few peers of `bootstrap`")
+        assert (report.state, report.last) == ("waiting", "no peers reached, too few peers listed in `bootstrap`")
         assert report.next_in_s is not None
-        with trio.fail_after(LOOK_S_MAX):
-            await here.libp2p.look_for_peers()
-        first, *later = [each["log_level"] for each in logs if each["event"] == "peer search finished"]
+        with trio.fail_after(SEARCH_S_MAX):
+            await local.libp2p.look_for_peers()
+        first, *later = [attempt["log_level"] for attempt in logs if attempt["event"] == "peer search finished"]
         assert first == "info"
-        assert set(later) == {"debug"}  # what lasts is told once
+        assert set(later) == {"debug"}  # A persistent failure is logged at info level only once.
 
 
-async def test_a_peer_alone_on_loopback_looks_for_nobody() -> None:
+async def test_loopback_only_node_does_not_search_for_peers() -> None:
     async with open_libp2p_node(1) as one, open_libp2p_node(2) as two:
         await connect(one, two)
         assert one.libp2p.tries() == ()
 
 
-def test_the_history_outlives_a_restart_and_damage(tmp_path: Path) -> None:
+def test_history_survives_a_restart_and_a_torn_write(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
-    kept = BootstrapHistory(file)
-    tried = BootstrapAttempt(5, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refusé", 0.5)
-    kept.add(tried)
-    kept.save()
-    assert BootstrapHistory(file).list_since() == (tried,)
+    history = BootstrapHistory(file)
+    attempt = BootstrapAttempt(5, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refusé", 0.5)
+    history.add(attempt)
+    history.save()
+    assert BootstrapHistory(file).list_since() == (attempt,)
     assert BootstrapHistory(file).list_since(6) == ()
     with file.open("ab") as torn:
         torn.write(b'{"at_ms": 5}\n\xff')
-    assert BootstrapHistory(file).list_since() == (tried,)
+    assert BootstrapHistory(file).list_since() == (attempt,)
 
 
-def test_what_is_new_alone_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Disks of small machines wear out."""
+def test_history_is_appended_instead_of_rewritten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Limits flash wear on small machines."""
     rewritten = 0
 
     def write(file: Path, data: bytes) -> None:
@@ -98,19 +98,21 @@ def test_what_is_new_alone_is_written(tmp_path: Path, monkeypatch: pytest.Monkey
         write_file_durably(file, data)
 
     monkeypatch.setattr(search, "write_file_durably", write)
-    kept = BootstrapHistory(tmp_path / "history.jsonl")
+    history = BootstrapHistory(tmp_path / "history.jsonl")
     for number in range(3 * ATTEMPTS_MAX):
-        kept.add(BootstrapAttempt(number, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refused", 0.5))
-        kept.save()
+        history.add(BootstrapAttempt(number, "custom", "12D3KooW", "/ip4/192.0.2.1/tcp/1", "failed", "refused", 0.5))
+        history.save()
     assert rewritten <= 4
     assert len((tmp_path / "history.jsonl").read_text().splitlines()) <= 2 * ATTEMPTS_MAX
-    assert BootstrapHistory(tmp_path / "history.jsonl").list_since() == kept.list_since()
+    assert BootstrapHistory(tmp_path / "history.jsonl").list_since() == history.list_since()
 
 
-async def test_a_peer_that_is_not_at_its_relay() -> None:
+async def test_reports_a_peer_that_is_not_connected_to_its_relay() -> None:
     async with open_libp2p_node(1) as relay, open_libp2p_node(3) as away:
-        settings = replace(SETTINGS, bootstrap=(f"{named(relay)}/p2p-circuit/p2p/{away.peer}",))
-        async with open_libp2p_node(2, settings) as here:
-            with trio.fail_after(LOOK_S_MAX):
-                tries = await here.libp2p.look_for_peers()
-            assert [each.reason for each in tries if each.peer == away.peer] == ["it is not connected to that relay"]
+        settings = replace(SETTINGS, bootstrap=(f"{format_bootstrap_address(relay)}/p2p-circuit/p2p/{away.peer}",))
+        async with open_libp2p_node(2, settings) as local:
+            with trio.fail_after(SEARCH_S_MAX):
+                attempts = await local.libp2p.look_for_peers()
+            assert [attempt.reason for attempt in attempts if attempt.peer == away.peer] == [
+                "the peer has no reservation on this relay"
+            ]

@@ -1,4 +1,4 @@
-"""Tests a round of looking for peers, on a clock that jumps, with methods and peers that a test makes up."""
+"""Tests for one peer search round, with a mock clock and fake methods and peers."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -18,109 +18,114 @@ SETTINGS: Final = SearchSettings(attempts_max=3, round_timeout_s=ROUND_S, lookup
 
 
 @dataclass(slots=True)
-class Way:
-    """A method that knows some peers, or fails, after a while."""
+class FakeMethod:
+    """A bootstrap method that returns fixed peers, or fails, after a delay."""
 
     name: str
     priority: MethodPriority
     peers: Sequence[str] = ()
-    look_s: float = 0.0
+    delay_s: float = 0.0
     error: str = ""
     satisfies: frozenset[Need] = frozenset({"members"})
 
     async def find_peers(self) -> Sequence[PeerInfo]:
-        """Finds the peers that it was made with, after its time."""
-        await trio.sleep(self.look_s)
+        await trio.sleep(self.delay_s)
         if self.error:
             raise DiscoveryError(self.error)
         return [PeerInfo(PeerId(peer), (f"/at/{peer}",)) for peer in self.peers]
 
 
 @dataclass(slots=True)
-class Town:
-    """Peers that answer after so many seconds, or never. `wanted` of them are enough."""
+class FakeConnector:
+    """Peers that respond after a fixed latency or never. The search needs `wanted` connections."""
 
-    answers_s: dict[str, float]
+    latencies_s: dict[str, float]
     wanted: int = 1
-    here: list[str] = field(default_factory=list[str])
-    dialled: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
-    at_once: int = 0
-    at_once_max: int = 0
+    connected: list[str] = field(default_factory=list[str])
+    dials: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
+    concurrent: int = 0
+    concurrent_max: int = 0
 
     def get_needs(self) -> frozenset[Need]:
-        """Members, until there are enough."""
-        return frozenset({"members"} if len(self.here) < self.wanted else ())
+        return frozenset({"members"} if len(self.connected) < self.wanted else ())
 
     def is_connected(self, peer: PeerId) -> bool:
-        """Did it answer?"""
-        return peer in self.here
+        return peer in self.connected
 
     async def dial(self, peer: PeerId, address: str, method: BootstrapMethod) -> bool:
-        """Takes as long as the peer does; five seconds are the dialler's own limit."""
-        self.dialled.append((trio.current_time(), method.name, address.removeprefix("/at/")))
-        self.at_once += 1
-        self.at_once_max = max(self.at_once_max, self.at_once)
-        answer_s = self.answers_s.get(peer)
-        await trio.sleep(5.0 if answer_s is None else answer_s)
-        self.at_once -= 1
-        if answer_s is not None:
-            self.here.append(peer)
-        return answer_s is not None
+        """Wait for the peer's latency, or for the dialer's five-second timeout."""
+        self.dials.append((trio.current_time(), method.name, address.removeprefix("/at/")))
+        self.concurrent += 1
+        self.concurrent_max = max(self.concurrent_max, self.concurrent)
+        latency_s = self.latencies_s.get(peer)
+        await trio.sleep(5.0 if latency_s is None else latency_s)
+        self.concurrent -= 1
+        if latency_s is not None:
+            self.connected.append(peer)
+        return latency_s is not None
 
 
-async def search(town: Town, *ways: Way) -> tuple[int, list[BootstrapAttempt]]:
-    """Runs one round."""
-    noted: list[BootstrapAttempt] = []
-    reached = await PeerSearch(SETTINGS, ways, town, noted.append, lambda: 1000).run()
-    return reached, noted
+async def search(connector: FakeConnector, *methods: FakeMethod) -> tuple[int, list[BootstrapAttempt]]:
+    """Run one search round."""
+    attempts: list[BootstrapAttempt] = []
+    reached = await PeerSearch(SETTINGS, methods, connector, attempts.append, lambda: 1000).run()
+    return reached, attempts
 
 
-async def test_the_surest_way_comes_first_and_others_are_spared(autojump_clock: trio.testing.MockClock) -> None:
-    town = Town({"a": 0.1, "b": 0.1})
+async def test_highest_priority_method_runs_first_and_others_are_skipped(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    connector = FakeConnector({"a": 0.1, "b": 0.1})
     reached, _ = await search(
-        town, Way("ipfs", MethodPriority.IPFS, ["b"]), Way("custom", MethodPriority.CUSTOM, ["a"])
+        connector, FakeMethod("ipfs", MethodPriority.IPFS, ["b"]), FakeMethod("custom", MethodPriority.CUSTOM, ["a"])
     )
     assert reached == 1
-    assert [(method, peer) for _, method, peer in town.dialled] == [("custom", "a")]
+    assert [(method, peer) for _, method, peer in connector.dials] == [("custom", "a")]
 
 
-async def test_who_does_not_answer_holds_up_the_next_way_only_so_long(autojump_clock: trio.testing.MockClock) -> None:
-    town = Town({"b": 0.1})
-    began = trio.current_time()
+async def test_unresponsive_peer_delays_the_next_method_by_the_stagger_interval(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    connector = FakeConnector({"b": 0.1})
+    started_at = trio.current_time()
     reached, _ = await search(
-        town, Way("custom", MethodPriority.CUSTOM, ["a"]), Way("mdns", MethodPriority.MDNS, ["b"])
+        connector, FakeMethod("custom", MethodPriority.CUSTOM, ["a"]), FakeMethod("mdns", MethodPriority.MDNS, ["b"])
     )
     assert reached == 1
-    assert [(at - began, peer) for at, _, peer in town.dialled] == [(0.0, "a"), (SETTINGS.stagger_s, "b")]
+    assert [(at - started_at, peer) for at, _, peer in connector.dials] == [(0.0, "a"), (SETTINGS.stagger_s, "b")]
 
 
-async def test_no_more_than_three_are_dialled_at_once(autojump_clock: trio.testing.MockClock) -> None:
-    town = Town({}, wanted=9)
+async def test_concurrent_dials_are_limited(autojump_clock: trio.testing.MockClock) -> None:
+    connector = FakeConnector({}, wanted=9)
     await search(
-        town, Way("custom", MethodPriority.CUSTOM, list("abcdefg")), Way("mdns", MethodPriority.MDNS, list("hij"))
+        connector,
+        FakeMethod("custom", MethodPriority.CUSTOM, list("abcdefg")),
+        FakeMethod("mdns", MethodPriority.MDNS, list("hij")),
     )
-    assert town.at_once_max == SETTINGS.attempts_max
-    assert sorted(peer for _, _, peer in town.dialled) == list("abcdefghij")
-    assert [peer for _, _, peer in sorted(town.dialled)][:3] == list("abc")
+    assert connector.concurrent_max == SETTINGS.attempts_max
+    assert sorted(peer for _, _, peer in connector.dials) == list("abcdefghij")
+    assert [peer for _, _, peer in sorted(connector.dials)][:3] == list("abc")
 
 
-async def test_a_round_has_an_end(autojump_clock: trio.testing.MockClock) -> None:
-    town, began = Town({"a": 0.1}, wanted=100), trio.current_time()
-    reached, _ = await search(town, Way("custom", MethodPriority.CUSTOM, ["a", *(f"x{n}" for n in range(90))]))
+async def test_round_times_out(autojump_clock: trio.testing.MockClock) -> None:
+    connector, started_at = FakeConnector({"a": 0.1}, wanted=100), trio.current_time()
+    reached, _ = await search(
+        connector, FakeMethod("custom", MethodPriority.CUSTOM, ["a", *(f"x{n}" for n in range(90))])
+    )
     assert reached == 1
-    assert trio.current_time() - began == pytest.approx(ROUND_S)
+    assert trio.current_time() - started_at == pytest.approx(ROUND_S)
 
 
-async def test_it_is_known_why_a_way_led_nowhere(autojump_clock: trio.testing.MockClock) -> None:
-    ways = (
-        Way("custom", MethodPriority.CUSTOM, error="no DNS server answers about example.org"),
-        Way("mdns", MethodPriority.MDNS, look_s=100.0),
-        Way("dht", MethodPriority.DHT),
+async def test_failure_reason_is_recorded_for_each_method(autojump_clock: trio.testing.MockClock) -> None:
+    methods = (
+        FakeMethod("custom", MethodPriority.CUSTOM, error="DNS lookup of example.org timed out"),
+        FakeMethod("mdns", MethodPriority.MDNS, delay_s=100.0),
+        FakeMethod("dht", MethodPriority.DHT),
     )
-    reached, noted = await search(Town({}), *ways)
+    reached, attempts = await search(FakeConnector({}), *methods)
     assert reached == 0
-    assert [(tried.method, tried.outcome, tried.reason) for tried in noted] == [
-        ("custom", "failed", "no DNS server answers about example.org"),
-        ("dht", "found nobody", "it knows nobody to try"),
+    assert [(attempt.method, attempt.outcome, attempt.reason) for attempt in attempts] == [
+        ("custom", "failed", "DNS lookup of example.org timed out"),
+        ("dht", "found nobody", "no candidate peers"),
         ("mdns", "timeout", "no result within 10 s"),
     ]

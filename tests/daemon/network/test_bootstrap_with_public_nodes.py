@@ -1,4 +1,4 @@
-"""Tests an hour beside public nodes that hang up, as they do with peers that are of no use to them."""
+"""Tests for bootstrapping against public nodes that prune idle connections, over one simulated hour."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -24,58 +24,58 @@ NODES: Final = tuple(f"/ip4/192.0.2.{number}/tcp/4001/p2p/{make_node_key(number)
 
 
 @dataclass
-class Internet:
-    """`NODES`, and a daemon's connections to them. Each node hangs up after `PRUNED_S`, unless it relays for us."""
+class FakeInternet:
+    """Fake connections to `NODES`. Each node disconnects after `PRUNED_S`."""
 
     nursery: trio.Nursery
     known_nodes: int = 0
     reachable: Any = "unknown"
     relay: PeerId | None = None
-    here: dict[PeerId, Any] = field(default_factory=dict[PeerId, Any])
+    sessions: dict[PeerId, Any] = field(default_factory=dict[PeerId, Any])
     dials: list[PeerId] = field(default_factory=list[PeerId])
     watchers: list[Callable[[DialAttempt], None]] = field(default_factory=list[Callable[[DialAttempt], None]])
 
     def get_session(self, peer: PeerId) -> Any:
-        return self.here.get(peer)
+        return self.sessions.get(peer)
 
     def peers(self) -> frozenset[PeerId]:
-        return frozenset(self.here)
+        return frozenset(self.sessions)
 
     async def dial(self, peer: PeerId, addresses: Sequence[object], method: str) -> bool:
-        began = trio.current_time()
+        started_at = trio.current_time()
         await trio.sleep(0.1)
         self.dials.append(peer)
-        self.here[peer] = SimpleNamespace(gone=trio.Event())
+        self.sessions[peer] = SimpleNamespace(closed=trio.Event())
         for watcher in self.watchers:
-            watcher(DialAttempt(peer, str(addresses[0]), method, "connected", "", began, 0.1))
+            watcher(DialAttempt(peer, str(addresses[0]), method, "connected", "", started_at, 0.1))
         self.nursery.start_soon(self._prune, peer)
         return True
 
     async def _prune(self, peer: PeerId) -> None:
         await trio.sleep(PRUNED_S)
-        self.hang_up(peer)
+        self.disconnect(peer)
 
-    def hang_up(self, peer: PeerId) -> None:
-        self.here.pop(peer).gone.set()
+    def disconnect(self, peer: PeerId) -> None:
+        self.sessions.pop(peer).closed.set()
 
 
-def bootstrapper(internet: Internet) -> tuple[Bootstrapper, Neighbors]:
-    """Makes the bootstrapper of a daemon that has no members to look for."""
-    neighbours, book, rng = Neighbors(), AddressBook(), Random(1)
+def make_bootstrapper(internet: FakeInternet) -> tuple[Bootstrapper, Neighbors]:
+    """Return the bootstrapper and neighbors of a daemon that has no members to find."""
+    neighbors, book, rng = Neighbors(), AddressBook(), Random(1)
 
-    async def meet(*_: object) -> bool:
+    async def connect_and_verify(*_: object) -> bool:
         return False
 
     node = SimpleNamespace(
-        own=make_node_key(99).peer_id,
+        peer_id=make_node_key(99).peer_id,
         settings=replace(SETTINGS, public=True),
         connections=internet,
         dialer=internet,
-        neighbours=neighbours,
+        neighbors=neighbors,
         addresses=SimpleNamespace(changed=trio.Event()),
         is_member=lambda _: False,
         members=tuple,
-        book=book,
+        address_book=book,
         reporters=Reporters(
             dht=lambda: DhtReport("client", internet.known_nodes, None, 0),
             nat=lambda: NatReport(internet.reachable, "unknown", 0, ()),
@@ -85,36 +85,36 @@ def bootstrapper(internet: Internet) -> tuple[Bootstrapper, Neighbors]:
         wall_ms=lambda: round(1000 * trio.current_time()),
     )
     methods = (KnownPeers(book, tuple, internet.peers), IpfsNodes(NODES, rng))
-    acquaintances = cast(Any, SimpleNamespace(meet=meet))
-    return Bootstrapper(cast(Any, node), acquaintances, methods, BootstrapSettings(), None), neighbours
+    handshake = cast(Any, SimpleNamespace(connect_and_verify=connect_and_verify))
+    return Bootstrapper(cast(Any, node), handshake, methods, BootstrapSettings(), None), neighbors
 
 
-async def dials_in_an_hour(**state: Any) -> int:
-    """Counts how often the nodes were dialled."""
+async def count_dials_per_hour(**state: Any) -> int:
+    """Return the number of dials to public nodes in one hour."""
     async with trio.open_nursery() as nursery:
-        internet = Internet(nursery, **state)
-        nursery.start_soon(bootstrapper(internet)[0].run)
+        internet = FakeInternet(nursery, **state)
+        nursery.start_soon(make_bootstrapper(internet)[0].run)
         await trio.sleep(HOUR_S)
         nursery.cancel_scope.cancel()
     return len(internet.dials)
 
 
-async def test_who_knows_the_dht_and_itself_needs_no_strangers(autojump_clock: MockClock) -> None:
-    assert await dials_in_an_hour(known_nodes=40, reachable="yes") == 0
+async def test_reachable_node_with_a_routing_table_dials_no_public_nodes(autojump_clock: MockClock) -> None:
+    assert await count_dials_per_hour(known_nodes=40, reachable="yes") == 0
 
 
-async def test_who_hung_up_is_left_alone_for_ten_minutes(autojump_clock: MockClock) -> None:
-    assert 0 < await dials_in_an_hour() <= len(NODES) * 6
+async def test_node_that_disconnected_is_not_redialed_for_ten_minutes(autojump_clock: MockClock) -> None:
+    assert 0 < await count_dials_per_hour() <= len(NODES) * 6
 
 
-async def test_a_relay_that_is_lost_is_dialled_again_at_once(autojump_clock: MockClock) -> None:
+async def test_lost_relay_is_redialed_immediately(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        internet = Internet(nursery, known_nodes=40, reachable="no")
-        looking, neighbours = bootstrapper(internet)
-        nursery.start_soon(looking.run)
+        internet = FakeInternet(nursery, known_nodes=40, reachable="no")
+        service, neighbors = make_bootstrapper(internet)
+        nursery.start_soon(service.run)
         await trio.sleep(PRUNED_S / 2)
         relay = internet.dials[0]
-        neighbours.relays.add(relay)
+        neighbors.relays.add(relay)
         internet.dials.clear()
         await trio.sleep(PRUNED_S)
         assert relay in internet.dials
@@ -122,14 +122,14 @@ async def test_a_relay_that_is_lost_is_dialled_again_at_once(autojump_clock: Moc
         nursery.cancel_scope.cancel()
 
 
-async def test_all_are_dialled_anew_after_a_move(autojump_clock: MockClock) -> None:
+async def test_nodes_are_redialed_after_a_network_change(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        internet = Internet(nursery)
-        looking, neighbours = bootstrapper(internet)
-        nursery.start_soon(looking.run)
+        internet = FakeInternet(nursery)
+        service, neighbors = make_bootstrapper(internet)
+        nursery.start_soon(service.run)
         await trio.sleep(300.0)
-        assert not internet.here
-        neighbours.reset()
+        assert not internet.sessions
+        neighbors.reset()
         await trio.sleep(100.0)
-        assert internet.here
+        assert internet.sessions
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Members find each other through nodes of a DHT that know nothing of them. All on loopback: a local DHT."""
+"""Tests for member discovery through third-party nodes of a local DHT on loopback."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -32,174 +32,183 @@ if TYPE_CHECKING:
     from libp2p.host.basic_host import BasicHost
 
 pytestmark = pytest.mark.libp2p
-NOBODY = f"/ip4/127.0.0.1/tcp/9/p2p/{make_node_key(99).peer_id}"
+UNREACHABLE_NODE = f"/ip4/127.0.0.1/tcp/9/p2p/{make_node_key(99).peer_id}"
 
 LOOPBACK = (Multiaddr("/ip4/127.0.0.1/tcp/0"),)
 
 
-def address_of(node: HostilePeer) -> str:
-    """The address as the settings name it."""
+def format_address(node: HostilePeer) -> str:
+    """Return the node's address in the format of the `ipfs_nodes` setting."""
     return f"{node.host.get_transport_addrs()[0]}/p2p/{node.peer}"
 
 
 @pytest.fixture
-def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Lets rounds follow each other at once."""
-    for name in ("FIRST_PAUSE_S", "LONGEST_PAUSE_S", "ROUND_INTERVAL_S", "CHECK_INTERVAL_S"):
+def fast_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shorten the intervals between discovery rounds."""
+    for name in ("RETRY_BASE_S", "RETRY_CAP_S", "ROUND_INTERVAL_S", "CHECK_INTERVAL_S"):
         monkeypatch.setattr(dht, name, 0.05)
 
 
-def knowing(node: str = NOBODY) -> NetworkSettings:
-    """Settings of a station that knows this node of the DHT, and no members."""
+def make_settings(node: str = UNREACHABLE_NODE) -> NetworkSettings:
+    """Return settings that list one DHT node and no members."""
     return replace(SETTINGS, public=True, ipfs_nodes=(node,))
 
 
-def has_provided(station: Libp2pNode) -> bool:
-    """Has it left word of itself?"""
-    report = station.libp2p.report().dht
+def has_provided(member: Libp2pNode) -> bool:
+    """Return whether the member has published a provider record."""
+    report = member.libp2p.report().dht
     return report is not None and report.provided_age_s is not None
 
 
-async def test_members_that_know_one_node_find_each_other() -> None:
+async def test_members_discover_each_other_through_a_shared_node() -> None:
     async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
-        settings = knowing(address_of(node))
-        async with open_libp2p_node(2, settings) as here:
-            here.non_members.add(node.peer)
-            await poll_until(lambda: has_provided(here))
-            async with open_libp2p_node(3, settings) as there:
-                there.non_members.add(node.peer)
-                await wait_until_connected(there, here)
-                await here.wait_until(lambda: here.get_stimuli(HandshakeCompleted) == [HandshakeCompleted(there.peer)])
-                assert HandshakeCompleted(node.peer) not in [*here.stimuli, *there.stimuli]
+        settings = make_settings(format_address(node))
+        async with open_libp2p_node(2, settings) as local:
+            local.non_members.add(node.peer)
+            await poll_until(lambda: has_provided(local))
+            async with open_libp2p_node(3, settings) as remote:
+                remote.non_members.add(node.peer)
+                await wait_until_connected(remote, local)
+                await local.wait_until(
+                    lambda: local.get_stimuli(HandshakeCompleted) == [HandshakeCompleted(remote.peer)]
+                )
+                assert HandshakeCompleted(node.peer) not in [*local.stimuli, *remote.stimuli]
 
 
-async def test_a_member_that_slept_finds_one_that_waits_for_it(hurry: None) -> None:
-    """They know each other's keys, and neither an address nor an alias in common."""
+async def test_long_offline_member_finds_a_member_that_awaits_it(fast_rounds: None) -> None:
+    """The two know each other's keys but share no address or alias."""
     async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
-        settings = replace(knowing(address_of(node)), aliases=Aliases(("new",), ("new",)))
+        settings = replace(make_settings(format_address(node)), aliases=Aliases(("new",), ("new",)))
         sleeper, awake = make_node_key(3).peer_id, make_node_key(2).peer_id
-        async with open_libp2p_node(2, settings, awaited=lambda: (sleeper,)) as here:
-            here.non_members.add(node.peer)
-            await poll_until(lambda: has_provided(here))
+        async with open_libp2p_node(2, settings, awaited=lambda: (sleeper,)) as local:
+            local.non_members.add(node.peer)
+            await poll_until(lambda: has_provided(local))
             settings = replace(settings, aliases=None)
-            async with open_libp2p_node(3, settings, members=lambda: (sleeper, awake)) as there:
-                there.non_members.add(node.peer)
-                await wait_until_connected(there, here)
+            async with open_libp2p_node(3, settings, members=lambda: (sleeper, awake)) as remote:
+                remote.non_members.add(node.peer)
+                await wait_until_connected(remote, local)
 
 
-async def test_a_member_of_an_older_release_is_found_where_it_looks_for_others(hurry: None) -> None:
+async def test_older_release_is_found_under_its_own_rendezvous_key(fast_rounds: None) -> None:
     async with open_hostile_peer(1, listen=LOOPBACK) as node:
         DhtNode(node.host, LOCAL_PROTOCOL)
-        settings = knowing(address_of(node))
+        settings = make_settings(format_address(node))
         async with open_libp2p_node(3, settings) as older:
             older.non_members.add(node.peer)
             await poll_until(lambda: has_provided(older))
             settings = replace(settings, aliases=Aliases(("new",), ("new",)))
-            async with open_libp2p_node(2, settings, awaited=lambda: (older.peer,)) as here:
-                here.non_members.add(node.peer)
-                await wait_until_connected(here, older)
+            async with open_libp2p_node(2, settings, awaited=lambda: (older.peer,)) as local:
+                local.non_members.add(node.peer)
+                await wait_until_connected(local, older)
 
 
-class Liar(DhtNode):
-    """Answers every question with the same peers."""
+class FixedReplyNode(DhtNode):
+    """A DHT node that returns the same peers for every query."""
 
-    def __init__(self, host: "BasicHost", told: Sequence[PeerInfo], protocol: str) -> None:
+    def __init__(self, host: "BasicHost", peers: Sequence[PeerInfo], protocol: str) -> None:
         super().__init__(host, protocol)
-        self.told = tuple(told)
+        self.fixed_peers = tuple(peers)
 
-    def reply(self, asked: KadMessage) -> KadMessage:
-        """Names the peers that it was told."""
-        return KadMessage(asked.kind, asked.key, self.told, self.told)
+    def reply(self, request: KadMessage) -> KadMessage:
+        return KadMessage(request.kind, request.key, self.fixed_peers, self.fixed_peers)
 
 
-async def test_strangers_cannot_make_us_knock_at_doors_of_our_own_network(hurry: None) -> None:
-    """The node is connected, and at no local address that the owner named: so this DHT is the public one."""
+async def test_local_addresses_from_the_public_dht_are_not_dialed(fast_rounds: None) -> None:
+    """No local DHT node is configured, so the connected node counts as part of the public DHT."""
     settings = replace(SETTINGS, public=True)
-    async with open_libp2p_node(1, settings) as station, open_libp2p_node(2) as door, open_hostile_peer(3) as node:
-        station.non_members |= {node.peer, door.peer}
-        liar = Liar(node.host, [PeerInfo(door.peer, door.libp2p.addresses())], PROTOCOL)
-        await node.dial(station)
-        await poll_until(lambda: node.peer in station.network.connected())
-        await poll_until(lambda: len(liar.requests) >= 3)
-        assert station.libp2p.counters().dials == 0
-        assert door.stimuli == []
+    async with open_libp2p_node(1, settings) as member, open_libp2p_node(2) as local_peer, open_hostile_peer(3) as node:
+        member.non_members |= {node.peer, local_peer.peer}
+        dht_node = FixedReplyNode(node.host, [PeerInfo(local_peer.peer, local_peer.libp2p.addresses())], PROTOCOL)
+        await node.dial(member)
+        await poll_until(lambda: node.peer in member.network.connected())
+        await poll_until(lambda: len(dht_node.requests) >= 3)
+        assert member.libp2p.counters().dials == 0
+        assert local_peer.stimuli == []
 
 
-async def test_word_of_members_that_are_gone_or_never_were_does_no_harm(hurry: None) -> None:
+async def test_stale_or_false_provider_records_are_harmless(fast_rounds: None) -> None:
     async with open_hostile_peer(3) as node, open_libp2p_node(4, replace(SETTINGS, coterie=Cid("another"))) as other:
-        gone = [PeerInfo(make_node_key(number).peer_id, ("/ip4/127.0.0.1/tcp/9",)) for number in range(20, 30)]
-        Liar(node.host, [*gone, PeerInfo(other.peer, other.libp2p.addresses())], LOCAL_PROTOCOL)
-        async with open_libp2p_node(1, knowing()) as station:
-            station.non_members |= {node.peer, other.peer}
-            other.non_members.add(station.peer)
-            await node.dial(station)
-            await poll_until(lambda: other.peer in station.network.connected())
-            await poll_until(lambda: station.libp2p.counters().dial_failures >= 10)
-            assert not station.get_stimuli(HandshakeCompleted)
+        stale_providers = [
+            PeerInfo(make_node_key(number).peer_id, ("/ip4/127.0.0.1/tcp/9",)) for number in range(20, 30)
+        ]
+        FixedReplyNode(node.host, [*stale_providers, PeerInfo(other.peer, other.libp2p.addresses())], LOCAL_PROTOCOL)
+        async with open_libp2p_node(1, make_settings()) as member:
+            member.non_members |= {node.peer, other.peer}
+            other.non_members.add(member.peer)
+            await node.dial(member)
+            await poll_until(lambda: other.peer in member.network.connected())
+            await poll_until(lambda: member.libp2p.counters().dial_failures >= 10)
+            assert not member.get_stimuli(HandshakeCompleted)
             assert not other.get_stimuli(HandshakeCompleted)
 
 
-class Forgetful(Liar):
-    """Knows who provides, and where a peer is only if asked for that very peer: so are old nodes, and old records."""
+class AddresslessProviderNode(FixedReplyNode):
+    """A node that returns providers without addresses, as old nodes and old records do."""
 
-    def reply(self, asked: KadMessage) -> KadMessage:
-        """Never both."""
-        if asked.kind is KadKind.GET_PROVIDERS:
-            return KadMessage(asked.kind, asked.key, providers=tuple(PeerInfo(each.peer, ()) for each in self.told))
-        wanted = tuple(each for each in self.told if base58.b58decode(each.peer) == asked.key)
-        return KadMessage(asked.kind, asked.key, wanted)
-
-
-async def test_members_without_an_address_are_asked_for_by_their_id(hurry: None) -> None:
-    async with open_hostile_peer(3) as node, open_libp2p_node(1, knowing()) as here, open_libp2p_node(2) as there:
-        here.non_members.add(node.peer)
-        Forgetful(node.host, [PeerInfo(there.peer, there.libp2p.addresses())], LOCAL_PROTOCOL)
-        await node.dial(here)
-        await wait_until_connected(here, there)
+    def reply(self, request: KadMessage) -> KadMessage:
+        """Return provider IDs for GET_PROVIDERS, and addresses only for a lookup of that exact peer."""
+        if request.kind is KadKind.GET_PROVIDERS:
+            return KadMessage(
+                request.kind, request.key, providers=tuple(PeerInfo(info.peer, ()) for info in self.fixed_peers)
+            )
+        matches = tuple(info for info in self.fixed_peers if base58.b58decode(info.peer) == request.key)
+        return KadMessage(request.kind, request.key, matches)
 
 
-async def test_around_midnight_members_meet_under_two_keys(hurry: None, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_provider_without_addresses_is_looked_up_by_peer_id(fast_rounds: None) -> None:
+    async with (
+        open_hostile_peer(3) as node,
+        open_libp2p_node(1, make_settings()) as local,
+        open_libp2p_node(2) as remote,
+    ):
+        local.non_members.add(node.peer)
+        AddresslessProviderNode(node.host, [PeerInfo(remote.peer, remote.libp2p.addresses())], LOCAL_PROTOCOL)
+        await node.dial(local)
+        await wait_until_connected(local, remote)
+
+
+async def test_both_rendezvous_keys_are_used_around_an_epoch_boundary(
+    fast_rounds: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(composition, "unix_ms", lambda: 20_000 * EPOCH_MS - OVERLAP_MS // 2)
     keys = {encode_link(derive_rendezvous_key(SETTINGS.coterie, epoch))[2:] for epoch in (19_999, 20_000)}
-    async with open_hostile_peer(3) as node, open_libp2p_node(1, knowing()) as station:
-        station.non_members.add(node.peer)
-        liar = Liar(node.host, (), LOCAL_PROTOCOL)
-        await node.dial(station)
-        await poll_until(lambda: liar.keys(KadKind.GET_PROVIDERS) == liar.keys(KadKind.ADD_PROVIDER) == keys)
+    async with open_hostile_peer(3) as node, open_libp2p_node(1, make_settings()) as member:
+        member.non_members.add(node.peer)
+        dht_node = FixedReplyNode(node.host, (), LOCAL_PROTOCOL)
+        await node.dial(member)
+        await poll_until(lambda: dht_node.keys(KadKind.GET_PROVIDERS) == dht_node.keys(KadKind.ADD_PROVIDER) == keys)
 
 
-class OldNode(Liar):
-    """Tells first where the other node is, and of whom it has heard, without an address."""
+class OldNode(FixedReplyNode):
+    """A node that returns the other node's address and a provider without addresses."""
 
-    def reply(self, asked: KadMessage) -> KadMessage:
-        """Always both."""
-        other, provider = self.told
-        return KadMessage(asked.kind, asked.key, (other,), (PeerInfo(provider.peer, ()),))
-
-
-class NewNode(Liar):
-    """Keeps addresses with the word of a provider, and has no other."""
-
-    def reply(self, asked: KadMessage) -> KadMessage:
-        """Names the providers that it was told."""
-        return KadMessage(asked.kind, asked.key, (), self.told)
+    def reply(self, request: KadMessage) -> KadMessage:
+        other, provider = self.fixed_peers
+        return KadMessage(request.kind, request.key, (other,), (PeerInfo(provider.peer, ()),))
 
 
-async def test_a_provider_is_dialled_where_the_second_node_says_that_it_is() -> None:
+class NewNode(FixedReplyNode):
+    """A node that stores provider records with addresses and knows no closer peers."""
+
+    def reply(self, request: KadMessage) -> KadMessage:
+        return KadMessage(request.kind, request.key, (), self.fixed_peers)
+
+
+async def test_provider_is_dialed_at_the_address_from_the_second_node() -> None:
     async with open_hostile_peer(3, listen=LOOPBACK) as old, open_hostile_peer(4, listen=LOOPBACK) as new:
-        async with open_libp2p_node(2) as there:
-            provider = PeerInfo(there.peer, there.libp2p.addresses())
+        async with open_libp2p_node(2) as remote:
+            provider = PeerInfo(remote.peer, remote.libp2p.addresses())
             NewNode(new.host, [provider], LOCAL_PROTOCOL)
             OldNode(old.host, [PeerInfo(new.peer, (str(new.host.get_transport_addrs()[0]),)), provider], LOCAL_PROTOCOL)
-            async with open_libp2p_node(1, knowing(address_of(old))) as here:
-                here.non_members |= {old.peer, new.peer}
-                await wait_until_connected(here, there)
+            async with open_libp2p_node(1, make_settings(format_address(old))) as local:
+                local.non_members |= {old.peer, new.peer}
+                await wait_until_connected(local, remote)
 
 
-class Countable(DhtDiscovery):
-    """Counts its rounds, in which it finds nobody."""
+class CountingDiscovery(DhtDiscovery):
+    """A discovery that counts its rounds and finds no peers."""
 
     rounds = 0
 
@@ -209,33 +218,33 @@ class Countable(DhtDiscovery):
         return True
 
 
-async def test_who_is_away_for_a_day_is_not_looked_for_without_end(autojump_clock: MockClock) -> None:
-    """It looks for us when it is back."""
-    neighbours = Neighbors()
+async def test_search_for_an_offline_member_backs_off(autojump_clock: MockClock) -> None:
+    """The member searches for this node when it comes back online."""
+    neighbors = Neighbors()
     node = SimpleNamespace(
-        own=make_node_key(1).peer_id,
+        peer_id=make_node_key(1).peer_id,
         settings=replace(SETTINGS, public=True),
-        aliases=SimpleNamespace(now=Aliases((), ())),
-        addresses=SimpleNamespace(texts=tuple),
-        neighbours=neighbours,
+        aliases=SimpleNamespace(current=Aliases((), ())),
+        addresses=SimpleNamespace(get_multiaddrs=tuple),
+        neighbors=neighbors,
         reporters=Reporters(),
         rng=Random(1),
     )
-    asked = Countable(cast(Any, node), cast(Any, None))
+    discovery = CountingDiscovery(cast(Any, node), cast(Any, None))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(asked.run)
+        nursery.start_soon(discovery.run)
         for _ in range(10):
             await trio.sleep(30.0)
-            await asked.find_peers()
-        assert asked.rounds >= 4, "at first it may be at any moment"
-        asked.rounds = 0
+            await discovery.find_peers()
+        assert discovery.rounds >= 4, "rounds must be frequent at first"
+        discovery.rounds = 0
         for _ in range(24 * 8):
             await trio.sleep(450.0)
-            await asked.find_peers()
-        assert 24 <= asked.rounds <= 3 * 24
-        asked.rounds = 0
+            await discovery.find_peers()
+        assert 24 <= discovery.rounds <= 3 * 24
+        discovery.rounds = 0
         for _ in range(2):
-            neighbours.reset()
-            await asked.find_peers()
-        assert asked.rounds == 2, "the owner asks, or we are elsewhere"
+            neighbors.reset()
+            await discovery.find_peers()
+        assert discovery.rounds == 2, "a manual search or a network change must start a round"
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Two members sync while a stranger floods one of them with all it has; `bench_flood` tells what it costs them."""
+"""Tests that two members sync while a non-member floods one of them. `bench_flood` measures the cost."""
 
 import sys
 from dataclasses import replace
@@ -18,8 +18,9 @@ pytestmark = pytest.mark.libp2p
 FLOODER = Path(__file__).resolve().parent.parent.parent / "support" / "flooder.py"
 
 
-async def test_a_flood_stops_nobody_and_leaves_nothing_behind() -> None:
-    settings = replace(SETTINGS, untrusted_s_max=5.0)  # until then what a stranger sent before it left is read, slowly
+async def test_flood_neither_blocks_sync_nor_leaks_connections() -> None:
+    # Data from a disconnected non-member is drained until this timeout.
+    settings = replace(SETTINGS, untrusted_s_max=5.0)
     async with open_honest_pair(settings) as pair, trio.open_nursery() as nursery:
         victim = pair.left
         command = [sys.executable, str(FLOODER), victim.network.addresses()[0], victim.peer]

@@ -1,4 +1,4 @@
-"""A stream on which data flows is not given up, however slowly it does; one that stands still is."""
+"""Tests that stream timeouts apply to stalled transfers but not to slow ones."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -12,76 +12,76 @@ from trio.testing import MockClock
 
 from coterie.network.messaging.framing import FrameReader, StreamBroken, encode_frame, write
 
-PATIENCE_S = 10.0
-PIECE_BYTES = 64 * 1024
+TIMEOUT_S = 10.0
+CHUNK_BYTES = 64 * 1024
 
 
 @dataclass
-class SlowLine:
-    """Takes or gives 64 KiB in `piece_s`. The other side opens its window again `window_s` after it was full."""
+class SlowStream:
+    """A stream that transfers 64 KiB per `chunk_s`. Its send window reopens `window_s` after it fills."""
 
-    piece_s: float
+    chunk_s: float
     window_s: float = 0.0
-    pieces: Sequence[bytes] = ()
-    taken: bytearray = field(default_factory=bytearray)
+    chunks: Sequence[bytes] = ()
+    sent: bytearray = field(default_factory=bytearray)
     muxed_stream: SimpleNamespace = field(
-        default_factory=lambda: SimpleNamespace(send_window=4 * PIECE_BYTES, closed=False)
+        default_factory=lambda: SimpleNamespace(send_window=4 * CHUNK_BYTES, closed=False)
     )
 
     async def write(self, data: bytes) -> None:
-        assert len(data) <= self.muxed_stream.send_window, "the library would wait for five seconds and no more"
+        assert len(data) <= self.muxed_stream.send_window, "py-libp2p waits at most five seconds for the window"
         self.muxed_stream.send_window -= len(data)
-        await trio.sleep(self.piece_s * len(data) / PIECE_BYTES)
-        self.taken += data
+        await trio.sleep(self.chunk_s * len(data) / CHUNK_BYTES)
+        self.sent += data
 
     async def read(self, _: int) -> bytes:
-        await trio.sleep(self.piece_s)
-        piece, *self.pieces = self.pieces or [b""]
-        return piece
+        await trio.sleep(self.chunk_s)
+        chunk, *self.chunks = self.chunks or [b""]
+        return chunk
 
     async def open_windows(self) -> None:
         while True:
             await trio.sleep(self.window_s)
             if not self.muxed_stream.send_window:
                 await trio.sleep(self.window_s)
-                self.muxed_stream.send_window = 4 * PIECE_BYTES
+                self.muxed_stream.send_window = 4 * CHUNK_BYTES
 
 
-async def written(line: SlowLine, size: int) -> bool:
-    """Did all of it go out?"""
+async def try_write(line: SlowStream, size: int) -> bool:
+    """Write `size` bytes and return whether all of them were sent."""
     async with trio.open_nursery() as nursery:
         if line.window_s:
             nursery.start_soon(line.open_windows)
         try:
-            await write(cast(Any, line), bytes(size), PATIENCE_S)
+            await write(cast(Any, line), bytes(size), TIMEOUT_S)
         except StreamBroken:
             return False
         finally:
             nursery.cancel_scope.cancel()
-    return len(line.taken) == size
+    return len(line.sent) == size
 
 
 @pytest.mark.parametrize(
     ("line", "arrives"),
     [
-        (SlowLine(8.0, window_s=1.0), True),
-        (SlowLine(0.1, window_s=4.0), True),
-        (SlowLine(inf), False),
-        (SlowLine(0.1), False),
+        (SlowStream(8.0, window_s=1.0), True),
+        (SlowStream(0.1, window_s=4.0), True),
+        (SlowStream(inf), False),
+        (SlowStream(0.1), False),
     ],
     ids=["slow", "slow to read", "dead", "not read"],
 )
-async def test_a_write_ends_when_nothing_moves(line: SlowLine, arrives: bool, autojump_clock: MockClock) -> None:
-    began = trio.current_time()
-    assert await written(line, 12 * PIECE_BYTES) == arrives
-    assert arrives or trio.current_time() - began < 2 * PATIENCE_S
+async def test_write_times_out_only_when_stalled(line: SlowStream, arrives: bool, autojump_clock: MockClock) -> None:
+    started_at = trio.current_time()
+    assert await try_write(line, 12 * CHUNK_BYTES) == arrives
+    assert arrives or trio.current_time() - started_at < 2 * TIMEOUT_S
 
 
 @pytest.mark.parametrize(("piece_s", "arrives"), [(8.0, True), (12.0, False)])
-async def test_a_frame_may_take_its_time(piece_s: float, arrives: bool, autojump_clock: MockClock) -> None:
+async def test_frame_read_times_out_only_when_stalled(piece_s: float, arrives: bool, autojump_clock: MockClock) -> None:
     frame = encode_frame(bytes(100))
-    line = SlowLine(piece_s, pieces=[frame[at : at + 10] for at in range(0, len(frame), 10)])
-    reader = FrameReader(cast(Any, line), 1000, PATIENCE_S)
+    line = SlowStream(piece_s, chunks=[frame[offset : offset + 10] for offset in range(0, len(frame), 10)])
+    reader = FrameReader(cast(Any, line), 1000, TIMEOUT_S)
     if arrives:
         assert await reader.read_frame() == bytes(100)
         assert await reader.read_frame() is None

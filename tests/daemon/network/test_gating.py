@@ -1,4 +1,4 @@
-"""A stranger, a neighbour and a member each speak other protocols with us: asked of a real host, one by one."""
+"""Tests for the protocols that a real host offers at each trust level."""
 
 from dataclasses import replace
 from typing import Any, cast
@@ -17,86 +17,86 @@ from coterie.network.settings import ANYONE
 pytestmark = pytest.mark.libp2p
 
 
-def host_of(station: Libp2pNode) -> Any:
-    """The library's host under a station."""
-    return cast(Any, station.libp2p.components).host
+def get_host(node: Libp2pNode) -> Any:
+    """Return the node's py-libp2p host."""
+    return cast(Any, node.libp2p.components).host
 
 
-async def open_to(visitor: HostilePeer, station: Libp2pNode) -> set[str]:
-    """The protocols of the station that agree to speak with the visitor."""
-    connection, found = await visitor.dial(station), set[str]()
-    for protocol in (*host_of(station).multiselect.handlers, "/nobody/knows/1"):
+async def list_accepted_protocols(visitor: HostilePeer, node: Libp2pNode) -> set[str]:
+    """Return the protocols that the node accepts from `visitor`."""
+    connection, accepted = await visitor.dial(node), set[str]()
+    for protocol in (*get_host(node).multiselect.handlers, "/nobody/knows/1"):
         try:
             stream = await open_stream(connection, protocol, DEADLINE_S)
         except StreamBroken:
             continue
         await reset_stream(stream)
-        found.add(protocol)
-    return found
+        accepted.add(protocol)
+    return accepted
 
 
-async def identified(visitor: HostilePeer, station: Libp2pNode) -> Identify:
-    """Asks the station by `identify` who it is."""
-    stream = await open_stream(await visitor.dial(station), "/ipfs/id/1.0.0", DEADLINE_S)
+async def request_identify(visitor: HostilePeer, node: Libp2pNode) -> Identify:
+    """Return the node's response to the identify protocol."""
+    stream = await open_stream(await visitor.dial(node), "/ipfs/id/1.0.0", DEADLINE_S)
     return await read_message(stream, Identify, DEADLINE_S)
 
 
-async def test_a_stranger_gets_what_the_table_says_and_nothing_else() -> None:
-    async with open_libp2p_node(1) as station, open_hostile_peer(2) as stranger:
-        station.non_members.add(stranger.peer)
-        spoken = set(host_of(station).multiselect.handlers)
-        assert "/coterie/fetch/1" in spoken
+async def test_non_member_may_use_only_untrusted_protocols() -> None:
+    async with open_libp2p_node(1) as node, open_hostile_peer(2) as non_member:
+        node.non_members.add(non_member.peer)
+        registered = set(get_host(node).multiselect.handlers)
+        assert "/coterie/fetch/1" in registered
         with trio.fail_after(DEADLINE_S):
-            assert await open_to(stranger, station) == {
-                each for each in spoken if REQUIRED_TRUST[each] is Trust.UNTRUSTED
+            assert await list_accepted_protocols(non_member, node) == {
+                protocol for protocol in registered if REQUIRED_TRUST[protocol] is Trust.UNTRUSTED
             }
 
 
-async def test_a_member_may_speak_everything() -> None:
-    async with open_libp2p_node(1) as station, open_hostile_peer(2) as member:
+async def test_member_may_use_every_protocol() -> None:
+    async with open_libp2p_node(1) as node, open_hostile_peer(2) as member:
         with trio.fail_after(DEADLINE_S):
-            assert await open_to(member, station) == set(host_of(station).multiselect.handlers)
+            assert await list_accepted_protocols(member, node) == set(get_host(node).multiselect.handlers)
 
 
-async def test_nothing_can_be_registered_that_the_table_does_not_have() -> None:
-    async with open_libp2p_node(1) as station:
+async def test_unlisted_protocol_cannot_be_registered() -> None:
+    async with open_libp2p_node(1) as node:
         with pytest.raises(KeyError, match="/coterie/back-door/1"):
-            host_of(station).set_stream_handler("/coterie/back-door/1", None)
+            get_host(node).set_stream_handler("/coterie/back-door/1", None)
 
 
-async def test_identify_tells_strangers_nothing_of_the_coterie() -> None:
-    async with open_libp2p_node(1) as station, open_hostile_peer(2) as visitor:
-        to_member = await identified(visitor, station)
-        station.non_members.add(visitor.peer)
-        to_stranger = await identified(visitor, station)
+async def test_identify_hides_coterie_protocols_from_non_members() -> None:
+    async with open_libp2p_node(1) as node, open_hostile_peer(2) as visitor:
+        to_member = await request_identify(visitor, node)
+        node.non_members.add(visitor.peer)
+        to_non_member = await request_identify(visitor, node)
     assert "/coterie/frames/1" in to_member.protocols
-    assert not [protocol for protocol in to_stranger.protocols if "coterie" in protocol or "meshsub" in protocol]
-    assert {"/ipfs/id/1.0.0", "/ipfs/ping/1.0.0"} <= set(to_stranger.protocols)
-    assert not to_stranger.HasField("signedPeerRecord")
+    assert not [protocol for protocol in to_non_member.protocols if "coterie" in protocol or "meshsub" in protocol]
+    assert {"/ipfs/id/1.0.0", "/ipfs/ping/1.0.0"} <= set(to_non_member.protocols)
+    assert not to_non_member.HasField("signedPeerRecord")
 
 
 HOP, BITSWAP = "/libp2p/circuit/relay/0.2.0/hop", "/ipfs/bitswap/1.2.0"
 
 
-async def test_identify_offers_what_we_would_do() -> None:
-    """Else every node of the network would ask us to relay for it, and tell us what it wants."""
-    async with open_hostile_peer(2) as stranger, open_hostile_peer(3) as reader:
-        kind = replace(SETTINGS, relay_for="anyone", blob_readers=frozenset({ANYONE}))
-        chosen = replace(SETTINGS, blob_readers=frozenset({reader.peer}))
-        for settings, to_stranger, to_reader in (
+async def test_identify_lists_only_protocols_that_the_requester_may_use() -> None:
+    """Otherwise every public node would send relay requests and wantlists."""
+    async with open_hostile_peer(2) as non_member, open_hostile_peer(3) as reader:
+        permissive = replace(SETTINGS, relay_for="anyone", blob_readers=frozenset({ANYONE}))
+        one_reader = replace(SETTINGS, blob_readers=frozenset({reader.peer}))
+        for settings, to_non_member, to_reader in (
             (SETTINGS, set[str](), set[str]()),
-            (chosen, set[str](), {BITSWAP}),
-            (kind, {HOP, BITSWAP}, {HOP, BITSWAP}),
+            (one_reader, set[str](), {BITSWAP}),
+            (permissive, {HOP, BITSWAP}, {HOP, BITSWAP}),
         ):
-            async with open_libp2p_node(1, settings) as station:
-                assert {HOP, BITSWAP} <= set((await identified(stranger, station)).protocols), "a member"
-                station.non_members |= {stranger.peer, reader.peer}
-                assert {HOP, BITSWAP} & set((await identified(stranger, station)).protocols) == to_stranger
-                assert {HOP, BITSWAP} & set((await identified(reader, station)).protocols) == to_reader
+            async with open_libp2p_node(1, settings) as node:
+                assert {HOP, BITSWAP} <= set((await request_identify(non_member, node)).protocols), "a member"
+                node.non_members |= {non_member.peer, reader.peer}
+                assert {HOP, BITSWAP} & set((await request_identify(non_member, node)).protocols) == to_non_member
+                assert {HOP, BITSWAP} & set((await request_identify(reader, node)).protocols) == to_reader
 
 
-def test_each_line_of_the_table_opens_to_those_above_as_well() -> None:
-    for protocol, least in REQUIRED_TRUST.items():
+def test_higher_trust_levels_include_lower_ones() -> None:
+    for protocol, required in REQUIRED_TRUST.items():
         require_listed(protocol)
-        assert [is_allowed(protocol, trust) for trust in Trust] == [trust >= least for trust in Trust]
+        assert [is_allowed(protocol, trust) for trust in Trust] == [trust >= required for trust in Trust]
     assert not is_allowed("/nobody/knows/1", Trust.MEMBER)

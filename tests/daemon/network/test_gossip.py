@@ -1,4 +1,4 @@
-"""Signs of life reach everybody: once where all are connected to all, and over others where they are not."""
+"""Tests that heartbeats reach every member and are forwarded only when the mesh is incomplete."""
 
 from typing import Any
 
@@ -15,69 +15,71 @@ from coterie_protocols.sync.messages import Announcement, hash_connected_members
 pytestmark = pytest.mark.libp2p
 
 
-def sign_of_life(*company: Libp2pNode) -> bytes:
-    """Makes the announcement of a daemon that is connected to the rest of the company."""
-    told = hash_connected_members(station.peer for station in company) if company else b""
-    return encode_message(Announcement(1, 1, "one", (), 1, False, (), (), (), bytes(32), (), connected_hash=told))
+def make_heartbeat(*members: Libp2pNode) -> bytes:
+    """Return the announcement of a daemon whose connected members are `members`."""
+    connected_hash = hash_connected_members(node.peer for node in members) if members else b""
+    return encode_message(
+        Announcement(1, 1, "one", (), 1, False, (), (), (), bytes(32), (), connected_hash=connected_hash)
+    )
 
 
-async def meshed(*stations: Libp2pNode) -> None:
-    """Waits until all that are connected pass messages on to each other."""
-    for station in stations:
-        gossip: Any = station.libp2p.components.gossip
+async def wait_for_mesh(*nodes: Libp2pNode) -> None:
+    """Wait until each node has at least two peers in its gossip mesh."""
+    for node in nodes:
+        gossip: Any = node.libp2p.components.gossip
         await poll_until(lambda gossip=gossip: len(gossip.router.mesh.get(gossip.get_publish_topics()[0], ())) >= 2)
 
 
-def copies(station: Libp2pNode) -> list[tuple[str, str]]:
-    """Notes (neighbour, author) of each message that arrives from now on."""
-    pubsub: Any = station.libp2p.components.gossip.pubsub
-    came: list[tuple[str, str]] = []
+def record_messages(node: Libp2pNode) -> list[tuple[str, str]]:
+    """Return a list that records (neighbor, author) for each message that the node receives."""
+    pubsub: Any = node.libp2p.components.gossip.pubsub
+    received: list[tuple[str, str]] = []
     push = pubsub.push_msg
 
-    async def noted(neighbour: ID, message: Any) -> None:
-        came.append((neighbour.to_base58(), ID(message.from_id).to_base58()))
-        await push(neighbour, message)
+    async def noted(neighbor: ID, message: Any) -> None:
+        received.append((neighbor.to_base58(), ID(message.from_id).to_base58()))
+        await push(neighbor, message)
 
     pubsub.push_msg = noted
-    return came
+    return received
 
 
-async def test_in_a_full_mesh_nobody_passes_signs_of_life_on() -> None:
+async def test_heartbeats_are_not_forwarded_in_a_full_mesh() -> None:
     async with open_libp2p_node(1) as a, open_libp2p_node(2) as b, open_libp2p_node(3) as c:
         await connect(a, b, c)
-        await meshed(a, b, c)
-        came = [copies(station) for station in (b, c)]
+        await wait_for_mesh(a, b, c)
+        received = [record_messages(node) for node in (b, c)]
 
         def passed_on() -> bool:
-            return any(author == a.peer != neighbour for each in came for neighbour, author in each)
+            return any(author == a.peer != neighbor for messages in received for neighbor, author in messages)
 
-        said = sign_of_life(a, b, c)
-        a.network.broadcast(said)
-        for station in (b, c):
-            await station.wait_until(lambda station=station: GossipReceived(a.peer, said) in station.stimuli)
+        heartbeat = make_heartbeat(a, b, c)
+        a.network.broadcast(heartbeat)
+        for node in (b, c):
+            await node.wait_until(lambda node=node: GossipReceived(a.peer, heartbeat) in node.stimuli)
         b.network.broadcast(b"after it")
         await c.wait_until(lambda: GossipReceived(b.peer, b"after it") in c.stimuli)
         assert not passed_on()
-        a.network.broadcast(sign_of_life())  # older releases do not tell their company
+        a.network.broadcast(make_heartbeat())  # Older releases send no connected-members hash.
         await poll_until(passed_on)
 
 
-async def test_who_is_connected_to_others_alone_hears_it_from_them() -> None:
+async def test_heartbeat_is_forwarded_to_indirectly_connected_members() -> None:
     async with open_libp2p_node(1) as a, open_libp2p_node(2) as b, open_libp2p_node(3) as c:
         await connect(a, b)
         await connect(b, c)
-        await meshed(b)
-        a.network.broadcast(sign_of_life(a, b))
-        await c.wait_until(lambda: GossipReceived(a.peer, sign_of_life(a, b)) in c.stimuli)
+        await wait_for_mesh(b)
+        a.network.broadcast(make_heartbeat(a, b))
+        await c.wait_until(lambda: GossipReceived(a.peer, make_heartbeat(a, b)) in c.stimuli)
 
 
-async def test_under_another_alias_those_hear_us_who_use_it_too() -> None:
+async def test_announcements_reach_only_members_that_share_an_alias() -> None:
     async with open_libp2p_node(1) as a, open_libp2p_node(2) as b, open_libp2p_node(3) as c:
         await connect(a, b, c)
-        await meshed(a, b, c)
+        await wait_for_mesh(a, b, c)
         by_id = SETTINGS.coterie
         a.libp2p.use_aliases(Aliases(("new",), ("new", by_id)))
-        b.libp2p.use_aliases(Aliases(("new", by_id), ("new", by_id)))  # as long as c has an older release
+        b.libp2p.use_aliases(Aliases(("new", by_id), ("new", by_id)))  # While c runs an older release.
         a.network.broadcast(b"for who knows")
         b.network.broadcast(b"for all")
         await a.wait_until(lambda: GossipReceived(b.peer, b"for all") in a.stimuli)

@@ -1,4 +1,4 @@
-"""Each asker is shown the addresses that are of use to it."""
+"""Tests for filtering the addresses that identify reports to each requester."""
 
 import pytest
 
@@ -10,7 +10,7 @@ ALL = [LOOPBACK, PRIVATE, GLOBAL, GLOBAL_6, LOCAL_6, NAMED]
 
 
 @pytest.mark.parametrize(
-    ("asker", "shown"),
+    ("requester", "expected"),
     [
         ("127.0.0.1", ALL),
         ("", [GLOBAL, GLOBAL_6, NAMED]),
@@ -20,5 +20,5 @@ ALL = [LOOPBACK, PRIVATE, GLOBAL, GLOBAL_6, LOCAL_6, NAMED]
         ("2a00::2", [GLOBAL, GLOBAL_6, NAMED]),
     ],
 )
-def test_nobody_outside_learns_of_our_network(asker: str, shown: list[str]) -> None:
-    assert filter_for_requester(ALL, asker) == shown
+def test_private_addresses_are_hidden_from_outside_requesters(requester: str, expected: list[str]) -> None:
+    assert filter_for_requester(ALL, requester) == expected

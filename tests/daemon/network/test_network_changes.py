@@ -1,4 +1,4 @@
-"""The machine moves, or was asleep: everything is looked at again."""
+"""Tests for detecting network changes and resume from suspend."""
 
 import socket
 from collections.abc import Iterator
@@ -33,11 +33,11 @@ vpn0	00000000	010AA8C0	0003	0	0	1	00000080	0	0	0
 ppp0	00000000	00000000	0001	0	0	1	00000000	0	0	0
 eth0	0008A8C0	00000000	0001	0	0	100	00FFFFFF	0	0	0
 """
-"""Two gateways, one that is down, half of the world by a VPN, and a line that needs no gateway."""
+"""Two default gateways, a route that is down, a VPN route for half of the address space, and a point-to-point link."""
 
 
-class Watched(NetworkChangeMonitor):
-    """Counts the looks."""
+class CountingMonitor(NetworkChangeMonitor):
+    """A monitor that counts its refreshes."""
 
     def __init__(self, jumps: Iterator[float]) -> None:
         unused = (
@@ -46,72 +46,72 @@ class Watched(NetworkChangeMonitor):
             Reconnector.__new__(Reconnector),
         )
         super().__init__(*unused, Neighbors(), lambda: next(jumps))
-        self.looks = 0
+        self.refresh_count = 0
 
     def refresh(self) -> None:
-        self.looks += 1
+        self.refresh_count += 1
 
 
-async def test_a_machine_that_was_asleep_looks_again_once(autojump_clock: MockClock) -> None:
-    watched = Watched(iter([100.0, 100.0, 100.0 + ASLEEP_S_MIN / 2, 3700.0, 3700.0, 3600.0, *[3600.0] * 10]))
+async def test_resume_from_suspend_triggers_one_refresh(autojump_clock: MockClock) -> None:
+    monitor = CountingMonitor(iter([100.0, 100.0, 100.0 + ASLEEP_S_MIN / 2, 3700.0, 3700.0, 3600.0, *[3600.0] * 10]))
     with trio.move_on_after(10.5 * TICK_S):
-        await watched.run()
-    assert watched.looks == 1
+        await monitor.run()
+    assert monitor.refresh_count == 1
 
 
 @pytest.mark.libp2p
-async def test_who_gives_no_sign_is_cut_and_dialled_again_and_who_does_may_stay() -> None:
+async def test_refresh_reconnects_only_unresponsive_peers() -> None:
     async def no_answer(_: float) -> bool:
         await trio.lowlevel.checkpoint()
         return False
 
-    async with open_libp2p_node(1) as here, open_libp2p_node(2) as alive, open_libp2p_node(3) as dead:
-        await connect(here, alive, dead)
-        connections = here.libp2p.components.connections
-        contact = connections.get_session(dead.peer)
-        assert contact
-        for link in contact.links:
+    async with open_libp2p_node(1) as local, open_libp2p_node(2) as alive, open_libp2p_node(3) as dead:
+        await connect(local, alive, dead)
+        connections = local.libp2p.components.connections
+        session = connections.get_session(dead.peer)
+        assert session
+        for link in session.links:
             link.coterie_transport.ping = no_answer
-        here.libp2p.components.network_changes.refresh()
-        await here.wait_until(lambda: here.get_stimuli(PeerDisconnected) == [PeerDisconnected(dead.peer)])
-        await here.wait_until(lambda: here.get_stimuli(PeerConnected)[2:] == [PeerConnected(dead.peer)])
+        local.libp2p.components.network_changes.refresh()
+        await local.wait_until(lambda: local.get_stimuli(PeerDisconnected) == [PeerDisconnected(dead.peer)])
+        await local.wait_until(lambda: local.get_stimuli(PeerConnected)[2:] == [PeerConnected(dead.peer)])
 
 
 @pytest.mark.libp2p
-async def test_the_kernel_watches_every_connection() -> None:
-    async with open_libp2p_node(1) as here, open_libp2p_node(2) as there:
-        await connect(here, there)
+async def test_every_connection_sets_tcp_user_timeout() -> None:
+    async with open_libp2p_node(1) as local, open_libp2p_node(2) as remote:
+        await connect(local, remote)
         sockets = [
             layer
-            for station in (here, there)
-            for contact in station.libp2p.components.connections
-            for link in contact.links
+            for node in (local, remote)
+            for session in node.libp2p.components.connections
+            for link in session.links
             for layer in iter_layers(link.connection.muxed_conn)
             if isinstance(layer, trio.SocketStream)
         ]
         assert len(sockets) >= 2
-        for each in sockets:
-            assert each.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 4) == USER_TIMEOUT_MS.to_bytes(
+        for stream in sockets:
+            assert stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 4) == USER_TIMEOUT_MS.to_bytes(
                 4, "little"
             )
 
 
-def test_the_gateway_is_that_of_the_best_default_route() -> None:
+def test_gateway_comes_from_the_best_default_route() -> None:
     assert parse_default_gateway(ROUTES) == IPv4Address("192.168.8.1")
     assert parse_default_gateway(ROUTES.splitlines()[0]) is None
 
 
-async def test_a_move_is_noticed_when_addresses_change_or_after_a_while(autojump_clock: MockClock) -> None:
-    here, there = (DefaultGateway(IPv4Address(host), IPv4Address("10.0.0.9")) for host in ("10.0.0.1", "10.0.0.2"))
-    addresses, now = OwnAddresses(list, ()), [here]
+async def test_gateway_change_is_detected_on_address_change_or_by_polling(autojump_clock: MockClock) -> None:
+    first, second = (DefaultGateway(IPv4Address(host), IPv4Address("10.0.0.9")) for host in ("10.0.0.1", "10.0.0.2"))
+    addresses, current = OwnAddresses(list, ()), [first]
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(wait_for_gateway_change, here, lambda: now[0], addresses, 10.0)
+        nursery.start_soon(wait_for_gateway_change, first, lambda: current[0], addresses, 10.0)
         await trio.sleep(25.0)
-        now[0] = there
+        current[0] = second
         addresses.notify_changed()
     assert trio.current_time() == 25.0
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(wait_for_gateway_change, there, lambda: now[0], addresses, 10.0)
+        nursery.start_soon(wait_for_gateway_change, second, lambda: current[0], addresses, 10.0)
         await trio.sleep(5.0)
-        now[0] = here
+        current[0] = first
     assert trio.current_time() == 35.0

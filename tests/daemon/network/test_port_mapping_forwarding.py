@@ -1,4 +1,4 @@
-"""Keeping a port forwarded, on a clock that jumps: gateways that refuse, forget, restart and are left behind."""
+"""Tests for maintaining a port mapping while gateways fail, recover or change, with a mock clock."""
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
@@ -24,27 +24,27 @@ from coterie_protocols.encoding import Cid
 
 HOME = DefaultGateway(IPv4Address("192.168.7.1"), IPv4Address("192.168.7.2"))
 CAFE = DefaultGateway(IPv4Address("10.0.0.1"), IPv4Address("10.0.0.9"))
-OUTSIDE = IPv4Address("203.0.113.5")
+EXTERNAL_HOST = IPv4Address("203.0.113.5")
 SETTINGS = NetworkSettings(coterie=Cid(""))
 WILDCARD = "/ip4/0.0.0.0/tcp/7411"
 
 
 @dataclass
-class RouterDouble:
-    """A gateway with one protocol, which grants ports while `works`."""
+class FakeRouter:
+    """A gateway that supports one protocol and grants mappings while `works` is true."""
 
     protocol: MappingProtocol
     works: bool = True
-    asked_at: list[float] = field(default_factory=list[float])
+    request_times: list[float] = field(default_factory=list[float])
     open: set[int] = field(default_factory=set[int])
 
     async def add_mapping(self, port: int, wanted_port: int, lifetime_s: int) -> PortMapping:
         await trio.lowlevel.checkpoint()
-        self.asked_at.append(trio.current_time())
+        self.request_times.append(trio.current_time())
         if not self.works:
-            raise PortMappingError("gets no answer")
+            raise PortMappingError("timed out")
         self.open.add(wanted_port)
-        return PortMapping(port, OUTSIDE, wanted_port, lifetime_s)
+        return PortMapping(port, EXTERNAL_HOST, wanted_port, lifetime_s)
 
     async def remove_mapping(self, forwarded: PortMapping) -> None:
         await trio.sleep(0.1)
@@ -52,10 +52,10 @@ class RouterDouble:
 
 
 @dataclass
-class House:
-    """A machine whose gateway speaks `protocols`."""
+class Harness:
+    """A machine whose gateway supports `protocols`."""
 
-    protocols: tuple[RouterDouble, ...]
+    protocols: tuple[FakeRouter, ...]
     gateway: DefaultGateway | None = HOME
     bound: str = WILDCARD
     addresses: OwnAddresses = field(default_factory=lambda: OwnAddresses(list, ()))
@@ -65,8 +65,8 @@ class House:
         return self.protocols
 
     @asynccontextmanager
-    async def forwarding(self) -> AsyncGenerator[PortMappingService]:
-        part = PortMappingService(
+    async def run_service(self) -> AsyncGenerator[PortMappingService]:
+        service = PortMappingService(
             SETTINGS,
             self.addresses,
             lambda: [self.bound],
@@ -75,54 +75,54 @@ class House:
             lambda: self.gateway,
         )
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(part.run)
-            yield part
+            nursery.start_soon(service.run)
+            yield service
             nursery.cancel_scope.cancel()
 
 
-async def test_the_first_protocol_that_works_is_kept_and_renewed(autojump_clock: MockClock) -> None:
-    silent, working, other = RouterDouble("PCP", works=False), RouterDouble("NAT-PMP"), RouterDouble("UPnP")
-    house = House((silent, working, other))
-    async with house.forwarding() as part:
+async def test_first_working_protocol_is_used_and_renewed(autojump_clock: MockClock) -> None:
+    silent, working, other = FakeRouter("PCP", works=False), FakeRouter("NAT-PMP"), FakeRouter("UPnP")
+    harness = Harness((silent, working, other))
+    async with harness.run_service() as service:
         await trio.sleep(3000)
-        report = part.report()
+        report = service.report()
         assert (report.protocol, report.external) == ("NAT-PMP", "203.0.113.5:7411")
-        assert [each.source for each in house.addresses.get_entries()] == ["mapped"]
-        assert house.addresses.get_multiaddrs() == ("/ip4/203.0.113.5/tcp/7411",)
-    assert (len(silent.asked_at), len(other.asked_at)) == (1, 0)
-    assert 8 <= len(working.asked_at) <= 10
+        assert [entry.source for entry in harness.addresses.get_entries()] == ["mapped"]
+        assert harness.addresses.get_multiaddrs() == ("/ip4/203.0.113.5/tcp/7411",)
+    assert (len(silent.request_times), len(other.request_times)) == (1, 0)
+    assert 8 <= len(working.request_times) <= 10
     assert not working.open
-    assert house.addresses.get_multiaddrs() == ()
+    assert harness.addresses.get_multiaddrs() == ()
 
 
-async def test_a_gateway_that_stops_is_given_until_the_end_of_the_lease(autojump_clock: MockClock) -> None:
-    router = RouterDouble("PCP")
-    house = House((router,))
-    async with house.forwarding() as part:
+async def test_mapping_is_kept_until_its_lease_expires(autojump_clock: MockClock) -> None:
+    router = FakeRouter("PCP")
+    harness = Harness((router,))
+    async with harness.run_service() as service:
         await trio.sleep(10)
         router.works = False
         await trio.sleep(550)
-        assert part.report().external
+        assert service.report().external
         await trio.sleep(100)
-        assert part.report().external is None
-        assert part.report().reason == "PCP gets no answer"
-        assert house.addresses.get_multiaddrs() == ()
+        assert service.report().external is None
+        assert service.report().reason == "PCP timed out"
+        assert harness.addresses.get_multiaddrs() == ()
         router.works = True
         await trio.sleep(SETTINGS.gateway_retry_s)
-        assert part.report().external
+        assert service.report().external
 
 
-async def test_another_network_has_another_gateway(autojump_clock: MockClock) -> None:
-    router = RouterDouble("PCP")
-    house = House((router,))
-    async with house.forwarding() as part:
+async def test_mapping_follows_a_gateway_change(autojump_clock: MockClock) -> None:
+    router = FakeRouter("PCP")
+    harness = Harness((router,))
+    async with harness.run_service() as service:
         await trio.sleep(1)
-        house.gateway = None
+        harness.gateway = None
         await trio.sleep(SETTINGS.gateway_interval_s + 1)
-        assert (part.report().gateway, part.report().external) == (None, None)
-        house.gateway = CAFE
+        assert (service.report().gateway, service.report().external) == (None, None)
+        harness.gateway = CAFE
         await trio.sleep(SETTINGS.gateway_interval_s + 1)
-        assert (part.report().gateway, part.report().external) == ("10.0.0.1", "203.0.113.5:7411")
+        assert (service.report().gateway, service.report().external) == ("10.0.0.1", "203.0.113.5:7411")
 
 
 @pytest.mark.parametrize(
@@ -132,17 +132,17 @@ async def test_another_network_has_another_gateway(autojump_clock: MockClock) ->
         (["/ip4/0.0.0.0/tcp/7411"], "192.168.7.2", 7411),
         (["/ip6/::/tcp/7411", "/ip4/192.168.7.2/tcp/7412"], "192.168.7.2", 7412),
         (["/ip4/10.9.9.9/tcp/7411"], "192.168.7.2", "does not listen"),
-        (["/ip4/0.0.0.0/tcp/7411"], "9.9.9.9", "needs no forwarded port"),
+        (["/ip4/0.0.0.0/tcp/7411"], "9.9.9.9", "port mapping is not needed"),
     ],
 )
-def test_nothing_is_asked_where_it_would_not_help(bound: list[str], own_host: str, port: int | str) -> None:
-    found = find_forwardable_port(bound, DefaultGateway(HOME.host, IPv4Address(own_host)))
-    assert found == port or str(port) in str(found)
+def test_mapping_is_requested_only_where_it_is_useful(bound: list[str], own_host: str, port: int | str) -> None:
+    result = find_forwardable_port(bound, DefaultGateway(HOME.host, IPv4Address(own_host)))
+    assert result == port or str(port) in str(result)
 
 
 @pytest.mark.parametrize(
-    ("host", "outside_port", "lifetime_s"), [("0.0.0.0", 7411, 600), ("203.0.113.5", 0, 600), ("203.0.113.5", 7411, 0)]
+    ("host", "external_port", "lifetime_s"), [("0.0.0.0", 7411, 600), ("203.0.113.5", 0, 600), ("203.0.113.5", 7411, 0)]
 )
-def test_what_a_broken_router_says_is_not_told_to_others(host: str, outside_port: int, lifetime_s: int) -> None:
-    with pytest.raises(PortMappingError, match="is of no use"):
-        validate_mapping(PortMapping(7411, IPv4Address(host), outside_port, lifetime_s))
+def test_invalid_mapping_is_rejected(host: str, external_port: int, lifetime_s: int) -> None:
+    with pytest.raises(PortMappingError, match=r"no external address|mapped no port"):
+        validate_mapping(PortMapping(7411, IPv4Address(host), external_port, lifetime_s))

@@ -1,4 +1,4 @@
-"""The bytes of PCP and NAT-PMP, spelled out from their RFCs."""
+"""Tests for PCP and NAT-PMP messages, with bytes written out from the RFCs."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,11 +21,11 @@ REQUEST = pcp.MapRequest(IPv4Address("192.168.7.2"), NONCE, 7411, 7411, 600)
 PCP_MAPPING = NONCE + bytes.fromhex("06000000 1cf3 1cf4 00000000000000000000ffff cb007105")
 
 
-def pcp_answer(result: int = 0, opcode: int = 1, version: int = 2) -> bytes:
+def make_pcp_response(result: int = 0, opcode: int = 1, version: int = 2) -> bytes:
     return bytes((version, 0x80 | opcode, 0, result)) + bytes.fromhex("00000258 00000007") + bytes(12) + PCP_MAPPING
 
 
-def test_pcp_asks_as_section_11_1_says() -> None:
+def test_pcp_request_matches_section_11_1() -> None:
     assert pcp.encode_map(REQUEST) == (
         bytes.fromhex("02 01 0000 00000258 00000000000000000000ffffc0a80702")
         + NONCE
@@ -33,8 +33,8 @@ def test_pcp_asks_as_section_11_1_says() -> None:
     )
 
 
-def test_pcp_names_a_mapping_alike_after_a_restart() -> None:
-    """A gateway keeps a port for who names it as before, and says NOT_AUTHORIZED to all others (section 11.3)."""
+def test_pcp_nonce_is_stable_across_restarts() -> None:
+    """A gateway renews a mapping only for the same nonce and otherwise returns NOT_AUTHORIZED (section 11.3)."""
     seeds = count()  # each restart has a different random state
 
     def nonce(secret: bytes = b"ours", gateway: str = "192.168.7.1", port: int = 7411) -> bytes:
@@ -44,19 +44,19 @@ def test_pcp_names_a_mapping_alike_after_a_restart() -> None:
     assert len({nonce(), nonce(b"theirs"), nonce(gateway="10.0.0.1"), nonce(port=7412)}) == 4
 
 
-def test_pcp_grants() -> None:
-    assert pcp.decode_map_response_untrusted(pcp_answer(), REQUEST) == PortMapping(7411, HOST, 7412, 600, 7)
+def test_pcp_success_response_is_decoded() -> None:
+    assert pcp.decode_map_response_untrusted(make_pcp_response(), REQUEST) == PortMapping(7411, HOST, 7412, 600, 7)
 
 
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (pcp_answer(result=8), "has no room for more"),
-        (pcp_answer(result=99), "says PCP error 99"),
-        (bytes.fromhex("00 81 0001 00000007"), "does not speak PCP"),
+        (make_pcp_response(result=8), "is out of resources"),
+        (make_pcp_response(result=99), "returned PCP error 99"),
+        (bytes.fromhex("00 81 0001 00000007"), "does not support PCP"),
     ],
 )
-def test_pcp_refuses(data: bytes, reason: str) -> None:
+def test_pcp_error_response_is_decoded(data: bytes, reason: str) -> None:
     assert pcp.decode_map_response_untrusted(data, REQUEST) == MappingRejected(reason)
 
 
@@ -64,41 +64,41 @@ def test_pcp_refuses(data: bytes, reason: str) -> None:
     "data",
     [
         b"",
-        pcp_answer()[:30],
-        pcp_answer(opcode=2),
-        pcp_answer().replace(NONCE, bytes(12)),
-        pcp_answer().replace(bytes.fromhex("1cf3"), bytes.fromhex("1cf0")),
-        pcp_answer().replace(bytes.fromhex("ffffcb00"), bytes.fromhex("2001cb00")),
-        pcp_answer() + bytes(1100),
+        make_pcp_response()[:30],
+        make_pcp_response(opcode=2),
+        make_pcp_response().replace(NONCE, bytes(12)),
+        make_pcp_response().replace(bytes.fromhex("1cf3"), bytes.fromhex("1cf0")),
+        make_pcp_response().replace(bytes.fromhex("ffffcb00"), bytes.fromhex("2001cb00")),
+        make_pcp_response() + bytes(1100),
         pcp.encode_map(REQUEST),
     ],
 )
-def test_pcp_answers_that_are_none(data: bytes) -> None:
+def test_invalid_pcp_response_is_rejected(data: bytes) -> None:
     with pytest.raises(BadMessage):
         pcp.decode_map_response_untrusted(data, REQUEST)
 
 
-def test_pcp_announces_a_restart() -> None:
-    assert pcp.decode_announcement_untrusted(pcp_answer(opcode=0)[:24]) == 7
+def test_pcp_announcement_is_decoded() -> None:
+    assert pcp.decode_announcement_untrusted(make_pcp_response(opcode=0)[:24]) == 7
 
 
-def test_nat_pmp_asks_as_section_3_3_says() -> None:
+def test_nat_pmp_request_matches_section_3_3() -> None:
     assert nat_pmp.encode_map(7411, 7412, 600) == bytes.fromhex("00 02 0000 1cf3 1cf4 00000258")
     assert bytes(2) == nat_pmp.ADDRESS_REQUEST
 
 
-def test_nat_pmp_grants() -> None:
+def test_nat_pmp_success_response_is_decoded() -> None:
     address = nat_pmp.decode_address_response_untrusted(bytes.fromhex("00 80 0000 00000007 cb007105"))
     assert address == nat_pmp.ExternalAddress(HOST, 7)
-    answer = bytes.fromhex("00 82 0000 00000007 1cf3 1cf4 00000258")
-    assert nat_pmp.decode_map_response_untrusted(answer, 7411, HOST) == PortMapping(7411, HOST, 7412, 600, 7)
+    response = bytes.fromhex("00 82 0000 00000007 1cf3 1cf4 00000258")
+    assert nat_pmp.decode_map_response_untrusted(response, 7411, HOST) == PortMapping(7411, HOST, 7412, 600, 7)
     with pytest.raises(BadMessage):
-        nat_pmp.decode_map_response_untrusted(answer, 7410, HOST)
+        nat_pmp.decode_map_response_untrusted(response, 7410, HOST)
 
 
-def test_nat_pmp_refuses() -> None:
-    refusal = bytes.fromhex("00 82 0002 00000007")
-    assert nat_pmp.decode_map_response_untrusted(refusal, 7411, HOST) == MappingRejected("does not allow that")
+def test_nat_pmp_error_response_is_decoded() -> None:
+    response = bytes.fromhex("00 82 0002 00000007")
+    assert nat_pmp.decode_map_response_untrusted(response, 7411, HOST) == MappingRejected("denied the request")
 
 
 DECODERS: tuple[Callable[[bytes], object], ...] = (
@@ -110,7 +110,7 @@ DECODERS: tuple[Callable[[bytes], object], ...] = (
 
 
 @pytest.mark.parametrize("decode_untrusted", DECODERS)
-def test_any_bytes_are_an_answer_or_a_bad_message(decode_untrusted: Callable[[bytes], object]) -> None:
+def test_garbage_raises_only_bad_message(decode_untrusted: Callable[[bytes], object]) -> None:
     heads = st.sampled_from([b"", b"\x02\x80", b"\x02\x81", b"\x00\x80", b"\x00\x82"])
 
     @given(heads, st.binary(max_size=80))

@@ -1,4 +1,4 @@
-"""Private networks between peers of ours; tests/interop/test_kubo_private.py has Kubo in them."""
+"""Tests for private networks. See tests/interop/test_kubo_private.py for tests against Kubo."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -19,12 +19,10 @@ KEY = bytes(range(32))
 HEADER = "/key/swarm/psk/1.0.0/\n"
 
 
-def test_the_cipher_is_the_one_of_libsodium() -> None:
+def test_cipher_matches_libsodium() -> None:
     nonce, text = bytes(range(24)), b"a text of more than one block, " * 5
     box = nacl.secret.SecretBox(KEY).encrypt(text, nonce).ciphertext
-    assert (
-        create_xsalsa20(KEY, nonce).encrypt(bytes(32) + text)[32:] == box[16:]
-    )  # after the key and the tag of Poly1305
+    assert create_xsalsa20(KEY, nonce).encrypt(bytes(32) + text)[32:] == box[16:]  # Skips the Poly1305 key and tag.
 
 
 @pytest.mark.parametrize(
@@ -36,7 +34,7 @@ def test_the_cipher_is_the_one_of_libsodium() -> None:
         f"{HEADER}/bin/\n".encode() + KEY,
     ],
 )
-def test_keys_are_read_as_kubo_writes_them(content: bytes, tmp_path: Path) -> None:
+def test_reads_kubo_key_formats(content: bytes, tmp_path: Path) -> None:
     (tmp_path / "swarm.key").write_bytes(content)
     assert read_network_key(tmp_path / "swarm.key") == KEY
 
@@ -44,36 +42,39 @@ def test_keys_are_read_as_kubo_writes_them(content: bytes, tmp_path: Path) -> No
 @pytest.mark.parametrize(
     "content", [b"", b"\n\n", HEADER.encode() + b"/base16/\n00", HEADER.encode() + b"/base58/\nxyz", b"x\n/base16/\n00"]
 )
-def test_what_is_no_key_is_told(content: bytes, tmp_path: Path) -> None:
+def test_invalid_key_file_is_rejected(content: bytes, tmp_path: Path) -> None:
     (tmp_path / "swarm.key").write_bytes(content)
-    with pytest.raises(UserError, match="is no key of a private network"):
+    with pytest.raises(UserError, match="is not a valid private network key"):
         read_network_key(tmp_path / "swarm.key")
 
 
 @pytest.mark.libp2p
-async def test_members_of_one_private_network_work_as_ever() -> None:
+async def test_peers_with_the_same_key_exchange_frames() -> None:
     settings = replace(SETTINGS, network_key=KEY)
-    async with open_libp2p_node(1, settings) as one, open_libp2p_node(2, settings) as other:
-        await connect(one, other)
-        assert one.network.post(other.peer, bytes(100_000))
-        await other.wait_until(lambda: other.get_frames() == [bytes(100_000)])
+    async with open_libp2p_node(1, settings) as sender, open_libp2p_node(2, settings) as receiver:
+        await connect(sender, receiver)
+        assert sender.network.post(receiver.peer, bytes(100_000))
+        await receiver.wait_until(lambda: receiver.get_frames() == [bytes(100_000)])
 
 
 @pytest.mark.libp2p
 @pytest.mark.parametrize(
-    ("here", "there", "told"),
+    ("dialer_key", "listener_key", "reason"),
     [
-        (bytes(32), KEY, "it has another network key (swarm.key) than we"),
-        (KEY, None, "it has no network key (swarm.key), and we have one"),
-        (None, KEY, "it has a network key (swarm.key) that we lack, or it is no peer at all"),
+        (bytes(32), KEY, "the peer has a different network key (swarm.key)"),
+        (KEY, None, "the peer has no network key (swarm.key), but this machine has one"),
+        (None, KEY, "the remote host requires a network key (swarm.key) or is not a libp2p peer"),
     ],
 )
-async def test_who_has_another_key_or_none_is_told_apart(here: bytes | None, there: bytes | None, told: str) -> None:
+async def test_key_mismatch_is_reported(dialer_key: bytes | None, listener_key: bytes | None, reason: str) -> None:
     async with (
-        open_libp2p_node(1, replace(SETTINGS, network_key=there)) as station,
-        open_hostile_peer(2, replace(SETTINGS, network_key=here)) as visitor,
+        open_libp2p_node(1, replace(SETTINGS, network_key=listener_key)) as node,
+        open_hostile_peer(2, replace(SETTINGS, network_key=dialer_key)) as visitor,
     ):
         with trio.fail_after(DEADLINE_S), pytest.raises(Exception) as caught:
-            await visitor.dial(station)
-        assert format_root_cause(caught.value) in (told, CLOSED_EARLY_MESSAGE)  # the reset may be faster than the word
-        assert station.libp2p.connected() == frozenset()
+            await visitor.dial(node)
+        assert format_root_cause(caught.value) in (
+            reason,
+            CLOSED_EARLY_MESSAGE,
+        )  # The reset may arrive before the data.
+        assert node.libp2p.connected() == frozenset()

@@ -1,4 +1,4 @@
-"""Through a relay, everything is as without one: the contract of every network holds."""
+"""Runs the `Network` contract tests over a relayed connection."""
 
 from collections.abc import AsyncGenerator
 
@@ -13,11 +13,11 @@ pytestmark = pytest.mark.libp2p
 
 
 class TestRelayed(NetworkContract):
-    """Two stations that can dial neither each other nor anybody but the relay."""
+    """Two nodes that can dial only the relay."""
 
     @pytest.fixture
     async def pair(self, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[NodePair]:
-        """Connects two peers by a relay, which they then forget."""
+        """Connect two nodes through a relay and discard their stimuli about the relay."""
         speed_up_relaying(monkeypatch)
         async with (
             open_libp2p_node(1) as relay,
@@ -27,12 +27,14 @@ class TestRelayed(NetworkContract):
             await reserve(left, relay)
             await connect_to(right, left)
             assert get_relayed_peers(right) == {left.peer}
-            for station in (left, right):
-                station.stimuli[:] = [it for it in station.stimuli if getattr(it, "peer", None) != relay.peer]
+            for node in (left, right):
+                node.stimuli[:] = [
+                    stimulus for stimulus in node.stimuli if getattr(stimulus, "peer", None) != relay.peer
+                ]
             yield NodePair(left, right)
 
     async def test_both_learn_of_the_connection_once(self, pair: NodePair) -> None:
-        """Beside that to the relay."""
-        for here, there in ((pair.left, pair.right), (pair.right, pair.left)):
-            assert here.get_stimuli(PeerConnected) == [PeerConnected(there.peer)]
-            assert there.peer in here.network.connected()
+        """The connection to the relay is not counted."""
+        for local, remote in ((pair.left, pair.right), (pair.right, pair.left)):
+            assert local.get_stimuli(PeerConnected) == [PeerConnected(remote.peer)]
+            assert remote.peer in local.network.connected()

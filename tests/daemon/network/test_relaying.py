@@ -1,4 +1,4 @@
-"""Finding a relay, being one, and getting away from it again."""
+"""Tests for using a relay, acting as one, and upgrading to a direct connection."""
 
 import os
 from collections.abc import AsyncGenerator
@@ -33,21 +33,21 @@ pytestmark = pytest.mark.libp2p
 
 
 @pytest.fixture(autouse=True)
-def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
+def _fast_relaying(monkeypatch: pytest.MonkeyPatch) -> None:
     speed_up_relaying(monkeypatch)
 
 
-async def chat(here: Libp2pNode, there: Libp2pNode, frames: int) -> None:
-    """Frames arrive in order, also while connections come and go."""
-    sent = [f"{here.peer} {len(there.stimuli)} {number}".encode() for number in range(frames)]
-    before = len(there.get_frames())
+async def send_frames(sender: Libp2pNode, receiver: Libp2pNode, frames: int) -> None:
+    """Send frames and wait until they have all arrived in order."""
+    sent = [f"{sender.peer} {len(receiver.stimuli)} {number}".encode() for number in range(frames)]
+    before = len(receiver.get_frames())
     for frame in sent:
-        assert await here.network.send(there.peer, frame)
+        assert await sender.network.send(receiver.peer, frame)
         await trio.sleep(0.01)
-    await there.wait_until(lambda: there.get_frames()[before:] == sent)
+    await receiver.wait_until(lambda: receiver.get_frames()[before:] == sent)
 
 
-async def test_a_direct_connection_takes_the_place_of_the_relayed_one() -> None:
+async def test_direct_connection_replaces_the_relayed_one() -> None:
     async with open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden, open_libp2p_node(3) as other:
         async with open_libp2p_node(1) as relay:
             await reserve(hidden, relay)
@@ -55,34 +55,34 @@ async def test_a_direct_connection_takes_the_place_of_the_relayed_one() -> None:
             assert get_relayed_peers(other) == {hidden.peer}
             hidden.network.keep_connected(other.peer, other.network.addresses())
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(chat, other, hidden, 100)
+                nursery.start_soon(send_frames, other, hidden, 100)
                 await poll_until(lambda: not get_relayed_peers(other) and not get_relayed_peers(hidden))
-                await poll_until(lambda: _served(relay) == 0)
-        await chat(hidden, other, 3)
-        await poll_until(lambda: _hears(other, hidden))
-        await poll_until(lambda: _hears(hidden, other))
+                await poll_until(lambda: _count_extra_connections(relay) == 0)
+        await send_frames(hidden, other, 3)
+        await poll_until(lambda: _receives_gossip(other, hidden))
+        await poll_until(lambda: _receives_gossip(hidden, other))
         assert PeerDisconnected(hidden.peer) not in other.stimuli
         assert PeerDisconnected(other.peer) not in hidden.stimuli
 
 
-def _hears(listener: Libp2pNode, speaker: Libp2pNode) -> bool:
-    """Says something, and tells whether anything of it has come."""
+def _receives_gossip(listener: Libp2pNode, speaker: Libp2pNode) -> bool:
+    """Broadcast a message and return whether any broadcast from `speaker` has arrived."""
     speaker.network.broadcast(os.urandom(8))
-    return any(it.peer == speaker.peer for it in listener.get_stimuli(GossipReceived))
+    return any(stimulus.peer == speaker.peer for stimulus in listener.get_stimuli(GossipReceived))
 
 
-def _reaches(speaker: Libp2pNode, listener: Libp2pNode) -> bool:
-    """Sends a frame, and tells whether any has come: what is under way when a relay dies is lost."""
+def _receives_frame(speaker: Libp2pNode, listener: Libp2pNode) -> bool:
+    """Send a frame and return whether any has arrived. Frames in flight are lost when a relay stops."""
     speaker.network.post(listener.peer, b"still there")
     return b"still there" in listener.get_frames()
 
 
-def _served(relay: Libp2pNode) -> int:
-    """Connections that pass through it: its own are one to each."""
+def _count_extra_connections(relay: Libp2pNode) -> int:
+    """Return the number of connections beyond one per connected peer."""
     return relay.libp2p.counters().connections - len(relay.libp2p.connected())
 
 
-async def test_where_one_relay_dies_another_is_there() -> None:
+async def test_fails_over_to_a_second_relay() -> None:
     async with (
         open_libp2p_node(2, UNDIALABLE_SETTINGS) as left,
         open_libp2p_node(3, UNDIALABLE_SETTINGS) as right,
@@ -92,14 +92,12 @@ async def test_where_one_relay_dies_another_is_there() -> None:
             await reserve(left, first, second)
             await connect_to(right, left)
         await poll_until(lambda: get_relays(left) == {second.peer})
-        await poll_until(lambda: _reaches(right, left))
+        await poll_until(lambda: _receives_frame(right, left))
 
 
 @pytest.mark.parametrize("key", [None, bytes(32)], ids=["open", "private"])
-async def test_a_circuit_is_renewed_before_the_relay_ends_it(
-    key: bytes | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(connection, "RENEWAL_FRACTION", 0.1)  # there is time left also on a busy machine
+async def test_circuit_is_renewed_before_it_expires(key: bytes | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "RENEWAL_FRACTION", 0.1)  # Leaves enough time on a busy machine.
     relaying, hidden = (
         replace(SETTINGS, circuit_s_max=10, network_key=key),
         replace(UNDIALABLE_SETTINGS, network_key=key),
@@ -111,102 +109,102 @@ async def test_a_circuit_is_renewed_before_the_relay_ends_it(
     ):
         await reserve(left, relay)
         await connect_to(right, left)
-        began = trio.current_time()
-        while trio.current_time() - began < relaying.circuit_s_max:
-            await chat(right, left, 50)
-            await chat(left, right, 50)
-        for station in (left, right):
-            assert station.get_stimuli(PeerDisconnected) == []
+        started_at = trio.current_time()
+        while trio.current_time() - started_at < relaying.circuit_s_max:
+            await send_frames(right, left, 50)
+            await send_frames(left, right, 50)
+        for node in (left, right):
+            assert node.get_stimuli(PeerDisconnected) == []
 
 
-async def test_a_large_blob_comes_piece_by_piece_where_little_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_blob_is_resumed_across_limited_circuits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blob_fetcher, "RESUME_DELAYS_S", (0.1,) * 40)
     blob = os.urandom(400 * 1024)
 
     async def answer(request: bytes) -> AsyncGenerator[bytes]:
-        asked = decode_request_untrusted(request)
-        assert isinstance(asked, BlobRequest)
-        yield blob[asked.offset :]
+        blob_request = decode_request_untrusted(request)
+        assert isinstance(blob_request, BlobRequest)
+        yield blob[blob_request.offset :]
 
-    narrow = replace(SETTINGS, circuit_bytes_max=256 * 1024)
+    limited = replace(SETTINGS, circuit_bytes_max=256 * 1024)
     async with (
-        open_libp2p_node(1, narrow) as relay,
+        open_libp2p_node(1, limited) as relay,
         open_libp2p_node(2, UNDIALABLE_SETTINGS) as left,
         open_libp2p_node(3, UNDIALABLE_SETTINGS) as right,
     ):
         await reserve(left, relay)
         await connect_to(right, left)
         left.responder = answer
-        with pytest.raises(Unreachable, match="more than the relay between us lets pass"):
+        with pytest.raises(Unreachable, match="exceeds the relay's data limit"):
             await fetch_all(right.network, left.peer, encode_request(BlobRequest(blob_cid_from_digest(blob))))
-        pieces = blob_fetcher.stream_remote_blob(right.network, left.peer, blob_cid_from_digest(blob))
-        assert b"".join([piece async for piece in pieces]) == blob
-        await chat(right, left, 3)
+        chunks = blob_fetcher.stream_remote_blob(right.network, left.peer, blob_cid_from_digest(blob))
+        assert b"".join([chunk async for chunk in chunks]) == blob
+        await send_frames(right, left, 3)
         assert right.get_stimuli(PeerDisconnected) == []
 
 
-async def ask(peer: HostilePeer, relay: Libp2pNode, message: HopMessage) -> HopMessage:
-    """Sends a request to the relay, and returns its answer."""
+async def send_hop_request(peer: HostilePeer, relay: Libp2pNode, message: HopMessage) -> HopMessage:
+    """Send a request to the relay and return its response."""
     stream = await open_stream(await peer.dial(relay), HOP_PROTOCOL, DEADLINE_S)
     await write_message(stream, message, DEADLINE_S)
-    answer = await read_message(stream, HopMessage, DEADLINE_S)
+    response = await read_message(stream, HopMessage, DEADLINE_S)
     await close_stream(stream)
-    return answer
+    return response
 
 
-async def test_members_alone_have_places_and_strangers_may_knock() -> None:
+async def test_non_members_may_connect_but_not_reserve() -> None:
     async with (
         open_libp2p_node(1) as relay,
         open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden,
-        open_hostile_peer(3) as stranger,
+        open_hostile_peer(3) as non_member,
     ):
-        relay.non_members.add(stranger.peer)
+        relay.non_members.add(non_member.peer)
         await reserve(hidden, relay)
-        refused = await ask(stranger, relay, HopMessage(type=HopMessage.RESERVE))
-        assert refused.status == Status.PERMISSION_DENIED
-        granted = await ask(stranger, relay, build_hop_connect(hidden.peer))
+        denied = await send_hop_request(non_member, relay, HopMessage(type=HopMessage.RESERVE))
+        assert denied.status == Status.PERMISSION_DENIED
+        granted = await send_hop_request(non_member, relay, build_hop_connect(hidden.peer))
         assert granted.status == Status.OK
         assert decode_limit(granted).is_short
-        nobody = await ask(stranger, relay, build_hop_connect(stranger.peer))
-        assert nobody.status == Status.NO_RESERVATION
+        unreserved = await send_hop_request(non_member, relay, build_hop_connect(non_member.peer))
+        assert unreserved.status == Status.NO_RESERVATION
 
 
-async def test_strangers_are_reached_where_the_owner_says_so() -> None:
-    generous = replace(SETTINGS, relay_for="anyone", untrusted_s_max=0.5)
+async def test_non_members_may_reserve_when_relaying_for_anyone() -> None:
+    settings = replace(SETTINGS, relay_for="anyone", untrusted_s_max=0.5)
     async with (
-        open_libp2p_node(1, generous) as relay,
-        open_hostile_peer(2) as stranger,
+        open_libp2p_node(1, settings) as relay,
+        open_hostile_peer(2) as non_member,
         open_hostile_peer(3) as other,
         open_hostile_peer(4) as visitor,
     ):
-        relay.non_members |= {stranger.peer, other.peer, visitor.peer}
-        assert (await ask(stranger, relay, HopMessage(type=HopMessage.RESERVE))).status == Status.OK
+        relay.non_members |= {non_member.peer, other.peer, visitor.peer}
+        assert (await send_hop_request(non_member, relay, HopMessage(type=HopMessage.RESERVE))).status == Status.OK
         await poll_until(lambda: relay.libp2p.counters().connections == 1)
-        await ask(other, relay, HopMessage(type=HopMessage.RESERVE))
+        await send_hop_request(other, relay, HopMessage(type=HopMessage.RESERVE))
         await visitor.dial(relay)
         await poll_until(lambda: relay.libp2p.counters().dropped.get("stranger stayed") == 1)
-        assert relay.libp2p.connected() == {stranger.peer, other.peer}
+        assert relay.libp2p.connected() == {non_member.peer, other.peer}
 
 
-async def test_who_relays_for_nobody_does_not_speak_the_protocol() -> None:
+async def test_hop_protocol_is_disabled_when_relaying_for_nobody() -> None:
     async with open_libp2p_node(1, replace(SETTINGS, relay_for="nobody")) as relay, open_hostile_peer(2) as peer:
         with pytest.raises(StreamBroken):
-            await ask(peer, relay, HopMessage(type=HopMessage.RESERVE))
+            await send_hop_request(peer, relay, HopMessage(type=HopMessage.RESERVE))
 
 
-async def test_nobody_is_brought_by_a_peer_that_was_not_asked_to() -> None:
-    async with open_libp2p_node(1) as station, open_hostile_peer(2) as pushy:
-        stream = await open_stream(await pushy.dial(station), "/libp2p/circuit/relay/0.2.0/stop", DEADLINE_S)
+async def test_stop_request_without_a_reservation_is_denied() -> None:
+    async with open_libp2p_node(1) as node, open_hostile_peer(2) as peer:
+        stream = await open_stream(await peer.dial(node), "/libp2p/circuit/relay/0.2.0/stop", DEADLINE_S)
         await write_message(stream, StopMessage(type=StopMessage.CONNECT), DEADLINE_S)
         assert (await read_message(stream, StopMessage, DEADLINE_S)).status == Status.PERMISSION_DENIED
 
 
-def test_a_ration_without_limits_is_not_short() -> None:
+def test_missing_limit_means_unlimited() -> None:
     assert not decode_limit(HopMessage()).is_short
     assert decode_limit(HopMessage()).seconds == inf
 
 
-async def test_a_relay_is_left_when_it_is_no_longer_needed() -> None:
+async def test_relay_address_is_withdrawn_when_the_relay_disconnects() -> None:
     async with open_libp2p_node(1) as relay, open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden:
         await reserve(hidden, relay)
         relayed = [address for address in hidden.network.addresses() if "p2p-circuit" in address]

@@ -1,4 +1,4 @@
-"""Loopback is dialled where it makes sense, and of many members a few, by which all are connected."""
+"""Tests for choosing dial targets: loopback filtering and ring peer selection."""
 
 import pytest
 
@@ -19,59 +19,59 @@ COUNT = 32
 @pytest.mark.parametrize(
     ("source", "listened", "expected"),
     [
-        ("told", LAN, [LAN]),  # nobody makes us talk to our own services
+        ("told", LAN, [LAN]),  # A remote peer must not make this node dial its local services.
         ("found", LAN, [LAN]),
         ("given", LAN, [LAN, LOOPBACK]),
         ("told", "/ip4/127.0.0.1/tcp/7411", [LAN, LOOPBACK]),
     ],
 )
-async def test_loopback_is_dialled_if_the_owner_says_so_or_all_are_on_it(
+async def test_loopback_is_dialed_only_if_configured_or_listening_on_loopback(
     source: AddressSource, listened: str, expected: list[str]
 ) -> None:
-    book, tally = AddressBook(), LiveCounters()
+    book, counters = AddressBook(), LiveCounters()
     addresses = [LAN, LOOPBACK, "/ip4/0.0.0.0/tcp/1", "nonsense", f"/ip4/8.8.8.8/tcp/1/p2p/{make_node_key(2).peer_id}"]
     book.add_addresses(PEER, addresses, source)
-    targets = DialTargets(book, lambda: [listened], tally)
+    targets = DialTargets(book, lambda: [listened], counters)
     assert sorted(map(str, targets.get_addresses(PEER))) == sorted(expected)
     assert sorted(map(str, targets.filter_addresses(PEER, addresses, source))) == sorted(expected)
-    assert tally.dropped["address not dialable"] == 2 * (len(addresses) - len(expected))
+    assert counters.dropped["address not dialable"] == 2 * (len(addresses) - len(expected))
     assert targets.get_addresses(make_node_key(2).peer_id) == ()
 
 
-def reached(peers: list[PeerId], steps: int) -> int:
-    """Counts the peers that can be reached from the first over so many connections, whoever made them."""
-    near = {peer: set(select_ring_peers(peer, peers, COUNT)) for peer in peers}
+def count_reachable(peers: list[PeerId], steps: int) -> int:
+    """Return the number of peers within `steps` hops of the first, treating connections as bidirectional."""
+    neighbors = {peer: set(select_ring_peers(peer, peers, COUNT)) for peer in peers}
     for peer in peers:
         for other in select_ring_peers(peer, peers, COUNT):
-            near[other].add(peer)
-    found = {peers[0]}
+            neighbors[other].add(peer)
+    reachable = {peers[0]}
     for _ in range(steps):
-        found |= {other for peer in found for other in near[peer]}
-    return len(found)
+        reachable |= {other for peer in reachable for other in neighbors[peer]}
+    return len(reachable)
 
 
-def test_few_are_all_dialled() -> None:
+def test_all_peers_of_a_small_coterie_are_selected() -> None:
     peers = [PeerId(str(number)) for number in range(COUNT + 1)]
     assert select_ring_peers(peers[0], peers, COUNT) == frozenset(peers[1:])
 
 
 @pytest.mark.parametrize("size", [COUNT + 2, 100, *mark_nightly([1000])])
-def test_everybody_is_within_few_steps_and_the_load_is_alike(size: int) -> None:
+def test_ring_has_a_small_diameter_and_an_even_load(size: int) -> None:
     peers = [PeerId(str(number)) for number in range(size)]
-    assert reached(peers, 4) == size
-    dialled_by = dict.fromkeys(peers, 0)
+    assert count_reachable(peers, 4) == size
+    inbound_counts = dict.fromkeys(peers, 0)
     for peer in peers:
         choice = select_ring_peers(peer, peers, COUNT)
         assert len(choice) == COUNT
         assert peer not in choice
         for other in choice:
-            dialled_by[other] += 1
-    assert max(dialled_by.values()) <= COUNT + 2
+            inbound_counts[other] += 1
+    assert max(inbound_counts.values()) <= COUNT + 2
 
 
-def test_one_that_leaves_changes_little() -> None:
+def test_selection_is_stable_when_a_peer_leaves() -> None:
     peers = [PeerId(str(number)) for number in range(200)]
     before = [select_ring_peers(peer, peers, COUNT) for peer in peers[:-1]]
     after = [select_ring_peers(peer, peers[:-1], COUNT) for peer in peers[:-1]]
-    kept = [len(old & new) for old, new in zip(before, after, strict=True)]
-    assert min(kept) >= COUNT // 2
+    overlaps = [len(old & new) for old, new in zip(before, after, strict=True)]
+    assert min(overlaps) >= COUNT // 2

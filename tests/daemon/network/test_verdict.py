@@ -1,4 +1,4 @@
-"""People are told in words about their network, for each way in which it can be good or bad."""
+"""Tests for the human-readable network diagnosis."""
 
 from dataclasses import replace
 
@@ -23,73 +23,113 @@ MAPPED_TO_ANOTHER = OwnAddress("/ip4/10.0.0.3/tcp/7411", "mapped", "by UPnP")
 NAMED = OwnAddress("/dns/example.org/tcp/7411", "configured")
 RELAYED = OwnAddress("/ip4/9.9.9.1/tcp/4001/p2p/12D3KooWRelay/p2p-circuit", "relayed")
 
-CLOSED = MappingReport("192.168.7.1", None, None, None, "PCP does not answer")
+CLOSED = MappingReport("192.168.7.1", None, None, None, "PCP timed out")
 OPEN = MappingReport("192.168.7.1", "PCP", "9.9.9.9:7412", 500.0, "")
 OPEN_TO_ANOTHER = MappingReport("192.168.7.1", "UPnP", "10.0.0.3:7411", 500.0, "")
-SHUT_OUT = NatReport("no", "cone", 3, ())
-LET_IN = NatReport("yes", "cone", 3, ())
+UNREACHABLE = NatReport("no", "cone", 3, ())
+REACHABLE = NatReport("yes", "cone", 3, ())
 RELAYS = RelayReport(("12D3KooWRelay",), (), None)
 
 
-def report(
+def make_report(
     *addresses: OwnAddress,
     mapping: MappingReport | None = CLOSED,
     nat: NatReport | None = None,
     relay: RelayReport | None = None,
 ) -> NetworkReport:
-    """The report of a peer with one connected member."""
-    company = ConnectionsReport(("12D3KooWBob",), 0)
-    return NetworkReport(addresses, company, None, mapping, nat, relay, dht=None, bootstrap=None)
+    """Return the network report of a peer with one connected member."""
+    connections = ConnectionsReport(("12D3KooWBob",), 0)
+    return NetworkReport(addresses, connections, None, mapping, nat, relay, dht=None, bootstrap=None)
 
 
-def behind_provider() -> NetworkReport:
-    """The router's address looks public, and is not the one that the world sees."""
-    told = report(MAPPED, LOCAL, mapping=OPEN, nat=SHUT_OUT)
-    return replace(told, public_ip=PublicIpReport("9.9.9.1", None, 1.0, ""))
+def make_cgnat_report() -> NetworkReport:
+    """Return a report in which the router's external address looks public but differs from the public IP."""
+    base = make_report(MAPPED, LOCAL, mapping=OPEN, nat=UNREACHABLE)
+    return replace(base, public_ip=PublicIpReport("9.9.9.1", None, 1.0, ""))
 
 
 @pytest.mark.parametrize(
-    ("told", "reach", "how", "fix"),
+    ("report", "reach", "how", "fix"),
     [
-        (report(LOOPBACK), "nobody", "from this machine alone", "set `listen`"),
+        (make_report(LOOPBACK), "nobody", "only from this machine", "set `listen`"),
         (
-            report(LOCAL),
+            make_report(LOCAL),
             "nearby",
-            "own network alone",
-            "forward TCP port 7411 there to 192.168.7.2, or switch on",
+            "only from the local network",
+            "forward TCP port 7411 on the router to 192.168.7.2, or enable",
         ),
-        (report(LOCAL, mapping=replace(CLOSED, reason="")), "nearby", "own network alone", ""),
-        (report(LOCAL, mapping=None), "nearby", "own network alone", "or set `port_mapping: true`"),
-        (report(LOCAL, mapping=replace(CLOSED, gateway=None)), "nearby", "own network alone", "see: ip route"),
-        (report(MAPPED_TO_ANOTHER, LOCAL, mapping=OPEN_TO_ANOTHER), "nearby", "own network alone", "there too"),
-        (report(MAPPED, LOCAL, mapping=OPEN), "likely", "probably reachable from anywhere: the router forwards", ""),
-        (report(MAPPED, LOCAL, mapping=OPEN, nat=LET_IN), "anywhere", "the router forwards a port to it", ""),
-        (report(MAPPED, LOCAL, mapping=OPEN, nat=SHUT_OUT), "nearby", "own network alone", "7411 pass the firewall"),
-        (behind_provider(), "nearby", "own network alone", "there too"),
-        (report(GLOBAL, nat=SHUT_OUT), "nearby", "own network alone", "7411 pass the firewall"),
-        (report(GLOBAL), "likely", "it has a public address", ""),
-        (report(NAMED, mapping=None), "likely", "the address that `announce` names", ""),
-        (report(NAMED, mapping=None, nat=SHUT_OUT), "nearby", "own network alone", "no firewall stops it"),
-        (report(LOCAL, RELAYED, relay=RELAYS, nat=SHUT_OUT), "relayed", "through other peers", "switch on UPnP"),
+        (make_report(LOCAL, mapping=replace(CLOSED, reason="")), "nearby", "only from the local network", ""),
+        (make_report(LOCAL, mapping=None), "nearby", "only from the local network", "or set `port_mapping: true`"),
+        (
+            make_report(LOCAL, mapping=replace(CLOSED, gateway=None)),
+            "nearby",
+            "only from the local network",
+            "check the output of `ip route`",
+        ),
+        (
+            make_report(MAPPED_TO_ANOTHER, LOCAL, mapping=OPEN_TO_ANOTHER),
+            "nearby",
+            "only from the local network",
+            "on the outer router too",
+        ),
+        (
+            make_report(MAPPED, LOCAL, mapping=OPEN),
+            "likely",
+            "probably reachable from anywhere: the router forwards",
+            "",
+        ),
+        (
+            make_report(MAPPED, LOCAL, mapping=OPEN, nat=REACHABLE),
+            "anywhere",
+            "the router forwards a port to this machine",
+            "",
+        ),
+        (
+            make_report(MAPPED, LOCAL, mapping=OPEN, nat=UNREACHABLE),
+            "nearby",
+            "only from the local network",
+            "7411 in this machine's firewall",
+        ),
+        (make_cgnat_report(), "nearby", "only from the local network", "on the outer router too"),
+        (
+            make_report(GLOBAL, nat=UNREACHABLE),
+            "nearby",
+            "only from the local network",
+            "7411 in this machine's firewall",
+        ),
+        (make_report(GLOBAL), "likely", "this machine has a public address", ""),
+        (make_report(NAMED, mapping=None), "likely", "the address set in `announce`", ""),
+        (
+            make_report(NAMED, mapping=None, nat=UNREACHABLE),
+            "nearby",
+            "only from the local network",
+            "no firewall blocks it",
+        ),
+        (
+            make_report(LOCAL, RELAYED, relay=RELAYS, nat=UNREACHABLE),
+            "relayed",
+            "through relays",
+            "enable UPnP",
+        ),
     ],
 )
-def test_reach_and_what_to_do(told: NetworkReport, reach: Reach, how: str, fix: str) -> None:
-    verdict = build_verdict(told, others=1)
+def test_verdict_gives_reachability_and_a_fix(report: NetworkReport, reach: Reach, how: str, fix: str) -> None:
+    verdict = build_verdict(report, others=1)
     assert verdict.reach == reach
     assert how in verdict.how
-    assert fix in "".join(each.fix for each in verdict.troubles)
+    assert fix in "".join(trouble.fix for trouble in verdict.troubles)
     assert bool(fix) == bool(verdict.troubles)
 
 
-def test_being_alone_is_a_trouble_where_there_are_others() -> None:
-    alone = replace(report(GLOBAL), connections=ConnectionsReport((), 7))
+def test_no_connections_is_a_problem_only_if_other_members_exist() -> None:
+    alone = replace(make_report(GLOBAL), connections=ConnectionsReport((), 7))
     assert build_verdict(alone, others=0).troubles == ()
     (trouble,) = build_verdict(alone, others=2).troubles
-    assert trouble.fix.endswith("coterie bootstrap history")
+    assert trouble.fix.startswith("run `coterie bootstrap history`")
 
 
-def test_who_has_another_network_key_is_told_apart_from_nobody() -> None:
-    apart = replace(report(GLOBAL), connections=ConnectionsReport((), 0, other_keys=3))
-    assert [trouble.fix for trouble in build_verdict(apart, 1).troubles][-1].startswith(
-        "give all members the same swarm.key"
+def test_network_key_mismatch_is_reported() -> None:
+    mismatched = replace(make_report(GLOBAL), connections=ConnectionsReport((), 0, other_keys=3))
+    assert [trouble.fix for trouble in build_verdict(mismatched, 1).troubles][-1].startswith(
+        "install the same swarm.key on all members"
     )

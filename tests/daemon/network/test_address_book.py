@@ -1,4 +1,4 @@
-"""The peer book: what it learns, in what order it gives it back, what it drops."""
+"""Tests for the address book: adding, ordering and evicting addresses and peers."""
 
 from ipaddress import ip_network
 
@@ -11,24 +11,24 @@ HOME, OFFICE, PUBLIC = "/ip4/192.168.1.5/tcp/1", "/ip4/10.0.0.5/tcp/1", "/ip4/8.
 RELAYED = "/ip4/8.8.4.4/tcp/1/p2p/relay/p2p-circuit"
 
 
-def book_of(*addresses: str) -> AddressBook:
-    """Makes a book with a peer that told these addresses."""
+def make_address_book(*addresses: str) -> AddressBook:
+    """Return an address book in which peer `ONE` has advertised `addresses`."""
     book = AddressBook()
     book.add_addresses(ONE, addresses, "told")
     return book
 
 
-def test_untried_addresses_keep_their_order_but_public_and_direct_ones_come_first() -> None:
-    assert book_of(RELAYED, HOME, OFFICE, PUBLIC).get_addresses(ONE) == (PUBLIC, HOME, OFFICE, RELAYED)
+def test_untried_addresses_are_ordered_public_then_private_then_relayed() -> None:
+    assert make_address_book(RELAYED, HOME, OFFICE, PUBLIC).get_addresses(ONE) == (PUBLIC, HOME, OFFICE, RELAYED)
 
 
-def test_an_address_in_a_network_of_ours_comes_first() -> None:
-    book = book_of(PUBLIC, OFFICE, HOME)
+def test_address_in_a_local_network_comes_first() -> None:
+    book = make_address_book(PUBLIC, OFFICE, HOME)
     assert book.get_addresses(ONE, [ip_network("192.168.1.0/24")]) == (HOME, PUBLIC, OFFICE)
 
 
-def test_what_worked_lately_comes_first_and_what_failed_since_last() -> None:
-    book = book_of(PUBLIC, OFFICE, HOME, RELAYED)
+def test_recent_successes_come_first_and_failures_last() -> None:
+    book = make_address_book(PUBLIC, OFFICE, HOME, RELAYED)
     book.record_dial(ONE, OFFICE, 1000, 20)
     assert book.get_addresses(ONE)[0] == OFFICE
     book.record_dial(ONE, HOME, 2000, 20)
@@ -38,8 +38,8 @@ def test_what_worked_lately_comes_first_and_what_failed_since_last() -> None:
     assert book.get_addresses(ONE)[:2] == (OFFICE, HOME)
 
 
-def test_new_addresses_replace_old_ones_but_not_where_the_peer_once_was() -> None:
-    book = book_of(HOME, PUBLIC)
+def test_new_addresses_replace_old_ones_that_never_worked() -> None:
+    book = make_address_book(HOME, PUBLIC)
     book.record_dial(ONE, HOME, 1000, 20)
     book.add_addresses(ONE, [OFFICE], "told")
     assert book.get_addresses(ONE) == (HOME, OFFICE)
@@ -48,28 +48,28 @@ def test_new_addresses_replace_old_ones_but_not_where_the_peer_once_was() -> Non
     assert set(book.get_addresses(ONE)) == {HOME, OFFICE, PUBLIC}
 
 
-def test_hearsay_crowds_out_nothing_that_the_peer_said() -> None:
-    book = book_of(HOME)
+def test_discovered_addresses_do_not_evict_advertised_ones() -> None:
+    book = make_address_book(HOME)
     book.record_dial(ONE, HOME, 1000, None)
     book.add_addresses(ONE, [f"/ip4/8.8.8.8/tcp/{port}" for port in range(1, 100)], "found")
     assert len(book.get_addresses(ONE)) == ADDRESSES_MAX
     assert HOME in book.get_addresses(ONE)
 
 
-def test_peers_come_in_the_order_of_their_last_sight() -> None:
-    book = book_of(HOME)
+def test_peers_are_ordered_by_last_seen_time() -> None:
+    book = make_address_book(HOME)
     book.add_addresses(TWO, [OFFICE], "given", "neighbour")
     book.record_seen(ONE, 1000)
     book.record_seen(TWO, 2000)
-    assert [known.peer for known in book.list_peers()] == [TWO, ONE]
+    assert [entry.peer for entry in book.list_peers()] == [TWO, ONE]
     book.record_dial(ONE, HOME, 1500, 20)
-    assert [known.peer for known in book.list_peers()] == [ONE, TWO], "where one worked, there is hope"
-    assert [known.peer for known in book.list_peers("neighbour")] == [TWO]
+    assert [entry.peer for entry in book.list_peers()] == [ONE, TWO], "a peer with a working address must come first"
+    assert [entry.peer for entry in book.list_peers("neighbour")] == [TWO]
     book.add_addresses(TWO, [OFFICE], "told", "member")
     assert not book.list_peers("neighbour")
 
 
-def test_the_longest_unseen_makes_room() -> None:
+def test_least_recently_seen_peer_is_evicted() -> None:
     book = AddressBook()
     for number in range(PEERS_MAX["neighbour"] + 1):
         book.add_addresses(PeerId(str(number)), [HOME], "found", "neighbour")
@@ -78,8 +78,8 @@ def test_the_longest_unseen_makes_room() -> None:
     assert PeerId("7") not in book
 
 
-def test_what_is_new_is_news_and_failures_are_not() -> None:
-    book = book_of(HOME)
+def test_additions_and_removals_need_a_save_but_failed_dials_do_not() -> None:
+    book = make_address_book(HOME)
     assert book.needs_save
     assert book.get_changes().updated == (KnownPeer(ONE, addresses=(KnownAddress(HOME),)),)
     book.mark_saved()
@@ -89,7 +89,7 @@ def test_what_is_new_is_news_and_failures_are_not() -> None:
     book.record_dial(ONE, HOME, 1000, None)
     book.record_dial(TWO, HOME, 1000, 20)
     assert not book.needs_save
-    assert [known.peer for known in book.get_changes().updated] == [ONE]
+    assert [entry.peer for entry in book.get_changes().updated] == [ONE]
     book.remove(ONE)
     assert book.needs_save
     assert book.get_changes().removed == (ONE,)

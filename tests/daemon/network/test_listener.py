@@ -1,4 +1,4 @@
-"""Taking connections: over IPv6 too, and whatever those do that never get as far as a handshake."""
+"""Tests for accepting connections, including IPv6 and clients that never complete a handshake."""
 
 import socket
 import struct
@@ -26,57 +26,57 @@ pytestmark = pytest.mark.libp2p
 
 
 @pytest.mark.parametrize("address", ["/ip6/::1/tcp/0", "/ip6/::1/tcp/0/ws"])
-async def test_peers_meet_over_ipv6(address: str) -> None:
+async def test_peers_connect_over_ipv6(address: str) -> None:
     settings = replace(SETTINGS, listen=(address,))
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError as error:
         pytest.skip(f"this machine has no IPv6: {error}")
-    async with open_libp2p_node(1, settings) as one, open_libp2p_node(2, settings) as other:
-        await connect(one, other)
-        (contact,) = one.libp2p.components.connections
-        assert {link.host for link in contact.links} == {"::1"}
+    async with open_libp2p_node(1, settings) as first, open_libp2p_node(2, settings) as second:
+        await connect(first, second)
+        (session,) = first.libp2p.components.connections
+        assert {link.host for link in session.links} == {"::1"}
 
 
 @pytest.mark.parametrize("address", ["/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/tcp/0/ws"])
-async def test_who_knocks_and_runs_harms_nobody(address: str) -> None:
-    async with open_libp2p_node(1, replace(SETTINGS, listen=(address,))) as station, open_libp2p_node(2) as friend:
+async def test_connect_and_reset_does_not_affect_other_peers(address: str) -> None:
+    async with open_libp2p_node(1, replace(SETTINGS, listen=(address,))) as node, open_libp2p_node(2) as member:
         for _ in range(20):
-            with socket.create_connection(("127.0.0.1", station.libp2p.ports()[0])) as scanner:
-                scanner.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # resets at its end
-        await connect(station, friend)
+            with socket.create_connection(("127.0.0.1", node.libp2p.ports()[0])) as scanner:
+                scanner.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # Send RST on close.
+        await connect(node, member)
 
 
-async def test_who_keeps_silent_gives_way_to_who_speaks(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_handshakes_are_evicted_for_new_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listening, "HANDSHAKES_MAX", 4)
-    async with open_libp2p_node(1) as station, open_libp2p_node(2) as friend, AsyncExitStack() as silent:
+    async with open_libp2p_node(1) as node, open_libp2p_node(2) as member, AsyncExitStack() as silent:
         for _ in range(8):
-            await silent.enter_async_context(await trio.open_tcp_stream("127.0.0.1", station.libp2p.ports()[0]))
-        friend.network.keep_connected(station.peer, station.network.addresses())
+            await silent.enter_async_context(await trio.open_tcp_stream("127.0.0.1", node.libp2p.ports()[0]))
+        member.network.keep_connected(node.peer, node.network.addresses())
         with trio.fail_after(listening.HANDSHAKE_S_MAX / 4):
-            await wait_until_connected(friend, station)
-        assert station.libp2p.counters().dropped["slow handshake"] >= 4
+            await wait_until_connected(member, node)
+        assert node.libp2p.counters().dropped["slow handshake"] >= 4
 
 
-async def test_a_host_that_comes_too_often_waits() -> None:
+async def test_connections_are_rate_limited_per_host() -> None:
     settings = replace(SETTINGS, handshake_burst_max=3.0, handshakes_per_s_max=2.0)
-    async with open_libp2p_node(1, settings) as station, open_libp2p_node(2) as friend:
+    async with open_libp2p_node(1, settings) as node, open_libp2p_node(2) as member:
         for _ in range(6):
-            async with await trio.open_tcp_stream("127.0.0.1", station.libp2p.ports()[0]):
+            async with await trio.open_tcp_stream("127.0.0.1", node.libp2p.ports()[0]):
                 pass
-        await poll_until(lambda: station.libp2p.counters().dropped.get("too many arrivals from one host", 0) >= 2)
-        friend.network.keep_connected(station.peer, station.network.addresses())
+        await poll_until(lambda: node.libp2p.counters().dropped.get("too many arrivals from one host", 0) >= 2)
+        member.network.keep_connected(node.peer, node.network.addresses())
         with trio.fail_after(DEADLINE_S):
-            await wait_until_connected(friend, station)
+            await wait_until_connected(member, node)
 
 
-async def test_who_comes_as_we_close_is_no_fault() -> None:
+async def test_connection_during_listener_shutdown_logs_no_error() -> None:
     async def greet(connection: "ReadWriteCloser") -> None:
         await connection.close()
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
-            for _ in range(20):  # in about half of the rounds, the listener runs after its socket is closed
+            for _ in range(20):  # In about half of the iterations, the listener runs after its socket is closed.
                 listener = listening.TcpListener(
                     greet, listening.wrap_plain_tcp, nursery, HostAdmission(SETTINGS), LiveCounters()
                 )

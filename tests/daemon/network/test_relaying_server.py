@@ -1,4 +1,4 @@
-"""A relay counts each direction by itself, and gives its places for a time and to so many."""
+"""Tests for the relay server's per-direction byte limits, reservations and circuit limits."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -18,38 +18,38 @@ LIMITS = RelayLimits(reservations_max=2, reservation_s=60.0, circuits_max=3, cir
 A, B, C, D = map(PeerId, "ABCD")
 
 
-class Pipe:
-    """One end of a stream: gives what it was made with, and then nothing until it is closed."""
+class FakeStream:
+    """A stream that returns the given chunks and then blocks."""
 
-    def __init__(self, *pieces: bytes) -> None:
-        self.pieces = list(pieces)
-        self.taken = 0
+    def __init__(self, *chunks: bytes) -> None:
+        self.chunks = list(chunks)
+        self.bytes_written = 0
         self.muxed_stream = SimpleNamespace(send_window=1_000_000, closed=False)
 
     async def read(self, _: int) -> bytes:
         await trio.lowlevel.checkpoint()
-        if not self.pieces:
+        if not self.chunks:
             await trio.sleep_forever()
-        return self.pieces.pop(0)
+        return self.chunks.pop(0)
 
     async def write(self, data: bytes) -> None:
         await trio.lowlevel.checkpoint()
-        self.taken += len(data)
+        self.bytes_written += len(data)
 
 
 @pytest.mark.parametrize(("pieces", "passed", "ends_s"), [(9, 90_000, 120.0), (12, 100_000, 0.0)])
-async def test_a_relay_counts_each_direction(
+async def test_byte_limit_applies_per_direction(
     pieces: int, passed: int, ends_s: float, autojump_clock: MockClock
 ) -> None:
-    one, other = Pipe(*[bytes(10_000)] * pieces), Pipe(*[bytes(10_000)] * 9)
-    began = trio.current_time()
-    await splice_streams(cast(Any, one), cast(Any, other), LIMIT)
-    assert (other.taken, one.taken) == (passed, 90_000)
-    assert trio.current_time() - began == pytest.approx(ends_s, abs=1.0)
+    source, target = FakeStream(*[bytes(10_000)] * pieces), FakeStream(*[bytes(10_000)] * 9)
+    started_at = trio.current_time()
+    await splice_streams(cast(Any, source), cast(Any, target), LIMIT)
+    assert (target.bytes_written, source.bytes_written) == (passed, 90_000)
+    assert trio.current_time() - started_at == pytest.approx(ends_s, abs=1.0)
 
 
-async def test_a_circuit_is_worn_by_what_went_one_way(autojump_clock: MockClock) -> None:
-    stream = Pipe(bytes(30_000), bytes(30_000))
+async def test_circuit_renewal_depends_on_bytes_in_one_direction(autojump_clock: MockClock) -> None:
+    stream = FakeStream(bytes(30_000), bytes(30_000))
     circuit = Circuit(cast(Any, stream), PeerId("relay"), LIMIT, Multiaddr("/ip4/192.0.2.1/tcp/1"))
     await circuit.write(bytes(30_000))
     await circuit.read(30_000)
@@ -59,19 +59,19 @@ async def test_a_circuit_is_worn_by_what_went_one_way(autojump_clock: MockClock)
     assert str(circuit).startswith("90000 bytes")
 
 
-def test_places_are_for_a_time_and_for_so_many() -> None:
+def test_reservations_are_limited_and_expire() -> None:
     slots = RelaySlots(LIMITS)
     assert slots.reserve(A, 0.0)
     assert slots.reserve(B, 0.0)
     assert not slots.reserve(C, 30.0)
-    assert slots.reserve(A, 30.0)  # renewed
-    assert slots.reserve(C, 61.0)  # in the place of B
+    assert slots.reserve(A, 30.0)  # Renewal.
+    assert slots.reserve(C, 61.0)  # Takes the expired slot of B.
     assert slots.get_reserved(61.0) == {A, C}
     slots.cancel_reservation(A)
     assert slots.get_reserved(61.0) == {C}
 
 
-def test_nobody_is_reached_who_did_not_ask_for_it() -> None:
+def test_circuit_requires_a_reservation() -> None:
     slots = RelaySlots(LIMITS)
     assert slots.open(B, A, 0.0) == "no reservation"
     slots.reserve(A, 0.0)
@@ -79,19 +79,19 @@ def test_nobody_is_reached_who_did_not_ask_for_it() -> None:
     assert slots.open(B, A, 60.0) == "no reservation"
 
 
-def test_circuits_are_counted_at_both_ends_and_given_back() -> None:
+def test_circuits_count_at_both_ends_and_are_released() -> None:
     slots = RelaySlots(LIMITS)
     slots.reserve(A, 0.0)
     slots.reserve(B, 0.0)
     assert [slots.open(source, A, 0.0) for source in (C, D, B)] == [None, None, "too many"]
     assert slots.open(C, B, 0.0) is None
-    assert slots.open(D, B, 0.0) == "too many"  # that would be the fourth of all
+    assert slots.open(D, B, 0.0) == "too many"  # Would exceed the total of three.
     slots.close(C, A)
     assert slots.count_circuits() == 2
     assert slots.open(D, B, 0.0) is None
 
 
-def test_strangers_leave_places_to_members() -> None:
+def test_non_members_cannot_use_all_circuits() -> None:
     slots = RelaySlots(LIMITS)
     slots.reserve(A, 0.0)
     assert slots.open(B, A, 0.0, is_non_member=True) is None

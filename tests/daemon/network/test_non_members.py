@@ -1,4 +1,4 @@
-"""A stranger who connects, asks, and listens to all that we say learns nothing of the coterie."""
+"""Tests that a non-member that probes every protocol learns nothing about the coterie."""
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.libp2p, pytest.mark.daemons]
 
-SPOKEN: Final = (
+PROTOCOLS: Final = (
     *(FRAMES_PROTOCOL, FETCH_PROTOCOL, HANDSHAKE_PROTOCOL, PROTOCOL, LOCAL_PROTOCOL),
     *("/meshsub/1.1.0", "/meshsub/1.0.0", "/ipfs/id/1.0.0", "/ipfs/ping/1.0.0"),
 )
@@ -37,59 +37,59 @@ LISTENING_S: Final = 3.0
 
 
 @dataclass
-class Listener:
-    """A stranger that notes whatever it is told."""
+class Eavesdropper:
+    """A non-member that records all data that it receives."""
 
     peer: HostilePeer
-    heard: bytearray = field(default_factory=bytearray)
+    received: bytearray = field(default_factory=bytearray)
 
-    async def note(self, stream: "INetStream") -> None:
-        """Reads until the stream ends, or nothing more comes."""
+    async def record(self, stream: "INetStream") -> None:
+        """Read until the stream ends or `LISTENING_S` elapses."""
         with trio.move_on_after(LISTENING_S), suppress(Exception):
             while data := await stream.read(65536):
-                self.heard += data
+                self.received += data
 
 
 @asynccontextmanager
-async def listener() -> AsyncGenerator[Listener]:
-    """Makes a peer that speaks every protocol that we do."""
+async def open_eavesdropper() -> AsyncGenerator[Eavesdropper]:
+    """Yield a peer that accepts every protocol in `PROTOCOLS`."""
     async with open_hostile_peer(66) as peer:
-        made = Listener(peer)
-        for protocol in SPOKEN:
+        eavesdropper = Eavesdropper(peer)
+        for protocol in PROTOCOLS:
             if not protocol.startswith("/ipfs/id/1"):
-                register_protocol(peer.host, protocol, made.note)
-        yield made
+                register_protocol(peer.host, protocol, eavesdropper.record)
+        yield eavesdropper
 
 
 async def listen_to(address: str, peer: str) -> bytes:
-    """Returns all that a daemon says to a stranger, whether asked or not."""
-    async with listener() as stranger:
+    """Return all data that a daemon sends to a non-member, solicited or not."""
+    async with open_eavesdropper() as eavesdropper:
         with trio.fail_after(10):
-            dialled = await stranger.peer.swarm.dial_addr(Multiaddr(address), ID.from_base58(peer))
-        connection = cast("SwarmConn", dialled)
+            dialed = await eavesdropper.peer.swarm.dial_addr(Multiaddr(address), ID.from_base58(peer))
+        connection = cast("SwarmConn", dialed)
         async with trio.open_nursery() as nursery:
-            for protocol in SPOKEN:
-                nursery.start_soon(_ask, stranger, connection, protocol)
-        return bytes(stranger.heard)
+            for protocol in PROTOCOLS:
+                nursery.start_soon(_probe, eavesdropper, connection, protocol)
+        return bytes(eavesdropper.received)
 
 
-async def _ask(stranger: Listener, connection: "SwarmConn", protocol: str) -> None:
+async def _probe(eavesdropper: Eavesdropper, connection: "SwarmConn", protocol: str) -> None:
     try:
         stream = await open_stream(connection, protocol, LISTENING_S)
     except StreamBroken:
         await trio.sleep(LISTENING_S)
     else:
-        await stranger.note(stream)
+        await eavesdropper.record(stream)
 
 
-async def test_a_stranger_learns_nothing_of_the_coterie(tmp_path: Path) -> None:
+async def test_non_member_learns_nothing_about_the_coterie(tmp_path: Path) -> None:
     init_coterie(tmp_path / "one", "secret society")
-    with kill_on_exit(one := DaemonProcess(tmp_path / "one")):
-        status = await trio.to_thread.run_sync(lambda: one.start().wait_until_ready())
+    with kill_on_exit(daemon := DaemonProcess(tmp_path / "one")):
+        status = await trio.to_thread.run_sync(lambda: daemon.start().wait_until_ready())
         coterie = Cid(status["coterie"])
-        heard = await listen_to(status["addresses"][0], status["peer"])
-    assert b"/ipfs/ping/1.0.0" in heard, "identify tells what we speak"
+        received = await listen_to(status["addresses"][0], status["peer"])
+    assert b"/ipfs/ping/1.0.0" in received, "identify must list the public protocols"
     keys = [derive_rendezvous_key(coterie, epoch) for epoch in get_active_epochs(0)]
     for secret in (coterie, derive_topic(coterie), "secret society", *keys):
-        assert secret.encode() not in heard
-    assert encode_link(coterie) not in heard
+        assert secret.encode() not in received
+    assert encode_link(coterie) not in received

@@ -1,4 +1,4 @@
-"""Several parts may ask the dialler for one peer at once."""
+"""Tests for concurrent dials to the same peer."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -15,22 +15,22 @@ PEER = make_node_key(1).peer_id
 ADDRESS = Multiaddr("/ip4/127.0.0.1/tcp/9")
 
 
-async def test_two_that_want_the_same_peer_share_one_dial() -> None:
+async def test_concurrent_dials_to_one_peer_are_coalesced() -> None:
     connected: list[object] = []
 
     async def dial_addr(address: Multiaddr, _: object) -> None:
         await trio.testing.wait_all_tasks_blocked()
         connected.append(address)
 
-    def contact(_: object) -> object | None:
+    def get_session(_: object) -> object | None:
         return connected[0] if connected else None
 
-    swarm, connections = SimpleNamespace(dial_addr=dial_addr), SimpleNamespace(contact=contact)
-    dialler = Dialer(SETTINGS, cast(Any, swarm), cast(Any, connections), LiveCounters())
+    swarm, connections = SimpleNamespace(dial_addr=dial_addr), SimpleNamespace(get_session=get_session)
+    dialer = Dialer(SETTINGS, cast(Any, swarm), cast(Any, connections), LiveCounters())
     outcomes: list[bool] = []
 
     async def dial() -> None:
-        outcomes.append(await dialler.dial(PEER, [ADDRESS], "test"))
+        outcomes.append(await dialer.dial(PEER, [ADDRESS], "test"))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(dial)
