@@ -166,7 +166,7 @@ class FakeScaleSet:
         query = {name: values[0] for name, values in parse_qs(parts.query).items()}
         for route_method, pattern, route in self._list_routes():
             if route_method == method and (match := re.fullmatch(pattern, parts.path)):
-                status, payload = route(*match.groups(), headers=headers, body=body, asked=query)
+                status, payload = route(*match.groups(), headers=headers, body=body, query=query)
                 assert_valid_exchange(DESCRIPTION, f"{method} {parts.path}", query, body, status, payload)
                 return status, payload
         raise ServiceError(404, "NotFound")
