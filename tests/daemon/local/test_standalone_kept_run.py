@@ -1,4 +1,4 @@
-"""`workflow run --resume`: what of a run is taken over, and what runs again."""
+"""Tests which jobs `workflow run --resume` reuses and which it runs again."""
 
 from pathlib import Path
 
@@ -33,37 +33,35 @@ def run(capsys: pytest.CaptureFixture[str], *arguments: str) -> CliResult:
     return run_command(capsys, "workflow", "run", *arguments)
 
 
-def ran(log: Path) -> list[str]:
-    """Returns the lines that steps wrote since the last call."""
+def take_log_lines(log: Path) -> list[str]:
+    """Return the lines that steps wrote since the last call."""
     lines = sorted(log.read_text().splitlines())
     log.unlink()
     return lines
 
 
-def test_what_depends_on_a_job_that_runs_again_does_so_too(log: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_resume_reruns_dependents_of_a_rerun_job(log: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = str(log.parent / "ci.yml")
     assert run(capsys, file, "--isolation", "host", "--env", f"LOG={log}").code == 1
-    assert ran(log) == ["lint", "notice", "pages", "report failure", "test"]
+    assert take_log_lines(log) == ["lint", "notice", "pages", "report failure", "test"]
     planned = run(capsys, "--resume", "last", "--dry-run", "--json").json()["jobs"]
     assert {job["id"] for job in planned if job["runs"]} == {"test", "report", "notice"}
     Path(f"{log}.go").touch()
     assert run(capsys, "--resume", "last").code == 0
-    assert ran(log) == ["notice", "report success", "test"]
+    assert take_log_lines(log) == ["notice", "report success", "test"]
 
 
-def test_artifacts_of_a_run_that_has_succeeded_are_unpacked(
+def test_resume_extracts_artifacts_of_a_successful_run(
     log: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path(f"{log}.go").touch()
     assert run(capsys, str(log.parent / "ci.yml"), "--isolation", "host", "--env", f"LOG={log}").code == 0
-    again = run(capsys, "--resume", "last", "--artifacts", str(tmp_path / "out"), "--json")
-    assert (again.code, again.json()["status"]) == (0, "success")
+    resumed = run(capsys, "--resume", "last", "--artifacts", str(tmp_path / "out"), "--json")
+    assert (resumed.code, resumed.json()["status"]) == (0, "success")
     assert (tmp_path / "out" / "lint" / "found.txt").read_text() == "fine\n"
 
 
-def test_a_job_that_runs_again_uploads_its_artifact_anew(
-    log: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_rerun_job_replaces_its_artifact(log: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "twice.yml").write_text("""
 on: push
 jobs:

@@ -1,4 +1,4 @@
-"""Tests the folders in which jobs of runs without a daemon work."""
+"""Tests the work directories of standalone runs."""
 
 import os
 from pathlib import Path
@@ -7,7 +7,7 @@ from coterie.local.execute import lock_work_dir
 from coterie.sandbox.workspace import TRASH_DIR
 
 
-def test_the_next_run_is_where_the_last_one_was(tmp_path: Path) -> None:
+def test_consecutive_runs_reuse_the_work_directory(tmp_path: Path) -> None:
     with lock_work_dir(tmp_path / "top") as first:
         (first / "left").mkdir(parents=True)
     with lock_work_dir(tmp_path / "top") as second:
@@ -15,17 +15,17 @@ def test_the_next_run_is_where_the_last_one_was(tmp_path: Path) -> None:
         assert not second.exists()
 
 
-def test_two_runs_at_once_are_apart(tmp_path: Path) -> None:
+def test_concurrent_runs_get_separate_directories(tmp_path: Path) -> None:
     with lock_work_dir(tmp_path) as first, lock_work_dir(tmp_path) as second:
         assert first != second
 
 
-def test_large_workspaces_are_removed_by_a_process_that_nobody_waits_for(tmp_path: Path) -> None:
-    killed = tmp_path / f"{TRASH_DIR}-1"
-    killed.mkdir()
-    with lock_work_dir(tmp_path) as place:
-        (place / TRASH_DIR / "workspace").mkdir(parents=True)
-    assert list(place.iterdir()) == []
+def test_trash_is_removed_by_a_background_process(tmp_path: Path) -> None:
+    stale_trash = tmp_path / f"{TRASH_DIR}-1"
+    stale_trash.mkdir()
+    with lock_work_dir(tmp_path) as work_dir:
+        (work_dir / TRASH_DIR / "workspace").mkdir(parents=True)
+    assert list(work_dir.iterdir()) == []
     _, status = os.waitpid(-1, 0)
     assert status == 0
     assert list(tmp_path.glob(f"{TRASH_DIR}-*")) == []

@@ -1,4 +1,4 @@
-"""actions/upload-artifact and actions/download-artifact, as steps of real jobs."""
+"""Tests actions/upload-artifact and actions/download-artifact as steps of real jobs."""
 
 import hashlib
 import resource
@@ -15,22 +15,22 @@ from support.runner_harness import RUN, RunnerHarness
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
-async def succeeds(bench: RunnerHarness, steps: str) -> None:
-    result = await bench.run_steps(steps)
-    assert result.status == "success", bench.log.text
+async def run_successfully(harness: RunnerHarness, steps: str) -> None:
+    result = await harness.run_steps(steps)
+    assert result.status == "success", harness.log.text
 
 
-def only(bench: RunnerHarness, name: str = "artifact") -> Artifact:
-    [artifact] = [artifact for artifact in bench.store.list_artifacts() if artifact.name == name]
+def get_artifact(harness: RunnerHarness, name: str = "artifact") -> Artifact:
+    [artifact] = [artifact for artifact in harness.store.list_artifacts() if artifact.name == name]
     return artifact
 
 
-def names_in(bench: RunnerHarness, name: str = "artifact") -> set[str]:
-    with zipfile.ZipFile(bench.blobs.get_path(only(bench, name).blob)) as archive:
+def list_archive_names(harness: RunnerHarness, name: str = "artifact") -> set[str]:
+    with zipfile.ZipFile(harness.blobs.get_path(get_artifact(harness, name).blob)) as archive:
         return set(archive.namelist())
 
 
@@ -42,9 +42,9 @@ TREE = """
 """
 
 
-async def test_from_one_job_to_the_next(bench: RunnerHarness) -> None:
-    await succeeds(
-        bench,
+async def test_artifact_passes_between_jobs(harness: RunnerHarness) -> None:
+    await run_successfully(
+        harness,
         TREE
         + """
 - uses: actions/upload-artifact@v4
@@ -53,12 +53,12 @@ async def test_from_one_job_to_the_next(bench: RunnerHarness) -> None:
 - run: echo "id ${{ steps.up.outputs.artifact-id }} ${{ steps.up.outputs.artifact-digest }}"
 """,
     )
-    artifact = only(bench, "built")
-    content = bench.blobs.get_path(artifact.blob).read_bytes()
+    artifact = get_artifact(harness, "built")
+    content = harness.blobs.get_path(artifact.blob).read_bytes()
     assert artifact.size_bytes == len(content)
-    assert f"id {compute_artifact_id(artifact)} {hashlib.sha256(content).hexdigest()}" in bench.log.lines
-    await succeeds(
-        bench,
+    assert f"id {compute_artifact_id(artifact)} {hashlib.sha256(content).hexdigest()}" in harness.log.lines
+    await run_successfully(
+        harness,
         """
 - uses: actions/download-artifact@v4
   id: down
@@ -86,9 +86,9 @@ async def test_from_one_job_to_the_next(bench: RunnerHarness) -> None:
         ("path: linked", {"b.txt"}),
     ],
 )
-async def test_what_a_path_stands_for(bench: RunnerHarness, options: str, expected: set[str]) -> None:
-    await succeeds(
-        bench,
+async def test_path_input_selects_files(harness: RunnerHarness, options: str, expected: set[str]) -> None:
+    await run_successfully(
+        harness,
         TREE
         + f"""
 - run: touch $RUNNER_TEMP/x1; mkdir ~/kept; touch ~/kept/in-home; ln -s out/sub linked
@@ -97,7 +97,7 @@ async def test_what_a_path_stands_for(bench: RunnerHarness, options: str, expect
     {options}
 """,
     )
-    assert names_in(bench) == expected
+    assert list_archive_names(harness) == expected
 
 
 @pytest.mark.parametrize(
@@ -115,27 +115,29 @@ async def test_what_a_path_stands_for(bench: RunnerHarness, options: str, expect
         ("{path: 'bad'}", "failure", "The path for one of the files in artifact is not valid: 'a:b'"),
     ],
 )
-async def test_what_is_refused(bench: RunnerHarness, options: str, status: str, line: str) -> None:
+async def test_upload_with_invalid_input_or_no_files_stores_nothing(
+    harness: RunnerHarness, options: str, status: str, line: str
+) -> None:
     with_ = options if options.startswith("{") else f"{{{options}}}"
     steps = f"{TREE}- run: mkdir bad && touch bad/a:b\n- uses: actions/upload-artifact@v4\n  with: {with_}"
-    result = await bench.run_steps(steps)
-    assert result.status == status, bench.log.text
-    assert line in bench.log.text
-    assert bench.store.list_artifacts() == ()
+    result = await harness.run_steps(steps)
+    assert result.status == status, harness.log.text
+    assert line in harness.log.text
+    assert harness.store.list_artifacts() == ()
 
 
-async def test_a_name_is_taken_once_unless_overwritten(bench: RunnerHarness) -> None:
+async def test_duplicate_name_requires_overwrite(harness: RunnerHarness) -> None:
     upload = "- uses: actions/upload-artifact@v4\n  with: {path: %s}"
-    await succeeds(bench, TREE + upload % "out/a.txt")
-    assert (await bench.run_steps(TREE + upload % "out/a.txt")).status == "failure"
-    assert "an artifact with this name already exists on the workflow run: 'artifact'" in bench.log.text
-    await succeeds(bench, TREE + upload % "out/**, overwrite: true")
-    assert names_in(bench) == {"a.txt", "sub/b.txt", "tool"}
+    await run_successfully(harness, TREE + upload % "out/a.txt")
+    assert (await harness.run_steps(TREE + upload % "out/a.txt")).status == "failure"
+    assert "an artifact with this name already exists on the workflow run: 'artifact'" in harness.log.text
+    await run_successfully(harness, TREE + upload % "out/**, overwrite: true")
+    assert list_archive_names(harness) == {"a.txt", "sub/b.txt", "tool"}
 
 
-async def test_one_file_as_it_is(bench: RunnerHarness) -> None:
-    await succeeds(
-        bench,
+async def test_uploads_a_single_file_without_an_archive(harness: RunnerHarness) -> None:
+    await run_successfully(
+        harness,
         TREE
         + """
 - uses: actions/upload-artifact@v7
@@ -149,7 +151,7 @@ async def test_one_file_as_it_is(bench: RunnerHarness) -> None:
     )
 
 
-SEVERAL = "".join(
+UPLOAD_THREE = "".join(
     f"""
 - run: mkdir -p {name} && echo {name} >{name}/file && echo {name} >{name}/{name}
 - uses: actions/upload-artifact@v4
@@ -172,11 +174,13 @@ SEVERAL = "".join(
         (", pattern: none", ""),
     ],
 )
-async def test_which_artifacts_go_where(bench: RunnerHarness, options: str, expected: str) -> None:
-    await succeeds(bench, SEVERAL)
-    two = ",".join(str(compute_artifact_id(artifact)) for artifact in bench.store.list_artifacts()[1:])
-    await succeeds(
-        bench,
+async def test_download_options_select_artifacts_and_destinations(
+    harness: RunnerHarness, options: str, expected: str
+) -> None:
+    await run_successfully(harness, UPLOAD_THREE)
+    two = ",".join(str(compute_artifact_id(artifact)) for artifact in harness.store.list_artifacts()[1:])
+    await run_successfully(
+        harness,
         f"""
 - id: all
   run: echo 'two={two}' >>$GITHUB_OUTPUT
@@ -185,7 +189,7 @@ async def test_which_artifacts_go_where(bench: RunnerHarness, options: str, expe
 - run: mkdir -p got && cd got && echo "files $(find . -type f | sort | xargs)"
 """,
     )
-    assert f"files {expected}".strip() in [line.strip() for line in bench.log.lines]
+    assert f"files {expected}".strip() in [line.strip() for line in harness.log.lines]
 
 
 @pytest.mark.parametrize(
@@ -200,51 +204,51 @@ async def test_which_artifacts_go_where(bench: RunnerHarness, options: str, expe
         ("main", "file"),
     ],
 )
-async def test_a_single_artifact_has_a_folder_until_version_4(bench: RunnerHarness, version: str, path: str) -> None:
+async def test_single_artifact_gets_a_subdirectory_up_to_v4(harness: RunnerHarness, version: str, path: str) -> None:
     upload = "- run: echo a >file\n- uses: actions/upload-artifact@v4\n  with: {name: doc, path: file}\n"
     download = f"- uses: actions/download-artifact@{version}\n  with: {{path: all}}\n"
-    await succeeds(bench, f"{upload}{download}- run: test -f all/{path}")
+    await run_successfully(harness, f"{upload}{download}- run: test -f all/{path}")
 
 
-async def test_the_artifacts_of_another_run(bench: RunnerHarness) -> None:
-    """As in a workflow that follows another one, by `workflow_run`."""
-    await succeeds(bench, SEVERAL)
-    earlier = bench.store.list_artifacts()
-    bench.store = BlobArtifactStore(bench.blobs, RUN, lambda run: earlier if run == "earlier" else ())
+async def test_downloads_artifacts_of_another_run(harness: RunnerHarness) -> None:
+    """This is typical of a workflow triggered by `workflow_run`."""
+    await run_successfully(harness, UPLOAD_THREE)
+    earlier = harness.store.list_artifacts()
+    harness.store = BlobArtifactStore(harness.blobs, RUN, lambda run: earlier if run == "earlier" else ())
     download = "- uses: actions/download-artifact@v4\n  with: {name: doc, run-id: %s, github-token: x}\n- run: cat doc"
-    await succeeds(bench, download % "earlier")
-    assert "the run has none" in (await bench.run_steps(download % "other")).reason
+    await run_successfully(harness, download % "earlier")
+    assert "the run has no artifacts" in (await harness.run_steps(download % "other")).reason
 
 
-async def test_what_is_absent_is_told_with_what_is_there(bench: RunnerHarness) -> None:
-    result = await bench.run_steps(SEVERAL + "- uses: actions/download-artifact@v4\n  with: {name: bin}")
+async def test_missing_artifact_error_lists_available_artifacts(harness: RunnerHarness) -> None:
+    result = await harness.run_steps(UPLOAD_THREE + "- uses: actions/download-artifact@v4\n  with: {name: bin}")
     assert result.status == "failure"
     assert "Artifact not found for name: bin; the run has bin-a (ID: " in result.reason
 
 
-async def test_a_merge(bench: RunnerHarness) -> None:
-    await succeeds(
-        bench,
-        SEVERAL
+async def test_merges_artifacts(harness: RunnerHarness) -> None:
+    await run_successfully(
+        harness,
+        UPLOAD_THREE
         + """
 - uses: actions/upload-artifact/merge@v4
   with: {name: all, pattern: bin-*, separate-directories: true, delete-merged: true}
 """,
     )
-    assert names_in(bench, "all") == {"bin-a/bin-a", "bin-a/file", "bin-b/bin-b", "bin-b/file"}
-    assert {artifact.name for artifact in bench.store.list_artifacts()} == {"all", "doc"}
+    assert list_archive_names(harness, "all") == {"bin-a/bin-a", "bin-a/file", "bin-b/bin-b", "bin-b/file"}
+    assert {artifact.name for artifact in harness.store.list_artifacts()} == {"all", "doc"}
 
 
-async def test_an_artifact_that_nobody_has_any_more(bench: RunnerHarness) -> None:
-    await succeeds(bench, SEVERAL)
-    bench.blobs.remove(only(bench, "doc").blob)
-    result = await bench.run_steps("- uses: actions/download-artifact@v4\n  with: {name: doc}")
+async def test_download_fails_if_the_blob_is_missing(harness: RunnerHarness) -> None:
+    await run_successfully(harness, UPLOAD_THREE)
+    harness.blobs.remove(get_artifact(harness, "doc").blob)
+    result = await harness.run_steps("- uses: actions/download-artifact@v4\n  with: {name: doc}")
     assert result.status == "failure"
     assert "Unable to download the artifact 'doc'" in result.reason
 
 
-async def test_a_job_cannot_have_the_daemon_read_or_write_for_it(bench: RunnerHarness, tmp_path: Path) -> None:
-    """The file passed to the daemon is swapped for a symlink while it is being made."""
+async def test_daemon_does_not_follow_a_symlink_swapped_in_by_the_job(harness: RunnerHarness, tmp_path: Path) -> None:
+    """The job replaces the file that is passed to the daemon with a symlink while it is being written."""
     secret = tmp_path / "secret"
     secret.write_text("the daemon's key")
     steps = f"""
@@ -255,17 +259,17 @@ async def test_a_job_cannot_have_the_daemon_read_or_write_for_it(bench: RunnerHa
 - uses: actions/upload-artifact@v4
   with: {{path: x}}
 """
-    result = await bench.run_steps(steps)
-    kept = [bench.blobs.get_path(artifact.blob).read_bytes() for artifact in bench.store.list_artifacts()]
-    assert kept == []
-    assert "cannot be read" in result.reason
+    result = await harness.run_steps(steps)
+    contents = [harness.blobs.get_path(artifact.blob).read_bytes() for artifact in harness.store.list_artifacts()]
+    assert contents == []
+    assert "Failed to upload the artifact: cannot read " in result.reason
     assert secret.read_text() == "the daemon's key"
 
 
-async def test_a_large_artifact_takes_no_memory(bench: RunnerHarness) -> None:
+async def test_large_artifact_is_streamed(harness: RunnerHarness) -> None:
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    await succeeds(
-        bench,
+    await run_successfully(
+        harness,
         """
 - run: head -c 90000000 /dev/zero >big
 - uses: actions/upload-artifact@v4
@@ -276,31 +280,31 @@ async def test_a_large_artifact_takes_no_memory(bench: RunnerHarness) -> None:
 """,
     )
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 40_000  # KiB
-    assert only(bench).size_bytes > 90_000_000
+    assert get_artifact(harness).size_bytes > 90_000_000
 
 
-async def test_pipes_and_devices_are_passed_over(bench: RunnerHarness) -> None:
+async def test_upload_skips_pipes_and_devices(harness: RunnerHarness) -> None:
     tree = "- run: mkdir out; echo x >out/x; mkfifo out/pipe; ln -s /dev/zero out/zero"
-    await succeeds(bench, tree + "\n- uses: actions/upload-artifact@v4\n  with: {path: out}")
-    assert names_in(bench) == {"x"}
+    await run_successfully(harness, tree + "\n- uses: actions/upload-artifact@v4\n  with: {path: out}")
+    assert list_archive_names(harness) == {"x"}
 
 
-async def test_no_name_tells_a_secret(bench: RunnerHarness) -> None:
-    result = await bench.run_steps("""
+async def test_rejects_names_and_keys_that_contain_a_secret(harness: RunnerHarness) -> None:
+    result = await harness.run_steps("""
 - run: echo '::add-mask::hunter2'; echo x >x
 - uses: actions/cache/save@v4
   with: {key: key-hunter2, path: x}
 - uses: actions/upload-artifact@v4
   with: {name: name-hunter2, path: x}
 """)
-    assert "the name of the artifact holds a secret" in result.reason
-    assert "the key of the cache holds a secret" in bench.log.text
-    assert not bench.store.added_artifacts
-    assert not bench.store.added_caches
+    assert "the artifact name contains a secret" in result.reason
+    assert "the cache key contains a secret" in harness.log.text
+    assert not harness.store.added_artifacts
+    assert not harness.store.added_caches
 
 
-async def test_what_fails_half_way_leaves_nothing(bench: RunnerHarness) -> None:
-    result = await bench.run_steps(
+async def test_failed_upload_leaves_no_temporary_file(harness: RunnerHarness) -> None:
+    result = await harness.run_steps(
         """
 - run: mkdir x && head -c 300000 /dev/urandom >x/a && touch 'x/b?'
 - uses: actions/upload-artifact@v4
@@ -310,7 +314,7 @@ async def test_what_fails_half_way_leaves_nothing(bench: RunnerHarness) -> None:
 """
     )
     assert result.status == "failure"
-    assert bench.log.lines[-2] == "0"
+    assert harness.log.lines[-2] == "0"
 
 
 @pytest.mark.parametrize(
@@ -321,11 +325,11 @@ async def test_what_fails_half_way_leaves_nothing(bench: RunnerHarness) -> None:
         "- uses: actions/upload-artifact/merge@v4\n  with: {pattern: '../*', separate-directories: true}",
     ],
 )
-async def test_a_name_that_a_peer_made_up_names_no_place(bench: RunnerHarness, step: str) -> None:
-    """Events of peers may hold any name: it is judged where it would become a path."""
-    await succeeds(bench, TREE + "- uses: actions/upload-artifact@v4\n  with: {name: built, path: out}")
-    bench.store.add_artifact(replace(only(bench, "built"), name="../outside"))
-    result = await bench.run_steps(step + "\n- if: always()\n  run: ls -R . ..")
+async def test_rejects_path_traversal_in_an_artifact_name_from_a_peer(harness: RunnerHarness, step: str) -> None:
+    """An event from a peer can contain any name, so the name is validated before it is used as a path."""
+    await run_successfully(harness, TREE + "- uses: actions/upload-artifact@v4\n  with: {name: built, path: out}")
+    harness.store.add_artifact(replace(get_artifact(harness, "built"), name="../outside"))
+    result = await harness.run_steps(step + "\n- if: always()\n  run: ls -R . ..")
     assert result.status == "failure"
-    assert "The artifact name is not valid: '../outside'. It contains '/'" in bench.log.text
-    assert not {"a.txt", "outside.zip"} & set(bench.log.lines)
+    assert "The artifact name is not valid: '../outside'. It contains '/'" in harness.log.text
+    assert not {"a.txt", "outside.zip"} & set(harness.log.lines)

@@ -1,4 +1,4 @@
-"""Many small jobs come to the same as on GitHub; here they run as one workflow."""
+"""Tests that many small jobs, run as one workflow, give the same results as on GitHub."""
 
 import json
 from textwrap import indent
@@ -28,25 +28,25 @@ OUTPUTS = """
 class Outcome:
     """The results of all cases, by name."""
 
-    def __init__(self, bench: RunnerHarness, result: TaskResult) -> None:
+    def __init__(self, harness: RunnerHarness, result: TaskResult) -> None:
         assert result.steps is not None
-        records = decode_steps_untrusted(bench.blobs.get_path(result.steps).read_bytes())
+        records = decode_steps_untrusted(harness.blobs.get_path(result.steps).read_bytes())
         self.steps = {job.id: job.steps for job in records}
         self.status = {job.id: job.status for job in result.jobs}
         self.lines: dict[str, list[str]] = {}
-        for line in bench.log.lines:
+        for line in harness.log.lines:
             job, _, text = line.partition(" | ")
             self.lines.setdefault(job, []).append(text)
         text = "\n".join(self.lines["outputs"])
         self.needs = json.JSONDecoder().raw_decode(text.rpartition("outputs are ")[2])[0]
 
 
-def workflow() -> str:
-    jobs = "".join(f"  {name}:\n{indent(job(case), '    ')}" for name, case in CASES.items())
+def build_workflow() -> str:
+    jobs = "".join(f"  {name}:\n{indent(build_job(case), '    ')}" for name, case in CASES.items())
     return f"on: push\njobs:\n{jobs}{OUTPUTS.format(keys=', '.join(CASES))}"
 
 
-def job(case: JobCase) -> str:
+def build_job(case: JobCase) -> str:
     steps = (CHECKOUT if has_actions(case) else "") + case.steps.strip("\n")
     return f"runs-on: any\n{case.job}\nsteps:\n{indent(steps, '  ')}\n"
 
@@ -57,27 +57,27 @@ def has_actions(case: JobCase) -> bool:
 
 @pytest.fixture(scope="module")
 def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
-    bench = RunnerHarness(tmp_path_factory.mktemp("github"))
-    task = bench.make_task(workflow(), placement="run", source=bench.store_tree(FILES))
-    return Outcome(bench, trio.run(bench.run, task, 120))
+    harness = RunnerHarness(tmp_path_factory.mktemp("github"))
+    task = harness.make_task(build_workflow(), placement="run", source=harness.store_tree(FILES))
+    return Outcome(harness, trio.run(harness.run, task, 120))
 
 
-def letters(step: StepRecord) -> str:
+def format_result_letters(step: StepRecord) -> str:
     return "".join(dict.fromkeys((LETTERS[step.outcome], LETTERS[step.conclusion])))
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_as_github(outcome: Outcome, name: str) -> None:
+def test_job_result_matches_github(outcome: Outcome, name: str) -> None:
     case, lines, steps = CASES[name], outcome.lines[name], outcome.steps[name]
     print("\n".join(lines))
     steps = steps[1:] if has_actions(case) else steps
-    told = [f"{each.level} {each.message}" for step in steps for each in step.annotations]
-    for at, expected in enumerate(case.annotations[: len(told)]):
-        if expected.endswith("…") and told[at].startswith(expected[:-1]):
-            told[at] = expected
-    assert " ".join(map(letters, steps)) == case.results
+    annotations = [f"{annotation.level} {annotation.message}" for step in steps for annotation in step.annotations]
+    for index, expected in enumerate(case.annotations[: len(annotations)]):
+        if expected.endswith("…") and annotations[index].startswith(expected[:-1]):
+            annotations[index] = expected
+    assert " ".join(map(format_result_letters, steps)) == case.results
     assert [line.removeprefix("> ") for line in lines if line.startswith("> ")] == list(case.printed)
-    assert told == list(case.annotations)
-    ends = case.results.split()
-    assert outcome.status[name] == ("failure" if "F" in ends else "cancelled" if "C" in ends else "success")
+    assert annotations == list(case.annotations)
+    results = case.results.split()
+    assert outcome.status[name] == ("failure" if "F" in results else "cancelled" if "C" in results else "success")
     assert outcome.needs[name]["outputs"] == json.loads(case.outputs)

@@ -1,4 +1,4 @@
-"""`sudo` and `apt-get` in steps, and what else steps find as on GitHub's machines."""
+"""Tests `sudo` and `apt-get` in steps, and other parts of the environment that mimic GitHub-hosted runners."""
 
 import os
 import subprocess
@@ -22,7 +22,7 @@ NOBODY = 65534
 
 
 @pytest.mark.parametrize(
-    ("given", "options", "command"),
+    ("arguments", "options", "command"),
     [
         (["apt-get", "install", "-y", "jq"], {}, ["apt-get", "install", "-y", "jq"]),
         (["-E", "-H", "make", "install"], {"E": "", "H": ""}, ["make", "install"]),
@@ -33,13 +33,13 @@ NOBODY = 65534
         (["-v"], {"v": ""}, []),
     ],
 )
-def test_the_options_of_sudo_end_where_its_command_begins(
-    given: list[str], options: dict[str, str], command: list[str]
+def test_splits_sudo_options_from_the_command(
+    arguments: list[str], options: dict[str, str], command: list[str]
 ) -> None:
-    assert parse_sudo_arguments(given) == (options, command)
+    assert parse_sudo_arguments(arguments) == (options, command)
 
 
-def test_packages_are_told_from_options_versions_and_processors() -> None:
+def test_package_names_exclude_options_versions_and_architectures() -> None:
     words = strip_apt_options(
         ["-qq", "-o", "Dpkg::Use-Pty=0", "install", "-y", "--no-install-recommends", "a=1.2", "b:amd64", "c"]
     )
@@ -47,60 +47,62 @@ def test_packages_are_told_from_options_versions_and_processors() -> None:
     assert find_missing_packages(words[1:], {"a", "b"}) == ["c"]
 
 
-def test_apt_tells_which_packages_it_would_replace() -> None:
+def test_parses_replaced_packages_from_apt_simulation() -> None:
     simulation = (
         "NOTE: x\nInst jq [1.6-2] (1.6-3 Debian:12 [amd64])\nInst new (1.0 Debian:12 [all])\nRemv old [3]\nConf jq (1)"
     )
     assert parse_replaced_packages(simulation) == ["jq", "old"]
 
 
-def as_user(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Runs one of the commands as a job of an ordinary user, on a machine that has the package `here`."""
-    listing = folder / "dpkg-query"
+def run_unprivileged(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run `sudo` or `apt-get` as an unprivileged job on a machine where the package `here` is installed."""
+    listing = directory / "dpkg-query"
     listing.write_text("#!/bin/sh\nprintf 'here\\tinstalled\\tprovided (= 1), other\\ngone\\tnot-installed\\t\\n'\n")
     listing.chmod(0o755)
     change = f"""
 import os, runpy, sys, tempfile
 os.geteuid = lambda: {NOBODY}
-tempfile.TemporaryFile = lambda dir: os.stat("/nonexistent")  # the machine cannot be changed
+tempfile.TemporaryFile = lambda dir: os.stat("/nonexistent")  # simulate a read-only system
 del sys.argv[0]
 """
     run = "runpy.run_path(sys.argv[0], run_name='__main__')"
     command = [sys.executable, "-c", change + run, as_root.__file__, *arguments]
-    env = {"PATH": f"{folder}:/usr/bin:/bin"}
+    env = {"PATH": f"{directory}:/usr/bin:/bin"}
     return subprocess.run(command, capture_output=True, text=True, env=env, check=False)
 
 
-def test_an_install_of_what_is_here_succeeds_and_of_else_one_line_says_what_to_do(tmp_path: Path) -> None:
+def test_unprivileged_install_succeeds_only_for_installed_packages(tmp_path: Path) -> None:
     for packages in (["here"], ["here", "provided", "other"]):
-        assert as_user(tmp_path, "apt-get", "install", "-y", *packages).returncode == 0
-    assert as_user(tmp_path, "apt-get", "update").returncode == 0
-    lacking = as_user(tmp_path, "apt-get", "install", "-y", "here", "gone", "new")
-    assert lacking.returncode == 100
-    [line] = lacking.stderr.splitlines()
-    assert line.startswith("::error::apt-get: this machine lacks gone new, and jobs cannot install packages here")
-    assert "run `sudo apt-get install gone new` yourself, give the job a `container`, or " in line
+        assert run_unprivileged(tmp_path, "apt-get", "install", "-y", *packages).returncode == 0
+    assert run_unprivileged(tmp_path, "apt-get", "update").returncode == 0
+    failed = run_unprivileged(tmp_path, "apt-get", "install", "-y", "here", "gone", "new")
+    assert failed.returncode == 100
+    [line] = failed.stderr.splitlines()
+    assert line.startswith("::error::apt-get: gone new not installed, and jobs cannot install packages on this machine")
+    assert "run `sudo apt-get install gone new` yourself, run the job in a `container`, or " in line
 
 
-def test_sudo_runs_what_needs_no_root_and_says_why_the_rest_fails(tmp_path: Path) -> None:
-    assert as_user(tmp_path, "sudo", "-E", "A=of sudo", "sh", "-c", 'echo "$A"').stdout == "of sudo\n"
-    failed = as_user(tmp_path, "sudo", "sh", "-c", "exit 3")
+def test_unprivileged_sudo_runs_the_command_and_explains_failures(tmp_path: Path) -> None:
+    assert run_unprivileged(tmp_path, "sudo", "-E", "A=of sudo", "sh", "-c", 'echo "$A"').stdout == "of sudo\n"
+    failed = run_unprivileged(tmp_path, "sudo", "sh", "-c", "exit 3")
     assert failed.returncode == 3
     [line] = failed.stderr.splitlines()
-    assert line.startswith("sudo sh: jobs are not root here; give the job a `container`")
+    assert line.startswith("sudo sh: jobs do not have root privileges on this machine; run the job in a `container`")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user")
-async def test_sudo_becomes_another_user_for_root(tmp_path: Path) -> None:
+@pytest.mark.skipif(os.geteuid() != 0, reason="switching users requires root")
+async def test_sudo_switches_user_when_running_as_root(tmp_path: Path) -> None:
     isolation = IsolationSettings("bwrap")
-    bench = RunnerHarness(tmp_path, RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=isolation))
-    result = await bench.run_steps("- run: sudo -u nobody id -u")
-    assert result.status == "success", bench.log.text
-    assert str(NOBODY) in bench.log.lines
+    harness = RunnerHarness(
+        tmp_path, RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=isolation)
+    )
+    result = await harness.run_steps("- run: sudo -u nobody id -u")
+    assert result.status == "success", harness.log.text
+    assert str(NOBODY) in harness.log.lines
 
 
-async def test_what_a_step_installs_for_its_user_the_next_one_finds(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path)
+async def test_user_installed_tools_are_on_the_path_of_later_steps(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
     steps = """
 - run: |
     mkdir -p ~/.local/bin ~/.cargo/bin
@@ -108,25 +110,25 @@ async def test_what_a_step_installs_for_its_user_the_next_one_finds(tmp_path: Pa
     chmod +x ~/.*/bin/of-*
 - run: of-local && of-cargo
 """
-    assert (await bench.run_steps(steps)).status == "success", bench.log.text
-    assert {"from local", "from cargo"} <= set(bench.log.lines)
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert {"from local", "from cargo"} <= set(harness.log.lines)
 
 
 @pytest.mark.needs_tool("npm")
 async def test_npm_installs_global_packages_without_setup_node(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path)
+    harness = RunnerHarness(tmp_path)
     files = {
         "tool/package.json": '{"name": "tool", "version": "1.0.0", "bin": {"of-npm": "tool.js"}}',
         "tool/tool.js": "#!/usr/bin/env node\nconsole.log('from npm')\n",
     }
-    result = await bench.run_with_files(files, "- run: npm install --global --offline ./tool\n- run: of-npm")
-    assert result.status == "success", bench.log.text
-    assert "from npm" in bench.log.lines
+    result = await harness.run_with_files(files, "- run: npm install --global --offline ./tool\n- run: of-npm")
+    assert result.status == "success", harness.log.text
+    assert "from npm" in harness.log.lines
 
 
-async def test_language_and_time_zone_are_those_of_github_unless_the_workflow_says_more(tmp_path: Path) -> None:
+async def test_locale_and_time_zone_default_to_those_of_github(tmp_path: Path) -> None:
     env = filter_environment({"LANG": "de_DE.UTF-8", "LC_ALL": "de_DE.UTF-8", "TZ": "Asia/Tokyo"})
-    bench = RunnerHarness(tmp_path, RunnerSettings(env=env, grace=SHORT_GRACE))
+    harness = RunnerHarness(tmp_path, RunnerSettings(env=env, grace=SHORT_GRACE))
     steps = "- run: date -d @0 '+%H %Z'; echo $LANG$LC_ALL\n- run: date -d @0 '+%H %Z'\n  env: {TZ: Asia/Tokyo}"
-    assert (await bench.run_steps(steps)).status == "success", bench.log.text
-    assert {"00 UTC", "C.UTF-8", "09 JST"} <= set(bench.log.lines)
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert {"00 UTC", "C.UTF-8", "09 JST"} <= set(harness.log.lines)

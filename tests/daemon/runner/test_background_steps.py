@@ -1,4 +1,4 @@
-"""Background steps are waited for and stopped, and a cancellation lets what must be done at the end be done."""
+"""Tests waiting for and cancelling background steps, and that cancellation lets cleanup code run."""
 
 from pathlib import Path
 
@@ -10,11 +10,11 @@ from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
-async def test_others_go_on_and_see_the_outputs_after_waiting(bench: RunnerHarness) -> None:
+async def test_outputs_become_visible_after_wait(harness: RunnerHarness) -> None:
     steps = """
 - id: server
   background: true
@@ -29,13 +29,13 @@ async def test_others_go_on_and_see_the_outputs_after_waiting(bench: RunnerHarne
 - wait: [server, other]
 - run: echo "after [${{ steps.server.outputs.answer }}] [${{ steps.server.outcome }}] $FROM"
 """
-    result = await bench.run_steps(steps)
-    assert result.status == "success", bench.log.text
-    said = [line for line in bench.log.lines if line.startswith(("before", "after"))]
-    assert said == ["before [] []", "after [42] [success] server"]
+    result = await harness.run_steps(steps)
+    assert result.status == "success", harness.log.text
+    lines = [line for line in harness.log.lines if line.startswith(("before", "after"))]
+    assert lines == ["before [] []", "after [42] [success] server"]
 
 
-async def test_a_failure_counts_when_somebody_has_waited(bench: RunnerHarness) -> None:
+async def test_failure_takes_effect_at_wait(harness: RunnerHarness) -> None:
     steps = """
 - {id: bad, background: true, run: exit 3}
 - run: echo still
@@ -43,66 +43,66 @@ async def test_a_failure_counts_when_somebody_has_waited(bench: RunnerHarness) -
 - run: echo not this
 - {run: "echo ${{ steps.bad.conclusion }}", if: failure()}
 """
-    result = await bench.run_steps(steps)
+    result = await harness.run_steps(steps)
     assert (result.status, result.reason) == (
         "failure",
         "step 'Wait for all background steps': background steps failed: 'bad'",
     )
-    assert {"still", "failure"} <= set(bench.log.lines)
-    assert "not this" not in bench.log.lines
+    assert {"still", "failure"} <= set(harness.log.lines)
+    assert "not this" not in harness.log.lines
 
 
-async def test_a_step_that_is_stopped_is_no_failure(bench: RunnerHarness) -> None:
+async def test_cancelled_step_does_not_fail_the_job(harness: RunnerHarness) -> None:
     steps = """
 - {id: server, background: true, run: "trap 'echo interrupted; exit 0' INT; touch up; while :; do sleep 0.01; done"}
 - run: until test -e up; do sleep 0.01; done
 - cancel: server
 - run: echo then ${{ steps.server.outcome }}
 """
-    result = await bench.run_steps(steps)
-    assert result.status == "success", bench.log.text
-    assert {"interrupted", "then cancelled"} <= set(bench.log.lines)
+    result = await harness.run_steps(steps)
+    assert result.status == "success", harness.log.text
+    assert {"interrupted", "then cancelled"} <= set(harness.log.lines)
 
 
-async def test_the_job_waits_for_those_that_nobody_waited_for(bench: RunnerHarness) -> None:
-    result = await bench.run_steps("- {background: true, run: sleep 0.2; echo done; exit 1}\n- run: echo main")
+async def test_job_waits_for_remaining_background_steps(harness: RunnerHarness) -> None:
+    result = await harness.run_steps("- {background: true, run: sleep 0.2; echo done; exit 1}\n- run: echo main")
     assert result.status == "failure"
-    assert bench.log.lines.index("main") < bench.log.lines.index("done")
+    assert harness.log.lines.index("main") < harness.log.lines.index("done")
 
 
-async def test_a_cancelled_job_stops_them(bench: RunnerHarness) -> None:
+async def test_job_timeout_stops_background_steps(harness: RunnerHarness) -> None:
     steps = "- {background: true, run: sleep 1000}\n- run: sleep 1000\n- run: echo cleanup\n  if: always()"
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))
     assert result.status == "cancelled"
-    assert "cleanup" in bench.log.lines
+    assert "cleanup" in harness.log.lines
 
 
-async def test_it_interrupts_what_runs_and_not_what_follows(autojump_clock: trio.testing.MockClock) -> None:
-    all_, said = Cancellation(), list[str]()
-    with all_.create_child() as one, all_.create_child() as other:
+async def test_cancellation_interrupts_only_the_interruptible_block(autojump_clock: trio.testing.MockClock) -> None:
+    parent, messages = Cancellation(), list[str]()
+    with parent.create_child() as child, parent.create_child() as sibling:
         async with trio.open_nursery() as nursery:
 
             @nursery.start_soon
             async def _() -> None:
-                with one.interruptible() as scope:
+                with child.interruptible() as scope:
                     await trio.sleep(100)
                 assert scope.cancelled_caught
                 await trio.sleep(1)
-                said.append("last words")
+                messages.append("last words")
 
             await trio.sleep(5)
-            one.request("enough of it")
-            one.request("again")
-        assert (one.reason, other.reason, said) == ("enough of it", None, ["last words"])
-        all_.request("the end")
-        assert (one.reason, other.reason) == ("enough of it", "the end")
-    with all_.create_child() as late, late.interruptible() as scope:
+            child.request("enough of it")
+            child.request("again")
+        assert (child.reason, sibling.reason, messages) == ("enough of it", None, ["last words"])
+        parent.request("the end")
+        assert (child.reason, sibling.reason) == ("enough of it", "the end")
+    with parent.create_child() as late, late.interruptible() as scope:
         await trio.sleep(100)
     assert scope.cancelled_caught
     assert trio.current_time() < 50
 
 
-async def test_a_deadline_interrupts_too(autojump_clock: trio.testing.MockClock) -> None:
+async def test_deadline_interrupts_the_block(autojump_clock: trio.testing.MockClock) -> None:
     cancellation = Cancellation()
     with cancellation.interruptible(trio.current_time() + 3) as scope:
         await trio.sleep(100)

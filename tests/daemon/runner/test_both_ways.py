@@ -1,4 +1,4 @@
-"""Whole runs do as GitHub documents, on one machine and spread over a coterie: both come to the same.
+"""Tests that standalone and distributed runs both behave as GitHub documents.
 
 Source: docs.github.com, "Workflow syntax", "Contexts reference", "Running variations of jobs in a workflow", "Reuse
 workflows".
@@ -29,7 +29,7 @@ jobs:
   d: {needs: b, runs-on: ubuntu-latest, if: failure(), steps: [{run: echo SAID d}]}
   e: {needs: b, runs-on: ubuntu-latest, if: success('b'), steps: [{run: echo SAID e}]}
 """
-LEGS = """
+MATRIX = """
 on: push
 jobs:
   m:
@@ -43,7 +43,7 @@ jobs:
       - run: ${{ !matrix.it.may }}
   n: {needs: m, runs-on: ubuntu-latest, steps: [{run: echo SAID $IT, env: {IT: "${{ toJSON(needs) }}"}}]}
 """
-FAST = """
+FAIL_FAST = """
 on: push
 jobs:
   m:
@@ -124,20 +124,20 @@ jobs: {i: {runs-on: ubuntu-latest, steps: [{run: echo SAID i}]}}
 MAIN = "me/it/.github/workflows/main.yml@refs/heads/main .github/workflows/it.yml"
 
 Jobs = Mapping[str, str]
-Said = Mapping[str, list[str]]
-CASES: Mapping[str, tuple[WorkflowCase, Jobs, Said]] = {
-    "success() looks at all jobs before": (
+JobOutput = Mapping[str, list[str]]
+CASES: Mapping[str, tuple[WorkflowCase, Jobs, JobOutput]] = {
+    "success() covers all ancestor jobs": (
         WorkflowCase(SKIPPED_BEFORE),
         {"a": "skipped", "b": "success", "c": "skipped", "d": "success", "e": "skipped"},
         {"b": ["b"], "d": ["d"]},
     ),
-    "failure() looks at all jobs before": (
+    "failure() covers all ancestor jobs": (
         WorkflowCase(FAILED_BEFORE),
         {"a": "failure", "b": "success", "c": "skipped", "d": "success", "e": "success"},
         {"b": ["b"], "d": ["d"], "e": ["e"]},
     ),
-    "legs that may fail, and what they give": (
-        WorkflowCase(LEGS),
+    "matrix jobs with continue-on-error and outputs": (
+        WorkflowCase(MATRIX),
         {"m (x, true)": "success", "m (a, false)": "success", "n": "success"},
         {
             "m (x, true)": ['{ "it": { "name": "x", "may": true } }'],
@@ -145,8 +145,8 @@ CASES: Mapping[str, tuple[WorkflowCase, Jobs, Said]] = {
             "n": ['{ "m": { "result": "success", "outputs": { "z": "1", "a": "2" } } }'],
         },
     ),
-    "a leg that fails cancels the others": (
-        WorkflowCase(FAST),
+    "a failing matrix job cancels the others": (
+        WorkflowCase(FAIL_FAST),
         {"m (1)": "cancelled", "m (2)": "failure", "f": "success", "c": "skipped"},
         {"m (1)": ["cancelled"], "f": ["failure 1"]},
     ),
@@ -168,7 +168,7 @@ CASES: Mapping[str, tuple[WorkflowCase, Jobs, Said]] = {
             "n": ['{ "one": { "result": "success", "outputs": { "z": "7", "a": "success" } } }'],
         },
     ),
-    "a call that waits for its own run": (
+    "a called workflow deadlocks with its caller": (
         WorkflowCase(DEADLOCK, files={"it.yml": GROUPED}),
         {"a": "cancelled", "b": "success"},
         {"b": ["b"]},
@@ -177,8 +177,8 @@ CASES: Mapping[str, tuple[WorkflowCase, Jobs, Said]] = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_both_ways_come_to_what_github_documents(name: str, tmp_path: Path) -> None:
-    case, jobs, said = CASES[name]
-    alone = run_standalone(case, tmp_path / "alone")
-    assert (dict(alone.jobs), dict(alone.output)) == (jobs, said)
-    assert run_distributed(case, tmp_path / "spread") == alone
+def test_standalone_and_distributed_runs_match_github(name: str, tmp_path: Path) -> None:
+    case, jobs, output = CASES[name]
+    standalone = run_standalone(case, tmp_path / "standalone")
+    assert (dict(standalone.jobs), dict(standalone.output)) == (jobs, output)
+    assert run_distributed(case, tmp_path / "distributed") == standalone

@@ -1,4 +1,4 @@
-"""A job that saves many small caches tells others of a few, and all of them are found again."""
+"""Tests that many small caches of one job are published as a few entries and can all be restored."""
 
 import json
 from collections.abc import AsyncGenerator
@@ -19,58 +19,57 @@ from support.runner_harness import RunnerHarness
 MAIN, TOPIC = "acme/app@refs/heads/main", "acme/app@refs/pull/7/merge"
 
 
-class Jobs:
-    """Jobs one after the other, each with a service of its own, and what the coterie knows of their caches."""
+class JobSequence:
+    """Consecutive jobs, each with its own cache service, and the caches that they have published."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.blobs = RunnerHarness(folder).blobs
-        self.known: tuple[Cache, ...] = ()
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.blobs = RunnerHarness(directory).blobs
+        self.published: tuple[Cache, ...] = ()
         self.count = 0
 
     def begin(self, *scopes: str) -> None:
         self.count += 1
-        folder = self.folder / f"service{self.count}"
-        folder.mkdir()
-        self.store = BlobArtifactStore(self.blobs, "run", caches=lambda: self.known)
-        self.storage = Storage(folder, "http://x")
+        directory = self.directory / f"service{self.count}"
+        directory.mkdir()
+        self.store = BlobArtifactStore(self.blobs, "run", caches=lambda: self.published)
+        self.storage = Storage(directory, "http://x")
         self.service = CacheService(
-            self.store, self.storage, scopes or (MAIN,), Pack(folder / "pack", 10**6), lambda key: "hush" in key
+            self.store, self.storage, scopes or (MAIN,), Pack(directory / "pack", 10**6), lambda key: "hush" in key
         )
 
     async def end(self) -> None:
         await self.service.finish()
-        self.known = (*reversed(self.store.added_caches), *self.known)
+        self.published = (*reversed(self.store.added_caches), *self.published)
 
     async def save(self, key: str, size: int = 0) -> None:
-        """Saves a cache that holds its own key, and as many further bytes."""
-        given = {"key": key, "version": "v"}
-        url = (await self.service.create_cache_entry(given))["signed_upload_url"]
+        """Save a cache that contains its own key followed by `size` zero bytes."""
+        request = {"key": key, "version": "v"}
+        url = (await self.service.create_cache_entry(request))["signed_upload_url"]
 
         async def body() -> AsyncGenerator[bytes]:
             yield key.encode() + bytes(size)
 
-        async with aclosing(body()) as sent:
+        async with aclosing(body()) as stream:
             await self.storage.handle_request(
-                HttpRequest("PUT", url.partition("?")[0][len("http://x") :], {}, {}, sent)
+                HttpRequest("PUT", url.partition("?")[0][len("http://x") :], {}, {}, stream)
             )
-        await self.service.finalize_cache_entry_upload(given)
+        await self.service.finalize_cache_entry_upload(request)
 
     async def find(self, key: str) -> str | None:
-        """The content of the cache for a key, or for its beginning."""
-        found = await self.service.get_cache_entry_download_url({"key": key, "version": "v"})
-        if not found["ok"]:
+        """Return the content of the cache that matches a key or key prefix."""
+        response = await self.service.get_cache_entry_download_url({"key": key, "version": "v"})
+        if not response["ok"]:
             return None
-        path = found["signed_download_url"].partition("?")[0][len("http://x") :]
+        path = response["signed_download_url"].partition("?")[0][len("http://x") :]
         assert path.startswith(STORAGE_PREFIX)
-        async with aclosing(nothing()) as sent:
-            part = (await self.storage.handle_request(HttpRequest("GET", path, {}, {}, sent))).body
+        async with aclosing(stream_empty_body()) as stream:
+            part = (await self.storage.handle_request(HttpRequest("GET", path, {}, {}, stream))).body
         assert not isinstance(part, bytes)
         return part.path.read_bytes()[part.start : part.start + part.length].decode()
 
 
-async def nothing() -> AsyncGenerator[bytes]:
-    """A request without a body."""
+async def stream_empty_body() -> AsyncGenerator[bytes]:
     return
     yield b""
 
@@ -78,8 +77,8 @@ async def nothing() -> AsyncGenerator[bytes]:
 OBJECTS = [f"object-{number:03}" for number in range(100)]
 
 
-async def test_all_caches_of_a_job_with_many_are_found_again(tmp_path: Path) -> None:
-    jobs = Jobs(tmp_path)
+async def test_all_small_caches_of_a_job_are_restorable(tmp_path: Path) -> None:
+    jobs = JobSequence(tmp_path)
     jobs.begin()
     for key in (*OBJECTS, "index#1"):
         await jobs.save(key)
@@ -87,10 +86,10 @@ async def test_all_caches_of_a_job_with_many_are_found_again(tmp_path: Path) -> 
     with pytest.raises(ToolkitHttpError, match="already exists"):
         await jobs.save("object-007")
     await jobs.end()
-    assert len(jobs.known) == SMALL_MAX + 1 < CACHES_MAX
+    assert len(jobs.published) == SMALL_MAX + 1 < CACHES_MAX
 
     jobs.begin(TOPIC, MAIN)
-    assert [await jobs.find(key) for key in OBJECTS] == OBJECTS, "a pull request reads those of its base"
+    assert [await jobs.find(key) for key in OBJECTS] == OBJECTS, "a pull request reads the caches of its base branch"
     assert (await jobs.find("index#"), await jobs.find("object"), await jobs.find("none")) == (
         "index#1",
         "object-099",
@@ -103,23 +102,23 @@ async def test_all_caches_of_a_job_with_many_are_found_again(tmp_path: Path) -> 
         await jobs.save("object-007")
 
 
-async def test_many_large_caches_leave_room_for_an_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As BuildKit saves them: layers, and then what it finds them by."""
+async def test_many_large_caches_leave_capacity_for_an_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """BuildKit saves the layers first and the index that refers to them last."""
     monkeypatch.setattr("coterie.runner.service.cache_service.SMALL_BYTES_MAX", 1000)
-    jobs = Jobs(tmp_path)
+    jobs = JobSequence(tmp_path)
     jobs.begin()
     for key in OBJECTS[: CACHES_MAX + 8]:
         await jobs.save(key, 2000)
     await jobs.save("index#1")
     await jobs.end()
-    assert len(jobs.known) < CACHES_MAX
+    assert len(jobs.published) < CACHES_MAX
     jobs.begin()
     assert await jobs.find("index#") == "index#1"
     assert all([await jobs.find(key) for key in OBJECTS[: CACHES_MAX + 8]])
 
 
-async def test_what_is_still_used_moves_on_into_new_packs(tmp_path: Path) -> None:
-    jobs = Jobs(tmp_path)
+async def test_used_entries_are_copied_into_new_packs(tmp_path: Path) -> None:
+    jobs = JobSequence(tmp_path)
     jobs.begin()
     for key in OBJECTS[:50]:
         await jobs.save(key)
@@ -134,15 +133,15 @@ async def test_what_is_still_used_moves_on_into_new_packs(tmp_path: Path) -> Non
     assert (await jobs.find("object-001"), await jobs.find("object-002")) == ("object-001", None)
 
 
-async def test_no_key_with_a_secret_gets_into_a_pack(tmp_path: Path) -> None:
-    jobs = Jobs(tmp_path)
+async def test_rejects_a_key_that_contains_a_secret(tmp_path: Path) -> None:
+    jobs = JobSequence(tmp_path)
     jobs.begin()
-    with pytest.raises(ToolkitHttpError, match="holds a secret"):
+    with pytest.raises(ToolkitHttpError, match="contains a secret"):
         await jobs.save("hush-hush")
 
 
 @pytest.mark.parametrize(
-    "listed",
+    "index",
     [
         None,
         "{",
@@ -155,14 +154,14 @@ async def test_no_key_with_a_secret_gets_into_a_pack(tmp_path: Path) -> None:
         "[" * 100_000,
     ],
 )
-async def test_a_pack_that_is_none_is_refused(tmp_path: Path, listed: str | None) -> None:
-    """A peer may have made it with any program."""
+async def test_rejects_a_malformed_pack(tmp_path: Path, index: str | None) -> None:
+    """A peer may have created the pack with any program."""
     file = tmp_path / "pack"
-    text = (listed or "").encode()
-    file.write_bytes(b"abcd" + text + (len(text) if listed else 10**9).to_bytes(8))
+    text = (index or "").encode()
+    file.write_bytes(b"abcd" + text + (len(text) if index else 10**9).to_bytes(8))
     with pytest.raises(BadMessage):
         read_pack_untrusted(file, MAIN)
-    jobs = Jobs(tmp_path)
-    jobs.known = (Cache("p", VERSION, MAIN, jobs.blobs.put(file.read_bytes()), 9),)
+    jobs = JobSequence(tmp_path)
+    jobs.published = (Cache("p", VERSION, MAIN, jobs.blobs.put(file.read_bytes()), 9),)
     jobs.begin()
     assert await jobs.find("k") is None

@@ -1,4 +1,4 @@
-"""actions/checkout, as a step of real jobs: what git says there, and what later steps can do with it."""
+"""Tests actions/checkout as a step of real jobs, and what later steps can do with the repository."""
 
 import base64
 import os
@@ -16,13 +16,13 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> CheckoutHarness:
+def harness(tmp_path: Path) -> CheckoutHarness:
     return CheckoutHarness(tmp_path)
 
 
-async def test_a_clean_clone_of_the_newest_commit(house: CheckoutHarness) -> None:
-    head = run_git(house.root, "rev-parse", "HEAD")
-    await house.assert_succeeds(
+async def test_checks_out_a_clean_shallow_clone(harness: CheckoutHarness) -> None:
+    head = run_git(harness.root, "rev-parse", "HEAD")
+    await harness.assert_succeeds(
         f"""
 - uses: actions/checkout@v5
   id: checkout
@@ -32,7 +32,7 @@ async def test_a_clean_clone_of_the_newest_commit(house: CheckoutHarness) -> Non
     test "${{{{ steps.checkout.outputs.commit }}}} ${{{{ steps.checkout.outputs.ref }}}}" = "{head} refs/heads/main"
     test "$(git status --porcelain)" = ""
     test "$(git status -b --porcelain)" = "## main...origin/main"
-    test "$(git remote get-url origin)" = {house.remote}
+    test "$(git remote get-url origin)" = {harness.remote}
     test "$(git rev-list --count HEAD)" = 1
     test "$(git log -1 --format=%s)" = "commit 3"
     ! git config user.name
@@ -41,8 +41,8 @@ async def test_a_clean_clone_of_the_newest_commit(house: CheckoutHarness) -> Non
     )
 
 
-async def test_a_workflow_commits_and_pushes(house: CheckoutHarness) -> None:
-    await house.assert_succeeds(
+async def test_workflow_can_commit_and_push(harness: CheckoutHarness) -> None:
+    await harness.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -55,22 +55,24 @@ async def test_a_workflow_commits_and_pushes(house: CheckoutHarness) -> None:
     git push
 """
     )
-    assert run_git(house.remote, "log", "-2", "--format=%an %s", "main") == "bot New data\nme commit 3"
+    assert run_git(harness.remote, "log", "-2", "--format=%an %s", "main") == "bot New data\nme commit 3"
 
 
 @pytest.mark.parametrize("level", ["bwrap", "landlock"])
-async def test_who_cannot_push_is_told_before(house: CheckoutHarness, level: Literal["bwrap", "landlock"]) -> None:
+async def test_sandboxed_job_is_warned_that_it_cannot_push(
+    harness: CheckoutHarness, level: Literal["bwrap", "landlock"]
+) -> None:
     settings = RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=IsolationSettings(level))
-    house.runner_harness = RunnerHarness(house.runner_harness.directory, settings)
-    await house.assert_succeeds("- uses: actions/checkout@v5")
-    assert f"Steps cannot push to origin, {house.remote}: they only read this machine" in house.runner_harness.log.text
+    harness.runner_harness = RunnerHarness(harness.runner_harness.directory, settings)
+    await harness.assert_succeeds("- uses: actions/checkout@v5")
+    assert f"Steps cannot push to origin ({harness.remote}): the host is read-only" in harness.runner_harness.log.text
 
 
-async def test_what_was_not_committed_comes_along_as_such(house: CheckoutHarness) -> None:
-    (house.root / "file").write_text("changed\n")
-    (house.root / "new").write_text("")
-    (house.root / "only-1").unlink()
-    await house.assert_succeeds(
+async def test_uncommitted_changes_stay_uncommitted(harness: CheckoutHarness) -> None:
+    (harness.root / "file").write_text("changed\n")
+    (harness.root / "new").write_text("")
+    (harness.root / "only-1").unlink()
+    await harness.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -100,22 +102,22 @@ async def test_what_was_not_committed_comes_along_as_such(house: CheckoutHarness
         ),
     ],
 )
-async def test_other_commits_and_more_of_them(house: CheckoutHarness, options: str, check: str) -> None:
+async def test_ref_depth_and_sparse_checkout_options(harness: CheckoutHarness, options: str, check: str) -> None:
     for name in ("sub/x", "far/x"):
-        (house.root / name).parent.mkdir()
-        (house.root / name).write_text("")
+        (harness.root / name).parent.mkdir()
+        (harness.root / name).write_text("")
     if "sparse" in options:
-        run_git(house.root, "add", ".")
-        run_git(house.root, "commit", "-qm", "folders")
-    other = run_git(house.root, "rev-parse", "other")
+        run_git(harness.root, "add", ".")
+        run_git(harness.root, "commit", "-qm", "folders")
+    other = run_git(harness.root, "rev-parse", "other")
     with_ = (options if options[0] == "{" else f"{{{options}}}").replace("$OTHER", other)
     steps = f"- uses: actions/checkout@v5\n  with: {with_}\n- run: |\n    {check}\n  env: {{OTHER: {other}}}"
     assert needs_full_history([steps]) == ("sparse" not in options)
-    await house.assert_succeeds(steps, full_history=True)
+    await harness.assert_succeeds(steps, full_history=True)
 
 
-async def test_into_a_folder_and_twice(house: CheckoutHarness) -> None:
-    await house.assert_succeeds(
+async def test_checks_out_repeatedly_and_into_a_subdirectory(harness: CheckoutHarness) -> None:
+    await harness.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: touch left && mkdir sub && touch sub/left
@@ -128,12 +130,12 @@ async def test_into_a_folder_and_twice(house: CheckoutHarness) -> None:
     )
 
 
-async def test_another_repository(house: CheckoutHarness) -> None:
-    other = house.runner_harness.directory / "server" / "its" / "tool"
+async def test_checks_out_another_repository(harness: CheckoutHarness) -> None:
+    other = harness.runner_harness.directory / "server" / "its" / "tool"
     other.parent.mkdir(parents=True)
-    run_git(house.runner_harness.directory, "clone", "-q", "--bare", str(house.remote), str(other))
+    run_git(harness.runner_harness.directory, "clone", "-q", "--bare", str(harness.remote), str(other))
     run_git(other, "symbolic-ref", "HEAD", "refs/heads/other")
-    await house.assert_succeeds(
+    await harness.assert_succeeds(
         f"""
 - uses: actions/checkout@v5
   with: {{repository: its/tool, path: tool, github-server-url: "file://{other.parent.parent}"}}
@@ -145,26 +147,28 @@ async def test_another_repository(house: CheckoutHarness) -> None:
     )
 
 
-async def test_what_does_not_exist_is_told(house: CheckoutHarness) -> None:
-    result = await house.run("- uses: actions/checkout@v5\n  with: {ref: nobody}")
+async def test_reports_an_unknown_ref(harness: CheckoutHarness) -> None:
+    result = await harness.run("- uses: actions/checkout@v5\n  with: {ref: nobody}")
     assert "A branch or tag with the name 'nobody' could not be found" in result.reason
 
 
-async def test_submodules_only_for_who_asks(house: CheckoutHarness) -> None:
-    run_git(house.root, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(house.remote), "module")
-    run_git(house.root, "commit", "-qm", "module")
-    await house.assert_succeeds('- uses: actions/checkout@v5\n- run: test -z "$(ls module)$(git status --porcelain)"')
-    await house.assert_succeeds(
+async def test_submodules_are_checked_out_only_on_request(harness: CheckoutHarness) -> None:
+    run_git(
+        harness.root, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(harness.remote), "module"
+    )
+    run_git(harness.root, "commit", "-qm", "module")
+    await harness.assert_succeeds('- uses: actions/checkout@v5\n- run: test -z "$(ls module)$(git status --porcelain)"')
+    await harness.assert_succeeds(
         "- uses: actions/checkout@v5\n  with: {submodules: true}\n"
         '- run: test -e module/only-1 -a -z "$(git status --porcelain)"'
     )
 
 
-async def test_no_command_line_of_a_checkout_holds_the_token(house: CheckoutHarness) -> None:
-    """Every user of the machine can read those."""
-    run_git(house.root, "remote", "set-url", "origin", "https://example.org/me/it.git")
+async def test_token_never_appears_in_a_command_line(harness: CheckoutHarness) -> None:
+    """Command lines are visible to every user of the machine."""
+    run_git(harness.root, "remote", "set-url", "origin", "https://example.org/me/it.git")
     basic = base64.b64encode(b"x-access-token:t0ken-of-mine").decode()
-    await house.assert_succeeds(
+    await harness.assert_succeeds(
         f"""
 - run: |
     mkdir $RUNNER_TEMP/bin && echo $RUNNER_TEMP/bin >>$GITHUB_PATH
@@ -182,43 +186,43 @@ async def test_no_command_line_of_a_checkout_holds_the_token(house: CheckoutHarn
     )
 
 
-def test_credentials_configuration_and_hooks_stay_at_home(house: CheckoutHarness, tmp_path: Path) -> None:
-    run_git(house.root, "remote", "set-url", "origin", "https://me:pa55word@example.org/me/it.git?k=pa55word")
-    run_git(house.root, "config", "http.extraheader", "AUTHORIZATION: pa55word")
-    (house.root / ".git" / "hooks" / "pre-commit").write_text("pa55word")
+def test_source_archive_excludes_credentials_config_and_hooks(harness: CheckoutHarness, tmp_path: Path) -> None:
+    run_git(harness.root, "remote", "set-url", "origin", "https://me:pa55word@example.org/me/it.git?k=pa55word")
+    run_git(harness.root, "config", "http.extraheader", "AUTHORIZATION: pa55word")
+    (harness.root / ".git" / "hooks" / "pre-commit").write_text("pa55word")
     tar = tmp_path / "source.tar"
-    pack_source(house.root, tar)
-    append_history(tar, house.root, full_history=True)
+    pack_source(harness.root, tar)
+    append_history(tar, harness.root, full_history=True)
     content = tar.read_bytes()
     assert b"https://example.org/me/it.git" in content
     assert b"pa55word" not in content
 
 
-async def test_a_folder_that_is_no_repository(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path)
-    result = await bench.run_with_files({"file": "x"}, "- run: test -e file -a ! -e .git")
-    assert result.status == "success", bench.log.text
+async def test_checks_out_a_directory_that_is_not_a_repository(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run_with_files({"file": "x"}, "- run: test -e file -a ! -e .git")
+    assert result.status == "success", harness.log.text
 
 
-def test_a_folder_within_a_repository_has_no_history_of_its_own(house: CheckoutHarness, tmp_path: Path) -> None:
-    (house.root / "sub").mkdir()
-    (house.root / "sub" / "x").write_text("")
-    pack_source(house.root / "sub", tmp_path / "sub.tar")
-    assert not append_history(tmp_path / "sub.tar", house.root / "sub", full_history=False)
+def test_repository_subdirectory_has_no_history(harness: CheckoutHarness, tmp_path: Path) -> None:
+    (harness.root / "sub").mkdir()
+    (harness.root / "sub" / "x").write_text("")
+    pack_source(harness.root / "sub", tmp_path / "sub.tar")
+    assert not append_history(tmp_path / "sub.tar", harness.root / "sub", full_history=False)
 
 
 SSH = """#!/bin/sh
-# Stands for ssh: notes how it was called, and runs here what should run there.
+# Fake ssh: records its arguments and runs the remote command locally.
 printf '%s\\n' "$@" >>$RUNNER_TEMP/ssh-was-called
 while [ $# -gt 1 ]; do case $1 in -i) cat "$2" >$RUNNER_TEMP/ssh-key;; esac; shift; done
 cd {remote} && eval "$(echo "$1" | sed "s#'.*'#.#")"
 """
 
 
-async def test_by_ssh_with_a_key(house: CheckoutHarness) -> None:
-    script = SSH.replace("{remote}", str(house.remote))
-    (house.root / "ssh").write_text(script)
-    await house.assert_succeeds(
+async def test_checks_out_over_ssh_with_a_key(harness: CheckoutHarness) -> None:
+    script = SSH.replace("{remote}", str(harness.remote))
+    (harness.root / "ssh").write_text(script)
+    await harness.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -237,10 +241,10 @@ async def test_by_ssh_with_a_key(house: CheckoutHarness) -> None:
     )
 
 
-async def test_a_fetch_goes_on_behind_what_was_never_pushed(house: CheckoutHarness) -> None:
+async def test_unshallow_fetch_works_with_unpushed_commits(harness: CheckoutHarness) -> None:
     for number in (4, 5):
-        run_git(house.root, "commit", "-q", "--allow-empty", "-m", f"commit {number}")
-    await house.assert_succeeds(
+        run_git(harness.root, "commit", "-q", "--allow-empty", "-m", f"commit {number}")
+    await harness.assert_succeeds(
         """
 - uses: actions/checkout@v5
 - run: |
@@ -251,10 +255,10 @@ async def test_a_fetch_goes_on_behind_what_was_never_pushed(house: CheckoutHarne
     )
 
 
-async def test_a_repository_without_a_remote_can_be_fetched_and_takes_no_push(house: CheckoutHarness) -> None:
-    run_git(house.root, "remote", "remove", "origin")
-    first = run_git(house.root, "rev-parse", "HEAD~2")
-    await house.assert_succeeds(
+async def test_repository_without_a_remote_allows_fetch_and_rejects_push(harness: CheckoutHarness) -> None:
+    run_git(harness.root, "remote", "remove", "origin")
+    first = run_git(harness.root, "rev-parse", "HEAD~2")
+    await harness.assert_succeeds(
         f"""
 - uses: actions/checkout@v5
 - run: |
@@ -265,13 +269,13 @@ async def test_a_repository_without_a_remote_can_be_fetched_and_takes_no_push(ho
     git fetch --unshallow
     test "$(git rev-list --count HEAD)" = 3
     ! git push origin HEAD:new 2>../said
-    grep 'has no remote where it was submitted' ../said
+    grep 'the submitted repository has no remote' ../said
 """
     )
 
 
 @pytest.mark.parametrize(
-    ("text", "wanted"),
+    ("text", "expected"),
     [
         ("fetch-depth: 1", False),
         ('  "fetch-depth": "1"', False),
@@ -282,5 +286,5 @@ async def test_a_repository_without_a_remote_can_be_fetched_and_takes_no_push(ho
         ("- ref: main", True),
     ],
 )
-def test_the_whole_history_goes_along_only_where_it_is_wanted(text: str, wanted: bool) -> None:
-    assert needs_full_history([text]) == wanted
+def test_detects_when_full_history_is_needed(text: str, expected: bool) -> None:
+    assert needs_full_history([text]) == expected

@@ -1,4 +1,4 @@
-"""Composite actions as GitHub runs them: scopes, environments, status, outputs."""
+"""Tests that composite actions behave as on GitHub: scopes, environments, status and outputs."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_w
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
@@ -39,7 +39,7 @@ runs:
 }
 
 
-async def test_inputs_and_outputs(bench: RunnerHarness) -> None:
+async def test_inputs_and_outputs(harness: RunnerHarness) -> None:
     steps = """
 - id: one
   uses: ./greet
@@ -50,16 +50,16 @@ async def test_inputs_and_outputs(bench: RunnerHarness) -> None:
 - uses: ./greet
   with: {old: 1, unknown: 2}
 """
-    # What the job has as defaults is not for actions.
-    result = await bench.run_with_files(GREET, steps, job="defaults: {run: {working-directory: /, shell: 'cat {0}'}}")
-    assert result.status == "success", bench.log.text
-    assert "[hello hello it] []" in bench.log.lines
-    assert sum(line.startswith("loud false true []") for line in bench.log.lines) == 2
-    assert "##[warning]Input 'old' has been deprecated with message: use who" in bench.log.lines
-    assert "##[warning]Unexpected input(s) 'unknown', valid inputs are ['who', 'loud', 'old']" in bench.log.lines
+    # The job's defaults do not apply inside actions.
+    result = await harness.run_with_files(GREET, steps, job="defaults: {run: {working-directory: /, shell: 'cat {0}'}}")
+    assert result.status == "success", harness.log.text
+    assert "[hello hello it] []" in harness.log.lines
+    assert sum(line.startswith("loud false true []") for line in harness.log.lines) == 2
+    assert "##[warning]Input 'old' has been deprecated with message: use who" in harness.log.lines
+    assert "##[warning]Unexpected input(s) 'unknown', valid inputs are ['who', 'loud', 'old']" in harness.log.lines
 
 
-async def test_outputs_are_there_also_after_a_failure(bench: RunnerHarness) -> None:
+async def test_outputs_are_set_after_a_failure(harness: RunnerHarness) -> None:
     steps = """
 - id: it
   uses: ./greet
@@ -69,17 +69,17 @@ async def test_outputs_are_there_also_after_a_failure(bench: RunnerHarness) -> N
 - uses: ./greet
   with: {who: nobody}
 """
-    result = await bench.run_with_files(GREET, steps)
-    assert "failure success hello nobody" in bench.log.lines
-    assert "after success" not in bench.log.lines
+    result = await harness.run_with_files(GREET, steps)
+    assert "failure success hello nobody" in harness.log.lines
+    assert "after success" not in harness.log.lines
     assert (result.status, result.reason) == (
         "failure",
         "step 'Run ./greet': step 'Run exit 3': Process completed with exit code 3.",
     )
-    assert bench.log.lines.count("##[error]Process completed with exit code 3.") == 2
+    assert harness.log.lines.count("##[error]Process completed with exit code 3.") == 2
 
 
-async def test_status_functions_look_at_the_action(bench: RunnerHarness) -> None:
+async def test_status_functions_use_the_action_status(harness: RunnerHarness) -> None:
     inner = {
         "inner/action.yml": """
 runs:
@@ -95,13 +95,18 @@ runs:
     - {run: echo never, shell: bash, if: cancelled()}
 """
     }
-    result = await bench.run_with_files(inner, "- run: exit 1\n- uses: ./inner\n  if: always()")
+    result = await harness.run_with_files(inner, "- run: exit 1\n- uses: ./inner\n  if: always()")
     assert result.status == "failure"
-    said = ["begun success failure", "still", "not this", "but this", "and that", "never"]
-    assert [line for line in bench.log.lines if line in said] == [said[0], said[1], said[3], said[4]]
+    messages = ["begun success failure", "still", "not this", "but this", "and that", "never"]
+    assert [line for line in harness.log.lines if line in messages] == [
+        messages[0],
+        messages[1],
+        messages[3],
+        messages[4],
+    ]
 
 
-async def test_environments(bench: RunnerHarness) -> None:
+async def test_environment_variable_precedence(harness: RunnerHarness) -> None:
     inner = {
         "inner/action.yml": """
 runs:
@@ -124,19 +129,19 @@ runs:
   env: {A: step}
 - run: echo "3 $A $B $C $D"; tool
 """
-    result = await bench.run_with_files(inner, steps, job="env: {A: job, B: job, C: job}")
-    assert result.status == "success", bench.log.text
-    assert [line for line in bench.log.lines if line[:2] in ("1 ", "2 ", "3 ")] == [
+    result = await harness.run_with_files(inner, steps, job="env: {A: job, B: job, C: job}")
+    assert result.status == "success", harness.log.text
+    assert [line for line in harness.log.lines if line[:2] in ("1 ", "2 ", "3 ")] == [
         "1 step job inner step",
-        "2 step job job file",  # what the calling step says stands, whatever the files say
+        "2 step job job file",  # The calling step's env takes precedence over GITHUB_ENV.
         "3 file job job file",
     ]
-    assert bench.log.lines.count("from the tool") == 2
+    assert harness.log.lines.count("from the tool") == 2
 
 
-async def test_actions_within_actions_to_a_depth(bench: RunnerHarness) -> None:
-    again = {"again/action.yml": "runs: {using: composite, steps: [{uses: ./again}]}"}
-    result = await bench.run_with_files(again, "- uses: ./again")
+async def test_nesting_depth_is_limited(harness: RunnerHarness) -> None:
+    files = {"again/action.yml": "runs: {using: composite, steps: [{uses: ./again}]}"}
+    result = await harness.run_with_files(files, "- uses: ./again")
     assert result.status == "failure"
     assert result.reason.endswith("Composite action depth exceeded max depth 9")
 
@@ -154,35 +159,35 @@ async def test_actions_within_actions_to_a_depth(bench: RunnerHarness) -> None:
         ("name: x", "1:1: Required property is missing: runs"),
     ],
 )
-async def test_what_is_wrong_with_an_action_fails_its_step(bench: RunnerHarness, text: str, problem: str) -> None:
-    result = await bench.run_with_files({"it/action.yml": text}, "- uses: ./it\n- run: echo cleanup\n  if: always()")
+async def test_invalid_action_fails_its_step(harness: RunnerHarness, text: str, problem: str) -> None:
+    result = await harness.run_with_files({"it/action.yml": text}, "- uses: ./it\n- run: echo cleanup\n  if: always()")
     assert result.status == "failure"
     assert problem in result.reason
-    assert "cleanup" in bench.log.lines
+    assert "cleanup" in harness.log.lines
 
 
-async def test_an_action_that_is_not_there(bench: RunnerHarness) -> None:
-    result = await bench.run_steps("- uses: ./nowhere")
+async def test_missing_local_action_fails(harness: RunnerHarness) -> None:
+    result = await harness.run_steps("- uses: ./nowhere")
     assert "Can't find 'action.yml', 'action.yaml' or 'Dockerfile' under" in result.reason
     assert "Did you forget to run actions/checkout before running your local action?" in result.reason
 
 
-async def test_a_link_to_a_file_elsewhere_is_no_action(bench: RunnerHarness) -> None:
-    secret = bench.directory / "secret"
+async def test_symlink_or_fifo_is_not_read_as_an_action_file(harness: RunnerHarness) -> None:
+    secret = harness.directory / "secret"
     secret.write_text("private key")
     make = f"- run: mkdir it && ln -s {secret} it/action.yml && mkfifo action.yml"
-    result = await bench.run_steps(f"{make}\n- uses: ./it\n- uses: ./\n  if: always()")
+    result = await harness.run_steps(f"{make}\n- uses: ./it\n- uses: ./\n  if: always()")
     assert "Can't find 'action.yml'" in result.reason
-    assert "private" not in bench.log.text
+    assert "private" not in harness.log.text
 
 
-async def test_a_time_limit_ends_what_runs_inside(bench: RunnerHarness) -> None:
+async def test_step_timeout_stops_the_inner_step(harness: RunnerHarness) -> None:
     inner = {"slow/action.yml": "runs: {using: composite, steps: [{run: sleep 1000, shell: bash}]}"}
-    result = await bench.run_with_files(inner, "- uses: ./slow\n  name: Slow\n  timeout-minutes: 0.005")
+    result = await harness.run_with_files(inner, "- uses: ./slow\n  name: Slow\n  timeout-minutes: 0.005")
     assert result.reason == "step 'Slow': The action 'Slow' has timed out after 0.005 minutes."
 
 
-async def test_a_cancelled_job_still_runs_what_is_wanted_inside(tmp_path: Path) -> None:
+async def test_cancelled_job_runs_inner_always_steps(tmp_path: Path) -> None:
     (tmp_path / "it").mkdir()
     (tmp_path / "it" / "action.yml").write_text(
         """
@@ -194,22 +199,22 @@ runs:
     - {run: echo cleanup, shell: bash, if: always()}
 """
     )
-    # It is there before the time begins to count, so that whenever that ends, the first step inside is under way.
+    # The action is resolved before the timeout starts, so its first step is running when the timeout expires.
     sources = ActionSources({"me/it@v1": tmp_path / "it"})
-    bench = RunnerHarness(
+    harness = RunnerHarness(
         tmp_path / "bench", RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=sources)
     )
     steps = "- uses: me/it@v1\n  id: it\n- run: echo ${{ steps.it.outcome }}\n  if: cancelled()"
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))
     assert result.status == "cancelled"
-    assert "cleanup" in bench.log.lines
-    assert "cancelled" in bench.log.lines
-    assert "not this" not in bench.log.lines
+    assert "cleanup" in harness.log.lines
+    assert "cancelled" in harness.log.lines
+    assert "not this" not in harness.log.lines
 
 
-async def test_what_is_wanted_even_of_a_cancelled_job_goes_on_running(bench: RunnerHarness) -> None:
+async def test_running_always_step_survives_job_cancellation(harness: RunnerHarness) -> None:
     steps = "- run: sleep 1.5; echo to its end\n  if: always()\n- run: echo not this"
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.005")))
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.005")))
     assert result.status == "cancelled"
-    assert "to its end" in bench.log.lines
-    assert "not this" not in bench.log.lines
+    assert "to its end" in harness.log.lines
+    assert "not this" not in harness.log.lines

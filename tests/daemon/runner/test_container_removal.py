@@ -1,4 +1,4 @@
-"""Tests the removal of containers where the engine fails to remove some; the engine is a program of ours."""
+"""Tests container removal with a fake engine that fails to remove some containers."""
 
 import os
 from pathlib import Path
@@ -8,7 +8,7 @@ import pytest
 from coterie.runner.containers.engine import Engine, EngineFailed
 from coterie.runner.containers.engines import remove_owned
 
-OURS = "coterie-1-2.3.4"
+OWNER = "coterie-1-2.3.4"
 ENGINE = """#!/bin/sh
 cd "$(dirname "$0")"
 remove() {
@@ -39,31 +39,31 @@ def engine(tmp_path: Path) -> Engine:
     return Engine(str(program), True, "5", False, frozenset())
 
 
-def put(engine: Engine, *names: str, owner: str = OURS) -> None:
+def add_containers(engine: Engine, *names: str, owner: str = OWNER) -> None:
     for name in names:
         Path(engine.program).with_name("container").joinpath(name).write_text(owner)
     Path(engine.program).with_name("network").joinpath(f"{owner}-network").touch()
 
 
-def left(engine: Engine) -> set[str]:
+def list_remaining(engine: Engine) -> set[str]:
     return {name for _, _, names in os.walk(Path(engine.program).parent) for name in names} - {"engine"}
 
 
-async def test_what_the_engine_removed_with_a_complaint_is_gone(engine: Engine) -> None:
-    put(engine, "odd", "web")
-    assert await remove_owned(engine, lambda owner: owner == OURS) == 2
-    assert not left(engine)
+async def test_container_removed_despite_an_error_counts_as_removed(engine: Engine) -> None:
+    add_containers(engine, "odd", "web")
+    assert await remove_owned(engine, lambda owner: owner == OWNER) == 2
+    assert not list_remaining(engine)
 
 
-async def test_a_container_that_cannot_be_removed_does_not_keep_the_others(engine: Engine) -> None:
-    put(engine, "db", "stuck", "web")
+async def test_removal_continues_after_a_failure(engine: Engine) -> None:
+    add_containers(engine, "db", "stuck", "web")
     with pytest.raises(EngineFailed, match="stuck is busy"):
-        await remove_owned(engine, lambda owner: owner == OURS)
-    assert left(engine) == {"stuck"}
+        await remove_owned(engine, lambda owner: owner == OWNER)
+    assert list_remaining(engine) == {"stuck"}
 
 
-async def test_what_belongs_to_others_stays(engine: Engine) -> None:
-    put(engine, "theirs", owner="coterie-1-2.3.5")
-    put(engine, "web")
-    assert await remove_owned(engine, lambda owner: owner == OURS) == 1
-    assert left(engine) == {"theirs", "coterie-1-2.3.5-network"}
+async def test_containers_of_other_owners_are_kept(engine: Engine) -> None:
+    add_containers(engine, "theirs", owner="coterie-1-2.3.5")
+    add_containers(engine, "web")
+    assert await remove_owned(engine, lambda owner: owner == OWNER) == 1
+    assert list_remaining(engine) == {"theirs", "coterie-1-2.3.5-network"}

@@ -1,4 +1,4 @@
-"""The rules for the options of a job's containers: its limits, and what must not lead out of an isolated job."""
+"""Tests the rules for container options: resource limits, and options that would escape the sandbox."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -18,12 +18,12 @@ ENGINE = Engine("podman", True, "5", False, frozenset({"memory", "cpu", "pids"})
 LIMITS = ResourceLimits(cpus=2, memory=1 << 30, processes=100)
 
 
-def rules(level: Level = "bwrap", limits: ResourceLimits = LIMITS) -> ContainerRules:
+def make_rules(level: Level = "bwrap", limits: ResourceLimits = LIMITS) -> ContainerRules:
     return ContainerRules(ENGINE, "coterie-1-2.3.4", Workspace(Path("/nonexistent")), level, limits, network=True)
 
 
 @pytest.mark.parametrize(
-    ("asked", "memory", "cpus", "pids"),
+    ("options", "memory", "cpus", "pids"),
     [
         ("", "1073741824", "2", "100"),
         ("--memory 64m --cpus 0.5 --pids-limit 20", "67108864", "0.5", "20"),
@@ -32,59 +32,63 @@ def rules(level: Level = "bwrap", limits: ResourceLimits = LIMITS) -> ContainerR
         ("--memory much --cpus all --pids-limit 0", "1073741824", "2", "100"),
     ],
 )
-def test_a_container_may_have_lower_limits_than_its_job_and_no_higher(
-    asked: str, memory: str, cpus: str, pids: str
-) -> None:
-    words = rules().build_enforced_options(rules().parse_options(asked))
-    assert words == ["--stop-timeout", "0", "--memory", memory, "--cpus", cpus, "--pids-limit", pids]
+def test_container_limits_are_capped_at_job_limits(options: str, memory: str, cpus: str, pids: str) -> None:
+    arguments = make_rules().build_enforced_options(make_rules().parse_options(options))
+    assert arguments == ["--stop-timeout", "0", "--memory", memory, "--cpus", cpus, "--pids-limit", pids]
 
 
-def test_an_image_is_built_with_the_memory_and_the_network_of_the_job() -> None:
-    assert rules().get_build_options() == ["--memory", "1073741824"]
-    assert replace(rules(limits=ResourceLimits()), network=False).get_build_options() == ["--network", "none"]
+def test_image_build_uses_job_memory_and_network_settings() -> None:
+    assert make_rules().get_build_options() == ["--memory", "1073741824"]
+    assert replace(make_rules(limits=ResourceLimits()), network=False).get_build_options() == ["--network", "none"]
 
 
 def test_a_job_without_limits_sets_none() -> None:
-    assert rules(limits=ResourceLimits()).build_enforced_options(["--memory", "64m"]) == ["--stop-timeout", "0"]
+    assert make_rules(limits=ResourceLimits()).build_enforced_options(["--memory", "64m"]) == ["--stop-timeout", "0"]
 
 
-def test_two_isolated_jobs_can_give_their_containers_the_same_name() -> None:
+def test_sandboxed_container_names_become_network_aliases() -> None:
     text = "--name db --name=db --health-cmd 'x --name y'"
-    assert rules().parse_options(text) == ["--network-alias", "db", "--network-alias=db", "--health-cmd", "x --name y"]
-    assert rules("host").parse_options(text)[:2] == ["--name", "db"]
+    assert make_rules().parse_options(text) == [
+        "--network-alias",
+        "db",
+        "--network-alias=db",
+        "--health-cmd",
+        "x --name y",
+    ]
+    assert make_rules("host").parse_options(text)[:2] == ["--name", "db"]
 
 
 @pytest.mark.parametrize(
     "option", ["--privileged", "--device=/dev/kvm", "--pid host", "-v /:/x", "-e HOME", "--net=host"]
 )
-def test_an_option_that_leads_out_of_an_isolated_job_is_refused(option: str) -> None:
-    with pytest.raises(JobStepFailed, match="is not allowed here"):
-        rules().parse_options(option)
-    assert rules("host").parse_options(option) == option.split()
+def test_sandboxed_job_rejects_unsafe_options(option: str) -> None:
+    with pytest.raises(JobStepFailed, match="is not allowed because jobs are isolated"):
+        make_rules().parse_options(option)
+    assert make_rules("host").parse_options(option) == option.split()
 
 
 @pytest.mark.parametrize("volume", ["/etc:/x", "../..:/x", "~:/x:ro", "/var/run/docker.sock:/x"])
-def test_a_folder_of_the_machine_is_no_volume_of_an_isolated_job(volume: str) -> None:
-    with pytest.raises(JobStepFailed, match="is not allowed here"):
-        rules().resolve_volume(volume)
-    assert rules("host").resolve_volume(volume) == volume
+def test_sandboxed_job_rejects_host_volumes(volume: str) -> None:
+    with pytest.raises(JobStepFailed, match="is not allowed because jobs are isolated"):
+        make_rules().resolve_volume(volume)
+    assert make_rules("host").resolve_volume(volume) == volume
 
 
 @pytest.mark.parametrize("image", ["--volume=/:/x", "dir:/etc", "oci-archive:/x.tar", "", "a b"])
-def test_an_image_is_neither_an_option_nor_a_file(image: str) -> None:
-    with pytest.raises(JobStepFailed, match="is no name of a container image"):
+def test_rejects_an_option_or_file_as_image_name(image: str) -> None:
+    with pytest.raises(JobStepFailed, match="invalid container image name"):
         validate_image_name(image)
 
 
-def test_in_a_network_of_its_own_a_job_has_the_ports_that_it_asks_for_whatever_is_free_here() -> None:
-    asked = ("5432:5432", "127.0.0.1:8080:80/tcp", "6379", "53:53/udp", "0.0.0.0:81:81")
-    spec, fixed = remove_fixed_ports(ContainerSpec("db", ports=asked))
+def test_private_network_maps_fixed_ports_to_free_host_ports() -> None:
+    ports = ("5432:5432", "127.0.0.1:8080:80/tcp", "6379", "53:53/udp", "0.0.0.0:81:81")
+    spec, fixed = remove_fixed_ports(ContainerSpec("db", ports=ports))
     assert spec.ports == ("5432", "80", "6379", "53:53/udp", "0.0.0.0:81:81")
     assert fixed == {"5432": "5432", "80": "8080"}
 
 
 @pytest.mark.parametrize(
-    ("said", "advice"),
+    ("error", "hint"),
     [
         (
             "Error: listen tcp4 127.0.0.1:80: bind: address already in use",
@@ -95,13 +99,13 @@ def test_in_a_network_of_its_own_a_job_has_the_ports_that_it_asks_for_whatever_i
         ('Error: netavark: nftables error: unable to execute "nft": No such file', "apt install nftables"),
     ],
 )
-def test_an_error_of_the_engine_comes_with_what_to_do(said: str, advice: str) -> None:
-    assert append_hints(said).startswith(said + "; ")
-    assert advice in append_hints(said)
+def test_engine_errors_get_a_hint(error: str, hint: str) -> None:
+    assert append_hints(error).startswith(error + "; ")
+    assert hint in append_hints(error)
     assert append_hints("Error: no space left on device") == "Error: no space left on device"
 
 
-def test_the_reason_of_a_failure_is_found_among_what_the_engine_says() -> None:
+def test_finds_the_error_line_in_engine_output() -> None:
     reason = 'Error: invalid argument "many" for "--cpus" flag'
     assert find_error_line(["", reason, "See 'podman create --help'", ""]) == reason
     reason = "Error response from daemon: Bind for 127.0.0.1:80 failed: port is already allocated"

@@ -1,4 +1,4 @@
-"""Jobs in containers, services, and actions that are images, in a real engine where there is one."""
+"""Tests job containers, service containers and container actions with a real engine, if one is available."""
 
 import os
 import signal
@@ -16,7 +16,7 @@ from coterie_protocols.stimuli import TaskResult
 from support.container_engine import IMAGE, require_container_engine
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
-SECONDS = 60
+TIMEOUT_S = 60
 
 
 @pytest.fixture(scope="module")
@@ -24,34 +24,37 @@ def engine() -> Engine:
     return require_container_engine()
 
 
-def bench_of(folder: Path, level: Level = "host", **limits: int) -> RunnerHarness:
+def make_harness(directory: Path, level: Level = "host", **limits: int) -> RunnerHarness:
     settings = RunnerSettings(
         env=filter_environment(os.environ),
         grace=SHORT_GRACE,
         isolation=IsolationSettings(level),
         job_limits=ResourceLimits(**limits),
     )
-    return RunnerHarness(folder, settings)
+    return RunnerHarness(directory, settings)
 
 
 @pytest.fixture
-def bench(tmp_path: Path, engine: Engine) -> RunnerHarness:
-    return bench_of(tmp_path)
+def harness(tmp_path: Path, engine: Engine) -> RunnerHarness:
+    return make_harness(tmp_path)
 
 
-async def run(bench: RunnerHarness, steps: str, job: str = "") -> TaskResult:
-    return await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)), SECONDS)
+async def run(harness: RunnerHarness, steps: str, job: str = "") -> TaskResult:
+    return await harness.run(harness.make_task(make_single_job_workflow(steps, job=job)), TIMEOUT_S)
 
 
-def left_in(engine: Engine, pid: int | None = None) -> list[str]:
-    """Lists what jobs of a process left behind, by default of this one: other tests run jobs, too."""
-    told = ""
-    for words in (("ps", "--all", "--format", "{{.Labels}}"), ("network", "ls", "--format", "{{.Name}}")):
-        told += subprocess.run([engine.program, *words], capture_output=True, text=True, check=True).stdout
-    return [line for line in told.splitlines() if "coterie-" in line and f"-{pid or os.getpid()}." in line]
+def list_leftovers(engine: Engine, pid: int | None = None) -> list[str]:
+    """List the containers and networks left by the jobs of one process (default: this one).
+
+    Other test processes may be running jobs at the same time.
+    """
+    output = ""
+    for arguments in (("ps", "--all", "--format", "{{.Labels}}"), ("network", "ls", "--format", "{{.Name}}")):
+        output += subprocess.run([engine.program, *arguments], capture_output=True, text=True, check=True).stdout
+    return [line for line in output.splitlines() if "coterie-" in line and f"-{pid or os.getpid()}." in line]
 
 
-async def test_the_steps_of_a_job_run_in_its_container(bench: RunnerHarness, engine: Engine) -> None:
+async def test_the_steps_of_a_job_run_in_its_container(harness: RunnerHarness, engine: Engine) -> None:
     steps = """
 - id: first
   run: |
@@ -67,31 +70,31 @@ async def test_the_steps_of_a_job_run_in_its_container(bench: RunnerHarness, eng
 - run: exit 3
 """
     job = f"container: {{image: {IMAGE}, env: {{OWN: own value}}}}"
-    result = await run(bench, steps, job)
+    result = await run(harness, steps, job)
     assert (result.status, result.reason) == ("failure", "step 'Run exit 3': Process completed with exit code 3.")
-    [line] = [line for line in bench.log.lines if line.startswith("[a b]")]
+    [line] = [line for line in harness.log.lines if line.startswith("[a b]")]
     assert line.startswith("[a b] [/added:/")
     assert "[here] [/github/workflow/script_" in line
-    assert {"one", "two", "/tmp"} <= set(bench.log.lines)
-    assert f"##[group]Starting the job's container {IMAGE} ({engine})" in bench.log.lines
-    assert not left_in(engine)
-    assert not list(bench.work_dir.iterdir())
+    assert {"one", "two", "/tmp"} <= set(harness.log.lines)
+    assert f"##[group]Starting job container {IMAGE} ({engine})" in harness.log.lines
+    assert not list_leftovers(engine)
+    assert not list(harness.work_dir.iterdir())
 
 
-async def test_whoever_a_step_is_in_its_container_it_can_work(bench: RunnerHarness) -> None:
+async def test_job_directories_are_writable_for_any_container_user(harness: RunnerHarness) -> None:
     steps = "- run: touch file ~/file $RUNNER_TEMP/file; echo ok=$(id -u) >>$GITHUB_OUTPUT\n  id: it"
     job = f"container: {{image: {IMAGE}, options: --user 1234}}\noutputs: {{who: '${{{{ steps.it.outputs.ok }}}}'}}"
-    result = await run(bench, steps, job)
-    assert (result.status, result.outputs) == ("success", {"who": "1234"}), bench.log.text
+    result = await run(harness, steps, job)
+    assert (result.status, result.outputs) == ("success", {"who": "1234"}), harness.log.text
 
 
-async def test_a_tool_that_only_the_machine_has_is_told_of(bench: RunnerHarness) -> None:
-    result = await run(bench, "- uses: actions/setup-python@v6\n- run: '! python3 --version'", f"container: {IMAGE}")
-    assert result.status == "success", bench.log.text
-    assert "which the job's container does not see" in bench.log.text
+async def test_reports_a_tool_that_is_only_on_the_host(harness: RunnerHarness) -> None:
+    result = await run(harness, "- uses: actions/setup-python@v6\n- run: '! python3 --version'", f"container: {IMAGE}")
+    assert result.status == "success", harness.log.text
+    assert "which is not visible in the job container" in harness.log.text
 
 
-DOCKER = """#!/bin/sh
+FAKE_DOCKER = """#!/bin/sh
 case $1 in
     info) echo '{"ServerVersion": "0"}' ;;
     create) while [ "$1" != --cidfile ]; do shift; done; echo it >"$2" ;;
@@ -101,19 +104,17 @@ esac
 """
 
 
-async def test_programs_are_found_where_the_image_names_no_place(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A script plays docker, which does not tell the PATH that it has by itself."""
-    (program := tmp_path / "docker").write_text(DOCKER)
+async def test_default_path_is_used_if_the_image_sets_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The fake docker, like the real one, does not report its default PATH."""
+    (program := tmp_path / "docker").write_text(FAKE_DOCKER)
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     settings = RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, containers="docker")
     (tmp_path / "bench").mkdir()
-    bench = RunnerHarness(tmp_path / "bench", settings)
-    result = await run(bench, "- run: 'true'", "container: it")
-    assert result.status == "success", bench.log.text
-    assert "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" in bench.log.lines
+    harness = RunnerHarness(tmp_path / "bench", settings)
+    result = await run(harness, "- run: 'true'", "container: it")
+    assert result.status == "success", harness.log.text
+    assert "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" in harness.log.lines
 
 
 SERVICE = f"""
@@ -127,32 +128,32 @@ services:
 """
 
 
-async def test_a_service_is_reached_by_its_port(bench: RunnerHarness, engine: Engine) -> None:
+async def test_service_is_reachable_by_port(harness: RunnerHarness, engine: Engine) -> None:
     steps = """
 - run: |
     exec 3<>"/dev/tcp/localhost/${{ job.services.web.ports['80'] }}"
     printf 'GET /true HTTP/1.0\\r\\n\\r\\n' >&3; head -1 <&3
   shell: bash
 """
-    result = await run(bench, steps, SERVICE)
-    assert result.status == "success", bench.log.text
-    assert "HTTP/1.1 200 OK" in bench.log.text
-    assert bench.log.text.rpartition("##[group]What the service web said")[2].count("response:200")
-    assert not left_in(engine)
+    result = await run(harness, steps, SERVICE)
+    assert result.status == "success", harness.log.text
+    assert "HTTP/1.1 200 OK" in harness.log.text
+    assert harness.log.text.rpartition("##[group]Logs of service web")[2].count("response:200")
+    assert not list_leftovers(engine)
 
 
-async def test_a_job_in_a_container_reaches_a_service_by_its_name(bench: RunnerHarness) -> None:
-    result = await run(bench, "- run: wget -q -O - http://web/true | wc -c", f"container: {IMAGE}\n{SERVICE}")
-    assert result.status == "success", bench.log.text
+async def test_service_is_reachable_by_name_from_the_job_container(harness: RunnerHarness) -> None:
+    result = await run(harness, "- run: wget -q -O - http://web/true | wc -c", f"container: {IMAGE}\n{SERVICE}")
+    assert result.status == "success", harness.log.text
 
 
-async def test_a_service_that_is_not_healthy_fails_the_job_before_its_steps(bench: RunnerHarness) -> None:
+async def test_unhealthy_service_fails_the_job_before_any_step_runs(harness: RunnerHarness) -> None:
     options = '--health-cmd "false" --health-interval 1s --health-retries 1'
     service = f"services: {{db: {{image: {IMAGE}, command: 'sh -c \"echo no room; sleep 60\"', options: '{options}'}}}}"
-    result = await run(bench, "- run: echo ran", service)
-    assert (result.status, result.reason) == ("failure", f"The service db ({IMAGE}) does not become healthy")
-    assert "no room" in bench.log.lines
-    assert "ran" not in bench.log.lines
+    result = await run(harness, "- run: echo ran", service)
+    assert (result.status, result.reason) == ("failure", f"service db ({IMAGE}) did not become healthy")
+    assert "no room" in harness.log.lines
+    assert "ran" not in harness.log.lines
 
 
 ACTION = {
@@ -175,8 +176,8 @@ echo "::warning file=a.c,line=3::look"
 }
 
 
-async def test_an_action_with_a_dockerfile(bench: RunnerHarness, engine: Engine) -> None:
-    (bench.directory / "x").touch()
+async def test_runs_a_dockerfile_action(harness: RunnerHarness, engine: Engine) -> None:
+    (harness.directory / "x").touch()
     steps = """
 - run: chmod +x act/*.sh
 - uses: ./act
@@ -184,18 +185,18 @@ async def test_an_action_with_a_dockerfile(bench: RunnerHarness, engine: Engine)
   with: {who: me}
 - run: ls made; echo "[${{ steps.act.outputs.said }}]"
 """
-    source = bench.store_tree(ACTION)
-    result = await bench.run(
-        bench.make_task(make_single_job_workflow("- uses: actions/checkout@v5" + steps), source=source), SECONDS
+    source = harness.store_tree(ACTION)
+    result = await harness.run(
+        harness.make_task(make_single_job_workflow("- uses: actions/checkout@v5" + steps), source=source), TIMEOUT_S
     )
-    assert result.status == "success", bench.log.text
-    lines = bench.log.lines
+    assert result.status == "success", harness.log.text
+    lines = harness.log.lines
     assert "hello me it 3 [me] [b  c] [me] /github/workspace /github/home" in lines
     assert {"[hello me]", "after state", "##[warning]a.c:3: look"} <= set(lines)
-    assert not left_in(engine)
+    assert not list_leftovers(engine)
 
 
-async def test_a_step_that_is_an_image(bench: RunnerHarness) -> None:
+async def test_runs_a_docker_image_step(harness: RunnerHarness) -> None:
     steps = f"""
 - uses: docker://{IMAGE}
   with:
@@ -205,95 +206,94 @@ async def test_a_step_that_is_an_image(bench: RunnerHarness) -> None:
 - uses: docker://{IMAGE}
   with: {{args: sh -c 'exit 7'}}
 """
-    result = await run(bench, steps)
+    result = await run(harness, steps)
     assert (result.status, result.reason.rpartition(": ")[2]) == ("failure", "Process completed with exit code 7.")
-    assert "[m] [a b]" in bench.log.lines
+    assert "[m] [a b]" in harness.log.lines
 
 
-async def test_an_action_whose_image_has_a_user_of_its_own_can_work(bench: RunnerHarness) -> None:
+async def test_action_image_with_a_custom_user_can_write_job_files(harness: RunnerHarness) -> None:
     script = "id -u; touch here ~/here; echo made=here >>$GITHUB_OUTPUT"
     files = {
         "act/action.yml": "runs: {using: docker, image: Dockerfile}",
         "act/Dockerfile": f'FROM {IMAGE}\nUSER 1234\nENTRYPOINT ["sh", "-c", "{script}"]\n',
     }
-    result = await bench.run_with_files(files, "- uses: ./act\n  id: it\n- run: rm ${{ steps.it.outputs.made }}")
-    assert result.status == "success", bench.log.text
-    assert "1234" in bench.log.lines
+    result = await harness.run_with_files(files, "- uses: ./act\n  id: it\n- run: rm ${{ steps.it.outputs.made }}")
+    assert result.status == "success", harness.log.text
+    assert "1234" in harness.log.lines
 
 
 @pytest.mark.parametrize("in_job", [True, False])
-async def test_a_cancelled_step_gets_its_signals_in_the_container(
-    bench: RunnerHarness, engine: Engine, in_job: bool
-) -> None:
+async def test_cancellation_signals_reach_the_container(harness: RunnerHarness, engine: Engine, in_job: bool) -> None:
     script = "trap 'echo told; exit 1' INT; echo begun; while :; do sleep 0.1; done"
     if in_job:
         steps, job = f"- run: |\n    {script}\n- if: always()\n  run: ps; echo last", f"container: {IMAGE}"
     else:
         steps, job = f'- uses: docker://{IMAGE}\n  with:\n    args: |\n      sh -c "{script}"\n', ""
-    task = bench.make_task(make_single_job_workflow(steps, job=job))
+    task = harness.make_task(make_single_job_workflow(steps, job=job))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(bench.run, task, SECONDS)
-        with trio.fail_after(SECONDS):
-            while "begun" not in bench.log.lines:  # noqa: ASYNC110
+        nursery.start_soon(harness.run, task, TIMEOUT_S)
+        with trio.fail_after(TIMEOUT_S):
+            while "begun" not in harness.log.lines:  # noqa: ASYNC110
                 await trio.sleep(0.05)
-        assert bench.runner.interrupt(task.claim, "enough")
-    assert "told" in bench.log.lines
-    assert ("last" in bench.log.lines) == in_job
-    assert not [line for line in bench.log.lines if "sleep 0.1" in line and "root" in line]
-    assert not left_in(engine)
+        assert harness.runner.interrupt(task.claim, "enough")
+    assert "told" in harness.log.lines
+    assert ("last" in harness.log.lines) == in_job
+    assert not [line for line in harness.log.lines if "sleep 0.1" in line and "root" in line]
+    assert not list_leftovers(engine)
 
 
-async def test_a_container_is_no_way_out_of_an_isolated_job(tmp_path: Path, engine: Engine) -> None:
+async def test_sandboxed_job_rejects_a_privileged_container(tmp_path: Path, engine: Engine) -> None:
     job = f"container: {{image: {IMAGE}, options: --privileged}}"
-    result = await run(bench_of(tmp_path, "bwrap"), "- run: echo ran", job)
+    result = await run(make_harness(tmp_path, "bwrap"), "- run: echo ran", job)
     assert result.status == "failure"
-    assert result.reason.startswith("The container option '--privileged' is not allowed here")
+    assert result.reason.startswith("container option '--privileged' is not allowed because jobs are isolated")
 
 
 async def test_volumes_belong_to_one_job(tmp_path: Path, engine: Engine) -> None:
-    bench = bench_of(tmp_path, "bwrap")
+    harness = make_harness(tmp_path, "bwrap")
     volumes = "['data:/data', '${{ github.workspace }}/sub:/sub']"
     job = f"container: {{image: {IMAGE}, volumes: {volumes}}}"
     for _ in range(2):
-        result = await run(bench, "- run: test ! -e /data/file && touch /data/file /sub/file && ls sub/file", job)
-        assert result.status == "success", bench.log.text
+        result = await run(harness, "- run: test ! -e /data/file && touch /data/file /sub/file && ls sub/file", job)
+        assert result.status == "success", harness.log.text
 
 
-async def test_what_a_killed_daemon_left_is_removed_by_the_next_one(tmp_path: Path, engine: Engine) -> None:
+async def test_next_daemon_removes_containers_of_a_killed_daemon(tmp_path: Path, engine: Engine) -> None:
     code = f"""
 import sys, trio
 from pathlib import Path
 sys.path.insert(0, {str(Path(__file__).parent.parent.parent)!r})
-from support.runner_harness import Bench, one_job
+from support.runner_harness import RunnerHarness, make_single_job_workflow
 async def main():
-    bench = Bench(Path({str(tmp_path)!r}))
-    bench.log.line = lambda text: print(text, flush=True)
-    await bench.run(bench.task(one_job("- run: echo begun; sleep 60", job="container: {IMAGE}")), 60)
+    harness = RunnerHarness(Path({str(tmp_path)!r}))
+    harness.log.handle_line = lambda text: print(text, flush=True)
+    workflow = make_single_job_workflow("- run: echo begun; sleep 60", job="container: {IMAGE}")
+    await harness.run(harness.make_task(workflow), 60)
 trio.run(main)
 """
     killed = await trio.lowlevel.open_process([sys.executable, "-c", code], stdout=subprocess.PIPE)
     assert killed.stdout is not None
-    said = b""
-    with trio.fail_after(SECONDS):
-        while b"\nbegun\n" not in said:
-            heard = await killed.stdout.receive_some()
-            assert heard, said.decode()
-            said += heard
+    output = b""
+    with trio.fail_after(TIMEOUT_S):
+        while b"\nbegun\n" not in output:
+            chunk = await killed.stdout.receive_some()
+            assert chunk, output.decode()
+            output += chunk
     killed.send_signal(signal.SIGKILL)
     await killed.wait()
-    assert left_in(engine, killed.pid)
-    async with bench_of(tmp_path).runner.ready():
-        with trio.fail_after(SECONDS):
-            while left_in(engine, killed.pid):  # noqa: ASYNC110
+    assert list_leftovers(engine, killed.pid)
+    async with make_harness(tmp_path).runner.ready():
+        with trio.fail_after(TIMEOUT_S):
+            while list_leftovers(engine, killed.pid):  # noqa: ASYNC110
                 await trio.sleep(0.1)
 
 
-async def test_without_an_engine_nothing_runs(tmp_path: Path) -> None:
-    bench = RunnerHarness(
+async def test_container_jobs_fail_without_an_engine(tmp_path: Path) -> None:
+    harness = RunnerHarness(
         tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, containers="none")
     )
     for job in ("container: node:20", "services: {db: {image: postgres}}"):
-        result = await run(bench, "- run: echo ran", job)
+        result = await run(harness, "- run: echo ran", job)
         assert result.status == "failure"
-        assert result.reason.startswith("This machine has no container engine (container_engine is none)")
-    assert "ran" not in bench.log.lines
+        assert result.reason.startswith("no container engine is available on this machine (container_engine is none)")
+    assert "ran" not in harness.log.lines

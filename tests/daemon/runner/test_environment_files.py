@@ -1,4 +1,4 @@
-"""Environment files against the tests of GitHub's own runner, where they are at hand, and by hand."""
+"""Tests environment files with handwritten cases and, if available, the test cases of GitHub's runner."""
 
 import json
 import os
@@ -22,28 +22,28 @@ from coterie.runner.steps.environment_files import (
 
 @pytest.fixture
 def exchange(tmp_path: Path) -> Iterator[ExchangeDirectory]:
-    folder = tmp_path / "files"
-    folder.mkdir()
-    with ExchangeDirectory(folder) as opened:
+    directory = tmp_path / "files"
+    directory.mkdir()
+    with ExchangeDirectory(directory) as opened:
         yield opened
 
 
 CONFORMANCE = CONFORMANCE_DIR / "runner_file_commands.json"
 
 
-def cases() -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads(CONFORMANCE.read_text())["cases"] if CONFORMANCE.exists() else []
-    return found
+def load_cases() -> list[dict[str, Any]]:
+    cases: list[dict[str, Any]] = json.loads(CONFORMANCE.read_text())["cases"] if CONFORMANCE.exists() else []
+    return cases
 
 
 @needs_shared_data
-def test_all_cases_are_there() -> None:
-    assert len(cases()) == 44
+def test_all_conformance_cases_are_loaded() -> None:
+    assert len(load_cases()) == 44
 
 
-@pytest.mark.parametrize("case", cases(), ids=lambda case: case["name"])
+@pytest.mark.parametrize("case", load_cases(), ids=lambda case: case["name"])
 @pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"], ids=["plain", "with-bom"])
-def test_as_githubs_runner(case: dict[str, Any], mark: bytes, exchange: ExchangeDirectory) -> None:
+def test_parsing_matches_the_github_runner(case: dict[str, Any], mark: bytes, exchange: ExchangeDirectory) -> None:
     kind = case["file"].removeprefix("GITHUB_").lower()
     files = EnvironmentFiles(exchange, 1)
     path = Path(files.get_paths()[kind])
@@ -56,19 +56,19 @@ def test_as_githubs_runner(case: dict[str, Any], mark: bytes, exchange: Exchange
         with pytest.raises(BadFileCommand, match=case["error"]):
             dict(parse_key_values(files.read_text(kind)))
         return
-    found = dict(parse_key_values(files.read_text(kind)))
-    blocked = {name for name in found if kind == "env" and name in ENV_BLOCKED}
+    values = dict(parse_key_values(files.read_text(kind)))
+    blocked = {name for name in values if kind == "env" and name in ENV_BLOCKED}
     assert len(blocked) == case.get("issues", 0)
-    assert {name: value for name, value in found.items() if name not in blocked} == case["expected"]
+    assert {name: value for name, value in values.items() if name not in blocked} == case["expected"]
 
 
 @pytest.mark.parametrize("text", ["nothing", "=value", "<<EOF\nx\nEOF", "name<<\nx\n"])
-def test_what_is_no_pair_is_refused(text: str) -> None:
+def test_rejects_malformed_key_value_pairs(text: str) -> None:
     with pytest.raises(BadFileCommand, match="Invalid format"):
         dict(parse_key_values(text))
 
 
-def test_a_pair_inside_a_block_is_text() -> None:
+def test_pair_inside_a_heredoc_is_plain_text() -> None:
     assert list(parse_key_values("a<<EOF\nb=c\nEOF\n")) == [("a", "b=c")]
     assert list(parse_key_values("a=b<<c\n")) == [("a", "b<<c")]
 
@@ -77,36 +77,36 @@ def test_carriage_returns_are_kept() -> None:
     assert list(parse_key_values("a=b\r\n")) == [("a", "b\r")]
 
 
-def test_paths_come_newest_first_and_once() -> None:
+def test_paths_are_deduplicated_newest_first() -> None:
     assert parse_paths("/a\n\n/b\r\n") == ["/a", "/b"]
     assert prepend_paths(["/b", "/x"], ["/a", "/b"]) == ["/b", "/a", "/x"]
 
 
-def test_a_file_that_is_too_large_or_no_file(exchange: ExchangeDirectory, tmp_path: Path) -> None:
+def test_oversized_file_is_rejected_and_special_files_are_ignored(exchange: ExchangeDirectory, tmp_path: Path) -> None:
     files = EnvironmentFiles(exchange, 1)
-    place = {kind: Path(path) for kind, path in files.get_paths().items()}
-    with place["step_summary"].open("wb") as file:
+    paths = {kind: Path(path) for kind, path in files.get_paths().items()}
+    with paths["step_summary"].open("wb") as file:
         file.truncate(1024 * 1024 + 1)
     with pytest.raises(BadFileCommand, match="GITHUB_STEP_SUMMARY is larger than 1048576 bytes"):
         files.read_text("step_summary")
     secret = tmp_path / "secret"
     secret.write_text("key=1")
     for kind in ("env", "output", "state"):
-        place[kind].unlink()
-    os.mkfifo(place["env"])
-    place["output"].mkdir()
-    place["state"].symlink_to(secret)
+        paths[kind].unlink()
+    os.mkfifo(paths["env"])
+    paths["output"].mkdir()
+    paths["state"].symlink_to(secret)
     assert [files.read_text(kind) for kind in ("env", "output", "state")] == ["", "", ""]
     files.remove()
-    assert not place["path"].exists()
+    assert not paths["path"].exists()
     assert secret.exists()
 
 
-def test_the_folder_stays_the_one_that_the_runner_made(exchange: ExchangeDirectory, tmp_path: Path) -> None:
-    """A step may put a link in its place, and the daemon may write where the step may not."""
-    folder = Path(exchange.get_path("."))
-    folder.rename(tmp_path / "moved")
-    folder.symlink_to(tmp_path)
+def test_exchange_directory_does_not_follow_symlinks(exchange: ExchangeDirectory, tmp_path: Path) -> None:
+    """A step can replace the directory with a symlink to a location that only the daemon can write to."""
+    directory = Path(exchange.get_path("."))
+    directory.rename(tmp_path / "moved")
+    directory.symlink_to(tmp_path)
     exchange.create("script", b"x")
     assert not (tmp_path / "script").exists()
     assert (tmp_path / "moved" / "script").read_text() == "x"

@@ -1,4 +1,4 @@
-"""File patterns against the tree they are for, and against GitHub's own package."""
+"""Tests file patterns on a sample tree and against GitHub's @actions/glob package."""
 
 import json
 import os
@@ -35,29 +35,31 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return root
 
 
-def found(tree: Path, text: str, *, descendants: bool = True, follow: bool = True, hidden: bool = True) -> list[str]:
+def find_paths(
+    tree: Path, text: str, *, descendants: bool = True, follow: bool = True, hidden: bool = True
+) -> list[str]:
     patterns = FilePatterns(text, str(tree), str(tree.parent / "home"), descendants)
     return [match.path for match in patterns.find(follow=follow, hidden=hidden)]
 
 
-def test_search_paths_are_what_comes_before_the_first_wildcard(tree: Path) -> None:
+def test_search_paths_end_before_the_first_wildcard(tree: Path) -> None:
     patterns = FilePatterns("a/b/*.txt\na/b/c/**\n!a\nc/[d]/e?\n/x/", "/w", "/h")
     assert patterns.search_paths == ("/w/a/b", "/w/c/d", "/x")
 
 
-def test_home(tree: Path) -> None:
-    assert found(tree, "~/k*") == [f"{tree.parent}/home/kept"]
-    assert found(tree, "~x") == [f"{tree}/~x"]
+def test_tilde_expands_to_the_home_directory(tree: Path) -> None:
+    assert find_paths(tree, "~/k*") == [f"{tree.parent}/home/kept"]
+    assert find_paths(tree, "~x") == [f"{tree}/~x"]
 
 
-def test_nothing_is_read_outside_of_a_folder_that_is_named(tree: Path) -> None:
+def test_search_stays_within_the_given_directory(tree: Path) -> None:
     patterns = FilePatterns("/**/a.txt", "/", "/")
     inside = [match.path for match in patterns.find(follow=False, within=f"{tree}/a")]
     assert inside == [f"{tree}/a/b/a.txt"]
 
 
 @pytest.mark.parametrize("text", ["../a", "a/../b", "a/./b", "./..", "!", "[.][.]/x"])
-def test_what_leaves_by_dots_is_refused(text: str) -> None:
+def test_rejects_dot_segments_and_empty_patterns(text: str) -> None:
     with pytest.raises(BadFilePattern):
         FilePatterns(text, "/w", "/h")
 
@@ -81,24 +83,24 @@ for await (const line of createInterface({input: process.stdin})) {
 
 
 class Oracle:
-    """@actions/glob in a process of its own, asked line by line."""
+    """A process that runs @actions/glob and takes one query per line."""
 
     def __init__(self, tree: Path) -> None:
-        folder = install_node_packages("@actions/glob@0.7.0")
-        script = folder / "glob_oracle.mjs"
+        directory = install_node_packages("@actions/glob@0.7.0")
+        script = directory / "glob_oracle.mjs"
         script.write_text(ORACLE)
         env = {**os.environ, "HOME": str(tree.parent / "home")}
         self.process = Popen(["node", str(script), str(tree)], stdin=PIPE, stdout=PIPE, text=True, env=env)
 
-    def ask(self, text: str, options: dict[str, bool]) -> dict[str, list[str]]:
+    def query(self, text: str, options: dict[str, bool]) -> dict[str, list[str]]:
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         print(json.dumps({"text": text, "options": options}), file=self.process.stdin, flush=True)
-        for line in self.process.stdout:  # between lines of debugging
+        for line in self.process.stdout:  # Skip debug output.
             if line.startswith("answer "):
-                answer: dict[str, list[str]] = json.loads(line.removeprefix("answer "))
-                return answer
-        raise AssertionError("node ended")
+                response: dict[str, list[str]] = json.loads(line.removeprefix("answer "))
+                return response
+        raise AssertionError("node exited unexpectedly")
 
 
 @pytest.fixture(scope="module")
@@ -110,7 +112,7 @@ def oracle(tree: Path) -> Iterator[Oracle]:
         oracle.process.stdin.close()
 
 
-PIECES = [
+FRAGMENTS = [
     "a",
     "b",
     "c",
@@ -134,19 +136,19 @@ NAMES = st.one_of(
     st.sampled_from(
         ["a", "b", "**", "*", ".*", ".hid", "link", "circle", "~", ".", "[[:alpha:]]", "[[:upper:]]?", "c"]
     ),
-    st.lists(st.sampled_from(PIECES), min_size=1, max_size=3).map("".join),
+    st.lists(st.sampled_from(FRAGMENTS), min_size=1, max_size=3).map("".join),
 )
 
 
-def _line(sign: str, names: list[str], end: str) -> str:
+def _build_line(sign: str, names: list[str], end: str) -> str:
     return sign + "/".join(names) + end
 
 
 STAR_AND_ESCAPE = re.compile(r"(^|[/! ])\*+\\", re.MULTILINE)
-"""A name that begins with a star and goes on with an escaped letter (`*\\a`) finds nothing at GitHub, and `a` here."""
+"""A star followed by an escaped letter at the start of a name (`*\\a`) matches nothing on GitHub, but `a` here."""
 
 LINES = st.builds(
-    _line,
+    _build_line,
     st.sampled_from(["", "", "", "!", "!!", "! "]),
     st.lists(NAMES, min_size=1, max_size=4),
     st.sampled_from(["", "", "/"]),
@@ -160,26 +162,26 @@ LINES = st.builds(
     follow=st.booleans(),
     hidden=st.booleans(),
 )
-def test_as_githubs_own(
+def test_matches_agree_with_actions_glob(
     tree: Path, oracle: Oracle, lines: list[str], descendants: bool, follow: bool, hidden: bool
 ) -> None:
     text = "\n".join(lines)
     assume(not STAR_AND_ESCAPE.search(text))
     options = {"implicitDescendants": descendants, "followSymbolicLinks": follow, "excludeHiddenFiles": not hidden}
-    theirs = oracle.ask(text, options)
+    expected = oracle.query(text, options)
     try:
         patterns = FilePatterns(text, str(tree), str(tree.parent / "home"), descendants)
     except BadFilePattern:
-        assert "Invalid pattern" in str(theirs.get("error")) or "empty" in str(theirs.get("error")), theirs
+        assert "Invalid pattern" in str(expected.get("error")) or "empty" in str(expected.get("error")), expected
         return
-    if "ENOTDIR" in str(theirs.get("error")):
-        return  # what cannot exist, since a file stands where its folder would be, is to us merely not there
-    assert list(patterns.search_paths) == theirs.get("search"), theirs
-    assert found(tree, text, descendants=descendants, follow=follow, hidden=hidden) == theirs["found"]
+    if "ENOTDIR" in str(expected.get("error")):
+        return  # GitHub fails if a parent of the path is a file; Coterie treats that as no match.
+    assert list(patterns.search_paths) == expected.get("search"), expected
+    assert find_paths(tree, text, descendants=descendants, follow=follow, hidden=hidden) == expected["found"]
 
 
 @pytest.mark.parametrize("pattern", ["*a" * 20 + "b", "**/a/" * 20 + "b", "**/*/" * 20 + "b"])
-def test_a_pattern_with_many_stars_is_no_endless_search(pattern: str) -> None:
+def test_many_stars_do_not_cause_catastrophic_backtracking(pattern: str) -> None:
     patterns = FilePatterns(pattern, "/w", "/home")
     assert not patterns.matches("/w/" + "a" * 200)
     assert not patterns.matches("/w/" + "a/" * 200 + "c")
@@ -187,7 +189,7 @@ def test_a_pattern_with_many_stars_is_no_endless_search(pattern: str) -> None:
 
 @settings(max_examples=300, deadline=None)
 @given(st.text(st.sampled_from("ab*?"), min_size=1, max_size=8), st.text("ab", min_size=1, max_size=8))
-def test_stars_find_what_a_plain_expression_finds(pattern: str, name: str) -> None:
+def test_wildcards_agree_with_an_equivalent_regex(pattern: str, name: str) -> None:
     plain = pattern.replace("*", "[^/]*").replace("?", "[^/]")
     assume("**" not in pattern)
     assert FilePatterns(pattern, "/w", "/home").matches(f"/w/{name}") == bool(re.fullmatch(plain, name))

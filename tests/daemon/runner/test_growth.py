@@ -1,4 +1,4 @@
-"""A step that writes ten times as much costs ten times the work, not a hundred times."""
+"""Tests that processing step output and workflow text takes linear time, not quadratic time."""
 
 import json
 from collections.abc import Callable
@@ -15,26 +15,28 @@ from coterie_protocols.scheduling.step_records import Annotation
 from support.growth import WorkloadFactory, has_linear_cpu_time, has_linear_line_count
 
 
-def path_lines(count: int) -> Callable[[], object]:
+def make_path_workload(count: int) -> Callable[[], object]:
     text = "".join(f"/opt/tool-{number}\n" for number in range(count))
     return lambda: prepend_paths(["/opt/old"], parse_paths(text))
 
 
-def pairs(count: int) -> Callable[[], object]:
+def make_pair_workload(count: int) -> Callable[[], object]:
     text = "".join(f"name-{number}=value\n" for number in range(count))
     return lambda: dict(parse_key_values(text))
 
 
-def blocks(count: int) -> Callable[[], object]:
+def make_heredoc_workload(count: int) -> Callable[[], object]:
     text = "".join(f"name-{number}<<END\nvalue\nEND\n" for number in range(count))
     return lambda: dict(parse_key_values(text))
 
 
-def lines_of_one_block(count: int) -> Callable[[], object]:
+def make_long_heredoc_workload(count: int) -> Callable[[], object]:
     return lambda: dict(parse_key_values("name<<END\n" + "value\n" * count + "END\n"))
 
 
-@pytest.mark.parametrize("work", [path_lines, pairs, blocks, lines_of_one_block])
+@pytest.mark.parametrize(
+    "work", [make_path_workload, make_pair_workload, make_heredoc_workload, make_long_heredoc_workload]
+)
 def test_environment_files_are_read_in_linear_time(work: WorkloadFactory) -> None:
     assert has_linear_line_count(work)
 
@@ -59,12 +61,12 @@ def test_matchers_are_read_in_linear_time(tmp_path: Path) -> None:
 def test_steps_are_recorded_in_linear_time() -> None:
     def work(count: int) -> Callable[[], object]:
         records = StepRecords(lambda: 0)
-        said = (Annotation("error", "it broke"),)
-        ends = [
-            StepResult(("a", f"{n}"), "main", "t", "success", "success", 0.0, "", said, "text" * 10)
+        annotations = (Annotation("error", "it broke"),)
+        results = [
+            StepResult(("a", f"{n}"), "main", "t", "success", "success", 0.0, "", annotations, "text" * 10)
             for n in range(count)
         ]
-        return lambda: [records.record("job", end) for end in ends]
+        return lambda: [records.record("job", result) for result in results]
 
     assert has_linear_cpu_time(work, 2_000)
 

@@ -1,4 +1,4 @@
-"""hashFiles: the files that match, in the right order, hashed twice."""
+"""Tests `hashFiles`: which files match, their order, and the hash of their hashes."""
 
 import hashlib
 import os
@@ -22,7 +22,7 @@ def tree(tmp_path: Path) -> Path:
     return root
 
 
-def of(tree: Path, *names: str) -> str:
+def compute_expected_hash(tree: Path, *names: str) -> str:
     digests = (hashlib.sha256((tree / name).read_bytes()).digest() for name in names)
     return hashlib.sha256(b"".join(digests)).hexdigest()
 
@@ -46,23 +46,23 @@ def of(tree: Path, *names: str) -> str:
         ((r"\[x].txt",), ("[x].txt",)),
     ],
 )
-def test_which_files_in_which_order(tree: Path, patterns: tuple[str, ...], expected: tuple[str, ...]) -> None:
-    assert hash_files(tree, patterns, lambda: None) == of(tree, *expected)
+def test_hashes_matching_files_in_order(tree: Path, patterns: tuple[str, ...], expected: tuple[str, ...]) -> None:
+    assert hash_files(tree, patterns, lambda: None) == compute_expected_hash(tree, *expected)
 
 
-def test_no_file_gives_an_empty_text(tree: Path) -> None:
+def test_no_match_gives_an_empty_string(tree: Path) -> None:
     assert hash_files(tree, ("nothing*",), lambda: None) == ""
     assert hash_files(tree, ("/etc/passwd",), lambda: None) == ""
-    assert hash_files(tree, (f"{tree}/a.txt",), lambda: None) == of(tree, "a.txt")
+    assert hash_files(tree, (f"{tree}/a.txt",), lambda: None) == compute_expected_hash(tree, "a.txt")
 
 
-def test_pipes_and_devices_have_no_hash(tree: Path) -> None:
+def test_skips_pipes_and_devices(tree: Path) -> None:
     os.mkfifo(tree / "b" / "pipe")
     (tree / "b" / "zero").symlink_to("/dev/zero")
-    assert hash_files(tree, ("b/pipe", "b/zero", "a.txt"), lambda: None) == of(tree, "a.txt")
+    assert hash_files(tree, ("b/pipe", "b/zero", "a.txt"), lambda: None) == compute_expected_hash(tree, "a.txt")
 
 
-def test_what_points_out_of_the_tree_by_dots_is_refused(tree: Path) -> None:
+def test_rejects_parent_directory_segments(tree: Path) -> None:
     with pytest.raises(ExpressionError, match="not allowed"):
         hash_files(tree, ("b/../../x",), lambda: None)
 
@@ -72,20 +72,20 @@ def test_symlinks(tree: Path) -> None:
     (tree / "links" / "folder").symlink_to("../b/c")
     (tree / "links" / "file").symlink_to("../a.txt")
     (tree / "links" / "circle").symlink_to("..")
-    assert hash_files(tree, ("links",), lambda: None) == of(tree, "a.txt")
+    assert hash_files(tree, ("links",), lambda: None) == compute_expected_hash(tree, "a.txt")
     followed = hash_files(tree, ("--follow-symbolic-links", "links/f*"), lambda: None)
-    assert followed == of(tree, "a.txt", "b/c/a.txt", "b/c/z.lock")
+    assert followed == compute_expected_hash(tree, "a.txt", "b/c/a.txt", "b/c/z.lock")
     assert hash_files(tree, ("--follow-symbolic-links", "links"), lambda: None)
 
 
-def test_what_cannot_be_read_says_so(tree: Path) -> None:
+def test_reports_an_unreadable_file(tree: Path) -> None:
     os.symlink("nowhere", tree / "dangling")
     with pytest.raises(ExpressionError, match="dangling"):
         hash_files(tree, ("dangling",), lambda: None)
 
 
-async def test_in_a_job(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path)
+async def test_hash_files_works_in_a_job(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
     digest = hashlib.sha256(hashlib.sha256(b"x").digest()).hexdigest()
     steps = """
 - run: printf x >lock && mkdir sub && printf x >sub/other
@@ -95,8 +95,8 @@ async def test_in_a_job(tmp_path: Path) -> None:
   if: hashFiles('lock') != hashFiles('sub/other')
 - run: echo ${{ hashFiles('../x') }}
 """
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps)))
-    assert f"first {digest} true" in bench.log.lines
-    assert "changed []" in bench.log.lines
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)))
+    assert f"first {digest} true" in harness.log.lines
+    assert "changed []" in harness.log.lines
     assert result.status == "failure"
     assert "not allowed" in result.reason

@@ -1,4 +1,4 @@
-"""JavaScript actions with the node of this machine: inputs, outputs, state, and the stages before and after."""
+"""Tests JavaScript actions with the local Node.js: inputs, outputs, state, and the pre and post stages."""
 
 import os
 from dataclasses import replace
@@ -33,17 +33,17 @@ GREET = {"greet/action.yml": ACTION, "greet/main.js": MAIN, "greet/post.js": POS
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
-def said(bench: RunnerHarness, *beginnings: str) -> list[str]:
-    """The lines of the log that begin so."""
-    return [line for line in bench.log.lines if line.startswith(beginnings)]
+def filter_lines(harness: RunnerHarness, *prefixes: str) -> list[str]:
+    """Return the log lines that start with one of the prefixes."""
+    return [line for line in harness.log.lines if line.startswith(prefixes)]
 
 
 @needs_node
-async def test_state_passes_to_post_and_post_goes_backwards(bench: RunnerHarness) -> None:
+async def test_post_steps_get_state_and_run_in_reverse_order(harness: RunnerHarness) -> None:
     steps = """
 - {id: a, uses: ./greet}
 - {id: b, uses: ./greet, with: {who to greet: you}}
@@ -51,24 +51,24 @@ async def test_state_passes_to_post_and_post_goes_backwards(bench: RunnerHarness
   if: false
 - run: echo "last ${{ steps.b.outputs.said }}"
 """
-    result = await bench.run_with_files(GREET, steps)
-    assert result.status == "success", bench.log.text
-    assert said(bench, "last", "bye") == ["last hello you", "bye you b [undefined]", "bye it a [undefined]"]
-    assert bench.reported_steps[-2:] == ["Post Run ./greet", "Post Run ./greet"]
+    result = await harness.run_with_files(GREET, steps)
+    assert result.status == "success", harness.log.text
+    assert filter_lines(harness, "last", "bye") == ["last hello you", "bye you b [undefined]", "bye it a [undefined]"]
+    assert harness.reported_steps[-2:] == ["Post Run ./greet", "Post Run ./greet"]
 
 
 @needs_node
-async def test_post_follows_a_failure_too_unless_it_says_otherwise(bench: RunnerHarness) -> None:
-    careful = ACTION.replace("post: post.js", "post: post.js, post-if: success()")
-    files = {**GREET, "careful/action.yml": careful, "careful/main.js": MAIN, "careful/post.js": POST}
+async def test_post_runs_after_a_failure_unless_post_if_prevents_it(harness: RunnerHarness) -> None:
+    conditional_action = ACTION.replace("post: post.js", "post: post.js, post-if: success()")
+    files = {**GREET, "careful/action.yml": conditional_action, "careful/main.js": MAIN, "careful/post.js": POST}
     steps = "- uses: ./careful\n- {uses: ./greet, with: {who to greet: nobody}}"
-    result = await bench.run_with_files(files, steps)
+    result = await harness.run_with_files(files, steps)
     assert (result.status, result.reason) == ("failure", "step 'Run ./greet': Process completed with exit code 1.")
-    assert said(bench, "bye") == ["bye nobody __self_2 [undefined]"]
+    assert filter_lines(harness, "bye") == ["bye nobody __self_2 [undefined]"]
 
 
 @needs_node
-async def test_post_within_a_composite_action(bench: RunnerHarness) -> None:
+async def test_post_within_a_composite_action(harness: RunnerHarness) -> None:
     outer = """
 runs:
   using: composite
@@ -77,14 +77,14 @@ runs:
     - {uses: ./greet, with: {who to greet: never}, if: failure()}
     - {uses: ./greet, with: {who to greet: two}}
 """
-    result = await bench.run_with_files({**GREET, "outer/action.yml": outer}, "- uses: ./outer\n- uses: ./greet")
-    assert result.status == "success", bench.log.text
-    assert [line.split()[1] for line in said(bench, "bye")] == ["it", "two", "one"]
+    result = await harness.run_with_files({**GREET, "outer/action.yml": outer}, "- uses: ./outer\n- uses: ./greet")
+    assert result.status == "success", harness.log.text
+    assert [line.split()[1] for line in filter_lines(harness, "bye")] == ["it", "two", "one"]
 
 
 @needs_node
-async def test_a_failing_post_fails_the_job(bench: RunnerHarness) -> None:
-    result = await bench.run_with_files({**GREET, "greet/post.js": "process.exit(3)"}, "- uses: ./greet")
+async def test_a_failing_post_fails_the_job(harness: RunnerHarness) -> None:
+    result = await harness.run_with_files({**GREET, "greet/post.js": "process.exit(3)"}, "- uses: ./greet")
     assert (result.status, result.reason) == (
         "failure",
         "step 'Post Run ./greet': Process completed with exit code 3.",
@@ -92,8 +92,8 @@ async def test_a_failing_post_fails_the_job(bench: RunnerHarness) -> None:
 
 
 @needs_node
-async def test_pre_comes_before_all_steps_and_its_post_after_all(tmp_path: Path) -> None:
-    """Of an action in another repository: one in the workspace is not there yet when the job begins."""
+async def test_pre_runs_before_all_steps_and_post_after_them(tmp_path: Path) -> None:
+    """The action is remote, because a local action is not checked out yet when the job starts."""
     action = tmp_path / "action"
     action.mkdir()
     (action / "action.yml").write_text(
@@ -108,7 +108,7 @@ async def test_pre_comes_before_all_steps_and_its_post_after_all(tmp_path: Path)
     (tmp_path / "outer").mkdir()
     (tmp_path / "outer" / "action.yml").write_text("runs: {using: composite, steps: [{uses: me/it@v1}]}")
     sources = ActionSources({"me/it@v1": action, "me/outer@v1": tmp_path / "outer"})
-    bench = RunnerHarness(
+    harness = RunnerHarness(
         tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, actions=sources)
     )
     steps = """
@@ -117,9 +117,9 @@ async def test_pre_comes_before_all_steps_and_its_post_after_all(tmp_path: Path)
 - uses: me/outer@v1
 - run: echo last; exit 1
 """
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="env: {JOB: mine}")))
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="env: {JOB: mine}")))
     assert result.reason == "step 'Run echo last; exit 1': Process completed with exit code 1."
-    assert [line for line in bench.log.lines if line.startswith("stage") or line in ("first", "last")] == [
+    assert [line for line in harness.log.lines if line.startswith("stage") or line in ("first", "last")] == [
         "stage after [] mine true",
         "first",
         "stage after [] mine false",
@@ -128,55 +128,53 @@ async def test_pre_comes_before_all_steps_and_its_post_after_all(tmp_path: Path)
         "stage after [+] mine false",
         "stage after [++] mine true",
     ]
-    assert bench.reported_steps[0] == "Pre Run me/outer@v1"
+    assert harness.reported_steps[0] == "Pre Run me/outer@v1"
 
 
-async def test_without_node(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/nowhere"}, grace=SHORT_GRACE))
-    result = await bench.run_with_files(GREET, "- uses: ./greet")
-    assert "there is no node on this peer; install Node.js" in result.reason
+async def test_reports_missing_node(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/nowhere"}, grace=SHORT_GRACE))
+    result = await harness.run_with_files(GREET, "- uses: ./greet")
+    assert "node is not installed on this peer; install Node.js" in result.reason
 
 
-def install_node(folder: Path, version: str) -> str:
-    """A node that tells its version, and of an action only that it runs it."""
-    (folder / "bin").mkdir(parents=True)
-    node = folder / "bin" / "node"
+def install_node(directory: Path, version: str) -> str:
+    """Install a fake `node` that only prints its version, and return its directory."""
+    (directory / "bin").mkdir(parents=True)
+    node = directory / "bin" / "node"
     node.write_text(f'#!/bin/sh\n[ "$1" = --version ] && echo v{version} || echo "run by {version}"\n')
     node.chmod(0o755)
     return str(node.parent)
 
 
-async def test_an_action_for_a_newer_node_gets_one_that_a_version_manager_has(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_uses_a_newer_node_from_a_version_manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     old = install_node(tmp_path / "old", "20.1.0")
     install_node(tmp_path / ".nvm/versions/node/v22.3.0", "22.3.0")
-    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=SHORT_GRACE))
+    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=SHORT_GRACE))
     files = {**GREET, "new/action.yml": "runs: {using: node24, main: a.js}", "new/a.js": ""}
     install_node(tmp_path / ".nvm/versions/node/v24.0.0", "24.0.0")
-    result = await bench.run_with_files(files, "- uses: ./greet\n- uses: ./new")
-    assert result.status == "success", bench.log.text
-    assert said(bench, "run by") == ["run by 20.1.0", "run by 24.0.0", "run by 20.1.0"]
-    assert not said(bench, "##[warning]")
+    result = await harness.run_with_files(files, "- uses: ./greet\n- uses: ./new")
+    assert result.status == "success", harness.log.text
+    assert filter_lines(harness, "run by") == ["run by 20.1.0", "run by 24.0.0", "run by 20.1.0"]
+    assert not filter_lines(harness, "##[warning]")
 
 
-async def test_where_all_nodes_are_older_the_log_says_so_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_warns_once_if_only_older_node_versions_exist(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("coterie.runner.actions.node_program.TOOLS", {"node": replace(TOOLS["node"], extra_globs=())})
     old = install_node(tmp_path / "old", "18.2.0")
-    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=SHORT_GRACE))
-    result = await bench.run_with_files(GREET, "- uses: ./greet\n- uses: ./greet")
-    assert result.status == "success", bench.log.text
-    warning = "##[warning]This action is written for Node.js 20, and runs with v18.2.0."
-    assert said(bench, "##[warning]") == [warning]
+    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=SHORT_GRACE))
+    result = await harness.run_with_files(GREET, "- uses: ./greet\n- uses: ./greet")
+    assert result.status == "success", harness.log.text
+    warning = "##[warning]This action targets Node.js 20 but is running on v18.2.0."
+    assert filter_lines(harness, "##[warning]") == [warning]
 
 
 @needs_node
-async def test_a_file_that_is_missing(bench: RunnerHarness) -> None:
-    result = await bench.run_with_files({"greet/action.yml": ACTION}, "- uses: ./greet")
+async def test_reports_a_missing_entry_point(harness: RunnerHarness) -> None:
+    result = await harness.run_with_files({"greet/action.yml": ACTION}, "- uses: ./greet")
     assert "File not found: '" in result.reason
 
 
-def test_names_of_inputs() -> None:
+def test_inputs_become_environment_variables() -> None:
     assert build_input_variables({"who to greet": "a", "Who-2": "b"}) == {"INPUT_WHO_TO_GREET": "a", "INPUT_WHO-2": "b"}

@@ -1,4 +1,4 @@
-"""Jobs with real shells: conditions, environments, outputs, time limits, as GitHub has them."""
+"""Tests that jobs with real shells behave as on GitHub: conditions, environments, outputs and timeouts."""
 
 import os
 from pathlib import Path
@@ -18,23 +18,23 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_w
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
-async def test_a_plain_job(bench: RunnerHarness) -> None:
-    result = await bench.run_steps("- run: echo hello")
+async def test_simple_job_succeeds(harness: RunnerHarness) -> None:
+    result = await harness.run_steps("- run: echo hello")
     assert (result.status, result.reason) == ("success", "")
     assert result.started_ms <= result.ended_ms
-    assert bench.reported_steps == ["Run echo hello"]
-    group = bench.log.lines.index("##[group]Run echo hello")
-    assert bench.log.lines[group + 1] == "echo hello"
-    assert bench.log.lines[group + 2].endswith("/bash -e {0}")
-    assert bench.log.lines[group + 3 : group + 5] == ["##[endgroup]", "hello"]
+    assert harness.reported_steps == ["Run echo hello"]
+    group = harness.log.lines.index("##[group]Run echo hello")
+    assert harness.log.lines[group + 1] == "echo hello"
+    assert harness.log.lines[group + 2].endswith("/bash -e {0}")
+    assert harness.log.lines[group + 3 : group + 5] == ["##[endgroup]", "hello"]
 
 
-async def test_a_failing_step_fails_the_job_and_skips_what_follows(bench: RunnerHarness) -> None:
-    result = await bench.run_steps(
+async def test_failing_step_fails_the_job_and_skips_later_steps(harness: RunnerHarness) -> None:
+    result = await harness.run_steps(
         """
 - run: exit 7
 - run: echo not this
@@ -47,19 +47,19 @@ async def test_a_failing_step_fails_the_job_and_skips_what_follows(bench: Runner
 """
     )
     assert (result.status, result.reason) == ("failure", "step 'Run exit 7': Process completed with exit code 7.")
-    assert "##[error]Process completed with exit code 7." in bench.log.lines
-    assert "but this failure" in bench.log.lines
-    assert "and that" in bench.log.lines
-    assert "not this" not in bench.log.text.replace("echo not this", "")
-    assert "never" not in bench.log.lines
+    assert "##[error]Process completed with exit code 7." in harness.log.lines
+    assert "but this failure" in harness.log.lines
+    assert "and that" in harness.log.lines
+    assert "not this" not in harness.log.text.replace("echo not this", "")
+    assert "never" not in harness.log.lines
 
 
-async def test_a_signal_is_reported_as_one(bench: RunnerHarness) -> None:
-    result = await bench.run_steps("- run: kill -SEGV $$")
+async def test_reports_termination_by_signal(harness: RunnerHarness) -> None:
+    result = await harness.run_steps("- run: kill -SEGV $$")
     assert result.reason == "step 'Run kill -SEGV $$': Process ended by signal 11 (SIGSEGV)."
 
 
-async def test_outcome_and_conclusion(bench: RunnerHarness) -> None:
+async def test_outcome_and_conclusion(harness: RunnerHarness) -> None:
     job = """
 outputs:
   a: ${{ steps.a.outcome }} ${{ steps.a.conclusion }} ${{ steps.a.outputs.left }}
@@ -74,13 +74,13 @@ outputs:
   if: steps.a.outcome == 'success'
   run: exit 1
 """
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)))
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job=job)))
     assert result.status == "success"
     assert result.outputs == {"a": "failure success over", "b": "skipped skipped"}
-    assert any("steps.a.outcome is 'failure'" in line for line in bench.log.lines)
+    assert any("steps.a.outcome is 'failure'" in line for line in harness.log.lines)
 
 
-async def test_env_at_three_levels_and_from_files(bench: RunnerHarness) -> None:
+async def test_env_at_three_levels_and_from_files(harness: RunnerHarness) -> None:
     steps = """
 - run: |
     echo $A $B $C
@@ -94,16 +94,16 @@ async def test_env_at_three_levels_and_from_files(bench: RunnerHarness) -> None:
   env: {CI: mine}
 """
     workflow = make_single_job_workflow(steps, head="env: {A: file0, B: top}", job="env: {B: job}")
-    result = await bench.run(bench.make_task(workflow))
-    assert result.status == "success", bench.log.text
-    assert "file0+step job step" in bench.log.lines
-    assert "now job" in bench.log.lines
-    assert "file file+step [] file []" in bench.log.lines
-    assert any(line.startswith("CI is mine, home is ") for line in bench.log.lines)
+    result = await harness.run(harness.make_task(workflow))
+    assert result.status == "success", harness.log.text
+    assert "file0+step job step" in harness.log.lines
+    assert "now job" in harness.log.lines
+    assert "file file+step [] file []" in harness.log.lines
+    assert any(line.startswith("CI is mine, home is ") for line in harness.log.lines)
 
 
-async def test_paths_are_prepended_for_the_steps_after(bench: RunnerHarness) -> None:
-    result = await bench.run_steps(
+async def test_github_path_applies_to_later_steps(harness: RunnerHarness) -> None:
+    result = await harness.run_steps(
         """
 - run: |
     mkdir one two
@@ -116,35 +116,35 @@ async def test_paths_are_prepended_for_the_steps_after(bench: RunnerHarness) -> 
 - run: tool
 """
     )
-    assert result.status == "success", bench.log.text
-    assert "from two" in bench.log.lines
+    assert result.status == "success", harness.log.text
+    assert "from two" in harness.log.lines
 
 
-async def test_a_path_longer_than_programs_take_fails_with_the_reason(bench: RunnerHarness) -> None:
-    result = await bench.run_steps("- run: seq -f /opt/%.0f 100000 >>$GITHUB_PATH\n- run: echo never")
+async def test_oversized_path_fails_with_an_explanation(harness: RunnerHarness) -> None:
+    result = await harness.run_steps("- run: seq -f /opt/%.0f 100000 >>$GITHUB_PATH\n- run: echo never")
     assert result.status == "failure"
-    assert "write less to GITHUB_PATH" in result.reason
+    assert "add fewer entries to GITHUB_PATH" in result.reason
 
 
-async def test_others_have_their_turn_while_a_shell_is_looked_for(
-    bench: RunnerHarness, monkeypatch: pytest.MonkeyPatch
+async def test_shell_lookup_does_not_block_the_event_loop(
+    harness: RunnerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    held: list[bool] = []
+    on_event_loop: list[bool] = []
     access = os.access
 
-    def looked_at(path: str, mode: int) -> bool:
-        held.append(trio.lowlevel.in_trio_run())
+    def record_access(path: str, mode: int) -> bool:
+        on_event_loop.append(trio.lowlevel.in_trio_run())
         return access(path, mode)
 
-    monkeypatch.setattr(script_step.os, "access", looked_at)
-    result = await bench.run_steps("- run: echo /opt/none >>$GITHUB_PATH\n- run: echo hello")
-    assert result.status == "success", bench.log.text
-    assert held
-    assert not any(held)
+    monkeypatch.setattr(script_step.os, "access", record_access)
+    result = await harness.run_steps("- run: echo /opt/none >>$GITHUB_PATH\n- run: echo hello")
+    assert result.status == "success", harness.log.text
+    assert on_event_loop
+    assert not any(on_event_loop)
 
 
-async def test_shells(bench: RunnerHarness) -> None:
-    result = await bench.run_steps(
+async def test_shells(harness: RunnerHarness) -> None:
+    result = await harness.run_steps(
         """
 - run: "false | true; echo default survives a broken pipe; [ -n \\"$BASH\\" ]"
 - run: echo "$BASH_VERSION" | grep -q . && [[ x == x ]]
@@ -164,9 +164,9 @@ async def test_shells(bench: RunnerHarness) -> None:
 - run: test ${{ steps.pipefail.outcome }} = failure
 """
     )
-    assert result.status == "success", bench.log.text
-    assert "python True" in bench.log.lines
-    assert bench.log.lines.count("custom content") == 2
+    assert result.status == "success", harness.log.text
+    assert "python True" in harness.log.lines
+    assert harness.log.lines.count("custom content") == 2
 
 
 @pytest.mark.parametrize(
@@ -182,20 +182,20 @@ async def test_shells(bench: RunnerHarness) -> None:
         ("uses: actions/checkout@v4", "without a source tree"),
     ],
 )
-async def test_what_is_wrong_with_a_step_fails_it_with_a_reason(bench: RunnerHarness, step: str, reason: str) -> None:
-    result = await bench.run_steps(f"- {step}\n- run: echo cleanup\n  if: always()")
+async def test_invalid_step_fails_with_a_reason(harness: RunnerHarness, step: str, reason: str) -> None:
+    result = await harness.run_steps(f"- {step}\n- run: echo cleanup\n  if: always()")
     assert result.status == "failure"
     assert reason in result.reason
-    assert "cleanup" in bench.log.lines
-    assert any(line.startswith("##[error]") and reason in line for line in bench.log.lines)
+    assert "cleanup" in harness.log.lines
+    assert any(line.startswith("##[error]") and reason in line for line in harness.log.lines)
 
 
-async def test_a_missing_shell_is_named(bench: RunnerHarness) -> None:
-    await bench.run_steps("- {run: x, shell: 'nosuchshell {0}'}")
-    assert "##[error]nosuchshell: command not found" in bench.log.lines
+async def test_reports_a_missing_shell_by_name(harness: RunnerHarness) -> None:
+    await harness.run_steps("- {run: x, shell: 'nosuchshell {0}'}")
+    assert "##[error]nosuchshell: command not found" in harness.log.lines
 
 
-async def test_working_directories(bench: RunnerHarness) -> None:
+async def test_working_directories(harness: RunnerHarness) -> None:
     steps = """
 - run: mkdir -p job step && pwd
   working-directory: .
@@ -205,13 +205,15 @@ async def test_working_directories(bench: RunnerHarness) -> None:
 - run: pwd
   working-directory: /
 """
-    await bench.run(bench.make_task(make_single_job_workflow(steps, job="defaults: {run: {working-directory: job}}")))
-    places = [line for line in bench.log.lines if line.startswith("/")]
-    assert [Path(place).name for place in places] == ["workspace", "job", "step", ""]
+    await harness.run(
+        harness.make_task(make_single_job_workflow(steps, job="defaults: {run: {working-directory: job}}"))
+    )
+    directories = [line for line in harness.log.lines if line.startswith("/")]
+    assert [Path(directory).name for directory in directories] == ["workspace", "job", "step", ""]
 
 
-async def test_a_step_that_takes_too_long_fails(bench: RunnerHarness) -> None:
-    result = await bench.run_steps(
+async def test_step_timeout_fails_the_step(harness: RunnerHarness) -> None:
+    result = await harness.run_steps(
         """
 - run: trap 'echo interrupted; exit 0' INT; sleep 1000
   name: Slow
@@ -224,11 +226,11 @@ async def test_a_step_that_takes_too_long_fails(bench: RunnerHarness) -> None:
         "failure",
         "step 'Slow': The action 'Slow' has timed out after 0.005 minutes.",
     )
-    assert "interrupted" in bench.log.lines
-    assert "after failure" in bench.log.lines
+    assert "interrupted" in harness.log.lines
+    assert "after failure" in harness.log.lines
 
 
-async def test_a_job_that_takes_too_long_is_cancelled_and_cleans_up(bench: RunnerHarness) -> None:
+async def test_job_timeout_cancels_the_job_and_runs_cleanup(harness: RunnerHarness) -> None:
     steps = """
 - run: sleep 1000
   id: slow
@@ -240,25 +242,25 @@ async def test_a_job_that_takes_too_long_is_cancelled_and_cleans_up(bench: Runne
 - run: echo never
   if: failure()
 """
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.005")))
-    assert (result.status, result.reason) == ("cancelled", "the job took more than its 0.005 minutes")
-    assert "cleanup cancelled cancelled" in bench.log.lines
-    assert "too" in bench.log.lines
-    assert "never" not in bench.log.lines
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.005")))
+    assert (result.status, result.reason) == ("cancelled", "the job timed out after 0.005 minutes")
+    assert "cleanup cancelled cancelled" in harness.log.lines
+    assert "too" in harness.log.lines
+    assert "never" not in harness.log.lines
 
 
-async def test_cleaning_up_after_the_time_limit_is_bounded(tmp_path: Path) -> None:
+async def test_cleanup_after_a_timeout_is_bounded(tmp_path: Path) -> None:
     limits = JobLimits(job_minutes=0.005, cancelled_s=0.3)
-    bench = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, limits=limits))
-    result = await bench.run_steps(
+    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, limits=limits))
+    result = await harness.run_steps(
         "- run: sleep 1000\n- run: sleep 1000\n  if: always()\n- run: echo no\n  if: always()"
     )
     assert result.status == "cancelled"
-    assert "no" not in bench.log.lines
-    assert "##[error]The steps after the cancellation took more than 0 s." in bench.log.lines
+    assert "no" not in harness.log.lines
+    assert "##[error]The remaining steps did not finish within 0 s of the cancellation." in harness.log.lines
 
 
-async def test_contexts(bench: RunnerHarness) -> None:
+async def test_contexts(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -281,10 +283,10 @@ jobs:
           echo "9 $GITHUB_WORKFLOW_REF $GITHUB_WORKFLOW_SHA $GITHUB_REF_PROTECTED $GITHUB_RETENTION_DAYS"
           echo "7 $COTERIE_RUN|$COTERIE_TASK|$COTERIE_ATTEMPT|$COTERIE_TOKEN|$COTERIE_IDEMPOTENCY_KEY"
 """
-    result = await bench.run(bench.make_task(workflow, inputs={"flag": True}, payload={"number": 42}, attempt=2))
-    assert result.status == "success", bench.log.text
+    result = await harness.run(harness.make_task(workflow, inputs={"flag": True}, payload={"number": 42}, attempt=2))
+    assert result.status == "success", harness.log.text
     sha = "a" * 40
-    assert [line for line in bench.log.lines if line[:1].isdigit() and line[1:2] == " "] == [
+    assert [line for line in harness.log.lines if line[:1].isdigit() and line[1:2] == " "] == [
         f"1 {sha} main push it",
         "2 linux 3.12 1 true",
         "3 Linux here true true",
@@ -297,7 +299,7 @@ jobs:
     ]
 
 
-async def test_needs_and_job_conditions(bench: RunnerHarness) -> None:
+async def test_needs_and_job_conditions(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -308,20 +310,20 @@ jobs:
     if: needs.a.outputs.go == 'yes'
     steps: [{run: "echo got ${{ needs.a.outputs.go }} ${{ needs.a.result }}"}]
 """
-    going = bench.make_task(workflow, "b", needs={"a": NeedResult("success", {"go": "yes"})})
-    assert (await bench.run(going)).status == "success"
-    assert "got yes success" in bench.log.lines
+    enabled = harness.make_task(workflow, "b", needs={"a": NeedResult("success", {"go": "yes"})})
+    assert (await harness.run(enabled)).status == "success"
+    assert "got yes success" in harness.log.lines
 
-    staying = bench.make_task(workflow, "b", needs={"a": NeedResult("success", {"go": "no"})})
-    result = await bench.run(staying)
+    disabled = harness.make_task(workflow, "b", needs={"a": NeedResult("success", {"go": "no"})})
+    result = await harness.run(disabled)
     assert result.status == "skipped"
     assert result.reason == (
         "the condition success() && (needs.a.outputs.go == 'yes') is false"
         " (success() is true, needs.a.outputs.go is 'no')"
     )
 
-    failed = bench.make_task(workflow, "b", needs={"a": NeedResult("failure", {"go": "yes"})})
-    assert (await bench.run(failed)).status == "skipped"
+    failed = harness.make_task(workflow, "b", needs={"a": NeedResult("failure", {"go": "yes"})})
+    assert (await harness.run(failed)).status == "skipped"
 
 
 @pytest.mark.parametrize(
@@ -339,7 +341,7 @@ jobs:
     ],
 )
 async def test_status_functions_of_jobs(
-    bench: RunnerHarness, condition: str, need: str, ancestor: str, runs: bool
+    harness: RunnerHarness, condition: str, need: str, ancestor: str, runs: bool
 ) -> None:
     workflow = f"""
 on: push
@@ -349,11 +351,11 @@ jobs:
   c: {{needs: b, runs-on: any, if: "{condition}", steps: [{{run: "true"}}]}}
 """
     needs = {"b": NeedResult(need, {})}
-    task = bench.make_task(workflow, "c", needs=needs, ancestors={"a": ancestor, "b": need})
-    assert (await bench.run(task)).status == ("success" if runs else "skipped")
+    task = harness.make_task(workflow, "c", needs=needs, ancestors={"a": ancestor, "b": need})
+    assert (await harness.run(task)).status == ("success" if runs else "skipped")
 
 
-async def test_masks_never_reach_the_log(bench: RunnerHarness) -> None:
+async def test_masked_values_never_reach_the_log(harness: RunnerHarness) -> None:
     job = "outputs: {leak: '${{ steps.s.outputs.leak }}', fine: ok}"
     steps = """
 - id: s
@@ -364,66 +366,66 @@ async def test_masks_never_reach_the_log(bench: RunnerHarness) -> None:
 - run: echo ${{ steps.s.outputs.leak }}
   name: Use ${{ steps.s.outputs.leak }}
 """
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)))
-    after = bench.log.text.partition("##[endgroup]")[2]
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job=job)))
+    after = harness.log.text.partition("##[endgroup]")[2]
     assert "hunter22" not in after
-    assert "the password is ***" in bench.log.lines
-    assert bench.reported_steps[1] == "Use ***"
+    assert "the password is ***" in harness.log.lines
+    assert harness.reported_steps[1] == "Use ***"
     assert result.outputs == {"fine": "ok"}
-    assert "##[warning]Skip output 'leak' since it may contain secret." in bench.log.lines
+    assert "##[warning]Skip output 'leak' since it may contain secret." in harness.log.lines
     assert result.steps is not None
-    (told,) = decode_steps_untrusted(bench.blobs.get_path(result.steps).read_bytes())
-    assert told.steps[-1].annotations == (Annotation("warning", "Skip output 'leak' since it may contain secret."),)
+    (record,) = decode_steps_untrusted(harness.blobs.get_path(result.steps).read_bytes())
+    assert record.steps[-1].annotations == (Annotation("warning", "Skip output 'leak' since it may contain secret."),)
 
 
-async def test_outputs_as_long_as_on_github(bench: RunnerHarness) -> None:
+async def test_supports_outputs_up_to_the_github_limit(harness: RunnerHarness) -> None:
     job = "outputs: {big: '${{ steps.s.outputs.big }}'}"
     steps = "- id: s\n  run: echo big=$(head -c 1000000 /dev/zero | tr '\\0' x) >>$GITHUB_OUTPUT"
     workflow = make_single_job_workflow(steps, job=job)
     workflow += "\n  next:\n    needs: it\n    runs-on: any\n    steps:\n"
     workflow += "      - run: echo ${{ needs.it.outputs.big }} | wc -c"
-    result = await bench.run(bench.make_task(workflow, "it"))
+    result = await harness.run(harness.make_task(workflow, "it"))
     assert result.status == "success", result.reason
     assert result.steps is not None
     assert len(result.outputs["big"]) < 100
-    # Another machine has the next job.
+    # The dependent job runs on another machine.
     needs = {"it": NeedResult("success", result.outputs, {"big": LargeOutputRef(result.steps, "it", PeerId("p"))})}
-    await bench.run(bench.make_task(workflow, "next", needs=needs))
-    assert "1000001" in bench.log.lines
-    # Or one machine has all of them.
-    await bench.run(bench.make_task(workflow, placement="run"))
-    assert "next | 1000001" in bench.log.lines
-    result = await bench.run(bench.make_task(workflow.replace("1000000", "1200000"), placement="run"))
+    await harness.run(harness.make_task(workflow, "next", needs=needs))
+    assert "1000001" in harness.log.lines
+    # All jobs run on one machine.
+    await harness.run(harness.make_task(workflow, placement="run"))
+    assert "next | 1000001" in harness.log.lines
+    result = await harness.run(harness.make_task(workflow.replace("1000000", "1200000"), placement="run"))
     assert "it: the outputs have 1200000 characters; the limit is 1048576" in result.reason
 
 
-async def test_a_job_that_may_fail_by_an_expression_counts_as_success(bench: RunnerHarness) -> None:
+async def test_continue_on_error_expression_turns_failure_into_success(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
   a: {runs-on: any, steps: [{run: "true"}]}
   b: {needs: a, runs-on: any, continue-on-error: "${{ needs.a.result == 'success' }}", steps: [{run: exit 1}]}
 """
-    result = await bench.run(bench.make_task(workflow, "b", needs={"a": NeedResult("success", {})}))
+    result = await harness.run(harness.make_task(workflow, "b", needs={"a": NeedResult("success", {})}))
     assert result.status == "success"
-    assert result.reason.startswith("failed, but may (continue-on-error): step 'Run exit 1'")
+    assert result.reason.startswith("failure allowed by continue-on-error: step 'Run exit 1'")
 
 
-async def test_an_empty_image_asks_for_no_container(bench: RunnerHarness) -> None:
+async def test_empty_image_means_no_container(harness: RunnerHarness) -> None:
     job = 'container: ${{ matrix.image }}\nservices: {db: {image: "${{ matrix.image }}"}}'
-    result = await bench.run(bench.make_task(make_single_job_workflow("- run: echo ran", job=job)))
-    assert result.status == "success", bench.log.text
+    result = await harness.run(harness.make_task(make_single_job_workflow("- run: echo ran", job=job)))
+    assert result.status == "success", harness.log.text
 
 
-async def test_a_taken_port_is_explained_where_jobs_share_them(bench: RunnerHarness) -> None:
+async def test_port_conflict_on_a_shared_network_gets_a_hint(harness: RunnerHarness) -> None:
     listen = "import socket; a, b = socket.socket(), socket.socket(); a.bind(('127.0.0.1', 0)); b.bind(a.getsockname())"
-    result = await bench.run_steps(f"""- run: {listen}\n  shell: python""")
+    result = await harness.run_steps(f"""- run: {listen}\n  shell: python""")
     assert result.status == "failure"
     assert "`job_network: own`" in result.reason
 
 
-def test_docker_out_of_reach_is_explained_where_there_is_one(tmp_path: Path) -> None:
-    walls = Confinement(level="bwrap", gateway="slirp4netns")
-    assert build_failure_hints(walls, str(tmp_path / "none")) == {}
-    (explanation,) = build_failure_hints(walls, str(tmp_path)).values()
+def test_docker_hint_requires_an_existing_socket(tmp_path: Path) -> None:
+    confinement = Confinement(level="bwrap", gateway="slirp4netns")
+    assert build_failure_hints(confinement, str(tmp_path / "none")) == {}
+    (explanation,) = build_failure_hints(confinement, str(tmp_path)).values()
     assert "--isolation host" in explanation

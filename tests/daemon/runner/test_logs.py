@@ -1,4 +1,4 @@
-"""Logs: bounded, live, and on disk."""
+"""Tests job logs: size limits, live following and storage on disk."""
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
@@ -22,11 +22,11 @@ def logs(tmp_path: Path) -> FileLogs:
     return FileLogs(tmp_path / "logs", 10_000, lambda: WALL_MS)
 
 
-async def all_of(chunks: AsyncIterator[bytes]) -> bytes:
+async def read_all(chunks: AsyncIterator[bytes]) -> bytes:
     return b"".join([chunk async for chunk in chunks])
 
 
-async def test_lines_have_the_time_in_front(logs: FileLogs) -> None:
+async def test_lines_are_prefixed_with_a_timestamp(logs: FileLogs) -> None:
     async with logs.open(RUN, "build (3.12, linux)", 1) as log:
         log.handle_line("hello")
         log.handle_line("")
@@ -37,23 +37,23 @@ async def test_lines_have_the_time_in_front(logs: FileLogs) -> None:
     assert path.parent.name == RUN
 
 
-async def test_an_open_log_is_not_finished_and_can_be_read(logs: FileLogs) -> None:
+async def test_open_log_is_readable_but_not_finished(logs: FileLogs) -> None:
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("hello")
         assert logs.find_finished(RUN, "build", 1) is None
-        assert await all_of(logs.read(RUN, "build", 1, 0, follow=False)) == STAMP + b"hello\n"
-        assert await all_of(logs.read(RUN, "build", 1, len(STAMP), follow=False)) == b"hello\n"
+        assert await read_all(logs.read(RUN, "build", 1, 0, follow=False)) == STAMP + b"hello\n"
+        assert await read_all(logs.read(RUN, "build", 1, len(STAMP), follow=False)) == b"hello\n"
 
 
-async def test_what_is_not_there_is_not_found(logs: FileLogs) -> None:
+async def test_missing_log_raises_not_found(logs: FileLogs) -> None:
     assert logs.find_finished(RUN, "build", 1) is None
     with pytest.raises(NotFound):
-        await all_of(logs.read(RUN, "build", 1, 0, follow=True))
+        await read_all(logs.read(RUN, "build", 1, 0, follow=True))
     with pytest.raises(NotFound):
-        await all_of(logs.read(RunId("../etc"), "build", 1, 0, follow=True))
+        await read_all(logs.read(RunId("../etc"), "build", 1, 0, follow=True))
 
 
-async def test_a_follower_sees_each_line_as_it_comes_and_the_end(logs: FileLogs) -> None:
+async def test_follower_receives_each_line_and_the_end(logs: FileLogs) -> None:
     send, receive = trio.open_memory_channel[bytes](0)
 
     async def follow() -> None:
@@ -72,14 +72,14 @@ async def test_a_follower_sees_each_line_as_it_comes_and_the_end(logs: FileLogs)
                 await receive.receive()
 
 
-async def test_a_finished_log_ends_a_follower_at_once(logs: FileLogs) -> None:
+async def test_following_a_finished_log_returns_immediately(logs: FileLogs) -> None:
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("hello")
     with trio.fail_after(5):
-        assert await all_of(logs.read(RUN, "build", 1, 0, follow=True)) == STAMP + b"hello\n"
+        assert await read_all(logs.read(RUN, "build", 1, 0, follow=True)) == STAMP + b"hello\n"
 
 
-async def test_a_log_past_its_limit_is_cut_and_says_how_much_is_missing(tmp_path: Path) -> None:
+async def test_oversized_log_is_truncated_with_a_notice(tmp_path: Path) -> None:
     logs = FileLogs(tmp_path / "logs", 1000, lambda: WALL_MS)
     line_bytes = len(STAMP) + 11
     async with logs.open(RUN, "build", 1) as log:
@@ -87,14 +87,14 @@ async def test_a_log_past_its_limit_is_cut_and_says_how_much_is_missing(tmp_path
             log.handle_line("x" * 10)
     data = (logs.find_finished(RUN, "build", 1) or tmp_path).read_bytes()
     assert len(data) <= 1000
-    kept = data.count(b"xxxxxxxxxx\n")
-    missing = 100 - kept
+    written = data.count(b"xxxxxxxxxx\n")
+    missing = 100 - written
     assert data.splitlines()[-1] == STAMP + (
-        f"log cut here: {missing} lines ({missing * line_bytes} bytes) more are not kept".encode()
+        f"log truncated: {missing} more lines ({missing * line_bytes} bytes) were dropped".encode()
     )
 
 
-async def test_a_very_long_line_becomes_several(tmp_path: Path) -> None:
+async def test_long_line_is_split(tmp_path: Path) -> None:
     logs = FileLogs(tmp_path / "logs", 10**6, lambda: WALL_MS)
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("x" * (LINE_CHARS_MAX + 1))
@@ -102,32 +102,32 @@ async def test_a_very_long_line_becomes_several(tmp_path: Path) -> None:
     assert [len(line) - len(STAMP) for line in data.splitlines()] == [LINE_CHARS_MAX, 1]
 
 
-async def test_half_a_surrogate_pair_does_no_harm(logs: FileLogs, tmp_path: Path) -> None:
+async def test_lone_surrogate_is_replaced(logs: FileLogs, tmp_path: Path) -> None:
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("a\ud800b")
     assert (logs.find_finished(RUN, "build", 1) or tmp_path).read_bytes() == STAMP + b"a?b\n"
 
 
-async def test_a_second_attempt_has_a_log_of_its_own(logs: FileLogs) -> None:
+async def test_each_attempt_has_its_own_log(logs: FileLogs) -> None:
     for attempt in (1, 2):
         async with logs.open(RUN, "build", attempt) as log:
             log.handle_line(f"attempt {attempt}")
-    assert await all_of(logs.read(RUN, "build", 1, 0, follow=False)) == STAMP + b"attempt 1\n"
-    assert await all_of(logs.read(RUN, "build", 2, 0, follow=False)) == STAMP + b"attempt 2\n"
+    assert await read_all(logs.read(RUN, "build", 1, 0, follow=False)) == STAMP + b"attempt 1\n"
+    assert await read_all(logs.read(RUN, "build", 2, 0, follow=False)) == STAMP + b"attempt 2\n"
 
 
-async def test_a_log_that_the_disk_has_no_room_for_is_cut(tiny_disk: Path) -> None:
+async def test_log_is_truncated_when_the_disk_is_full(tiny_disk: Path) -> None:
     logs = FileLogs(tiny_disk / "logs", 10**6, lambda: WALL_MS)
     async with logs.open(RUN, "build", 1) as log:
         for _ in range(3):
             log.handle_line("\n".join(["x" * 1000] * 60))
     data = (logs.find_finished(RUN, "build", 1) or tiny_disk).read_bytes()
     assert b"lines" in data.splitlines()[-1]
-    assert b"more are not kept" in data.splitlines()[-1]
+    assert b"were dropped" in data.splitlines()[-1]
 
 
-async def test_a_new_log_leaves_what_lay_there_to_who_has_it(tmp_path: Path) -> None:
-    """The log of an attempt becomes a blob without being copied."""
+async def test_reopening_a_log_does_not_modify_hard_links(tmp_path: Path) -> None:
+    """A finished log becomes a blob by hard link, without a copy."""
     logs = FileLogs(tmp_path, 1000, lambda: 0)
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("first")

@@ -1,4 +1,4 @@
-"""Tests that no part of a secret survives, in whatever spelling a step prints it."""
+"""Tests that secrets are fully masked in every encoding that a step may print."""
 
 import base64
 import json
@@ -54,14 +54,14 @@ SECRET = "p&+q\"'s/<ü\\>=%?é k"
         ("line one\r\nline two", "line two"),
     ],
 )
-def test_spellings(value: str, printed: str) -> None:
+def test_masks_encoded_forms(value: str, printed: str) -> None:
     assert Masker([value]).mask(f"({printed})") == "(***)"
 
 
-def as_shown_by_set_x(value: str) -> str:
+def trace_with_set_x(value: str) -> str:
     script = 'set -x; : "$1"'
-    done = subprocess.run(["/bin/bash", "-c", script, "-", value], capture_output=True, text=True, check=True)
-    return done.stderr.removeprefix("+ : ").removesuffix("\n")
+    process = subprocess.run(["/bin/bash", "-c", script, "-", value], capture_output=True, text=True, check=True)
+    return process.stderr.removeprefix("+ : ").removesuffix("\n")
 
 
 ENCODERS: dict[str, Callable[[str], str]] = {
@@ -84,41 +84,41 @@ LETTERS = st.text(
 @given(
     LETTERS, st.sampled_from(sorted(ENCODERS)), st.text("0123456789 ", max_size=9), st.text("0123456789 ", max_size=9)
 )
-def test_what_programs_print_of_a_secret_is_hidden(secret: str, encoder: str, before: str, after: str) -> None:
-    shown = Masker([secret]).mask(f"{before}{ENCODERS[encoder](secret)}{after}")
-    rest = shown.replace("***", "").strip("0123456789 b\"'")
-    assert rest == "" or encoder == "sh", (shown, ENCODERS[encoder](secret))
-    assert secret not in shown
+def test_masks_output_of_common_encoders(secret: str, encoder: str, before: str, after: str) -> None:
+    masked = Masker([secret]).mask(f"{before}{ENCODERS[encoder](secret)}{after}")
+    remainder = masked.replace("***", "").strip("0123456789 b\"'")
+    assert remainder == "" or encoder == "sh", (masked, ENCODERS[encoder](secret))
+    assert secret not in masked
 
 
 @given(st.binary(max_size=7), LETTERS, st.binary(max_size=7), st.booleans())
-def test_base64_of_a_text_around_a_secret_tells_no_letter_of_it(
+def test_base64_with_surrounding_text_leaks_no_secret_bits(
     before: bytes, secret: str, after: bytes, for_urls: bool
 ) -> None:
     encode = base64.urlsafe_b64encode if for_urls else base64.b64encode
     text = encode(before + secret.encode() + after).decode()
-    shown = Masker([secret]).mask(text)
-    head, stars, tail = shown.partition("***")
+    masked = Masker([secret]).mask(text)
+    head, stars, tail = masked.partition("***")
     assert stars
-    # Each character stands for six bits: none of those that are left may be of the secret.
+    # Each character encodes six bits, and no unmasked character may overlap the secret.
     assert len(head) * 6 <= len(before) * 8
     assert len(tail.rstrip("=")) * 6 <= len(after) * 8 + 5
 
 
-def test_base64_in_rows() -> None:
+def test_masks_wrapped_base64() -> None:
     key = "\n".join(f"{number:064x}" for number in range(1000, 1030))
     masker = Masker([key])
     for command in (["base64"], ["base64", "-w", "64"]):
         printed = subprocess.run(command, input=key + "\n", capture_output=True, text=True, check=True).stdout
-        shown = [masker.mask(line) for line in printed.splitlines()]
-        assert shown[:-1] == ["***"] * (len(shown) - 1)
-        assert len(shown[-1].replace("***", "")) < 8
+        masked = [masker.mask(line) for line in printed.splitlines()]
+        assert masked[:-1] == ["***"] * (len(masked) - 1)
+        assert len(masked[-1].replace("***", "")) < 8
 
 
-def test_set_x_shows_nothing() -> None:
+def test_masks_set_x_output() -> None:
     for secret in ("it's mine", "a b&c", 'say "x"'):
-        shown = Masker([secret]).mask(as_shown_by_set_x(secret))
-        assert shown.replace("'", "") == "***"
+        masked = Masker([secret]).mask(trace_with_set_x(secret))
+        assert masked.replace("'", "") == "***"
 
 
 TINY = st.text("ab", min_size=1, max_size=6)
@@ -126,14 +126,14 @@ TINY = st.text("ab", min_size=1, max_size=6)
 
 @given(st.lists(TINY, min_size=1, max_size=6), st.text("abc", max_size=30))
 @settings(max_examples=500)
-def test_where_masks_overlap_all_is_hidden(values: list[str], text: str) -> None:
-    """Against GitHub's way: every occurrence of every value marked, letter by letter."""
-    texts = {text for value in values for text, _ in iter_encodings(value)}
+def test_overlapping_masks_are_merged(values: list[str], text: str) -> None:
+    """The reference is GitHub's algorithm, which marks each character of every occurrence of every value."""
+    encodings = {text for value in values for text, _ in iter_encodings(value)}
     hidden = [False] * len(text)
-    for value in texts:
-        for at in range(len(text)):
-            if text.startswith(value, at):
-                hidden[at : at + len(value)] = [True] * len(value)
+    for value in encodings:
+        for offset in range(len(text)):
+            if text.startswith(value, offset):
+                hidden[offset : offset + len(value)] = [True] * len(value)
     expected, was_hidden = "", False
     for letter, is_hidden in zip(text, hidden, strict=True):
         expected += ("" if was_hidden else "***") if is_hidden else letter
@@ -141,24 +141,24 @@ def test_where_masks_overlap_all_is_hidden(values: list[str], text: str) -> None
     assert Masker(values).mask(text) == expected
 
 
-def test_a_value_that_begins_like_another_does_not_show_its_end() -> None:
+def test_secret_with_another_secret_as_prefix_is_fully_masked() -> None:
     masker = Masker(["abcdefgh", "efghijkl"])
     assert masker.mask("xabcdefghijkly") == "x***y"
     masker.add("abcdefgh-and-more")
     assert masker.mask("abcdefgh-and-more") == "***"
 
 
-def test_nothing_is_no_secret() -> None:
+def test_blank_values_are_not_secrets() -> None:
     masker = Masker(["", "  ", "\n"])
     assert masker.mask("a b\n") == "a b\n"
     assert not masker.contains_secret("")
 
 
-def test_half_a_surrogate_pair_hides_nothing() -> None:
+def test_lone_surrogate_does_not_break_masking() -> None:
     assert Masker(["s3cret"]).mask("\ud800 s3cret") == "\ud800 ***"
 
 
-def test_a_text_is_cut_around_a_secret() -> None:
+def test_split_point_is_never_inside_a_secret() -> None:
     masker = Masker(["s3cret-value"])
     text = "x" * 95 + "s3cret-value" + "y" * 20
     assert masker.find_split(text, 100) == 95
@@ -166,13 +166,13 @@ def test_a_text_is_cut_around_a_secret() -> None:
     assert masker.find_split(text[95:], 5) == 12
 
 
-def test_a_text_that_takes_too_long_is_hidden_whole() -> None:
+def test_text_that_exceeds_the_comparison_limit_is_fully_masked() -> None:
     masker = Masker(["a" * 16 + "b" * number for number in range(1, 1000)])
     text = "a" * (COMPARED_CHARS_MAX // 1000 // 500)
     assert masker.mask(text * 10) == "***"
 
 
-def test_many_masks_one_by_one() -> None:
+def test_many_masks_can_be_added_incrementally() -> None:
     masker = Masker()
     for number in range(2000):
         masker.add(f"token-{number:05}")
@@ -180,7 +180,7 @@ def test_many_masks_one_by_one() -> None:
     assert masker.mask("token-00000token-01999") == "***"
 
 
-def test_more_masks_than_can_be_looked_for_hide_all(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exceeding_the_mask_limit_masks_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(masks, "MASKS_MAX", 1_000)
     masker = Masker(["\n".join(f"{number:07}" for number in range(900))])
     assert masker.mask("nothing secret") == "***"
@@ -200,7 +200,7 @@ def test_more_masks_than_can_be_looked_for_hide_all(monkeypatch: pytest.MonkeyPa
         ("\x1b[31mred\x1b[0m", "\x1b[31mred\x1b[0m"),
     ],
 )
-def test_what_a_terminal_does_not_show_hides_no_secret_from_the_mask(printed: str, expected: str) -> None:
+def test_control_sequences_do_not_defeat_masking(printed: str, expected: str) -> None:
     assert Masker(["hunter2"]).mask(printed) == expected
     assert Masker(["hun\x1b[1mt\0er2"]).mask(printed) == expected
 
@@ -210,13 +210,13 @@ def test_what_a_terminal_does_not_show_hides_no_secret_from_the_mask(printed: st
     st.text(st.sampled_from("ab\0\x07\x08\x1b[]m1;\\\u202e \n"), max_size=30),
     st.text(st.sampled_from("ab\0\x1b[m1"), min_size=1, max_size=6),
 )
-def test_no_terminal_shows_a_secret_after_masking(text: str, secret: str) -> None:
+def test_no_secret_remains_after_stripping_control_sequences(text: str, secret: str) -> None:
     bare = flatten_line(secret).strip()
     masked = Masker([secret]).mask(text)
     assert not bare or all(bare not in strip_control_sequences(line) for line in masked.split("\n"))
 
 
-def test_a_value_of_many_lines_is_learnt_in_small_parts() -> None:
+def test_multiline_value_is_indexed_incrementally() -> None:
     masker = Masker(["\n".join(f"line-{number:04}" for number in range(1_000))])
     parts = 0
     while masker.index_pending():
@@ -225,7 +225,7 @@ def test_a_value_of_many_lines_is_learnt_in_small_parts() -> None:
     assert masker.mask("is line-0999!") == "is ***!"
 
 
-def test_masks_that_come_one_by_one_seldom_build_an_automaton_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incremental_masks_rarely_rebuild_the_automaton(monkeypatch: pytest.MonkeyPatch) -> None:
     built: list[str] = []
 
     def build(starts: Sequence[str]) -> AhoCorasick:
@@ -240,7 +240,7 @@ def test_masks_that_come_one_by_one_seldom_build_an_automaton_anew(monkeypatch: 
     assert len(built) < 20 * len(set(built))
 
 
-def test_the_brackets_of_a_key_in_json_hide_no_other_json() -> None:
+def test_brackets_of_a_json_secret_do_not_mask_other_json() -> None:
     masker = Masker(['{\n  "id": "demo-project",\n  "keys": [\n    "s3cr3t"\n  ]\n}\n'])
     assert masker.mask('m={"a": [1, 2]}') == 'm={"a": [1, 2]}'
     assert masker.mask('{"it": "s3cr3t"}') == '{"it": ***}'

@@ -1,4 +1,4 @@
-"""Patterns for names of artifacts, against minimatch itself."""
+"""Tests artifact name patterns against minimatch."""
 
 import json
 
@@ -11,9 +11,9 @@ from coterie.runner.built_in.action import ActionFailed
 from coterie.runner.built_in.download_artifact import matches_name
 from support.node_packages import install_node_packages, run_node
 
-# Left out are names that begin with `.` or `!`: behind an optional part at the start of a pattern they differ.
+# Names that start with `.` or `!` are omitted: results differ for them if a pattern starts with an optional part.
 NAMES = ["a", "b", "ab", "abc", "a-1", "a-2", "b-10", "build-linux", "build-mac", "A", "a b", "a.txt", "a{b"]
-PIECES = [
+FRAGMENTS = [
     "a",
     "b",
     "-",
@@ -35,7 +35,7 @@ PIECES = [
 PATTERNS = st.builds(
     str.__add__,
     st.sampled_from(["", "", "", "!", "#"]),
-    st.lists(st.sampled_from(PIECES), min_size=1, max_size=4).map("".join),
+    st.lists(st.sampled_from(FRAGMENTS), min_size=1, max_size=4).map("".join),
 )
 SCRIPT = """
 import {minimatch} from 'minimatch'
@@ -46,14 +46,14 @@ console.log(JSON.stringify(patterns.map(pattern => names.filter(name => minimatc
 
 @settings(max_examples=12)
 @given(patterns=st.lists(PATTERNS, min_size=20, max_size=60))
-def test_as_minimatch(patterns: list[str]) -> None:
-    folder = install_node_packages("@actions/glob@0.7.0")
-    theirs = json.loads(run_node(folder, SCRIPT, json.dumps({"names": NAMES, "patterns": patterns})))
-    for pattern, names in zip(patterns, theirs, strict=True):
+def test_matches_agree_with_minimatch(patterns: list[str]) -> None:
+    directory = install_node_packages("@actions/glob@0.7.0")
+    expected = json.loads(run_node(directory, SCRIPT, json.dumps({"names": NAMES, "patterns": patterns})))
+    for pattern, names in zip(patterns, expected, strict=True):
         assert (pattern, [name for name in NAMES if matches_name(name, pattern)]) == (pattern, names)
 
 
-def test_a_pattern_that_would_take_for_ever_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_pattern_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(download_artifact, "MATCH_S_MAX", 0.01)
-    with pytest.raises(ActionFailed, match="takes too long"):
+    with pytest.raises(ActionFailed, match="timed out"):
         matches_name("a" * 100 + "b!", "*(*a)b?(x)")

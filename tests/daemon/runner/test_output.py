@@ -1,4 +1,4 @@
-"""Whatever a step writes, the log has all of it, once, in order, and none of its secrets."""
+"""Tests that the log contains all step output exactly once, in order, with secrets masked."""
 
 import hashlib
 import os
@@ -16,15 +16,15 @@ TIME_CHARS = len("2026-11-21T14:31:00.123Z ")
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
-async def test_a_flood_of_lines_is_kept_whole_and_in_order(bench: RunnerHarness) -> None:
-    logs = FileLogs(bench.directory / "logs", 10**9, get_wall_ms)
-    task = bench.make_task(make_single_job_workflow("- run: seq 1 500000"))
+async def test_large_output_is_complete_and_ordered(harness: RunnerHarness) -> None:
+    logs = FileLogs(harness.directory / "logs", 10**9, get_wall_ms)
+    task = harness.make_task(make_single_job_workflow("- run: seq 1 500000"))
     async with logs.open(RUN, "it", 1) as log:
-        result = await bench.runner.run(task, log, lambda _: None, bench.store)
+        result = await harness.runner.run(task, log, lambda _: None, harness.store)
     assert result.status == "success"
     path = logs.find_finished(RUN, "it", 1)
     assert path is not None
@@ -33,24 +33,24 @@ async def test_a_flood_of_lines_is_kept_whole_and_in_order(bench: RunnerHarness)
     assert hashlib.sha256("\n".join(numbers).encode()).digest() == hashlib.sha256(expected.encode()).digest()
 
 
-async def test_both_streams_come_in_the_order_in_which_they_were_written(bench: RunnerHarness) -> None:
+async def test_stdout_and_stderr_keep_their_relative_order(harness: RunnerHarness) -> None:
     script = "for i in $(seq 200); do echo out $i; echo err $i >&2; done; printf 'without an end'"
-    await bench.run_steps(f"- run: {script}")
-    said = [line for line in bench.log.lines if line.startswith(("out ", "err "))]
-    assert said == [f"{stream} {number}" for number in range(1, 201) for stream in ("out", "err")]
-    assert "without an end" in bench.log.lines
+    await harness.run_steps(f"- run: {script}")
+    lines = [line for line in harness.log.lines if line.startswith(("out ", "err "))]
+    assert lines == [f"{stream} {number}" for number in range(1, 201) for stream in ("out", "err")]
+    assert "without an end" in harness.log.lines
 
 
-async def test_binary_garbage_is_text_in_the_log(bench: RunnerHarness) -> None:
+async def test_binary_output_is_decoded_with_replacement(harness: RunnerHarness) -> None:
     script = r"printf 'a\0b\377\376c\r\nd\re\n::err\377or::x\n'; head -c 200000 /dev/urandom; echo; echo alive"
-    result = await bench.run_steps(f"- run: |\n    {script}")
+    result = await harness.run_steps(f"- run: |\n    {script}")
     assert result.status == "success", result.reason
-    at = bench.log.lines.index("a\0b\ufffd\ufffdc")
-    assert bench.log.lines[at + 1 : at + 4] == ["d", "e", "::err\ufffdor::x"]
-    assert "alive" in bench.log.lines
+    index = harness.log.lines.index("a\0b\ufffd\ufffdc")
+    assert harness.log.lines[index + 1 : index + 4] == ["d", "e", "::err\ufffdor::x"]
+    assert "alive" in harness.log.lines
 
 
-async def test_a_secret_in_a_line_of_any_length_is_hidden(bench: RunnerHarness) -> None:
+async def test_secret_is_masked_across_a_line_split(harness: RunnerHarness) -> None:
     before = LINE_CHARS_MAX - 5
     steps = f"""
 - run: |
@@ -59,12 +59,12 @@ async def test_a_secret_in_a_line_of_any_length_is_hidden(bench: RunnerHarness) 
     printf s3cr3t-value
     head -c 10 /dev/zero | tr '\\0' y; echo
 """
-    await bench.run_steps(steps)
-    long = next(number for number, line in enumerate(bench.log.lines) if line.startswith("xxx"))
-    assert "".join(bench.log.lines[long : long + 2]) == "x" * before + "***" + "y" * 10
+    await harness.run_steps(steps)
+    long = next(number for number, line in enumerate(harness.log.lines) if line.startswith("xxx"))
+    assert "".join(harness.log.lines[long : long + 2]) == "x" * before + "***" + "y" * 10
 
 
-async def test_a_command_may_bring_a_whole_output(bench: RunnerHarness) -> None:
+async def test_set_output_command_accepts_a_large_value(harness: RunnerHarness) -> None:
     steps = """
 - id: a
   run: echo "::set-output name=big::$(head -c 200000 /dev/zero | tr '\\0' z)"
@@ -73,12 +73,12 @@ async def test_a_command_may_bring_a_whole_output(bench: RunnerHarness) -> None:
     ${{ steps.a.outputs.big }}
     EOF
 """
-    result = await bench.run_steps(steps)
+    result = await harness.run_steps(steps)
     assert result.status == "success", result.reason
-    assert "200001" in bench.log.lines
+    assert "200001" in harness.log.lines
 
 
-async def test_others_have_their_turn_between_lines_that_take_long(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_lines_do_not_starve_other_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(output_reader, "TIME_SLICE_S", 0.0)
     reading, writing = os.pipe()
     os.write(writing, b"line\n" * 100)
@@ -94,5 +94,5 @@ async def test_others_have_their_turn_between_lines_that_take_long(monkeypatch: 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(other)
         await output.read()
-    assert "line line line" not in " ".join(seen)  # trio chooses who of two comes first
+    assert "line line line" not in " ".join(seen)  # Trio schedules the two tasks in random order.
     assert seen.count("line") == 100

@@ -1,4 +1,4 @@
-"""A machine looks at the plan itself before it runs a job, and at the actions that other actions use."""
+"""Tests that a runner checks its policy against the plan, including nested actions, before it runs a job."""
 
 from pathlib import Path
 
@@ -12,44 +12,42 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_w
 OUTER = "runs: {using: composite, steps: [{uses: evil/inner@v1}]}\n"
 
 
-def _bench(folder: Path, policy: Policy, began: list[JobRequest]) -> RunnerHarness:
-    (folder / "outer").mkdir()
-    (folder / "outer" / "action.yml").write_text(OUTER)
-    actions = ActionSources(overrides={"acme/outer@v1": folder / "outer"}, url="")
+def _make_harness(directory: Path, policy: Policy, requests: list[JobRequest]) -> RunnerHarness:
+    (directory / "outer").mkdir()
+    (directory / "outer" / "action.yml").write_text(OUTER)
+    actions = ActionSources(overrides={"acme/outer@v1": directory / "outer"}, url="")
     settings = RunnerSettings(
-        env=filter_environment({}), grace=SHORT_GRACE, actions=actions, policy=policy, on_job=began.append
+        env=filter_environment({}), grace=SHORT_GRACE, actions=actions, policy=policy, on_job=requests.append
     )
-    return RunnerHarness(folder, settings)
+    return RunnerHarness(directory, settings)
 
 
 @pytest.mark.parametrize(
-    ("policy", "why"),
+    ("policy", "reason"),
     [
-        (Policy(repositories=("github.com/acme/*",)), "the repository me/it is not among"),
-        (Policy(refs=("refs/tags/*",)), "the ref refs/heads/main is not among"),
-        (Policy(events=("schedule",)), "the event push is not among"),
-        (Policy(actions=("actions/*",)), "the action acme/outer@v1 is not among"),
-        (Policy(actions=("acme/*",)), "the action evil/inner@v1 is not among"),
+        (Policy(repositories=("github.com/acme/*",)), "the repository me/it is not allowed by"),
+        (Policy(refs=("refs/tags/*",)), "the ref refs/heads/main is not allowed by"),
+        (Policy(events=("schedule",)), "the event push is not allowed by"),
+        (Policy(actions=("actions/*",)), "the action acme/outer@v1 is not allowed by"),
+        (Policy(actions=("acme/*",)), "the action evil/inner@v1 is not allowed by"),
     ],
 )
-async def test_what_the_plan_has_and_the_policy_refuses_is_left_to_others(
-    tmp_path: Path, policy: Policy, why: str
-) -> None:
-    bench = _bench(tmp_path, policy, [])
-    with pytest.raises(DeniedByPolicy, match=why):
-        await bench.run_steps("- run: echo began\n- uses: acme/outer@v1\n")
-    assert "began" not in bench.log.lines
+async def test_plan_that_violates_the_policy_is_denied(tmp_path: Path, policy: Policy, reason: str) -> None:
+    harness = _make_harness(tmp_path, policy, [])
+    with pytest.raises(DeniedByPolicy, match=reason):
+        await harness.run_steps("- run: echo began\n- uses: acme/outer@v1\n")
+    assert "began" not in harness.log.lines
 
 
-async def test_an_action_that_turns_up_in_the_workspace_fails_its_step(tmp_path: Path) -> None:
-    bench = _bench(tmp_path, Policy(actions=("actions/*",)), [])
-    result = await bench.run_with_files({"mine/action.yml": OUTER}, "- uses: ./mine")
-    assert (result.status, "evil/inner@v1 is not among `actions`" in result.reason) == ("failure", True)
+async def test_denied_action_inside_a_local_action_fails_its_step(tmp_path: Path) -> None:
+    harness = _make_harness(tmp_path, Policy(actions=("actions/*",)), [])
+    result = await harness.run_with_files({"mine/action.yml": OUTER}, "- uses: ./mine")
+    assert (result.status, "evil/inner@v1 is not allowed by `actions`" in result.reason) == ("failure", True)
 
 
-async def test_who_submitted_and_for_which_labels_is_not_asked_of_the_plan(tmp_path: Path) -> None:
-    began: list[JobRequest] = []
+async def test_submitter_and_labels_are_not_checked_against_the_plan(tmp_path: Path) -> None:
+    requests: list[JobRequest] = []
     policy = Policy(submitters=("another",), labels=("gpu",))
-    bench = _bench(tmp_path, policy, began)
-    assert (await bench.run(bench.make_task(make_single_job_workflow("- run: 'true'")))).status == "success"
-    assert [work.job.id for work in began] == ["it"]
+    harness = _make_harness(tmp_path, policy, requests)
+    assert (await harness.run(harness.make_task(make_single_job_workflow("- run: 'true'")))).status == "success"
+    assert [request.job.id for request in requests] == ["it"]

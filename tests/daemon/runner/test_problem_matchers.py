@@ -1,4 +1,4 @@
-"""Problem matchers, by the rules of GitHub's IssueMatcher."""
+"""Tests that problem matchers follow the rules of GitHub's IssueMatcher."""
 
 import json
 import os
@@ -31,28 +31,28 @@ ESLINT: list[dict[str, object]] = [
 ESLINT[1] |= {"message": 4, "code": 5, "loop": True}
 
 
-class Step:
-    """A step whose workspace has a few files."""
+class StepHarness:
+    """A step with a command reader and a small workspace."""
 
-    def __init__(self, folder: Path) -> None:
-        self.workspace = folder
-        (folder / "src").mkdir()
+    def __init__(self, directory: Path) -> None:
+        self.workspace = directory
+        (directory / "src").mkdir()
         for name in ("src/a.c", "b.js"):
-            (folder / name).touch()
+            (directory / name).touch()
         self.lines: list[str] = []
         self.matchers = ProblemMatchers()
-        self.begin()
+        self.start()
 
-    def begin(self) -> None:
+    def start(self) -> None:
         self.output = StepOutput(self.lines.append)
         self.reader = CommandReader(self.output, StepEffects(), Masker(), self.matchers, self.workspace, {})
 
-    def add(self, *patterns: object, owner: str = "x", **more: object) -> None:
-        document = {"problemMatcher": [{"owner": owner, "pattern": patterns, **more}]}
+    def add_matcher(self, *patterns: object, owner: str = "x", **fields: object) -> None:
+        document = {"problemMatcher": [{"owner": owner, "pattern": patterns, **fields}]}
         (self.workspace / "matcher.json").write_text(json.dumps(document))
-        self.say("::add-matcher::matcher.json")
+        self.emit("::add-matcher::matcher.json")
 
-    def say(self, *lines: str) -> list[Annotation]:
+    def emit(self, *lines: str) -> list[Annotation]:
         before = len(self.output.annotations.items)
         for line in lines:
             self.reader.handle_line(line)
@@ -60,96 +60,98 @@ class Step:
 
 
 @pytest.fixture
-def step(tmp_path: Path) -> Step:
-    return Step(tmp_path)
+def step(tmp_path: Path) -> StepHarness:
+    return StepHarness(tmp_path)
 
 
-def test_one_line(step: Step) -> None:
-    step.add(GCC)
+def test_single_line_pattern(step: StepHarness) -> None:
+    step.add_matcher(GCC)
     line = "src/a.c:3:7: warning: unused variable 'x'"
-    assert step.say("hello", f"\x1b[1m{line}\x1b[0m", "src/a.c:1:2: note: no such severity") == [
+    assert step.emit("hello", f"\x1b[1m{line}\x1b[0m", "src/a.c:1:2: note: no such severity") == [
         Annotation("warning", "unused variable 'x'", file="src/a.c", line=3, column=7)
     ]
     assert step.lines == ["hello", f"##[warning]{line}", "src/a.c:1:2: note: no such severity"]
 
 
-def test_several_lines_and_a_loop(step: Step) -> None:
-    step.add(*ESLINT)
-    found = step.say(
+def test_multiline_pattern_with_a_loop(step: StepHarness) -> None:
+    step.add_matcher(*ESLINT)
+    annotations = step.emit(
         "b.js",
         "  1:11  error    'A' is defined but never used  no-unused-vars",
         "  2:5   warning  Missing semicolon  semi",
         "",
         "  3:5   error  Not after a blank line  semi",
     )
-    assert found == [
+    assert annotations == [
         Annotation("error", "'A' is defined but never used", "no-unused-vars", "b.js", 1, None, 11),
         Annotation("warning", "Missing semicolon", "semi", "b.js", 2, None, 5),
     ]
 
 
-def test_what_one_step_began_the_next_does_not_complete(step: Step) -> None:
-    step.add(*ESLINT)
-    step.say("b.js")
-    step.begin()
-    assert step.say("  1:11  error    unused  x") == []
-    assert len(step.say("b.js", "  1:11  error    unused  x")) == 1
+def test_partial_match_does_not_carry_over_to_the_next_step(step: StepHarness) -> None:
+    step.add_matcher(*ESLINT)
+    step.emit("b.js")
+    step.start()
+    assert step.emit("  1:11  error    unused  x") == []
+    assert len(step.emit("b.js", "  1:11  error    unused  x")) == 1
 
 
-def test_places_outside_the_workspace_are_left_out(step: Step, tmp_path: Path) -> None:
-    step.add(GCC)
-    lines = [f"{place}:1:1: error: x" for place in ("/etc/passwd", "no.c", "../b.js", f"{tmp_path}/b.js", "a" * 5000)]
-    assert [found.file for found in step.say(*lines)] == ["", "", "", "b.js", ""]
+def test_files_outside_the_workspace_are_omitted(step: StepHarness, tmp_path: Path) -> None:
+    step.add_matcher(GCC)
+    lines = [f"{path}:1:1: error: x" for path in ("/etc/passwd", "no.c", "../b.js", f"{tmp_path}/b.js", "a" * 5000)]
+    assert [annotation.file for annotation in step.emit(*lines)] == ["", "", "", "b.js", ""]
 
 
-def test_a_repository_in_a_folder_has_paths_of_its_own(step: Step) -> None:
+def test_paths_are_relative_to_a_nested_repository(step: StepHarness) -> None:
     for file in ("part/.git/config", "part/src/c.c"):
         (step.workspace / file).parent.mkdir(parents=True)
         (step.workspace / file).touch()
-    step.add(GCC)
-    assert [found.file for found in step.say("part/src/c.c:1:1: error: x", "src/a.c:1:1: error: x")] == [
+    step.add_matcher(GCC)
+    assert [annotation.file for annotation in step.emit("part/src/c.c:1:1: error: x", "src/a.c:1:1: error: x")] == [
         "src/c.c",
         "src/a.c",
     ]
 
 
-def test_from_path_is_where_a_file_is_named_from(step: Step) -> None:
+def test_from_path_sets_the_base_directory(step: StepHarness) -> None:
     pattern = {"regexp": r"^(\S+): (.+) \[(.+)\]$", "file": 1, "message": 2, "fromPath": 3}
-    step.add(pattern)
-    assert [found.file for found in step.say("a.c: broken [src/a.csproj]")] == ["src/a.c"]
-    step.add(pattern | {"fromPath": None}, fromPath="src/x", severity="notice")
-    assert step.say("a.c: broken [y]") == [Annotation("notice", "broken", file="src/a.c")]
+    step.add_matcher(pattern)
+    assert [annotation.file for annotation in step.emit("a.c: broken [src/a.csproj]")] == ["src/a.c"]
+    step.add_matcher(pattern | {"fromPath": None}, fromPath="src/x", severity="notice")
+    assert step.emit("a.c: broken [y]") == [Annotation("notice", "broken", file="src/a.c")]
 
 
-def test_the_newest_matcher_comes_first_and_replaces_its_owners_last(step: Step) -> None:
-    step.add({"regexp": "^(.*)$", "message": 1}, owner="All")
-    step.add({"regexp": "^x(.*)$", "message": 1}, owner="some")
-    assert [found.message for found in step.say("xy", "z")] == ["y", "z"]
-    step.add({"regexp": "^w(.*)$", "message": 1}, owner="ALL")
-    assert [found.message for found in step.say("xy", "z", "wv")] == ["y", "v"]
-    step.say("::remove-matcher owner=SOME::")
-    assert [found.message for found in step.say("xy", "wv")] == ["v"]
-    step.say("::remove-matcher::matcher.json")
-    assert step.say("wv") == []
-    assert [found.level for found in step.say("::remove-matcher::", "::remove-matcher owner=a::b")] == ["warning"] * 2
+def test_newest_matcher_wins_and_replaces_the_same_owner(step: StepHarness) -> None:
+    step.add_matcher({"regexp": "^(.*)$", "message": 1}, owner="All")
+    step.add_matcher({"regexp": "^x(.*)$", "message": 1}, owner="some")
+    assert [annotation.message for annotation in step.emit("xy", "z")] == ["y", "z"]
+    step.add_matcher({"regexp": "^w(.*)$", "message": 1}, owner="ALL")
+    assert [annotation.message for annotation in step.emit("xy", "z", "wv")] == ["y", "v"]
+    step.emit("::remove-matcher owner=SOME::")
+    assert [annotation.message for annotation in step.emit("xy", "wv")] == ["v"]
+    step.emit("::remove-matcher::matcher.json")
+    assert step.emit("wv") == []
+    assert [annotation.level for annotation in step.emit("::remove-matcher::", "::remove-matcher owner=a::b")] == [
+        "warning"
+    ] * 2
 
 
-def test_a_catastrophic_pattern_is_given_up(step: Step, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_matcher_with_catastrophic_backtracking_is_removed(step: StepHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(problem_matchers, "MATCH_S_MAX", 0.01)
-    step.add({"regexp": "^((a|aa)+)$", "message": 1})
-    evil = "a" * 80 + "!"
-    found = step.say(evil, evil, evil, evil, "aaa")
-    assert [each.message.partition(".")[0] for each in found] == ["Removing issue matcher 'x'"]
-    assert step.lines.count(evil) == 4
+    step.add_matcher({"regexp": "^((a|aa)+)$", "message": 1})
+    slow_line = "a" * 80 + "!"
+    annotations = step.emit(slow_line, slow_line, slow_line, slow_line, "aaa")
+    assert [annotation.message.partition(".")[0] for annotation in annotations] == ["Removing issue matcher 'x'"]
+    assert step.lines.count(slow_line) == 4
 
 
 @pytest.mark.parametrize(
-    ("matcher", "told"),
+    ("matcher", "message"),
     [
         ({"pattern": [GCC]}, "Owner must not be empty"),
         ({"owner": "x", "severity": "bad", "pattern": [GCC]}, "unexpected default severity 'bad'"),
         ({"owner": "x"}, "does not contain any patterns"),
-        ({"owner": "x", "pattern": [{"regexp": "("}]}, "cannot be read"),
+        ({"owner": "x", "pattern": [{"regexp": "("}]}, "is not a valid regular expression"),
         ({"owner": "x", "pattern": [{"regexp": "(a)", "message": 2}]}, "out of range"),
         ({"owner": "x", "pattern": [{"regexp": "(a)", "file": 1}]}, "must set 'message'"),
         ({"owner": "x", "pattern": [{"regexp": "(a)", "message": 1, "loop": True}]}, "Only the last pattern"),
@@ -159,44 +161,44 @@ def test_a_catastrophic_pattern_is_given_up(step: Step, monkeypatch: pytest.Monk
         ([], "must be a JSON object"),
     ],
 )
-def test_bad_matchers(tmp_path: Path, matcher: Any, told: str) -> None:
+def test_rejects_invalid_matchers(tmp_path: Path, matcher: Any, message: str) -> None:
     (tmp_path / "m.json").write_text(json.dumps({"problemMatcher": [matcher]}))
-    with pytest.raises(BadMatcher, match=told.replace("(", r"\(")):
+    with pytest.raises(BadMatcher, match=message.replace("(", r"\(")):
         read_matchers(tmp_path / "m.json")
 
 
-def test_a_pipe_in_the_place_of_the_file_holds_nobody_up(tmp_path: Path) -> None:
+def test_fifo_as_matcher_file_does_not_block(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "m.json")
-    with pytest.raises(BadMatcher, match="cannot be read"):
+    with pytest.raises(BadMatcher, match="cannot read"):
         read_matchers(tmp_path / "m.json")
 
 
-def test_a_bad_file_fails_the_step(step: Step) -> None:
-    step.say("::add-matcher::none.json")
+def test_unreadable_matcher_file_fails_the_step(step: StepHarness) -> None:
+    step.emit("::add-matcher::none.json")
     assert step.reader.failure is not None
-    assert "cannot be read" in step.reader.failure
-    assert [found.message for found in step.say("::add-matcher::")] == ["File path must be specified."]
+    assert "cannot read" in step.reader.failure
+    assert [annotation.message for annotation in step.emit("::add-matcher::")] == ["File path must be specified."]
 
 
 @pytest.mark.parametrize(
     ("expression", "chars"),
     [("abc", 3), ("a{3}", 3), ("(ab){3}", 12), ("((a){9}){9}", 261), (r"[a{9}]{2}", 12), (r"\({2}", 4), ("a{0,5}b", 2)],
 )
-def test_repeats_count_as_if_they_were_written_out(expression: str, chars: int) -> None:
+def test_size_estimate_expands_repetitions(expression: str, chars: int) -> None:
     assert estimate_expanded_chars(expression) == chars
 
 
 @pytest.mark.parametrize("expression", ["(a|b){1000000}", "(?:(?:a{99}){99}){99}", "|".join(map(str, range(10_000)))])
-def test_a_pattern_that_takes_long_to_compile_is_refused(tmp_path: Path, expression: str) -> None:
+def test_rejects_a_pattern_that_is_expensive_to_compile(tmp_path: Path, expression: str) -> None:
     path = tmp_path / "matcher.json"
     path.write_text(json.dumps({"problemMatcher": [{"owner": "x", "pattern": [{"regexp": expression, "message": 0}]}]}))
-    with pytest.raises(BadMatcher, match="more than 20000 characters"):
+    with pytest.raises(BadMatcher, match="exceed 20000 characters"):
         read_matchers(path)
 
 
-def test_one_line_waits_for_one_slow_matcher_not_for_all(step: Step, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_line_stops_matching_after_the_first_timeout(step: StepHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(problem_matchers, "MATCH_S_MAX", 0.01)
     for owner in ("a", "b", "c"):
-        step.add({"regexp": "^((a|aa)+)$", "message": 1}, owner=owner)
-    step.say("a" * 80 + "!")
+        step.add_matcher({"regexp": "^((a|aa)+)$", "message": 1}, owner=owner)
+    step.emit("a" * 80 + "!")
     assert sum(matcher.failures for matcher in step.matchers._matchers) == 1

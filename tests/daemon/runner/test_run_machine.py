@@ -1,4 +1,4 @@
-"""Tests the pure decisions which jobs of a run go on, with jobs that do nothing but end as they are told."""
+"""Tests how the run state machine schedules jobs, using a fake driver."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -15,17 +15,17 @@ from coterie_protocols.workflow.plan import plan_workflow
 CALL = Call("./called.yml")
 
 
-def workflow_of(jobs: str, caller: MatrixJob | None = None) -> WorkflowInstance:
+def make_workflow(jobs: str, caller: MatrixJob | None = None) -> WorkflowInstance:
     plan = plan_workflow("t.yml", "on: push\njobs:\n" + indent(dedent(jobs).strip(), "  "), event="push")
     return WorkflowInstance(Submission(plan=plan, event="push", payload={}, inputs={}, git={}), RunValues(), caller)
 
 
-class Script:
-    """`run_machine.JobDriver`: a job runs if all its needs succeeded, or if its `if` is always()."""
+class FakeDriver:
+    """A fake `JobDriver`. A job runs if all of its needs succeeded or its condition is `always()`."""
 
     def __init__(self) -> None:
         self.running: dict[str, MatrixJob] = {}
-        self.told: list[str] = []
+        self.events: list[str] = []
         self.called = ""
 
     def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
@@ -39,7 +39,7 @@ class Script:
         raise UserError("nothing to expand")
 
     def call(self, job: MatrixJob) -> WorkflowInstance:
-        return workflow_of(self.called, job)
+        return make_workflow(self.called, job)
 
     def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
         return {"called": ",".join(workflow.results)}
@@ -48,18 +48,18 @@ class Script:
         self.running[job.id] = job
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:
-        self.told.append(f"interrupt {job.id}: {reason}")
+        self.events.append(f"interrupt {job.id}: {reason}")
 
     def on_job_finished(self, job: MatrixJob) -> None:
-        self.told.append(f"{job.id} {job.outcome.status}")
+        self.events.append(f"{job.id} {job.outcome.status}")
 
 
-class Play:
-    """A machine and the jobs that it has started."""
+class Scenario:
+    """A run machine and the jobs that it has started."""
 
     def __init__(self, jobs: str, jobs_max: int = 10, groups: Mapping[str, Concurrency] | None = None) -> None:
-        self.driver = Script()
-        workflow = workflow_of(jobs)
+        self.driver = FakeDriver()
+        workflow = make_workflow(jobs)
         for key, group in (groups or {}).items():
             workflow.planned[key] = [replace(job, concurrency=group) for job in workflow.planned[key]]
         self.machine = RunMachine(workflow, self.driver, jobs_max)
@@ -69,17 +69,17 @@ class Play:
     def running(self) -> list[str]:
         return list(self.driver.running)
 
-    def end(self, id_: str, status: Status = "success", tolerated: bool = False, **outputs: str) -> list[str]:
-        """Ends a job, and tells which run then."""
+    def finish(self, id_: str, status: Status = "success", tolerated: bool = False, **outputs: str) -> list[str]:
+        """Finish a job and return the IDs of the jobs that are running afterwards."""
         self.machine.finish_job(self.driver.running.pop(id_), JobOutcome(status, "why", outputs, tolerated))
         return self.running
 
-    def statuses(self) -> dict[str, str]:
+    def get_statuses(self) -> dict[str, str]:
         return {job.id: job.outcome.status for job in self.machine.iter_jobs()}
 
 
-def test_a_job_begins_when_its_own_needs_have_ended() -> None:
-    play = Play(
+def test_job_starts_when_its_needs_have_finished() -> None:
+    scenario = Scenario(
         """
         slow: {runs-on: any, steps: [{run: x}]}
         a: {runs-on: any, steps: [{run: x}]}
@@ -87,107 +87,109 @@ def test_a_job_begins_when_its_own_needs_have_ended() -> None:
         c: {needs: [b, slow], runs-on: any, steps: [{run: x}]}
         """
     )
-    assert play.running == ["slow", "a"]
-    assert play.end("a") == ["slow", "b"]
-    assert play.end("b") == ["slow"]
-    assert play.end("slow") == ["c"]
-    assert not play.machine.is_finished
-    assert play.end("c") == []
-    assert play.machine.is_finished
-    assert play.machine.get_status() == "success"
+    assert scenario.running == ["slow", "a"]
+    assert scenario.finish("a") == ["slow", "b"]
+    assert scenario.finish("b") == ["slow"]
+    assert scenario.finish("slow") == ["c"]
+    assert not scenario.machine.is_finished
+    assert scenario.finish("c") == []
+    assert scenario.machine.is_finished
+    assert scenario.machine.get_status() == "success"
 
 
-def test_the_limit_holds_for_all_and_jobs_start_in_order() -> None:
-    play = Play("m: {runs-on: any, strategy: {matrix: {n: [1, 2, 3, 4]}}, steps: [{run: x}]}", jobs_max=2)
-    assert play.running == ["m (1)", "m (2)"]
-    assert play.end("m (2)") == ["m (1)", "m (3)"]
+def test_jobs_start_in_order_up_to_the_global_limit() -> None:
+    scenario = Scenario("m: {runs-on: any, strategy: {matrix: {n: [1, 2, 3, 4]}}, steps: [{run: x}]}", jobs_max=2)
+    assert scenario.running == ["m (1)", "m (2)"]
+    assert scenario.finish("m (2)") == ["m (1)", "m (3)"]
 
 
-def test_max_parallel_lets_other_jobs_pass() -> None:
-    play = Play(
+def test_max_parallel_does_not_block_other_jobs() -> None:
+    scenario = Scenario(
         """
         m: {runs-on: any, strategy: {max-parallel: 1, matrix: {n: [1, 2]}}, steps: [{run: x}]}
         o: {runs-on: any, steps: [{run: x}]}
         """
     )
-    assert play.running == ["m (1)", "o"]
-    assert play.end("m (1)") == ["o", "m (2)"]
+    assert scenario.running == ["m (1)", "o"]
+    assert scenario.finish("m (1)") == ["o", "m (2)"]
 
 
-def test_the_first_failure_of_a_matrix_cancels_the_others() -> None:
-    play = Play(
+def test_fail_fast_cancels_other_matrix_jobs() -> None:
+    scenario = Scenario(
         """
         m: {runs-on: any, strategy: {matrix: {n: [1, 2, 3]}}, steps: [{run: x}]}
         after: {needs: m, if: always(), runs-on: any, steps: [{run: x}]}
         """,
         jobs_max=2,
     )
-    assert play.end("m (1)", "failure") == ["m (2)"]
-    assert play.driver.told == [
+    assert scenario.finish("m (1)", "failure") == ["m (2)"]
+    assert scenario.driver.events == [
         "m (1) failure",
         "interrupt m (2): m (1) failed (fail-fast)",
         "m (3) cancelled",
     ]
-    assert play.end("m (2)", "cancelled") == ["after"]
-    play.end("after")
-    assert play.machine.get_status() == "failure"
+    assert scenario.finish("m (2)", "cancelled") == ["after"]
+    scenario.finish("after")
+    assert scenario.machine.get_status() == "failure"
 
 
-def test_a_tolerated_failure_neither_cancels_nor_counts() -> None:
-    play = Play(
+def test_tolerated_failure_does_not_cancel_or_fail_the_run() -> None:
+    scenario = Scenario(
         """
         m: {runs-on: any, strategy: {matrix: {n: [1, 2]}}, steps: [{run: x}]}
         after: {needs: m, runs-on: any, steps: [{run: x}]}
         """
     )
-    assert play.end("m (1)", "failure", tolerated=True) == ["m (2)"]
-    assert play.end("m (2)") == ["after"]
-    play.end("after")
-    assert play.machine.get_status() == "success"
+    assert scenario.finish("m (1)", "failure", tolerated=True) == ["m (2)"]
+    assert scenario.finish("m (2)") == ["after"]
+    scenario.finish("after")
+    assert scenario.machine.get_status() == "success"
 
 
-def test_the_outputs_of_a_matrix_are_those_of_the_last_to_end() -> None:
-    play = Play(
+def test_last_matrix_job_to_finish_sets_the_outputs() -> None:
+    scenario = Scenario(
         "m: {runs-on: any, strategy: {matrix: {n: [1, 2]}}, steps: [{run: x}]}",
     )
-    play.end("m (2)", x="two", only="here")
-    play.end("m (1)", x="one", only="")
-    assert play.machine.top.results["m"].outputs == {"x": "one", "only": "here"}
+    scenario.finish("m (2)", x="two", only="here")
+    scenario.finish("m (1)", x="one", only="")
+    assert scenario.machine.top.results["m"].outputs == {"x": "one", "only": "here"}
 
 
-def test_a_called_workflow_runs_in_the_place_of_its_caller() -> None:
-    play = Play(
+def test_called_workflow_replaces_its_caller_job() -> None:
+    scenario = Scenario(
         """
         first: {runs-on: any, steps: [{run: x}]}
         call: {needs: first, runs-on: any, steps: [{run: x}]}
         last: {needs: call, runs-on: any, steps: [{run: x}]}
         """
     )
-    play.machine.top.planned["call"] = [replace(play.machine.top.planned["call"][0], call=CALL)]
-    play.driver.called = "x: {runs-on: any, steps: [{run: x}]}\ny: {needs: x, runs-on: any, steps: [{run: x}]}"
-    assert play.end("first") == ["call / x"]
-    assert play.end("call / x") == ["call / y"]
-    assert play.end("call / y") == ["last"]
-    play.end("last")
-    assert play.machine.top.results["call"].outputs == {"called": "x,y"}
-    assert play.statuses() == dict.fromkeys(["first", "call", "last", "call / x", "call / y"], "success")
+    scenario.machine.top.planned["call"] = [replace(scenario.machine.top.planned["call"][0], call=CALL)]
+    scenario.driver.called = "x: {runs-on: any, steps: [{run: x}]}\ny: {needs: x, runs-on: any, steps: [{run: x}]}"
+    assert scenario.finish("first") == ["call / x"]
+    assert scenario.finish("call / x") == ["call / y"]
+    assert scenario.finish("call / y") == ["last"]
+    scenario.finish("last")
+    assert scenario.machine.top.results["call"].outputs == {"called": "x,y"}
+    assert scenario.get_statuses() == dict.fromkeys(["first", "call", "last", "call / x", "call / y"], "success")
 
 
-def test_workflows_that_call_themselves_end() -> None:
-    play = Play("first: {runs-on: any, steps: [{run: x}]}\ncall: {needs: first, runs-on: any, steps: [{run: x}]}")
-    top = play.machine.top
+def test_recursive_calls_hit_the_depth_limit() -> None:
+    scenario = Scenario(
+        "first: {runs-on: any, steps: [{run: x}]}\ncall: {needs: first, runs-on: any, steps: [{run: x}]}"
+    )
+    top = scenario.machine.top
 
-    def again(job: MatrixJob) -> WorkflowInstance:
-        workflow = workflow_of("call: {runs-on: any, steps: [{run: x}]}", job)
+    def call_recursively(job: MatrixJob) -> WorkflowInstance:
+        workflow = make_workflow("call: {runs-on: any, steps: [{run: x}]}", job)
         workflow.planned["call"] = [replace(workflow.planned["call"][0], call=CALL)]
         return workflow
 
     top.planned["call"] = [replace(top.planned["call"][0], call=CALL)]
-    play.driver.call = again
-    play.end("first")
-    assert play.machine.is_finished
-    assert play.machine.get_status() == "failure"
-    assert max(len(job.list_callers()) for job in play.machine.iter_jobs()) == 9
+    scenario.driver.call = call_recursively
+    scenario.finish("first")
+    assert scenario.machine.is_finished
+    assert scenario.machine.get_status() == "failure"
+    assert max(len(job.list_callers()) for job in scenario.machine.iter_jobs()) == 9
 
 
 GROUPED = """
@@ -198,36 +200,36 @@ free: {runs-on: any, steps: [{run: x}]}
 """
 
 
-def test_of_a_concurrency_group_one_runs_and_the_newest_waits() -> None:
-    play = Play(GROUPED, groups={"a": Concurrency("g"), "b": Concurrency("G"), "c": Concurrency("g")})
-    assert play.running == ["a", "free"]
-    assert play.driver.told == ["b cancelled"]
-    assert play.end("a") == ["free", "c"]
+def test_concurrency_group_runs_one_job_and_queues_the_newest() -> None:
+    scenario = Scenario(GROUPED, groups={"a": Concurrency("g"), "b": Concurrency("G"), "c": Concurrency("g")})
+    assert scenario.running == ["a", "free"]
+    assert scenario.driver.events == ["b cancelled"]
+    assert scenario.finish("a") == ["free", "c"]
 
 
-def test_a_queue_keeps_them_all() -> None:
-    play = Play(GROUPED, groups=dict.fromkeys("abc", Concurrency("g", pending_max=100)))
-    assert play.end("a") == ["free", "b"]
-    assert play.end("b") == ["free", "c"]
+def test_concurrency_queue_keeps_all_jobs() -> None:
+    scenario = Scenario(GROUPED, groups=dict.fromkeys("abc", Concurrency("g", pending_max=100)))
+    assert scenario.finish("a") == ["free", "b"]
+    assert scenario.finish("b") == ["free", "c"]
 
 
-def test_the_newest_may_cancel_what_goes_on() -> None:
+def test_cancel_in_progress_cancels_earlier_jobs() -> None:
     groups = {"a": Concurrency("g"), "b": Concurrency("g"), "c": Concurrency("g", cancel_in_progress=True)}
-    play = Play(GROUPED, groups=groups)
-    assert play.running == ["c", "free"]  # none of them had started yet
-    assert play.driver.told == ["a cancelled", "b cancelled"]
+    scenario = Scenario(GROUPED, groups=groups)
+    assert scenario.running == ["c", "free"]  # None of them had started yet.
+    assert scenario.driver.events == ["a cancelled", "b cancelled"]
 
 
-def test_a_called_workflow_waits_for_its_own_group() -> None:
+def test_called_workflow_waits_for_its_concurrency_group() -> None:
     def grouped(job: MatrixJob) -> WorkflowInstance:
-        workflow = workflow_of("x: {runs-on: any, steps: [{run: x}]}", job)
+        workflow = make_workflow("x: {runs-on: any, steps: [{run: x}]}", job)
         plan = replace(workflow.submission.plan, concurrency=Concurrency("deploy"))
         return WorkflowInstance(replace(workflow.submission, plan=plan), RunValues(), job)
 
-    workflow = workflow_of("a: {runs-on: any, steps: [{run: x}]}\nb: {runs-on: any, steps: [{run: x}]}")
+    workflow = make_workflow("a: {runs-on: any, steps: [{run: x}]}\nb: {runs-on: any, steps: [{run: x}]}")
     for key in "ab":
         workflow.planned[key] = [replace(workflow.planned[key][0], call=CALL)]
-    driver = Script()
+    driver = FakeDriver()
     driver.call = grouped
     machine = RunMachine(workflow, driver, 5)
     machine.start()
@@ -238,8 +240,8 @@ def test_a_called_workflow_waits_for_its_own_group() -> None:
     assert (machine.is_finished, machine.get_status()) == (True, "success")
 
 
-def test_cancelling_a_run_leaves_what_asks_to_go_on() -> None:
-    play = Play(
+def test_always_jobs_survive_run_cancellation() -> None:
+    scenario = Scenario(
         """
         a: {runs-on: any, steps: [{run: x}]}
         b: {runs-on: any, if: always(), steps: [{run: x}]}
@@ -249,41 +251,41 @@ def test_cancelling_a_run_leaves_what_asks_to_go_on() -> None:
         """,
         jobs_max=2,
     )
-    play.machine.cancel("enough")
-    assert play.driver.told == ["interrupt a: enough", "queued cancelled"]
-    assert play.end("a", "cancelled") == ["b", "clean"]
-    play.end("b")
-    play.end("clean")
-    assert play.machine.is_finished
-    assert play.machine.get_status() == "cancelled"
-    assert play.statuses()["later"] == "skipped"
+    scenario.machine.cancel("enough")
+    assert scenario.driver.events == ["interrupt a: enough", "queued cancelled"]
+    assert scenario.finish("a", "cancelled") == ["b", "clean"]
+    scenario.finish("b")
+    scenario.finish("clean")
+    assert scenario.machine.is_finished
+    assert scenario.machine.get_status() == "cancelled"
+    assert scenario.get_statuses()["later"] == "skipped"
 
 
-def test_what_is_known_does_not_run_again() -> None:
-    workflow = workflow_of("a: {runs-on: any, steps: [{run: x}]}\nb: {needs: a, runs-on: any, steps: [{run: x}]}")
-    driver = Script()
-    known = {"a": JobOutcome("success", "", {"x": "kept"})}
-    machine = RunMachine(workflow, driver, 2, lambda job: known.get(job.id))
+def test_jobs_with_a_previous_result_are_not_rerun() -> None:
+    workflow = make_workflow("a: {runs-on: any, steps: [{run: x}]}\nb: {needs: a, runs-on: any, steps: [{run: x}]}")
+    driver = FakeDriver()
+    previous = {"a": JobOutcome("success", "", {"x": "kept"})}
+    machine = RunMachine(workflow, driver, 2, lambda job: previous.get(job.id))
     machine.start()
     assert list(driver.running) == ["b"]
     assert workflow.results["a"].outputs == {"x": "kept"}
 
 
-def test_only_the_cells_that_were_chosen_run() -> None:
+def test_only_selected_matrix_combinations_run() -> None:
     jobs = """
         m: {runs-on: any, strategy: {matrix: {n: [1, 2, 3]}}, steps: [{run: x}]}
         b: {needs: m, runs-on: any, steps: [{run: x}]}
     """
-    driver = Script()
-    RunMachine(workflow_of(jobs), driver, 5, is_selected=lambda job: job.matrix.get("n", 2) == 2).start()
+    driver = FakeDriver()
+    RunMachine(make_workflow(jobs), driver, 5, is_selected=lambda job: job.matrix.get("n", 2) == 2).start()
     assert list(driver.running) == ["m (2)"]
-    nothing = Script()
-    RunMachine(workflow_of(jobs), nothing, 5, is_selected=lambda job: "n" not in job.matrix).start()
-    assert nothing.told == ["m (1) skipped", "m (2) skipped", "m (3) skipped", "b skipped"]
+    idle_driver = FakeDriver()
+    RunMachine(make_workflow(jobs), idle_driver, 5, is_selected=lambda job: "n" not in job.matrix).start()
+    assert idle_driver.events == ["m (1) skipped", "m (2) skipped", "m (3) skipped", "b skipped"]
 
 
-def test_a_job_with_all_that_it_needs() -> None:
-    workflow = workflow_of(
+def test_selecting_a_job_includes_its_needs() -> None:
+    workflow = make_workflow(
         """
         a: {runs-on: any, steps: [{run: x}]}
         b: {needs: a, runs-on: any, steps: [{run: x}]}
@@ -294,10 +296,10 @@ def test_a_job_with_all_that_it_needs() -> None:
     assert [job.id for job in select_jobs(workflow.submission, frozenset({"b"})).plan.jobs] == ["a", "b"]
 
 
-def test_a_long_chain_needs_no_recursion() -> None:
+def test_long_dependency_chain_does_not_recurse() -> None:
     count = 500
     jobs = (f"j{n}: {{needs: [{f'j{n - 1}' if n else ''}], runs-on: any, steps: [{{run: x}}]}}" for n in range(count))
-    play = Play("\n".join(jobs))
-    play.end("j0", "failure")
-    assert play.machine.is_finished
-    assert play.driver.told[-1] == f"j{count - 1} skipped"
+    scenario = Scenario("\n".join(jobs))
+    scenario.finish("j0", "failure")
+    assert scenario.machine.is_finished
+    assert scenario.driver.events[-1] == f"j{count - 1} skipped"

@@ -1,4 +1,4 @@
-"""Secrets and variables reach the steps that name them, and no log; of the daemon's own environment little does."""
+"""Tests that secrets and variables reach only the steps that use them, and that secrets never reach a log."""
 
 import os
 from dataclasses import replace
@@ -16,37 +16,37 @@ from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, ScopedValues, seal
 from support.runner_harness import SHORT_GRACE, RunnerHarness, get_wall_ms, make_single_job_workflow
 
-WORKER, SUBMITTER, STRANGER = (SigningKey(bytes([number] * 32)) for number in range(3))
+WORKER, SUBMITTER, OTHER_PEER = (SigningKey(bytes([number] * 32)) for number in range(3))
 SECRETS = {"": {"TOKEN": "general-t0ken", "OTHER": "other-s3cret"}, "prod": {"TOKEN": "pr0d-token"}}
 VARIABLES = {"": {"PLACE": "here", "KIND": "any"}, "prod": {"PLACE": "there"}}
 
 
-def task(
-    bench: RunnerHarness,
+def make_sealed_task(
+    harness: RunnerHarness,
     workflow: str,
     secrets: ScopedValues = SECRETS,
     environment: str | None = None,
-    by: SigningKey = SUBMITTER,
+    submitter: SigningKey = SUBMITTER,
 ) -> StartTask:
-    """The first job, with secrets that SUBMITTER sealed for WORKER."""
+    """Return a task for the first job, with secrets that SUBMITTER sealed for WORKER."""
     plan = plan_workflow("test.yml", workflow, event="push")
     plan = replace(plan, jobs=tuple(replace(job, environment=environment) for job in plan.jobs))
     sealed = seal(secrets, SUBMITTER.peer_id, [WORKER.peer_id], bytes(RANDOM_BYTES)) if secrets else ""
     submission = Submission(plan, "push", {}, {}, {}, variables=VARIABLES, secrets=sealed)
-    given = bench.make_task(workflow)
-    return replace(given, plan=bench.blobs.put(encode_submission(submission)), submitter=by.peer_id)
+    base_task = harness.make_task(workflow)
+    return replace(base_task, plan=harness.blobs.put(encode_submission(submission)), submitter=submitter.peer_id)
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
-    return bench_of(tmp_path, WORKER)
+def harness(tmp_path: Path) -> RunnerHarness:
+    return make_harness(tmp_path, WORKER)
 
 
-def bench_of(folder: Path, key: SigningKey) -> RunnerHarness:
-    bench = RunnerHarness(folder)
+def make_harness(directory: Path, key: SigningKey) -> RunnerHarness:
+    harness = RunnerHarness(directory)
     settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
-    bench.runner = LocalRunner(bench.work_dir, bench.blobs, settings, get_wall_ms, key)
-    return bench
+    harness.runner = LocalRunner(harness.work_dir, harness.blobs, settings, get_wall_ms, key)
+    return harness
 
 
 PRINT = """
@@ -57,31 +57,31 @@ PRINT = """
 """
 
 
-async def test_a_step_gets_the_secrets_that_it_names_and_the_log_none(bench: RunnerHarness) -> None:
-    result = await bench.run(task(bench, make_single_job_workflow(PRINT)))
-    assert result.status == "success", bench.log.text
-    assert "length 13 place here kind any [***]" in bench.log.lines
-    assert bench.log.lines[-1] == "0"
-    assert "t0ken" not in bench.log.text
+async def test_step_gets_its_secrets_and_the_log_masks_them(harness: RunnerHarness) -> None:
+    result = await harness.run(make_sealed_task(harness, make_single_job_workflow(PRINT)))
+    assert result.status == "success", harness.log.text
+    assert "length 13 place here kind any [***]" in harness.log.lines
+    assert harness.log.lines[-1] == "0"
+    assert "t0ken" not in harness.log.text
 
 
 @pytest.mark.parametrize("environment", ["prod", "PROD"])
-async def test_the_values_of_the_environment_come_first(bench: RunnerHarness, environment: str) -> None:
-    await bench.run(task(bench, make_single_job_workflow(PRINT), environment=environment))
-    assert "length 10 place there kind any [***]" in bench.log.lines
+async def test_environment_scope_takes_precedence(harness: RunnerHarness, environment: str) -> None:
+    await harness.run(make_sealed_task(harness, make_single_job_workflow(PRINT), environment=environment))
+    assert "length 10 place there kind any [***]" in harness.log.lines
 
 
-async def test_who_cannot_open_the_secrets_gives_the_task_back(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, STRANGER)
+async def test_worker_that_cannot_unseal_secrets_declines_the_task(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, OTHER_PEER)
     with pytest.raises(NotARecipient, match="sealed for other peers"):
-        await bench.run(task(bench, make_single_job_workflow(PRINT)))
-    assert bench.log.lines == []
+        await harness.run(make_sealed_task(harness, make_single_job_workflow(PRINT)))
+    assert harness.log.lines == []
 
 
-async def test_secrets_of_another_members_run_are_refused(bench: RunnerHarness) -> None:
-    result = await bench.run(task(bench, make_single_job_workflow(PRINT), by=STRANGER))
+async def test_rejects_secrets_sealed_by_another_submitter(harness: RunnerHarness) -> None:
+    result = await harness.run(make_sealed_task(harness, make_single_job_workflow(PRINT), submitter=OTHER_PEER))
     assert result.status == "failure"
-    assert "by another peer" in result.reason
+    assert "not sealed by the peer that submitted the run" in result.reason
 
 
 LEAKS = """
@@ -100,12 +100,12 @@ LEAKS = """
 """
 
 
-async def test_a_secret_is_in_nothing_that_leaves_the_runner(bench: RunnerHarness) -> None:
+async def test_no_runner_output_contains_a_secret(harness: RunnerHarness) -> None:
     head = 'env: {TOKEN: "${{ secrets.TOKEN }}"}'
     outputs = 'outputs: {a: "${{ secrets.TOKEN }}", b: "${{ fromJSON(secrets.TOKEN) }}"}'
-    result = await bench.run(
-        task(
-            bench,
+    result = await harness.run(
+        make_sealed_task(
+            harness,
             make_single_job_workflow(
                 LEAKS.replace("- uses: ./${{ secrets.TOKEN }}\n  if: always()\n", ""), head, outputs
             ),
@@ -113,13 +113,13 @@ async def test_a_secret_is_in_nothing_that_leaves_the_runner(bench: RunnerHarnes
     )
     assert result.status == "failure"
     assert result.steps is not None
-    kept = bench.blobs.get_path(result.steps).read_text()
-    assert "# ***" in kept
-    told = "\n".join([bench.log.text, kept, repr(result), *bench.reported_steps])
-    assert not [part for part in ("t0ken", "general", "dDBrZW4", "Z2VuZXJhbC") if part in told]
+    records = harness.blobs.get_path(result.steps).read_text()
+    assert "# ***" in records
+    output = "\n".join([harness.log.text, records, repr(result), *harness.reported_steps])
+    assert not [part for part in ("t0ken", "general", "dDBrZW4", "Z2VuZXJhbC") if part in output]
 
 
-PAINTED = r"""
+COLORED = r"""
 - id: painted
   name: Painted
   run: |
@@ -131,31 +131,37 @@ PAINTED = r"""
 """
 
 
-async def test_a_secret_with_colours_or_control_characters_inside_is_hidden_too(bench: RunnerHarness) -> None:
-    """A terminal would show it whole: it leaves them out."""
+async def test_secret_with_embedded_control_characters_is_masked(harness: RunnerHarness) -> None:
+    """A terminal does not display these characters, so it would show the whole secret."""
     outputs = 'outputs: {red: "${{ steps.painted.outputs.red }}"}'
-    result = await bench.run(
-        task(bench, make_single_job_workflow(PAINTED, 'env: {TOKEN: "${{ secrets.TOKEN }}"}', outputs))
+    result = await harness.run(
+        make_sealed_task(harness, make_single_job_workflow(COLORED, 'env: {TOKEN: "${{ secrets.TOKEN }}"}', outputs))
     )
-    assert result.status == "success", bench.log.text
+    assert result.status == "success", harness.log.text
     assert result.steps is not None
-    kept = bench.blobs.get_path(result.steps).read_text()
-    assert "it is ***" in kept
-    assert "log ***\x1b[0m ***" in bench.log.lines
-    told = "\n".join([bench.log.text.partition("##[endgroup]")[2], kept, repr(result)])
-    assert "t0ken" not in told
+    records = harness.blobs.get_path(result.steps).read_text()
+    assert "it is ***" in records
+    assert "log ***\x1b[0m ***" in harness.log.lines
+    output = "\n".join([harness.log.text.partition("##[endgroup]")[2], records, repr(result)])
+    assert "t0ken" not in output
     assert not result.outputs
 
 
-async def test_a_planned_environment_is_a_name_and_no_template(bench: RunnerHarness) -> None:
-    """Else the name of a branch or an input would be evaluated."""
-    await bench.run(task(bench, make_single_job_workflow(PRINT), environment="${{ format('pr{0}', 'od') }}"))
-    assert "length 13 place here kind any [***]" in bench.log.lines
+async def test_planned_environment_name_is_not_evaluated(harness: RunnerHarness) -> None:
+    """Otherwise a branch name or an input could inject an expression."""
+    await harness.run(
+        make_sealed_task(harness, make_single_job_workflow(PRINT), environment="${{ format('pr{0}', 'od') }}")
+    )
+    assert "length 13 place here kind any [***]" in harness.log.lines
 
 
-def test_steps_reach_the_network_as_this_machine_does() -> None:
-    here = {"HTTPS_PROXY": "http://proxy:3128", "NODE_EXTRA_CA_CERTS": "/etc/ours.pem", "AWS_SECRET_ACCESS_KEY": "x"}
-    assert filter_environment(here) == {
+def test_proxy_and_certificate_variables_are_passed_to_steps() -> None:
+    daemon_env = {
+        "HTTPS_PROXY": "http://proxy:3128",
+        "NODE_EXTRA_CA_CERTS": "/etc/ours.pem",
+        "AWS_SECRET_ACCESS_KEY": "x",
+    }
+    assert filter_environment(daemon_env) == {
         "PATH": SEARCH_PATH,
         "HTTPS_PROXY": "http://proxy:3128",
         "NODE_EXTRA_CA_CERTS": "/etc/ours.pem",

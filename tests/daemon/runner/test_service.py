@@ -1,4 +1,4 @@
-"""The service for GitHub's toolkit serves the toolkit's own npm packages, and stores so much of a job and no more."""
+"""Tests the artifact and cache service with the npm packages of GitHub's toolkit, and its per-job limits."""
 
 import socket
 import zipfile
@@ -34,25 +34,25 @@ const load = async path => (await import(process.env.PACKAGES + '/node_modules/@
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
 NEWEST = ("@actions/artifact@6.3.1", "@actions/cache@6.3.0")
 
 
-async def runs(bench: RunnerHarness, script: str, steps: str = "", packages: tuple[str, ...] = NEWEST) -> None:
-    """Runs a script as an action, with the packages at hand, between `steps` and the end."""
-    folder = install_node_packages(*packages)
+async def run_script(harness: RunnerHarness, script: str, steps: str = "", packages: tuple[str, ...] = NEWEST) -> None:
+    """Run `steps`, then run `script` as an action that can import `packages`."""
+    directory = install_node_packages(*packages)
     files = {"client/action.yml": ACTION, "client/index.mjs": HEAD + script}
-    use = f"\n- uses: ./client\n  timeout-minutes: 1\n  env: {{PACKAGES: {folder}}}"
-    result = await bench.run_with_files(files, steps + use)
-    assert result.status == "success", bench.log.text
+    use = f"\n- uses: ./client\n  timeout-minutes: 1\n  env: {{PACKAGES: {directory}}}"
+    result = await harness.run_with_files(files, steps + use)
+    assert result.status == "success", harness.log.text
 
 
-async def test_artifacts_up_and_down(bench: RunnerHarness) -> None:
-    await runs(
-        bench,
+async def test_toolkit_uploads_and_downloads_artifacts(harness: RunnerHarness) -> None:
+    await run_script(
+        harness,
         """
 const artifacts = await load('artifact/lib/artifact.js')
 fs.mkdirSync('out/sub', {recursive: true})
@@ -76,14 +76,14 @@ await artifacts.deleteArtifact('a')
 await assert.rejects(artifacts.getArtifact('a'), /not found/)
 """,
     )
-    [artifact] = bench.store.list_artifacts()
-    with zipfile.ZipFile(bench.blobs.get_path(artifact.blob)) as archive:
+    [artifact] = harness.store.list_artifacts()
+    with zipfile.ZipFile(harness.blobs.get_path(artifact.blob)) as archive:
         assert len(archive.namelist()) == 2
 
 
-async def test_caches_are_those_of_the_built_in_action(bench: RunnerHarness) -> None:
-    await runs(
-        bench,
+async def test_toolkit_and_built_in_action_share_caches(harness: RunnerHarness) -> None:
+    await run_script(
+        harness,
         """
 const cache = await load('cache/lib/cache.js')
 assert.equal(await cache.restoreCache(['~/.s'], 'k-1'), undefined)
@@ -95,20 +95,20 @@ assert.equal(fs.statSync(process.env.HOME + '/.s/big').size, 9e6)
 """,
         "- run: mkdir ~/.s && head -c 9000000 /dev/urandom >~/.s/big",
     )
-    result = await bench.run_steps(
+    result = await harness.run_steps(
         """
 - uses: actions/cache@v4
   with: {path: ~/.s, key: k-1}
 - run: test -s ~/.s/big
 """
     )
-    assert result.status == "success", bench.log.text
+    assert result.status == "success", harness.log.text
 
 
-async def test_caches_by_the_service_before(bench: RunnerHarness) -> None:
-    """A server that is not github.com makes the client speak version 1."""
-    await runs(
-        bench,
+async def test_serves_cache_api_v1(harness: RunnerHarness) -> None:
+    """The client uses version 1 of the API if the server is not github.com."""
+    await run_script(
+        harness,
         """
 process.env.GITHUB_SERVER_URL = 'https://git.example.org'
 const cache = await load('cache/lib/cache.js')
@@ -122,10 +122,10 @@ assert.equal(fs.statSync('s/big').size, 70e6)
     )
 
 
-async def test_the_toolkit_of_earlier_actions_ends_when_it_has_saved(bench: RunnerHarness) -> None:
-    """actions/cache of version 3.2 has these. They do not read all answers, and wait while they can be read."""
-    await runs(
-        bench,
+async def test_old_toolkit_exits_after_saving(harness: RunnerHarness) -> None:
+    """actions/cache 3.2 uses these packages. They leave some responses unread and keep running while those are open."""
+    await run_script(
+        harness,
         """
 const cache = await load('cache/lib/cache.js')
 fs.mkdirSync('s')
@@ -137,10 +137,12 @@ assert.equal(await cache.restoreCache(['s'], 'k-1', ['k']), 'k')
     )
 
 
-async def test_buildkit_finds_what_it_looks_for(bench: RunnerHarness) -> None:
-    """A double of its cache `type=gha`, by github.com/tonistiigi/go-actions-cache, cache.go and cache_v2.go."""
-    await runs(
-        bench,
+async def test_serves_buildkit_cache_requests(harness: RunnerHarness) -> None:
+    """Imitates BuildKit's `type=gha` cache. Source: github.com/tonistiigi/go-actions-cache, cache.go and
+    cache_v2.go.
+    """
+    await run_script(
+        harness,
         """
 const {ACTIONS_RUNTIME_TOKEN: token, ACTIONS_RESULTS_URL: url} = process.env
 const {ac, nbf, exp} = JSON.parse(Buffer.from(token.split('.')[1], 'base64url'))
@@ -173,8 +175,8 @@ fs.appendFileSync(process.env.GITHUB_ENV, Object.entries(process.env)
 
 
 @pytest.mark.needs_tool("cc")
-async def test_sccache_finds_what_it_compiled_in_an_earlier_run(bench: RunnerHarness) -> None:
-    """It speaks protobuf, as all programs do that are built on OpenDAL."""
+async def test_sccache_hits_entries_of_an_earlier_run(harness: RunnerHarness) -> None:
+    """Like all programs built on OpenDAL, sccache uses protobuf."""
     program = install_python_program("sccache==0.16.0", "sccache")
     script = f"""
 - env: {{SCCACHE_GHA_ENABLED: true, SCCACHE_SERVER_UDS: /tmp/sccache}}
@@ -186,15 +188,15 @@ async def test_sccache_finds_what_it_compiled_in_an_earlier_run(bench: RunnerHar
 """
     files = {"client/action.yml": ACTION, "client/index.mjs": "import fs from 'fs'\n" + EXPORT}
     for _ in range(2):
-        result = await bench.run_with_files(files, "\n- uses: ./client" + script)
-        assert result.status == "success", bench.log.text
-    hits = [line.split()[-1] for line in bench.log.lines if line.strip().startswith("Cache hits  ")]
+        result = await harness.run_with_files(files, "\n- uses: ./client" + script)
+        assert result.status == "success", harness.log.text
+    hits = [line.split()[-1] for line in harness.log.lines if line.strip().startswith("Cache hits  ")]
     assert hits == ["0", "1"]
 
 
-async def test_only_the_job_itself_is_answered(bench: RunnerHarness) -> None:
-    await runs(
-        bench,
+async def test_rejects_unauthorized_and_malformed_requests(harness: RunnerHarness) -> None:
+    await run_script(
+        harness,
         """
 const url = process.env.ACTIONS_RESULTS_URL
 const list = 'twirp/github.actions.results.api.v1.ArtifactService/ListArtifacts'
@@ -208,22 +210,22 @@ assert.equal(await ask('x'.repeat(9), process.env.ACTIONS_RUNTIME_TOKEN), 404)
 """,
         '- run: test -z "$ACTIONS_RUNTIME_TOKEN"',
     )
-    assert list(bench.work_dir.iterdir()) == []
+    assert list(harness.work_dir.iterdir()) == []
 
 
-async def body(size: int) -> AsyncGenerator[bytes]:
-    """Makes a body of that many bytes, in pieces."""
+async def stream_zeros(size: int) -> AsyncGenerator[bytes]:
+    """Yield `size` zero bytes in chunks."""
     for _ in range(0, size, 1000):
         yield bytes(1000)
 
 
 async def put(storage: Storage, key: str, size: int, **query: str) -> None:
-    """Sends so many bytes for an upload."""
-    async with aclosing(body(size)) as sent:
-        await storage.handle_request(HttpRequest("PUT", f"{STORAGE_PREFIX}{key}", query, {}, sent))
+    """Upload `size` bytes."""
+    async with aclosing(stream_zeros(size)) as stream:
+        await storage.handle_request(HttpRequest("PUT", f"{STORAGE_PREFIX}{key}", query, {}, stream))
 
 
-async def test_all_uploads_together_have_a_bound(tmp_path: Path) -> None:
+async def test_total_upload_size_is_limited(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x", bytes_max=10_000)
     first, second = storage.create_upload()[0], storage.create_upload()[0]
     await put(storage, first, 6000)
@@ -234,13 +236,13 @@ async def test_all_uploads_together_have_a_bound(tmp_path: Path) -> None:
     await put(storage, storage.create_upload()[0], 6000)
 
 
-async def test_a_list_of_blocks_does_not_fill_the_memory(tmp_path: Path) -> None:
+async def test_block_list_size_is_limited(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x")
-    with pytest.raises(ToolkitHttpError, match="a list of more than"):
+    with pytest.raises(ToolkitHttpError, match="the block list exceeds"):
         await put(storage, storage.create_upload()[0], 2 * LIST_BYTES_MAX, comp="blocklist")
 
 
-async def test_an_upload_that_ends_early_takes_no_more(tmp_path: Path) -> None:
+async def test_deleted_upload_rejects_more_data(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x")
     key = storage.create_upload()[0]
 
@@ -248,12 +250,12 @@ async def test_an_upload_that_ends_early_takes_no_more(tmp_path: Path) -> None:
         storage.delete_upload(key)
         yield b"late"
 
-    async with aclosing(ended()) as sent:
-        with pytest.raises(ToolkitHttpError, match="the upload has ended"):
-            await storage.handle_request(HttpRequest("PUT", f"{STORAGE_PREFIX}{key}", {}, {}, sent))
+    async with aclosing(ended()) as stream:
+        with pytest.raises(ToolkitHttpError, match="the upload is no longer open"):
+            await storage.handle_request(HttpRequest("PUT", f"{STORAGE_PREFIX}{key}", {}, {}, stream))
 
 
-async def test_a_cache_is_looked_for_by_so_many_keys_as_on_github(tmp_path: Path) -> None:
+async def test_cache_lookup_has_the_github_key_limit(tmp_path: Path) -> None:
     storage, pack = Storage(tmp_path, "http://x"), Pack(tmp_path / "pack", 10**6)
     caches = CacheService(RunnerHarness(tmp_path).store, storage, ["refs/heads/main"], pack)
     keys = [f"key-{number}" for number in range(KEYS_MAX)]
@@ -262,16 +264,16 @@ async def test_a_cache_is_looked_for_by_so_many_keys_as_on_github(tmp_path: Path
         await caches.get_cache_entry_download_url({"key": "one more", "restore_keys": keys})
 
 
-def test_builders_in_containers_reach_the_service_where_jobs_can_start_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    def found(address: str, family: int = socket.AF_INET) -> SimpleNamespace:
+def test_service_uses_the_docker_bridge_only_without_a_sandbox(monkeypatch: pytest.MonkeyPatch) -> None:
+    def make_address(address: str, family: int = socket.AF_INET) -> SimpleNamespace:
         return SimpleNamespace(address=address, family=family)
 
-    bridge = [found("fe80::1", socket.AF_INET6), found("172.17.0.1")]
-    monkeypatch.setattr(psutil, "net_if_addrs", lambda: {"eth0": [found("192.0.2.7")], "docker0": bridge})
+    bridge = [make_address("fe80::1", socket.AF_INET6), make_address("172.17.0.1")]
+    monkeypatch.setattr(psutil, "net_if_addrs", lambda: {"eth0": [make_address("192.0.2.7")], "docker0": bridge})
     assert [reachable_address(level) for level in ("host", "bwrap", "landlock")] == [
         "172.17.0.1",
         "127.0.0.1",
         "127.0.0.1",
     ]
-    monkeypatch.setattr(psutil, "net_if_addrs", lambda: {"eth0": [found("192.0.2.7")]})
+    monkeypatch.setattr(psutil, "net_if_addrs", lambda: {"eth0": [make_address("192.0.2.7")]})
     assert reachable_address("host") == "127.0.0.1"

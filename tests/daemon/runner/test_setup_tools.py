@@ -1,4 +1,4 @@
-"""`actions/setup-node`, `setup-go` and `setup-java` with what this machine has."""
+"""Tests `actions/setup-node`, `setup-go` and `setup-java` with locally installed tools."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from coterie.runner.job_helpers.tool_download import to_pip_requirement
 from coterie_protocols.errors import UserError
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
-SAYS: Mapping[str, str] = {
+VERSION_FORMATS: Mapping[str, str] = {
     "node": "v{}",
     "go": "go version go{} linux/amd64",
     "javac": "javac {}",
@@ -25,24 +25,24 @@ SAYS: Mapping[str, str] = {
 }
 
 
-def install(home: Path, place: str, program: str, version: str, *beside: str) -> Path:
-    """A program that tells its version, with others beside it."""
-    folder = home / place / "bin"
-    folder.mkdir(parents=True)
-    for name in (program, *beside):
-        (folder / name).write_text(f"#!/bin/sh\necho '{SAYS[program].format(version)}'\n")
-        (folder / name).chmod(0o755)
-    return folder
+def install(home: Path, location: str, program: str, version: str, *siblings: str) -> Path:
+    """Install a fake program that prints its version, and copies of it named `siblings`."""
+    directory = home / location / "bin"
+    directory.mkdir(parents=True)
+    for name in (program, *siblings):
+        (directory / name).write_text(f"#!/bin/sh\necho '{VERSION_FORMATS[program].format(version)}'\n")
+        (directory / name).chmod(0o755)
+    return directory
 
 
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The home of a user who has only what a test puts there."""
+    """An empty home directory, with all other tool locations disabled."""
     monkeypatch.setenv("PATH", "")
     for variable in ("NVM_DIR", "VOLTA_HOME", "FNM_DIR", "ASDF_DATA_DIR", "MISE_DATA_DIR", "SDKMAN_DIR"):
         monkeypatch.delenv(variable, raising=False)
     for name, tool in tool_setup.TOOLS.items():
-        own = tuple(place for place in tool.extra_globs if place.startswith("{home}"))
+        own = tuple(location for location in tool.extra_globs if location.startswith("{home}"))
         monkeypatch.setitem(tool_setup.TOOLS, name, replace(tool, extra_globs=own))
     return tmp_path
 
@@ -51,38 +51,38 @@ def set_up(machine: Path, tool: str, *ranges: str) -> list[dict[str, str]]:
     return tool_setup.set_up_tools(tool, [*ranges], str(machine), str(machine / "tools"))["found"]
 
 
-def test_the_newest_that_fits(machine: Path) -> None:
+def test_selects_the_newest_matching_version(machine: Path) -> None:
     for version in ("18.20.8", "20.9.0", "20.11.1", "22.1.0"):
         install(machine, f".nvm/versions/node/v{version}", "node", version, "npm")
-    [found] = set_up(machine, "node", "20.x")
-    assert found["version"] == "20.11.1"
-    assert (Path(found["folder"]) / "bin" / "npm").resolve().parent.parent.name == "v20.11.1"
+    [tool_info] = set_up(machine, "node", "20.x")
+    assert tool_info["version"] == "20.11.1"
+    assert (Path(tool_info["folder"]) / "bin" / "npm").resolve().parent.parent.name == "v20.11.1"
 
 
 @pytest.mark.parametrize(
-    ("variable", "place", "tool", "version"),
+    ("variable", "location", "tool", "version"),
     [
         ("NVM_DIR", "versions/node/v20.9.0", "node", "20.9.0"),
         ("ASDF_DATA_DIR", "installs/golang/1.22.1/go", "go", "1.22.1"),
         ("SDKMAN_DIR", "candidates/java/17.0.15-tem", "java", "17.0.15"),
     ],
 )
-def test_a_version_manager_that_lies_elsewhere_is_found_by_its_variable(
-    machine: Path, monkeypatch: pytest.MonkeyPatch, variable: str, place: str, tool: str, version: str
+def test_version_manager_is_found_through_its_variable(
+    machine: Path, monkeypatch: pytest.MonkeyPatch, variable: str, location: str, tool: str, version: str
 ) -> None:
-    install(machine / "data", place, tool_setup.TOOLS[tool].program, version)
+    install(machine / "data", location, tool_setup.TOOLS[tool].program, version)
     monkeypatch.setenv(variable, str(machine / "data"))
-    [found] = tool_setup.set_up_tools(tool, [version], str(machine / "home"), str(machine / "tools"))["found"]
-    assert found["version"] == version
+    [tool_info] = tool_setup.set_up_tools(tool, [version], str(machine / "home"), str(machine / "tools"))["found"]
+    assert tool_info["version"] == version
 
 
-def test_what_lies_beside_a_program_does_not_come_before_other_tools(machine: Path) -> None:
+def test_unrelated_sibling_programs_are_not_exposed(machine: Path) -> None:
     install(machine, ".volta/tools/image/node/20.9.0", "node", "20.9.0", "npm", "python3")
-    [found] = set_up(machine, "node", "20")
-    assert sorted(path.name for path in (Path(found["folder"]) / "bin").iterdir()) == ["node", "npm"]
+    [tool_info] = set_up(machine, "node", "20")
+    assert sorted(path.name for path in (Path(tool_info["folder"]) / "bin").iterdir()) == ["node", "npm"]
 
 
-def test_a_java_for_each_version(machine: Path) -> None:
+def test_sets_up_multiple_java_versions(machine: Path) -> None:
     install(machine, ".sdkman/candidates/java/17.0.15-tem", "javac", "17.0.15")
     old = install(machine, ".sdkman/candidates/java/8.0.392-zulu", "javac", "1.8.0_392")
     first, last = set_up(machine, "java", "17", "8")
@@ -90,9 +90,11 @@ def test_a_java_for_each_version(machine: Path) -> None:
     assert last["folder"] == str(old.parent)
 
 
-def test_a_version_that_is_not_here(machine: Path) -> None:
+def test_reports_a_missing_version(machine: Path) -> None:
     install(machine, "sdk/go1.22.1", "go", "1.22.1", "gofmt")
-    with pytest.raises(UserError, match=r"Go 1\.24 is not installed; this machine has 1\.22\.1\. Install it"):
+    with pytest.raises(
+        UserError, match=r"Go 1\.24 is not installed on this machine \(installed: 1\.22\.1\)\. Install it"
+    ):
         set_up(machine, "go", "1.24")
 
 
@@ -109,22 +111,22 @@ def test_a_version_that_is_not_here(machine: Path) -> None:
         (json.dumps({"name": "it"}), ""),
     ],
 )
-def test_files_that_name_a_version_of_node(content: str, version: str) -> None:
+def test_parses_node_version_files(content: str, version: str) -> None:
     assert parse_node_version(content) == version
 
 
-@pytest.mark.parametrize(("wanted", "range_"), [("lts/jod", "22"), ("lts/-1", "22"), ("lts/-2", "20"), ("latest", "x")])
-def test_names_of_node_versions(wanted: str, range_: str) -> None:
-    assert _resolve_node_alias(wanted) == range_
+@pytest.mark.parametrize(("alias", "range_"), [("lts/jod", "22"), ("lts/-1", "22"), ("lts/-2", "20"), ("latest", "x")])
+def test_resolves_node_version_aliases(alias: str, range_: str) -> None:
+    assert _resolve_node_alias(alias) == range_
 
 
-def test_a_line_with_long_support_that_never_was() -> None:
-    for wanted in ("lts/none", "lts/-99"):
+def test_rejects_an_unknown_lts_alias() -> None:
+    for alias in ("lts/none", "lts/-99"):
         with pytest.raises(ActionFailed, match="Unable to find LTS release"):
-            _resolve_node_alias(wanted)
+            _resolve_node_alias(alias)
 
 
-def test_files_that_name_a_version_of_others() -> None:
+def test_parses_other_version_files() -> None:
     assert parse_tool_version("golang 1.22.1 # ours\njava temurin-21\n", "golang") == "1.22.1"
     assert parse_tool_version("# comment\n1.21\n", "golang") == "1.21"
 
@@ -139,7 +141,7 @@ def test_files_that_name_a_version_of_others() -> None:
         ("~=0.5", "uv~=0.5"),
     ],
 )
-def test_a_range_in_the_words_of_pip(range_: str, requirement: str) -> None:
+def test_converts_a_range_to_a_pip_requirement(range_: str, requirement: str) -> None:
     assert to_pip_requirement(range_) == requirement
 
 
@@ -161,17 +163,17 @@ async def test_a_version_file_outside_the_workspace_is_not_read(tmp_path: Path, 
 - uses: {action}
   with: {{{input_}: key}}
 """
-    bench = RunnerHarness(tmp_path)
-    result = await bench.run_steps(steps)
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run_steps(steps)
     assert result.status == "failure"
     assert "version file at" in result.reason
-    assert "secret-of-the-daemon" not in bench.log.text
+    assert "secret-of-the-daemon" not in harness.log.text
 
 
-async def test_uv_sees_the_pythons_of_this_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_uv_finds_local_pythons(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     uv = install(tmp_path, "here", "uv", "0.5.11", "uvx")
     monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin")
-    bench = RunnerHarness(tmp_path / "bench")
+    harness = RunnerHarness(tmp_path / "bench")
     steps = f"""
 - id: uv
   uses: astral-sh/setup-uv@v6
@@ -182,12 +184,12 @@ async def test_uv_sees_the_pythons_of_this_machine(tmp_path: Path, monkeypatch: 
     [ "$UV_PYTHON" = 3.11 ]
     python{sys.version_info[0]}.{sys.version_info[1]} --version
 """
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps)), seconds=60)
-    assert result.status == "success", bench.log.text
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
+    assert result.status == "success", harness.log.text
 
 
-async def test_a_job_has_node_and_its_global_packages(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path)
+async def test_setup_node_configures_prefix_and_registry(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
     steps = """
 - id: node
   uses: actions/setup-node@v4
@@ -201,8 +203,8 @@ async def test_a_job_has_node_and_its_global_packages(tmp_path: Path) -> None:
     [ "$NODE_AUTH_TOKEN" = abc ]
 - run: '[ "$NODE_AUTH_TOKEN" = XXXXX-XXXXX-XXXXX-XXXXX ]'
 """
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps)), seconds=60)
-    assert result.status == "success", bench.log.text
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
+    assert result.status == "success", harness.log.text
 
 
 NPM = """#!/bin/sh
@@ -214,11 +216,11 @@ chmod +x "$3/node_modules/${{package%@*}}/bin/node"
 """
 
 
-async def test_a_node_that_the_machine_lacks_is_fetched_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_missing_node_version_is_downloaded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "npm").write_text(NPM.format(folder=tmp_path))
     (tmp_path / "npm").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    bench = RunnerHarness(tmp_path / "bench")
+    harness = RunnerHarness(tmp_path / "bench")
     steps = """
 - id: node
   uses: actions/setup-node@v4
@@ -226,14 +228,16 @@ async def test_a_node_that_the_machine_lacks_is_fetched_once(tmp_path: Path, mon
 - run: '[ "$(node --version)-${{ steps.node.outputs.cache-hit }}" = v99.0.1- ]'
 """
     for _ in range(2):
-        result = await bench.run(bench.make_task(make_single_job_workflow(steps)), seconds=60)
-        assert result.status == "success", bench.log.text
+        result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
+        assert result.status == "success", harness.log.text
     assert len((tmp_path / "asked").read_text().splitlines()) == 1
-    assert any(line.startswith("Node.js 99.0.1, fetched before; this machine has ") for line in bench.log.lines)
+    assert any(
+        line.startswith("Using Node.js 99.0.1 from an earlier download (installed: ") for line in harness.log.lines
+    )
 
 
-async def test_what_was_fetched_is_kept_for_the_next_run(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path)
+async def test_npm_cache_is_restored_in_the_next_run(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
     files = {"package-lock.json": "{}"}
     steps = """
 - id: node
@@ -241,15 +245,15 @@ async def test_what_was_fetched_is_kept_for_the_next_run(tmp_path: Path) -> None
   with: {cache: npm}
 - run: mkdir -p ~/.npm && echo kept > ~/.npm/it && [ '${{ steps.node.outputs.cache-hit }}' = false ]
 """
-    result = await bench.run_with_files(files, steps)
-    assert result.status == "success", bench.log.text
-    assert any(line.startswith("Cache saved with key: node-cache-Linux-npm-") for line in bench.log.lines)
-    result = await bench.run_with_files(files, steps.split("- run", 1)[0] + "- run: grep kept ~/.npm/it")
-    assert result.status == "success", bench.log.text
+    result = await harness.run_with_files(files, steps)
+    assert result.status == "success", harness.log.text
+    assert any(line.startswith("Cache saved with key: node-cache-Linux-npm-") for line in harness.log.lines)
+    result = await harness.run_with_files(files, steps.split("- run", 1)[0] + "- run: grep kept ~/.npm/it")
+    assert result.status == "success", harness.log.text
 
 
-async def test_a_cache_needs_a_lock_file(tmp_path: Path) -> None:
-    bench = RunnerHarness(tmp_path)
-    result = await bench.run_with_files({"a": ""}, "- {uses: actions/setup-node@v4, with: {cache: npm}}")
+async def test_cache_requires_a_lock_file(tmp_path: Path) -> None:
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run_with_files({"a": ""}, "- {uses: actions/setup-node@v4, with: {cache: npm}}")
     assert result.status == "failure"
     assert "matched to [package-lock.json or " in result.reason

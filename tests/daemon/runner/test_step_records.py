@@ -1,4 +1,4 @@
-"""Tests the document that tells the results of a task's steps."""
+"""Tests the document that records the results of a task's steps."""
 
 from pathlib import Path
 from typing import Any
@@ -10,13 +10,13 @@ from coterie_protocols.scheduling.step_records import SUMMARY_CHARS_MAX, Annotat
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
-def kept(records: StepRecords) -> dict[str, tuple[StepRecord, ...]]:
+def decode_records(records: StepRecords) -> dict[str, tuple[StepRecord, ...]]:
     document = records.serialize()
     assert document is not None
     return {job.id: job.steps for job in decode_steps_untrusted(document)}
 
 
-def test_a_composite_action_is_one_step_with_all_that_its_own_said() -> None:
+def test_composite_action_aggregates_its_inner_steps() -> None:
     records = StepRecords(lambda: 10_000)
     assert records.serialize() is None
     errors = tuple(Annotation("error", f"e{number}") for number in range(7))
@@ -26,12 +26,12 @@ def test_a_composite_action_is_one_step_with_all_that_its_own_said() -> None:
         )
     records.record("b", StepResult(("s",), "main", "Run y", "failure", "success", 0.25, "why", (), ""))
     records.record("a", StepResult(("use",), "main", "Use it", "success", "success", 1.5, "", (), "# out"))
-    steps = kept(records)
-    assert [len(each) for each in steps.values()] == [1, 1]
+    steps = decode_records(records)
+    assert [len(item) for item in steps.values()] == [1, 1]
     [step] = steps["a"]
     assert (step.name, step.started_ms, step.ended_ms) == ("Use it", 8500, 10_000)
     assert step.summary == "# in\n# in\n# out"
-    assert [each.message for each in step.annotations] == ["e0", "e1", "e2", "e3", "e4", "e5", "e6", "e0", "e1", "e2"]
+    assert [item.message for item in step.annotations] == ["e0", "e1", "e2", "e3", "e4", "e5", "e6", "e0", "e1", "e2"]
     assert steps["b"] == (StepRecord(1, "Run y", "failure", "success", 9750, 10_000, "why"),)
 
 
@@ -39,7 +39,7 @@ def test_summaries_are_bounded() -> None:
     records = StepRecords(lambda: 0)
     for _ in range(40):
         records.record("a", StepResult(("s",), "main", "x", "success", "success", 0.0, "", (), "x" * SUMMARY_CHARS_MAX))
-    assert sum(len(step.summary) for step in kept(records)["a"]) == SUMMARIES_CHARS_MAX
+    assert sum(len(step.summary) for step in decode_records(records)["a"]) == SUMMARIES_CHARS_MAX
 
 
 STEPS = """
@@ -57,17 +57,17 @@ STEPS = """
 
 
 @pytest.mark.parametrize("placement", ["job", "run"])
-async def test_a_task_names_its_record(tmp_path: Path, placement: Any) -> None:
-    bench = RunnerHarness(tmp_path)
-    result = await bench.run(bench.make_task(make_single_job_workflow(STEPS), placement=placement))
+async def test_task_result_references_the_step_records(tmp_path: Path, placement: Any) -> None:
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run(harness.make_task(make_single_job_workflow(STEPS), placement=placement))
     assert result.steps is not None
-    [job] = decode_steps_untrusted(bench.blobs.get_path(result.steps).read_bytes())
+    [job] = decode_steps_untrusted(harness.blobs.get_path(result.steps).read_bytes())
     assert job.id == "it"
     first, second, third, last = job.steps
     assert first.summary == "# Results\n"
     assert first.annotations == (Annotation("warning", "mind the gap", "Careful", "a.py", 3),)
     assert [step.conclusion for step in job.steps] == ["success", "failure", "skipped", "success"]
-    assert [each.message.partition("got 2048k")[0] for each in second.annotations] == [
+    assert [annotation.message.partition("got 2048k")[0] for annotation in second.annotations] == [
         "Can't store NODE_OPTIONS output parameter using '$GITHUB_ENV' command.",
         "$GITHUB_STEP_SUMMARY upload aborted, supports content up to a size of 1024k, ",
         "Unable to process file command 'state' successfully.",
@@ -75,4 +75,6 @@ async def test_a_task_names_its_record(tmp_path: Path, placement: Any) -> None:
     ]
     assert third.reason
     assert last.ended_ms >= last.started_ms >= first.ended_ms
-    assert any(line.endswith("A is 1") for line in bench.log.lines), "what one file says wrong does not undo another"
+    assert any(line.endswith("A is 1") for line in harness.log.lines), (
+        "an invalid environment file must not discard the others"
+    )

@@ -1,4 +1,4 @@
-"""Tests that a checkout finds the committed files and later changes, as GitHub's own checkout would have them."""
+"""Tests that a checkout of submitted source has the commits and the uncommitted changes, laid out as on GitHub."""
 
 import json
 import os
@@ -21,51 +21,51 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_w
 CHECKOUT = "- uses: actions/checkout@v5\n"
 
 
-@pytest.fixture(params=["as git has it", "for other machines"])
-def house(tmp_path: Path, request: pytest.FixtureRequest) -> CheckoutHarness:
-    house = CheckoutHarness(tmp_path)
-    house.for_other_peers = request.param == "for other machines"
-    return house
+@pytest.fixture(params=["local", "for other peers"])
+def harness(tmp_path: Path, request: pytest.FixtureRequest) -> CheckoutHarness:
+    harness = CheckoutHarness(tmp_path)
+    harness.for_other_peers = request.param == "for other peers"
+    return harness
 
 
-async def test_modes_come_from_the_index_where_the_disk_has_none(house: CheckoutHarness) -> None:
-    run_git(house.root, "config", "core.fileMode", "false")
-    (house.root / "build.sh").write_text("#!/bin/sh\necho built\n")
-    run_git(house.root, "add", "build.sh")
-    run_git(house.root, "update-index", "--chmod=+x", "build.sh")
-    run_git(house.root, "commit", "-qm", "script")
-    (house.root / "build.sh").write_text("#!/bin/sh\necho built again\n")
-    await house.assert_succeeds(CHECKOUT + '- run: test "$(./build.sh) $(git diff --summary)" = "built again "')
+async def test_modes_come_from_the_index_if_file_mode_is_off(harness: CheckoutHarness) -> None:
+    run_git(harness.root, "config", "core.fileMode", "false")
+    (harness.root / "build.sh").write_text("#!/bin/sh\necho built\n")
+    run_git(harness.root, "add", "build.sh")
+    run_git(harness.root, "update-index", "--chmod=+x", "build.sh")
+    run_git(harness.root, "commit", "-qm", "script")
+    (harness.root / "build.sh").write_text("#!/bin/sh\necho built again\n")
+    await harness.assert_succeeds(CHECKOUT + '- run: test "$(./build.sh) $(git diff --summary)" = "built again "')
 
 
-async def test_links_that_leave_the_tree_are_there(house: CheckoutHarness) -> None:
-    (house.root / "rootfs").mkdir()
-    (house.root / "rootfs" / "mtab").symlink_to("/proc/mounts")
-    run_git(house.root, "add", ".")
-    run_git(house.root, "commit", "-qm", "links")
-    (house.root / "new").symlink_to("../elsewhere")
-    await house.assert_succeeds(
+async def test_symlinks_that_point_outside_the_tree_are_preserved(harness: CheckoutHarness) -> None:
+    (harness.root / "rootfs").mkdir()
+    (harness.root / "rootfs" / "mtab").symlink_to("/proc/mounts")
+    run_git(harness.root, "add", ".")
+    run_git(harness.root, "commit", "-qm", "links")
+    (harness.root / "new").symlink_to("../elsewhere")
+    await harness.assert_succeeds(
         CHECKOUT + '- run: test -L rootfs/mtab -a -L new -a "$(git status --porcelain)" = "?? new"'
     )
-    assert house.excluded == ()
+    assert harness.excluded == ()
 
 
-async def test_submodules_are_repositories(house: CheckoutHarness) -> None:
-    inner, outer = house.runner_harness.directory / "inner", house.runner_harness.directory / "outer"
-    for folder in (inner, outer):
-        run_git(house.runner_harness.directory, "init", "-q", "-b", "main", str(folder))
-        (folder / "file").write_text("x")
-        run_git(folder, "add", ".")
-        run_git(folder, "commit", "-qm", f"first of {folder.name}")
-        run_git(folder, "tag", "v1")
+async def test_submodules_are_repositories(harness: CheckoutHarness) -> None:
+    inner, outer = harness.runner_harness.directory / "inner", harness.runner_harness.directory / "outer"
+    for directory in (inner, outer):
+        run_git(harness.runner_harness.directory, "init", "-q", "-b", "main", str(directory))
+        (directory / "file").write_text("x")
+        run_git(directory, "add", ".")
+        run_git(directory, "commit", "-qm", f"first of {directory.name}")
+        run_git(directory, "tag", "v1")
     add = ("-c", "protocol.file.allow=always", "submodule", "--quiet", "add")
     run_git(outer, *add, str(inner), "deep")
     run_git(outer, "commit", "-qm", "outer has inner")
-    run_git(house.root, *add, str(outer), "lib")
-    run_git(house.root / "lib", "-c", "protocol.file.allow=always", "submodule", "--quiet", "update", "--init")
-    run_git(house.root, "commit", "-qm", "house has outer")
-    (house.root / "lib" / "file").write_text("changed")
-    await house.assert_succeeds(
+    run_git(harness.root, *add, str(outer), "lib")
+    run_git(harness.root / "lib", "-c", "protocol.file.allow=always", "submodule", "--quiet", "update", "--init")
+    run_git(harness.root, "commit", "-qm", "harness has outer")
+    (harness.root / "lib" / "file").write_text("changed")
+    await harness.assert_succeeds(
         """
 - uses: actions/checkout@v5
   with: {submodules: recursive}
@@ -89,96 +89,101 @@ async def test_submodules_are_repositories(house: CheckoutHarness) -> None:
     )
 
 
-async def test_submodules_that_nobody_has_fetched_are_told_with_the_way_out(house: CheckoutHarness) -> None:
-    run_git(house.root, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(house.remote), "lib")
+async def test_uninitialized_submodule_error_suggests_a_fix(harness: CheckoutHarness) -> None:
+    run_git(harness.root, "-c", "protocol.file.allow=always", "submodule", "--quiet", "add", str(harness.remote), "lib")
     run_git(
-        house.root, "config", "-f", ".gitmodules", "submodule.lib.url", str(house.runner_harness.directory / "nowhere")
+        harness.root,
+        "config",
+        "-f",
+        ".gitmodules",
+        "submodule.lib.url",
+        str(harness.runner_harness.directory / "nowhere"),
     )
-    run_git(house.root, "commit", "-qam", "module")
-    run_git(house.root, "submodule", "deinit", "--force", "lib")
-    result = await house.run("- uses: actions/checkout@v5\n  with: {submodules: true}")
+    run_git(harness.root, "commit", "-qam", "module")
+    run_git(harness.root, "submodule", "deinit", "--force", "lib")
+    result = await harness.run("- uses: actions/checkout@v5\n  with: {submodules: true}")
     assert "git submodule update --init" in result.reason
 
 
-async def test_a_repository_that_was_never_added_comes_with_its_history(house: CheckoutHarness) -> None:
-    run_git(house.root, "clone", "-q", str(house.remote), "vendored")
-    run_git(house.root, "init", "-q", "begun")
-    await house.assert_succeeds(
+async def test_untracked_nested_repository_keeps_its_history(harness: CheckoutHarness) -> None:
+    run_git(harness.root, "clone", "-q", str(harness.remote), "vendored")
+    run_git(harness.root, "init", "-q", "begun")
+    await harness.assert_succeeds(
         CHECKOUT + '- run: test "$(git -C vendored log --format=%s)" = "commit 3" -a ! -e begun'
     )
-    assert house.excluded == ("begun: a repository without a commit",)
+    assert harness.excluded == ("begun: a repository without a commit",)
 
 
-async def test_whatever_lies_there_comes_as_git_sees_it(house: CheckoutHarness) -> None:
-    """Also from a folder whose name git has to quote, in the middle of a merge."""
-    house.root = house.root.rename(house.root.with_name('odd: "one" \\ ü'))
-    run_git(house.root, "checkout", "-q", "-b", "side", "other")
-    (house.root / "file").write_text("side\n")
-    run_git(house.root, "commit", "-qam", "side")
+async def test_unusual_work_tree_state_is_preserved(harness: CheckoutHarness) -> None:
+    """The directory name needs quoting in git, and a merge is in progress."""
+    harness.root = harness.root.rename(harness.root.with_name('odd: "one" \\ ü'))
+    run_git(harness.root, "checkout", "-q", "-b", "side", "other")
+    (harness.root / "file").write_text("side\n")
+    run_git(harness.root, "commit", "-qam", "side")
     with pytest.raises(CalledProcessError):
-        run_git(house.root, "merge", "main")
-    run_git(house.root, "mv", "only-1", "moved")
-    (house.root / "only-2").unlink()
-    (house.root / "only-2").mkdir()
-    (house.root / ":(top) new\nline").write_text("")
-    (house.root / "meant").write_text("")
-    run_git(house.root, "add", "--intent-to-add", "meant")
-    told = " M file, D only-1, D only-2,?? :(top) new,line,?? meant,?? moved,?? only-3,"
+        run_git(harness.root, "merge", "main")
+    run_git(harness.root, "mv", "only-1", "moved")
+    (harness.root / "only-2").unlink()
+    (harness.root / "only-2").mkdir()
+    (harness.root / ":(top) new\nline").write_text("")
+    (harness.root / "meant").write_text("")
+    run_git(harness.root, "add", "--intent-to-add", "meant")
+    expected = " M file, D only-1, D only-2,?? :(top) new,line,?? meant,?? moved,?? only-3,"
     status = "git -c core.quotePath=false status --porcelain -z | tr '\\0\\n' ,,"
-    await house.assert_succeeds(f"""{CHECKOUT}- run: test "$({status})" = "{told}" && grep '<<<' file""")
+    await harness.assert_succeeds(f"""{CHECKOUT}- run: test "$({status})" = "{expected}" && grep '<<<' file""")
 
 
 async def test_sha256_repositories(tmp_path: Path) -> None:
-    house = CheckoutHarness(tmp_path)
-    house.root = tmp_path / "other"
-    run_git(tmp_path, "init", "-q", "-b", "main", "--object-format=sha256", str(house.root))
-    (house.root / "file").write_text("x")
-    run_git(house.root, "add", ".")
-    run_git(house.root, "commit", "-qm", "one")
-    head = run_git(house.root, "rev-parse", "HEAD")
-    await house.assert_succeeds(f'{CHECKOUT}- run: test "$(git rev-parse HEAD) $(cat file)" = "{head} x"')
+    harness = CheckoutHarness(tmp_path)
+    harness.root = tmp_path / "other"
+    run_git(tmp_path, "init", "-q", "-b", "main", "--object-format=sha256", str(harness.root))
+    (harness.root / "file").write_text("x")
+    run_git(harness.root, "add", ".")
+    run_git(harness.root, "commit", "-qm", "one")
+    head = run_git(harness.root, "rev-parse", "HEAD")
+    await harness.assert_succeeds(f'{CHECKOUT}- run: test "$(git rev-parse HEAD) $(cat file)" = "{head} x"')
 
 
-async def test_a_repository_without_a_commit_is_a_repository(house: CheckoutHarness) -> None:
-    house.root = house.runner_harness.directory / "begun"
-    run_git(house.runner_harness.directory, "init", "-q", "-b", "trunk", str(house.root))
-    (house.root / "file").write_text("x")
-    await house.assert_succeeds(
+async def test_repository_without_commits_is_checked_out(harness: CheckoutHarness) -> None:
+    harness.root = harness.runner_harness.directory / "begun"
+    run_git(harness.runner_harness.directory, "init", "-q", "-b", "trunk", str(harness.root))
+    (harness.root / "file").write_text("x")
+    await harness.assert_succeeds(
         CHECKOUT + '- run: test "$(git branch --show-current) $(git status --porcelain)" = "trunk ?? file"'
     )
 
 
-async def test_large_files_are_pointers_until_they_are_asked_for(house: CheckoutHarness) -> None:
-    """Git's own filters stand for git-lfs here, which the machine may not have."""
-    (house.root / ".gitattributes").write_text("*.bin filter=lfs\n")
-    (house.root / "big.bin").write_text("content")
-    run_git(house.root, "config", "filter.lfs.clean", "sed s/content/pointer/")
-    run_git(house.root, "config", "filter.lfs.smudge", "sed s/pointer/content/")
-    run_git(house.root, "add", ".")
-    run_git(house.root, "commit", "-qm", "large")
+async def test_lfs_files_stay_pointers_unless_requested(harness: CheckoutHarness) -> None:
+    """Plain git filters replace git-lfs, which may not be installed."""
+    (harness.root / ".gitattributes").write_text("*.bin filter=lfs\n")
+    (harness.root / "big.bin").write_text("content")
+    run_git(harness.root, "config", "filter.lfs.clean", "sed s/content/pointer/")
+    run_git(harness.root, "config", "filter.lfs.smudge", "sed s/pointer/content/")
+    run_git(harness.root, "add", ".")
+    run_git(harness.root, "commit", "-qm", "large")
     program = """
 - run: |
     mkdir $RUNNER_TEMP/bin && echo $RUNNER_TEMP/bin >>$GITHUB_PATH
     printf '#!/bin/sh\\n' >$RUNNER_TEMP/bin/git-lfs && chmod +x $RUNNER_TEMP/bin/git-lfs
 """
-    await house.assert_succeeds(
+    await harness.assert_succeeds(
         program + CHECKOUT + "- run: test $(cat big.bin) = pointer\n"
         "- uses: actions/checkout@v5\n  with: {lfs: true}\n- run: test $(cat big.bin) = content"
     )
 
 
-async def test_other_repositories_come_from_mirrors_that_no_job_can_see(tmp_path: Path) -> None:
-    house = CheckoutHarness(tmp_path)
+async def test_other_repositories_come_from_mirrors_hidden_from_the_job(tmp_path: Path) -> None:
+    harness = CheckoutHarness(tmp_path)
     mirrors = tmp_path / "mirrors"
-    run_git(tmp_path, "clone", "-q", "--mirror", str(house.remote), str(mirrors / "its" / "tool.git"))
+    run_git(tmp_path, "clone", "-q", "--mirror", str(harness.remote), str(mirrors / "its" / "tool.git"))
     settings = RunnerSettings(
         env=filter_environment(os.environ),
         grace=SHORT_GRACE,
         isolation=IsolationSettings("bwrap"),
         actions=ActionSources(mirrors=mirrors),
     )
-    house.runner_harness = RunnerHarness(tmp_path, settings)
-    await house.assert_succeeds(
+    harness.runner_harness = RunnerHarness(tmp_path, settings)
+    await harness.assert_succeeds(
         f"""
 - run: test ! -e {mirrors}
 - uses: actions/checkout@v5
@@ -191,76 +196,82 @@ async def test_other_repositories_come_from_mirrors_that_no_job_can_see(tmp_path
 - run: test "$(git -C tool describe) $(git -C tool rev-list --count HEAD)" = "v2 2"
 """
     )
-    result = await house.run("- uses: actions/checkout@v5\n  with: {repository: its/tool, ref: nobody}")
+    result = await harness.run("- uses: actions/checkout@v5\n  with: {repository: its/tool, ref: nobody}")
     assert "A branch or tag with the name 'nobody' could not be found" in result.reason
 
 
-async def test_own_actions_need_no_checkout(house: CheckoutHarness) -> None:
-    """As `$/path` they come from the repository of the file that names them, at the same commit."""
-    tool = house.runner_harness.directory / "mirrors" / "its" / "tool"
-    for folder, names in ((house.root, ("one", "two")), (tool, ("three", "four"))):
-        run_git(house.runner_harness.directory, "init", "-q", "-b", "main", str(folder))
+async def test_self_referenced_actions_need_no_checkout(harness: CheckoutHarness) -> None:
+    """`$/path` refers to the repository and commit of the file that contains the reference."""
+    tool = harness.runner_harness.directory / "mirrors" / "its" / "tool"
+    for directory, names in ((harness.root, ("one", "two")), (tool, ("three", "four"))):
+        run_git(harness.runner_harness.directory, "init", "-q", "-b", "main", str(directory))
         for name, step in zip(
             names, (f"uses: $/ci/{names[1]}", f"run: echo this is {names[1]}, shell: sh"), strict=True
         ):
-            (folder / "ci" / name).mkdir(parents=True)
-            (folder / "ci" / name / "action.yml").write_text(f"runs: {{using: composite, steps: [{{{step}}}]}}")
-        run_git(folder, "add", ".")
-        run_git(folder, "commit", "-qm", "actions")
+            (directory / "ci" / name).mkdir(parents=True)
+            (directory / "ci" / name / "action.yml").write_text(f"runs: {{using: composite, steps: [{{{step}}}]}}")
+        run_git(directory, "add", ".")
+        run_git(directory, "commit", "-qm", "actions")
     settings = RunnerSettings(
         env=filter_environment(os.environ), grace=SHORT_GRACE, actions=ActionSources(mirrors=tool.parent.parent)
     )
-    house.runner_harness = RunnerHarness(house.runner_harness.directory, settings)
-    await house.assert_succeeds("- uses: $/ci/one\n- uses: its/tool/ci/three@main\n- run: test -z $(ls)")
-    assert [line for line in house.runner_harness.log.lines if line.startswith("this is")] == [
+    harness.runner_harness = RunnerHarness(harness.runner_harness.directory, settings)
+    await harness.assert_succeeds("- uses: $/ci/one\n- uses: its/tool/ci/three@main\n- run: test -z $(ls)")
+    assert [line for line in harness.runner_harness.log.lines if line.startswith("this is")] == [
         "this is two",
         "this is four",
     ]
-    assert "for action '$/ci/none'" in (await house.run("- uses: $/ci/none")).reason
+    assert "for action '$/ci/none'" in (await harness.run("- uses: $/ci/none")).reason
 
 
-def test_what_cannot_be_read_is_left_out_and_named(house: CheckoutHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The tests may run as root, who can read everything."""
-    (house.root / "acme.json").write_text("")
+def test_unreadable_file_is_excluded_and_reported(harness: CheckoutHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`os.access` is patched because the tests may run as root, which can read every file."""
+    (harness.root / "acme.json").write_text("")
     can_access = os.access
     monkeypatch.setattr(os, "access", lambda path, mode: "acme" not in str(path) and can_access(path, mode))
-    house.pack_source_tree("")
-    assert house.excluded == ("acme.json: Permission denied",)
+    harness.pack_source_tree("")
+    assert harness.excluded == ("acme.json: Permission denied",)
 
 
-def test_a_file_that_is_too_large_is_named(house: CheckoutHarness) -> None:
-    with (house.root / "disk.img").open("wb") as file:
+def test_oversized_file_is_reported_by_name(harness: CheckoutHarness) -> None:
+    with (harness.root / "disk.img").open("wb") as file:
         file.truncate(5 * 1024**3)
     with pytest.raises(UserError, match=r"disk\.img has 5368709120"):
-        house.pack_source_tree("")
+        harness.pack_source_tree("")
 
 
-async def test_what_earlier_releases_submit_is_checked_out(tmp_path: Path) -> None:
-    """They have all files beside what git knows of them, and no names of ours among the refs."""
-    house = CheckoutHarness(tmp_path)
-    (house.root / "new").write_text("")
-    pack_for_run(house.root, tmp_path / "now.tar", "", for_others=True)
-    apart = tmp_path / "apart"
-    unpack_history(tmp_path / "now.tar", apart)
-    facts = read_facts((apart / "facts").read_bytes())
+async def test_checks_out_archives_of_earlier_releases(tmp_path: Path) -> None:
+    """Those archives contain all files next to the git history, and no Coterie refs."""
+    harness = CheckoutHarness(tmp_path)
+    (harness.root / "new").write_text("")
+    pack_for_run(harness.root, tmp_path / "now.tar", "", for_others=True)
+    history_dir = tmp_path / "apart"
+    unpack_history(tmp_path / "now.tar", history_dir)
+    facts = read_facts((history_dir / "facts").read_bytes())
     refs = {name: id_ for name, id_ in facts.refs.items() if not name.startswith(COTERIE_REFS)}
-    told = {"commit": facts.commit, "ref": facts.ref, "origin": facts.origin, "refs": refs, "shallow": facts.shallow}
-    (apart / "facts").write_text(json.dumps(told))
-    pack_source(house.root, tmp_path / "then.tar")
+    old_facts = {
+        "commit": facts.commit,
+        "ref": facts.ref,
+        "origin": facts.origin,
+        "refs": refs,
+        "shallow": facts.shallow,
+    }
+    (history_dir / "facts").write_text(json.dumps(old_facts))
+    pack_source(harness.root, tmp_path / "then.tar")
     with tarfile.open(tmp_path / "then.tar", "a") as archive:
         for name in ("facts", "pack"):
-            archive.add(apart / name, f"{Path(FACTS_ENTRY).parent}/{name}")
-    source = house.runner_harness.blobs.put_file(tmp_path / "then.tar")
+            archive.add(history_dir / name, f"{Path(FACTS_ENTRY).parent}/{name}")
+    source = harness.runner_harness.blobs.put_file(tmp_path / "then.tar")
     steps = CHECKOUT + '- run: test "$(cat file) $(git status --porcelain)" = "3 ?? new"'
     assert (
-        await house.runner_harness.run(
-            house.runner_harness.make_task(make_single_job_workflow(steps), source=source), 60
+        await harness.runner_harness.run(
+            harness.runner_harness.make_task(make_single_job_workflow(steps), source=source), 60
         )
     ).status == "success"
 
 
 @pytest.mark.parametrize(
-    ("origin", "told"),
+    ("origin", "expected"),
     [
         ("git@github.com:acme/app.git", "https://github.com/acme/app"),
         ("ssh://git@gitlab.example.org/group/sub/app", "https://gitlab.example.org/group/sub/app"),
@@ -271,15 +282,17 @@ async def test_what_earlier_releases_submit_is_checked_out(tmp_path: Path) -> No
         ("https://github.com/acme/app.git", "https://github.com/acme/app"),
     ],
 )
-def test_jobs_know_origin_as_on_github(tmp_path: Path, origin: str, told: str) -> None:
+def test_origin_url_is_normalized_as_on_github(tmp_path: Path, origin: str, expected: str) -> None:
     run_git(tmp_path, "init", "-q")
     run_git(tmp_path, "remote", "add", "origin", origin)
     pack_for_run(tmp_path, tmp_path / "source.tar", "", for_others=False)
     unpack_history(tmp_path / "source.tar", tmp_path / "history")
-    assert read_facts((tmp_path / "history" / "facts").read_bytes()).origin == told
+    assert read_facts((tmp_path / "history" / "facts").read_bytes()).origin == expected
 
 
-def test_earlier_releases_find_all_files(house: CheckoutHarness) -> None:
-    house.for_other_peers = True
-    house.pack_source_tree("")
-    assert unpack_source(house.runner_harness.directory / "source.tar", house.runner_harness.directory / "dest") == 4
+def test_archive_is_readable_by_earlier_releases(harness: CheckoutHarness) -> None:
+    harness.for_other_peers = True
+    harness.pack_source_tree("")
+    assert (
+        unpack_source(harness.runner_harness.directory / "source.tar", harness.runner_harness.directory / "dest") == 4
+    )

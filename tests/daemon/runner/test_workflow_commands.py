@@ -1,4 +1,4 @@
-"""Workflow commands against the tests of GitHub's own runner, where they are at hand, and by hand."""
+"""Tests workflow commands with handwritten cases and, if available, the test cases of GitHub's runner."""
 
 import json
 from pathlib import Path
@@ -17,32 +17,32 @@ from coterie_protocols.scheduling.step_records import Annotation
 CONFORMANCE = CONFORMANCE_DIR / "runner_commands.json"
 
 
-def cases() -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads(CONFORMANCE.read_text())["cases"] if CONFORMANCE.exists() else []
-    return found
+def load_cases() -> list[dict[str, Any]]:
+    cases: list[dict[str, Any]] = json.loads(CONFORMANCE.read_text())["cases"] if CONFORMANCE.exists() else []
+    return cases
 
 
 @needs_shared_data
-def test_all_cases_are_there() -> None:
-    assert len(cases()) == 14
+def test_all_conformance_cases_are_loaded() -> None:
+    assert len(load_cases()) == 14
 
 
-@pytest.mark.parametrize("case", cases(), ids=lambda case: case["line"])
-def test_as_githubs_runner(case: dict[str, Any]) -> None:
+@pytest.mark.parametrize("case", load_cases(), ids=lambda case: case["line"])
+def test_parsing_matches_the_github_runner(case: dict[str, Any]) -> None:
     command = parse_command(case["line"], {"do-something"})
     name = case["command"]
     assert command == (None if name is None else WorkflowCommand(name, case["properties"], case["data"]))
 
 
-def test_names_ignore_case_and_unknown_ones_are_text() -> None:
+def test_names_are_case_insensitive_and_unknown_commands_are_text() -> None:
     assert parse_command("::Do-Something::x", {"do-something"}) == WorkflowCommand("do-something", {}, "x")
     assert parse_command("::other::x", {"do-something"}) is None
     assert parse_command("::do-something", {"do-something"}) is None
     assert parse_command("##[do-something", {"do-something"}) is None
 
 
-class Talk:
-    """A step that says lines."""
+class StepHarness:
+    """A step with a command reader that records its masked output."""
 
     def __init__(self, **env: str) -> None:
         self.lines: list[str] = []
@@ -51,7 +51,7 @@ class Talk:
         self.effects = StepEffects()
         self._reader = CommandReader(self.output, self.effects, self.masker, ProblemMatchers(), Path("/work"), env)
 
-    def say(self, *lines: str) -> list[str]:
+    def emit(self, *lines: str) -> list[str]:
         self.lines.clear()
         for line in lines:
             self._reader.handle_line(line)
@@ -63,27 +63,27 @@ class Talk:
 
 
 def test_messages_and_groups() -> None:
-    talk = Talk()
-    assert talk.say("::error file=a.py,line=3,col=1,title=Oops::it%0Abroke") == ["##[error]a.py:3:1: Oops: it\nbroke"]
-    assert talk.say("::warning::careful", "::notice title=N::see") == ["##[warning]careful", "##[notice]N: see"]
-    assert talk.say("::group::Build", "in", "::endgroup::") == ["##[group]Build", "in", "##[endgroup]"]
+    step = StepHarness()
+    assert step.emit("::error file=a.py,line=3,col=1,title=Oops::it%0Abroke") == ["##[error]a.py:3:1: Oops: it\nbroke"]
+    assert step.emit("::warning::careful", "::notice title=N::see") == ["##[warning]careful", "##[notice]N: see"]
+    assert step.emit("::group::Build", "in", "::endgroup::") == ["##[group]Build", "in", "##[endgroup]"]
 
 
-def test_debug_is_silent_until_asked_for() -> None:
-    assert Talk().say("::debug::x") == []
-    assert Talk(RUNNER_DEBUG="1").say("::debug::x") == ["##[debug]x"]
+def test_debug_output_requires_runner_debug() -> None:
+    assert StepHarness().emit("::debug::x") == []
+    assert StepHarness(RUNNER_DEBUG="1").emit("::debug::x") == ["##[debug]x"]
 
 
-def test_masks_hold_from_the_next_line_in_every_spelling() -> None:
-    talk = Talk()
-    assert talk.say("hunter22", "::add-mask::hunter22", "a hunter22 b", "aHVudGVyMjI=") == [
+def test_add_mask_applies_to_later_lines_in_all_encodings() -> None:
+    step = StepHarness()
+    assert step.emit("hunter22", "::add-mask::hunter22", "a hunter22 b", "aHVudGVyMjI=") == [
         "hunter22",
         "a *** b",
         "***",
     ]
-    assert talk.say("::add-mask::one%0Atwo words", "just two words") == ["just ***"]
-    assert talk.say("::add-mask:: ") == ["##[warning]Can't add secret mask for empty string in ##[add-mask] command."]
-    assert talk.say('::add-mask::say "x"', '{"a": "say \\"x\\""}', "say%20%22x%22") == ['{"a": "***"}', "***"]
+    assert step.emit("::add-mask::one%0Atwo words", "just two words") == ["just ***"]
+    assert step.emit("::add-mask:: ") == ["##[warning]Can't add secret mask for empty string in ##[add-mask] command."]
+    assert step.emit('::add-mask::say "x"', '{"a": "say \\"x\\""}', "say%20%22x%22") == ['{"a": "***"}', "***"]
 
 
 def test_base64_of_a_mask_is_found_at_every_offset() -> None:
@@ -97,76 +97,76 @@ def test_base64_of_a_mask_is_found_at_every_offset() -> None:
 
 
 def test_stopped_commands_are_text_until_the_token() -> None:
-    talk = Talk()
-    said = talk.say("::stop-commands::tOken1", "::set-output name=a::b", "::other::", "::token1::", "::notice::on")
-    assert said == [
+    step = StepHarness()
+    lines = step.emit("::stop-commands::tOken1", "::set-output name=a::b", "::other::", "::token1::", "::notice::on")
+    assert lines == [
         "::stop-commands::tOken1",
         "::set-output name=a::b",
         "::other::",
         "::token1::",
         "##[notice]on",
     ]
-    assert talk.effects.outputs == {}
+    assert step.effects.outputs == {}
 
 
 @pytest.mark.parametrize("token", ["", "debug", "pause-logging"])
 def test_bad_stop_tokens_fail(token: str) -> None:
-    talk = Talk()
-    talk.say(f"::stop-commands::{token}", "::set-output name=a::b")
-    assert talk.failure is not None
-    assert talk.effects.outputs == {"a": "b"}
+    step = StepHarness()
+    step.emit(f"::stop-commands::{token}", "::set-output name=a::b")
+    assert step.failure is not None
+    assert step.effects.outputs == {"a": "b"}
 
 
 def test_deprecated_outputs_and_state() -> None:
-    talk = Talk()
-    said = talk.say("::set-output name=a::1%0A2", "::save-state name=s::t")
-    assert [line.partition(" command")[0] for line in said] == [
+    step = StepHarness()
+    lines = step.emit("::set-output name=a::1%0A2", "::save-state name=s::t")
+    assert [line.partition(" command")[0] for line in lines] == [
         "##[warning]The `set-output`",
         "##[warning]The `save-state`",
     ]
-    assert (talk.effects.outputs, talk.effects.state) == ({"a": "1\n2"}, {"s": "t"})
-    talk.say("::set-output::x")
-    assert talk.failure == "Required field 'name' is missing in ##[set-output] command."
-    assert [each.message for each in talk.output.annotations.items if each.level == "error"] == [
+    assert (step.effects.outputs, step.effects.state) == ({"a": "1\n2"}, {"s": "t"})
+    step.emit("::set-output::x")
+    assert step.failure == "Required field 'name' is missing in ##[set-output] command."
+    assert [annotation.message for annotation in step.output.annotations.items if annotation.level == "error"] == [
         "Unable to process command '::set-output::x' successfully.",
-        talk.failure,
+        step.failure,
     ]
 
 
 def test_unsecure_commands_fail_unless_allowed() -> None:
-    talk = Talk()
-    assert "The `set-env` command is disabled" in talk.say("::set-env name=A::b")[1]
-    assert talk.failure is not None
-    talk = Talk(ACTIONS_ALLOW_UNSECURE_COMMANDS="true")
-    talk.say("::set-env name=A::b", "::add-path::/x")
-    assert (talk.effects.env, talk.effects.path, talk.failure) == ({"A": "b"}, ["/x"], None)
-    said = talk.say("::set-env name=node_options::b")
-    assert said == ["##[error]Can't update NODE_OPTIONS environment variable using ::set-env:: command."]
-    assert (talk.effects.env, talk.failure) == ({"A": "b"}, None)
+    step = StepHarness()
+    assert "The `set-env` command is disabled" in step.emit("::set-env name=A::b")[1]
+    assert step.failure is not None
+    step = StepHarness(ACTIONS_ALLOW_UNSECURE_COMMANDS="true")
+    step.emit("::set-env name=A::b", "::add-path::/x")
+    assert (step.effects.env, step.effects.path, step.failure) == ({"A": "b"}, ["/x"], None)
+    lines = step.emit("::set-env name=node_options::b")
+    assert lines == ["##[error]Can't update NODE_OPTIONS environment variable using ::set-env:: command."]
+    assert (step.effects.env, step.failure) == ({"A": "b"}, None)
 
 
 def test_echo_shows_commands() -> None:
-    talk = Talk()
-    assert talk.say("::echo::on", "::endgroup::", "::echo::off", "::endgroup::") == [
+    step = StepHarness()
+    assert step.emit("::echo::on", "::endgroup::", "::echo::off", "::endgroup::") == [
         "::endgroup::",
         "##[endgroup]",
         "::echo::off",
         "##[endgroup]",
     ]
-    assert talk.say("::echo::on", "::add-mask::hunter22", "::group::x", "::notice::n") == [
+    assert step.emit("::echo::on", "::add-mask::hunter22", "::group::x", "::notice::n") == [
         "::add-mask::***",
         "::group::x",
         "##[group]x",
         "##[notice]n",
     ]
-    talk.say("::echo::maybe")
-    assert talk.failure is not None
+    step.emit("::echo::maybe")
+    assert step.failure is not None
 
 
-def test_a_token_that_stops_commands_cannot_be_learnt_from_the_log() -> None:
-    talk = Talk()
-    assert talk.say("::stop-commands::a8f4c2e9") == ["::stop-commands::***"]
-    assert talk.say("::a8f4c2e9::") == ["::***::"]
+def test_stop_token_is_masked_in_the_log() -> None:
+    step = StepHarness()
+    assert step.emit("::stop-commands::a8f4c2e9") == ["::stop-commands::***"]
+    assert step.emit("::a8f4c2e9::") == ["::***::"]
 
 
 @pytest.mark.parametrize(
@@ -182,18 +182,18 @@ def test_a_token_that_stops_commands_cannot_be_learnt_from_the_log() -> None:
         ("line=x,col=2", None, None, None, None),
     ],
 )
-def test_places_as_github_takes_them(
+def test_annotation_positions_are_normalized_as_on_github(
     properties: str, line: int | None, end_line: int | None, column: int | None, end_column: int | None
 ) -> None:
-    talk = Talk()
-    talk.say(f"::warning file=/work/src/a.py,{properties}::x")
-    [annotation] = talk.output.annotations.items
+    step = StepHarness()
+    step.emit(f"::warning file=/work/src/a.py,{properties}::x")
+    [annotation] = step.output.annotations.items
     assert annotation == Annotation("warning", "x", "", "src/a.py", line, end_line, column, end_column)
 
 
-def test_ten_of_each_level_are_kept() -> None:
-    talk = Talk()
-    assert len(talk.say(*["::error::e", "::warning::w", "::notice::" + "n" * 5000] * 20)) == 60
-    kept = [annotation.level for annotation in talk.output.annotations.items]
-    assert {level: kept.count(level) for level in set(kept)} == {"error": 10, "warning": 10, "notice": 10}
-    assert max(len(annotation.message) for annotation in talk.output.annotations.items) == 4096
+def test_annotations_are_limited_to_ten_per_level() -> None:
+    step = StepHarness()
+    assert len(step.emit(*["::error::e", "::warning::w", "::notice::" + "n" * 5000] * 20)) == 60
+    levels = [annotation.level for annotation in step.output.annotations.items]
+    assert {level: levels.count(level) for level in set(levels)} == {"error": 10, "warning": 10, "notice": 10}
+    assert max(len(annotation.message) for annotation in step.output.annotations.items) == 4096

@@ -1,4 +1,4 @@
-"""A whole run as one task."""
+"""Tests running a whole workflow as one task."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -12,18 +12,18 @@ from support.runner_harness import RunnerHarness
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> RunnerHarness:
+def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
 
 
-async def statuses(bench: RunnerHarness, workflow: str) -> tuple[str, dict[str, str], str]:
-    result = await bench.run(bench.make_task(workflow, placement="run"))
+async def run_workflow(harness: RunnerHarness, workflow: str) -> tuple[str, dict[str, str], str]:
+    result = await harness.run(harness.make_task(workflow, placement="run"))
     assert all(report.started_ms <= report.ended_ms for report in result.jobs)
-    assert list(bench.work_dir.iterdir()) == []
+    assert list(harness.work_dir.iterdir()) == []
     return result.status, {report.id: report.status for report in result.jobs}, result.reason
 
 
-async def test_outputs_flow_and_jobs_start_by_their_own_needs(bench: RunnerHarness) -> None:
+async def test_jobs_start_after_their_needs_and_get_their_outputs(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -37,13 +37,13 @@ jobs:
     steps: [{run: "echo b has ${{ needs.a.outputs.x }}"}]
   c: {runs-on: any, needs: [a, b], steps: [{run: "echo c after ${{ needs.b.result }}"}]}
 """
-    assert await statuses(bench, workflow) == ("success", {"a": "success", "b": "success", "c": "success"}, "")
-    assert "b | b has from-a" in bench.log.lines
-    assert "c | c after success" in bench.log.lines
-    assert bench.reported_steps == ["a", "b", "c"]
+    assert await run_workflow(harness, workflow) == ("success", {"a": "success", "b": "success", "c": "success"}, "")
+    assert "b | b has from-a" in harness.log.lines
+    assert "c | c after success" in harness.log.lines
+    assert harness.reported_steps == ["a", "b", "c"]
 
 
-async def test_failures_skip_and_conditions_decide(bench: RunnerHarness) -> None:
+async def test_failure_skips_dependents_unless_a_condition_allows_them(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -54,23 +54,23 @@ jobs:
   e: {needs: [c], runs-on: any, if: always(), steps: [{run: "true"}]}
   f: {needs: e, runs-on: any, steps: [{run: "true"}]}
 """
-    status, jobs, reason = await statuses(bench, workflow)
+    status, jobs, reason = await run_workflow(harness, workflow)
     assert status == "failure"
     assert jobs == {"a": "failure", "b": "skipped", "c": "skipped", "d": "success", "e": "success", "f": "skipped"}
     assert reason == "a: step 'Run exit 3': Process completed with exit code 3."
 
 
-async def test_a_job_that_may_fail(bench: RunnerHarness) -> None:
+async def test_continue_on_error_job_counts_as_success_for_dependents(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
   a: {runs-on: any, continue-on-error: true, steps: [{run: exit 1}]}
   b: {needs: a, runs-on: any, steps: [{run: "test ${{ needs.a.result }} = success"}]}
 """
-    assert await statuses(bench, workflow) == ("success", {"a": "failure", "b": "success"}, "")
+    assert await run_workflow(harness, workflow) == ("success", {"a": "failure", "b": "success"}, "")
 
 
-async def test_a_matrix_fails_fast(bench: RunnerHarness) -> None:
+async def test_a_matrix_fails_fast(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -80,15 +80,15 @@ jobs:
     steps: [{run: "[ ${{ matrix.n }} = 2 ] && exit 1; sleep 1000"}]
   after: {needs: m, runs-on: any, if: always(), steps: [{run: "echo ${{ needs.m.result }}"}]}
 """
-    status, jobs, _ = await statuses(bench, workflow)
+    status, jobs, _ = await run_workflow(harness, workflow)
     assert (status, jobs) == (
         "failure",
         {"m (1)": "cancelled", "m (2)": "failure", "m (3)": "cancelled", "after": "success"},
     )
-    assert "after | failure" in bench.log.lines
+    assert "after | failure" in harness.log.lines
 
 
-async def test_a_matrix_that_does_not_fail_fast_and_its_outputs(bench: RunnerHarness) -> None:
+async def test_matrix_without_fail_fast_merges_outputs(harness: RunnerHarness) -> None:
     workflow = """
 on: push
 jobs:
@@ -108,9 +108,9 @@ jobs:
     if: always()
     steps: [{run: "echo ${{ needs.m.outputs.last }} ${{ needs.m.outputs.one }}"}]
 """
-    status, jobs, _ = await statuses(bench, workflow)
+    status, jobs, _ = await run_workflow(harness, workflow)
     assert (status, jobs["m (1)"], jobs["m (2)"], jobs["m (3)"]) == ("failure", "success", "failure", "success")
-    assert "after | 3 yes" in bench.log.lines
+    assert "after | 3 yes" in harness.log.lines
 
 
 DYNAMIC = """
@@ -129,21 +129,21 @@ jobs:
 LISTED = {"list": NeedResult("success", {"n": "[1, 2]"})}
 
 
-async def test_a_matrix_that_comes_from_an_output(bench: RunnerHarness) -> None:
-    result = await bench.run(bench.make_task(DYNAMIC, placement="run", files={"test.yml": DYNAMIC}))
+async def test_expands_a_matrix_from_a_job_output(harness: RunnerHarness) -> None:
+    result = await harness.run(harness.make_task(DYNAMIC, placement="run", files={"test.yml": DYNAMIC}))
     assert {report.id: report.status for report in result.jobs} == dict.fromkeys(["list", "m (1)", "m (2)"], "success")
-    assert "m (2) | it is 2" in bench.log.lines
+    assert "m (2) | it is 2" in harness.log.lines
 
 
-async def test_in_the_coterie_a_deferred_task_becomes_cells_and_each_is_found_again(bench: RunnerHarness) -> None:
+async def test_deferred_task_expands_into_runnable_combinations(harness: RunnerHarness) -> None:
     waiting = next(job.id for job in plan_workflow("test.yml", DYNAMIC, event="push").jobs if job.job == "m")
-    task = bench.make_task(DYNAMIC, waiting, needs=LISTED, files={"test.yml": DYNAMIC})
-    result = await bench.run(task)
-    assert (result.status, [cell.id for cell in result.combinations]) == ("success", ["m (1)", "m (2)"])
-    cell = await bench.run(replace(task, task="m (2)"))
-    assert (cell.status, cell.jobs, "it is 2" in bench.log.lines) == ("success", (), True)
-    none = await bench.run(replace(task, needs={"list": NeedResult("success", {"n": "nonsense"})}))
-    assert (none.status, none.combinations) == ("failure", ())
+    task = harness.make_task(DYNAMIC, waiting, needs=LISTED, files={"test.yml": DYNAMIC})
+    result = await harness.run(task)
+    assert (result.status, [combination.id for combination in result.combinations]) == ("success", ["m (1)", "m (2)"])
+    combination = await harness.run(replace(task, task="m (2)"))
+    assert (combination.status, combination.jobs, "it is 2" in harness.log.lines) == ("success", (), True)
+    invalid = await harness.run(replace(task, needs={"list": NeedResult("success", {"n": "nonsense"})}))
+    assert (invalid.status, invalid.combinations) == ("failure", ())
 
 
 CALLER = """
@@ -176,22 +176,22 @@ jobs:
 FILES = {"test.yml": CALLER, "./called.yml": CALLED}
 
 
-async def test_a_reusable_workflow(bench: RunnerHarness) -> None:
-    result = await bench.run(bench.make_task(CALLER, placement="run", files=FILES))
+async def test_runs_a_reusable_workflow(harness: RunnerHarness) -> None:
+    result = await harness.run(harness.make_task(CALLER, placement="run", files=FILES))
     assert (result.status, result.reason) == ("success", "")
     assert {report.id for report in result.jobs} == {"call", "call / greet", "call / last", "after"}
-    assert "call / greet | hello world, ***" in bench.log.lines
-    assert "after | after hello world" in bench.log.lines
+    assert "call / greet | hello world, ***" in harness.log.lines
+    assert "after | after hello world" in harness.log.lines
 
 
-async def test_in_the_coterie_a_call_is_one_task(bench: RunnerHarness) -> None:
-    result = await bench.run(bench.make_task(CALLER, "call", files=FILES))
+async def test_distributed_workflow_call_is_one_task(harness: RunnerHarness) -> None:
+    result = await harness.run(harness.make_task(CALLER, "call", files=FILES))
     assert (result.status, dict(result.outputs)) == ("success", {"said": "hello world"})
     assert [report.id for report in result.jobs] == ["call / greet", "call / last"]
 
 
-async def test_of_very_many_jobs_the_clock_hears_of_those_that_went_wrong(bench: RunnerHarness) -> None:
+async def test_truncated_job_report_keeps_failed_jobs(harness: RunnerHarness) -> None:
     skipped = "\n".join(f"  s{number}: {{if: false, runs-on: any, steps: [{{run: x}}]}}" for number in range(TASKS_MAX))
     workflow = f"on: push\njobs:\n{skipped}\n  bad: {{runs-on: any, steps: [{{run: exit 1}}]}}"
-    result = await bench.run(bench.make_task(workflow, placement="run"))
+    result = await harness.run(harness.make_task(workflow, placement="run"))
     assert (result.status, len(result.jobs), result.jobs[0].id) == ("failure", TASKS_MAX, "bad")

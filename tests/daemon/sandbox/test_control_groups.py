@@ -1,4 +1,4 @@
-"""Control groups of jobs: their files in both versions, and that the kernel keeps to them where some can be made."""
+"""Tests job cgroups: the files written for them and, where cgroups can be created, enforcement by the kernel."""
 
 import os
 from pathlib import Path
@@ -13,58 +13,58 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness
 LIMITS = ResourceLimits(cpus=1.5, memory=2**30, processes=50)
 
 
-def unified(folder: Path) -> Path:
-    """The files of a delegated group, with this process in it."""
-    own = folder / "unit"
-    own.mkdir()
-    (own / "cgroup.controllers").write_text("cpuset cpu io memory pids")
-    (own / "cgroup.subtree_control").write_text("")
-    (own / "cgroup.procs").write_text(f"{os.getpid()}\n")
-    (folder / "self").write_text("0::/unit\n")
-    return own
+def make_unified_cgroup(directory: Path) -> Path:
+    """Create the files of a delegated cgroup v2 that contains this process."""
+    cgroup_dir = directory / "unit"
+    cgroup_dir.mkdir()
+    (cgroup_dir / "cgroup.controllers").write_text("cpuset cpu io memory pids")
+    (cgroup_dir / "cgroup.subtree_control").write_text("")
+    (cgroup_dir / "cgroup.procs").write_text(f"{os.getpid()}\n")
+    (directory / "self").write_text("0::/unit\n")
+    return cgroup_dir
 
 
-def test_a_delegated_group_is_opened_and_its_process_moves_down(tmp_path: Path) -> None:
-    own = unified(tmp_path)
+def test_daemon_moves_into_a_child_of_the_delegated_cgroup(tmp_path: Path) -> None:
+    cgroup_dir = make_unified_cgroup(tmp_path)
     groups = find_control_groups(tmp_path, tmp_path / "self")
-    assert (own / "daemon" / "cgroup.procs").read_text() == str(os.getpid())
-    assert (own / "cgroup.subtree_control").read_text() == "+cpu +memory +pids"
+    assert (cgroup_dir / "daemon" / "cgroup.procs").read_text() == str(os.getpid())
+    assert (cgroup_dir / "cgroup.subtree_control").read_text() == "+cpu +memory +pids"
     with groups.create_for_job("job", LIMITS) as group:
-        folder = own / f"coterie-{os.getpid()}-job"
-        assert group.procs_files == (str(folder / "cgroup.procs"),)
-        assert group.oom_event_files == (str(folder / "memory.events"),)
-        wanted = {"cpu.max": "150000 100000", "memory.max": str(2**30), "pids.max": "58"}
-        assert {file.name: file.read_text() for file in folder.iterdir()} == wanted
+        directory = cgroup_dir / f"coterie-{os.getpid()}-job"
+        assert group.procs_files == (str(directory / "cgroup.procs"),)
+        assert group.oom_event_files == (str(directory / "memory.events"),)
+        expected = {"cpu.max": "150000 100000", "memory.max": str(2**30), "pids.max": "58"}
+        assert {file.name: file.read_text() for file in directory.iterdir()} == expected
 
 
-def test_the_groups_of_a_process_that_was_killed_are_removed(tmp_path: Path) -> None:
-    own = unified(tmp_path)
-    dead, alive = own / "coterie-99999999-1", own / f"coterie-{os.getpid()}-1"
+def test_cgroups_of_dead_processes_are_removed(tmp_path: Path) -> None:
+    cgroup_dir = make_unified_cgroup(tmp_path)
+    dead, alive = cgroup_dir / "coterie-99999999-1", cgroup_dir / f"coterie-{os.getpid()}-1"
     dead.mkdir()
     alive.mkdir()
     find_control_groups(tmp_path, tmp_path / "self")
     assert (dead.exists(), alive.exists()) == (False, True)
 
 
-def test_a_group_with_other_peoples_processes_is_left_alone(tmp_path: Path) -> None:
-    own = unified(tmp_path)
-    (own / "cgroup.procs").write_text(f"1\n{os.getpid()}\n")
+def test_cgroup_with_foreign_processes_is_not_modified(tmp_path: Path) -> None:
+    cgroup_dir = make_unified_cgroup(tmp_path)
+    (cgroup_dir / "cgroup.procs").write_text(f"1\n{os.getpid()}\n")
     with find_control_groups(tmp_path, tmp_path / "self").create_for_job("job", LIMITS) as group:
         assert group.procs_files == ()
-    assert not (own / "daemon").exists()
+    assert not (cgroup_dir / "daemon").exists()
 
 
-def test_where_none_can_be_made_there_is_none(tmp_path: Path) -> None:
-    gone = ControlGroups(dict.fromkeys(CONTROLLERS, tmp_path / "gone"))
-    with gone.create_for_job("job", LIMITS) as group:
+def test_job_has_no_cgroup_if_creation_fails(tmp_path: Path) -> None:
+    groups = ControlGroups(dict.fromkeys(CONTROLLERS, tmp_path / "gone"))
+    with groups.create_for_job("job", LIMITS) as group:
         assert group.procs_files == ()
 
 
 @pytest.mark.parametrize("level", ["host", "bwrap"])
-async def test_the_kernel_keeps_a_job_to_its_memory(tmp_path: Path, level: str) -> None:
+async def test_kernel_enforces_the_memory_limit(tmp_path: Path, level: str) -> None:
     with find_control_groups().create_for_job("coterie-test", LIMITS) as group:
         if not group.procs_files:
-            pytest.skip("this user may make no control groups here")
+            pytest.skip("this user cannot create cgroups here")
     isolation = IsolationSettings(level)
     settings = RunnerSettings(
         env=filter_environment(os.environ),
@@ -72,7 +72,7 @@ async def test_the_kernel_keeps_a_job_to_its_memory(tmp_path: Path, level: str) 
         isolation=isolation,
         job_limits=ResourceLimits(memory=150 * 2**20),
     )
-    bench = RunnerHarness(tmp_path, settings)
-    result = await bench.run_steps("- run: python3 -c 'x = bytearray(300_000_000)'; cat /proc/self/cgroup")
-    assert "The job used more than its 150 MiB of memory (job_memory)." in result.reason
-    assert (await bench.run_steps("- run: grep coterie- /proc/self/cgroup")).status == "success"
+    harness = RunnerHarness(tmp_path, settings)
+    result = await harness.run_steps("- run: python3 -c 'x = bytearray(300_000_000)'; cat /proc/self/cgroup")
+    assert "The job exceeded its memory limit of 150 MiB (job_memory)." in result.reason
+    assert (await harness.run_steps("- run: grep coterie- /proc/self/cgroup")).status == "success"

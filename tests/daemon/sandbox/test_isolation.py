@@ -1,4 +1,4 @@
-"""A job reaches nothing behind its walls, of whatever kind, but what it may."""
+"""Tests that every kind of sandbox limits a job to the resources that it is allowed to access."""
 
 import os
 import signal
@@ -25,108 +25,115 @@ from support.fake_daemon import FakeDaemon, serve_fake_daemon
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 SECRET = "the daemon's key"
-WALLED: tuple[Level, ...] = ("bwrap", "landlock")
-walled = pytest.mark.parametrize("level", WALLED)
-scoped = pytest.mark.skipif(not can_scope_abstract_sockets(), reason="the kernel's Landlock has no scopes: Linux 6.12")
+SANDBOX_LEVELS: tuple[Level, ...] = ("bwrap", "landlock")
+sandbox_levels = pytest.mark.parametrize("level", SANDBOX_LEVELS)
+needs_landlock_scopes = pytest.mark.skipif(
+    not can_scope_abstract_sockets(), reason="Landlock scopes require Linux 6.12"
+)
 NOBODY = 65534
 PR_SET_DUMPABLE = 4
 PIDFD_OPEN, PIDFD_GETFD = 434, 438
 
 
-def bench_of(folder: Path, level: Level | str, *, network: bool = True, shown: tuple[Path, ...] = ()) -> RunnerHarness:
-    """A runner whose daemon keeps a key beside the workspaces."""
-    (folder / "identity.key").write_text(SECRET)
-    isolation = IsolationSettings(level, hidden=(folder,), shown=shown, network=network)
+def make_harness(
+    directory: Path, level: Level | str, *, network: bool = True, shown: tuple[Path, ...] = ()
+) -> RunnerHarness:
+    """Return a runner harness with a daemon key next to the workspaces."""
+    (directory / "identity.key").write_text(SECRET)
+    isolation = IsolationSettings(level, hidden=(directory,), shown=shown, network=network)
     return RunnerHarness(
-        folder, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
+        directory, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
     )
 
 
-async def said(bench: RunnerHarness, script: str, job: str = "") -> str:
-    """The log of a job with one step, which has to succeed."""
+async def run_script(harness: RunnerHarness, script: str, job: str = "") -> str:
+    """Run a job with one step, assert that it succeeds, and return the output of the step."""
     steps = "- run: |\n" + "".join(f"    {line}\n" for line in script.strip().splitlines())
-    result = await bench.run(bench.make_task(make_single_job_workflow(steps, job=job)))
-    assert result.status == "success", bench.log.text
-    return bench.log.text.partition("##[endgroup]")[2]
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps, job=job)))
+    assert result.status == "success", harness.log.text
+    return harness.log.text.partition("##[endgroup]")[2]
 
 
-def existing(paths: list[str]) -> list[str]:
-    """The paths that exist."""
+def filter_existing(paths: list[str]) -> list[str]:
     return [path for path in paths if os.path.lexists(path)]
 
 
-@walled
-async def test_neither_the_key_nor_other_jobs_can_be_read(tmp_path: Path, level: Level) -> None:
-    bench = bench_of(tmp_path, level)
-    other = bench.work_dir / "other"
+@sandbox_levels
+async def test_daemon_key_and_other_workspaces_are_unreadable(tmp_path: Path, level: Level) -> None:
+    harness = make_harness(tmp_path, level)
+    other = harness.work_dir / "other"
     other.mkdir()
     (other / "file").write_text(SECRET)
     for path in (tmp_path / "identity.key", other / "file"):
-        log = await said(bench, f"if cat {path}; then exit 1; fi\nln -s {path} link\nif cat link; then exit 1; fi")
+        log = await run_script(
+            harness, f"if cat {path}; then exit 1; fi\nln -s {path} link\nif cat link; then exit 1; fi"
+        )
         assert SECRET not in log
-    assert f"Isolation: {level}" in bench.log.lines
+    assert f"Isolation: {level}" in harness.log.lines
 
 
-@walled
-async def test_the_keys_of_other_coteries_of_this_machine_cannot_be_read(
-    tmp_path: Path, open_folder: Path, monkeypatch: pytest.MonkeyPatch, level: Level
+@sandbox_levels
+async def test_keys_of_other_local_coteries_are_unreadable(
+    tmp_path: Path, public_dir: Path, monkeypatch: pytest.MonkeyPatch, level: Level
 ) -> None:
-    """Those of the machine's service and of another user's, below a folder that is shown, and new since the start."""
-    system, home = open_folder / "var" / "coterie", open_folder / "homes" / "other"
-    users = open_folder / "passwd"
+    """Covers the system service and another user, with keys created in a visible directory after the runner started."""
+    system, home = public_dir / "var" / "coterie", public_dir / "homes" / "other"
+    users = public_dir / "passwd"
     users.write_text(f"broken line\nother:x:1234:1234::{home}:/bin/sh\n")
     monkeypatch.setattr("coterie.sandbox.isolation.isolation.SYSTEM_DATA_DIR", system)
     monkeypatch.setattr("coterie.sandbox.isolation.isolation._PASSWD_FILE", users)
     (own := tmp_path / "own").mkdir()
-    bench = bench_of(own, level, shown=(open_folder,))
-    async with bench.runner.ready():
-        for folder in (system, home / ".local" / "state" / "coterie"):
-            folder.mkdir(parents=True)
-            (folder / "identity.key").write_text(SECRET)
-            (folder.parent / "beside").write_text("beside it")
-            log = await said(bench, f"cat {folder.parent}/beside; if cat {folder}/identity.key; then exit 1; fi")
+    harness = make_harness(own, level, shown=(public_dir,))
+    async with harness.runner.ready():
+        for directory in (system, home / ".local" / "state" / "coterie"):
+            directory.mkdir(parents=True)
+            (directory / "identity.key").write_text(SECRET)
+            (directory.parent / "beside").write_text("beside it")
+            log = await run_script(
+                harness, f"cat {directory.parent}/beside; if cat {directory}/identity.key; then exit 1; fi"
+            )
             assert "beside it" in log
             assert SECRET not in log
 
 
-async def test_a_step_may_be_root_in_a_namespace_of_its_own_and_sees_no_more_there(tmp_path: Path) -> None:
+async def test_nested_user_namespace_exposes_nothing_more(tmp_path: Path) -> None:
     inside = f"echo root is $(id -u); umount {tmp_path}; umount -l {tmp_path}; cat {tmp_path}/identity.key"
-    log = await said(bench_of(tmp_path, "bwrap"), f"unshare -Urm sh -c '{inside}' || true")
+    log = await run_script(make_harness(tmp_path, "bwrap"), f"unshare -Urm sh -c '{inside}' || true")
     assert "root is 0" in log
     assert SECRET not in log
 
 
-@walled
-async def test_nothing_outside_can_be_written(tmp_path: Path, level: Level) -> None:
-    of_users, of_machine = ["/root/x", str(Path.home() / "x")], ["/usr/x", "/etc/x"]
-    script = [f"if touch {path}; then exit 1; fi" for path in of_users] + [
-        f"touch {path} || true" for path in of_machine
+@sandbox_levels
+async def test_writes_outside_the_workspace_do_not_reach_the_host(tmp_path: Path, level: Level) -> None:
+    user_paths, system_paths = ["/root/x", str(Path.home() / "x")], ["/usr/x", "/etc/x"]
+    script = [f"if touch {path}; then exit 1; fi" for path in user_paths] + [
+        f"touch {path} || true" for path in system_paths
     ]
-    await said(bench_of(tmp_path, level), "\n".join(script))
-    assert not existing(of_users + of_machine)
+    await run_script(make_harness(tmp_path, level), "\n".join(script))
+    assert not filter_existing(user_paths + system_paths)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root has layers over the machine")
-async def test_what_root_changes_in_the_machine_the_job_alone_sees_to_its_end(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, "bwrap")
+@pytest.mark.skipif(os.geteuid() != 0, reason="overlay mounts on system directories require root")
+async def test_system_changes_by_root_are_private_to_the_job(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, "bwrap")
     paths = ["/usr/local/bin/of-the-job", "/var/lib/of-the-job", "/of-the-job"]
     steps = f"- run: echo changed | sudo tee {' '.join(paths)}\n- run: cat {' '.join(paths)}"
-    assert (await bench.run_steps(steps)).status == "success", bench.log.text
-    assert bench.log.lines.count("changed") == 1 + len(paths)
-    assert not existing(paths)
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert harness.log.lines.count("changed") == 1 + len(paths)
+    assert not filter_existing(paths)
 
 
-async def test_without_layers_the_walls_are_as_before(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sandbox_works_without_overlay_mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "coterie.sandbox.isolation.isolation._SYSTEM_DIRS", ("/proc",)
-    )  # no overlay can have its root there
-    bench = bench_of(tmp_path, "bwrap")
-    await said(bench, "if touch /usr/x; then exit 1; fi")
-    assert "Isolation: bwrap" in bench.log.lines
+    )  # /proc cannot be the base of an overlay.
+    harness = make_harness(tmp_path, "bwrap")
+    await run_script(harness, "if touch /usr/x; then exit 1; fi")
+    assert "Isolation: bwrap" in harness.log.lines
 
 
-@walled
-async def test_builds_find_what_they_need(tmp_path: Path, level: Level) -> None:
+@sandbox_levels
+async def test_common_build_operations_work(tmp_path: Path, level: Level) -> None:
     script = """
     set -o pipefail
     echo x >/dev/null; head -c 4 /dev/urandom | wc -c
@@ -136,32 +143,32 @@ async def test_builds_find_what_they_need(tmp_path: Path, level: Level) -> None:
     echo done >"$RUNNER_TEMP/x"; touch ~/x; (sleep 0.01 & wait)
     echo "name=value" >>"$GITHUB_ENV"
     """
-    assert "##[error]" not in await said(bench_of(tmp_path, level), script)
+    assert "##[error]" not in await run_script(make_harness(tmp_path, level), script)
 
 
 @contextmanager
 def running_sleep() -> Generator[int]:
-    """The pid of a process of this machine."""
+    """Start a host process and yield its PID."""
     with subprocess.Popen(["/bin/sleep", "60"]) as process:
         yield process.pid
         process.kill()
 
 
-async def test_tmp_and_processes_are_the_jobs_own(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, "bwrap")
+async def test_tmp_and_pid_namespace_are_private(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, "bwrap")
     with running_sleep() as sleeper:
         script = f"""
         if kill -0 {sleeper}; then exit 1; fi
         test ! -e /tmp/left; echo x >/tmp/left; mktemp --tmpdir=/dev/shm
         ls -d /proc/[0-9]* | wc -l
         """
-        log = await said(bench, script)
-        await said(bench, script)
-    assert not existing(["/tmp/left"])
+        log = await run_script(harness, script)
+        await run_script(harness, script)
+    assert not filter_existing(["/tmp/left"])
     assert int(next(line for line in log.splitlines() if line.isdigit())) < 6
 
 
-async def test_later_steps_run_by_programs_and_in_folders_of_the_jobs_own_tmp(tmp_path: Path) -> None:
+async def test_private_tmp_can_hold_shells_and_working_directories(tmp_path: Path) -> None:
     steps = """
 - run: |
     mkdir -p /tmp/own/bin; cd /tmp/own/bin; echo /tmp/own/bin >>$GITHUB_PATH
@@ -169,19 +176,19 @@ async def test_later_steps_run_by_programs_and_in_folders_of_the_jobs_own_tmp(tm
 - {run: pwd, shell: 'mine {0}', working-directory: /tmp/own}
 - {run: pwd, shell: python}
 """
-    bench = bench_of(tmp_path, "bwrap")
-    assert (await bench.run_steps(steps)).status == "success", bench.log.text
-    assert {"by /tmp/own/bin/mine", "/tmp/own", "by /tmp/own/bin/python"} <= set(bench.log.lines)
+    harness = make_harness(tmp_path, "bwrap")
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert {"by /tmp/own/bin/mine", "/tmp/own", "by /tmp/own/bin/python"} <= set(harness.log.lines)
 
 
-async def test_steps_cannot_end_or_stop_what_supervises_them(tmp_path: Path) -> None:
-    log = await said(bench_of(tmp_path, "bwrap"), "kill -9 1; kill -9 $PPID; kill -STOP 1; echo still here")
+async def test_steps_cannot_kill_or_stop_the_supervisor(tmp_path: Path) -> None:
+    log = await run_script(make_harness(tmp_path, "bwrap"), "kill -9 1; kill -9 $PPID; kill -STOP 1; echo still here")
     assert "still here" in log
 
 
-@walled
-async def test_steps_cannot_take_the_place_of_what_supervises_them(tmp_path: Path, level: Level) -> None:
-    """It speaks to the daemon, which believes it, and it keeps the job to its limits."""
+@sandbox_levels
+async def test_steps_cannot_hijack_the_supervisor(tmp_path: Path, level: Level) -> None:
+    """The daemon trusts the supervisor's messages, and the supervisor enforces the job's limits."""
     script = f"""
     python3 - <<'END'
     import ctypes, os
@@ -194,61 +201,63 @@ async def test_steps_cannot_take_the_place_of_what_supervises_them(tmp_path: Pat
         print("taken" if taken >= 0 or libc.ptrace(16, pid, 0, 0) == 0 else "kept")
     END
     """
-    log = await said(bench_of(tmp_path, level), textwrap.dedent(script))
+    log = await run_script(make_harness(tmp_path, level), textwrap.dedent(script))
     assert "kept" in log
     assert "taken" not in log
 
 
 @pytest.mark.parametrize("level", ["landlock", "host"])
-async def test_steps_have_no_say_at_the_control_socket(tmp_path: Path, level: Level) -> None:
+async def test_control_socket_rejects_steps(tmp_path: Path, level: Level) -> None:
     with serve_fake_daemon(FakeDaemon(), tmp_path) as path:
         script = f"""
         curl -s --unix-socket {path} http://x/v1/status
         (setsid sh -c 'curl -s --unix-socket {path} http://x/v1/status; touch asked' &)
         until test -e asked; do sleep 0.01; done
         """
-        log = await said(bench_of(tmp_path, level), script)
-    assert log.count("a step of a job has no say here") == 2
+        log = await run_script(make_harness(tmp_path, level), script)
+    assert log.count("job steps are not allowed to use the control socket") == 2
     assert "coterie.status/1" not in log
 
 
 @pytest.mark.parametrize("level", ["landlock", "host"])
-async def test_steps_get_nothing_from_the_page(tmp_path: Path, level: Level) -> None:
-    """They reach its port, and neither a token nor who would give them one."""
+async def test_dashboard_rejects_steps(tmp_path: Path, level: Level) -> None:
+    """Steps can connect to the port, but they have no token and cannot request one."""
     with serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=Dashboard("127.0.0.1:0", False)) as path:
-        page = Client(path).open_dashboard()
+        dashboard = Client(path).open_dashboard()
         script = f"""
-        curl -s {page["address"]}v1/status
-        curl -s -H 'content-type: application/json' -d '{{"token": "guessed"}}' {page["address"]}session
+        curl -s {dashboard["address"]}v1/status
+        curl -s -H 'content-type: application/json' -d '{{"token": "guessed"}}' {dashboard["address"]}session
         curl -s -X POST --unix-socket {path} http://x/v1/dashboard
         """
-        log = await said(bench_of(tmp_path, level), script)
-    assert "this browser has not been let in" in log
-    assert "this address has been used, or is too old" in log
-    assert "a step of a job has no say here" in log
+        log = await run_script(make_harness(tmp_path, level), script)
+    assert "this browser is not signed in" in log
+    assert "this sign-in URL has expired or was already used" in log
+    assert "job steps are not allowed to use the control socket" in log
     assert "coterie.status/1" not in log
-    assert page["url"].partition("#")[2] not in log
+    assert dashboard["url"].partition("#")[2] not in log
 
 
-def abstract_client(name: str) -> str:
-    """A command that connects to an abstract socket; Python's own name for its first byte is a NUL."""
+def make_abstract_client_command(name: str) -> str:
+    """Return a command that connects to an abstract socket, whose name starts with a NUL byte."""
     return f"python3 -c 'import socket; socket.socket(socket.AF_UNIX).connect(chr(0) + \"{name}\")'"
 
 
-@scoped
-@walled
-async def test_abstract_sockets_of_the_machine_are_out_of_reach(tmp_path: Path, level: Level) -> None:
+@needs_landlock_scopes
+@sandbox_levels
+async def test_host_abstract_sockets_are_unreachable(tmp_path: Path, level: Level) -> None:
     name = f"coterie-test-{os.getpid()}"
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(f"\0{name}")
         listener.listen()
-        log = await said(bench_of(tmp_path, level), f"if {abstract_client(name)}; then exit 1; fi")
+        log = await run_script(
+            make_harness(tmp_path, level), f"if {make_abstract_client_command(name)}; then exit 1; fi"
+        )
     assert "Operation not permitted" in log
 
 
-@walled
-async def test_the_processes_of_a_job_reach_each_other_by_abstract_sockets(tmp_path: Path, level: Level) -> None:
-    """From one step to what another has left running."""
+@sandbox_levels
+async def test_abstract_sockets_work_within_a_job(tmp_path: Path, level: Level) -> None:
+    """One step connects to a server that an earlier step left running."""
     name = f"coterie-test-{os.getpid()}"
     server = f"""
     import socket
@@ -258,110 +267,108 @@ async def test_the_processes_of_a_job_reach_each_other_by_abstract_sockets(tmp_p
     open("listening", "w").close()
     listener.accept()[0].sendall(b"x")
     """
-    (folder := tmp_path / "scripts").mkdir()
-    (folder / "server.py").write_text(textwrap.dedent(server))
+    (directory := tmp_path / "scripts").mkdir()
+    (directory / "server.py").write_text(textwrap.dedent(server))
     steps = f"""
 - run: |
-    python3 {folder}/server.py &
+    python3 {directory}/server.py &
     until test -e listening; do sleep 0.01; done
-- run: {abstract_client(name)}
+- run: {make_abstract_client_command(name)}
 """
-    bench = bench_of(tmp_path, level, shown=(folder,))
-    assert (await bench.run_steps(steps)).status == "success", bench.log.text
+    harness = make_harness(tmp_path, level, shown=(directory,))
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
 
 
-async def test_a_socket_in_tmp_does_not_take_tmp_from_the_job(tmp_path: Path) -> None:
+async def test_hidden_tmp_does_not_affect_the_private_tmp(tmp_path: Path) -> None:
     isolation = IsolationSettings("bwrap", hidden=(Path("/tmp"), tmp_path))
-    bench = RunnerHarness(
+    harness = RunnerHarness(
         tmp_path, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
     )
-    await said(bench, "touch /tmp/x")
+    await run_script(harness, "touch /tmp/x")
 
 
 @pytest.mark.parametrize("by", ["label", "setting"])
-async def test_a_job_without_network(tmp_path: Path, by: str) -> None:
-    bench = bench_of(tmp_path, "bwrap", network=by == "label")
+async def test_offline_job_has_only_loopback(tmp_path: Path, by: str) -> None:
+    harness = make_harness(tmp_path, "bwrap", network=by == "label")
     workflow = make_single_job_workflow(
         "- run: tail -n +3 /proc/net/dev; test -z \"$(tail -n +3 /proc/net/dev | grep -v ' lo:')\""
     )
     if by == "label":
         workflow = workflow.replace("runs-on: any", "runs-on: [any, offline]")
-    result = await bench.run(bench.make_task(workflow))
-    assert result.status == "success", bench.log.text
+    result = await harness.run(harness.make_task(workflow))
+    assert result.status == "success", harness.log.text
 
 
-async def test_folders_below_a_hidden_one_can_be_shown(tmp_path: Path) -> None:
+async def test_directory_inside_a_hidden_one_can_be_exposed(tmp_path: Path) -> None:
     tool = tmp_path / "tools" / "tool"
     tool.parent.mkdir()
     tool.write_text("a tool")
     script = f"cat {tool}; if echo x >{tool}; then exit 1; fi"
-    assert "a tool" in await said(bench_of(tmp_path, "bwrap", shown=(tool.parent,)), script)
+    assert "a tool" in await run_script(make_harness(tmp_path, "bwrap", shown=(tool.parent,)), script)
 
 
-async def test_a_level_that_does_not_work_is_refused_by_name(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, "landlock", network=False)
-    with pytest.raises(IsolationFailed, match="landlock does not work here: it cannot keep steps from the network"):
-        async with bench.runner.ready():
-            raise AssertionError("it works")
+async def test_unusable_level_is_rejected_by_name(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, "landlock", network=False)
+    with pytest.raises(IsolationFailed, match="landlock is not available: it cannot block network access"):
+        async with harness.runner.ready():
+            raise AssertionError("expected IsolationFailed")
 
 
-async def test_auto_takes_the_next_best_and_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_auto_falls_back_and_logs_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
-    bench = bench_of(tmp_path, "auto")
-    await said(bench, "true")
-    assert any(line.startswith("Isolation: landlock; bwrap does not work here: ") for line in bench.log.lines)
+    harness = make_harness(tmp_path, "auto")
+    await run_script(harness, "true")
+    assert any(line.startswith("Isolation: landlock; bwrap is not available: ") for line in harness.log.lines)
 
 
 @pytest.fixture
-def no_walls(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine on which neither namespaces nor Landlock keep a job from the files of others."""
+def no_sandbox(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulate a machine on which neither namespaces nor Landlock work."""
     monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/false",))
 
 
-@pytest.mark.usefixtures("no_walls")
-async def test_the_log_of_a_job_says_that_it_has_lost_its_walls_and_what_to_do(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, "auto")
-    await said(bench, "true")
-    assert any("may do whatever the user may who runs coterie. Fix: " in line for line in bench.log.lines)
+@pytest.mark.usefixtures("no_sandbox")
+async def test_fallback_to_host_logs_a_warning_with_a_fix(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, "auto")
+    await run_script(harness, "true")
+    assert any("have all the privileges of the user who runs coterie. Fix: " in line for line in harness.log.lines)
 
 
-async def test_a_job_that_is_to_have_no_walls_is_not_warned(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, "host")
-    await said(bench, "true")
-    assert not any("Fix: " in line for line in bench.log.lines)
+async def test_explicit_host_level_logs_no_warning(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, "host")
+    await run_script(harness, "true")
+    assert not any("Fix: " in line for line in harness.log.lines)
 
 
-async def test_walled_takes_the_best_walls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    await said(best := bench_of(tmp_path, "walled"), "true")
+async def test_walled_selects_the_strongest_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    await run_script(best := make_harness(tmp_path, "walled"), "true")
     assert "Isolation: bwrap" in best.log.lines
     monkeypatch.setattr("coterie.sandbox.isolation.probe._PROBE_COMMAND", ("/bin/sh", "-c", "test $PPID != 1"))
-    await said(next_best := bench_of(tmp_path, "walled"), "true")
-    assert any(line.startswith("Isolation: landlock; bwrap does not work here: ") for line in next_best.log.lines)
+    await run_script(next_best := make_harness(tmp_path, "walled"), "true")
+    assert any(line.startswith("Isolation: landlock; bwrap is not available: ") for line in next_best.log.lines)
 
 
-@pytest.mark.usefixtures("no_walls")
-async def test_without_walls_walled_runs_nothing_and_fails_nothing(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, "walled")
-    async with bench.runner.ready() as isolation:
+@pytest.mark.usefixtures("no_sandbox")
+async def test_walled_declines_jobs_if_no_sandbox_works(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, "walled")
+    async with harness.runner.ready() as isolation:
         assert not isolation.accepts_jobs
-        assert "no walls work here (bwrap: " in isolation.problem
-        with pytest.raises(IsolationFailed):  # by which a task is given back
-            await bench.run(bench.make_task(make_single_job_workflow("- run: touch ran")))
+        assert "requires a sandbox, but none is available (bwrap: " in isolation.problem
+        with pytest.raises(IsolationFailed):  # This exception releases the task.
+            await harness.run(harness.make_task(make_single_job_workflow("- run: touch ran")))
 
 
-async def test_a_job_whose_walls_fail_later_is_given_back_and_not_failed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bench = bench_of(tmp_path, "walled")
-    async with bench.runner.ready():
-        gone = ControlGroup(procs_files=("/nonexistent/cgroup.procs",))
-        monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(gone))
+async def test_later_sandbox_failure_releases_the_task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = make_harness(tmp_path, "walled")
+    async with harness.runner.ready():
+        missing_group = ControlGroup(procs_files=("/nonexistent/cgroup.procs",))
+        monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(missing_group))
         with pytest.raises(IsolationFailed):
-            await bench.run(bench.make_task(make_single_job_workflow("- run: touch ran")))
+            await harness.run(harness.make_task(make_single_job_workflow("- run: touch ran")))
 
 
-def forked_as(user: int, confine: str, script: str, folder: Path) -> str:
-    """Runs a script behind walls that another user has put up, and returns its output."""
+def run_sandboxed_as(user: int, confine: str, script: str, directory: Path) -> str:
+    """Run a script in a sandbox created by `user` and return its output."""
     read_end, write_end = os.pipe()
     pid = os.fork()
     if pid == 0:  # pragma: no cover - another process
@@ -371,12 +378,13 @@ def forked_as(user: int, confine: str, script: str, folder: Path) -> str:
                 os.setgroups([])
             os.setresgid(user, user, user)
             os.setresuid(user, user, user)
-            LIBC.prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)  # lost with the change; its /proc/self would be root's
-            own, hidden = str(folder / "own"), [str(folder)]
+            # Changing the user clears this flag, which makes root the owner of /proc/self.
+            LIBC.prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)
+            job_dir, hidden = str(directory / "own"), [str(directory)]
             if confine == "bwrap":
-                enter_sandbox(own, f"{own}/tmp", [], hidden, network=True)
+                enter_sandbox(job_dir, f"{job_dir}/tmp", [], hidden, network=True)
             else:
-                apply_landlock([own], [], hidden)
+                apply_landlock([job_dir], [], hidden)
             os.execv("/bin/sh", ["sh", "-c", script])
         finally:
             sys.excepthook(*sys.exc_info())
@@ -389,40 +397,42 @@ def forked_as(user: int, confine: str, script: str, folder: Path) -> str:
 
 
 @pytest.fixture
-def open_folder() -> Iterator[Path]:
-    """A folder that any user can reach, as those of pytest are not."""
-    with TemporaryDirectory(dir="/tmp") as folder:
-        os.chmod(folder, 0o755)
-        yield Path(folder)
+def public_dir() -> Iterator[Path]:
+    """A directory that all users can access, unlike pytest's temporary directories."""
+    with TemporaryDirectory(dir="/tmp") as directory:
+        os.chmod(directory, 0o755)
+        yield Path(directory)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user")
-@walled
-def test_the_walls_of_an_ordinary_user(open_folder: Path, level: Level) -> None:
-    (open_folder / "key").write_text(SECRET)
-    (open_folder / "key").chmod(0o644)
-    own = open_folder / "own"
-    own.mkdir(mode=0o777)
-    own.chmod(0o777)
-    (own / "tmp").mkdir()
-    (own / "tmp").chmod(0o777)
-    script = f"id -u; cat {open_folder}/key; touch {own}/x && ls {own}/x | tail -c 2; grep CapEff /proc/self/status"
-    lines = forked_as(NOBODY, level, script, open_folder).split()
+@pytest.mark.skipif(os.geteuid() != 0, reason="switching users requires root")
+@sandbox_levels
+def test_sandbox_works_for_an_unprivileged_user(public_dir: Path, level: Level) -> None:
+    (public_dir / "key").write_text(SECRET)
+    (public_dir / "key").chmod(0o644)
+    job_dir = public_dir / "own"
+    job_dir.mkdir(mode=0o777)
+    job_dir.chmod(0o777)
+    (job_dir / "tmp").mkdir()
+    (job_dir / "tmp").chmod(0o777)
+    script = (
+        f"id -u; cat {public_dir}/key; touch {job_dir}/x && ls {job_dir}/x | tail -c 2; grep CapEff /proc/self/status"
+    )
+    lines = run_sandboxed_as(NOBODY, level, script, public_dir).split()
     assert lines == [str(NOBODY), "x", "CapEff:", "0" * 16]
 
 
 def test_signals_reach_no_process_outside_landlock(tmp_path: Path) -> None:
     script = f"kill -{signal.SIGCONT.value} {os.getpid()} && echo reached; kill -0 $$ && echo own"
     (tmp_path / "own").mkdir()
-    assert forked_as(os.geteuid(), "landlock", script, tmp_path).split() == ["own"]
+    assert run_sandboxed_as(os.geteuid(), "landlock", script, tmp_path).split() == ["own"]
 
 
-def test_tools_below_tmp_are_shown(tmp_path: Path) -> None:
-    """Coterie itself may be installed there, to be tried out."""
+def test_tools_under_tmp_are_visible(tmp_path: Path) -> None:
+    """Coterie itself may be installed there for evaluation."""
     assert "/tmp/tools/bin" in build_confinement(IsolationSettings(), tmp_path, "/tmp/tools/bin:/usr/bin").shown
 
 
-def test_a_user_without_an_entry_has_a_home_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_home_is_hidden_for_a_user_without_a_passwd_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 2**31 - 9)
     monkeypatch.setenv("HOME", str(tmp_path))
     assert str(tmp_path) in build_confinement(IsolationSettings(), tmp_path, "").hidden

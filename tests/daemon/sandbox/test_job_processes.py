@@ -1,4 +1,4 @@
-"""Tests that no process of a job outlives it, whatever it does and however the daemon ends."""
+"""Tests that no process outlives its job, even if it tries to escape or the daemon is killed."""
 
 import os
 import signal
@@ -28,35 +28,37 @@ from support.runner_harness import SHORT_GRACE, MemoryLog, is_alive, wait_for_ex
 PATH = os.environ["PATH"]
 
 
-def sh(script: str, folder: Path, **env: str) -> JobCommand:
-    return JobCommand(("/bin/sh", "-c", script), {"PATH": PATH, **env}, folder)
+def sh(script: str, directory: Path, **env: str) -> JobCommand:
+    return JobCommand(("/bin/sh", "-c", script), {"PATH": PATH, **env}, directory)
 
 
 async def test_output_and_exit_code(tmp_path: Path) -> None:
     log = MemoryLog()
     async with job_processes(Supervisors("t1"), SHORT_GRACE) as processes:
-        ended = await processes.run(sh("echo out; echo err >&2; printf 'no end'; exit 3", tmp_path), log.line)
+        ended = await processes.run(sh("echo out; echo err >&2; printf 'no end'; exit 3", tmp_path), log.handle_line)
     assert ended == Exit(3)
     assert not ended.ok
     assert str(ended) == "exit code 3"
     assert log.lines == ["out", "err", "no end"]
 
 
-async def test_a_signal_is_told_apart_from_an_exit_code(tmp_path: Path) -> None:
+async def test_signal_is_distinguished_from_an_exit_code(tmp_path: Path) -> None:
     async with job_processes(Supervisors("t2"), SHORT_GRACE) as processes:
         ended = await processes.run(sh("kill -SEGV $$", tmp_path), print)
     assert ended == Exit(None, signal.SIGSEGV)
     assert str(ended) == "signal 11 (SIGSEGV)"
 
 
-async def test_steps_and_all_that_they_start_leave_the_daemon_its_time(tmp_path: Path) -> None:
+async def test_niceness_applies_to_steps_and_their_children(tmp_path: Path) -> None:
     log = MemoryLog()
     async with job_processes(Supervisors("t-nice", niceness=7), SHORT_GRACE) as processes:
-        await processes.run(sh("nice; setsid sh -c 'nice'", tmp_path), log.line)
+        await processes.run(sh("nice; setsid sh -c 'nice'", tmp_path), log.handle_line)
     assert log.lines == [str(min(19, os.getpriority(os.PRIO_PROCESS, 0) + 7))] * 2
 
 
-async def test_nothing_of_the_daemon_is_inherited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_daemon_environment_and_descriptors_are_not_inherited(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("SECRET_OF_THE_DAEMON", "x")
     log = MemoryLog()
     (tmp_path / "open").touch()
@@ -64,9 +66,9 @@ async def test_nothing_of_the_daemon_is_inherited(tmp_path: Path, monkeypatch: p
         os.set_inheritable(held.fileno(), True)
         async with job_processes(Supervisors("t3"), SHORT_GRACE) as processes:
             await processes.run(
-                sh("env; ls -l /proc/self/fd | grep open; readlink /proc/self/fd/0", tmp_path), log.line
+                sh("env; ls -l /proc/self/fd | grep open; readlink /proc/self/fd/0", tmp_path), log.handle_line
             )
-            await processes.run(sh("trap", tmp_path), log.line)
+            await processes.run(sh("trap", tmp_path), log.handle_line)
     assert "SECRET" not in log.text
     assert str(tmp_path / "open") not in log.text
     assert "/dev/null" in log.text
@@ -75,13 +77,13 @@ async def test_nothing_of_the_daemon_is_inherited(tmp_path: Path, monkeypatch: p
 async def test_signals_are_at_their_defaults(tmp_path: Path) -> None:
     log = MemoryLog()
     async with job_processes(Supervisors("t4"), SHORT_GRACE) as processes:
-        await processes.run(sh("grep -E 'Sig(Blk|Ign)' /proc/self/status", tmp_path), log.line)
+        await processes.run(sh("grep -E 'Sig(Blk|Ign)' /proc/self/status", tmp_path), log.handle_line)
     blocked, ignored = (int(line.split()[1], 16) for line in log.lines)
     assert blocked == 0
-    assert ignored & 0x7FFF_FFFF == 0  # glibc's posix_spawn ignores its own two, 32 and 33
+    assert ignored & 0x7FFF_FFFF == 0  # glibc's posix_spawn ignores its internal signals 32 and 33.
 
 
-async def test_what_cannot_start_says_so_and_the_next_command_still_runs(tmp_path: Path) -> None:
+async def test_start_failure_does_not_affect_the_next_command(tmp_path: Path) -> None:
     async with job_processes(Supervisors("t5"), SHORT_GRACE) as processes:
         with pytest.raises(CannotStart, match="No such file"):
             await processes.run(JobCommand(("/no/such/program",), {}, tmp_path), print)
@@ -90,11 +92,11 @@ async def test_what_cannot_start_says_so_and_the_next_command_still_runs(tmp_pat
         assert (await processes.run(sh("true", tmp_path), print)).ok
 
 
-async def test_an_environment_longer_than_a_message(tmp_path: Path) -> None:
+async def test_environment_can_exceed_the_message_size(tmp_path: Path) -> None:
     log = MemoryLog()
     env = {f"V{number}": "x" * 100_000 for number in range(10)}
     async with job_processes(Supervisors("t6"), SHORT_GRACE) as processes:
-        await processes.run(sh("echo ${#V9}", tmp_path, **env), log.line)
+        await processes.run(sh("echo ${#V9}", tmp_path, **env), log.handle_line)
     assert log.lines == ["100000"]
 
 
@@ -105,7 +107,9 @@ async def test_an_environment_longer_than_a_message(tmp_path: Path) -> None:
         pytest.param("setsid sh -c 'echo $$ >pid; exec sleep 1000' &", id="setsid"),
         pytest.param("(setsid sh -c 'echo $$ >pid; exec sleep 1000' &)", id="double-fork-setsid"),
         pytest.param("env -i setsid setsid sh -c 'echo $$ >pid; exec sleep 1000' >/dev/null 2>&1 &", id="scrubbed"),
-        pytest.param("setsid sh -c 'trap \"\" TERM INT HUP; echo $$ >pid; while :; do sleep 1; done' &", id="deaf"),
+        pytest.param(
+            "setsid sh -c 'trap \"\" TERM INT HUP; echo $$ >pid; while :; do sleep 1; done' &", id="ignores-signals"
+        ),
     ],
 )
 async def test_nothing_survives_the_job(tmp_path: Path, escape: str) -> None:
@@ -118,45 +122,45 @@ async def test_nothing_survives_the_job(tmp_path: Path, escape: str) -> None:
     assert processes.orphans_killed >= 1
 
 
-async def test_a_fork_storm_is_caught(tmp_path: Path) -> None:
+async def test_fork_storm_is_killed(tmp_path: Path) -> None:
     storm = "import os, time\nfor _ in range(5):\n    if os.fork() == 0:\n        os.setsid()\ntime.sleep(1000)"
     script = f"{sys.executable} -c '{storm}' >/dev/null 2>&1 & echo started"
     with trio.fail_after(20):
         async with job_processes(Supervisors("t8"), SHORT_GRACE) as processes:
             await processes.run(sh(script, tmp_path), print)
-    left = psutil.Process().children(recursive=True)  # a browser of other tests may be among them
-    assert not [each for each in left if is_alive(each.pid) and storm in each.cmdline()]
+    descendants = psutil.Process().children(recursive=True)  # This may include a browser started by other tests.
+    assert not [process for process in descendants if is_alive(process.pid) and storm in process.cmdline()]
 
 
-async def test_background_output_is_told_and_does_not_hold_the_step(tmp_path: Path) -> None:
+async def test_background_output_is_logged_without_blocking_the_step(tmp_path: Path) -> None:
     log = MemoryLog()
     os.mkfifo(tmp_path / "go")
     with trio.fail_after(15):
         async with job_processes(Supervisors("t9"), SHORT_GRACE) as processes:
-            await processes.run(sh("(read word <go; echo late; sleep 1000) & echo first", tmp_path), log.line)
+            await processes.run(sh("(read word <go; echo late; sleep 1000) & echo first", tmp_path), log.handle_line)
             assert log.lines == ["first"]
-            await processes.run(sh("echo second; echo x >go", tmp_path), log.line)
+            await processes.run(sh("echo second; echo x >go", tmp_path), log.handle_line)
             await log.wait_for("late")
     assert sorted(log.lines) == ["first", "late", "second"]
 
 
-async def test_cancelled_by_interrupt_when_the_step_listens(tmp_path: Path) -> None:
+async def test_cancellation_sends_sigint_first(tmp_path: Path) -> None:
     log = MemoryLog()
     async with job_processes(Supervisors("t10"), Grace(90, 90, 90)) as processes:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
                 processes.run,
                 sh("trap 'echo bye; exit' INT; echo up; while :; do sleep 0.05; done", tmp_path),
-                log.line,
+                log.handle_line,
             )
             await log.wait_for("up")
-            begun = time.monotonic()
+            started_at = time.monotonic()
             nursery.cancel_scope.cancel()
     assert log.lines == ["up", "bye"]
-    assert time.monotonic() - begun < 80  # or it would have waited for a grace to pass
+    assert time.monotonic() - started_at < 80  # The grace period did not elapse.
 
 
-async def test_cancelled_by_kill_when_the_step_is_deaf(tmp_path: Path) -> None:
+async def test_cancellation_kills_a_step_that_ignores_signals(tmp_path: Path) -> None:
     log = MemoryLog()
     script = (
         "trap '' INT TERM; echo $$ >pid; setsid sh -c 'echo $$ >child; sleep 1000' & echo up; while :; do sleep 1; done"
@@ -164,7 +168,7 @@ async def test_cancelled_by_kill_when_the_step_is_deaf(tmp_path: Path) -> None:
     with trio.fail_after(15):
         async with job_processes(Supervisors("t11"), SHORT_GRACE) as processes:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(processes.run, sh(script, tmp_path), log.line)
+                nursery.start_soon(processes.run, sh(script, tmp_path), log.handle_line)
                 await log.wait_for("up")
                 child = await wait_for_number(tmp_path / "child")
                 nursery.cancel_scope.cancel()
@@ -172,7 +176,7 @@ async def test_cancelled_by_kill_when_the_step_is_deaf(tmp_path: Path) -> None:
         assert not is_alive(child)
 
 
-async def test_a_step_that_kills_its_supervisor_gains_nothing(tmp_path: Path) -> None:
+async def test_killing_the_supervisor_does_not_let_processes_escape(tmp_path: Path) -> None:
     escape = "setsid sh -c 'echo $$ >pid; exec sleep 1000' & while ! [ -s pid ]; do sleep 0.01; done"
     script = f"{escape}; kill -9 $PPID; sleep 1000"
     with trio.fail_after(15):
@@ -192,21 +196,21 @@ DAEMON = textwrap.dedent(
     from coterie.sandbox.isolation.supervisors import Supervisors
 
     async def main():
-        folder = Path(sys.argv[1])
+        directory = Path(sys.argv[1])
         async with job_processes(Supervisors(sys.argv[2]), Grace()) as processes:
             env = {"PATH": os.environ["PATH"]}
-            await processes.run(JobCommand(("/bin/sh", "-c", sys.argv[3]), env, folder), print)
+            await processes.run(JobCommand(("/bin/sh", "-c", sys.argv[3]), env, directory), print)
 
     trio.run(main)
     """
 )
 
 
-def start_daemon(folder: Path, tracking: str, script: str) -> "subprocess.Popen[bytes]":
-    return subprocess.Popen([sys.executable, "-c", DAEMON, str(folder), tracking, script])
+def start_daemon(directory: Path, tracking: str, script: str) -> "subprocess.Popen[bytes]":
+    return subprocess.Popen([sys.executable, "-c", DAEMON, str(directory), tracking, script])
 
 
-async def test_nothing_survives_a_daemon_that_is_killed(tmp_path: Path) -> None:
+async def test_no_process_survives_a_killed_daemon(tmp_path: Path) -> None:
     script = (
         "trap '' TERM INT HUP; (env -i setsid sh -c 'echo $$ >escaped; exec sleep 1000' &); echo $$ >step;"
         " while :; do sleep 1; done"
@@ -220,14 +224,14 @@ async def test_nothing_survives_a_daemon_that_is_killed(tmp_path: Path) -> None:
         await wait_for_exit(pid)
 
 
-async def test_nothing_survives_daemon_and_supervisor_killed_once_the_next_daemon_starts(tmp_path: Path) -> None:
+async def test_next_daemon_kills_orphans_of_a_killed_daemon_and_supervisor(tmp_path: Path) -> None:
     daemon = start_daemon(tmp_path, "t14", "(setsid sh -c 'echo $$ >pid; exec sleep 1000' &) ; sleep 1000")
     pid = await wait_for_number(tmp_path / "pid")
     supervising = psutil.Process(daemon.pid).children(recursive=True)[:2]
-    assert pid not in [each.pid for each in supervising]
-    daemon.send_signal(signal.SIGSTOP)  # or it would see to the orphans itself
-    for each in supervising:
-        each.kill()
+    assert pid not in [process.pid for process in supervising]
+    daemon.send_signal(signal.SIGSTOP)  # Otherwise the daemon would kill the orphans itself.
+    for process in supervising:
+        process.kill()
     daemon.kill()
     daemon.wait()
     assert is_alive(pid)
@@ -240,7 +244,7 @@ async def test_nothing_survives_daemon_and_supervisor_killed_once_the_next_daemo
 
 async def test_each_job_has_its_own_supervisor(tmp_path: Path) -> None:
     async def run(processes: JobProcesses, log: MemoryLog) -> None:
-        await processes.run(sh("echo $PPID; sleep 0.1", tmp_path), log.line)
+        await processes.run(sh("echo $PPID; sleep 0.1", tmp_path), log.handle_line)
 
     first, second = MemoryLog(), MemoryLog()
     async with (
@@ -258,22 +262,22 @@ async def test_signals_that_the_daemon_ignores_are_not_ignored_by_steps(tmp_path
     before = signal.signal(signal.SIGQUIT, signal.SIG_IGN)
     try:
         async with job_processes(Supervisors("t4"), SHORT_GRACE) as processes:
-            await processes.run(sh("grep SigIgn /proc/self/status", tmp_path), log.line)
+            await processes.run(sh("grep SigIgn /proc/self/status", tmp_path), log.handle_line)
     finally:
         signal.signal(signal.SIGQUIT, before)
     assert int(log.lines[0].split()[1], 16) & 0x7FFF_FFFF == 0
 
 
-async def test_a_variable_that_is_too_long_for_a_program_is_named(tmp_path: Path) -> None:
+async def test_oversized_variable_or_argument_is_reported(tmp_path: Path) -> None:
     many = {f"V{number}": "x" * 100_000 for number in range(90)}
     async with job_processes(Supervisors("t-long"), SHORT_GRACE) as processes:
         with pytest.raises(
-            CannotStart, match=r"^the variable FILES has 200007 bytes, and a program can be given 131072 "
+            CannotStart, match=r"^the variable FILES is 200007 bytes long, which exceeds the limit of 131072 "
         ):
             await processes.run(sh("true", tmp_path, FILES="x" * 200_000, A="b"), print)
         with pytest.raises(
-            CannotStart, match=r"^the variables and arguments have 9\d{6} bytes.*V\d+ with 10000\d: write it"
+            CannotStart, match=r"^the variables and arguments total 9\d{6} bytes.*V\d+ at 10000\d bytes: write it"
         ):
             await processes.run(sh("true", tmp_path, **many), print)
-        with pytest.raises(CannotStart, match=r"^argument 2 has 150001 bytes"):
+        with pytest.raises(CannotStart, match=r"^argument 2 is 150001 bytes long"):
             await processes.run(sh("#" * 150_000, tmp_path), print)

@@ -1,4 +1,4 @@
-"""Runs without a daemon try out the isolation once after the machine has started."""
+"""Tests that standalone runs probe the sandbox only once per boot."""
 
 from pathlib import Path
 
@@ -14,53 +14,55 @@ BEST = Confinement(level="bwrap")
 
 
 @pytest.fixture
-def kept(tmp_path: Path) -> ProbeCache:
+def cache(tmp_path: Path) -> ProbeCache:
     return ProbeCache(tmp_path / "trial")
 
 
 @pytest.fixture
-def tried(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The levels that are tried, and work."""
+def probed_levels(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The levels that were probed. Every probe succeeds."""
     levels: list[str] = []
 
-    async def works(isolation: Isolation, *_: object) -> None:
+    async def record_probe(isolation: Isolation, *_: object) -> None:
         levels.append(isolation.level)
 
-    monkeypatch.setattr(probe, "probe_isolation", works)
+    monkeypatch.setattr(probe, "probe_isolation", record_probe)
     return levels
 
 
-async def find(kept: ProbeCache, work_dir: Path) -> Isolation:
-    return await find_isolation(IsolationSettings("auto"), Confinement(), Supervisors("test"), work_dir, kept)
+async def find_auto_isolation(cache: ProbeCache, work_dir: Path) -> Isolation:
+    return await find_isolation(IsolationSettings("auto"), Confinement(), Supervisors("test"), work_dir, cache)
 
 
-async def test_what_has_worked_is_not_tried_again(kept: ProbeCache, tried: list[str], tmp_path: Path) -> None:
-    found = await find(kept, tmp_path)
-    assert tried == ["bwrap"]
-    kept.save(found.confinement)
-    assert await find(kept, tmp_path) == found
-    assert tried == ["bwrap"]
+async def test_cached_result_skips_the_probe(cache: ProbeCache, probed_levels: list[str], tmp_path: Path) -> None:
+    isolation = await find_auto_isolation(cache, tmp_path)
+    assert probed_levels == ["bwrap"]
+    cache.save(isolation.confinement)
+    assert await find_auto_isolation(cache, tmp_path) == isolation
+    assert probed_levels == ["bwrap"]
 
 
-async def test_an_answer_that_nobody_puts_back_is_gone(kept: ProbeCache, tried: list[str], tmp_path: Path) -> None:
-    kept.save((await find(kept, tmp_path)).confinement)
-    for _ in range(2):
-        await find(kept, tmp_path)
-    assert tried == ["bwrap", "bwrap"]
-
-
-def test_it_holds_for_one_start_of_the_machine_and_one_confinement(
-    kept: ProbeCache, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+async def test_cached_result_is_consumed_unless_saved_again(
+    cache: ProbeCache, probed_levels: list[str], tmp_path: Path
 ) -> None:
-    kept.save(BEST)
-    assert not kept.take(Confinement(level="bwrap", network=False))
-    kept.save(BEST)
-    (started := tmp_path / "boot_id").write_text("another")
-    monkeypatch.setattr(probe_cache, "_BOOT_ID_FILE", str(started))
-    assert not kept.take(BEST)
+    cache.save((await find_auto_isolation(cache, tmp_path)).confinement)
+    for _ in range(2):
+        await find_auto_isolation(cache, tmp_path)
+    assert probed_levels == ["bwrap", "bwrap"]
 
 
-def test_a_folder_that_cannot_be_written_keeps_nothing(tmp_path: Path) -> None:
-    kept = ProbeCache(tmp_path / "missing" / "trial")
-    kept.save(BEST)
-    assert not kept.take(BEST)
+def test_cache_is_valid_for_one_boot_and_one_confinement(
+    cache: ProbeCache, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cache.save(BEST)
+    assert not cache.take(Confinement(level="bwrap", network=False))
+    cache.save(BEST)
+    (boot_id_file := tmp_path / "boot_id").write_text("another")
+    monkeypatch.setattr(probe_cache, "_BOOT_ID_FILE", str(boot_id_file))
+    assert not cache.take(BEST)
+
+
+def test_unwritable_directory_caches_nothing(tmp_path: Path) -> None:
+    cache = ProbeCache(tmp_path / "missing" / "trial")
+    cache.save(BEST)
+    assert not cache.take(BEST)

@@ -1,4 +1,4 @@
-"""A hostile or broken step takes no more of its worker than the limits, and the log names the one it met."""
+"""Tests that a step cannot exceed its resource limits, and that the failure names the limit."""
 
 import mmap
 import os
@@ -24,52 +24,54 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness, is_alive, make_si
 
 MIB = 1024**2
 LIMITS = ResourceLimits(memory=150 * MIB, processes=40, disk=20 * MIB, files=100)
-confined = pytest.mark.parametrize("level", ["host", "bwrap"])
+host_and_bwrap = pytest.mark.parametrize("level", ["host", "bwrap"])
 PYTHON = sys.executable
 
 
-def bench_of(folder: Path, level: str, limits: ResourceLimits = LIMITS) -> RunnerHarness:
-    """A runner with small limits."""
+def make_harness(directory: Path, level: str, limits: ResourceLimits = LIMITS) -> RunnerHarness:
+    """Return a runner harness with low resource limits."""
     isolation = IsolationSettings(level)
     env = filter_environment(os.environ)
-    return RunnerHarness(folder, RunnerSettings(env=env, grace=SHORT_GRACE, isolation=isolation, job_limits=limits))
+    return RunnerHarness(directory, RunnerSettings(env=env, grace=SHORT_GRACE, isolation=isolation, job_limits=limits))
 
 
-async def failure(bench: RunnerHarness, script: str) -> str:
-    """Returns the reason for which a job with this step fails; a second step, which clears up, must still run."""
+async def run_until_failure(harness: RunnerHarness, script: str) -> str:
+    """Run a step that must fail and return the reason. A cleanup step must still run afterwards."""
     steps = "- run: |\n" + "".join(f"    {line}\n" for line in script.strip().splitlines())
-    result = await bench.run(
-        bench.make_task(make_single_job_workflow(steps + "- run: echo cleared up\n  if: always()\n")), seconds=30
+    result = await harness.run(
+        harness.make_task(make_single_job_workflow(steps + "- run: echo cleared up\n  if: always()\n")), seconds=30
     )
-    assert result.status == "failure", bench.log.text
-    assert "cleared up" in bench.log.lines
+    assert result.status == "failure", harness.log.text
+    assert "cleared up" in harness.log.lines
     return result.reason
 
 
-@confined
-async def test_a_fork_bomb(tmp_path: Path, level: str) -> None:
-    reason = await failure(bench_of(tmp_path, level), "for i in $(seq 100); do sleep 60 & done; wait")
-    assert "40 processes at a time, which is beyond its limit (job_processes)" in reason
+@host_and_bwrap
+async def test_process_limit_stops_a_fork_bomb(tmp_path: Path, level: str) -> None:
+    reason = await run_until_failure(make_harness(tmp_path, level), "for i in $(seq 100); do sleep 60 & done; wait")
+    assert "its limit of 40 concurrent processes (job_processes)" in reason
 
 
-@confined
-async def test_a_memory_hog(tmp_path: Path, level: str) -> None:
+@host_and_bwrap
+async def test_memory_limit_is_enforced(tmp_path: Path, level: str) -> None:
     hog = f"{PYTHON} -c 'x = bytearray(300_000_000); import time; time.sleep(60)'"
-    assert "The job used more than its 150 MiB of memory (job_memory)." in await failure(bench_of(tmp_path, level), hog)
+    assert "The job exceeded its memory limit of 150 MiB (job_memory)." in await run_until_failure(
+        make_harness(tmp_path, level), hog
+    )
 
 
 SEGMENT = "import ctypes; ctypes.CDLL(None).shmget(0, 4096, 0o1600)"
-SEGMENT_THAT_STAYS = f"""{PYTHON} - <<'END'
+PERSISTENT_SEGMENT = f"""{PYTHON} - <<'END'
 import ctypes; libc = ctypes.CDLL(None); libc.shmat.restype = ctypes.c_void_p
 ctypes.memset(ctypes.c_void_p(libc.shmat(libc.shmget(0, 200_000_000, 0o1600), None, 0)), 1, 200_000_000)
 END"""
-FILE_THAT_STAYS = f"""head -c 80000000 /dev/zero >/dev/shm/x
+PERSISTENT_FILE = f"""head -c 80000000 /dev/zero >/dev/shm/x
 {PYTHON} -c 'x = bytearray(100_000_000); import time; time.sleep(60)'"""
-OWN_SHARED_MEMORY = ["bwrap", "landlock"] if os.geteuid() == 0 else ["bwrap"]
+PRIVATE_SHM_LEVELS = ["bwrap", "landlock"] if os.geteuid() == 0 else ["bwrap"]
 SHARED = {
     "a mapping": "import mmap; kept = mmap.mmap(-1, SIZE); kept[:] = bytes(SIZE)",
     "a memfd": "import os; os.write(os.memfd_create('x'), bytes(SIZE))",
-    "a file without a name": """
+    "an unlinked file": """
 import tempfile; kept = tempfile.TemporaryFile(dir='/dev/shm'); kept.write(bytes(80_000_000))
 more = bytearray(SIZE // 2)""",
     "a file": """
@@ -78,14 +80,14 @@ more = bytearray(SIZE // 2)""",
     "a segment": """
 import ctypes; libc = ctypes.CDLL(None); libc.shmat.restype = ctypes.c_void_p
 id = libc.shmget(0, SIZE, 0o1600); place = libc.shmat(id, None, 0)
-libc.shmctl(id, 0, None)  # it goes with its last process
+libc.shmctl(id, 0, None)  # removed when the last process detaches
 ctypes.memset(ctypes.c_void_p(place), 1, SIZE)""",
 }
 
 
 @pytest.fixture
 def no_groups(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A machine on which the supervisor has to look after memory."""
+    """Disable cgroups, so that the supervisor has to enforce the memory limit."""
     monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(ControlGroup()))
 
 
@@ -94,42 +96,44 @@ def no_groups(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("kind", SHARED)
 async def test_shared_memory_counts(tmp_path: Path, level: str, kind: str) -> None:
     hog = f"{PYTHON} - <<'END'\nSIZE = 200_000_000\n{SHARED[kind]}\nimport time; time.sleep(60)\nEND"
-    reason = await failure(bench_of(tmp_path, level, ResourceLimits(memory=150 * MIB)), hog)
-    assert "The job used more than its 150 MiB of memory (job_memory)." in reason
+    reason = await run_until_failure(make_harness(tmp_path, level, ResourceLimits(memory=150 * MIB)), hog)
+    assert "The job exceeded its memory limit of 150 MiB (job_memory)." in reason
 
 
 @pytest.mark.usefixtures("no_groups")
-@pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
-@pytest.mark.parametrize("hog", [FILE_THAT_STAYS, SEGMENT_THAT_STAYS])
-async def test_shared_memory_that_no_process_uses_counts(tmp_path: Path, level: str, hog: str) -> None:
-    reason = await failure(bench_of(tmp_path, level, ResourceLimits(memory=150 * MIB)), f"{hog}\nsleep 60")
-    assert "The job used more than its 150 MiB of memory (job_memory)." in reason
+@pytest.mark.parametrize("level", PRIVATE_SHM_LEVELS)
+@pytest.mark.parametrize("hog", [PERSISTENT_FILE, PERSISTENT_SEGMENT])
+async def test_unattached_shared_memory_counts(tmp_path: Path, level: str, hog: str) -> None:
+    reason = await run_until_failure(
+        make_harness(tmp_path, level, ResourceLimits(memory=150 * MIB)), f"{hog}\nsleep 60"
+    )
+    assert "The job exceeded its memory limit of 150 MiB (job_memory)." in reason
 
 
-@pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
-async def test_files_in_shared_memory_leave_room_for_processes(tmp_path: Path, level: str) -> None:
-    """Or a kernel that counts them would kill what supervises the job."""
-    bench = bench_of(tmp_path, level, ResourceLimits(memory=150 * MIB))
+@pytest.mark.parametrize("level", PRIVATE_SHM_LEVELS)
+async def test_shm_size_leaves_memory_for_processes(tmp_path: Path, level: str) -> None:
+    """Otherwise a kernel that counts these files towards the limit would kill the supervisor."""
+    harness = make_harness(tmp_path, level, ResourceLimits(memory=150 * MIB))
     script = "if head -c 200000000 /dev/zero >/dev/shm/x; then exit 1; fi; stat -c %s /dev/shm/x"
-    assert (await bench.run_steps(f"- run: {script}")).status == "success", bench.log.text
-    assert bench.log.lines[-1] == str(86 * MIB)
+    assert (await harness.run_steps(f"- run: {script}")).status == "success", harness.log.text
+    assert harness.log.lines[-1] == str(86 * MIB)
 
 
 @pytest.mark.usefixtures("no_groups")
-@pytest.mark.parametrize("level", OWN_SHARED_MEMORY)
-async def test_shared_memory_ends_with_its_job(tmp_path: Path, level: str) -> None:
-    bench = bench_of(tmp_path, level)
+@pytest.mark.parametrize("level", PRIVATE_SHM_LEVELS)
+async def test_private_shared_memory_is_removed_after_the_job(tmp_path: Path, level: str) -> None:
+    harness = make_harness(tmp_path, level)
     script = f"ls -A /dev/shm; tail -n +2 /proc/sysvipc/shm; echo x >/dev/shm/x; {PYTHON} -c '{SEGMENT}'"
     for _ in range(2):
-        assert (await bench.run_steps(f"- run: |\n    echo begin; {script}; echo end")).status == "success"
-        assert bench.log.lines[-2:] == ["begin", "end"]
+        assert (await harness.run_steps(f"- run: |\n    echo begin; {script}; echo end")).status == "success"
+        assert harness.log.lines[-2:] == ["begin", "end"]
 
 
-MACHINES_SHARED_MEMORY = ["host"] if os.geteuid() == 0 else ["host", "landlock"]
+HOST_SHM_LEVELS = ["host"] if os.geteuid() == 0 else ["host", "landlock"]
 
 
-@pytest.mark.parametrize("level", MACHINES_SHARED_MEMORY)
-async def test_what_a_job_has_in_the_machines_shared_memory_ends_with_it(tmp_path: Path, level: str) -> None:
+@pytest.mark.parametrize("level", HOST_SHM_LEVELS)
+async def test_host_shared_memory_of_a_job_is_removed_after_it(tmp_path: Path, level: str) -> None:
     name = f"coterie-test-{os.getpid()}"
     script = f"""- run: |
     {PYTHON} - <<'END' &
@@ -140,51 +144,51 @@ async def test_what_a_job_has_in_the_machines_shared_memory_ends_with_it(tmp_pat
     time.sleep(60)
     END
     until test -e ready; do sleep 0.01; done"""
-    bench = bench_of(tmp_path, level)
-    assert (await bench.run_steps(script)).status == "success", bench.log.text
-    [segment] = [int(line.split()[1]) for line in bench.log.lines if line.startswith("segment ")]
+    harness = make_harness(tmp_path, level)
+    assert (await harness.run_steps(script)).status == "success", harness.log.text
+    [segment] = [int(line.split()[1]) for line in harness.log.lines if line.startswith("segment ")]
     assert name not in os.listdir("/dev/shm")
     assert segment not in read_segment_sizes()
 
 
-def test_files_of_others_in_shared_memory_are_not_taken_for_the_jobs(tmp_path: Path) -> None:
-    """This process plays both the job, which writes to a file when it is new, and the others."""
-    noticed = HostMemoryTracker()
+def test_foreign_shm_files_are_not_attributed_to_the_job(tmp_path: Path) -> None:
+    """This process acts as both the job, which writes to a newly created file, and the unrelated processes."""
+    tracker = HostMemoryTracker()
     own, others, read = (Path(f"/dev/shm/coterie-test-{os.getpid()}-{name}") for name in ("own", "others", "read"))
     try:
         others.write_text("x")
         read.write_text("x")
         with own.open("w"), read.open():
-            noticed.poll([os.getpid()])
-            with others.open("w"):  # it is not new any more
-                noticed.poll([os.getpid()])
-            noticed.remove()
-            assert own.exists(), "somebody has it open"
-        noticed.remove()
+            tracker.poll([os.getpid()])
+            with others.open("w"):  # The file is no longer new.
+                tracker.poll([os.getpid()])
+            tracker.remove()
+            assert own.exists(), "the file is still open"
+        tracker.remove()
         assert [path.exists() for path in (own, others, read)] == [False, True, True]
     finally:
         for path in (own, others, read):
             path.unlink(missing_ok=True)
 
 
-async def test_shared_memory_of_the_machine_is_never_removed(tmp_path: Path) -> None:
-    """Plays the machine in the /dev/shm of a job."""
+async def test_host_shared_memory_is_never_removed(tmp_path: Path) -> None:
+    """The private /dev/shm of a job stands in for that of the host."""
     script = f"""{PYTHON} - <<'END'
     import os, sys
     sys.path[:] = {sys.path}
-    from coterie.sandbox.processes.shared_memory import SharedMemory, places
+    from coterie.sandbox.processes.shared_memory import SharedMemory, get_shm_identity
     {SEGMENT}
     os.mkdir("/dev/shm/folder")
     open("/dev/shm/folder/file", "w").close()
     def left(): return os.path.exists("/dev/shm/folder/file"), len(open("/proc/sysvipc/shm").readlines()) - 1
-    SharedMemory(places()).clear()
+    SharedMemory(get_shm_identity()).clear()
     print("of the machine:", left())
     SharedMemory((0, "another")).clear()
     print("of the job:", left())
     END"""
-    bench = bench_of(tmp_path, "bwrap")
-    assert (await bench.run_steps(f"- run: |\n    {script}")).status == "success", bench.log.text
-    assert bench.log.lines[-2:] == ["of the machine: (True, 1)", "of the job: (False, 0)"]
+    harness = make_harness(tmp_path, "bwrap")
+    assert (await harness.run_steps(f"- run: |\n    {script}")).status == "success", harness.log.text
+    assert harness.log.lines[-2:] == ["of the machine: (True, 1)", "of the job: (False, 0)"]
 
 
 def test_shared_memory_that_is_mapped_and_open_counts_once() -> None:
@@ -195,90 +199,90 @@ def test_shared_memory_that_is_mapped_and_open_counts_once() -> None:
     os.truncate(file, 8 * MIB)
     with mmap.mmap(file, 8 * MIB) as mapping:
         mapping[:] = bytes(8 * MIB)
-        kept = shared.measure_files(processes)
-        assert sum(kept.values()) - sum(before.values()) == 8 * MIB
-        assert shared.measure_mappings(os.getpid(), kept) == shared.measure_mappings(os.getpid(), before) - 8 * MIB
+        sizes = shared.measure_files(processes)
+        assert sum(sizes.values()) - sum(before.values()) == 8 * MIB
+        assert shared.measure_mappings(os.getpid(), sizes) == shared.measure_mappings(os.getpid(), before) - 8 * MIB
     os.close(file)
 
 
-async def test_what_forks_share_counts_once(tmp_path: Path) -> None:
+async def test_memory_shared_by_forks_counts_once(tmp_path: Path) -> None:
     script = "import os, time; x = bytearray(60_000_000); [os.fork() for _ in range(2)]; time.sleep(1.5)"
-    result = await bench_of(tmp_path, "host").run_steps(f"- run: {PYTHON} -c '{script}'")
+    result = await make_harness(tmp_path, "host").run_steps(f"- run: {PYTHON} -c '{script}'")
     assert result.status == "success", result.reason
 
 
-@confined
-async def test_an_endless_file(tmp_path: Path, level: str) -> None:
-    reason = await failure(bench_of(tmp_path, level), "yes >file")
-    assert "The job wrote a file of more than 20 MiB" in reason
+@host_and_bwrap
+async def test_file_size_limit_is_enforced(tmp_path: Path, level: str) -> None:
+    reason = await run_until_failure(make_harness(tmp_path, level), "yes >file")
+    assert "The job wrote a file larger than its disk limit of 20 MiB" in reason
     assert "job_disk" in reason
 
 
-@confined
+@host_and_bwrap
 @pytest.mark.parametrize("where", ["$PWD", "$TMPDIR", "$HOME"])
-async def test_many_files(tmp_path: Path, level: str, where: str) -> None:
+async def test_disk_limit_covers_many_files(tmp_path: Path, level: str, where: str) -> None:
     script = f"i=0; while :; do i=$((i+1)); head -c 3000000 /dev/zero >{where}/$i; done"
-    assert "more than the 20 MiB that it may keep on the disk (job_disk)" in await failure(
-        bench_of(tmp_path, level), script
+    assert "exceeded its disk limit of 20 MiB (job_disk)" in await run_until_failure(
+        make_harness(tmp_path, level), script
     )
 
 
-@confined
-async def test_files_without_a_name_count(tmp_path: Path, level: str) -> None:
+@host_and_bwrap
+async def test_unlinked_files_count(tmp_path: Path, level: str) -> None:
     hog = "import tempfile, time; kept = [tempfile.TemporaryFile(buffering=0) for _ in range(20)]; "
     hog += "[file.write(bytes(3_000_000)) for file in kept]; time.sleep(60)"
-    reason = await failure(bench_of(tmp_path, level), f"{PYTHON} -c {shlex.quote(hog)}")
-    assert "more than the 20 MiB that it may keep on the disk (job_disk)" in reason
+    reason = await run_until_failure(make_harness(tmp_path, level), f"{PYTHON} -c {shlex.quote(hog)}")
+    assert "exceeded its disk limit of 20 MiB (job_disk)" in reason
 
 
 async def test_a_private_tmp_counts(tmp_path: Path) -> None:
     script = "i=0; while :; do i=$((i+1)); head -c 3000000 /dev/zero >/tmp/$i; done"
-    assert "(job_disk)" in await failure(bench_of(tmp_path, "bwrap"), script)
+    assert "(job_disk)" in await run_until_failure(make_harness(tmp_path, "bwrap"), script)
 
 
 async def test_thousands_of_empty_files_count_and_are_removed(tmp_path: Path) -> None:
     script = f"{PYTHON} -c 'for n in range(5_000): open(str(n), \"w\").close()'; sleep 60"
-    assert "(job_disk)" in await failure(bench_of(tmp_path, "host", ResourceLimits(disk=2 * MIB)), script)
+    assert "(job_disk)" in await run_until_failure(make_harness(tmp_path, "host", ResourceLimits(disk=2 * MIB)), script)
     assert not os.listdir(tmp_path / "work")
 
 
 async def test_open_files_and_core_dumps(tmp_path: Path) -> None:
-    bench = bench_of(tmp_path, "bwrap")
-    assert (await bench.run_steps("- run: ulimit -n; ulimit -c")).status == "success"
-    assert bench.log.lines[-2:] == ["100", "0"]
+    harness = make_harness(tmp_path, "bwrap")
+    assert (await harness.run_steps("- run: ulimit -n; ulimit -c")).status == "success"
+    assert harness.log.lines[-2:] == ["100", "0"]
 
 
-@confined
-async def test_a_step_that_is_stopped_is_ended_by_its_timeout(tmp_path: Path, level: str) -> None:
-    bench = bench_of(tmp_path, level)
-    begun = time.monotonic()
-    result = await bench.run_steps("- run: kill -STOP $$\n  timeout-minutes: 0.01")
+@host_and_bwrap
+async def test_timeout_kills_a_stopped_step(tmp_path: Path, level: str) -> None:
+    harness = make_harness(tmp_path, level)
+    started_at = time.monotonic()
+    result = await harness.run_steps("- run: kill -STOP $$\n  timeout-minutes: 0.01")
     assert "timed out" in result.reason
-    assert time.monotonic() - begun < 60
+    assert time.monotonic() - started_at < 60
 
 
-async def test_a_step_that_stops_its_supervisor_is_ended_all_the_same(
+async def test_timeout_kills_a_step_that_stopped_its_supervisor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("coterie.sandbox.processes.client.KILL_REPLY_S_MAX", 0.3)
     monkeypatch.setattr("coterie.sandbox.isolation.supervisors.EXIT_S_MAX", 0.3)
     script = f"echo $$ >{tmp_path}/pid; kill -STOP $PPID; while :; do sleep 1; done"
-    bench = bench_of(tmp_path, "host")
-    result = await bench.run_steps(f"- run: {script}\n  timeout-minutes: 0.01")
+    harness = make_harness(tmp_path, "host")
+    result = await harness.run_steps(f"- run: {script}\n  timeout-minutes: 0.01")
     assert "timed out" in result.reason
     assert not is_alive(await wait_for_number(tmp_path / "pid"))
 
 
-@confined
-async def test_a_step_that_closes_its_output_and_lives_on_is_waited_for(tmp_path: Path, level: str) -> None:
-    bench = bench_of(tmp_path, level)
+@host_and_bwrap
+async def test_step_that_closes_its_output_is_still_awaited(tmp_path: Path, level: str) -> None:
+    harness = make_harness(tmp_path, level)
     with trio.fail_after(10):
-        result = await bench.run_steps("- run: exec >&- 2>&-; sleep 0.2; exit 3")
+        result = await harness.run_steps("- run: exec >&- 2>&-; sleep 0.2; exit 3")
     assert "exit code 3" in result.reason
 
 
-@confined
-async def test_processors(tmp_path: Path, level: str) -> None:
-    bench = bench_of(tmp_path, level, ResourceLimits(cpus=1))
-    assert (await bench.run_steps("- run: nproc")).status == "success"
-    assert bench.log.lines[-1] == "1"
+@host_and_bwrap
+async def test_cpu_limit_is_enforced(tmp_path: Path, level: str) -> None:
+    harness = make_harness(tmp_path, level, ResourceLimits(cpus=1))
+    assert (await harness.run_steps("- run: nproc")).status == "success"
+    assert harness.log.lines[-1] == "1"

@@ -1,4 +1,4 @@
-"""Tests that no process of the engine outlives its step, or the engine, whatever it does and however that ends."""
+"""Tests that no spawned process outlives its step or the engine, even if it tries to escape or the engine is killed."""
 
 import os
 import signal
@@ -47,7 +47,7 @@ def test_output_and_exit_code(backend: str, tmp_path: Path) -> None:
 
 
 @backends
-def test_stdout_apart_from_stderr(backend: str, tmp_path: Path) -> None:
+def test_stdout_and_stderr_can_be_separate(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
         command = SpawnedCommand(("/bin/sh", "-c", "echo out; echo err >&2"), {"PATH": PATH}, tmp_path, merged=False)
@@ -59,7 +59,7 @@ def test_stdout_apart_from_stderr(backend: str, tmp_path: Path) -> None:
 
 
 @backends
-def test_a_signal_is_told_apart_from_an_exit_code(backend: str, tmp_path: Path) -> None:
+def test_signal_is_distinguished_from_an_exit_code(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         async with open_spawner() as spawner:
             ended = await spawner.run_command(make_shell_command("kill -SEGV $$", tmp_path), CapturedOutput().append)
@@ -70,7 +70,7 @@ def test_a_signal_is_told_apart_from_an_exit_code(backend: str, tmp_path: Path) 
     run_on_backend(backend, main)
 
 
-def test_it_reads_what_it_is_given(tmp_path: Path) -> None:
+def test_stdin_is_passed_to_the_command(tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
         text = b"x" * 1_000_000
@@ -83,7 +83,7 @@ def test_it_reads_what_it_is_given(tmp_path: Path) -> None:
     run_on_backend("trio", main)
 
 
-def test_commands_leave_a_daemon_its_time(tmp_path: Path) -> None:
+def test_niceness_is_applied(tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
         async with open_spawner(replace(SETTINGS, niceness=7)) as spawner:
@@ -93,7 +93,7 @@ def test_commands_leave_a_daemon_its_time(tmp_path: Path) -> None:
     run_on_backend("trio", main)
 
 
-def test_nothing_of_the_engine_is_inherited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_engine_environment_and_descriptors_are_not_inherited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SECRET_OF_THE_ENGINE", "x")
 
     async def main() -> None:
@@ -105,7 +105,7 @@ def test_nothing_of_the_engine_is_inherited(tmp_path: Path, monkeypatch: pytest.
                     make_shell_command("env; ls /proc/self/fd | wc -l; trap", tmp_path), output.append
                 )
         assert "SECRET" not in "\n".join(output.lines)
-        assert output.lines[-1] == "4"  # 0, 1, 2 and the folder that ls reads
+        assert output.lines[-1] == "4"  # 0, 1, 2 and the directory that ls reads.
 
     run_on_backend("trio", main)
 
@@ -119,7 +119,7 @@ def test_signals_are_at_their_defaults(tmp_path: Path) -> None:
             )
         blocked, ignored = (int(line.split()[1], 16) for line in output.lines)
         assert blocked == 0
-        assert ignored & 0x7FFF_FFFF == 0  # glibc's posix_spawn ignores its own two, 32 and 33
+        assert ignored & 0x7FFF_FFFF == 0  # glibc's posix_spawn ignores its internal signals 32 and 33.
 
     before = signal.signal(signal.SIGQUIT, signal.SIG_IGN)
     try:
@@ -129,7 +129,7 @@ def test_signals_are_at_their_defaults(tmp_path: Path) -> None:
 
 
 @backends
-def test_what_cannot_start_says_so_and_the_next_command_still_runs(backend: str, tmp_path: Path) -> None:
+def test_start_failure_does_not_affect_the_next_command(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         async with open_spawner() as spawner:
             with pytest.raises(CannotStart, match="No such file"):
@@ -143,7 +143,7 @@ def test_what_cannot_start_says_so_and_the_next_command_still_runs(backend: str,
     run_on_backend(backend, main)
 
 
-def test_an_environment_longer_than_a_message(tmp_path: Path) -> None:
+def test_environment_can_exceed_the_message_size(tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
         env = {f"V{number}": "x" * 100_000 for number in range(10)}
@@ -155,11 +155,11 @@ def test_an_environment_longer_than_a_message(tmp_path: Path) -> None:
 
 
 @backends
-def test_many_at_a_time(backend: str, tmp_path: Path) -> None:
+def test_many_commands_run_concurrently(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         exits: dict[int, Exit] = {}
 
-        async def one(number: int) -> None:
+        async def run_one(number: int) -> None:
             exits[number] = await spawner.run_command(
                 make_shell_command(f"read line; echo $line; exit {number}", tmp_path), output.append
             )
@@ -168,14 +168,14 @@ def test_many_at_a_time(backend: str, tmp_path: Path) -> None:
         async with open_spawner() as spawner:
             async with anyio.create_task_group() as tasks:
                 for number in range(40):
-                    tasks.start_soon(one, number)
+                    tasks.start_soon(run_one, number)
         assert exits == {number: Exit(number) for number in range(40)}
 
     run_on_backend(backend, main)
 
 
 @backends
-def test_a_flood_of_output_is_all_told(backend: str, tmp_path: Path) -> None:
+def test_large_output_is_complete(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
         async with open_spawner() as spawner:
@@ -196,7 +196,9 @@ def test_a_flood_of_output_is_all_told(backend: str, tmp_path: Path) -> None:
         pytest.param("setsid sh -c 'echo $$ >pid; exec sleep 1000' &", id="setsid"),
         pytest.param("(setsid sh -c 'echo $$ >pid; exec sleep 1000' &)", id="double-fork-setsid"),
         pytest.param("env -i setsid setsid sh -c 'echo $$ >pid; exec sleep 1000' >/dev/null 2>&1 &", id="scrubbed"),
-        pytest.param("setsid sh -c 'trap \"\" TERM INT HUP; echo $$ >pid; while :; do sleep 1; done' &", id="deaf"),
+        pytest.param(
+            "setsid sh -c 'trap \"\" TERM INT HUP; echo $$ >pid; while :; do sleep 1; done' &", id="ignores-signals"
+        ),
     ],
 )
 def test_nothing_survives_the_command(tmp_path: Path, escape: str) -> None:
@@ -209,7 +211,7 @@ def test_nothing_survives_the_command(tmp_path: Path, escape: str) -> None:
     run_on_backend("trio", main)
 
 
-def test_a_daemon_of_one_command_goes_with_it_and_not_with_another(tmp_path: Path) -> None:
+def test_daemonized_process_is_killed_with_its_own_command(tmp_path: Path) -> None:
     escape = "(setsid sh -c 'echo $$ >pid; exec sleep 1000' >/dev/null 2>&1 &); echo up; read line <go"
     os.mkfifo(tmp_path / "go")
 
@@ -230,7 +232,7 @@ def test_a_daemon_of_one_command_goes_with_it_and_not_with_another(tmp_path: Pat
     run_on_backend("trio", main)
 
 
-def test_what_cannot_be_told_to_belong_to_a_command_goes_with_the_last(tmp_path: Path) -> None:
+def test_unattributed_process_is_killed_with_the_last_command(tmp_path: Path) -> None:
     escape = "(env -i setsid sh -c 'echo $$ >pid; exec sleep 1000' >/dev/null 2>&1 &)"
 
     async def main() -> None:
@@ -248,7 +250,7 @@ def test_what_cannot_be_told_to_belong_to_a_command_goes_with_the_last(tmp_path:
     run_on_backend("trio", main)
 
 
-def test_a_fork_storm_is_caught(tmp_path: Path) -> None:
+def test_fork_storm_is_killed(tmp_path: Path) -> None:
     storm = "import os, time\nfor _ in range(5):\n    if os.fork() == 0:\n        os.setsid()\ntime.sleep(1000)"
     prefix = make_tracking_prefix(tmp_path)
 
@@ -256,57 +258,57 @@ def test_a_fork_storm_is_caught(tmp_path: Path) -> None:
         async with open_spawner(EngineSettings(grace_s=0.3, work_dir=tmp_path)) as spawner:
             script = f"{sys.executable} -c '{storm}' >/dev/null 2>&1 & sleep 0.1; echo started"
             await spawner.run_command(make_shell_command(script, tmp_path), CapturedOutput().append)
-            assert not tracked(prefix)
+            assert not find_tracked_pids(prefix)
 
     run_on_backend("trio", main)
 
 
-def tracked(prefix: str) -> list[int]:
-    found: list[int] = []
+def find_tracked_pids(prefix: str) -> list[int]:
+    pids: list[int] = []
     for process in psutil.process_iter():
         try:
             if process.environ().get("COTERIE_TRACKING_ID", "").startswith(prefix) and is_alive(process.pid):
-                found.append(process.pid)
+                pids.append(process.pid)
         except (psutil.AccessDenied, psutil.NoSuchProcess):
             continue
-    return found
+    return pids
 
 
-def test_output_from_what_runs_on_is_waited_for_a_little(tmp_path: Path) -> None:
+def test_background_output_is_awaited_briefly(tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
         async with open_spawner() as spawner:
-            begun = time.monotonic()
+            started_at = time.monotonic()
             await spawner.run_command(
                 make_shell_command("(sleep 0.1; echo late) & echo first", tmp_path), output.append
             )
             assert output.lines == ["first", "late"]
             await spawner.run_command(make_shell_command("sleep 1000 & echo second", tmp_path), output.append)
         assert output.lines[-1] == "second"
-        assert time.monotonic() - begun < 60
+        assert time.monotonic() - started_at < 60
 
     run_on_backend("trio", main)
 
 
 @backends
-def test_cancelled_by_term_when_the_command_listens(backend: str, tmp_path: Path) -> None:
+def test_cancellation_sends_sigterm_first(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         output = CapturedOutput()
         async with open_spawner(EngineSettings(grace_s=90)) as spawner:
-            begun = time.monotonic()
+            started_at = time.monotonic()
             async with anyio.create_task_group() as tasks:
                 script = "trap 'echo bye; exit' TERM; echo up; while :; do sleep 0.05; done"
                 tasks.start_soon(spawner.run_command, make_shell_command(script, tmp_path), output.append)
                 await output.wait_for("up")
                 tasks.cancel_scope.cancel()
-            assert time.monotonic() - begun < 80
+            assert time.monotonic() - started_at < 80
         assert output.lines[-1] == "bye"
 
     run_on_backend(backend, main)
 
 
 @backends
-def test_cancelled_by_kill_when_the_command_is_deaf(backend: str, tmp_path: Path) -> None:
+def test_cancellation_kills_a_command_that_ignores_signals(backend: str, tmp_path: Path) -> None:
     script = (
         "trap '' INT TERM; echo $$ >pid; setsid sh -c 'echo $$ >child; exec sleep 1000' & echo up;"
         " while :; do sleep 1; done"
@@ -315,20 +317,20 @@ def test_cancelled_by_kill_when_the_command_is_deaf(backend: str, tmp_path: Path
     async def main() -> None:
         output = CapturedOutput()
         async with open_spawner() as spawner:
-            begun = time.monotonic()
+            started_at = time.monotonic()
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(spawner.run_command, make_shell_command(script, tmp_path), output.append)
                 await output.wait_for("up")
                 wait_for_number(tmp_path / "child")
                 tasks.cancel_scope.cancel()
-            assert SETTINGS.grace_s < time.monotonic() - begun < 60
+            assert SETTINGS.grace_s < time.monotonic() - started_at < 60
             assert not is_alive(wait_for_number(tmp_path / "pid"))
             assert not is_alive(wait_for_number(tmp_path / "child"))
 
     run_on_backend(backend, main)
 
 
-def test_left_early_it_is_ended(tmp_path: Path) -> None:
+def test_leaving_the_context_kills_the_process(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_spawner() as spawner:
             async with await spawner.start(
@@ -342,7 +344,7 @@ def test_left_early_it_is_ended(tmp_path: Path) -> None:
 
 
 @backends
-def test_when_the_spawner_closes_all_is_dead(backend: str, tmp_path: Path) -> None:
+def test_closing_the_spawner_kills_all_processes(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         async with open_spawner() as spawner:
             await spawner.start(
@@ -355,7 +357,7 @@ def test_when_the_spawner_closes_all_is_dead(backend: str, tmp_path: Path) -> No
 
 
 @backends
-def test_a_command_that_kills_its_supervisor_gains_nothing(backend: str, tmp_path: Path) -> None:
+def test_killing_the_supervisor_does_not_let_processes_escape(backend: str, tmp_path: Path) -> None:
     escape = "setsid sh -c 'echo $$ >pid; exec sleep 1000' & while ! [ -s pid ]; do sleep 0.01; done"
 
     async def main() -> None:
@@ -376,12 +378,12 @@ ENGINE = textwrap.dedent(
     from coterie.sandbox.spawner import SpawnedCommand, Spawner
 
     async def main():
-        folder = Path(sys.argv[1])
+        directory = Path(sys.argv[1])
         async with anyio.create_task_group() as tasks:
-            spawner = Spawner(EngineSettings(work_dir=folder))
+            spawner = Spawner(EngineSettings(work_dir=directory))
             await tasks.start(spawner.run)
             for script in sys.argv[3:]:
-                command = SpawnedCommand(("/bin/sh", "-c", script), {"PATH": "/usr/bin:/bin"}, folder)
+                command = SpawnedCommand(("/bin/sh", "-c", script), {"PATH": "/usr/bin:/bin"}, directory)
                 tasks.start_soon(spawner.run_command, command, print)
 
     anyio.run(main, backend=sys.argv[2])
@@ -389,17 +391,17 @@ ENGINE = textwrap.dedent(
 )
 
 
-def start_engine(folder: Path, backend: str, *scripts: str) -> "subprocess.Popen[bytes]":
-    return subprocess.Popen([sys.executable, "-c", ENGINE, str(folder), backend, *scripts])
+def start_engine(directory: Path, backend: str, *scripts: str) -> "subprocess.Popen[bytes]":
+    return subprocess.Popen([sys.executable, "-c", ENGINE, str(directory), backend, *scripts])
 
 
 @backends
-def test_nothing_survives_an_engine_that_is_killed(backend: str, tmp_path: Path) -> None:
-    deaf = (
+def test_no_process_survives_a_killed_engine(backend: str, tmp_path: Path) -> None:
+    script = (
         "trap '' TERM INT HUP; (env -i setsid sh -c 'echo $$ >escaped; exec sleep 1000' &); echo $$ >step;"
         " while :; do sleep 1; done"
     )
-    engine = start_engine(tmp_path, backend, deaf, "echo $$ >other; exec sleep 1000")
+    engine = start_engine(tmp_path, backend, script, "echo $$ >other; exec sleep 1000")
     pids = [wait_for_number(tmp_path / name) for name in ("step", "escaped", "other")]
     supervisor = psutil.Process(pids[0]).ppid()
     engine.kill()
@@ -409,12 +411,12 @@ def test_nothing_survives_an_engine_that_is_killed(backend: str, tmp_path: Path)
 
 
 @backends
-def test_the_next_engine_kills_what_is_left_of_one_killed_with_its_supervisor(backend: str, tmp_path: Path) -> None:
+def test_next_engine_kills_orphans_of_a_killed_engine_and_supervisor(backend: str, tmp_path: Path) -> None:
     engine = start_engine(tmp_path, backend, "(setsid sh -c 'echo $$ >pid; exec sleep 1000' &) ; sleep 1000")
     pid = wait_for_number(tmp_path / "pid")
     children = psutil.Process(engine.pid).children()
     assert len(children) == 1
-    engine.send_signal(signal.SIGSTOP)  # or it would see to the orphans itself
+    engine.send_signal(signal.SIGSTOP)  # Otherwise the engine would kill the orphans itself.
     children[0].kill()
     engine.kill()
     engine.wait()
@@ -429,7 +431,7 @@ def test_the_next_engine_kills_what_is_left_of_one_killed_with_its_supervisor(ba
     run_on_backend(backend, main)
 
 
-def test_engines_that_live_are_left_alone(tmp_path: Path) -> None:
+def test_processes_of_running_engines_are_not_killed(tmp_path: Path) -> None:
     settings = EngineSettings(grace_s=0.3, work_dir=tmp_path)
 
     async def main() -> None:
@@ -443,11 +445,11 @@ def test_engines_that_live_are_left_alone(tmp_path: Path) -> None:
     run_on_backend("trio", main)
 
 
-def test_it_says_when_it_does_not_run() -> None:
+def test_start_fails_if_the_spawner_is_not_running() -> None:
     from coterie.sandbox.spawner import Spawner
 
     async def main() -> None:
-        with pytest.raises(RuntimeError, match="does not run"):
+        with pytest.raises(RuntimeError, match="is not running"):
             await Spawner(SETTINGS).start(make_shell_command("true", Path("/")), print)
 
     run_on_backend("trio", main)
@@ -467,42 +469,42 @@ def test_no_descriptor_is_left_open(tmp_path: Path) -> None:
     run_on_backend("trio", main)
 
 
-def test_beginning_and_end_are_kept() -> None:
-    kept = HeadAndTail(10)
-    for piece in (b"abc", b"defgh", b"ijklmnop", b"q"):
-        kept.add(piece)
-    assert kept.omitted_bytes == 7
-    assert kept.value == b"abcde\n[... 7 bytes left out ...]\nmnopq"
+def test_head_and_tail_omits_the_middle() -> None:
+    buffer = HeadAndTail(10)
+    for chunk in (b"abc", b"defgh", b"ijklmnop", b"q"):
+        buffer.add(chunk)
+    assert buffer.omitted_bytes == 7
+    assert buffer.value == b"abcde\n[... 7 bytes omitted ...]\nmnopq"
 
 
-def test_what_fits_is_kept_whole() -> None:
-    kept = HeadAndTail(10)
-    for piece in (b"abc", b"defg", b"hij"):
-        kept.add(piece)
-    assert kept.omitted_bytes == 0
-    assert kept.value == b"abcdefghij"
+def test_head_and_tail_keeps_short_output_whole() -> None:
+    buffer = HeadAndTail(10)
+    for chunk in (b"abc", b"defg", b"hij"):
+        buffer.add(chunk)
+    assert buffer.omitted_bytes == 0
+    assert buffer.value == b"abcdefghij"
 
 
-def supervisor_of_this() -> psutil.Process:
-    return next(each for each in psutil.Process().children() if "processes.supervisor" in " ".join(each.cmdline()))
+def find_supervisor() -> psutil.Process:
+    return next(child for child in psutil.Process().children() if "processes.supervisor" in " ".join(child.cmdline()))
 
 
 @backends
-def test_a_supervisor_that_is_behind_is_waited_for(backend: str, tmp_path: Path) -> None:
+def test_slow_supervisor_applies_backpressure(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         exits: list[Exit] = []
 
-        async def one() -> None:
+        async def run_one() -> None:
             exits.append(await spawner.run_command(make_shell_command("true", tmp_path, LONG="x" * 30_000), print))
 
         async with open_spawner() as spawner:
             assert (await spawner.run_command(make_shell_command("true", tmp_path), print)).ok
-            supervisor = supervisor_of_this()
+            supervisor = find_supervisor()
             supervisor.send_signal(signal.SIGSTOP)
             descriptors = len(os.listdir("/proc/self/fd"))
             async with anyio.create_task_group() as tasks:
                 for _ in range(30):
-                    tasks.start_soon(one)
+                    tasks.start_soon(run_one)
                 await anyio.wait_all_tasks_blocked()
                 with anyio.move_on_after(0.05) as scope:
                     await spawner.start(make_shell_command("true", tmp_path, LONG="x" * 30_000), print)
@@ -514,9 +516,7 @@ def test_a_supervisor_that_is_behind_is_waited_for(backend: str, tmp_path: Path)
     run_on_backend(backend, main)
 
 
-def test_a_supervisor_that_hangs_is_killed_with_what_it_supervised(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hung_supervisor_is_killed_with_its_processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.sandbox.processes.tracking.SUPERVISORS_S_MAX", 0.1)
     engine = start_engine(tmp_path, "trio", "echo $$ >pid; exec sleep 1000")
     pid = wait_for_number(tmp_path / "pid")
@@ -534,11 +534,11 @@ def test_a_supervisor_that_hangs_is_killed_with_what_it_supervised(
     wait_for_exit(supervisor.pid)
 
 
-def test_a_supervisor_that_ends_for_nothing_is_a_bug(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_premature_supervisor_exit_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.sandbox.processes.connection._BOOTSTRAP_CODE", "raise SystemExit(1)")
 
     async def main() -> None:
-        with pytest.RaisesGroup(pytest.RaisesExc(RuntimeError, match="before it had anything to do")):
+        with pytest.RaisesGroup(pytest.RaisesExc(RuntimeError, match="before it received any command")):
             async with open_spawner():
                 await anyio.sleep_forever()
 

@@ -1,4 +1,4 @@
-"""The processes of jobs are told from all others by what is in /proc."""
+"""Tests how /proc is used to distinguish job processes from other processes."""
 
 import os
 import subprocess
@@ -13,12 +13,12 @@ from coterie_protocols.errors import UserError
 
 DAEMON, SHELL, CLIENT, SUPERVISOR = 10, 20, 30, 40
 RELEASED = "import sys; sys.path.insert(0, sys.argv[1]); from coterie.supervision.foreman import main; main()"
-"""The program of a foreman of release 0.2.0, by which that release knows the processes of jobs."""
+"""The command line of the fork server in release 0.2.0, which that release uses to recognize job processes."""
 
 
 @pytest.fixture
 def parents(monkeypatch: pytest.MonkeyPatch) -> dict[int, int]:
-    """A table of processes: pid -> parent. What is missing has ended, or is hidden if `hide` says so."""
+    """A fake process table that maps PIDs to parent PIDs. A missing process has exited, unless `hide` marks it."""
     table = {DAEMON: 1, SHELL: 1, CLIENT: SHELL, 1: 0}
     monkeypatch.setattr(tracking, "read_process_state", lambda pid: (table[pid], pid) if pid in table else None)
     monkeypatch.setattr(tracking, "_read_command_line", lambda _: [])
@@ -26,23 +26,23 @@ def parents(monkeypatch: pytest.MonkeyPatch) -> dict[int, int]:
 
 
 def hide(monkeypatch: pytest.MonkeyPatch, *pids: int) -> None:
-    """These live and belong to other users."""
+    """Mark processes as running but owned by other users."""
     monkeypatch.setattr(tracking, "_belongs_to_other_user", lambda pid: pid in pids)
 
 
-def test_a_command_of_a_shell_comes_from_elsewhere(parents: dict[int, int]) -> None:
+def test_shell_command_is_not_a_job_process(parents: dict[int, int]) -> None:
     assert find_process_origin(CLIENT) == "elsewhere"
 
 
-def test_daemons_of_this_and_of_the_last_release_know_the_jobs_of_this_one() -> None:
-    foreman, control = start_interpreter("foreman", "test-job-descent")
+def test_current_and_previous_release_recognize_the_fork_server() -> None:
+    fork_server, control = start_interpreter("fork_server", "test-job-descent")
     with control.sock:
-        assert find_process_origin(foreman) == "job"
-        assert RELEASED.encode() in tracking._read_command_line(foreman)
-    os.waitpid(foreman, 0)
+        assert find_process_origin(fork_server) == "job"
+        assert RELEASED.encode() in tracking._read_command_line(fork_server)
+    os.waitpid(fork_server, 0)
 
 
-def test_a_supervisor_of_the_last_release_is_part_of_a_job() -> None:
+def test_supervisor_of_the_previous_release_counts_as_a_job() -> None:
     command = [sys.executable, "-c", "print(input('runs\\n'))", RELEASED]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as supervisor:
         assert supervisor.stdout is not None
@@ -51,12 +51,12 @@ def test_a_supervisor_of_the_last_release_is_part_of_a_job() -> None:
         supervisor.communicate(b"\n")
 
 
-def test_what_has_ended_counts_as_a_job(parents: dict[int, int]) -> None:
+def test_exited_process_counts_as_a_job(parents: dict[int, int]) -> None:
     del parents[CLIENT]
     assert find_process_origin(CLIENT) == "job"
 
 
-def test_a_shell_that_ends_meanwhile_makes_nobody_a_job(
+def test_parent_exit_during_the_lookup_does_not_imply_a_job(
     parents: dict[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     del parents[SHELL]
@@ -76,19 +76,21 @@ def test_ancestors_of_other_users_may_be_hidden(parents: dict[int, int], monkeyp
     assert find_process_origin(CLIENT) == "elsewhere"
 
 
-def test_of_a_hidden_client_nothing_is_known(parents: dict[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hidden_client_has_an_unknown_origin(parents: dict[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
     del parents[CLIENT]
     hide(monkeypatch, CLIENT)
     assert find_process_origin(CLIENT) == "unknown"
 
 
-def test_a_hidden_ancestor_of_our_own_is_a_supervisor(parents: dict[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hidden_ancestor_of_the_same_user_is_a_supervisor(
+    parents: dict[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
     parents[CLIENT] = SUPERVISOR
     hide(monkeypatch)
     assert find_process_origin(CLIENT) == "job"
 
 
-def test_a_python_that_cannot_supervise_commands_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reports_a_python_without_pidfd_open(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr("os.pidfd_open")
     with pytest.raises(UserError, match=r"built without os\.pidfd_open") as caught:
         start_interpreter("supervisor", "test-old-python")

@@ -1,4 +1,4 @@
-"""The job of an ordinary user that has subordinate ids can be root, and the users that packages make."""
+"""Tests that a job of an unprivileged user with subordinate IDs can act as root and as system users."""
 
 import os
 import sys
@@ -18,30 +18,30 @@ from coterie.sandbox.processes.users import read_subordinate_ids, reclaim_owners
 NOBODY, SYSTEM_PYTHON = 65534, "/usr/bin/python3"
 FIRST, COUNT = 1_000_000, 65_536
 PR_SET_DUMPABLE = 4
-STAND_IN = """#!/bin/sh
+FAKE_ID_MAPPER = """#!/bin/sh
 echo "${0##*/}" "$@" >"${0%/*}/asked"
 read done <"${0%/*}/answered"
 """
-"""Replaces newuidmap(1) and newgidmap(1), which obey only users in /etc/subuid: the test does what they would do."""
+"""A fake newuidmap(1) and newgidmap(1) that delegates to the test. The real ones require an entry in /etc/subuid."""
 SUDO = "import as_root; as_root.may_change_machine = lambda: True; as_root.main()"
-"""Lets sudo change the machine, as if there were layers over it."""
+"""Runs sudo as if the system directories had overlay mounts."""
 
 pytestmark = [
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user"),
+    pytest.mark.skipif(os.geteuid() != 0, reason="switching users requires root"),
     pytest.mark.needs_tool(SYSTEM_PYTHON),
 ]
 
 
 @pytest.fixture
 def top() -> Iterator[Path]:
-    with TemporaryDirectory(dir="/tmp") as folder:
-        top = Path(folder)
+    with TemporaryDirectory(dir="/tmp") as directory:
+        top = Path(directory)
         top.chmod(0o755)
         for name in ("own", "own/tmp"):
             (top / name).mkdir()
             os.chown(top / name, NOBODY, NOBODY)
         for name in ("newuidmap", "newgidmap"):
-            (top / name).write_text(STAND_IN)
+            (top / name).write_text(FAKE_ID_MAPPER)
             (top / name).chmod(0o755)
         for name in ("asked", "answered"):
             os.mkfifo(top / name)
@@ -50,18 +50,18 @@ def top() -> Iterator[Path]:
         yield top
 
 
-def map_twice(top: Path) -> None:
-    """Writes the maps of users and of groups that are asked for."""
+def serve_id_maps(top: Path) -> None:
+    """Write the requested UID map and GID map."""
     for _ in range(2):
         program, pid, *numbers = (top / "asked").read_text().split()
-        lines = [" ".join(numbers[at : at + 3]) for at in range(0, len(numbers), 3)]
+        lines = [" ".join(numbers[index : index + 3]) for index in range(0, len(numbers), 3)]
         Path(f"/proc/{pid}/{program[3:6]}_map").write_text("\n".join(lines))
         (top / "answered").write_text("done\n")
 
 
-def as_nobody(top: Path, work: Callable[[], None]) -> str:
-    """Does the work as an ordinary user with subordinate ids, and returns what it printed."""
-    serving = Thread(target=map_twice, args=(top,))
+def run_as_nobody(top: Path, work: Callable[[], None]) -> str:
+    """Call `work` as an unprivileged user with subordinate IDs and return its output."""
+    serving = Thread(target=serve_id_maps, args=(top,))
     serving.start()
     read_end, write_end = os.pipe()
     pid = os.fork()
@@ -86,14 +86,12 @@ def as_nobody(top: Path, work: Callable[[], None]) -> str:
     return text
 
 
-def test_sudo_is_root_among_other_users_and_leaves_nothing_that_cannot_be_removed(
-    top: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    own = f"{top}/own"
+def test_sudo_switches_users_and_ownership_is_reclaimed(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    job_dir = f"{top}/own"
     script = f"""
     sudo() {{ {SYSTEM_PYTHON} -c "{SUDO}" sudo "$@"; }}
     export PYTHONPATH={top}
-    cd {own} && id -u && sudo id -u
+    cd {job_dir} && id -u && sudo id -u
     sudo install -d -o daemon -g daemon -m 700 kept
     sudo -u daemon sh -c 'id -un; mkdir kept/inner; touch kept/inner/file'
     stat -c '%U' kept && ls kept 2>/dev/null || echo closed
@@ -101,19 +99,19 @@ def test_sudo_is_root_among_other_users_and_leaves_nothing_that_cannot_be_remove
     """
 
     def work() -> None:
-        enter_sandbox(own, f"{own}/tmp", [str(top)], [], network=True, subordinate=(FIRST, FIRST, COUNT))
+        enter_sandbox(job_dir, f"{job_dir}/tmp", [str(top)], [], network=True, subordinate=(FIRST, FIRST, COUNT))
         os.execv("/bin/sh", ["sh", "-c", script])
 
-    assert as_nobody(top, work).split() == [str(NOBODY), "0", "daemon", "daemon", "closed", "0"]
+    assert run_as_nobody(top, work).split() == [str(NOBODY), "0", "daemon", "daemon", "closed", "0"]
     assert (top / "own/kept").stat().st_uid == FIRST
 
     (ids := top / "subuid").write_text(f"somebody:5:9999999\n{NOBODY}:{FIRST}:{COUNT}\n")
     monkeypatch.setattr(users, "_SUBID_FILES", (str(ids), str(ids)))
-    as_nobody(top, lambda: reclaim_ownership(own))
+    run_as_nobody(top, lambda: reclaim_ownership(job_dir))
     assert {path.stat().st_uid for path in (top / "own").rglob("*")} == {NOBODY}
 
 
-def test_root_needs_no_subordinate_ids_and_a_user_without_enough_has_none(
+def test_subordinate_ids_need_an_unprivileged_user_and_a_large_range(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (ids := tmp_path / "subuid").write_text(f"{NOBODY}:{FIRST}:10\n")

@@ -1,4 +1,4 @@
-"""A repository has one name, however its URL is spelt, and two repositories never share one."""
+"""Tests that all URLs of a repository map to one name, and that different repositories get different names."""
 
 from pathlib import Path
 
@@ -25,7 +25,7 @@ from support.git_repository import WorkTree
         "git://GitHub.com/acme/app",
     ],
 )
-def test_all_usual_spellings_of_a_url_are_one_name(text):
+def test_equivalent_urls_have_the_same_name(text):
     assert normalize_repository_name(text) == "github.com/acme/app"
 
 
@@ -40,47 +40,54 @@ def test_all_usual_spellings_of_a_url_are_one_name(text):
         ("https://github.com/acme/app2", "https://github.com/acme/app"),
     ],
 )
-def test_other_repositories_have_other_names(one, other):
+def test_different_repositories_have_different_names(one, other):
     assert normalize_repository_name(one) != normalize_repository_name(other)
 
 
 @pytest.mark.parametrize(
     "text", ["https://[::1]:3000/acme/app", "localhost:3000/acme/app", "git@[::1]:acme/app", "git@host.example:a/b/c"]
 )
-def test_a_name_is_a_spelling_of_itself(text):
+def test_normalization_is_idempotent(text):
     assert normalize_repository_name(normalize_repository_name(text)) == normalize_repository_name(text)
 
 
 @pytest.mark.parametrize("text", ["acme/app", "app", "github.com", "https://github.com", "https://a:b/c", "a\x1bb/c/d"])
-def test_what_names_no_repository_is_refused(text):
+def test_rejects_invalid_repository_names(text):
     with pytest.raises(UserError):
         normalize_repository_name(text)
 
 
-def test_a_refusal_does_not_tell_the_password():
+def test_error_does_not_reveal_the_password():
     with pytest.raises(UserError) as raised:
         normalize_repository_name("https://ada:hunter2@github.com/")
     assert "hunter2" not in str(raised.value)
 
 
-def test_a_folder_is_known_by_its_real_path(tmp_path: Path):
+def test_local_repository_is_named_by_its_real_path(tmp_path: Path):
     (tmp_path / "app.git").mkdir()
     (tmp_path / "link").symlink_to("app.git")
-    own = str(tmp_path / "app.git")
-    spellings = [own, f"{own}/", f"file://{own}", str(tmp_path / "app"), str(tmp_path / "link"), f"{own}/.git"]
-    assert {normalize_repository_name(text) for text in spellings} == {own}
+    real_path = str(tmp_path / "app.git")
+    spellings = [
+        real_path,
+        f"{real_path}/",
+        f"file://{real_path}",
+        str(tmp_path / "app"),
+        str(tmp_path / "link"),
+        f"{real_path}/.git",
+    ]
+    assert {normalize_repository_name(text) for text in spellings} == {real_path}
 
 
-def test_a_clone_has_the_name_of_its_origin_and_its_own(tmp_path: Path):
-    folder = str(tmp_path / "app")
-    assert list_repository_names(folder, "git@github.com:acme/app.git") == ("github.com/acme/app", folder)
-    assert list_repository_names(folder, "../hub") == (str(tmp_path / "hub"), folder)
-    assert list_repository_names(folder, "") == list_repository_names(folder, "https://") == (folder,)
+def test_clone_is_named_by_its_origin_and_its_path(tmp_path: Path):
+    directory = str(tmp_path / "app")
+    assert list_repository_names(directory, "git@github.com:acme/app.git") == ("github.com/acme/app", directory)
+    assert list_repository_names(directory, "../hub") == (str(tmp_path / "hub"), directory)
+    assert list_repository_names(directory, "") == list_repository_names(directory, "https://") == (directory,)
 
 
 @pytest.mark.parametrize("setting", [repository_names._EXPLICIT_BARE_ONLY, ()], ids=["git", "git before 2.38"])
 @pytest.mark.parametrize("tree", [".", ".."])
-def test_a_committed_folder_cannot_pass_for_another_repository(tmp_path: Path, monkeypatch, setting, tree):
+def test_embedded_repository_cannot_spoof_another_origin(tmp_path: Path, monkeypatch, setting, tree):
     monkeypatch.setattr(repository_names, "_EXPLICIT_BARE_ONLY", setting)
     work = WorkTree.create(tmp_path / "app")
     work.git("remote", "add", "origin", "git@github.com:acme/app.git")

@@ -1,4 +1,4 @@
-"""Source trees: the same tree gives the same bytes, and no tar file gets out of its folder."""
+"""Tests that source archives are deterministic and cannot write outside their destination."""
 
 import io
 import os
@@ -15,9 +15,9 @@ from coterie.source.tree import pack_source
 from coterie_protocols.errors import BadMessage, UserError
 
 
-def git(folder: Path, *arguments: str) -> None:
+def git(directory: Path, *arguments: str) -> None:
     subprocess.run(
-        ["git", "-c", "user.name=me", "-c", "user.email=me@example.org", "-C", str(folder), *arguments],
+        ["git", "-c", "user.name=me", "-c", "user.email=me@example.org", "-C", str(directory), *arguments],
         check=True,
         capture_output=True,
     )
@@ -33,11 +33,11 @@ def make_tree(root: Path) -> None:
     (root / "dangling").symlink_to("nowhere")
 
 
-def names(folder: Path) -> list[str]:
-    return sorted(path.relative_to(folder).as_posix() for path in folder.rglob("*") if not path.is_dir())
+def list_files(directory: Path) -> list[str]:
+    return sorted(path.relative_to(directory).as_posix() for path in directory.rglob("*") if not path.is_dir())
 
 
-def test_a_tree_comes_back_as_it_was(tmp_path: Path) -> None:
+def test_tree_survives_a_round_trip(tmp_path: Path) -> None:
     root, dest = tmp_path / "root", tmp_path / "dest"
     root.mkdir()
     make_tree(root)
@@ -45,13 +45,13 @@ def test_a_tree_comes_back_as_it_was(tmp_path: Path) -> None:
     packed = pack_source(root, tmp_path / "out.tar")
     assert (packed.files, packed.skipped) == (6, ())
     assert unpack_source(tmp_path / "out.tar", dest) == 6
-    assert names(dest) == names(root)
+    assert list_files(dest) == list_files(root)
     assert (dest / "run.sh").stat().st_mode & 0o777 == 0o755
     assert os.readlink(dest / "src" / "link") == "../README"
     assert (dest / "src" / "deep" / "ümläut \n name").read_text() == "x"
 
 
-def test_names_that_are_not_utf8(tmp_path: Path) -> None:
+def test_non_utf8_names_survive_a_round_trip(tmp_path: Path) -> None:
     root, dest = tmp_path / "root", tmp_path / "dest"
     root.mkdir()
     name = os.fsdecode(b"\xff\xfe.txt")
@@ -61,7 +61,7 @@ def test_names_that_are_not_utf8(tmp_path: Path) -> None:
     assert os.listdir(os.fsencode(dest)) == [b"\xff\xfe.txt"]
 
 
-def test_the_same_tree_gives_the_same_bytes(tmp_path: Path) -> None:
+def test_packing_is_deterministic(tmp_path: Path) -> None:
     for name in ("one", "two"):
         (tmp_path / name).mkdir()
         make_tree(tmp_path / name)
@@ -70,7 +70,7 @@ def test_the_same_tree_gives_the_same_bytes(tmp_path: Path) -> None:
     assert (tmp_path / "one.tar").read_bytes() == (tmp_path / "two.tar").read_bytes()
 
 
-def test_in_git_what_is_ignored_stays_at_home(tmp_path: Path) -> None:
+def test_git_ignored_files_are_excluded(tmp_path: Path) -> None:
     root, dest = tmp_path / "root", tmp_path / "dest"
     (root / ".github" / "workflows").mkdir(parents=True)
     make_tree(root)
@@ -86,11 +86,14 @@ def test_in_git_what_is_ignored_stays_at_home(tmp_path: Path) -> None:
     assert find_source_root(root / ".github" / "workflows" / "ci.yml") == root.resolve()
     pack_source(root, tmp_path / "out.tar")
     unpack_source(tmp_path / "out.tar", dest)
-    assert set(names(dest)) == {*names(root)} - {"noise.log", *(n for n in names(root) if n.startswith(".git/"))}
+    assert set(list_files(dest)) == {*list_files(root)} - {
+        "noise.log",
+        *(n for n in list_files(root) if n.startswith(".git/")),
+    }
     assert (dest / "README").read_text() == "changed, not committed"
 
 
-def test_modes_are_those_of_the_index_where_the_disk_keeps_none(tmp_path: Path) -> None:
+def test_modes_come_from_the_index_if_file_mode_is_off(tmp_path: Path) -> None:
     root = tmp_path / "root"
     root.mkdir()
     git(root, "init", "-q")
@@ -105,47 +108,47 @@ def test_modes_are_those_of_the_index_where_the_disk_keeps_none(tmp_path: Path) 
     assert [(tmp_path / "dest" / name).stat().st_mode & 0o777 for name in ("run.sh", "notes")] == [0o755, 0o644]
 
 
-def test_submodules_come_along(tmp_path: Path) -> None:
+def test_submodules_are_included(tmp_path: Path) -> None:
     root, module = tmp_path / "root", tmp_path / "module"
-    for folder in (root, module):
-        folder.mkdir()
-        git(folder, "init", "-q")
-        (folder / "file").write_text("x")
-        git(folder, "add", "file")
-        git(folder, "commit", "-qm", "one")
+    for directory in (root, module):
+        directory.mkdir()
+        git(directory, "init", "-q")
+        (directory / "file").write_text("x")
+        git(directory, "add", "file")
+        git(directory, "commit", "-qm", "one")
     git(root, "-c", "protocol.file.allow=always", "submodule", "add", str(module), "sub")
     pack_source(root, tmp_path / "out.tar")
     unpack_source(tmp_path / "out.tar", tmp_path / "dest")
-    assert names(tmp_path / "dest") == [".gitmodules", "file", "sub/file"]
+    assert list_files(tmp_path / "dest") == [".gitmodules", "file", "sub/file"]
 
 
-def test_outside_of_git_the_folder_is_the_tree(tmp_path: Path) -> None:
+def test_finds_the_source_root_outside_git(tmp_path: Path) -> None:
     (tmp_path / "ci.yml").write_text("on: push")
     assert find_source_root(tmp_path / "ci.yml") == tmp_path.resolve()
-    folder = tmp_path / ".github" / "workflows"
-    folder.mkdir(parents=True)
-    assert find_source_root(folder / "ci.yml") == tmp_path.resolve()
+    directory = tmp_path / ".github" / "workflows"
+    directory.mkdir(parents=True)
+    assert find_source_root(directory / "ci.yml") == tmp_path.resolve()
 
 
-def test_outside_of_git_virtual_environments_stay_at_home(tmp_path: Path) -> None:
+def test_virtual_environments_are_excluded_outside_git(tmp_path: Path) -> None:
     root = tmp_path / "root"
     for name in ("flow.py", ".venv/pyvenv.cfg", ".venv/bin/python", "lib/venv/notes.py"):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).touch()
     packed = pack_source(root, tmp_path / "out.tar")
     unpack_source(tmp_path / "out.tar", tmp_path / "dest")
-    assert names(tmp_path / "dest") == ["flow.py", "lib/venv/notes.py"]
+    assert list_files(tmp_path / "dest") == ["flow.py", "lib/venv/notes.py"]
     assert packed.skipped == (".venv",)
 
 
-def test_a_work_tree_that_git_cannot_read_is_not_taken_whole(tmp_path: Path) -> None:
+def test_unreadable_work_tree_is_rejected(tmp_path: Path) -> None:
     (tmp_path / ".git").mkdir()
     (tmp_path / "secret").write_text("ignored by a .gitignore that nobody can ask")
-    with pytest.raises(UserError, match="git work tree that cannot be read"):
+    with pytest.raises(UserError, match="cannot read the git work tree"):
         pack_source(tmp_path, tmp_path / "out.tar")
 
 
-def test_what_leaves_the_tree_is_left_out_and_told(tmp_path: Path) -> None:
+def test_escaping_symlinks_and_special_files_are_skipped(tmp_path: Path) -> None:
     root = tmp_path / "root"
     (root / "d").mkdir(parents=True)
     (root / "absolute").symlink_to("/etc/passwd")
@@ -158,26 +161,24 @@ def test_what_leaves_the_tree_is_left_out_and_told(tmp_path: Path) -> None:
     assert packed.files == 1
 
 
-@pytest.mark.parametrize("step", ["_entry", "_add"])
-def test_a_file_that_is_removed_while_the_tree_is_packed_is_no_part_of_it(
-    tmp_path: Path, step: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("step", ["_build_tar_info", "_add"])
+def test_file_deleted_during_packing_is_omitted(tmp_path: Path, step: str, monkeypatch: pytest.MonkeyPatch) -> None:
     root, dest = tmp_path / "root", tmp_path / "dest"
     make_tree(root)
     real = getattr(tree, step)
 
-    def removed_first(*given: object) -> object:
+    def removed_first(*arguments: object) -> object:
         (root / "README").unlink(missing_ok=True)
-        return real(*given)
+        return real(*arguments)
 
     monkeypatch.setattr(tree, step, removed_first)
     packed = pack_source(root, tmp_path / "tree.tar")
     unpack_source(tmp_path / "tree.tar", dest)
     assert (packed.files, packed.skipped) == (4, ())
-    assert names(dest) == ["dangling", "run.sh", "src/deep/ümläut \n name", "src/link"]
+    assert list_files(dest) == ["dangling", "run.sh", "src/deep/ümläut \n name", "src/link"]
 
 
-def test_limits_on_packing(tmp_path: Path) -> None:
+def test_packing_enforces_limits(tmp_path: Path) -> None:
     root = tmp_path / "root"
     root.mkdir()
     for number in range(3):
@@ -188,13 +189,15 @@ def test_limits_on_packing(tmp_path: Path) -> None:
         pack_source(root, tmp_path / "out.tar", bytes_max=250)
 
 
-def entry(name: str, kind: bytes = tarfile.REGTYPE, data: bytes = b"", link: str = "") -> tuple[tarfile.TarInfo, bytes]:
+def make_entry(
+    name: str, kind: bytes = tarfile.REGTYPE, data: bytes = b"", link: str = ""
+) -> tuple[tarfile.TarInfo, bytes]:
     info = tarfile.TarInfo(name)
     info.type, info.size, info.linkname = kind, len(data), link
     return info, data
 
 
-def tar_of(path: Path, *entries: tuple[tarfile.TarInfo, bytes], form: int = tarfile.PAX_FORMAT) -> Path:
+def write_tar(path: Path, *entries: tuple[tarfile.TarInfo, bytes], form: int = tarfile.PAX_FORMAT) -> Path:
     with tarfile.open(path, "w", format=form) as tar:
         for info, data in entries:
             tar.addfile(info, io.BytesIO(data))
@@ -202,76 +205,78 @@ def tar_of(path: Path, *entries: tuple[tarfile.TarInfo, bytes], form: int = tarf
 
 
 ATTACKS = {
-    "parent": [entry("../evil", data=b"x")],
-    "inner parent": [entry("a/../../evil", data=b"x")],
-    "absolute": [entry("/tmp/evil", data=b"x")],
-    "git": [entry(".git/hooks/post-checkout", data=b"x")],
-    "inner git": [entry("sub/.git/config", data=b"x")],
-    "empty part": [entry("a//b", data=b"x")],
-    "dot": [entry("./a", data=b"x")],
-    "device": [entry("null", tarfile.CHRTYPE)],
-    "block device": [entry("sda", tarfile.BLKTYPE)],
-    "pipe": [entry("pipe", tarfile.FIFOTYPE)],
-    "hard link": [entry("passwd", tarfile.LNKTYPE, link="/etc/passwd")],
-    "folder": [entry("folder", tarfile.DIRTYPE)],
-    "absolute symlink": [entry("a", tarfile.SYMTYPE, link="/etc")],
-    "symlink to parent": [entry("a", tarfile.SYMTYPE, link="..")],
-    "symlink through down and up": [entry("a", tarfile.SYMTYPE, link="b/../../..")],
-    "file behind a symlink": [entry("a", tarfile.SYMTYPE, link="b"), entry("a/x", data=b"x")],
+    "parent": [make_entry("../evil", data=b"x")],
+    "inner parent": [make_entry("a/../../evil", data=b"x")],
+    "absolute": [make_entry("/tmp/evil", data=b"x")],
+    "git": [make_entry(".git/hooks/post-checkout", data=b"x")],
+    "inner git": [make_entry("sub/.git/config", data=b"x")],
+    "empty part": [make_entry("a//b", data=b"x")],
+    "dot": [make_entry("./a", data=b"x")],
+    "device": [make_entry("null", tarfile.CHRTYPE)],
+    "block device": [make_entry("sda", tarfile.BLKTYPE)],
+    "pipe": [make_entry("pipe", tarfile.FIFOTYPE)],
+    "hard link": [make_entry("passwd", tarfile.LNKTYPE, link="/etc/passwd")],
+    "directory": [make_entry("folder", tarfile.DIRTYPE)],
+    "absolute symlink": [make_entry("a", tarfile.SYMTYPE, link="/etc")],
+    "symlink to parent": [make_entry("a", tarfile.SYMTYPE, link="..")],
+    "symlink through down and up": [make_entry("a", tarfile.SYMTYPE, link="b/../../..")],
+    "file behind a symlink": [make_entry("a", tarfile.SYMTYPE, link="b"), make_entry("a/x", data=b"x")],
     "symlink behind a symlink": [
-        entry("d/x", data=b"x"),
-        entry("a", tarfile.SYMTYPE, link="d"),
-        entry("a/up", tarfile.SYMTYPE, link="../.."),
+        make_entry("d/x", data=b"x"),
+        make_entry("a", tarfile.SYMTYPE, link="d"),
+        make_entry("a/up", tarfile.SYMTYPE, link="../.."),
     ],
     "symlink behind a symlink with a slash": [
-        entry("a/b/c/", tarfile.SYMTYPE, link="../.."),
-        entry("a/b/c/up", tarfile.SYMTYPE, link="../../.."),
+        make_entry("a/b/c/", tarfile.SYMTYPE, link="../.."),
+        make_entry("a/b/c/up", tarfile.SYMTYPE, link="../../.."),
     ],
-    "symlink over a folder": [entry("a/b/c", data=b"x"), entry("a/b", tarfile.SYMTYPE, link="c")],
-    "file below a file": [entry("a", data=b"x"), entry("a/b", data=b"x")],
+    "symlink over a directory": [make_entry("a/b/c", data=b"x"), make_entry("a/b", tarfile.SYMTYPE, link="c")],
+    "file below a file": [make_entry("a", data=b"x"), make_entry("a/b", data=b"x")],
 }
 
 
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_attacks_are_refused(tmp_path: Path, attack: str) -> None:
+def test_rejects_malicious_archives(tmp_path: Path, attack: str) -> None:
     outer = tmp_path / "outer"
-    tar = tar_of(tmp_path / "evil.tar", *ATTACKS[attack])
+    tar = write_tar(tmp_path / "evil.tar", *ATTACKS[attack])
     with pytest.raises(BadMessage, match="source tree"):
         unpack_source(tar, outer / "dest")
     assert {path.name for path in outer.iterdir()} == {"dest"}
     assert not any(path.is_symlink() for path in (outer / "dest").rglob("*"))
 
 
-def test_a_long_symlink_name_in_a_pax_header_is_checked_too(tmp_path: Path) -> None:
-    tar = tar_of(tmp_path / "evil.tar", entry("a", tarfile.SYMTYPE, link="../" * 60 + "etc"))
-    with pytest.raises(BadMessage, match="leaves the tree"):
+def test_long_symlink_target_in_a_pax_header_is_validated(tmp_path: Path) -> None:
+    tar = write_tar(tmp_path / "evil.tar", make_entry("a", tarfile.SYMTYPE, link="../" * 60 + "etc"))
+    with pytest.raises(BadMessage, match="points outside the tree"):
         unpack_source(tar, tmp_path / "dest")
 
 
-def test_bombs_are_refused(tmp_path: Path) -> None:
-    many = tar_of(tmp_path / "many.tar", *(entry(f"f{number}") for number in range(11)))
+def test_rejects_oversized_and_truncated_archives(tmp_path: Path) -> None:
+    many = write_tar(tmp_path / "many.tar", *(make_entry(f"f{number}") for number in range(11)))
     with pytest.raises(BadMessage, match="more than 10 files"):
         unpack_source(many, tmp_path / "a", files_max=10)
-    large = tar_of(tmp_path / "large.tar", entry("f", data=bytes(1001)))
+    large = write_tar(tmp_path / "large.tar", make_entry("f", data=bytes(1001)))
     with pytest.raises(BadMessage, match="1000 bytes"):
         unpack_source(large, tmp_path / "b", bytes_max=1000)
     info = tarfile.TarInfo("lies")
     info.size = 900
     (tmp_path / "short.tar").write_bytes(info.tobuf(tarfile.PAX_FORMAT) + b"x" * 10)
-    with pytest.raises(BadMessage, match="ends inside"):
+    with pytest.raises(BadMessage, match="unexpected end of archive"):
         unpack_source(tmp_path / "short.tar", tmp_path / "c", bytes_max=1000)
 
 
 @pytest.mark.parametrize("form", [tarfile.GNU_FORMAT, tarfile.USTAR_FORMAT, tarfile.PAX_FORMAT])
-def test_garbage_and_mutations_raise_nothing_else(tmp_path: Path, form: int) -> None:
-    tar = tar_of(tmp_path / "t.tar", entry("a" * 150 + "/b", data=b"x") if form else entry("a", data=b"x"), form=form)
+def test_corrupt_archives_raise_only_bad_message(tmp_path: Path, form: int) -> None:
+    tar = write_tar(
+        tmp_path / "t.tar", make_entry("a" * 150 + "/b", data=b"x") if form else make_entry("a", data=b"x"), form=form
+    )
     data = bytearray(tar.read_bytes())
-    for at in range(0, min(len(data), 2048), 7):
+    for offset in range(0, min(len(data), 2048), 7):
         mutated = bytearray(data)
-        mutated[at] ^= 0x35
+        mutated[offset] ^= 0x35
         tar.write_bytes(mutated)
         try:
-            unpack_source(tar, tmp_path / "dest" / str(at), files_max=10, bytes_max=1000)
+            unpack_source(tar, tmp_path / "dest" / str(offset), files_max=10, bytes_max=1000)
         except BadMessage:
             continue
     tar.write_bytes(os.urandom(5000))
@@ -279,12 +284,12 @@ def test_garbage_and_mutations_raise_nothing_else(tmp_path: Path, form: int) -> 
         unpack_source(tar, tmp_path / "random")
 
 
-def test_unpacking_over_what_is_there_replaces_it(tmp_path: Path) -> None:
+def test_unpacking_replaces_existing_files(tmp_path: Path) -> None:
     dest = tmp_path / "dest"
     dest.mkdir()
     (tmp_path / "outside").write_text("untouched")
     (dest / "file").symlink_to(tmp_path / "outside")
-    unpack_source(tar_of(tmp_path / "t.tar", entry("file", data=b"new")), dest)
+    unpack_source(write_tar(tmp_path / "t.tar", make_entry("file", data=b"new")), dest)
     assert (dest / "file").read_text() == "new"
     assert not (dest / "file").is_symlink()
     assert (tmp_path / "outside").read_text() == "untouched"
