@@ -1,6 +1,6 @@
-"""Whole workflows of act's own test suite, job by job and step by step, through `coterie workflow run`.
+"""Runs the workflows of act's test suite through `coterie workflow run` and compares each job and step.
 
-They are not ours to ship: ACT_CHECKOUT names a checkout of github.com/nektos/act.
+The workflows are not vendored: set ACT_CHECKOUT to a checkout of github.com/nektos/act.
 """
 
 import os
@@ -20,27 +20,27 @@ from conformance.shared_data import load_json, needs_shared_data
 ACT_CHECKOUT: Final = os.environ.get("ACT_CHECKOUT", "")
 pytestmark = [
     needs_shared_data,
-    pytest.mark.skipif(not ACT_CHECKOUT, reason="ACT_CHECKOUT names no checkout of github.com/nektos/act"),
+    pytest.mark.skipif(not ACT_CHECKOUT, reason="ACT_CHECKOUT is not set to a checkout of github.com/nektos/act"),
 ]
 
-REFUSED: Final[Mapping[str, str]] = {
-    "input-from-cli": "The workflow has no input 'SOME_INPUT'; its inputs are NAME, SOME_VALUE",
+REJECTED_CASES: Final[Mapping[str, str]] = {
+    "input-from-cli": "the workflow has no input 'SOME_INPUT'; its inputs are NAME, SOME_VALUE",
     "uses-workflow": "Invalid secret, secret is not defined in the referenced workflow.",
     "workflow_call_inputs": "Required property is missing: type",
 }
-"""Cases that GitHub refuses and act runs, with GitHub's words for it."""
-DIFFERENT: Final[Mapping[str, str]] = {
-    "action-cache-v2-fetch-failure-is-job-error": "without a network the step fails that needs it, not the whole job",
-    "no-panic-on-invalid-composite-action": "a composite action without steps is an error, not one that does nothing",
+"""Cases that GitHub rejects and act runs, with GitHub's error message."""
+DIVERGENT_CASES: Final[Mapping[str, str]] = {
+    "action-cache-v2-fetch-failure-is-job-error": "without a network, only the affected step fails, not the job",
+    "no-panic-on-invalid-composite-action": "a composite action without steps is an error, not a no-op",
 }
-"""Cases in which the steps themselves do otherwise than in act's record, as they do on GitHub."""
+"""Cases whose steps follow GitHub's behavior and differ from act's recording."""
 
 Steps = tuple[tuple[int, str], ...]
-"""The steps of a job in the order in which they ended: the depth within composite actions, and the outcome."""
+"""The steps of a job in order of completion, as (depth within composite actions, outcome)."""
 
 
-def cases() -> list[dict[str, Any]]:
-    """The cases that need neither an engine nor the internet."""
+def load_cases() -> list[dict[str, Any]]:
+    """Return the cases that need neither a container engine nor the internet."""
     if not ACT_CHECKOUT:
         return []
     document = cast(dict[str, Any], load_json("act_expected.json"))
@@ -49,8 +49,8 @@ def cases() -> list[dict[str, Any]]:
 
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    top = tmp_path_factory.mktemp("act") / "act"
-    shutil.copytree(Path(ACT_CHECKOUT) / "pkg", top / "pkg", symlinks=True)
+    root = tmp_path_factory.mktemp("act") / "act"
+    shutil.copytree(Path(ACT_CHECKOUT) / "pkg", root / "pkg", symlinks=True)
     identity = ("-c", "user.name=t", "-c", "user.email=t@example.org")
     for command in (
         ("init", "-q", "-b", "master"),
@@ -58,25 +58,25 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("add", "-A"),
         (*identity, "commit", "-qm", "x"),
     ):
-        subprocess.run(["git", *command], cwd=top, check=True, capture_output=True)
-    return top
+        subprocess.run(["git", *command], cwd=root, check=True, capture_output=True)
+    return root
 
 
-@pytest.mark.parametrize("case", cases(), ids=lambda case: f"{case['name']}-{case['event']}")
-def test_a_workflow_ends_as_recorded(case: dict[str, Any], repository: Path) -> None:
+@pytest.mark.parametrize("case", load_cases(), ids=lambda case: f"{case['name']}-{case['event']}")
+def test_workflow_result_matches_the_recording(case: dict[str, Any], repository: Path) -> None:
     result = run_case(case, repository / str(case["dir"]).removesuffix(case["name"]))
-    refusal = REFUSED.get(case["name"])
-    if refusal is not None:
+    expected_error = REJECTED_CASES.get(case["name"])
+    if expected_error is not None:
         assert not result["success"]
-        assert refusal in result["log"]
+        assert expected_error in result["log"]
         return
     assert result["success"] == (case["expected"] == "success"), result["log"]
-    if case["name"] not in DIFFERENT:
-        assert ours(result["jobs"].values()) == recorded(case["act_0_2_89_here"]["steps"])
+    if case["name"] not in DIVERGENT_CASES:
+        assert group_actual_steps(result["jobs"].values()) == group_recorded_steps(case["act_0_2_89_here"]["steps"])
 
 
 def test_a_flipped_assertion_fails_the_run(repository: Path) -> None:
-    """The suite's assertions are made by the steps, so a runner that runs no steps would pass most of it."""
+    """The suite's assertions are in its steps, so a runner that skipped all steps would pass most cases."""
     workflow = repository / "pkg/runner/testdata/environment-variables/push.yml"
     text = workflow.read_text()
     case = {"name": "environment-variables", "event": "push"}
@@ -90,24 +90,25 @@ def test_a_flipped_assertion_fails_the_run(repository: Path) -> None:
         workflow.write_text(text)
 
 
-def ours(jobs: Iterable[Mapping[str, Any]]) -> dict[str, list[Steps]]:
-    """The steps that ran, by the key of their job."""
-    found: dict[str, list[Steps]] = defaultdict(list)
+def group_actual_steps(jobs: Iterable[Mapping[str, Any]]) -> dict[str, list[Steps]]:
+    """Return the executed steps by job key."""
+    steps_by_job: dict[str, list[Steps]] = defaultdict(list)
     for job in jobs:
         steps = [step for step in job["steps"] if step["stage"] == "main" and step["outcome"] != "skipped"]
         if steps:
             key = job["id"].rpartition(" / ")[2].partition(" (")[0]
-            found[key].append(tuple((len(step["path"]), step["outcome"]) for step in steps[1:]))  # the first is ours
-    return {key: sorted(legs) for key, legs in found.items() if any(legs)}
+            # Skip the step that Coterie adds.
+            steps_by_job[key].append(tuple((len(step["path"]), step["outcome"]) for step in steps[1:]))
+    return {key: sorted(combinations) for key, combinations in steps_by_job.items() if any(combinations)}
 
 
-def recorded(steps: Iterable[tuple[str, str, list[str], str, str]]) -> dict[str, list[Steps]]:
-    """Reads the steps of each job from act's record."""
-    legs: dict[str, list[tuple[int, str]]] = defaultdict(list)
-    for leg, stage, path, _, outcome in steps:
+def group_recorded_steps(steps: Iterable[tuple[str, str, list[str], str, str]]) -> dict[str, list[Steps]]:
+    """Return the steps in act's recording by job key."""
+    steps_by_combination: dict[str, list[tuple[int, str]]] = defaultdict(list)
+    for combination, stage, path, _, outcome in steps:
         if stage == "Main" and outcome != "skipped":
-            legs[leg].append((len(path), outcome))
-    found: dict[str, list[Steps]] = defaultdict(list)
-    for leg, listed in legs.items():
-        found[leg.partition(" {")[0]].append(tuple(listed))
-    return {key: sorted(each) for key, each in found.items()}
+            steps_by_combination[combination].append((len(path), outcome))
+    steps_by_job: dict[str, list[Steps]] = defaultdict(list)
+    for combination, job_steps in steps_by_combination.items():
+        steps_by_job[combination.partition(" {")[0]].append(tuple(job_steps))
+    return {key: sorted(combinations) for key, combinations in steps_by_job.items()}

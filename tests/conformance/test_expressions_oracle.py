@@ -1,4 +1,4 @@
-"""Any expression comes to what GitHub's own code makes of it, error or value."""
+"""Compares the value or error of generated expressions with GitHub's implementation."""
 
 import json
 import math
@@ -53,11 +53,11 @@ NAMES: Final = ("text", "number", "list", "map", "jobs", "K", "k", "inner", "res
 ATOMS = st.one_of(st.sampled_from(LITERALS), st.builds("github.{}".format, st.sampled_from(NAMES)))
 
 
-def _grown(inner: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
+def _extend_expressions(inner: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
     values = st.builds("github.{}".format, st.sampled_from(sorted(cast(dict[str, Json], CONTEXTS["github"])))) | inner
-    sign = st.sampled_from(["==", "!=", "<", "<=", ">", ">=", "&&", "||"])
+    operator = st.sampled_from(["==", "!=", "<", "<=", ">", ">=", "&&", "||"])
     return st.one_of(
-        st.builds("{} {} {}".format, inner, sign, inner),
+        st.builds("{} {} {}".format, inner, operator, inner),
         st.builds("!{}".format, inner),
         st.builds("({})".format, inner),
         st.builds("{}.{}".format, values, st.sampled_from(NAMES)),
@@ -67,40 +67,40 @@ def _grown(inner: st.SearchStrategy[str]) -> st.SearchStrategy[str]:
         st.builds("format('{{0}} {{{{1}}}} {{1}}', {}, {})".format, inner, inner),
         st.builds("format({}, {})".format, inner, inner),
         st.builds("{}({})".format, st.sampled_from(["toJSON", "fromJSON", "join", "ToJson"]), inner),
-        # The runner evaluates the operands of `case` one after the other, the editor's library all at once.
+        # The runner evaluates the operands of `case` lazily; the editor library evaluates them eagerly.
         st.builds("case({}, {}, {})".format, st.sampled_from(["true", "!github.no", "github.text"]), ATOMS, ATOMS),
     )
 
 
-EXPRESSIONS = st.recursive(ATOMS, _grown, max_leaves=8)
+EXPRESSIONS = st.recursive(ATOMS, _extend_expressions, max_leaves=8)
 
 
-def ours(expression: str) -> Any:
-    """The value, with what JSON cannot hold as null, or the error."""
+def evaluate_to_json(expression: str) -> Any:
+    """Return the value, with non-finite numbers as null, or the error."""
     try:
-        return _plain(evaluate(parse_expression(expression, CONTEXTS, {}), CONTEXTS))
+        return _replace_non_finite(evaluate(parse_expression(expression, CONTEXTS, {}), CONTEXTS))
     except ExpressionError as error:
         return {"error": error.message}
 
 
-def _plain(value: Any) -> Any:
+def _replace_non_finite(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _plain(item) for key, item in cast(dict[str, Any], value).items()}
+        return {key: _replace_non_finite(item) for key, item in cast(dict[str, Any], value).items()}
     if isinstance(value, list):
-        return [_plain(item) for item in cast(list[object], value)]
+        return [_replace_non_finite(item) for item in cast(list[object], value)]
     return None if isinstance(value, float) and not math.isfinite(value) else value
 
 
 @settings(max_examples=150)
 @given(EXPRESSIONS)
-def test_an_expression_comes_to_what_github_makes_of_it(oracle: Oracle, expression: str) -> None:
-    # The runner writes numbers into JSON as they are, which the editor's library does not.
+def test_expression_result_matches_github(oracle: Oracle, expression: str) -> None:
+    # Unlike the editor library, the runner writes non-finite numbers to JSON verbatim.
     assume("tojson" not in expression.lower() or not re.search("NaN|Infinity", expression))
-    theirs = oracle.query(expression=expression, contexts=CONTEXTS)
-    got = ours(expression)
-    if "error" not in theirs:
-        assert json.loads(json.dumps(got)) == theirs["value"]
+    expected = oracle.query(expression=expression, contexts=CONTEXTS)
+    actual = evaluate_to_json(expression)
+    if "error" not in expected:
+        assert json.loads(json.dumps(actual)) == expected["value"]
         return
-    assert isinstance(got, dict)
-    message = theirs["error"].removeprefix("could not evaluate index for index access: ")
-    assert str(cast(dict[str, Any], got)["error"]).startswith(message)
+    assert isinstance(actual, dict)
+    message = expected["error"].removeprefix("could not evaluate index for index access: ")
+    assert str(cast(dict[str, Any], actual)["error"]).startswith(message)

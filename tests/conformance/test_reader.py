@@ -1,4 +1,4 @@
-"""GitHub's own workflow files: whatever they hold, ours reads them as GitHub does, down to the words of its errors."""
+"""Checks that GitHub's test workflows parse as they do on GitHub, including the error messages."""
 
 import json
 import re
@@ -12,56 +12,56 @@ from conformance.shared_data import CONFORMANCE_DIR, list_data_files, needs_shar
 pytestmark = needs_shared_data
 
 NOT_LOCAL = re.compile("permissions-not-allowed|max-result-size|max-file-size|max-job-limit")
-"""Rules that have no meaning without GitHub's tokens and its limits of size."""
-GIVEN_UP = {"errors-anchor-tag.yml"}
-"""Cases that GitHub itself no longer holds to: it reads anchors since September 2025."""
+"""Rules that apply only to GitHub's tokens and size limits."""
+OBSOLETE_CASES = {"errors-anchor-tag.yml"}
+"""Cases that no longer apply on GitHub, which has supported anchors since September 2025."""
 
-EDITORS_ALONE = {"events-single-invalid.yml", "events-single-invalid-config.yml"}
-"""Cases of which GitHub's editor complains while its servers run the file: we run it too, and warn in these words."""
+EDITOR_ONLY_ERRORS = {"events-single-invalid.yml", "events-single-invalid-config.yml"}
+"""Cases that GitHub's editor rejects but its servers run. Coterie runs them and reports the error as a warning."""
 
 
-def read(name: str) -> tuple[str, dict[str, str], Any]:
-    """The workflow of a case, the reusable ones that it calls, and what GitHub says of it."""
+def read_case(name: str) -> tuple[str, dict[str, str], Any]:
+    """Return a case's workflow, the reusable workflows that it calls, and the expected result."""
     text = (CONFORMANCE_DIR / name).read_bytes().decode()
     _, workflow, *files, expected = re.split(r"\r?\n---\r?\n", text)
     return workflow, dict(zip(files[::2], files[1::2], strict=True)), json.loads(expected)
 
 
-def literal(value: Any) -> Any:
-    """The text of a value that the data gives with or without its kind."""
+def unwrap_literal(value: Any) -> Any:
+    """Return the text of a value that may be wrapped in a typed token."""
     if not isinstance(value, dict):
         return value
-    known = cast(dict[str, Any], value)
-    return known.get("lit", known.get("expr"))
+    token = cast(dict[str, Any], value)
+    return token.get("lit", token.get("expr"))
 
 
-def listed(jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def summarize_jobs(jobs: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [
         {
-            "id": literal(job["id"]),
-            "needs": [literal(need) for need in job.get("needs", [])],
-            "if": literal(job.get("if")),
-            "steps": [{"id": step.get("id"), "if": literal(step.get("if"))} for step in job.get("steps", [])],
+            "id": unwrap_literal(job["id"]),
+            "needs": [unwrap_literal(need) for need in job.get("needs", [])],
+            "if": unwrap_literal(job.get("if")),
+            "steps": [{"id": step.get("id"), "if": unwrap_literal(step.get("if"))} for step in job.get("steps", [])],
         }
         for job in jobs
     ]
 
 
 @pytest.mark.parametrize("name", [name for name in list_data_files("reader/*.yml") if not NOT_LOCAL.search(name)])
-def test_a_file_is_read_as_github_reads_it(name: str) -> None:
-    short = name.removeprefix("reader/")
-    text, files, expected = read(name)
-    got: Any = parse(".github/workflows/" + short, text, files)
-    errors = got.get("errors", [])
-    if short in EDITORS_ALONE:
+def test_parse_result_matches_github(name: str) -> None:
+    file_name = name.removeprefix("reader/")
+    text, files, expected = read_case(name)
+    actual: Any = parse(".github/workflows/" + file_name, text, files)
+    errors = actual.get("errors", [])
+    if file_name in EDITOR_ONLY_ERRORS:
         assert errors == []
-        errors = got["warnings"]
-    if short in GIVEN_UP:
+        errors = actual["warnings"]
+    if file_name in OBSOLETE_CASES:
         assert errors == []
         return
     for error in expected.get("errors", []):
         message = error["Message"].split(": ", 1)[-1]
-        assert any(message in one for one in errors), errors
+        assert any(message in actual_error for actual_error in errors), errors
     if not expected.get("errors"):
         assert errors == []
-        assert listed(got["jobs"]) == listed(expected["jobs"])
+        assert summarize_jobs(actual["jobs"]) == summarize_jobs(expected["jobs"])

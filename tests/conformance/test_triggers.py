@@ -1,4 +1,4 @@
-"""Schedules and filter patterns: what GitHub takes and refuses, and what it lets through."""
+"""Checks that schedules and filter patterns are accepted, rejected and matched as on GitHub."""
 
 from typing import Any, cast
 
@@ -15,23 +15,23 @@ PATTERNS = cast("dict[str, Any]", load_json("act_workflowpattern.json") if CONFO
 
 
 @pytest.mark.parametrize(("cron", "why"), SCHEDULES.get("valid", []))
-def test_a_schedule_that_github_takes_is_taken_and_comes_round(cron: str, why: str) -> None:
+def test_valid_schedule_is_accepted_and_has_a_next_time(cron: str, why: str) -> None:
     assert check_schedule(cron) is None, why
     assert find_next_time(cron, "UTC", 0) is not None
 
 
 @pytest.mark.parametrize(("cron", "why"), SCHEDULES.get("invalid", []))
-def test_a_schedule_that_github_refuses_is_refused(cron: str, why: str) -> None:
+def test_invalid_schedule_is_rejected(cron: str, why: str) -> None:
     assert check_schedule(cron) == FORMAT_PROBLEM, why
 
 
 @pytest.mark.parametrize(("cron", "too_frequent"), SCHEDULES.get("shorter_than_5_minutes", []))
-def test_what_github_runs_less_often_than_it_says_is_known(cron: str, too_frequent: bool) -> None:
+def test_detects_schedules_more_frequent_than_github_allows(cron: str, too_frequent: bool) -> None:
     assert is_too_frequent(cron) is too_frequent
 
 
 @pytest.mark.parametrize("case", PATTERNS.get("cases", []), ids=lambda case: f"{case['patterns']} {case['inputs']}")
-def test_filters_let_through_what_they_should(case: dict[str, Any]) -> None:
+def test_filter_patterns_match_as_expected(case: dict[str, Any]) -> None:
     patterns, names = case["patterns"], case["inputs"]
     assert (bool(patterns) and not any(find_including_pattern(patterns, name) for name in names)) is case["skip"]
     assert (bool(patterns) and all(find_ignoring_pattern(patterns, name) for name in names)) is case["filter"]

@@ -1,4 +1,4 @@
-"""Tests for faults of the oldest Pythons that we promise to run on, which tests on a newer one would not notice."""
+"""Guards against bugs in the oldest supported Python versions, which tests on a newer one would miss."""
 
 import ast
 import re
@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-BROKEN = ("POSSESSIVE_REPEAT", "ATOMIC_GROUP")
-"""Patterns that `re` matches wrongly before Python 3.11.5; Debian 12 has 3.11.2."""
+BROKEN_OPCODES = ("POSSESSIVE_REPEAT", "ATOMIC_GROUP")
+"""Constructs that `re` matches incorrectly before Python 3.11.5. Debian 12 ships 3.11.2."""
 
 
-def patterns() -> Iterator[tuple[str, str]]:
-    """The regular expressions in the code that stand there as one text, with their places."""
+def iter_patterns() -> Iterator[tuple[str, str]]:
+    """Yield the location and text of each literal regular expression in the source."""
     for path in sorted(ROOT.glob("*/coterie*/**/*.py")):
         text = path.read_text()
         for node in ast.walk(ast.parse(text)) if "re." in text else ():
@@ -25,11 +25,11 @@ def patterns() -> Iterator[tuple[str, str]]:
 
 
 def test_no_pattern_needs_a_newer_python(capsys: pytest.CaptureFixture[str]) -> None:
-    found = list(patterns())
-    assert len(found) > 50
+    located = list(iter_patterns())
+    assert len(located) > 50
     broken: list[str] = []
-    for place, pattern in [*found, ("here", "a*+")]:
+    for location, pattern in [*located, ("here", "a*+")]:
         re.compile(pattern, re.DEBUG)
-        if any(word in capsys.readouterr().out for word in BROKEN):
-            broken.append(place)
+        if any(opcode in capsys.readouterr().out for opcode in BROKEN_OPCODES):
+            broken.append(location)
     assert broken == ["here"]

@@ -10,7 +10,7 @@ import coterie
 
 DAEMON = Path(coterie.__path__[0])
 QUERIES = {"runs", "members", "coterie", "capacity", "local", "log"}
-INTERFACE = QUERIES | {"me", "settings", "persistence", "load", "start", "handle", "deadline", "say_goodbye"}
+INTERFACE = QUERIES | {"me", "settings", "persistence", "load", "start", "handle", "deadline", "announce_shutdown"}
 COMPONENTS = {"State", "Authority", "Clock", "Scheduler", "Candidates", "Claimer", "Presence", "EventLog"}
 IMPORT_EXEMPTIONS = {
     "app/snapshot_file.py",  # pickles references to the clock and the state by type

@@ -21,17 +21,17 @@ ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 SOURCES = {"coterie": ROOT / "daemon" / "coterie", "coterie_protocols": ROOT / "protocols" / "coterie_protocols"}
 PYTHONS = ("3.11", "3.12", "3.13")
-PART_OF = {
+PROVIDED_BY = {
     "starlette": "fastapi",
     "pydantic-core": "pydantic",
     "googleapis-common-protos": "protobuf",
     "mcp-types": "mcp",
 }
-"""Packages that another documents as its own foundation, and pins; or with which another shares its folder."""
-READ_AS_DATA = {"pip", "tzdata"}
-"""Packages that no import names: `setup-python` copies the one, zoneinfo finds the other."""
-FOR_TYPES = {"_typeshed", "typing_extensions"}
-"""Known to type checkers alone."""
+"""Packages that another dependency documents and pins as its base, or that share its directory."""
+DATA_PACKAGES = {"pip", "tzdata"}
+"""Packages that are never imported: `setup-python` copies pip, and zoneinfo reads tzdata."""
+TYPING_ONLY = {"_typeshed", "typing_extensions"}
+"""Modules that only type checkers import."""
 
 
 @pytest.fixture(scope="module")
@@ -46,7 +46,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
     return zipfile.ZipFile(built)
 
 
-def test_the_wheel_holds_the_two_packages_whole(wheel: zipfile.ZipFile) -> None:
+def test_wheel_contains_both_packages_completely(wheel: zipfile.ZipFile) -> None:
     version = PROJECT["project"]["version"]
     roots = {name.split("/")[0] for name in wheel.namelist()}
     assert roots == {"coterie", "coterie_protocols", f"coterie-{version}.dist-info", f"coterie-{version}.data"}
@@ -61,7 +61,7 @@ def test_the_wheel_holds_the_two_packages_whole(wheel: zipfile.ZipFile) -> None:
     assert {"coterie/py.typed", "coterie_protocols/py.typed"} <= shipped
 
 
-def test_configuration_travels_as_shared_data(wheel: zipfile.ZipFile) -> None:
+def test_configuration_ships_as_shared_data(wheel: zipfile.ZipFile) -> None:
     shared = {name.split(".data/data/", 1)[1] for name in wheel.namelist() if ".data/data/" in name}
     assert {
         "share/coterie/coterie.yaml",
@@ -70,16 +70,16 @@ def test_configuration_travels_as_shared_data(wheel: zipfile.ZipFile) -> None:
     } <= shared
 
 
-def test_the_wheel_brings_one_command_and_its_licence(wheel: zipfile.ZipFile) -> None:
+def test_wheel_has_one_command_and_its_license(wheel: zipfile.ZipFile) -> None:
     (entry_points,) = (name for name in wheel.namelist() if name.endswith("entry_points.txt"))
     assert wheel.read(entry_points).decode().split() == ["[console_scripts]", "coterie", "=", "coterie.cli.main:main"]
-    (described,) = (name for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
-    text = wheel.read(described).decode()
+    (metadata_file,) = (name for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
+    text = wheel.read(metadata_file).decode()
     assert "License-Expression: Apache-2.0" in text
     assert "Requires-Python: <3.14,>=3.11" in text
 
 
-def _imported(source: Path) -> set[str]:
+def _find_imports(source: Path) -> set[str]:
     names: set[str] = set()
     for path in source.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_bytes())):
@@ -91,20 +91,26 @@ def _imported(source: Path) -> set[str]:
 
 
 def test_every_import_is_a_declared_dependency_and_every_dependency_is_imported() -> None:
-    foreign = (
-        set[str]().union(*map(_imported, SOURCES.values())) - set(sys.stdlib_module_names) - set(SOURCES) - FOR_TYPES
+    third_party = (
+        set[str]().union(*map(_find_imports, SOURCES.values()))
+        - set(sys.stdlib_module_names)
+        - set(SOURCES)
+        - TYPING_ONLY
     )
     owners = metadata.packages_distributions()
-    packages = {canonicalize_name(owners[name][0]) for name in foreign}
-    needed = {canonicalize_name(PART_OF.get(name, name)) for name in packages}
+    packages = {canonicalize_name(owners[name][0]) for name in third_party}
+    needed = {canonicalize_name(PROVIDED_BY.get(name, name)) for name in packages}
     project = PROJECT["project"]
-    extras = {canonicalize_name(Requirement(each).name) for each in chain(*project["optional-dependencies"].values())}
-    declared = {canonicalize_name(Requirement(each).name) for each in project["dependencies"]}
-    assert needed - extras == declared - READ_AS_DATA
+    extras = {
+        canonicalize_name(Requirement(requirement).name)
+        for requirement in chain(*project["optional-dependencies"].values())
+    }
+    declared = {canonicalize_name(Requirement(requirement).name) for requirement in project["dependencies"]}
+    assert needed - extras == declared - DATA_PACKAGES
     assert extras & needed
 
 
-def test_the_lock_names_no_host_and_hashes_everything() -> None:
+def test_lock_file_has_hashes_and_no_urls() -> None:
     text = (ROOT / "requirements.lock").read_text(encoding="utf-8")
     assert "://" not in text
     assert not [line for line in text.splitlines() if line.startswith("-")]
@@ -113,7 +119,7 @@ def test_the_lock_names_no_host_and_hashes_everything() -> None:
     assert [block for block in blocks if "--hash=sha256:" not in block] == []
 
 
-def _locked(python: str) -> dict[str, str]:
+def _read_locked_versions(python: str) -> dict[str, str]:
     environment = {"python_version": python, "python_full_version": f"{python}.0", "extra": ""}
     locked: dict[str, str] = {}
     for line in (ROOT / "requirements.lock").read_text(encoding="utf-8").splitlines():
@@ -126,8 +132,8 @@ def _locked(python: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("python", PYTHONS)
-def test_the_lock_satisfies_what_is_declared(python: str) -> None:
-    locked = _locked(python)
+def test_lock_file_satisfies_the_declared_requirements(python: str) -> None:
+    locked = _read_locked_versions(python)
     for text in (*PROJECT["project"]["dependencies"], *PROJECT["dependency-groups"]["dev"]):
-        wanted = Requirement(text)
-        assert locked[canonicalize_name(wanted.name)] in wanted.specifier, text
+        requirement = Requirement(text)
+        assert locked[canonicalize_name(requirement.name)] in requirement.specifier, text

@@ -1,4 +1,4 @@
-"""Peers that lie: each misdeed is one thing that a hostile member, or a stranger, can do to a coterie."""
+"""Byzantine peers. Each entry of MISDEEDS is a behavior available to a hostile member or a non-member."""
 
 from collections.abc import Callable
 from random import Random
@@ -47,10 +47,9 @@ MISDEEDS: Final = (
 
 
 class Rogue:
-    """Connects to everybody it hears of, learns what is said, and commits one misdeed after another.
+    """A Byzantine peer that connects to everyone, follows their events and misbehaves repeatedly.
 
-    It never holds a task for longer than it is there itself: a member who claims and never ends is no fault that
-    others could tell from a long task.
+    It never holds a task after it leaves, because a claim that never ends is indistinguishable from a long task.
     """
 
     def __init__(
@@ -84,11 +83,11 @@ class Rogue:
         self._misdeeds: tuple[Callable[[], None], ...] = tuple(getattr(self, f"_{name}") for name in misdeeds)
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of an event that it learned."""
+        """Return the header of a received event."""
         return self._headers.get(cid)
 
     async def run(self, from_s: float, to_s: float) -> None:
-        """Is there from one moment to another."""
+        """Stay online and misbehave between the two times."""
         await trio.sleep(from_s - self._medium.now())
         self._network.rise()
         with trio.move_on_after(to_s - self._medium.now()):
@@ -110,7 +109,7 @@ class Rogue:
         other = self._medium.up[peer]
         self._network.keep_connected(peer, other.addresses())
 
-    # -- what it learns -------------------------------------------------------------------------------------------
+    # Receiving.
 
     async def _deliver(self, stimulus: Stimulus) -> None:
         await trio.lowlevel.checkpoint()
@@ -129,15 +128,15 @@ class Rogue:
             return
 
     def _insert(self, event: Event) -> None:
-        for each in self._clock.insert(event):
-            self._headers[each.cid] = each.header
-            for index, op in enumerate(each.ops):
+        for inserted in self._clock.insert(event):
+            self._headers[inserted.cid] = inserted.header
+            for index, op in enumerate(inserted.ops):
                 if isinstance(op, Submit):
-                    self._runs.append((compute_run_id(each.cid, index), op))
+                    self._runs.append((compute_run_id(inserted.cid, index), op))
                 elif isinstance(op, Claim):
-                    self._claims.append((each.cid, op))
+                    self._claims.append((inserted.cid, op))
 
-    # -- what it says ---------------------------------------------------------------------------------------------
+    # Sending.
 
     def _somebody(self) -> PeerId | None:
         peers = sorted(self._network.connected())
@@ -166,7 +165,7 @@ class Rogue:
         self._network.broadcast(encode_message(announcement))
 
     def _spread(self, event: Event) -> None:
-        """Tells one peer by a frame, or all by gossip."""
+        """Send an event to one peer in a frame, or to all peers by gossip."""
         if self._chance.random() < 0.5:
             self._tell(encode_events([event.data]))
         else:
@@ -181,7 +180,7 @@ class Rogue:
         lamport_more: int = 0,
         parents: tuple[Cid, ...] = (),
     ) -> Event:
-        """An event that would be sound but for what the arguments say."""
+        """Build an event that is valid except for the given overrides."""
         tip = self._clock.frontier.get(self._key.peer_id, Tip(0, self._clock.coterie))
         prev = self._clock.header(tip.cid)
         heads = self._clock.heads[:8]
@@ -197,7 +196,7 @@ class Rogue:
             ops=ops,
         )
 
-    # -- misdeeds -------------------------------------------------------------------------------------------------
+    # Byzantine behaviors.
 
     def _garbage_frame(self) -> None:
         self._tell(self._chance.randbytes(self._chance.randint(0, 300)))
@@ -222,7 +221,7 @@ class Rogue:
         self._spread(self._event((), seq_more=self._chance.choice((1, 1000))))
 
     def _fork(self) -> None:
-        """Two events with one seq, each to another peer; it goes on from one of them."""
+        """Send two events with the same seq to random peers, and continue from one of them."""
         one, other = self._event((self._op(),)), self._event((self._op(), self._op()))
         self._tell(encode_events([one.data]))
         self._tell(encode_events([other.data]))
@@ -251,7 +250,7 @@ class Rogue:
             self._chance.choice((self._garbage_gossip, self._huge_frontier, self._endless_done))()
 
     def _op(self) -> Op:
-        """An op that it has no right to, or that says what is not so."""
+        """Return an unauthorized or false op."""
         if not self._runs or self._chance.random() < 0.1:
             return random_submit(self._chance, _no_blob(self._chance), None)
         run, submit = self._chance.choice(self._runs)

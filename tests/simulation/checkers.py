@@ -1,4 +1,4 @@
-"""Checks after every step of every machine, whatever the faults. `CheckFailed` names the rule that was broken."""
+"""Invariants that are checked after every step of every machine. A violation raises `CheckFailed`."""
 
 import hashlib
 from collections.abc import Callable, Sequence
@@ -16,9 +16,9 @@ from simulation.machine import Machine, WatchedReplica
 from simulation.runner import Attempt, Journal
 
 ROUNDS_AT_ONCE_MAX: Final = 50
-"""A core that asks to be called again at once more often than this would burn the processor for ever."""
+"""The number of consecutive immediate deadlines at which a replica is considered to be busy-looping."""
 DIGEST_SHARE: Final = 16
-"""The share of sets of events that are checked for equal digests while the swarm runs; at the end all are."""
+"""State digests are compared for one in this many event sets during the run, and for all at the end."""
 
 
 QUESTIONS_IN_TEN_S_MAX: Final = 150
@@ -26,17 +26,17 @@ _QUESTION_ENDS: Final = b"\x64want", b"\x64want\x67excerpt\xf5"  # the last valu
 
 
 class CheckFailed(AssertionError):
-    """An invariant does not hold."""
+    """An invariant was violated."""
 
 
 def require(holds: bool, machine: str, what: str) -> None:
-    """Raises CheckFailed unless it holds."""
+    """Raise CheckFailed if the condition is false."""
     if not holds:
         raise CheckFailed(f"{machine}: {what}")
 
 
 class Checkers:
-    """Watches all machines of a swarm, and keeps the hash of everything that happened."""
+    """Observes all machines of a swarm and hashes their steps into a trace."""
 
     def __init__(self, journal: Journal, now: Callable[[], float], slots: dict[str, int]) -> None:
         self.trace = hashlib.sha256()
@@ -48,8 +48,8 @@ class Checkers:
         self._slots = slots
         self._journal = journal
         self._heads: dict[str, set[Cid]] = {}
-        self._parents: dict[str, set[Cid]] = {}  # a newcomer may hear of an event after its children
-        self._anew: set[str] = set()  # those that have just taken over another clock
+        self._parents: dict[str, set[Cid]] = {}  # a joining peer may receive an event after its children
+        self._anew: set[str] = set()  # machines whose log was just replaced
         self._digests: dict[tuple[bytes, frozenset[tuple[PeerId, int]]], str] = {}
         self._accepted: dict[tuple[str, str, str], tuple[int, Order, Cid]] = {}
         self._rounds: dict[str, tuple[float, int]] = {}
@@ -64,7 +64,7 @@ class Checkers:
         effects: Sequence[Effect],
         now: Instant,
     ) -> None:
-        """Called after every step of a core, before the shell performs its effects."""
+        """Check one step of a replica, before the peer executes its effects."""
         self.steps += 1
         self._note(machine.name, stimulus, now)
         if stimulus is None or machine.name in self._anew:
@@ -81,7 +81,7 @@ class Checkers:
             self._same_set_same_state(machine.name, replica)
 
     def saved(self, machine: Machine, events: Sequence[Event]) -> None:
-        """Called when a machine's store took events."""
+        """Record and check the events that a machine stored."""
         for event in events:
             self.events[event.cid] = event
             self.authored.setdefault((event.header.author, event.header.seq), set()).add(event.cid)
@@ -89,14 +89,14 @@ class Checkers:
             self._results_stand(machine.name, machine.replica, events)
 
     def frame(self, sender: PeerId, receiver: PeerId, data: bytes) -> None:
-        """Called for every frame: two peers that ask each other again and again have lost their way."""
+        """Check a sent frame, to detect peers that send each other sync requests in a loop."""
         if sender in self.honest and data.endswith(_QUESTION_ENDS):
             key = (sender, receiver, int(self._now() / 10))
             self._questions[key] = self._questions.get(key, 0) + 1
-            require(self._questions[key] <= QUESTIONS_IN_TEN_S_MAX, sender, "it asks the same peer without end")
+            require(self._questions[key] <= QUESTIONS_IN_TEN_S_MAX, sender, "too many sync requests to the same peer")
 
     def forget(self, machine: str) -> None:
-        """The machine lost events that it had."""
+        """Discard the accepted results of a machine that lost events."""
         for key in [key for key in self._accepted if key[0] == machine]:
             del self._accepted[key]
 
@@ -109,7 +109,7 @@ class Checkers:
         at, rounds = self._rounds.get(machine, (now, 0))
         rounds = rounds + 1 if isinstance(stimulus, DeadlineReached) and at == now else 0
         self._rounds[machine] = (now, rounds)
-        require(rounds < ROUNDS_AT_ONCE_MAX, machine, "its deadline is never met: it spins")
+        require(rounds < ROUNDS_AT_ONCE_MAX, machine, "busy loop: the deadline is always in the past")
 
     def _take(self, machine: str, events: Sequence[Event]) -> None:
         heads, parents = self._heads[machine], self._parents[machine]
@@ -120,7 +120,7 @@ class Checkers:
             heads.update({event.cid} - parents)
 
     def _look_for_heads(self, machine: Machine) -> None:
-        """Finds the stored events that no stored event has as a parent, by definition."""
+        """Recompute the heads from the store: the events that no stored event has as a parent."""
         headers = [decode_event_untrusted(data, verify=False).header for data in machine.store.replay()]
         parents = self._parents[machine.name] = {parent for header in headers for parent in header.parents}
         self._heads[machine.name] = {header.cid for header in headers} - parents
@@ -128,34 +128,40 @@ class Checkers:
     def _heads_are_childless(self, machine: str, replica: Replica) -> None:
         heads = {head.cid for head in replica.clock.heads}
         others = ((cid, self.events[cid].header) for cid in self._heads[machine] - heads)
-        forgotten = {cid for cid, header in others if replica.clock.horizon.covers_seq(header.author, header.seq)}
-        require(heads == self._heads[machine] - forgotten, machine, "its heads are not the events without children")
+        pruned = {cid for cid, header in others if replica.clock.horizon.covers_seq(header.author, header.seq)}
+        require(heads == self._heads[machine] - pruned, machine, "the heads differ from the childless events")
 
     def _same_set_same_state(self, machine: str, replica: Replica) -> None:
         fingerprint = replica.clock.fingerprint
         if fingerprint[-1] % DIGEST_SHARE == 0:
             digest = replica.state.digest()
-            known = self._digests.setdefault((fingerprint, frozenset(replica.clock.horizon.seqs.items())), digest)
-            require(digest == known, machine, "the same set of events has come to another state")
+            expected = self._digests.setdefault((fingerprint, frozenset(replica.clock.horizon.seqs.items())), digest)
+            require(digest == expected, machine, "the same set of events produced a different state")
 
     def _results_stand(self, machine: str, replica: Replica, events: Sequence[Event]) -> None:
-        """An accepted result belongs to a claim of its author, and gives way only to a lesser (attempt, order)."""
+        """Check that an accepted result matches a claim by its author and is replaced only by a lower (attempt,
+        order).
+        """
         for op in (op for event in events for op in event.ops if isinstance(op, Done)):
             run = replica.state.run(op.run)
             if run is None or op.task not in run.specs:
                 continue
-            standing = run.get_task_state(op.task, replica.state.authority)
+            task_state = run.get_task_state(op.task, replica.state.authority)
             key = (machine, op.run, op.task)
-            if standing.done is None or standing.claim is None:
-                require(key not in self._accepted, machine, f"the accepted result of {op.task} is gone")
+            if task_state.done is None or task_state.claim is None:
+                require(key not in self._accepted, machine, f"the accepted result of {op.task} was lost")
                 continue
-            require(standing.done.op.claim == standing.claim.cid, machine, "a result without its claim")
-            require(standing.done.header.author == standing.claim.author, machine, "a result by another than claimed")
-            accepted = (standing.claim.op.attempt, standing.claim.order, standing.done.header.cid)
+            require(task_state.done.op.claim == task_state.claim.cid, machine, "a result has no matching claim")
+            require(
+                task_state.done.header.author == task_state.claim.author,
+                machine,
+                "a result's author is not the claimant",
+            )
+            accepted = (task_state.claim.op.attempt, task_state.claim.order, task_state.done.header.cid)
             before = self._accepted.get(key, accepted)
-            require(accepted <= before, machine, f"the result of {op.task} gave way to a later attempt")
+            require(accepted <= before, machine, f"the result of {op.task} was replaced by a later attempt")
             self._accepted[key] = accepted
 
     def _started(self, attempt: Attempt) -> None:
         running = len(self._journal.live[attempt.machine])
-        require(running <= self._slots[attempt.machine], attempt.machine, f"{running} tasks run on too few slots")
+        require(running <= self._slots[attempt.machine], attempt.machine, f"{running} running tasks exceed the slots")

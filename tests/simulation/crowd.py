@@ -1,7 +1,7 @@
-"""Very many peers at peace: their cores alone, without shells, faults or checks, so that a thousand fit into a test.
+"""A lightweight simulation of up to a thousand replicas, without I/O shells, faults or invariant checks.
 
-They have met before: each knows all entries and addresses, and is connected to those that the real network chooses.
-Frames take a tenth of a second, and so does each of the two steps by which gossip reaches who is no neighbour.
+Every peer starts with all join events and addresses, and is connected to the peers that the real network would choose.
+A frame takes 0.1 s, as does each of the two gossip hops to a non-neighbor.
 """
 
 from collections import Counter
@@ -45,12 +45,12 @@ from simulation.swarm import Member, found
 STEP_S: Final = 0.1
 DECODED_MAX: Final = 8192
 STARTS_S: Final = 1.0
-"""The time within which all start, as after a power cut."""
+"""The window in which all peers start, as after a power failure."""
 
 
 @contextmanager
 def shared_messages() -> Iterator[None]:
-    """Has each message decoded once for all peers that read it."""
+    """Cache decoding so that each message is decoded once for all recipients."""
     with ExitStack() as stack:
         for module, name in (
             (event_log, "decode_event_untrusted"),
@@ -62,21 +62,21 @@ def shared_messages() -> Iterator[None]:
 
 
 class Crowd:
-    """`heard` counts what came to each peer; `now` are virtual seconds."""
+    """A set of simulated replicas. `heard` counts the messages that each received; `now` is in virtual seconds."""
 
     def __init__(self, count: int, seed: int = 0) -> None:
-        founding, chance = found(seed), Random(seed)
+        founding, rng = found(seed), Random(seed)
         keys = [founding.founder, *(founding.key(f"m{number}") for number in range(1, count))]
         entries = [founding.entry(key, Member(f"m{number}")) for number, key in enumerate(keys) if number]
         records = {key.peer_id: sign_peer_record(key, WALL_MS_AT_START, ()).envelope for key in keys}
         history = _joined([founding.genesis, *entries], founding.founder)
-        everybody = [key.peer_id for key in keys]
-        self.aliases = dict.fromkeys(everybody, Aliases((founding.genesis.cid,), (founding.genesis.cid,)))
-        dialled = NetworkSettings(coterie=founding.genesis.cid).members_dialed_max
+        peer_ids = [key.peer_id for key in keys]
+        self.aliases = dict.fromkeys(peer_ids, Aliases((founding.genesis.cid,), (founding.genesis.cid,)))
+        dialed_max = NetworkSettings(coterie=founding.genesis.cid).members_dialed_max
         self.now = 0.0
         self.heard = Counter[PeerId]()
         self.peers: dict[PeerId, Replica] = {}
-        self.neighbours: dict[PeerId, set[PeerId]] = {peer: set() for peer in everybody}
+        self.neighbours: dict[PeerId, set[PeerId]] = {peer: set() for peer in peer_ids}
         self._stores: dict[PeerId, MemoryStore] = {}
         self._coming: list[tuple[float, int, PeerId, Stimulus]] = []
         self._due: dict[PeerId, float] = {}
@@ -85,34 +85,32 @@ class Crowd:
             store = self._stores[key.peer_id] = MemoryStore()
             store.append(history)
             settings = ReplicaSettings("peer", SchedulerSettings(frozenset(), 1))
-            peer = self.peers[key.peer_id] = Replica(
-                key, founding.genesis.cid, store, settings, Random(chance.random())
-            )
+            peer = self.peers[key.peer_id] = Replica(key, founding.genesis.cid, store, settings, Random(rng.random()))
             peer.load(store.replay())
             peer.peer_exchange.restore(record for other, record in records.items() if other != key.peer_id)
-            for other in select_ring_peers(key.peer_id, everybody, dialled):
+            for other in select_ring_peers(key.peer_id, peer_ids, dialed_max):
                 self.neighbours[key.peer_id].add(other)
                 self.neighbours[other].add(key.peer_id)
-        for peer in everybody:
-            self._at(chance.uniform(0, STARTS_S), peer, DeadlineReached())
+        for peer in peer_ids:
+            self._at(rng.uniform(0, STARTS_S), peer, DeadlineReached())
 
     def submit(self, peer: PeerId, op: Submit) -> None:
-        """The user of a machine submits a run."""
+        """Submit a run on the given peer."""
         self._at(self.now, peer, RunSubmitted(1, op))
 
     def remove(self, member: PeerId) -> None:
-        """The founder removes a member."""
+        """Remove a member on behalf of the founder."""
         founder = next(iter(self.peers))
         self._at(self.now, founder, RemovalRequested(2, member))
 
     def pass_time(self, until: float) -> None:
-        """Lets everything happen that is due."""
+        """Process everything that is due up to `until`."""
         while self._coming and self._coming[0][0] <= until:
             self.now, _, peer, stimulus = heappop(self._coming)
             if not isinstance(stimulus, DeadlineReached):
                 self.heard[peer] += 1
             elif self._due.get(peer, self.now) != self.now:
-                continue  # it has something else to do by now
+                continue  # the deadline was superseded
             self._let(peer, stimulus)
         self.now = until
 
@@ -126,7 +124,7 @@ class Crowd:
         elif isinstance(stimulus, DeadlineReached):
             self._start(peer)
         else:
-            return  # it has not started yet
+            return  # the peer has not started yet
         self._due[peer] = core.deadline(self._instant())
         if self._due[peer] < float("inf"):
             self._at(self._due[peer], peer, DeadlineReached())
@@ -172,7 +170,7 @@ class Crowd:
 
 
 def _joined(events: list[Event], founder: SigningKey) -> list[Event]:
-    """The events, and those by which the founder joined their heads, as members do in time."""
+    """Append events by the founder that merge all heads, as members eventually do."""
     clock = MerkleClock(events[0].cid)
     for event in events:
         clock.insert(event)

@@ -1,4 +1,4 @@
-"""Checks of a swarm that is at peace: nothing lost, everything agreed, everything ended, nothing left over."""
+"""Final checks of a settled swarm: no lost events, identical states, finished runs and no leftover resources."""
 
 from random import Random
 
@@ -11,13 +11,13 @@ from simulation.machine import Machine
 from simulation.runner import Attempt
 from simulation.swarm import Swarm
 
-INTERNAL_ERROR = "internal error of the peer"
+INTERNAL_ERROR = "internal error in the peer"
 
 
 def check_the_end(swarm: Swarm, liars: bool = False, calm_from_s: float = float("inf")) -> None:
-    """Raises CheckFailed unless the swarm came to a good end. What liars leave pending is allowed, within bounds.
+    """Raise CheckFailed unless the swarm ended correctly. With `liars`, pending events are tolerated.
 
-    From `calm_from_s` on all machines saw each other, so that nothing was begun beside another of its group.
+    Concurrency groups are checked for exclusivity from `calm_from_s` on, when all machines were connected.
     """
     for machine in swarm.machines.values():
         _nothing_lost(swarm, machine)
@@ -28,14 +28,14 @@ def check_the_end(swarm: Swarm, liars: bool = False, calm_from_s: float = float(
     _one_run_per_occasion(swarm)
     _one_of_a_group_at_a_time(swarm, calm_from_s)
     for name, attempts in swarm.journal.live.items():
-        require(not attempts, name, "something still runs")
+        require(not attempts, name, "attempts are still running")
 
 
 def _nothing_lost(swarm: Swarm, machine: Machine) -> None:
     stored = {compute_event_cid(data) for data in machine.store.replay()}
     require(len(stored) == machine.replica.clock.count, machine.name, "its store and its clock disagree")
     lost = [event for cid, event in swarm.checkers.events.items() if cid not in stored]
-    require(not lost, machine.name, f"{len(lost)} events that were saved somewhere are not here")
+    require(not lost, machine.name, f"{len(lost)} events saved by other machines are missing")
 
 
 def _all_ended(swarm: Swarm, machine: Machine) -> None:
@@ -52,18 +52,18 @@ def _all_ended(swarm: Swarm, machine: Machine) -> None:
 def _nothing_left(machine: Machine, liars: bool) -> None:
     replica, peer = machine.replica, machine.peer
     assert peer is not None
-    require(not peer.steps, machine.name, "steps of tasks that ended are kept")
+    require(not peer.steps, machine.name, "steps of finished tasks were not cleared")
     if not liars:
-        require(replica.clock.pending_count == 0, machine.name, "events wait for others")
-        require(not replica.clock.get_missing_parents(), machine.name, "events are missed")
+        require(replica.clock.pending_count == 0, machine.name, "events are still pending")
+        require(not replica.clock.get_missing_parents(), machine.name, "parent events are missing")
 
 
 def _one_run_per_occasion(swarm: Swarm) -> None:
     state = next(iter(swarm.machines.values())).replica.state
     submissions = [(run, run.submission.op.trigger_key) for run in state.runs if run.submission is not None]
-    occasions = {occasion for _, occasion in submissions if occasion is not None}
-    counting = [occasion for run, occasion in submissions if occasion is not None and not run.invalidation]
-    require(len(counting) == len(occasions), "swarm", "an occasion has not exactly one run")
+    trigger_keys = {trigger_key for _, trigger_key in submissions if trigger_key is not None}
+    valid_keys = [trigger_key for run, trigger_key in submissions if trigger_key is not None and not run.invalidation]
+    require(len(valid_keys) == len(trigger_keys), "swarm", "a trigger key does not have exactly one valid run")
 
 
 def _one_of_a_group_at_a_time(swarm: Swarm, calm_from_s: float) -> None:
@@ -72,16 +72,20 @@ def _one_of_a_group_at_a_time(swarm: Swarm, calm_from_s: float) -> None:
     for attempt in swarm.journal.attempts:
         run = state.run(attempt.run)
         if run is not None and run.submission is not None:
-            own, spec = run.submission.op.group, run.specs.get(attempt.task)
-            if own is not None:
-                by_group.setdefault(own.name, []).append((attempt, run.id))
-            if spec is not None and spec.group is not None and (own is None or own.name != spec.group.name):
+            run_group, spec = run.submission.op.group, run.specs.get(attempt.task)
+            if run_group is not None:
+                by_group.setdefault(run_group.name, []).append((attempt, run.id))
+            if spec is not None and spec.group is not None and (run_group is None or run_group.name != spec.group.name):
                 by_group.setdefault(spec.group.name, []).append((attempt, f"{spec.id} of {run.id}"))
     for name, entrants in by_group.items():
-        for attempt, what in entrants:
-            others = [other for other, whose in entrants if whose != what and _covers(other, attempt.started_s)]
-            beside = others and attempt.started_s >= calm_from_s
-            require(not beside, attempt.machine, f"{what} began at {attempt.started_s} beside another of {name}")
+        for attempt, label in entrants:
+            others = [
+                other for other, other_label in entrants if other_label != label and _covers(other, attempt.started_s)
+            ]
+            overlaps = others and attempt.started_s >= calm_from_s
+            require(
+                not overlaps, attempt.machine, f"{label} started at {attempt.started_s} while group was busy: {name}"
+            )
 
 
 def _covers(attempt: Attempt, moment: float) -> bool:
@@ -108,23 +112,23 @@ class _Known:
 
 
 def _any_order_agrees(swarm: Swarm) -> None:
-    """Checks that the same events in another order come to the same state."""
+    """Check that inserting the same events in a different order produces the same state."""
     machine = next(iter(swarm.machines.values()))
     events = [decode_event_untrusted(data, verify=False) for data in machine.store.replay()]
     digest = machine.replica.state.digest()
-    known = _Known()
-    clock = Clock(machine.settings.coterie, known)
+    stored = _Known()
+    clock = Clock(machine.settings.coterie, stored)
     state = State(clock)
     for event in _shuffled(events, Random(swarm.settings.seed)):
-        for each in clock.insert(event):
-            known.events[each.cid] = each
-            state.apply(each)
-    require(state.digest() == digest, "swarm", "another order of arrival comes to another state")
-    require(clock.fingerprint == machine.replica.clock.fingerprint, "swarm", "another order loses events")
+        for inserted in clock.insert(event):
+            stored.events[inserted.cid] = inserted
+            state.apply(inserted)
+    require(state.digest() == digest, "swarm", "a different arrival order produces a different state")
+    require(clock.fingerprint == machine.replica.clock.fingerprint, "swarm", "a different arrival order loses events")
 
 
 def _shuffled(events: list[Event], chance: Random) -> list[Event]:
-    """Another order in which parents come first."""
+    """Return the events in a random topological order."""
     waiting = {event.cid: event for event in events}
     children: dict[Cid, list[Cid]] = {}
     lacking: dict[Cid, int] = {}

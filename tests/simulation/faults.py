@@ -1,6 +1,6 @@
-"""Faults between and on the machines of a swarm, as rules; `Weather` tells their effect at a moment.
+"""Network and machine faults as declarative rules. `Weather` evaluates the network faults at a given time.
 
-Times are virtual seconds since the swarm began. Machines go by their names.
+Times are virtual seconds since the start of the swarm. Machines are identified by name.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,7 +13,7 @@ CALM_DELAY_S: Final = (0.001, 0.02)
 
 @dataclass(frozen=True, slots=True)
 class Lose:
-    """A share of gossip never arrives."""
+    """Drops a fraction of gossip messages."""
 
     share: float
     from_s: float = 0.0
@@ -22,7 +22,7 @@ class Lose:
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """A share of gossip arrives twice."""
+    """Delivers a fraction of gossip messages twice."""
 
     share: float
     from_s: float = 0.0
@@ -31,7 +31,7 @@ class Duplicate:
 
 @dataclass(frozen=True, slots=True)
 class Delay:
-    """Everything takes between `min_s` and `max_s`; gossip overtakes gossip, frames keep their order."""
+    """Delays all traffic by `min_s` to `max_s`. Gossip may be reordered; frames stay in order."""
 
     min_s: float
     max_s: float
@@ -41,7 +41,7 @@ class Delay:
 
 @dataclass(frozen=True, slots=True)
 class Slow:
-    """All that goes to or from a machine takes `extra_s` longer."""
+    """Adds `extra_s` of latency to all traffic to or from a machine."""
 
     machine: str
     extra_s: float
@@ -51,10 +51,9 @@ class Slow:
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """Nothing gets from side a to side b nor, unless `one_way`, back.
+    """A partition that blocks traffic from side A to side B and, unless `one_way` is set, back.
 
-    The connections across die once their ends notice, `notice_s` after the cut, if it lasts that long; frames that
-    were on the way by then are lost, else they arrive late.
+    If it lasts `notice_s`, connections across it close and in-flight frames are lost. Otherwise they arrive late.
     """
 
     side_a: frozenset[str]
@@ -65,7 +64,7 @@ class Cut:
     notice_s: float = 0.0
 
     def severs(self, sender: str, receiver: str) -> bool:
-        """Does it lie on the way from `sender` to `receiver`?"""
+        """Return whether the partition blocks traffic from `sender` to `receiver`."""
         if sender in self.side_a and receiver in self.side_b:
             return True
         return not self.one_way and sender in self.side_b and receiver in self.side_a
@@ -73,8 +72,7 @@ class Cut:
 
 @dataclass(frozen=True, slots=True)
 class Crash:
-    """The process is killed, and started again `down_s` later; others notice after `notice_s` (a machine without power
-    says nothing)."""
+    """Kills the process and restarts it after `down_s`. Others notice after `notice_s`, as after a power failure."""
 
     machine: str
     at_s: float
@@ -84,7 +82,7 @@ class Crash:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """The daemon is stopped as by SIGTERM, and started again `down_s` later."""
+    """Stops the daemon as SIGTERM does and restarts it after `down_s`."""
 
     machine: str
     at_s: float
@@ -94,7 +92,7 @@ class Restart:
 
 @dataclass(frozen=True, slots=True)
 class DiskFull:
-    """Nothing can be saved: the daemon dies at its next event, and is started again `down_s` later."""
+    """Fails the next write, which kills the daemon. It restarts after `down_s`."""
 
     machine: str
     at_s: float
@@ -103,7 +101,7 @@ class DiskFull:
 
 @dataclass(frozen=True, slots=True)
 class LoseTail:
-    """The machine is killed and comes back from a backup that lacks up to `events` newest events that others hold."""
+    """Kills the machine and restores a backup that lacks up to `events` recent events that other machines hold."""
 
     machine: str
     at_s: float
@@ -113,7 +111,7 @@ class LoseTail:
 
 @dataclass(frozen=True, slots=True)
 class Skew:
-    """The wall clock jumps."""
+    """Shifts the wall clock by `by_s`."""
 
     machine: str
     at_s: float
@@ -126,7 +124,7 @@ Fault = NetworkFault | MachineFault
 
 
 class Weather:
-    """The effect of the network's faults at a moment."""
+    """Evaluates the network faults at a given time."""
 
     def __init__(self, faults: Iterable[Fault], chance: Random) -> None:
         self._chance = chance
@@ -137,29 +135,29 @@ class Weather:
         self._slows = [fault for fault in faults if isinstance(fault, Slow)]
 
     def lost(self, now: float) -> bool:
-        """Does this piece of gossip get lost?"""
+        """Decide whether to drop a gossip message."""
         return _struck(self._loses, now, self._chance)
 
     def doubled(self, now: float) -> bool:
-        """Does this piece of gossip come twice?"""
+        """Decide whether to duplicate a gossip message."""
         return _struck(self._duplicates, now, self._chance)
 
     def delay_s(self, sender: str, receiver: str, now: float) -> float:
-        """The seconds that something sent now is under way."""
-        least, most = CALM_DELAY_S
+        """Return the latency of a message sent now."""
+        min_s, max_s = CALM_DELAY_S
         for delay in self._delays:
             if delay.from_s <= now < delay.to_s:
-                least, most = delay.min_s, delay.max_s
+                min_s, max_s = delay.min_s, delay.max_s
         slow = sum(s.extra_s for s in self._slows if s.machine in (sender, receiver) and s.from_s <= now < s.to_s)
-        return self._chance.uniform(least, most) + slow
+        return self._chance.uniform(min_s, max_s) + slow
 
     def severed_until(self, sender: str, receiver: str, now: float) -> float | None:
-        """The time at which the way from one to the other opens again; None if it is open."""
+        """Return the time at which the route reopens, or None if it is open."""
         ends = [cut.to_s for cut in self.cuts if cut.from_s <= now < cut.to_s and cut.severs(sender, receiver)]
         return max(ends) if ends else None
 
     def severed(self, one: str, other: str, now: float) -> bool:
-        """Is one of the two directions cut?"""
+        """Return whether either direction is blocked."""
         return bool(self.cuts) and (
             self.severed_until(one, other, now) is not None or self.severed_until(other, one, now) is not None
         )

@@ -1,4 +1,4 @@
-"""The `Launcher` port without files: every registered workflow has one job."""
+"""A fake `Launcher` that gives every registered workflow one job."""
 
 from coterie_protocols.clock.ops import Submit, TaskSpec
 from coterie_protocols.effects import StartWorkflow
@@ -6,10 +6,10 @@ from coterie_protocols.scheduling.state import State
 
 
 class PretendLauncher:
-    """Wants a run for every occasion."""
+    """Starts a run for every trigger."""
 
     def prepare(self, start: StartWorkflow, state: State) -> Submit | None:
-        """Makes a run with one task without labels."""
+        """Return a submission with one unlabeled task."""
         return Submit(
             workflow=start.register.name,
             event=start.event,

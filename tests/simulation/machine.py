@@ -1,4 +1,4 @@
-"""A machine of a swarm: what outlives its process, and the process, made of the real core and the real shell."""
+"""A simulated machine: its persistent state, and a process that runs the real replica and peer loop."""
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
@@ -33,7 +33,7 @@ WALL_MS_AT_START = 1_750_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class MachineSettings:
-    """The settings and the founding of one machine."""
+    """The settings and initial events of one machine."""
 
     name: str
     key: SigningKey
@@ -48,7 +48,7 @@ class MachineSettings:
 
 
 class WatchedStore(MemoryStore):
-    """A store that tells what became durable."""
+    """A store that reports saved events to a callback."""
 
     def __init__(self, saved: Callable[[Sequence[Event]], None]) -> None:
         super().__init__()
@@ -64,7 +64,7 @@ class WatchedStore(MemoryStore):
 
 
 class WatchedReplica(Replica):
-    """A replica that shows somebody every stimulus and what came of it."""
+    """A replica that reports each stimulus and its effects to a callback."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class WatchedReplica(Replica):
 
 
 class Watch(Protocol):
-    """An observer that is shown everything a machine does."""
+    """An observer of a machine's steps and saved events."""
 
     def watch(
         self,
@@ -103,16 +103,16 @@ class Watch(Protocol):
         effects: Sequence[Effect],
         now: Instant,
     ) -> None:
-        """The core took a step; `stimulus` is None at its start."""
+        """Observe a step of the replica. `stimulus` is None at startup."""
         ...
 
     def saved(self, machine: "Machine", events: Sequence[Event]) -> None:
-        """Events became durable."""
+        """Observe events that became durable."""
         ...
 
 
 class Machine:
-    """Runs its daemon again and again, until `run` is cancelled."""
+    """Runs and restarts a simulated daemon until `run` is cancelled."""
 
     def __init__(self, settings: MachineSettings, medium: Medium, journal: Journal, watch: Watch) -> None:
         self.settings = settings
@@ -128,7 +128,7 @@ class Machine:
         self.lives = 0
         self.asking = 0
         self.companions: list[Callable[[Peer], Awaitable[None]]] = []
-        """The tasks that run beside the daemon, as long as that lives."""
+        """Tasks that run alongside the daemon for the lifetime of its process."""
         self.killed_during: frozenset[Cid] = frozenset()
         self.network: MemoryNetwork | None = None
         self._medium = medium
@@ -143,23 +143,23 @@ class Machine:
         return WatchedStore(lambda events: self._watch.saved(self, events))
 
     def wall_ms(self) -> int:
-        """The wall clock, which may jump."""
+        """Return the wall-clock time, including skew."""
         return WALL_MS_AT_START + int(1000 * (self._medium.now() + self.skew_s))
 
     @property
     def replica(self) -> Replica:
-        """The core of the present life."""
+        """The replica of the current process."""
         assert self.peer is not None, f"{self.name} is down"
         return self.peer.replica
 
     async def run(self) -> None:
-        """Lives, and is born again when it may."""
+        """Run the daemon, and restart it whenever starting is allowed."""
         while True:
             await self._may_start.wait()
             await self._live()
 
     def allow_start(self) -> None:
-        """The daemon is started now, if it is down."""
+        """Start the daemon if it is down."""
         self._may_start.set()
 
     async def _live(self) -> None:
@@ -197,16 +197,18 @@ class Machine:
 
     def _new_peer(self) -> Peer:
         settings = self.settings
-        chance = Random(f"{settings.seed}/{self.name}/{self.lives}")
+        rng = Random(f"{settings.seed}/{self.name}/{self.lives}")
 
         def watch(replica: WatchedReplica, stimulus: Stimulus | None, effects: Sequence[Effect], now: Instant) -> None:
             self._watch.watch(self, replica, stimulus, effects, now)
 
-        kept = replace(settings.replica, keeps_pruned_runs=settings.keep_s is None)
-        replica = WatchedReplica(settings.key, settings.coterie, self.store, kept, chance, watch, self.store.staged)
+        replica_settings = replace(settings.replica, keeps_pruned_runs=settings.keep_s is None)
+        replica = WatchedReplica(
+            settings.key, settings.coterie, self.store, replica_settings, rng, watch, self.store.staged
+        )
         replica.clock.start_from(self.store.get_checkpoints(), self.store.get_partial_snapshot())
         replica.load(self.store.replay(), self.killed_during)
-        replica.peer_exchange.restore(each.record for each in self.book.list_peers() if each.record)
+        replica.peer_exchange.restore(known_peer.record for known_peer in self.book.list_peers() if known_peer.record)
         runner = PretendRunner(self.name, settings.work, settings.seed, self._journal, self._medium)
         launcher = PretendLauncher()
         keep_days = None if settings.keep_s is None else settings.keep_s / 86_400
@@ -218,12 +220,12 @@ class Machine:
         self._nursery = None
         self.peer = None
 
-    # -- what happens to it ---------------------------------------------------------------------------------------
+    # Faults and user actions.
 
     def kill(self, silently: bool = False) -> None:
-        """Ends the process at once; it is not started again before `allow_start`.
+        """Kill the process. It stays down until `allow_start` is called.
 
-        What it ran then is known to its next life, unless the whole machine died `silently`.
+        The next process knows which claims were running, unless `silently` simulates a power failure.
         """
         running = {attempt.claim for attempt in self._journal.live.get(self.name, ())}
         self.killed_during = frozenset() if silently else self.killed_during | running
@@ -237,12 +239,12 @@ class Machine:
         self._journal.kill(self.name, self._medium.now())
 
     def fill_disk(self, repair_s: float) -> None:
-        """The next event can't be saved, which kills the daemon; after `repair_s` there is room again."""
+        """Fail the next write, which kills the daemon. It restarts after `repair_s`."""
         self.repair_s = repair_s
         self.store.fail_next_append()
 
     def restore(self, events: Sequence[bytes]) -> None:
-        """The disk holds these events and no others, as after a restore from a backup."""
+        """Replace the store with these events, as if restoring a backup."""
         self.store = self._new_store()
         self.store.append([decode_event_untrusted(data, verify=False) for data in events])
 
@@ -251,7 +253,7 @@ class Machine:
             self._may_start = trio.Event()
 
     def terminate(self, finish: bool) -> None:
-        """Stops the daemon as SIGTERM does; it is not started again before `allow_start`."""
+        """Stop the daemon as SIGTERM does. It stays down until `allow_start` is called."""
         self.killed_during = frozenset()
         self._hold()
         if self._nursery is not None:
@@ -264,7 +266,7 @@ class Machine:
             nursery.cancel_scope.cancel()
 
     def submit(self, op: Submit, acknowledged: Callable[[RunId], None]) -> None:
-        """Its user submits a run; `acknowledged` is told of it if the daemon takes it."""
+        """Submit a run, and call `acknowledged` with its ID if the daemon accepts it."""
         if self._nursery is not None:
             self._nursery.start_soon(self._submit, op, acknowledged)
 
@@ -274,7 +276,7 @@ class Machine:
                 acknowledged(await self.peer.submit(op))
 
     def register(self, op: Register | Unregister) -> None:
-        """Its user lets a workflow start by itself, or no longer."""
+        """Register or unregister a workflow."""
         if self._nursery is not None:
             self._nursery.start_soon(self._register, op)
 
@@ -284,7 +286,7 @@ class Machine:
                 await self.peer.register(op)
 
     def cancel(self, run: RunId) -> None:
-        """Its user cancels a run."""
+        """Cancel a run."""
         if self._nursery is not None:
             self._nursery.start_soon(self._cancel, run)
 
@@ -299,6 +301,6 @@ class Machine:
         try:
             yield
         except UserError:
-            pass  # the user was told
+            pass  # a real user would see this error
         finally:
             self.asking -= 1

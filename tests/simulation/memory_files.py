@@ -1,4 +1,4 @@
-"""The `Blobs` and `Logs` ports in memory, and what a machine serves of them."""
+"""In-memory implementations of the `Blobs` and `Logs` ports, and a handler that serves them."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
@@ -19,7 +19,7 @@ from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_requ
 
 
 class MemoryFiles:
-    """The blobs and logs of a machine; `put_file` takes the paths that `find_finished` gives out."""
+    """The blobs and logs of a machine. `put_file` accepts the paths that `find_finished` returns."""
 
     def __init__(self) -> None:
         self._blobs: dict[Cid, bytes] = {}
@@ -29,66 +29,57 @@ class MemoryFiles:
     # -- blobs ----------------------------------------------------------------------------------------------------
 
     def has(self, cid: Cid) -> bool:
-        """Is the blob here?"""
         return cid in self._blobs
 
     def touch(self, cid: Cid) -> bool:
-        """Is the blob here?"""
         return self.has(cid)
 
     def get_path(self, cid: Cid) -> Path:
-        """A name for the blob."""
+        """Return a placeholder path for the blob."""
         if cid not in self._blobs:
             raise KeyError(cid)
         return Path(cid)
 
     async def materialize(self, cid: Cid) -> Path:
-        """The file of a blob."""
         return self.get_path(cid)
 
     def open_blob(self, cid: Cid) -> BufferedReader:
-        """Its bytes."""
         return BufferedReader(BytesIO(self._blobs[cid]))
 
     def read_bytes(self, cid: Cid) -> bytes:
-        """Them all."""
         return self._blobs[cid]
 
     def get_size(self, cid: Cid) -> int:
-        """Their number."""
         return len(self._blobs[cid])
 
     def get_removal(self, cid: Cid) -> BlobRemoval | None:
-        """None: no blob is removed here."""
+        """Return None, because blobs are never evicted."""
         return None
 
     def put(self, data: bytes) -> Cid:
-        """Keeps bytes and names them."""
         cid = compute_file_cid(data)
         self._blobs[cid] = data
         return cid
 
     def put_file(self, path: Path) -> Cid:
-        """Keeps the bytes of a log."""
+        """Store a log as a blob."""
         return self.put(self._logs[path])
 
     async def adopt(self, path: Path) -> Cid:
-        """Keeps the bytes of a log."""
         return self.put_file(path)
 
     async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
-        """Keeps what arrives if it hashes to `cid`."""
+        """Store the received content. Raise BadMessage if it does not hash to `cid`."""
         data = b"".join([chunk async for chunk in chunks])
         if compute_file_cid(data) != cid:
-            raise BadMessage("not the blob that was asked for")
+            raise BadMessage("the content does not match the requested blob")
         self._blobs[cid] = data
 
     def remove(self, cid: Cid) -> None:
-        """Forgets a blob."""
         self._blobs.pop(cid, None)
 
     def blob(self, cid: Cid) -> bytes:
-        """The bytes of a blob. Raises BadMessage if it is not here."""
+        """Return the content of a blob. Raise BadMessage if it is missing."""
         if cid not in self._blobs:
             raise BadMessage("no such blob here")
         return self._blobs[cid]
@@ -97,7 +88,7 @@ class MemoryFiles:
 
     @asynccontextmanager
     async def open(self, run: RunId, task: str, attempt: int) -> AsyncGenerator[LogWriter]:
-        """A new log."""
+        """Create a log."""
         path = _path(run, task, attempt)
         self._logs[path] = b""
         try:
@@ -106,12 +97,12 @@ class MemoryFiles:
             self._closed.add(path)
 
     def find_finished(self, run: RunId, task: str, attempt: int) -> Path | None:
-        """The name of a closed log."""
+        """Return the placeholder path of a closed log, or None."""
         path = _path(run, task, attempt)
         return path if path in self._closed else None
 
     async def read(self, run: RunId, task: str, attempt: int, offset: int, follow: bool) -> AsyncIterator[bytes]:
-        """Reads the log as it is now."""
+        """Yield the current content of the log without following it."""
         path = _path(run, task, attempt)
         if path not in self._logs:
             raise NotFound("no such log")
@@ -119,17 +110,16 @@ class MemoryFiles:
 
 
 class EndlessQuotas(DiskQuotas):
-    """Room for all that members keep in memory."""
+    """Disk quotas that are never exhausted."""
 
     def __init__(self) -> None:
         super().__init__(Path(":memory:"), PeerId(""), 2**60, lambda member: 0)
 
     def put_file(self, blobs: Blobs, path: Path, member: PeerId | None) -> Cid:
-        """Keeps the bytes of a log, whose path names no file."""
+        """Store a log, whose path is a placeholder, without charging it."""
         return blobs.put_file(path)
 
     async def adopt(self, blobs: Blobs, path: Path, member: PeerId | None) -> Cid:
-        """Keeps the bytes of a log."""
         return await blobs.adopt(path)
 
 
@@ -146,7 +136,7 @@ def _path(run: RunId, task: str, attempt: int) -> Path:
 
 
 def server_of(files: MemoryFiles) -> Serve:
-    """Answers requests for blobs; logs are read from their blobs here."""
+    """Return a handler for blob and log requests."""
 
     @asynccontextmanager
     async def serve(peer: PeerId, data: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:

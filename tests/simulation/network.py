@@ -1,7 +1,7 @@
-"""The `Network` port in memory: many peers in one process, under a virtual clock and the faults of `Weather`.
+"""An in-memory `Network` for many peers in one process, with a virtual clock and the faults of `Weather`.
 
-Frames keep their order and are lost only with their connection. Gossip goes to whoever can be reached over
-connections, and may be lost, doubled and overtaken.
+Frames stay in order and are lost only with their connection. Gossip reaches every transitively connected peer and may
+be dropped, duplicated or reordered.
 """
 
 import math
@@ -36,7 +36,7 @@ ANY_COTERIE: Final = Aliases(("any",), ("any",))
 
 @dataclass(slots=True, eq=False)
 class Wire:
-    """A connection. `queued` counts, per receiver, the frames under way."""
+    """A connection. `queued` counts the in-flight frames per receiver."""
 
     ends: tuple["MemoryNetwork", "MemoryNetwork"]
     alive: bool = True
@@ -45,16 +45,16 @@ class Wire:
     room: trio.Event = field(default_factory=trio.Event)
 
     def other(self, end: "MemoryNetwork") -> "MemoryNetwork":
-        """The end that is not `end`."""
+        """Return the opposite end."""
         return self.ends[1] if self.ends[0] is end else self.ends[0]
 
     def took(self, receiver: PeerId) -> None:
-        """A frame arrived or was lost."""
+        """Record that a frame was delivered or lost."""
         self.queued[receiver] -= 1
         self.stir()
 
     def stir(self) -> None:
-        """Wakes whoever waits for room."""
+        """Wake the senders that are waiting for queue space."""
         self.room.set()
         self.room = trio.Event()
 
@@ -66,10 +66,10 @@ class _Dial:
 
 
 class Medium:
-    """The medium between the machines: it knows which are up, which connections stand, and the weather."""
+    """The shared network state: running machines, open connections and faults."""
 
     def __init__(self, weather: Weather, chance: Random, grid_s: float = 0.0) -> None:
-        """With `grid_s` everything happens at multiples of it: things coincide that would otherwise never."""
+        """A nonzero `grid_s` rounds times up to its multiples, which makes events coincide."""
         self.grid_s = grid_s
         self.weather = weather
         self.chance = chance
@@ -80,19 +80,19 @@ class Medium:
         self._began_at = 0.0
 
     def now(self) -> float:
-        """Virtual seconds since the swarm began."""
+        """Return the virtual seconds since the start of the swarm."""
         return trio.current_time() - self._began_at
 
     def on_grid(self, at_s: float) -> float:
-        """The next moment at which something may happen."""
+        """Round a time up to the grid."""
         return math.ceil(at_s / self.grid_s) * self.grid_s if self.grid_s else at_s
 
     def begin(self) -> None:
-        """Lets the weather's time run."""
+        """Start the fault timeline."""
         self._began_at = trio.current_time()
 
     async def run(self) -> None:
-        """Lets connections across cuts die, until cancelled."""
+        """Close the connections that cross partitions, until cancelled."""
         async with trio.open_nursery() as nursery:
             for cut in self.weather.cuts:
                 if cut.notice_s < cut.to_s - cut.from_s:
@@ -108,7 +108,7 @@ class Medium:
                     self.kill(wire)
 
     def dial(self, caller: "MemoryNetwork", peer: PeerId, addresses: Iterable[str]) -> bool:
-        """Connects the two if nothing stands between them."""
+        """Connect two peers if possible, and return whether it succeeded."""
         called = self.up.get(peer)
         if called is None or not set(addresses) & set(called.addresses()):
             return False
@@ -122,7 +122,7 @@ class Medium:
         return True
 
     def kill(self, wire: Wire) -> None:
-        """Ends a connection for both sides."""
+        """Close a connection on both sides."""
         if wire.alive:
             wire.alive = False
             wire.stir()
@@ -130,7 +130,7 @@ class Medium:
                 end.lose(wire)
 
     def gossip(self, author: "MemoryNetwork", data: bytes, alias: str) -> None:
-        """Takes an announcement to everybody within reach who listens under that name."""
+        """Deliver an announcement to all reachable peers that subscribe to the alias."""
         self.gossip_count += 1
         now = self.now()
         arrivals = {author.peer_id: now}
@@ -163,7 +163,7 @@ class Medium:
 
 
 class MemoryNetwork:
-    """The end of the medium at one machine. `run` must run for as long as the machine is up."""
+    """One machine's endpoint. `run` must be running while the machine is up."""
 
     def __init__(
         self,
@@ -176,7 +176,7 @@ class MemoryNetwork:
         book: AddressBook | None = None,
         aliases: Aliases = ANY_COTERIE,
     ) -> None:
-        """`book` is what the machine remembers over restarts."""
+        """`book` is the address book, which persists across restarts."""
         self.name = name
         self.peer_id: PeerId = peer_id
         self.is_member = is_member
@@ -186,7 +186,7 @@ class MemoryNetwork:
         self._medium = medium
         self._deliver = deliver
         self._wires: dict[PeerId, Wire] = {}
-        self._book = AddressBook() if book is None else book  # an empty one is false
+        self._book = AddressBook() if book is None else book  # an empty address book is falsy
         self._dials = {known.peer: _Dial(float("-inf")) for known in self._book.list_peers()}
         self._refused_until: dict[PeerId, float] = {}
         self._arrivals: list[tuple[float, int, Stimulus, Wire | None]] = []
@@ -196,18 +196,16 @@ class MemoryNetwork:
         self._arrived = trio.Event()
         self._redial = trio.Event()
 
-    # -- the port -------------------------------------------------------------------------------------------------
+    # The Network port.
 
     def addresses(self) -> tuple[str, ...]:
-        """The address of this machine."""
         return (f"/dns4/{self.name}/tcp/7411",)
 
     def connected(self) -> frozenset[PeerId]:
-        """The peers with a live connection."""
         return frozenset(self._wires)
 
     def broadcast(self, data: bytes) -> None:
-        """Gossips; more than the real network lets through of one author is dropped."""
+        """Gossip a message, subject to the real network's rate limit per author."""
         second, count = self._announced
         second, count = (second, count) if int(self._medium.now()) == second else (int(self._medium.now()), 0)
         self._announced = second, count + 1
@@ -216,11 +214,11 @@ class MemoryNetwork:
                 self._medium.gossip(self, data, alias)
 
     def use_aliases(self, aliases: Aliases) -> None:
-        """Speaks and listens under these names from now on."""
+        """Publish and subscribe under these aliases from now on."""
         self.aliases = aliases
 
     def post(self, peer: PeerId, data: bytes) -> bool:
-        """Queues one frame."""
+        """Queue a frame. Return False if there is no connection or the queue is full."""
         wire = self._wires.get(peer)
         if wire is None or wire.queued.get(peer, 0) >= FRAMES_QUEUED_MAX:
             return False
@@ -234,10 +232,10 @@ class MemoryNetwork:
         return True
 
     async def send_on_all_connections(self, peer: PeerId, data: bytes) -> None:
-        """Sends a frame: there is one connection to each."""
+        """Do nothing, because there is only one connection to each peer."""
 
     async def send(self, peer: PeerId, data: bytes) -> bool:
-        """Queues a frame, and waits for room."""
+        """Queue a frame, waiting for queue space if necessary."""
         with trio.move_on_after(SEND_TIMEOUT_S):
             while not self.post(peer, data):
                 wire = self._wires.get(peer)
@@ -249,7 +247,7 @@ class MemoryNetwork:
         return False
 
     def fetch(self, peer: PeerId, request: bytes) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Opens a stream of chunks."""
+        """Open a stream of response chunks."""
         return self._fetch(peer, request)
 
     @asynccontextmanager
@@ -287,38 +285,38 @@ class MemoryNetwork:
         now = self._medium.now()
         await trio.sleep(self._medium.weather.delay_s(sender.name, receiver.name, now))
         if not wire.alive or self._medium.weather.severed(sender.name, receiver.name, self._medium.now()):
-            raise Unreachable("the connection broke off")
+            raise Unreachable("the connection was interrupted")
 
     def keep_connected(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
-        """Stays connected to `peer` from now on."""
+        """Keep reconnecting to `peer` from now on."""
         if peer != self.peer_id:
             self._book.add_addresses(peer, addresses, "told", record=record)
             self._dials[peer] = _Dial(float("-inf"))
             self._redial.set()
 
     async def dismiss(self, peer: PeerId, farewell: Sequence[bytes]) -> None:
-        """Says the last frames, and ends the connection."""
+        """Send the removal notice and close the connection."""
         for data in farewell:
             self.post(peer, data)
         await trio.sleep(FAREWELL_S)
-        self.drop(peer, "it is no member any more")
+        self.drop(peer, "it is no longer a member")
 
     def drop(self, peer: PeerId, reason: str) -> None:
-        """Ends the connection and refuses another for a while."""
+        """Close the connection and reject new ones for PENALTY_S."""
         self._refused_until[peer] = trio.current_time() + PENALTY_S
         wire = self._wires.get(peer)
         if wire is not None:
             self._medium.kill(wire)
 
-    # -- the machine ----------------------------------------------------------------------------------------------
+    # Machine lifecycle.
 
     def rise(self) -> None:
-        """Lets others reach it from now on."""
+        """Start accepting connections."""
         self.up = True
         self._medium.up[self.peer_id] = self
 
     async def run(self) -> None:
-        """Dials and delivers until cancelled; then nobody is connected any more."""
+        """Dial and deliver until cancelled, then close all connections."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._deliver_all)
@@ -327,7 +325,7 @@ class MemoryNetwork:
             self.fall()
 
     def fall(self, silently: bool = False) -> None:
-        """Ends all connections at once; `silently` leaves the others in the belief that they stand."""
+        """Go offline. With `silently`, the other ends are not notified."""
         self.up = False
         if self._medium.up.get(self.peer_id) is self:
             del self._medium.up[self.peer_id]
@@ -336,15 +334,15 @@ class MemoryNetwork:
                 self._medium.kill(wire)
 
     def wires(self) -> list[Wire]:
-        """The live connections."""
+        """Return the open connections."""
         return list(self._wires.values())
 
     def refuses(self, peer: PeerId) -> bool:
-        """Was the peer dropped a short while ago?"""
+        """Return whether the peer was dropped recently."""
         return self._refused_until.get(peer, 0.0) > trio.current_time()
 
     def attach(self, wire: Wire) -> None:
-        """A connection stands; one that stood already with the same peer (whose death went unnoticed) ends."""
+        """Add a connection, closing any stale one to the same peer."""
         other = wire.other(self)
         stale = self._wires.get(other.peer_id)
         if stale is not None:
@@ -355,7 +353,7 @@ class MemoryNetwork:
         self.arrive_in_order(due, PeerConnected(other.peer_id), None)
 
     def lose(self, wire: Wire) -> None:
-        """A connection is gone."""
+        """Remove a closed connection and schedule a redial."""
         peer = wire.other(self).peer_id
         if self._wires.get(peer) is wire:
             del self._wires[peer]
@@ -367,13 +365,13 @@ class MemoryNetwork:
     def arrive_in_order(
         self, due: float, stimulus: PeerConnected | PeerDisconnected | FrameReceived, wire: Wire | None
     ) -> None:
-        """Something comes from a peer after all that came from it on a connection before."""
+        """Schedule a stimulus after all earlier ones from the same peer's connections."""
         due = max(self._medium.on_grid(due), self._latest.get(stimulus.peer, 0.0))
         self._latest[stimulus.peer] = due
         self.arrive(due, stimulus, wire)
 
     def arrive(self, due: float, stimulus: Stimulus, wire: Wire | None = None) -> None:
-        """Something comes at `due` (seconds since the swarm began)."""
+        """Schedule a stimulus at `due`, in seconds since the start of the swarm."""
         if not self.up:
             return
         self._arrival_count += 1
@@ -383,9 +381,9 @@ class MemoryNetwork:
 
     async def _deliver_all(self) -> None:
         while True:
-            while (left := self._arrivals[0][0] - self._medium.now() if self._arrivals else float("inf")) > 0:
+            while (remaining_s := self._arrivals[0][0] - self._medium.now() if self._arrivals else float("inf")) > 0:
                 self._arrived = trio.Event()
-                with trio.move_on_after(left):
+                with trio.move_on_after(remaining_s):
                     await self._arrived.wait()
             _, _, stimulus, wire = heappop(self._arrivals)
             if wire is None or wire.alive:
@@ -396,7 +394,7 @@ class MemoryNetwork:
                 wire.took(self.peer_id)
 
     def _strange(self, stimulus: Stimulus, wire: Wire) -> bool:
-        """Strangers may say a few things; who says more is cut off."""
+        """Count a frame from a non-member. Above the limit, close the connection and return True."""
         peer = wire.other(self).peer_id
         if self.is_member(peer) or peer in self._dials:
             return False

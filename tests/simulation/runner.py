@@ -1,4 +1,4 @@
-"""The `Runner` port without work: a task takes its virtual time and ends as the seed says. For tests alone."""
+"""A fake `Runner` whose tasks take virtual time and have outcomes determined by the seed."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -21,7 +21,7 @@ KILL_S_MAX: Final = 0.5
 
 @dataclass(slots=True)
 class Attempt:
-    """An attempt that really ran on a machine; times are virtual seconds, `ended_s` None while it runs."""
+    """An attempt that was executed on a machine. Times are virtual seconds; `ended_s` is None while it runs."""
 
     machine: str
     run: RunId
@@ -35,37 +35,37 @@ class Attempt:
 
 @dataclass(slots=True)
 class Journal:
-    """Every attempt that ever ran in a swarm, in the order of their starts."""
+    """All attempts of a swarm, in start order."""
 
     attempts: list[Attempt] = field(default_factory=list[Attempt])
     live: dict[str, list[Attempt]] = field(default_factory=dict[str, list[Attempt]])
     on_start: Callable[[Attempt], None] = lambda attempt: None
 
     def start(self, attempt: Attempt) -> None:
-        """An attempt begins."""
+        """Record the start of an attempt."""
         self.attempts.append(attempt)
         self.live.setdefault(attempt.machine, []).append(attempt)
         self.on_start(attempt)
 
     def end(self, attempt: Attempt, now: float) -> None:
-        """An attempt is over: it ended, or its machine was killed."""
+        """Record that an attempt finished or that its machine was killed."""
         if attempt.ended_s is None:
             attempt.ended_s = now
             self.live[attempt.machine].remove(attempt)
 
     def kill(self, machine: str, now: float) -> None:
-        """Ends all that runs on a killed machine."""
+        """End all running attempts of a killed machine."""
         for attempt in list(self.live.get(machine, ())):
             self.end(attempt, now)
 
     def of(self, run: RunId, task: str) -> list[Attempt]:
-        """The attempts of one task."""
-        return [each for each in self.attempts if each.run == run and each.task == task]
+        """Return the attempts of one task."""
+        return [attempt for attempt in self.attempts if attempt.run == run and attempt.task == task]
 
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """The lengths of tasks (log-normal: median and sigma, at most `longest_s`), and how often they go wrong."""
+    """The log-normal distribution of task durations, capped at `longest_s`, and the failure and release rates."""
 
     median_s: float = 1.0
     sigma: float = 1.0
@@ -75,7 +75,7 @@ class Work:
 
 
 class PretendRunner:
-    """Runs the tasks of one machine. How long and how well depends on the seed, the task and the attempt alone."""
+    """Runs one machine's tasks. Duration and outcome depend only on the seed, the task and the attempt."""
 
     def __init__(self, machine: str, work: Work, seed: int, journal: Journal, medium: Medium) -> None:
         self._machine = machine
@@ -88,34 +88,34 @@ class PretendRunner:
     async def run(
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
     ) -> TaskResult:
-        """Takes its time; when cancelled, takes a moment more to die."""
-        chance = Random(f"{self._seed}/{task.run}/{task.task}/{task.attempt}")
+        """Sleep for the task's duration. Cancellation takes up to KILL_S_MAX."""
+        rng = Random(f"{self._seed}/{task.run}/{task.task}/{task.attempt}")
         attempt = Attempt(self._machine, task.run, task.task, task.attempt, task.claim, self._now())
         self._journal.start(attempt)
         report("step 1")
         log.handle_line(f"attempt {task.attempt} on {self._machine}")
         try:
-            return await self._work_on(task, chance, attempt)
+            return await self._work_on(task, rng, attempt)
         except trio.Cancelled:
             with trio.CancelScope(shield=True):
-                await trio.sleep(chance.uniform(0, KILL_S_MAX))
+                await trio.sleep(rng.uniform(0, KILL_S_MAX))
             raise
         finally:
             self._journal.end(attempt, self._now())
 
     def interrupt(self, claim: Cid, reason: str) -> bool:
-        """False: nothing here cleans up, tasks are killed."""
+        """Return False, because fake tasks have no cleanup and are simply killed."""
         return False
 
-    async def _work_on(self, task: StartTask, chance: Random, attempt: Attempt) -> TaskResult:
+    async def _work_on(self, task: StartTask, rng: Random, attempt: Attempt) -> TaskResult:
         work = self._work
-        takes_s = min(work.longest_s, work.median_s * chance.lognormvariate(0, work.sigma))
+        takes_s = min(work.longest_s, work.median_s * rng.lognormvariate(0, work.sigma))
         await trio.sleep(self._medium.on_grid(self._now() + takes_s) - self._now())
-        if chance.random() < work.give_back_share:
-            raise TryLater("the machine has no room for it", "it is tried elsewhere")
+        if rng.random() < work.give_back_share:
+            raise TryLater("the machine has no space for the task", "it is tried elsewhere")
         attempt.finished = True
         if task.task.endswith(DEFERRED):
-            return TaskResult("success", combinations=cells_of(task.task, chance.randint(1, CELLS_MAX)))
-        failed = chance.random() < work.fail_share
+            return TaskResult("success", combinations=cells_of(task.task, rng.randint(1, CELLS_MAX)))
+        failed = rng.random() < work.fail_share
         outputs = {"token": f"{task.attempt}/{task.claim}"}
         return TaskResult("failure" if failed else "success", {} if failed else outputs)

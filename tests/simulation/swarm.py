@@ -1,4 +1,4 @@
-"""Many machines, one coterie, one process: founds it, lets faults and users loose, heals, and waits for peace."""
+"""Simulates a coterie in one process: creates it, injects faults and user actions, and waits until it settles."""
 
 import logging  # noqa: TID251
 from collections.abc import Callable, Coroutine, Sequence
@@ -8,7 +8,7 @@ from typing import Any, Final, assert_never, cast
 
 import structlog
 import trio
-import trio._core._run as trio_run  # the one way to seed trio's scheduler; its own tests do the same
+import trio._core._run as trio_run  # the only way to seed trio's scheduler; its own tests do the same
 import trio.testing
 
 from coterie_protocols.clock.event import Event
@@ -39,7 +39,7 @@ from simulation.network import Medium
 from simulation.runner import Journal, Work
 
 PEACE_S_MAX: Final = 900.0
-"""Virtual seconds from the last fault to the end of everything."""
+"""The virtual seconds allowed for settling after the last fault."""
 ADDRESS_OF_FOUNDER: Final = "/dns4/founder/tcp/7411"
 EXPIRES_MS: Final = 2**52
 WORKER: Final[tuple[Role, ...]] = ("work", "submit")
@@ -47,7 +47,7 @@ WORKER: Final[tuple[Role, ...]] = ("work", "submit")
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A machine to be: its roles, what it offers, and how it is set."""
+    """The specification of a machine: its roles, labels and settings."""
 
     name: str
     roles: tuple[Role, ...] = WORKER
@@ -60,10 +60,10 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class SwarmSettings:
-    """The settings that all machines of a swarm share.
+    """The settings shared by all machines of a swarm.
 
-    Where they are `acquainted`, each begins with the entries of all: nothing of the meeting gets into the clock, and
-    who is nearest to a task hangs on the seed alone.
+    With `acquainted`, every machine starts with all join events. The handshake then adds nothing to the clock, and task
+    placement depends only on the seed.
     """
 
     seed: int = 0
@@ -78,18 +78,18 @@ class SwarmSettings:
 
 @dataclass(slots=True)
 class Founding:
-    """A founded coterie before any machine runs: the founder's key, the genesis, and the keys that invite."""
+    """A newly created coterie: the founder's key, the genesis event, and the seed for the other keys."""
 
     founder: SigningKey
     genesis: Event
     seed: int
 
     def key(self, name: str) -> SigningKey:
-        """The key of the machine of that name."""
+        """Derive the key of the named machine."""
         return SigningKey(Random(f"{self.seed}/key/{name}").randbytes(32))
 
     def entry(self, key: SigningKey, member: Member) -> Event:
-        """The event by which a machine enters, with an invitation of its own."""
+        """Create a machine's join event, using a dedicated invitation."""
         invite = SigningKey(Random(f"{self.seed}/invite/{member.name}").randbytes(32))
         coterie = self.genesis.cid
         certificate = issue_certificate(
@@ -109,13 +109,13 @@ class Founding:
 
 
 def found(seed: int) -> Founding:
-    """A coterie of one."""
+    """Create a coterie with one member."""
     key = SigningKey(Random(f"{seed}/key/founder").randbytes(32))
     return Founding(key, create_genesis(key, "swarm", Random(seed).randbytes(16), WALL_MS_AT_START), seed)
 
 
 class Swarm:
-    """The machines, their medium, and everything that is done to them. The first member is the founder."""
+    """The machines of a simulation, their network and their faults. The first member is the founder."""
 
     def __init__(self, settings: SwarmSettings, members: Sequence[Member], faults: Sequence[Fault] = ()) -> None:
         self.settings = settings
@@ -138,8 +138,8 @@ class Swarm:
     def _machine(self, member: Member, founder: bool) -> Machine:
         founding = self.founding
         key = founding.founder if founder else founding.key(member.name)
-        known = self._guests if self.settings.acquainted else [] if founder else [member]
-        events = (founding.genesis, *(founding.entry(founding.key(each.name), each) for each in known))
+        joined = self._guests if self.settings.acquainted else [] if founder else [member]
+        events = (founding.genesis, *(founding.entry(founding.key(other.name), other) for other in joined))
         contacts: dict[PeerId, tuple[str, ...]] = {}
         if not founder:
             contacts[founding.founder.peer_id] = (ADDRESS_OF_FOUNDER,)
@@ -174,7 +174,7 @@ class Swarm:
     # -- time -----------------------------------------------------------------------------------------------------
 
     def run(self, scene: Callable[["Swarm"], Coroutine[Any, Any, None]]) -> None:
-        """Plays `scene` with all machines alive, in virtual time and in an order that the seed alone decides."""
+        """Run `scene` alongside the machines, in virtual time and with deterministic scheduling."""
         setattr(trio_run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)  # noqa: B010 - trio declares it Final
         trio_run._r.seed(self.settings.seed)
         quiet = structlog.make_filtering_bound_logger(logging.CRITICAL)
@@ -204,7 +204,7 @@ class Swarm:
         machine.allow_start()
 
     async def until(self, at_s: float) -> None:
-        """Sleeps until a moment of the swarm's time."""
+        """Sleep until the given simulated time."""
         await trio.sleep(max(0.0, at_s - self.medium.now()))
 
     # -- faults ---------------------------------------------------------------------------------------------------
@@ -212,7 +212,7 @@ class Swarm:
     async def _suffer(self, fault: Fault) -> None:
         match fault:
             case Lose() | Duplicate() | Delay() | Slow() | Cut():
-                return  # the weather's
+                return  # handled by Weather
             case Crash() | Restart() | DiskFull() | LoseTail() | Skew():
                 await self.until(fault.at_s)
                 await self._strike(fault, self.machines[fault.machine])
@@ -248,7 +248,7 @@ class Swarm:
             fallen.fall()
 
     def _restore_backup(self, machine: Machine, events_max: int) -> None:
-        """Takes away the newest events, as far as others hold them."""
+        """Remove the newest events, but only those that other machines also hold."""
         stored = list(machine.store.replay())
         elsewhere = {data for other in self.machines.values() if other is not machine for data in other.store.replay()}
         kept = len(stored)
@@ -260,27 +260,27 @@ class Swarm:
     # -- users ----------------------------------------------------------------------------------------------------
 
     def submit(self, name: str, op: Submit) -> None:
-        """The user of a machine submits a run, if the machine is up."""
+        """Submit a run on a machine, if it is up."""
         self.machines[name].submit(op, self.acknowledged.append)
 
     def cancel(self, name: str, run: RunId) -> None:
-        """The user of a machine cancels a run, if the machine is up."""
+        """Cancel a run from a machine, if it is up."""
         self.machines[name].cancel(run)
 
     def start(self, work: Callable[..., Coroutine[Any, Any, None]], *arguments: Any) -> None:
-        """Lets something else go on beside the machines."""
+        """Start a background task alongside the machines."""
         self._nursery.start_soon(work, *arguments)
 
     def blob(self, name: str, data: bytes = b"plan") -> Cid:
-        """Puts a blob on a machine."""
+        """Store a blob on a machine."""
         return self.machines[name].files.put(data)
 
-    # -- peace ----------------------------------------------------------------------------------------------------
+    # Settling.
 
     async def peace(self) -> None:
-        """Starts whoever is down, and returns once nothing is left to do. Raises CheckFailed if that is never."""
+        """Start all machines and wait until no work remains. Raise CheckFailed after PEACE_S_MAX."""
         for machine in self.machines.values():
-            machine.store.crash()  # no failure is planned any more
+            machine.store.crash()  # clear injected failures
             machine.allow_start()
         deadline = self.medium.now() + PEACE_S_MAX
         reason: str | None = ""
@@ -292,7 +292,7 @@ class Swarm:
         self.peace_at_s = self.medium.now()
 
     def unrest(self) -> str | None:
-        """Names something that is still to be done somewhere; None if nothing is."""
+        """Describe some unfinished work, or return None if the swarm has settled."""
         down = [machine.name for machine in self.machines.values() if machine.peer is None]
         if down:
             return f"{down[0]} is down"
@@ -306,7 +306,7 @@ class Swarm:
 
 
 def unrest_of(machine: Machine) -> str | None:
-    """Names something that one machine has still to do, or to forget."""
+    """Describe a machine's unfinished work or leftover state, or return None."""
     replica = machine.replica
     scheduler, authority = replica.scheduler, replica.state.authority
     open_runs = [run for run in replica.state.runs if run.get_status(authority) in ("queued", "running")]
@@ -314,22 +314,24 @@ def unrest_of(machine: Machine) -> str | None:
         for task in run.specs:
             view = run.get_view(task, authority)
             if view.status is None:
-                standing = view.state
-                claim = standing.claim.author[-6:] if standing.claim else "nobody"
-                return f"{task} of {run.id} is {standing.phase} by {claim}, attempt {standing.attempt}: {view.reason}"
-    left = {
+                task_state = view.state
+                claim = task_state.claim.author[-6:] if task_state.claim else "nobody"
+                return (
+                    f"{task} of {run.id} is {task_state.phase} by {claim}, attempt {task_state.attempt}: {view.reason}"
+                )
+    leftovers = {
         "unanswered requests": machine.asking,
         "held claims": len(scheduler.held),
         "leases": len(scheduler.leases),
         "open tasks": len(scheduler.open_tasks),
         "running tasks": len(machine.peer.steps) if machine.peer else 0,
     }
-    names = [f"{count} {name}" for name, count in left.items() if count]
+    names = [f"{count} {name}" for name, count in leftovers.items() if count]
     return f"left over: {', '.join(names)}" if names else None
 
 
 def innermost(error: BaseException) -> BaseException:
-    """The first error that is no group."""
+    """Return the first exception that is not a group."""
     while isinstance(error, BaseExceptionGroup):
         error = cast(BaseExceptionGroup[BaseException], error).exceptions[0]
     return error

@@ -1,4 +1,4 @@
-"""Tests that work is spread evenly, and that hardly anything is started twice."""
+"""Tests that work is distributed evenly and that few attempts are duplicated."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -17,8 +17,8 @@ SLOTS: Final = 2
 SUBMITTED_AT_S: Final = 20.0
 
 
-def play_many(seed: int, runs: int, tasks: int, every_s: float = 0.0) -> list[Attempt]:
-    """Plays runs of independent log-normal tasks on machines without faults."""
+def simulate_runs(seed: int, runs: int, tasks: int, every_s: float = 0.0) -> list[Attempt]:
+    """Simulate runs of independent tasks with log-normal durations, without faults."""
     members = [Member("founder"), *(Member(f"m{number}") for number in range(1, MACHINES))]
     work = Work(median_s=4.0, sigma=0.8, longest_s=60.0)
     swarm = Swarm(SwarmSettings(seed=seed, work=work), members)
@@ -36,29 +36,29 @@ def play_many(seed: int, runs: int, tasks: int, every_s: float = 0.0) -> list[At
     return swarm.journal.attempts
 
 
-def stretch(attempts: Sequence[Attempt]) -> float:
-    """The time of it all, as a multiple of what a scheduler needs that knows every length and is everywhere at once."""
+def compute_makespan_ratio(attempts: Sequence[Attempt]) -> float:
+    """Return the makespan relative to an ideal scheduler that knows all durations and has no latency."""
     finished = [attempt for attempt in attempts if attempt.finished]
     lengths = [(attempt.ended_s or 0.0) - attempt.started_s for attempt in finished]
     perfect = max(sum(lengths) / (MACHINES * SLOTS), *lengths)
     return (max(attempt.ended_s or 0.0 for attempt in finished) - SUBMITTED_AT_S) / perfect
 
 
-def doubles(attempts: Sequence[Attempt]) -> int:
-    """Counts the attempts that were started by more than one machine."""
+def count_duplicates(attempts: Sequence[Attempt]) -> int:
+    """Count the attempts that more than one machine started."""
     starts = Counter((attempt.run, attempt.task, attempt.number) for attempt in attempts)
     return sum(count - 1 for count in starts.values())
 
 
 @pytest.mark.parametrize("tasks", [100, *mark_nightly([500])])
-def test_many_tasks_at_once_are_spread_evenly(tasks: int) -> None:
-    attempts = play_many(seed=1, runs=2, tasks=tasks)
-    assert stretch(attempts) < 1.35  # from 1.07 to 1.31 for the first seeds: chance puts machines near to tasks
-    assert doubles(attempts) <= 0.01 * len(attempts)
+def test_burst_of_tasks_is_distributed_evenly(tasks: int) -> None:
+    attempts = simulate_runs(seed=1, runs=2, tasks=tasks)
+    assert compute_makespan_ratio(attempts) < 1.35  # 1.07 to 1.31 for the first few seeds, depending on task placement
+    assert count_duplicates(attempts) <= 0.01 * len(attempts)
 
 
 @pytest.mark.parametrize("runs", [25, *mark_nightly([100])])
-def test_with_room_to_spare_nothing_is_started_twice(runs: int) -> None:
-    attempts = play_many(seed=2, runs=runs, tasks=2, every_s=2.0)
+def test_no_duplicates_with_spare_capacity(runs: int) -> None:
+    attempts = simulate_runs(seed=2, runs=runs, tasks=2, every_s=2.0)
     assert len(attempts) == 2 * runs
-    assert doubles(attempts) == 0
+    assert count_duplicates(attempts) == 0

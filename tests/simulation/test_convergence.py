@@ -1,4 +1,4 @@
-"""Clocks come together: soon, by one question, and without a peer's contradicting itself."""
+"""Tests that clocks converge quickly, with a single sync request and without forks."""
 
 import pytest
 
@@ -14,11 +14,11 @@ from simulation.workloads import independent_submit
 from support.nightly import mark_nightly
 
 
-def members(count: int) -> list[Member]:
+def make_members(count: int) -> list[Member]:
     return [Member("founder"), *(Member(f"m{number}") for number in range(1, count))]
 
 
-def test_ten_machines_learn_of_an_event_within_a_third_of_a_second() -> None:
+def test_event_reaches_ten_machines_within_300_ms() -> None:
     seen: list[float] = []
 
     async def scene(swarm: Swarm) -> None:
@@ -30,32 +30,32 @@ def test_ten_machines_learn_of_an_event_within_a_third_of_a_second() -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    Swarm(SwarmSettings(seed=1), members(10)).run(scene)
+    Swarm(SwarmSettings(seed=1), make_members(10)).run(scene)
     assert seen[0] < 0.3
 
 
-def test_without_any_gossip_they_converge_all_the_same() -> None:
+def test_clocks_converge_without_gossip() -> None:
     async def scene(swarm: Swarm) -> None:
         await swarm.until(20)
         swarm.submit("m2", independent_submit(swarm.blob("m2"), 3))
         await swarm.peace()
         check_the_end(swarm)
 
-    Swarm(SwarmSettings(seed=2), members(6), [Lose(1.0)]).run(scene)
+    Swarm(SwarmSettings(seed=2), make_members(6), [Lose(1.0)]).run(scene)
 
 
 @pytest.mark.parametrize("many", [1_000, *mark_nightly([10_000])])
-def test_who_was_away_for_many_events_catches_up_by_one_question(many: int) -> None:
-    """However many members it meets at once, and with hardly a byte more than the events themselves."""
-    swarm = Swarm(SwarmSettings(seed=3), [*members(6), Member("late", joins_at_s=5)])
+def test_lagging_peer_catches_up_with_one_request(many: int) -> None:
+    """This holds however many members it connects to at once, and with little overhead."""
+    swarm = Swarm(SwarmSettings(seed=3), [*make_members(6), Member("late", joins_at_s=5)])
     event_bytes = _write_many(swarm, many)
     late = swarm.machines["late"].peer_id
-    questions: list[bytes] = []
+    requests: list[bytes] = []
     received: list[int] = []
 
     def count(sender: PeerId, receiver: PeerId, data: bytes) -> None:
         if sender == late and isinstance(decode_frame_untrusted(data), SyncRequest):
-            questions.append(data)
+            requests.append(data)
         if receiver == late:
             received.append(len(data))
 
@@ -69,12 +69,12 @@ def test_who_was_away_for_many_events_catches_up_by_one_question(many: int) -> N
         assert swarm.medium.now() < 7
 
     swarm.run(scene)
-    assert len(questions) == 1
+    assert len(requests) == 1
     assert sum(received) < 1.1 * event_bytes
 
 
 def _write_many(swarm: Swarm, many: int) -> int:
-    """Gives all but the last machine a long common history; returns its size in bytes."""
+    """Give all machines but the last a long shared history, and return its size in bytes."""
     founder, *others = swarm.machines.values()
     clock = MerkleClock(founder.settings.coterie)
     clock.insert(founder.settings.founding[0])
@@ -84,7 +84,7 @@ def _write_many(swarm: Swarm, many: int) -> int:
     return sum(len(event.data) for event in events)
 
 
-def test_who_lost_the_tail_of_its_log_fetches_it_before_it_writes() -> None:
+def test_peer_fetches_its_lost_log_tail_before_writing() -> None:
     faults = [LoseTail("m1", at_s, 1.0, events=10) for at_s in (30.0, 45.0, 60.0)]
 
     async def scene(swarm: Swarm) -> None:
@@ -96,4 +96,4 @@ def test_who_lost_the_tail_of_its_log_fetches_it_before_it_writes() -> None:
         forks = [seq for (_, seq), events in swarm.checkers.authored.items() if len(events) > 1]
         assert not forks
 
-    Swarm(SwarmSettings(seed=4), members(4), faults).run(scene)
+    Swarm(SwarmSettings(seed=4), make_members(4), faults).run(scene)

@@ -1,4 +1,4 @@
-"""However many members there are: a peer hears no more of them while nothing happens, and soon all know what does."""
+"""Tests that idle traffic per peer does not grow with the cluster size, and that events spread quickly."""
 
 import pytest
 
@@ -6,42 +6,42 @@ from protocols.building import spec, submit
 from simulation.crowd import Crowd, shared_messages
 from support.nightly import mark_nightly
 
-HEARD_PER_S_MAX = 8.0
-HEARD_IN_ONE_S_MAX = 40
-"""Peers that started together must spread their announcements: a network drops what comes all at once."""
+MESSAGES_PER_S_MAX = 8.0
+BURST_MESSAGES_MAX = 40
+"""Peers that start together must stagger their announcements, because networks drop bursts."""
 SETTLED_S = 30.0
-RENAMED_S = 5.0
-WATCHED_S = 20.0 / 64
-"""The time that is watched of each peer: twice that between its signs of life."""
+ROTATION_S = 5.0
+OBSERVED_PER_PEER_S = 20.0 / 64
+"""The observation time per peer in the cluster, which adds up to two heartbeat intervals."""
 
 
 @pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
-def test_a_peer_hears_no_more_in_a_larger_crowd(peers: int) -> None:
+def test_traffic_per_peer_is_bounded_in_a_large_cluster(peers: int) -> None:
     with shared_messages():
         crowd = Crowd(peers)
         crowd.pass_time(SETTLED_S)
         settled = before = crowd.heard.copy()
-        while crowd.now < SETTLED_S + WATCHED_S * peers:
+        while crowd.now < SETTLED_S + OBSERVED_PER_PEER_S * peers:
             crowd.pass_time(crowd.now + 1.0)
-            assert max((crowd.heard - before).values(), default=0) < HEARD_IN_ONE_S_MAX
+            assert max((crowd.heard - before).values(), default=0) < BURST_MESSAGES_MAX
             before = crowd.heard.copy()
-        assert max((crowd.heard - settled).values()) / (WATCHED_S * peers) < HEARD_PER_S_MAX
-        one, *others = crowd.peers.values()
-        crowd.submit(one.me, submit(spec("t", labels=("nowhere",))))
+        assert max((crowd.heard - settled).values()) / (OBSERVED_PER_PEER_S * peers) < MESSAGES_PER_S_MAX
+        submitter, *others = crowd.peers.values()
+        crowd.submit(submitter.me, submit(spec("t", labels=("nowhere",))))
         crowd.pass_time(crowd.now + 1.0)
         assert all(other.state.runs for other in others)
 
 
 @pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
-def test_after_a_removal_a_crowd_has_another_name_at_once(peers: int) -> None:
+def test_removal_rotates_the_group_alias_promptly(peers: int) -> None:
     with shared_messages():
         crowd = Crowd(peers)
         crowd.pass_time(SETTLED_S)
-        *others, gone = crowd.peers
-        by_id, events, heard = crowd.aliases[gone].published, crowd.peers[others[0]].clock.count, crowd.heard.copy()
-        crowd.remove(gone)
-        crowd.pass_time(crowd.now + RENAMED_S)
-        (spoken,) = {crowd.aliases[peer].published for peer in others}
-        assert set(spoken).isdisjoint(by_id)
-        assert crowd.peers[others[0]].clock.count == events + 1, "the key takes no room in the clock"
-        print("messages for each peer", sum((crowd.heard - heard).values()) / peers)
+        *others, removed = crowd.peers
+        by_id, events, heard = crowd.aliases[removed].published, crowd.peers[others[0]].clock.count, crowd.heard.copy()
+        crowd.remove(removed)
+        crowd.pass_time(crowd.now + ROTATION_S)
+        (aliases,) = {crowd.aliases[peer].published for peer in others}
+        assert set(aliases).isdisjoint(by_id)
+        assert crowd.peers[others[0]].clock.count == events + 1, "key rotation adds no event to the clock"
+        print("messages per peer", sum((crowd.heard - heard).values()) / peers)

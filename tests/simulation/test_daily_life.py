@@ -1,4 +1,4 @@
-"""Tests things that users would notice at once: leaving takes no time, idling costs nothing, clocks may be wrong."""
+"""Tests everyday behavior: fast shutdown, low idle cost, and tolerance of wrong wall clocks."""
 
 from dataclasses import replace
 from typing import Final
@@ -13,9 +13,9 @@ from simulation.workloads import independent_submit
 BUSY: Final = Work(median_s=30.0, sigma=0.0)
 
 
-def stopping_s(busy: bool, finish: bool = False) -> float:
-    """Returns the seconds that one of three machines takes to stop."""
-    took: list[float] = []
+def measure_stop_s(busy: bool, finish: bool = False) -> float:
+    """Return the seconds that one of three machines takes to stop."""
+    durations: list[float] = []
     members = [Member("founder", ("work", "submit")), Member("m1"), Member("m2")]
     settings = SwarmSettings(seed=1, work=BUSY)
     swarm = Swarm(settings, members, [Restart("m1", 20.0, 30.0, finish)])
@@ -27,23 +27,23 @@ def stopping_s(busy: bool, finish: bool = False) -> float:
         await swarm.until(20)
         while swarm.machines["m1"].peer is not None:
             await swarm.until(swarm.medium.now() + 0.01)
-        took.append(swarm.medium.now() - 20)
+        durations.append(swarm.medium.now() - 20)
         await swarm.peace()
         check_the_end(swarm)
 
     swarm.run(scene)
-    return took[0]
+    return durations[0]
 
 
 def test_an_idle_machine_stops_at_once() -> None:
-    assert stopping_s(busy=False) < 0.2
+    assert measure_stop_s(busy=False) < 0.2
 
 
-def test_a_busy_machine_gives_its_tasks_back_and_stops() -> None:
-    assert stopping_s(busy=True) < 1.0
+def test_busy_machine_releases_its_tasks_and_stops() -> None:
+    assert measure_stop_s(busy=True) < 1.0
 
 
-def test_idling_costs_next_to_nothing() -> None:
+def test_idle_cluster_does_little_work() -> None:
     members = [Member("founder"), *(Member(f"m{number}") for number in range(1, 6))]
     swarm = Swarm(SwarmSettings(seed=1), members)
     steps: list[int] = []
@@ -54,11 +54,11 @@ def test_idling_costs_next_to_nothing() -> None:
             steps.append(swarm.checkers.steps)
 
     swarm.run(scene)
-    assert (steps[1] - steps[0]) / len(members) / 60 < 1.0, "steps a second and machine"
+    assert (steps[1] - steps[0]) / len(members) / 60 < 1.0, "steps per second per machine"
 
 
-def test_who_may_not_work_does_not_wake_for_work() -> None:
-    """The founder's slots are full for long; an observer with slots of its own just looks on."""
+def test_observer_does_not_wake_for_queued_work() -> None:
+    """The founder's slots stay full, while an observer has free slots that it may not use."""
     members = [Member("founder", slots=1), Member("watcher", ("observe",), slots=4)]
     settings = SwarmSettings(seed=1, work=BUSY)
     swarm = Swarm(settings, members)
@@ -78,7 +78,7 @@ def test_who_may_not_work_does_not_wake_for_work() -> None:
     assert steps[1] - steps[0] < 300
 
 
-def test_a_machine_that_restarts_with_its_clock_set_back_is_still_heard() -> None:
+def test_machine_stays_online_after_a_restart_with_clock_rollback() -> None:
     faults: list[Fault] = [Skew("m1", 20.0, -3600.0), Crash("m1", 21.0, 1.0), Skew("m2", 20.0, -3600.0)]
     faults.append(Restart("m2", 21.0, 1.0))
     members = [Member("founder", slots=0), Member("m1", slots=1), Member("m2", slots=1)]
@@ -94,11 +94,11 @@ def test_a_machine_that_restarts_with_its_clock_set_back_is_still_heard() -> Non
         check_the_end(swarm)
 
     swarm.run(scene)
-    assert len(swarm.journal.attempts) == 2, "nobody takes over from a holder that gives signs of life"
+    assert len(swarm.journal.attempts) == 2, "no task is taken over from a holder that sends heartbeats"
 
 
-def test_a_matrix_with_turns_goes_on_after_a_cell_that_was_given_up() -> None:
-    """One cell is given back twenty times and so has failed; with max-parallel 1 the next must still get its turn."""
+def test_max_parallel_matrix_continues_after_an_abandoned_job() -> None:
+    """One job fails after twenty releases. With max-parallel 1, the next one must still start."""
     swarm = Swarm(
         SwarmSettings(seed=1, work=Work(median_s=0.1, give_back_share=1.0)), [Member("founder"), Member("m1")]
     )
@@ -106,8 +106,8 @@ def test_a_matrix_with_turns_goes_on_after_a_cell_that_was_given_up() -> None:
     async def scene(swarm: Swarm) -> None:
         await swarm.until(10)
         op = independent_submit(swarm.blob("founder"), 1)
-        cells = tuple(TaskSpec(f"job ({cell})", "job", (), (), max_parallel=1) for cell in range(2))
-        swarm.submit("founder", replace(op, tasks=cells))
+        jobs = tuple(TaskSpec(f"job ({index})", "job", (), (), max_parallel=1) for index in range(2))
+        swarm.submit("founder", replace(op, tasks=jobs))
         await swarm.until(2000)
         await swarm.peace()
         check_the_end(swarm)

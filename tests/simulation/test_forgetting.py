@@ -1,4 +1,4 @@
-"""A coterie that forgets: peers do so at other times, sleep through it, come late or keep all, and still agree."""
+"""Tests that peers agree although they prune at different times, go offline, join late or keep everything."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -28,25 +28,25 @@ MEMBERS: Final = (
 )
 
 
-def play(seed: int, faults: Sequence[Fault]) -> Swarm:
-    """Runs all the time; at the end everybody has the same, and what is acknowledged was done."""
+def simulate(seed: int, faults: Sequence[Fault]) -> Swarm:
+    """Submit runs continuously, then check that all peers agree and that every acknowledged run was executed."""
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=1.0, sigma=0.5)), MEMBERS, faults)
-    chance = Random(f"{seed}/forgetting")
+    rng = Random(f"{seed}/forgetting")
 
     async def scene(swarm: Swarm) -> None:
         at_s = 5.0
         while at_s < END_S:
             await swarm.until(at_s)
-            name = chance.choice([name for name, machine in swarm.machines.items() if machine.peer is not None])
-            swarm.submit(name, independent_submit(swarm.blob(name), chance.randint(1, 3)))
-            at_s += chance.uniform(2, 12)
+            name = rng.choice([name for name, machine in swarm.machines.items() if machine.peer is not None])
+            swarm.submit(name, independent_submit(swarm.blob(name), rng.randint(1, 3)))
+            at_s += rng.uniform(2, 12)
         await swarm.until(END_S + 4 * KEEP_S)
         digests = {name: machine.replica.state.digest()[:8] for name, machine in swarm.machines.items()}
         require(len(set(digests.values())) == 1, "swarm", f"the states differ: {digests}")
-        sums = {name: machine.replica.clock.fingerprint.hex()[:8] for name, machine in swarm.machines.items()}
-        require(len(set(sums.values())) == 1, "swarm", f"the clocks differ: {sums}")
+        fingerprints = {name: machine.replica.clock.fingerprint.hex()[:8] for name, machine in swarm.machines.items()}
+        require(len(set(fingerprints.values())) == 1, "swarm", f"the clocks differ: {fingerprints}")
         for name, machine in swarm.machines.items():
-            require(machine.replica.clock.pending_count == 0, name, "events wait for others")
+            require(machine.replica.clock.pending_count == 0, name, "events are still pending")
         everything = swarm.machines["keeps all"].replica.state
         for id in swarm.acknowledged:
             require(everything.run(id) is not None, "keeps all", f"the run {id} is unknown")
@@ -56,8 +56,8 @@ def play(seed: int, faults: Sequence[Fault]) -> Swarm:
     return swarm
 
 
-def test_who_comes_back_late_loses_no_run() -> None:
-    """A machine is cut off for three times as long as the others remember, and submits what only they can run."""
+def test_long_partitioned_machine_loses_no_runs() -> None:
+    """A machine is partitioned for three retention periods and submits runs that only the others can execute."""
     members = [
         *MEMBERS[:3],
         Member("sleeper", keep_s=KEEP_S),
@@ -72,9 +72,9 @@ def test_who_comes_back_late_loses_no_run() -> None:
             await swarm.until(10 + 10 * number)
             swarm.submit("founder", independent_submit(swarm.blob("founder"), 2))
             if number > 20 and number % 10 == 0:
-                alone = independent_submit(swarm.blob("sleeper"), 1)
-                task = replace(alone.tasks[0], labels=("gpu",) if number % 20 else ())
-                swarm.machines["sleeper"].submit(replace(alone, tasks=(task,)), late.append)
+                op = independent_submit(swarm.blob("sleeper"), 1)
+                task = replace(op.tasks[0], labels=("gpu",) if number % 20 else ())
+                swarm.machines["sleeper"].submit(replace(op, tasks=(task,)), late.append)
         await swarm.until(back_s - 1)
         assert swarm.machines["founder"].replica.clock.horizon
         await swarm.until(back_s + 100)
@@ -88,7 +88,7 @@ def test_who_comes_back_late_loses_no_run() -> None:
     assert len(late) == 5
 
 
-def test_a_machine_restored_from_a_backup_of_what_is_forgotten_takes_the_clock_over() -> None:
+def test_machine_restored_from_a_pruned_backup_replaces_its_log() -> None:
     keep_s = 60.0
     members = [Member(name, keep_s=keep_s, known_s=keep_s / 2) for name in ("founder", "m1", "restored")]
     swarm = Swarm(SwarmSettings(seed=2, work=Work(median_s=1.0, sigma=0.5)), members, [])
@@ -109,8 +109,8 @@ def test_a_machine_restored_from_a_backup_of_what_is_forgotten_takes_the_clock_o
         swarm.submit("restored", independent_submit(swarm.blob("restored"), 1))
         await swarm.until(360)
         assert machine.replica.clock.horizon
-        told = {name: machine.replica.state.digest() for name, machine in swarm.machines.items()}
-        assert len(set(told.values())) == 1
+        digests = {name: machine.replica.state.digest() for name, machine in swarm.machines.items()}
+        assert len(set(digests.values())) == 1
         assert not any(machine.replica.clock.forks for machine in swarm.machines.values())
         assert bool(swarm.journal.of(swarm.acknowledged[-1], "job0"))
 
@@ -118,8 +118,8 @@ def test_a_machine_restored_from_a_backup_of_what_is_forgotten_takes_the_clock_o
 
 
 @pytest.mark.parametrize("count", [4, 80])
-def test_what_a_machine_did_alone_after_it_was_restored_is_not_lost(count: int) -> None:
-    """Others remember another end of its log, shorter or longer, and have forgotten even that."""
+def test_runs_submitted_in_isolation_after_a_restore_are_kept(count: int) -> None:
+    """The other peers knew a different tail of its log, shorter or longer, and have already pruned it."""
     keep_s, back_s = 60.0, 420.0
     members = [Member(name, keep_s=keep_s, known_s=keep_s / 2) for name in ("founder", "restored")]
     members.append(Member("worker", labels=frozenset({"gpu"}), keep_s=keep_s, known_s=keep_s / 2))
@@ -141,18 +141,18 @@ def test_what_a_machine_did_alone_after_it_was_restored_is_not_lost(count: int) 
         machine.allow_start()
         for number, name in enumerate(names):
             await swarm.until(330 + 80 * number / count)
-            alone = independent_submit(swarm.blob("restored"), 2)
-            task = replace(alone.tasks[0], labels=("gpu",) if number % 4 == 1 else ())
-            machine.submit(replace(alone, workflow=name, tasks=(task,)), ids.append)
+            op = independent_submit(swarm.blob("restored"), 2)
+            task = replace(op.tasks[0], labels=("gpu",) if number % 4 == 1 else ())
+            machine.submit(replace(op, workflow=name, tasks=(task,)), ids.append)
         await swarm.until(back_s + keep_s / 2)
-        for each in swarm.machines.values():
-            state = each.replica.state
+        for member_machine in swarm.machines.values():
+            state = member_machine.replica.state
             runs = [
                 (run.submission.op.workflow, run.get_status(state.authority)) for run in state.runs if run.submission
             ]
-            told = sorted(run for run in runs if run[0] in names)
-            require(told == sorted((name, "success") for name in names), each.name, str(told))
-        digests = {each.replica.state.digest() for each in swarm.machines.values()}
+            statuses = sorted(run for run in runs if run[0] in names)
+            require(statuses == sorted((name, "success") for name in names), member_machine.name, str(statuses))
+        digests = {member_machine.replica.state.digest() for member_machine in swarm.machines.values()}
         assert len(digests) == 1
 
     ids: list[RunId] = []
@@ -161,15 +161,15 @@ def test_what_a_machine_did_alone_after_it_was_restored_is_not_lost(count: int) 
 
 
 @pytest.fixture(autouse=True)
-def _often(monkeypatch: pytest.MonkeyPatch) -> None:
+def _prune_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 20)
-    monkeypatch.setattr(pruning, "OFFLINE_MS_MAX", 1)  # nobody is waited for
-    monkeypatch.setattr(horizon_parts, "PART_AUTHORS_MAX", 2)  # as in a coterie of many hundreds
+    monkeypatch.setattr(pruning, "OFFLINE_MS_MAX", 1)  # do not wait for offline members
+    monkeypatch.setattr(horizon_parts, "PART_AUTHORS_MAX", 2)  # as in a coterie with hundreds of members
 
 
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 6))])
-def test_all_agree_whoever_slept_through_it(seed: int) -> None:
-    swarm = play(seed, [Lose(0.2, 0, END_S), Crash("sleeper", 300, 700), Crash("m1", 900, 20)])
+def test_peers_agree_after_pruning_despite_downtime(seed: int) -> None:
+    swarm = simulate(seed, [Lose(0.2, 0, END_S), Crash("sleeper", 300, 700), Crash("m1", 900, 20)])
     held = {name: machine.replica.clock.count for name, machine in swarm.machines.items() if machine.peer}
     stored = {name: machine.store.count() for name, machine in swarm.machines.items()}
     print(held, stored)

@@ -1,4 +1,4 @@
-"""Tests which machine holds a task, and which takes it over, and when."""
+"""Tests which machine holds a task and when another one takes it over."""
 
 from dataclasses import replace
 from functools import cache
@@ -22,21 +22,21 @@ FAULT_AT_S: Final = 30.0
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4")
 
 
-def one_task(swarm: Swarm, care: ExecutionGuarantee = "normal") -> Submit:
+def make_single_task_op(swarm: Swarm, care: ExecutionGuarantee = "normal") -> Submit:
     return replace(independent_submit(swarm.blob("founder"), 1), guarantee=care)
 
 
 def attempts_after(
     fault: Fault | None, *, seed: int = 1, lease_s: float = 3.0, stop: bool = False, care: ExecutionGuarantee = "normal"
 ) -> list[Attempt]:
-    """Plays one long task, a fault in the middle of it, and the rest; the task's attempts in the order of starts."""
+    """Simulate one long task with a fault partway through, and return its attempts in start order."""
     members = [Member(name, slots=1) for name in NAMES]
     settings = SwarmSettings(seed=seed, work=LONG, lease_s=lease_s, stop_when_isolated=stop, acquainted=True)
     swarm = Swarm(settings, members, [] if fault is None else [fault])
 
     async def scene(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
-        swarm.submit("founder", one_task(swarm, care))
+        swarm.submit("founder", make_single_task_op(swarm, care))
         await swarm.until(FAULT_AT_S + 120)
         await swarm.peace()
         check_the_end(swarm)
@@ -47,17 +47,17 @@ def attempts_after(
 
 @cache
 def holder(seed: int = 1, care: ExecutionGuarantee = "normal") -> str:
-    """Finds the machine that takes the task of a seed, if nothing goes wrong: what is submitted decides that."""
+    """Return the machine that claims the task without faults. It depends on the seed and the submission."""
     return attempts_after(None, seed=seed, care=care)[0].machine
 
 
-def test_the_task_starts_at_once_and_once() -> None:
+def test_task_starts_immediately_and_only_once() -> None:
     attempts = attempts_after(None)
     assert len(attempts) == 1
     assert attempts[0].started_s - SUBMITTED_AT_S < 0.1
 
 
-def test_a_killed_holder_is_followed_within_five_seconds() -> None:
+def test_task_of_a_killed_holder_is_taken_over_within_five_seconds() -> None:
     for seed in range(5):
         fault = Crash(holder(seed), FAULT_AT_S, down_s=200.0, notice_s=60.0)
         first, second = attempts_after(fault, seed=seed)
@@ -67,13 +67,13 @@ def test_a_killed_holder_is_followed_within_five_seconds() -> None:
         assert second.started_s - FAULT_AT_S < 5.0
 
 
-def test_a_holder_whose_restart_is_seen_gives_the_task_back_at_once() -> None:
+def test_restarted_holder_releases_its_task_promptly() -> None:
     first, second = attempts_after(Crash(holder(), FAULT_AT_S, down_s=1.0), lease_s=60.0)
     assert first.ended_s == FAULT_AT_S
     assert second.started_s - FAULT_AT_S < 8.0
 
 
-def test_an_isolated_holder_stops_before_anybody_follows() -> None:
+def test_isolated_holder_stops_before_the_takeover() -> None:
     for seed in range(5):
         name = holder(seed)
         others = frozenset(NAMES) - {name}
@@ -86,7 +86,7 @@ def test_an_isolated_holder_stops_before_anybody_follows() -> None:
         assert len(attempts) == 2
 
 
-def test_an_isolated_holder_goes_on_where_that_is_the_policy() -> None:
+def test_isolated_holder_continues_if_the_policy_allows_it() -> None:
     name = holder()
     others = frozenset(NAMES) - {name}
     first, second = attempts_after(Cut(frozenset({name}), others, FAULT_AT_S, 32.0 + FAULT_AT_S))
@@ -101,16 +101,16 @@ def test_at_most_once_waits_for_its_holder() -> None:
     assert second.started_s >= FAULT_AT_S + 60.0
 
 
-def test_nobody_follows_a_holder_that_is_alive() -> None:
+def test_no_takeover_from_an_online_holder() -> None:
     names = frozenset(NAMES)
     name = holder()
     bystander = min(names - {name})
     cut = Cut(frozenset({bystander}), frozenset({name}), FAULT_AT_S, FAULT_AT_S + 20.0)
-    assert len(attempts_after(cut)) == 1  # what the bystander does not hear itself, the others pass on
+    assert len(attempts_after(cut)) == 1  # the other peers relay what the bystander cannot receive directly
 
 
-def test_the_checkers_do_notice() -> None:
-    """A checker that never fails checks nothing: here, a peace that cannot come."""
+def test_checkers_detect_a_run_that_cannot_finish() -> None:
+    """Verify that the checkers can fail, using a task that no machine can run."""
     settings = SwarmSettings(seed=1)
 
     async def scene(swarm: Swarm) -> None:
@@ -124,12 +124,12 @@ def test_the_checkers_do_notice() -> None:
         Swarm(settings, [Member("founder"), Member("m1")]).run(scene)
 
 
-def test_a_coterie_of_one_runs_careful_tasks_to_their_end() -> None:
+def test_single_member_completes_careful_tasks() -> None:
     swarm = Swarm(SwarmSettings(seed=1, work=LONG, lease_s=3.0), [Member("founder")])
 
     async def scene(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
-        swarm.submit("founder", one_task(swarm, "careful"))
+        swarm.submit("founder", make_single_task_op(swarm, "careful"))
         await swarm.peace()
         check_the_end(swarm)
 
@@ -137,8 +137,8 @@ def test_a_coterie_of_one_runs_careful_tasks_to_their_end() -> None:
     assert [attempt.finished for attempt in swarm.journal.attempts] == [True]
 
 
-def test_a_holder_that_does_not_notice_its_isolation_stops_in_time_all_the_same() -> None:
-    """A cable is pulled: for fifteen seconds the connections seem to stand."""
+def test_holder_stops_in_time_during_an_undetected_partition() -> None:
+    """As with an unplugged cable, the connections appear to be up for fifteen seconds."""
     for seed in range(5):
         name = holder(seed)
         others = frozenset(NAMES) - {name}
@@ -149,7 +149,7 @@ def test_a_holder_that_does_not_notice_its_isolation_stops_in_time_all_the_same(
         assert first.ended_s <= second.started_s
 
 
-def test_a_task_that_takes_two_daemons_with_it_is_not_tried_a_third_time() -> None:
+def test_task_that_crashes_two_daemons_is_not_retried_again() -> None:
     swarm = Swarm(SwarmSettings(work=LONG, lease_s=3.0), [Member(name, slots=1) for name in NAMES])
     record = swarm.journal.on_start
 
@@ -167,7 +167,7 @@ def test_a_task_that_takes_two_daemons_with_it_is_not_tried_a_third_time() -> No
 
     async def scene(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
-        swarm.submit("founder", one_task(swarm))
+        swarm.submit("founder", make_single_task_op(swarm))
         await swarm.until(FAULT_AT_S + 60)
         await swarm.peace()
         check_the_end(swarm)

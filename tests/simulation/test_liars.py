@@ -1,4 +1,4 @@
-"""Tests one kind of liar at a time, in a swarm that is otherwise well: the honest must not so much as notice."""
+"""Tests that each kind of Byzantine behavior has no effect on the honest machines."""
 
 from random import Random
 from typing import Final
@@ -15,8 +15,8 @@ from simulation.workloads import independent_submit
 UNTIL_S: Final = 40.0
 
 
-def play_with_liars(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None, count: int = 1) -> None:
-    """Five honest machines run three runs while liars are at it."""
+def simulate_byzantine(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None, count: int = 1) -> None:
+    """Execute three runs on five honest machines while Byzantine peers are active."""
     members = [Member("founder"), *(Member(f"m{number}") for number in range(1, 5))]
     swarm = Swarm(SwarmSettings(seed=5), members)
     founding = swarm.founding
@@ -37,14 +37,14 @@ def play_with_liars(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None, c
         await swarm.until(UNTIL_S)
         await swarm.peace()
         check_the_end(swarm, liars=True)
-        check_the_runs(swarm)
+        check_runs(swarm)
         assert len(swarm.machines["m1"].replica.state.members) == len(members) + (0 if roles is None else count)
 
     swarm.run(scene)
 
 
-def check_the_runs(swarm: Swarm) -> None:
-    """The three runs went well, and each of their results is that of an honest machine."""
+def check_runs(swarm: Swarm) -> None:
+    """Check that all three runs succeeded and that honest machines produced every result."""
     state = swarm.machines["m4"].replica.state
     honest = {machine.peer_id for machine in swarm.machines.values()}
     assert len(swarm.acknowledged) == 3
@@ -59,14 +59,14 @@ def check_the_runs(swarm: Swarm) -> None:
 
 
 @pytest.mark.parametrize("misdeed", MISDEEDS)
-def test_an_observer_that_lies_changes_nothing(misdeed: str) -> None:
-    play_with_liars((misdeed,), ("observe",))
+def test_byzantine_observer_has_no_effect(misdeed: str) -> None:
+    simulate_byzantine((misdeed,), ("observe",))
 
 
 @pytest.mark.parametrize("misdeed", MISDEEDS)
-def test_a_stranger_changes_nothing(misdeed: str) -> None:
-    play_with_liars((misdeed,), None)
+def test_byzantine_non_member_has_no_effect(misdeed: str) -> None:
+    simulate_byzantine((misdeed,), None)
 
 
-def test_ten_liars_of_all_kinds_at_once() -> None:
-    play_with_liars(MISDEEDS, ("observe",), count=10)
+def test_ten_byzantine_peers_with_all_behaviors() -> None:
+    simulate_byzantine(MISDEEDS, ("observe",), count=10)

@@ -1,4 +1,4 @@
-"""Tests that all machines agree on which of them are alive, though some have lost a connection."""
+"""Tests that machines agree on which members are online despite lost connections."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -16,16 +16,16 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_leases import attempts_after, holder
 
 FAULT_AT_S = 40.0
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 LEASE_S = 12.0
 DELAY_S = 0.1
-"""More than two ways take in calm weather."""
+"""An upper bound on the round-trip time without faults."""
 
 
-def seen_of(
+def observe_liveness(
     subject: str, faults: Sequence[Fault], members: int, until_s: float, seed: int = 1
 ) -> tuple[dict[str, list[tuple[float, Liveness]]], Counter[PeerId]]:
-    """Lists the others' findings on one machine from the fault on, and counts the probes that each of them sent."""
+    """Sample each peer's view of `subject` from the time of the fault, and count the probes that each one sent."""
     names = ["founder", *(f"m{number}" for number in range(1, members))]
     swarm = Swarm(SwarmSettings(seed=seed, lease_s=LEASE_S), [Member(name, slots=1) for name in names], faults)
     others = [machine for name, machine in swarm.machines.items() if name != subject]
@@ -46,40 +46,44 @@ def seen_of(
             for machine in others:
                 liveness = machine.replica.presence.get_liveness(swarm.machines[subject].peer_id)
                 seen[machine.name].append((now, liveness))
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
 
     swarm.run(scene)
     return seen, sent
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_who_is_cut_off_from_half_of_the_swarm_is_not_gone(seed: int) -> None:
+def test_partially_partitioned_member_stays_online(seed: int) -> None:
     half = frozenset(("m4", "m5", "m6", "m7"))
     cut = Cut(frozenset(("m1",)), half, FAULT_AT_S, FAULT_AT_S + 90.0)
-    seen, sent = seen_of("m1", [cut], 8, FAULT_AT_S + 90.0, seed)
-    assert len(sent) == 8  # it was asked about, and could prove that it was there
+    seen, sent = observe_liveness("m1", [cut], 8, FAULT_AT_S + 90.0, seed)
+    assert len(sent) == 8  # it was probed and responded
     for name in half:
-        thoughts = [liveness for _, liveness in seen[name]]
-        assert "gone" not in thoughts
-        assert thoughts.count("alive") > 0.9 * len(thoughts)
+        samples = [liveness for _, liveness in seen[name]]
+        assert "gone" not in samples
+        assert samples.count("alive") > 0.9 * len(samples)
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_dead_are_found_by_all_within_the_bound(seed: int) -> None:
-    seen, _ = seen_of("m1", [Crash("m1", FAULT_AT_S, down_s=500.0)], 8, FAULT_AT_S + 20.0, seed)
-    found_s = [min(at for at, liveness in thoughts if liveness == "gone") - FAULT_AT_S for thoughts in seen.values()]
+def test_crash_is_detected_by_all_within_the_bound(seed: int) -> None:
+    seen, _ = observe_liveness("m1", [Crash("m1", FAULT_AT_S, down_s=500.0)], 8, FAULT_AT_S + 20.0, seed)
+    detected_s = [
+        min(at_s for at_s, liveness in samples if liveness == "gone") - FAULT_AT_S for samples in seen.values()
+    ]
     shortest, longest = (share * LEASE_S for share in SUSPICION_LEASE_FRACTIONS)
-    assert max(found_s) <= longest + LOOK_S + DELAY_S
-    assert sorted(found_s)[len(found_s) // 2] <= shortest + LOOK_S + DELAY_S  # most agree at once
+    assert max(detected_s) <= longest + POLL_INTERVAL_S + DELAY_S
+    assert (
+        sorted(detected_s)[len(detected_s) // 2] <= shortest + POLL_INTERVAL_S + DELAY_S
+    )  # most detect it at the earliest time
 
 
-def test_a_death_costs_each_peer_as_much_in_a_large_swarm_as_in_a_small_one() -> None:
+def test_probe_cost_per_peer_is_independent_of_cluster_size() -> None:
     for members in (6, 18):
-        _, sent = seen_of("m1", [Crash("m1", FAULT_AT_S, down_s=500.0)], members, FAULT_AT_S + 20.0)
+        _, sent = observe_liveness("m1", [Crash("m1", FAULT_AT_S, down_s=500.0)], members, FAULT_AT_S + 20.0)
         assert sum(sent.values()) <= 2 * PROBE_FANOUT * (members - 1)
 
 
-def test_a_peer_that_is_late_by_a_few_seconds_keeps_its_task() -> None:
+def test_delayed_peer_keeps_its_task() -> None:
     late = Slow(holder(), extra_s=4.0, from_s=25.0, to_s=45.0)
     (attempt,) = attempts_after(late, lease_s=LEASE_S)
     assert attempt.finished

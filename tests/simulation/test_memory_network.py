@@ -1,4 +1,4 @@
-"""The network of the simulation keeps the contract of the real one."""
+"""Tests that the simulated network satisfies the contract of the real one."""
 
 from collections.abc import AsyncIterator
 from random import Random
@@ -16,12 +16,12 @@ from simulation.network import Medium, MemoryNetwork
 async def pair() -> AsyncIterator[NodePair]:
     medium = Medium(Weather((), Random(1)), Random(2))
     medium.begin()
-    left, right = _station(medium, "left"), _station(medium, "right")
+    left, right = _make_node(medium, "left"), _make_node(medium, "right")
     async with trio.open_nursery() as nursery:
-        for station in (left, right):
-            assert isinstance(station.network, MemoryNetwork)
-            station.network.rise()
-            nursery.start_soon(station.network.run)
+        for node in (left, right):
+            assert isinstance(node.network, MemoryNetwork)
+            node.network.rise()
+            nursery.start_soon(node.network.run)
         left.network.keep_connected(right.peer, right.network.addresses())
         await left.wait_until(lambda: bool(left.stimuli))
         await right.wait_until(lambda: bool(right.stimuli))
@@ -29,12 +29,12 @@ async def pair() -> AsyncIterator[NodePair]:
         nursery.cancel_scope.cancel()
 
 
-def _station(medium: Medium, name: str) -> NetworkNode:
-    station = NetworkNode()
+def _make_node(medium: Medium, name: str) -> NetworkNode:
+    node = NetworkNode()
     key = SigningKey(Random(name).randbytes(32))
-    station.network = MemoryNetwork(medium, name, key.peer_id, station.deliver, station.serve, station.is_member)
-    return station
+    node.network = MemoryNetwork(medium, name, key.peer_id, node.deliver, node.serve, node.is_member)
+    return node
 
 
 class TestMemoryNetwork(NetworkContract):
-    """See the contract."""
+    """Runs the network contract against MemoryNetwork."""

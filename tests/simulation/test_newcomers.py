@@ -1,4 +1,4 @@
-"""A newcomer works with an excerpt of an old clock, and takes the whole clock over beside that."""
+"""Tests that a joining peer works from a partial snapshot while the full clock is transferred."""
 
 from collections.abc import Sequence
 from random import Random
@@ -20,9 +20,9 @@ from support.nightly import mark_nightly
 
 CRON: Final = "*/2 * * * *"
 TICK_S: Final = 480 - WALL_MS_AT_START % 120_000 / 1000
-"""When the schedule comes round, in the swarm's time."""
+"""The simulated time at which the schedule is due."""
 JOINS_S: Final = TICK_S + 4
-"""By then the run of that time has ended."""
+"""The join time, by which the scheduled run has finished."""
 END_S: Final = JOINS_S + 100
 MEMBERS: Final = (
     Member("founder", labels=frozenset(LABELS)),
@@ -35,7 +35,7 @@ MEMBERS: Final = (
 
 @pytest.fixture(autouse=True)
 def _small_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clocks of simulated coteries are long enough for an excerpt, and come slowly."""
+    """Lower the thresholds so that short clocks qualify for a partial snapshot and transfer slowly."""
     monkeypatch.setattr(partial_snapshots, "EVENTS_MIN", 100)
     monkeypatch.setattr(partial_snapshots, "SIZE_RATIO_MIN", 0)
     monkeypatch.setattr(partial_snapshots, "ENDED_RUNS", 3)
@@ -43,10 +43,10 @@ def _small_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_streams, "EVENTS_FRAME_BYTES", 1_000)
 
 
-def play(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
-    """Runs all the time, also while newcomers come. Returns who worked with an excerpt."""
+def simulate(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
+    """Submit runs while peers join, and return the names of those that worked from a partial snapshot."""
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=1.0, sigma=0.5)), MEMBERS, faults)
-    chance, worked = Random(f"{seed}/newcomers"), set[str]()
+    rng, worked = Random(f"{seed}/newcomers"), set[str]()
 
     async def watch(machine: Machine) -> None:
         at_s = JOINS_S
@@ -57,7 +57,7 @@ def play(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
             at_s += 0.05
 
     async def rush() -> None:
-        """More than the others have room for, just when newcomers come."""
+        """Submit more work than the existing members have slots for, just before the new peers join."""
         await swarm.until(JOINS_S - 1)
         for _ in range(10):
             swarm.submit("founder", independent_submit(swarm.blob("founder"), 3))
@@ -71,16 +71,16 @@ def play(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
             swarm.start(watch, machine)
         swarm.start(rush)
         while swarm.medium.now() < END_S:
-            name = chance.choice([name for name, machine in swarm.machines.items() if machine.peer is not None])
-            swarm.submit(name, random_submit(chance, swarm.blob(name), None))
-            await swarm.until(swarm.medium.now() + chance.uniform(1, 8))
+            name = rng.choice([name for name, machine in swarm.machines.items() if machine.peer is not None])
+            swarm.submit(name, random_submit(rng, swarm.blob(name), None))
+            await swarm.until(swarm.medium.now() + rng.uniform(1, 8))
         await swarm.peace()
         for name, machine in swarm.machines.items():
-            require(not machine.replica.state.is_partial, name, "it never got the whole clock")
+            require(not machine.replica.state.is_partial, name, "the full clock was never transferred")
         check_the_end(swarm, calm_from_s=float("inf") if faults else 0)
         runs = [run.origin.trigger_key for run in swarm.machines["late"].replica.state.runs if run.origin]
-        times = [occasion for occasion in runs if occasion is not None and occasion.workflow == "tick"]
-        require(len(set(times)) >= 4, "swarm", f"runs for {len(set(times))} times alone")
+        times = [trigger_key for trigger_key in runs if trigger_key is not None and trigger_key.workflow == "tick"]
+        require(len(set(times)) >= 4, "swarm", f"runs for only {len(set(times))} scheduled times")
         require(
             bool(faults) or len(times) == len(set(times)), "swarm", f"{len(times)} runs for {len(set(times))} times"
         )
@@ -90,13 +90,13 @@ def play(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
 
 
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 8))])
-def test_newcomers_work_before_they_have_the_whole_clock(seed: int) -> None:
-    assert play(seed) == {"late", "later"}
+def test_joining_peers_work_before_they_have_the_full_clock(seed: int) -> None:
+    assert simulate(seed) == {"late", "later"}
 
 
 @pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 12))])
-def test_whoever_is_killed_meanwhile_all_agree_in_the_end(seed: int) -> None:
-    chance = Random(f"{seed}/deaths")
-    dying = chance.sample([member.name for member in MEMBERS], 3)
-    deaths = [Crash(name, JOINS_S + chance.uniform(0.1, 10), chance.choice((0.5, 20.0))) for name in dying]
-    play(seed, [Lose(0.2, 0, END_S), *deaths])
+def test_peers_converge_despite_crashes_during_the_transfer(seed: int) -> None:
+    rng = Random(f"{seed}/deaths")
+    victims = rng.sample([member.name for member in MEMBERS], 3)
+    crashes = [Crash(name, JOINS_S + rng.uniform(0.1, 10), rng.choice((0.5, 20.0))) for name in victims]
+    simulate(seed, [Lose(0.2, 0, END_S), *crashes])

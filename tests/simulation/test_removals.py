@@ -1,4 +1,4 @@
-"""Machines are removed while they work, on both sides of a split: the others agree, and finish what was asked for."""
+"""Tests that the remaining machines agree and finish all runs when busy or partitioned members are removed."""
 
 import pytest
 
@@ -14,31 +14,31 @@ MEMBERS = (
     Member("founder"),
     Member("anna", ADMIN),
     Member("ben", ADMIN, slots=0),
-    *(Member(f"m{at}") for at in range(4)),
+    *(Member(f"m{number}") for number in range(4)),
 )
 ONE_SIDE = frozenset({"founder", "anna", "m0", "m1"})
 OTHER_SIDE = frozenset({"ben", "m2", "m3"})
 
 
 async def remove(swarm: Swarm, by: str, member: str) -> None:
-    """The user of a machine removes another one."""
+    """Remove `member` on behalf of the user of machine `by`."""
     peer = swarm.machines[by].peer
     assert peer is not None
     await peer.remove(swarm.machines[member].peer_id, None, "lost")
 
 
-def without(swarm: Swarm, *gone: str) -> None:
-    """Takes machines out: from now on only the others matter, and what they know."""
-    removed = [swarm.machines.pop(name) for name in gone]
-    kept = {data for machine in swarm.machines.values() for data in machine.store.replay()}
+def without(swarm: Swarm, *names: str) -> None:
+    """Exclude machines, and the events that only they hold, from further checks."""
+    removed = [swarm.machines.pop(name) for name in names]
+    stored = {data for machine in swarm.machines.values() for data in machine.store.replay()}
     authors = {machine.peer_id for machine in removed}
     events = swarm.checkers.events
-    for cid in [cid for cid, each in events.items() if each.header.author in authors and each.data not in kept]:
+    for cid in [cid for cid, event in events.items() if event.header.author in authors and event.data not in stored]:
         del events[cid]
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_a_removed_machines_work_goes_on_elsewhere(seed: int) -> None:
+def test_work_of_a_removed_machine_continues_elsewhere(seed: int) -> None:
     faults = [Lose(0.2), Crash("m1", 24.0, 5.0)]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=30.0, sigma=0.1)), MEMBERS, faults)
 

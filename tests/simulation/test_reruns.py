@@ -1,4 +1,4 @@
-"""Failed runs are run again while machines die and gossip is lost: what had succeeded does not run again."""
+"""Tests that rerunning failed runs skips successful jobs, despite crashes and lost gossip."""
 
 from dataclasses import replace
 
@@ -20,8 +20,8 @@ DEPENDENT = (
 )
 
 
-def repeat_failed(swarm: Swarm, name: str) -> None:
-    """The user of a machine runs all failed runs again."""
+def rerun_failed(swarm: Swarm, name: str) -> None:
+    """Rerun all failed runs from the given machine."""
     state = swarm.machines[name].replica.state
     for run in state.runs:
         if run.get_status(state.authority) == "failure":
@@ -33,7 +33,7 @@ def repeat_failed(swarm: Swarm, name: str) -> None:
 
 @pytest.mark.parametrize("may_work", [True, False])
 @pytest.mark.parametrize("seed", range(2))
-def test_what_a_rerun_keeps_never_runs(seed: int, may_work: bool) -> None:
+def test_reused_jobs_are_not_executed_again(seed: int, may_work: bool) -> None:
     author = Member("author", ("submit", "work") if may_work else ("submit",))
     faults = [Lose(0.3), Duplicate(0.2), Crash("m1", 122.0, 5.0), Crash("m2", 126.0, 30.0)]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(fail_share=0.3)), [*MEMBERS, author], faults)
@@ -44,12 +44,12 @@ def test_what_a_rerun_keeps_never_runs(seed: int, may_work: bool) -> None:
             op = independent_submit(swarm.blob("founder"), JOBS)
             swarm.submit("founder", replace(op, tasks=(*op.tasks, *DEPENDENT)))
         await swarm.until(120)
-        repeat_failed(swarm, "author")
+        rerun_failed(swarm, "author")
         await swarm.peace()
         check_the_end(swarm)
         state = swarm.machines["founder"].replica.state
-        kept = [(run.id, task) for run in state.runs for task in get_reused_results(run, state)]
-        assert kept, "nothing was run again"
-        assert [each for each in kept if swarm.journal.of(*each)] == []
+        reused = [(run.id, task) for run in state.runs for task in get_reused_results(run, state)]
+        assert reused, "nothing was run again"
+        assert [job for job in reused if swarm.journal.of(*job)] == []
 
     swarm.run(scene)

@@ -1,4 +1,4 @@
-"""Twenty machines: faults, liars and users for ninety seconds, and then it must all come right."""
+"""Simulates twenty machines with faults, Byzantine peers and users for ninety seconds, then checks convergence."""
 
 import os
 import subprocess
@@ -13,17 +13,19 @@ from simulation.night import SEEDS_OF_A_NIGHT, size_of, try_seed
 from simulation.scenario import Outcome, play
 
 SEEDS: Final = (1, 2, 3, 13, 42)
-"""Together they have every fault, liar and setting that the scenario draws from. `make nightly` plays many more."""
+"""Seeds that together cover every fault, Byzantine behavior and setting. `make nightly` runs many more."""
 PEERS: Final = 20
 MACHINES: Final = 20
-"""The machines in all swarms of `seeds_of_this_tree` together: each costs half a second."""
+"""The total number of machines across the seeds of `select_seeds`. Each costs about half a second."""
 
 
-def seeds_of_this_tree() -> list[int]:
-    """A few of the seeds that `make nightly` plays: with each change of the files others, and for the same files the
-    same, so that who looks for a failure finds it again."""
+def select_seeds() -> list[int]:
+    """Select a few of the nightly seeds based on the Git tree hash.
+
+    Every change gets new seeds, while the same tree always gets the same ones, so failures are reproducible.
+    """
     git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD^{tree}")
-    tree = subprocess.run(git, capture_output=True, text=True, check=False).stdout  # empty where there is no git
+    tree = subprocess.run(git, capture_output=True, text=True, check=False).stdout  # empty outside a Git checkout
     chosen: list[int] = []
     for seed in Random(tree).sample(range(SEEDS_OF_A_NIGHT), MACHINES):
         if sum(map(size_of, (*chosen, seed))) <= MACHINES:
@@ -32,27 +34,27 @@ def seeds_of_this_tree() -> list[int]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_swarm_survives(seed: int) -> None:
+def test_fixed_seeds_pass(seed: int) -> None:
     outcome = try_seed(seed, PEERS)
     assert isinstance(outcome, Outcome), outcome
 
 
-@pytest.mark.parametrize("seed", seeds_of_this_tree())
-def test_the_swarms_of_today_survive(seed: int) -> None:
+@pytest.mark.parametrize("seed", select_seeds())
+def test_rotating_seeds_pass(seed: int) -> None:
     outcome = try_seed(seed)
     assert isinstance(outcome, Outcome), outcome
 
 
-def test_a_seed_tells_the_same_story_in_every_process() -> None:
-    here = play(3, peers=6).trace
-    assert play(3, peers=6).trace == here
+def test_seed_is_deterministic_across_processes() -> None:
+    trace = play(3, peers=6).trace
+    assert play(3, peers=6).trace == trace
     program = "from simulation.scenario import play; print(play(3, peers=6).trace)"
     environment = {**os.environ, "PYTHONHASHSEED": "1234", "PYTHONPATH": str(Path(__file__).parent.parent)}
-    there = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True, timeout=60
     )
-    assert there.stdout.strip() == here
+    assert result.stdout.strip() == trace
 
 
-def test_another_seed_tells_another_story() -> None:
+def test_different_seeds_give_different_traces() -> None:
     assert play(3, peers=4).trace != play(4, peers=4).trace

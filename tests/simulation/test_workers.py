@@ -1,4 +1,4 @@
-"""Workers that wait, give up, die and fall silent, on machines that do the same; and duties that one machine holds."""
+"""Tests unreliable workers on unreliable machines, and singleton tasks."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -26,22 +26,22 @@ TAGS: Final = ("images", "texts")
 HEARTBEAT_S: Final = 5.0
 
 
-def task(swarm: Swarm, name: str, *tags: str) -> Submit:
-    """A task for workers, submitted on a machine."""
+def make_worker_op(swarm: Swarm, name: str, *tags: str) -> Submit:
+    """Build the submission of a worker task on the given machine."""
     op = independent_submit(swarm.blob(name), 1)
     return replace(op, event=TASK_EVENT, inputs={INPUT: "1"}, tasks=(build_worker_task(tags),))
 
 
-def moody_worker(chance: Random, tags: frozenset[str]) -> Callable[[Peer], Awaitable[None]]:
-    """Does most of its tasks, gives some back, and now and then falls silent in the middle of one."""
+def make_flaky_worker(rng: Random, tags: frozenset[str]) -> Callable[[Peer], Awaitable[None]]:
+    """Return a worker that completes most tasks, releases some, and sometimes stops sending heartbeats."""
 
     async def work(peer: Peer) -> None:
         while True:
-            taken = await peer.workers.acquire(tags, chance.uniform(0, 30), HEARTBEAT_S)
+            taken = await peer.workers.acquire(tags, rng.uniform(0, 30), HEARTBEAT_S)
             if taken is None:
                 continue
-            await trio.sleep(chance.uniform(0.1, HEARTBEAT_S - 1))
-            match chance.randrange(6):
+            await trio.sleep(rng.uniform(0.1, HEARTBEAT_S - 1))
+            match rng.randrange(6):
                 case 0:
                     taken.release("not now")
                 case 1:
@@ -53,18 +53,18 @@ def moody_worker(chance: Random, tags: frozenset[str]) -> Callable[[Peer], Await
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_each_task_comes_to_one_result_whatever_becomes_of_its_workers(seed: int) -> None:
-    chance = Random(f"{seed}/workers")
+def test_each_task_gets_one_result_despite_flaky_workers(seed: int) -> None:
+    rng = Random(f"{seed}/workers")
     settings = SwarmSettings(seed=seed, lease_s=3.0)
-    swarm = Swarm(settings, [Member(name, slots=1) for name in NAMES], random_faults(chance, NAMES))
+    swarm = Swarm(settings, [Member(name, slots=1) for name in NAMES], random_faults(rng, NAMES))
     for number, machine in enumerate(swarm.machines.values()):
-        machine.companions = [moody_worker(Random(f"{seed}/{number}/{tag}"), frozenset({tag})) for tag in TAGS]
+        machine.companions = [make_flaky_worker(Random(f"{seed}/{number}/{tag}"), frozenset({tag})) for tag in TAGS]
 
     async def scene(swarm: Swarm) -> None:
         for _ in range(60):
-            await trio.sleep(chance.uniform(0, 2.5))
-            name = chance.choice(NAMES)
-            swarm.submit(name, task(swarm, name, chance.choice(TAGS)))
+            await trio.sleep(rng.uniform(0, 2.5))
+            name = rng.choice(NAMES)
+            swarm.submit(name, make_worker_op(swarm, name, rng.choice(TAGS)))
         await swarm.until(100)
         await swarm.peace()
         check_the_end(swarm)
@@ -75,17 +75,17 @@ def test_each_task_comes_to_one_result_whatever_becomes_of_its_workers(seed: int
     assert {op.run for op in results} >= set(swarm.acknowledged)
 
 
-def test_a_worker_gets_a_task_of_another_machine_at_once_and_alone() -> None:
+def test_one_worker_promptly_acquires_a_remote_task() -> None:
     swarm = Swarm(SwarmSettings(seed=1), [Member(name) for name in NAMES])
     taken: list[tuple[str, float]] = []
 
     def worker(machine: Machine) -> Callable[[Peer], Awaitable[None]]:
         async def work(peer: Peer) -> None:
             await swarm.until(10)
-            got = await peer.workers.acquire(frozenset(), 10.0)
-            if got is not None:
+            acquired = await peer.workers.acquire(frozenset(), 10.0)
+            if acquired is not None:
                 taken.append((machine.name, swarm.medium.now()))
-                got.complete(TaskResult("success"))
+                acquired.complete(TaskResult("success"))
 
         return work
 
@@ -94,7 +94,7 @@ def test_a_worker_gets_a_task_of_another_machine_at_once_and_alone() -> None:
 
     async def scene(swarm: Swarm) -> None:
         await swarm.until(15)
-        swarm.submit("founder", task(swarm, "founder"))
+        swarm.submit("founder", make_worker_op(swarm, "founder"))
         await swarm.until(30)
         await swarm.peace()
         check_the_end(swarm)
@@ -104,39 +104,39 @@ def test_a_worker_gets_a_task_of_another_machine_at_once_and_alone() -> None:
     assert at_s < 15.1
 
 
-def test_workers_that_empty_one_queue_hardly_ever_begin_the_same_task() -> None:
+def test_workers_draining_one_queue_rarely_start_the_same_task() -> None:
     swarm = Swarm(SwarmSettings(seed=1), [Member(name) for name in NAMES], [Delay(0.01, 0.05, 0, 1000)])
-    begun: list[str] = []
+    started: list[str] = []
 
-    def worker(chance: Random) -> Callable[[Peer], Awaitable[None]]:
+    def worker(rng: Random) -> Callable[[Peer], Awaitable[None]]:
         async def work(peer: Peer) -> None:
             await swarm.until(30)
             while (taken := await peer.workers.acquire(frozenset(), 30.0)) is not None:
-                begun.append(taken.start.run)
-                with trio.move_on_after(chance.uniform(0.05, 0.3)):
+                started.append(taken.start.run)
+                with trio.move_on_after(rng.uniform(0.05, 0.3)):
                     await taken.finished.wait()
                 taken.complete(TaskResult("success"))
 
         return work
 
     for number, machine in enumerate(swarm.machines.values()):
-        machine.companions = [worker(Random(f"{number}/{each}")) for each in range(3 if number < 3 else 0)]
+        machine.companions = [worker(Random(f"{number}/{index}")) for index in range(3 if number < 3 else 0)]
 
     async def scene(swarm: Swarm) -> None:
         await swarm.until(5)
         for _ in range(300):
-            swarm.submit("founder", task(swarm, "founder"))
+            swarm.submit("founder", make_worker_op(swarm, "founder"))
         await swarm.until(60)
         await swarm.peace()
         check_the_end(swarm)
 
     swarm.run(scene)
-    assert len(set(begun)) == 300
-    assert len(begun) < 330
+    assert len(set(started)) == 300
+    assert len(started) < 330
 
 
-class Watch:
-    """Notes the holders of the duty, as they change."""
+class HolderRecorder:
+    """Records each change in the holders of the singleton task."""
 
     def __init__(self, swarm: Swarm) -> None:
         self.swarm = swarm
@@ -147,66 +147,66 @@ class Watch:
 
     def _loop(self, machine: Machine) -> Callable[[Peer], Awaitable[None]]:
         async def hold(peer: Peer) -> None:
-            duties = ClusterSingletonTasks(peer, machine.files)
+            singletons = ClusterSingletonTasks(peer, machine.files)
             while True:
-                async with duties.hold("Poll"):
-                    self._note(self.holders.append, machine.name)
+                async with singletons.hold("Poll"):
+                    self._record(self.holders.append, machine.name)
                     try:
                         await trio.sleep_forever()
                     finally:
-                        self._note(self.holders.remove, machine.name)
+                        self._record(self.holders.remove, machine.name)
 
         return hold
 
-    def _note(self, change: Callable[[str], None], name: str) -> None:
+    def _record(self, change: Callable[[str], None], name: str) -> None:
         change(name)
         self.changes.append((self.swarm.medium.now(), tuple(self.holders)))
 
 
-def duty(*faults: Fault, until_s: float = 80.0) -> Watch:
-    """Plays machines that share a duty."""
+def simulate_singleton(*faults: Fault, until_s: float = 80.0) -> HolderRecorder:
+    """Simulate machines that compete for one singleton task."""
     swarm = Swarm(SwarmSettings(seed=1, lease_s=3.0, acquainted=True), [Member(name) for name in NAMES], faults)
-    watch = Watch(swarm)
+    recorder = HolderRecorder(swarm)
 
     async def scene(swarm: Swarm) -> None:
         await swarm.until(until_s)
-        assert len(watch.holders) == 1
+        assert len(recorder.holders) == 1
 
     swarm.run(scene)
-    return watch
+    return recorder
 
 
-def holder_at(watch: Watch, at_s: float) -> tuple[str, ...]:
-    """The holders of the duty at a time."""
-    return [holders for when, holders in watch.changes if when <= at_s][-1]
+def get_holders_at(recorder: HolderRecorder, at_s: float) -> tuple[str, ...]:
+    """Return the holders of the singleton task at the given time."""
+    return [holders for changed_s, holders in recorder.changes if changed_s <= at_s][-1]
 
 
-def test_one_machine_holds_a_duty_and_keeps_it() -> None:
-    watch = duty()
-    assert len(holder_at(watch, 20)) == 1
-    assert not [at_s for at_s, _ in watch.changes if 20 < at_s < 80]
+def test_one_machine_keeps_the_singleton_task() -> None:
+    recorder = simulate_singleton()
+    assert len(get_holders_at(recorder, 20)) == 1
+    assert not [at_s for at_s, _ in recorder.changes if 20 < at_s < 80]
 
 
 @pytest.mark.parametrize("silently", [0.0, 15.0])
-def test_another_takes_a_duty_over_from_a_machine_that_died(silently: float) -> None:
-    (before,) = holder_at(duty(), 30)
-    watch = duty(Crash(before, 30, 60, notice_s=silently))
-    taken_s, holders = next((at_s, holders) for at_s, holders in watch.changes if at_s > 30 and holders)
+def test_singleton_task_is_taken_over_after_a_crash(silently: float) -> None:
+    (before,) = get_holders_at(simulate_singleton(), 30)
+    recorder = simulate_singleton(Crash(before, 30, 60, notice_s=silently))
+    taken_s, holders = next((at_s, holders) for at_s, holders in recorder.changes if at_s > 30 and holders)
     assert len(holders) == 1
     assert before not in holders
     assert taken_s < 30 + 3.0 * 1.25 + 1
 
 
-def test_a_machine_that_is_stopped_hands_its_duty_on() -> None:
-    (before,) = holder_at(duty(), 30)
-    watch = duty(Restart(before, 30, 60, finish=True))
-    taken_s, holders = next((at_s, holders) for at_s, holders in watch.changes if at_s > 30 and holders)
+def test_stopping_machine_hands_over_the_singleton_task() -> None:
+    (before,) = get_holders_at(simulate_singleton(), 30)
+    recorder = simulate_singleton(Restart(before, 30, 60, finish=True))
+    taken_s, holders = next((at_s, holders) for at_s, holders in recorder.changes if at_s > 30 and holders)
     assert before not in holders
     assert taken_s < 31
 
 
-def test_after_a_cut_one_of_two_holders_loses_the_duty() -> None:
+def test_one_holder_remains_after_a_partition_heals() -> None:
     half = frozenset(NAMES[:3])
-    watch = duty(Cut(half, frozenset(NAMES) - half, 30, 60), Delay(0.01, 0.05, 0, 80))
-    assert len(holder_at(watch, 59)) == 2, "the work goes on in both parts"
-    assert len(holder_at(watch, 75)) == 1
+    recorder = simulate_singleton(Cut(half, frozenset(NAMES) - half, 30, 60), Delay(0.01, 0.05, 0, 80))
+    assert len(get_holders_at(recorder, 59)) == 2, "each side of the partition has a holder"
+    assert len(get_holders_at(recorder, 75)) == 1

@@ -1,4 +1,4 @@
-"""Random workflows: what users might submit, from a source of chance."""
+"""Generators of random submissions."""
 
 from dataclasses import replace
 from random import Random
@@ -19,79 +19,79 @@ PRIORITIES: Final = (1.0, 2.0, 3.0, 3.0, 3.0, 6.0)
 JOBS_MAX: Final = 6
 CELLS_MAX: Final = 6
 DEFERRED: Final = " (...)"
-"""The end of the id of a task that gives its place to cells."""
+"""The ID suffix of a task that expands into matrix jobs."""
 GROUPS: Final = ("deploy", "test")
 TICKS: Final = tuple(TriggerKey("nightly", f"0 5 * * */{tick}") for tick in range(3))
 
 
-def random_submit(chance: Random, plan: Cid, source: Cid | None) -> Submit:
-    """A run of a few jobs with needs, matrices, labels and all the rest."""
-    if chance.random() < 0.1:
-        return _submit(chance, plan, source, (TaskSpec("workflow", "workflow", (), ("linux",)),), "run")
+def random_submit(rng: Random, plan: Cid, source: Cid | None) -> Submit:
+    """Generate a run of a few jobs with random needs, matrices, labels and options."""
+    if rng.random() < 0.1:
+        return _submit(rng, plan, source, (TaskSpec("workflow", "workflow", (), ("linux",)),), "run")
     tasks: list[TaskSpec] = []
-    for number in range(chance.randint(1, JOBS_MAX)):
-        tasks += _random_job(chance, f"job{number}", tasks)
-    return _submit(chance, plan, source, tuple(tasks), "job")
+    for number in range(rng.randint(1, JOBS_MAX)):
+        tasks += _random_job(rng, f"job{number}", tasks)
+    return _submit(rng, plan, source, tuple(tasks), "job")
 
 
-def _submit(chance: Random, plan: Cid, source: Cid | None, tasks: tuple[TaskSpec, ...], placement: str) -> Submit:
-    care = chance.choice(("normal",) * 6 + tuple(sorted(EXECUTION_GUARANTEES)))
+def _submit(rng: Random, plan: Cid, source: Cid | None, tasks: tuple[TaskSpec, ...], placement: str) -> Submit:
+    guarantee = rng.choice(("normal",) * 6 + tuple(sorted(EXECUTION_GUARANTEES)))
     return Submit(
         workflow=".github/workflows/random.yml",
         event="push",
         plan=plan,
         source=source,
-        inputs={"level": str(chance.randint(1, 9))},
-        priority=chance.choice(PRIORITIES),
+        inputs={"level": str(rng.randint(1, 9))},
+        priority=rng.choice(PRIORITIES),
         placement="run" if placement == "run" else "job",
-        guarantee=cast(ExecutionGuarantee, care),
-        retries=chance.choice((0, 0, 1, 2)),
+        guarantee=cast(ExecutionGuarantee, guarantee),
+        retries=rng.choice((0, 0, 1, 2)),
         tasks=tasks,
-        group=_random_group(chance, 0.3),
-        trigger_key=chance.choice(TICKS) if chance.random() < 0.25 else None,
+        group=_random_group(rng, 0.3),
+        trigger_key=rng.choice(TICKS) if rng.random() < 0.25 else None,
     )
 
 
-def _random_group(chance: Random, share: float) -> ConcurrencyGroup | None:
-    if chance.random() >= share:
+def _random_group(rng: Random, share: float) -> ConcurrencyGroup | None:
+    if rng.random() >= share:
         return None
-    return ConcurrencyGroup(chance.choice(GROUPS), chance.random() < 0.3, chance.choice((1, 1, 1, 100)))
+    return ConcurrencyGroup(rng.choice(GROUPS), rng.random() < 0.3, rng.choice((1, 1, 1, 100)))
 
 
 def grouped_submit(plan: Cid, group: ConcurrencyGroup, *tasks: TaskSpec) -> Submit:
-    """A run of a concurrency group."""
+    """Return a submission in a concurrency group."""
     return replace(independent_submit(plan, 1), tasks=tasks or (TaskSpec("t", "t", (), ()),), group=group)
 
 
 def cells_of(task: str, count: int) -> tuple[TaskSpec, ...]:
-    """Makes the tasks that take the place of a deferred one."""
+    """Return the matrix jobs that replace a deferred task."""
     job = task.removesuffix(DEFERRED)
-    return tuple(TaskSpec(f"{job} ({cell})", job, (), (), fail_fast=count > 3) for cell in range(count))
+    return tuple(TaskSpec(f"{job} ({index})", job, (), (), fail_fast=count > 3) for index in range(count))
 
 
-def _random_job(chance: Random, job: str, earlier: list[TaskSpec]) -> list[TaskSpec]:
+def _random_job(rng: Random, job: str, earlier: list[TaskSpec]) -> list[TaskSpec]:
     jobs = list(dict.fromkeys(task.job for task in earlier))
-    needed = set(chance.sample(jobs, min(len(jobs), chance.choice((0, 1, 1, 2)))))
-    needs = tuple(needed) if chance.random() < 0.5 else tuple(task.id for task in earlier if task.job in needed)
-    labels = tuple(chance.sample(LABELS, chance.choice((0, 1, 1, 2))))
-    cells = chance.choice((1, 1, 1, chance.randint(2, CELLS_MAX)))
-    deferred = cells == 1 and chance.random() < 0.3
+    needed = set(rng.sample(jobs, min(len(jobs), rng.choice((0, 1, 1, 2)))))
+    needs = tuple(needed) if rng.random() < 0.5 else tuple(task.id for task in earlier if task.job in needed)
+    labels = tuple(rng.sample(LABELS, rng.choice((0, 1, 1, 2))))
+    combinations = rng.choice((1, 1, 1, rng.randint(2, CELLS_MAX)))
+    deferred = combinations == 1 and rng.random() < 0.3
     spec = TaskSpec(
         id=job + DEFERRED * deferred,
         job=job,
         needs=needs,
         labels=labels,
-        conditional=chance.random() < 0.2,
-        continue_on_error=chance.random() < 0.2,
-        fail_fast=cells > 1 and chance.random() < 0.5,
-        max_parallel=chance.choice((0, 1, 2)) if cells > 1 else 0,
+        conditional=rng.random() < 0.2,
+        continue_on_error=rng.random() < 0.2,
+        fail_fast=combinations > 1 and rng.random() < 0.5,
+        max_parallel=rng.choice((0, 1, 2)) if combinations > 1 else 0,
         deferred=deferred,
-        group=None if deferred else _random_group(chance, 0.1),
+        group=None if deferred else _random_group(rng, 0.1),
     )
-    return [spec] if cells == 1 else [replace(spec, id=f"{job} ({cell})") for cell in range(cells)]
+    return [spec] if combinations == 1 else [replace(spec, id=f"{job} ({index})") for index in range(combinations)]
 
 
 def independent_submit(plan: Cid, count: int) -> Submit:
-    """A run of `count` jobs that depend on nothing."""
+    """Return a submission of `count` independent jobs."""
     tasks = tuple(TaskSpec(f"job{number}", f"job{number}", (), ()) for number in range(count))
     return Submit("many.yml", "push", plan, None, {}, 3.0, "job", "normal", 0, tasks)

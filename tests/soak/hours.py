@@ -1,9 +1,9 @@
-"""Ten real daemons on loopback work for hours: does anything grow that should not?
+"""Runs ten real daemons on loopback for hours to detect resource leaks.
 
 python tests/soak/hours.py --hours 1
 
-Every few seconds somebody submits a run, and each minute a schedule starts one. Three of the machines are killed now
-and then, or sleep for a while. The other seven are measured. Exit code 1 if something grew there, or a run got lost.
+A run is submitted every few seconds, and a schedule starts one each minute. Three daemons are periodically killed or
+suspended; the other seven are measured. The exit code is 1 if a resource leaked or a run did not succeed.
 """
 
 import argparse
@@ -57,7 +57,7 @@ jobs:
 
 
 class Soak:
-    """The work, the troubles and the measurements of one testnet, from now on."""
+    """The workload, faults and measurements of one testnet."""
 
     def __init__(self, state: TestnetState, seconds: float) -> None:
         self.state = state
@@ -71,19 +71,19 @@ class Soak:
         self._away: list[tuple[float, str, bool]] = []
 
     def work(self) -> None:
-        """Does what is due, until the time is over."""
-        for at_s, do in _plan(self._seconds, min(10.0, self._seconds / (4 * BLOCKS))):
+        """Execute the planned actions until the time is up."""
+        for at_s, action in _plan(self._seconds, min(10.0, self._seconds / (4 * BLOCKS))):
             time.sleep(max(0.0, self._began + at_s - time.monotonic()))
-            {"submit": self._submit, "trouble": self._trouble, "measure": self._measure, "tell": self._tell}[do]()
+            {"submit": self._submit, "trouble": self._trouble, "measure": self._measure, "tell": self._tell}[action]()
             self._bring_back(time.monotonic())
         self._bring_back(float("inf"))
 
     def lost(self) -> dict[str, str]:
-        """The runs that have not ended well, though they had the time, and what became of them."""
+        """Wait for the runs to succeed, and return the status of those that did not."""
         client, deadline = self._client(), time.monotonic() + END_S_MAX
         waiting = set(self.runs)
         while waiting and time.monotonic() < deadline:
-            with suppress(UserError):  # a machine that is busy has not heard of the last ones yet
+            with suppress(UserError):  # a busy machine may not know the latest runs yet
                 waiting = {run for run in waiting if client.run(run)["status"] != "success"}
             time.sleep(1.0)
         return {run: str(client.run(run)["status"]) for run in sorted(waiting)}
@@ -102,18 +102,18 @@ class Soak:
         print(f"{self.measured}, {len(self.runs)} runs, {self.kills} kills, {self.sleeps} sleeps", flush=True)
 
     def _trouble(self) -> None:
-        """Kills a machine, or sends it to sleep."""
+        """Kill or suspend a daemon."""
         away = {name for _, name, _ in self._away}
         name = self.chance.choice([name for name in self.troubled if name not in away])
         process = find_process(self._peer(name))
-        assert process is not None, f"{name} has ended by itself"
+        assert process is not None, f"{name} exited unexpectedly"
         asleep = self.chance.random() < 0.5
         self.kills, self.sleeps = self.kills + (not asleep), self.sleeps + asleep
         process.send_signal(signal.SIGSTOP if asleep else signal.SIGKILL)
         self._away.append((time.monotonic() + AWAY_S, name, asleep))
 
     def _bring_back(self, now: float) -> None:
-        for back_at, name, asleep in [each for each in self._away if each[0] <= now]:
+        for back_at, name, asleep in [entry for entry in self._away if entry[0] <= now]:
             self._away.remove((back_at, name, asleep))
             peer = self._peer(name)
             if not asleep:
@@ -126,20 +126,24 @@ class Soak:
 
 
 def _plan(seconds: float, measure_every_s: float) -> Iterator[tuple[float, str]]:
-    """Lists the things to do, each with its time in seconds from the start."""
-    paces = {"submit": SUBMIT_EVERY_S, "trouble": TROUBLE_EVERY_S, "measure": measure_every_s, "tell": TELL_EVERY_S}
-    yield from sorted((at * pace, do) for do, pace in paces.items() for at in range(1, int(seconds / pace) + 1))
+    """Yield each action with its time in seconds from the start."""
+    intervals = {"submit": SUBMIT_EVERY_S, "trouble": TROUBLE_EVERY_S, "measure": measure_every_s, "tell": TELL_EVERY_S}
+    yield from sorted(
+        (at * interval_s, action)
+        for action, interval_s in intervals.items()
+        for at in range(1, int(seconds / interval_s) + 1)
+    )
 
 
 def main() -> int:
-    """The exit code."""
-    parser = argparse.ArgumentParser(description="real daemons at work, for hours")
-    parser.add_argument("--hours", type=float, default=1.0, help="for how long (1)")
+    """Run the soak test and return the exit code."""
+    parser = argparse.ArgumentParser(description="run real daemons for hours to detect leaks")
+    parser.add_argument("--hours", type=float, default=1.0, help="duration in hours (default: 1)")
     seconds = 3600 * parser.parse_args().hours
     signal.signal(signal.SIGTERM, leave)  # so that the daemons are stopped
-    print(f"{PEERS} daemons work for {seconds / 60:.0f} minutes", flush=True)
-    usual = Settings()
-    with testnet(PEERS, **{name: getattr(usual, name) for name in AS_USUAL}) as state:
+    print(f"{PEERS} daemons will run for {seconds / 60:.0f} minutes", flush=True)
+    defaults = Settings()
+    with testnet(PEERS, **{name: getattr(defaults, name) for name in AS_USUAL}) as state:
         client_of(state.peers[0]).register({"name": "tick", "submit": {"file": "tick.yml", "text": WORKFLOW}})
         soak = Soak(state, seconds)
         soak.work()

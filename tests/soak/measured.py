@@ -1,4 +1,4 @@
-"""Measures the resources of daemons as time goes by, each part by its name, and judges their growth."""
+"""Samples the resource usage of daemons over time and evaluates its growth."""
 
 import os
 import time
@@ -13,20 +13,20 @@ from coterie.admin.testnet.state import PeerState
 from soak.levels import Trend, trend
 
 MEMORY: Final = "memory"
-WAKE_UPS: Final = "wake-ups a second"
+WAKE_UPS: Final = "wakeups per second"
 ROOM: Final = {
-    MEMORY: 40e6,  # pages of databases, the records of 256 runs, the headers of 8,192 events
+    MEMORY: 40e6,  # database pages, 256 run records and 8,192 event headers
     "disk: served-jobs.jsonl": 4.2e6,
     **dict.fromkeys(("disk: coterie.db", "disk: blobs", "disk: blocks.db", "disk: room.db"), float("inf")),
     "disk: daemon.log": float("inf"),
 }
-"""The bytes by which a part may grow since the start: until its caches are full, or as long as `keep` keeps things."""
+"""The allowed growth in bytes per resource, for caches that fill up and data retained by `keep`."""
 RUN_BYTES: Final = 2_000
-"""The bytes that the summary of each run takes up in memory for good."""
+"""The memory that each run's summary occupies permanently, in bytes."""
 
 
 class Measured:
-    """The measurements of several daemons; each number is their mean."""
+    """Resource samples, averaged over several daemons."""
 
     def __init__(self, peers: Sequence[PeerState]) -> None:
         self.runs: list[int] = []
@@ -36,50 +36,50 @@ class Measured:
         self._at_s = 0.0
 
     def look(self, runs: int) -> None:
-        """Measures once; `runs` have begun until now."""
-        found = Counter[str]()
+        """Take one sample. `runs` is the number of runs started so far."""
+        usage = Counter[str]()
         for peer in self._peers:
-            found.update(_memory_of(peer.pid))
-            found.update(_descriptors_of(peer.pid))
-            found.update(_disk_of(Path(peer.dir)))
+            usage.update(_memory_of(peer.pid))
+            usage.update(_descriptors_of(peer.pid))
+            usage.update(_disk_of(Path(peer.dir)))
         now, switched = time.monotonic(), sum(map(_switches_of, self._peers))
         if self._at_s:
-            found[WAKE_UPS] = (switched - self._switches) / (now - self._at_s)  # type: ignore[assignment]
+            usage[WAKE_UPS] = (switched - self._switches) / (now - self._at_s)  # type: ignore[assignment]
             self.runs.append(runs)
-            self._looks.append(Counter({name: value / len(self._peers) for name, value in found.items()}))  # type: ignore[misc]
+            self._looks.append(Counter({name: value / len(self._peers) for name, value in usage.items()}))  # type: ignore[misc]
         self._at_s, self._switches = now, switched
 
     def __str__(self) -> str:
         last = self._looks[-1] if self._looks else Counter[str]()
-        return f"{last[MEMORY] / 1e6:.1f} MB, {last[WAKE_UPS]:.0f} wake-ups a second"
+        return f"{last[MEMORY] / 1e6:.1f} MB, {last[WAKE_UPS]:.0f} wakeups per second"
 
     def first(self, name: str) -> float:
-        """The first measurement of a part."""
+        """Return the first sample of a resource."""
         return self._looks[0][name]
 
     def trends(self) -> dict[str, Trend]:
-        """The trend of each part."""
-        names = sorted({name for look in self._looks for name in look})
-        return {name: trend([look[name] for look in self._looks]) for name in names}
+        """Return the trend of each resource."""
+        names = sorted({name for sample in self._looks for name in sample})
+        return {name: trend([sample[name] for sample in self._looks]) for name in names}
 
 
 def verdicts(measured: Measured) -> bool:
-    """Prints what became of each part; was all level that should be?"""
+    """Print a verdict for each resource, and return whether none grew unexpectedly."""
     runs = measured.runs[-1] - measured.runs[len(measured.runs) // 2]
     all_level = True
-    print(f"{'':<28}{'mean':>14}{'grew by':>14}{'chance':>14}   in the second half, with {runs} runs")
-    for name, found in measured.trends().items():
-        since_start = found.mean + found.growth / 2 - measured.first(name)
-        room = ROOM.get(name, 0.0) + (RUN_BYTES * measured.runs[-1] if name == MEMORY else 0.0)
-        word = "level" if not found.grows() else "GREW" if since_start > room else "grew by design"
-        a_run = f": {found.growth / runs:,.0f} bytes a run" if word != "level" and runs else ""
-        all_level = all_level and word != "GREW"
-        print(f"{name:<28}{found.mean:>14,.1f}{found.growth:>14,.1f}{found.noise:>14,.1f}   {word}{a_run}")
+    print(f"{'':<28}{'mean':>14}{'grew by':>14}{'noise':>14}   in the second half, with {runs} runs")
+    for name, result in measured.trends().items():
+        since_start = result.mean + result.growth / 2 - measured.first(name)
+        allowance = ROOM.get(name, 0.0) + (RUN_BYTES * measured.runs[-1] if name == MEMORY else 0.0)
+        verdict = "level" if not result.grows() else "GREW" if since_start > allowance else "grew by design"
+        per_run = f": {result.growth / runs:,.0f} bytes per run" if verdict != "level" and runs else ""
+        all_level = all_level and verdict != "GREW"
+        print(f"{name:<28}{result.mean:>14,.1f}{result.growth:>14,.1f}{result.noise:>14,.1f}   {verdict}{per_run}")
     return all_level
 
 
 def _switches_of(peer: PeerState) -> int:
-    """Counts the wake-ups of the event loop's thread so far. Other threads come and go."""
+    """Return the number of wakeups of the event loop thread. Other threads are short-lived."""
     return psutil.Process(peer.pid).num_ctx_switches().voluntary
 
 
@@ -89,26 +89,26 @@ def _memory_of(pid: int) -> Counter[str]:
 
 
 def _descriptors_of(pid: int) -> Counter[str]:
-    """Counts open descriptors by their kinds; what is open under a path is a file."""
-    found = Counter[str]()
+    """Count open file descriptors by type. Anything with a path counts as a file."""
+    usage = Counter[str]()
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
         try:
             target = os.readlink(descriptor)
         except FileNotFoundError:
-            continue  # closed by now
-        found[f"open: {'file' if target.startswith('/') else target.split(':')[0]}"] += 1
-    return found
+            continue  # closed in the meantime
+        usage[f"open: {'file' if target.startswith('/') else target.split(':')[0]}"] += 1
+    return usage
 
 
-def _disk_of(folder: Path) -> Counter[str]:
-    """Measures the entries of the data directory; a database and its journals are one."""
-    found = Counter[str]()
-    for place, _, files in os.walk(folder):
-        inside = Path(place).relative_to(folder).parts
+def _disk_of(directory: Path) -> Counter[str]:
+    """Return the disk usage of each entry in the data directory, counting a database with its journals."""
+    usage = Counter[str]()
+    for parent, _, files in os.walk(directory):
+        inside = Path(parent).relative_to(directory).parts
         for file in files:
             try:
-                size = 512 * (Path(place) / file).lstat().st_blocks
+                size = 512 * (Path(parent) / file).lstat().st_blocks
             except FileNotFoundError:
                 continue
-            found[f"disk: {inside[0] if inside else file.removesuffix('-wal').removesuffix('-shm')}"] += size
-    return found
+            usage[f"disk: {inside[0] if inside else file.removesuffix('-wal').removesuffix('-shm')}"] += size
+    return usage

@@ -1,4 +1,4 @@
-"""Tests that the things in a core are counted, each under the part that holds it."""
+"""Tests that the items in a replica are counted per component."""
 
 from coterie_protocols.effects import StartTask
 from coterie_protocols.stimuli import RunSubmitted
@@ -8,12 +8,12 @@ from protocols.stage import Stage, of
 from soak.contents import contents
 
 
-def test_what_a_run_leaves_is_counted_where_it_is() -> None:
-    stage = Stage(Pen(), 1)
-    (start,) = of(stage.handle(RunSubmitted(1, submit(spec("t")))), StartTask)
-    before = contents(stage.replica)
-    result(stage, start)
-    after = contents(stage.replica)
+def test_counts_items_per_component() -> None:
+    harness = Stage(Pen(), 1)
+    (start,) = of(harness.handle(RunSubmitted(1, submit(spec("t")))), StartTask)
+    before = contents(harness.replica)
+    result(harness, start)
+    after = contents(harness.replica)
     runs, held = "scheduling.state.State._runs", "scheduling.scheduler.Scheduler.held"
     assert (before[runs], after[runs]) == (1, 1)
     assert (before[held], after[held]) == (1, 0)

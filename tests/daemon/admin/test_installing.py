@@ -1,4 +1,4 @@
-"""Installing the service, with a systemd that only takes notes; `make service-test` has a real one."""
+"""Tests service installation against a fake systemd. `make service-test` uses a real one."""
 
 import subprocess
 from dataclasses import replace
@@ -22,8 +22,8 @@ from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import SigningKey
 
 
-class SystemdDouble:
-    """A systemd whose service runs once it was started."""
+class FakeSystemd:
+    """A fake systemd that records calls and reports the service as active once it has been started."""
 
     calls: list[str]
 
@@ -39,8 +39,8 @@ class SystemdDouble:
 
     def get_properties(self, *names: str) -> dict[str, str]:
         running = "start" in self.calls
-        known = {"ActiveState": "active" if running else "inactive", "MainPID": "1" if running else "0"}
-        return {name: known.get(name, "") for name in names}
+        properties = {"ActiveState": "active" if running else "inactive", "MainPID": "1" if running else "0"}
+        return {name: properties.get(name, "") for name in names}
 
     def is_active(self) -> bool:
         return "start" in self.calls
@@ -51,133 +51,133 @@ class SystemdDouble:
 
 @pytest.fixture
 def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Puts a double in the place of systemd, and returns the list of its calls."""
+    """Replace systemd with a fake and return its recorded calls."""
     for name in ("install", "systemd"):
-        monkeypatch.setattr(f"coterie.admin.install.{name}.Systemd", SystemdDouble)
-    monkeypatch.setattr(SystemdDouble, "calls", [], raising=False)
+        monkeypatch.setattr(f"coterie.admin.install.{name}.Systemd", FakeSystemd)
+    monkeypatch.setattr(FakeSystemd, "calls", [], raising=False)
     monkeypatch.setattr(install, "_get_start_time", lambda _: float("inf"))
-    return SystemdDouble.calls
+    return FakeSystemd.calls
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> ServicePaths:
-    """A user's own."""
+def paths(tmp_path: Path) -> ServicePaths:
+    """The paths of a per-user service."""
     return ServicePaths(tmp_path / "units", tmp_path / "config" / "coterie.yaml", tmp_path / "data", None)
 
 
-def test_one_command_installs_founds_and_starts(place: ServicePaths, calls: list[str]) -> None:
-    said: list[str] = []
-    assert install.install(place, InstallOptions(name="office"), said.append)
-    assert "founded the coterie office" in said
+def test_install_creates_a_coterie_and_starts_the_service(paths: ServicePaths, calls: list[str]) -> None:
+    messages: list[str] = []
+    assert install.install(paths, InstallOptions(name="office"), messages.append)
+    assert "created coterie office" in messages
     assert calls == ["daemon-reload", "enable --quiet coterie.service", "start"]
-    assert f"ExecStart={program.find_current_program()} up" in place.unit.read_text(encoding="utf-8").splitlines()
-    assert load_settings(place.settings).isolation == "walled"
-    assert describe_service(place)["state"] == "active"
+    assert f"ExecStart={program.find_current_program()} up" in paths.unit.read_text(encoding="utf-8").splitlines()
+    assert load_settings(paths.settings).isolation == "walled"
+    assert describe_service(paths)["state"] == "active"
 
 
-def test_a_second_time_changes_nothing(place: ServicePaths, calls: list[str]) -> None:
-    install.install(place, InstallOptions(), lambda _: None)
-    said: list[str] = []
-    install.install(place, InstallOptions(), said.append)
-    assert said == ["it runs: "]
+def test_install_is_idempotent(paths: ServicePaths, calls: list[str]) -> None:
+    install.install(paths, InstallOptions(), lambda _: None)
+    messages: list[str] = []
+    install.install(paths, InstallOptions(), messages.append)
+    assert messages == ["already running: "]
     assert calls.count("restart") == 0
 
 
 def test_a_daemon_older_than_its_files_is_restarted(
-    place: ServicePaths, calls: list[str], monkeypatch: pytest.MonkeyPatch
+    paths: ServicePaths, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    install.install(place, InstallOptions(), lambda _: None)
+    install.install(paths, InstallOptions(), lambda _: None)
     monkeypatch.setattr(install, "_get_start_time", lambda _: 0.0)
-    install.install(place, InstallOptions(), lambda _: None)
+    install.install(paths, InstallOptions(), lambda _: None)
     assert calls[-1] == "restart"
 
 
-def test_a_daemon_that_was_started_by_hand_is_named(place: ServicePaths, calls: list[str]) -> None:
-    init_coterie(place.data_dir, "home")
-    with instance_lock(place.data_dir), pytest.raises(UserError, match=r"another daemon uses .* \(pid \d+\)"):
-        install.install(place, InstallOptions(), lambda _: None)
-    assert not place.unit.exists()
+def test_reports_a_manually_started_daemon(paths: ServicePaths, calls: list[str]) -> None:
+    init_coterie(paths.data_dir, "home")
+    with instance_lock(paths.data_dir), pytest.raises(UserError, match=r"another daemon is using .* \(pid \d+\)"):
+        install.install(paths, InstallOptions(), lambda _: None)
+    assert not paths.unit.exists()
 
 
-def test_a_package_leaves_founding_to_people(place: ServicePaths, calls: list[str]) -> None:
-    assert not install.install(place, InstallOptions(later=True), lambda _: None)
+def test_package_install_does_not_create_a_coterie(paths: ServicePaths, calls: list[str]) -> None:
+    assert not install.install(paths, InstallOptions(later=True), lambda _: None)
     assert "start" not in calls
-    assert "--join TOKEN" in list_next_steps(place, None)[1][0]
+    assert "--join TOKEN" in list_next_steps(paths, None)[1][0]
 
 
-def test_a_unit_written_by_hand_is_kept_beside(place: ServicePaths, calls: list[str]) -> None:
-    place.units.mkdir()
-    place.unit.write_text("[Service]\nExecStart=/mine\n", encoding="utf-8")
-    install.install(place, InstallOptions(later=True), lambda _: None)
-    assert (place.units / "coterie.service.old").read_text(encoding="utf-8") == "[Service]\nExecStart=/mine\n"
+def test_keeps_a_backup_of_a_handwritten_unit(paths: ServicePaths, calls: list[str]) -> None:
+    paths.units.mkdir()
+    paths.unit.write_text("[Service]\nExecStart=/mine\n", encoding="utf-8")
+    install.install(paths, InstallOptions(later=True), lambda _: None)
+    assert (paths.units / "coterie.service.old").read_text(encoding="utf-8") == "[Service]\nExecStart=/mine\n"
 
 
-def test_settings_that_are_there_stay(place: ServicePaths, calls: list[str]) -> None:
-    place.settings.parent.mkdir()
-    place.settings.write_text("slots: 3\n", encoding="utf-8")
-    install.install(place, InstallOptions(later=True), lambda _: None)
-    assert place.settings.read_text(encoding="utf-8") == "slots: 3\n"
+def test_keeps_existing_settings(paths: ServicePaths, calls: list[str]) -> None:
+    paths.settings.parent.mkdir()
+    paths.settings.write_text("slots: 3\n", encoding="utf-8")
+    install.install(paths, InstallOptions(later=True), lambda _: None)
+    assert paths.settings.read_text(encoding="utf-8") == "slots: 3\n"
 
 
-def test_settings_that_put_the_data_elsewhere_are_followed_or_refused(
-    place: ServicePaths, calls: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_custom_data_dir_is_used_or_rejected(
+    paths: ServicePaths, calls: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = tmp_path / "coterie" / "coterie.yaml"
     settings.parent.mkdir()
     settings.write_text("data_dir: /srv/coterie\n", encoding="utf-8")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     assert get_user_service_paths().data_dir == Path("/srv/coterie")
-    with pytest.raises(UserError, match="the service has its data in"):
-        install.install(replace(place, settings=settings), InstallOptions(), lambda _: None)
+    with pytest.raises(UserError, match="the service can only write to"):
+        install.install(replace(paths, settings=settings), InstallOptions(), lambda _: None)
 
 
-def test_data_stays_unless_told_otherwise(place: ServicePaths, calls: list[str]) -> None:
-    install.install(place, InstallOptions(), lambda _: None)
-    uninstall(place, purge=False, report=lambda _: None)
-    assert not place.unit.exists()
-    assert place.data_dir.exists()
-    with pytest.raises(NotFound, match="no service is installed"):
-        uninstall(place, purge=False, report=lambda _: None)
-    uninstall(place, purge=True, report=lambda _: None)
-    assert not place.data_dir.exists()
+def test_uninstall_keeps_data_unless_purging(paths: ServicePaths, calls: list[str]) -> None:
+    install.install(paths, InstallOptions(), lambda _: None)
+    uninstall(paths, purge=False, report=lambda _: None)
+    assert not paths.unit.exists()
+    assert paths.data_dir.exists()
+    with pytest.raises(NotFound, match="the service is not installed"):
+        uninstall(paths, purge=False, report=lambda _: None)
+    uninstall(paths, purge=True, report=lambda _: None)
+    assert not paths.data_dir.exists()
 
 
-def invitation(data_dir: Path, name: str) -> str:
-    """A token to a coterie that is founded for it."""
-    founding, invite = init_coterie(data_dir, name), SigningKey(bytes(32))
+def make_token(data_dir: Path, name: str) -> str:
+    """Create a coterie and return an invitation token for it."""
+    membership, invite = init_coterie(data_dir, name), SigningKey(bytes(32))
     certificate = issue_certificate(
         load_identity(data_dir / IDENTITY_FILE),
-        coterie=founding.coterie,
+        coterie=membership.coterie,
         invite=invite.peer_id,
         roles=("work",),
         labels=(),
         expires_ms=2**52,
         uses=1,
     )
-    return token_to_text(LongToken(founding.events, certificate, invite.seed, ("/ip4/127.0.0.1/tcp/4001",)))
+    return token_to_text(LongToken(membership.events, certificate, invite.seed, ("/ip4/127.0.0.1/tcp/4001",)))
 
 
-def test_a_machine_joins_by_an_invitation_and_keeps_to_it(
-    place: ServicePaths, calls: list[str], tmp_path: Path
+def test_install_joins_with_a_token_and_rejects_another_coterie(
+    paths: ServicePaths, calls: list[str], tmp_path: Path
 ) -> None:
-    said: list[str] = []
-    token = invitation(tmp_path / "founder", "office")
-    install.install(place, InstallOptions(token), said.append)
-    assert "was invited to the coterie office" in said
-    install.install(place, InstallOptions(token), said.append)
-    assert said[-1] == "it runs: "
-    with pytest.raises(UserError, match="this machine belongs to office"):
-        install.install(place, InstallOptions(invitation(tmp_path / "other", "lab")), said.append)
+    messages: list[str] = []
+    token = make_token(tmp_path / "founder", "office")
+    install.install(paths, InstallOptions(token), messages.append)
+    assert "accepted the invitation to coterie office" in messages
+    install.install(paths, InstallOptions(token), messages.append)
+    assert messages[-1] == "already running: "
+    with pytest.raises(UserError, match="this machine already belongs to office"):
+        install.install(paths, InstallOptions(make_token(tmp_path / "other", "lab")), messages.append)
 
 
-def test_the_machines_settings_let_its_group_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    machines = ServicePaths(tmp_path, tmp_path / "coterie.yaml", tmp_path, ACCOUNT)
-    install._write_settings(machines, lambda _: None)
-    settings = load_settings(machines.settings)
+def test_system_settings_grant_access_to_the_service_group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    system_paths = ServicePaths(tmp_path, tmp_path / "coterie.yaml", tmp_path, ACCOUNT)
+    install._write_settings(system_paths, lambda _: None)
+    settings = load_settings(system_paths.settings)
     assert (settings.isolation, settings.socket_group) == ("walled", ACCOUNT)
 
 
-def test_the_copy_of_a_program_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copied_program_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(program, "_HIDDEN_DIRS", ())
     monkeypatch.setattr(
         program, "_list_required_distributions", lambda: [distribution("coterie"), distribution("click")]
@@ -185,8 +185,8 @@ def test_the_copy_of_a_program_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     home, link = tmp_path / "opt", tmp_path / "bin" / "coterie"
     assert program.copy_program(home)
     assert program.link_program(home / "bin" / "coterie", link)
-    told = subprocess.run([link, "--version"], capture_output=True, text=True, check=True, cwd="/")
-    assert told.stdout == f"coterie {distribution('coterie').version}\n"
+    result = subprocess.run([link, "--version"], capture_output=True, text=True, check=True, cwd="/")
+    assert result.stdout == f"coterie {distribution('coterie').version}\n"
     assert list(home.glob(f"lib/*/site-packages/{PACKAGED_UNITS_DIR}/user/coterie.service"))
     assert not program.copy_program(home)
     assert not program.link_program(home / "bin" / "coterie", link)
@@ -195,7 +195,7 @@ def test_the_copy_of_a_program_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert not link.is_symlink()
 
 
-def test_an_archive_with_its_own_python_is_copied_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archive_with_bundled_python_is_copied_entirely(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     archive, home = tmp_path / "coterie-1", tmp_path / "opt"
     for name in ("bin/coterie", "python/bin/python3.11"):
         (archive / name).parent.mkdir(parents=True)
@@ -206,20 +206,20 @@ def test_an_archive_with_its_own_python_is_copied_whole(tmp_path: Path, monkeypa
     assert not program.copy_program(home)
 
 
-def test_the_copy_has_what_the_daemon_needs_and_no_more() -> None:
-    names = {each.name for each in program._list_required_distributions()}
+def test_copy_contains_only_runtime_dependencies() -> None:
+    names = {package.name for package in program._list_required_distributions()}
     assert {"coterie", "trio", "libp2p", "pydantic_core"} <= names
     assert not names & {"pytest", "mypy", "ruff"}
 
 
-def test_a_link_to_an_older_program_is_turned(tmp_path: Path) -> None:
+def test_link_to_an_older_program_is_updated(tmp_path: Path) -> None:
     link = tmp_path / "coterie"
     link.symlink_to("/opt/older/bin/coterie")
     assert program.link_program(Path("/opt/new/bin/coterie"), link)
     assert link.readlink() == Path("/opt/new/bin/coterie")
 
 
-def test_a_link_to_an_older_program_does_not_hide_that_of_a_package(tmp_path: Path) -> None:
+def test_stale_link_does_not_shadow_the_packaged_program(tmp_path: Path) -> None:
     link, packages, real = tmp_path / "local", tmp_path / "usr", tmp_path / "lib"
     real.touch()
     packages.symlink_to(real)
@@ -229,7 +229,7 @@ def test_a_link_to_an_older_program_does_not_hide_that_of_a_package(tmp_path: Pa
     assert not link.is_symlink()
 
 
-def test_subordinate_ids_are_those_that_nobody_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_allocates_unused_subordinate_ids(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "subuid").write_text("alice:100000:65536\nbob:165536:65536\n", encoding="utf-8")
     commands: list[list[str]] = []
     monkeypatch.setattr(place_module, "SUBORDINATE_FILES", (tmp_path / "subuid", tmp_path / "subgid"))

@@ -1,4 +1,4 @@
-"""A daemon settles its port, its events and its directory before it stands. Running ones are in test_faults.py."""
+"""Tests the daemon's startup checks and port selection. See test_faults.py for running daemons."""
 
 import signal
 import socket
@@ -16,7 +16,7 @@ from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.errors import UserError
 
-ANY = "/ip4/127.0.0.1/tcp/0"
+ANY_PORT = "/ip4/127.0.0.1/tcp/0"
 
 
 @pytest.fixture
@@ -35,43 +35,47 @@ def settings(tmp_path: Path, *listen: str) -> Settings:
     return Settings(data_dir=tmp_path, socket=tmp_path / "s", listen=listen)
 
 
-def listened(tmp_path: Path, home: MembershipRecord, store: SqliteStore, *listen: str) -> tuple[str, ...]:
+def resolve_listen_addresses(
+    tmp_path: Path, home: MembershipRecord, store: SqliteStore, *listen: str
+) -> tuple[str, ...]:
     return build_network_settings(settings(tmp_path, *listen), home, store).listen
 
 
-def test_the_port_of_last_time_is_taken_again(tmp_path: Path, home: MembershipRecord, store: SqliteStore) -> None:
-    assert listened(tmp_path, home, store, ANY) == (ANY,)
+def test_reuses_the_previous_port(tmp_path: Path, home: MembershipRecord, store: SqliteStore) -> None:
+    assert resolve_listen_addresses(tmp_path, home, store, ANY_PORT) == (ANY_PORT,)
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
         store.set_metadata(PORT_METADATA_KEY, str(port))
-        assert listened(tmp_path, home, store, ANY) == (ANY,), "it is taken, and any other will do"
-    assert listened(tmp_path, home, store, ANY) == (f"/ip4/127.0.0.1/tcp/{port}",)
+        assert resolve_listen_addresses(tmp_path, home, store, ANY_PORT) == (ANY_PORT,), (
+            "the port is in use, so any free port is used"
+        )
+    assert resolve_listen_addresses(tmp_path, home, store, ANY_PORT) == (f"/ip4/127.0.0.1/tcp/{port}",)
 
 
-def test_a_port_that_was_chosen_is_not_changed(tmp_path: Path, home: MembershipRecord, store: SqliteStore) -> None:
+def test_configured_port_is_not_changed(tmp_path: Path, home: MembershipRecord, store: SqliteStore) -> None:
     store.set_metadata(PORT_METADATA_KEY, "4001")
-    assert listened(tmp_path, home, store, "/ip4/127.0.0.1/tcp/9") == ("/ip4/127.0.0.1/tcp/9",)
-    assert listened(tmp_path, home, store, ANY, "/ip6/::1/tcp/0") == (ANY, "/ip6/::1/tcp/0")
+    assert resolve_listen_addresses(tmp_path, home, store, "/ip4/127.0.0.1/tcp/9") == ("/ip4/127.0.0.1/tcp/9",)
+    assert resolve_listen_addresses(tmp_path, home, store, ANY_PORT, "/ip6/::1/tcp/0") == (ANY_PORT, "/ip6/::1/tcp/0")
 
 
-def test_a_directory_without_a_coterie_is_left_as_it_is(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="belongs to no coterie"):
-        run_daemon(settings(tmp_path / "new", ANY))
+def test_directory_without_a_coterie_is_left_untouched(tmp_path: Path) -> None:
+    with pytest.raises(UserError, match="does not belong to a coterie"):
+        run_daemon(settings(tmp_path / "new", ANY_PORT))
     assert not (tmp_path / "new").exists()
 
 
-def test_what_join_was_given_holds_where_nothing_else_is_said(tmp_path: Path, home: MembershipRecord) -> None:
+def test_join_options_apply_unless_settings_override_them(tmp_path: Path, home: MembershipRecord) -> None:
     joined = replace(home, name="garage", slots=7)
-    plain = Settings(data_dir=tmp_path, socket=tmp_path / "s")
-    assert (apply_join_defaults(plain, joined).name, apply_join_defaults(plain, joined).slots) == ("garage", 7)
-    told = Settings(data_dir=tmp_path, socket=tmp_path / "s", name="attic", slots=1)
-    assert apply_join_defaults(told, joined) == told
-    assert apply_join_defaults(plain, home) == plain
+    defaults = Settings(data_dir=tmp_path, socket=tmp_path / "s")
+    assert (apply_join_defaults(defaults, joined).name, apply_join_defaults(defaults, joined).slots) == ("garage", 7)
+    explicit = Settings(data_dir=tmp_path, socket=tmp_path / "s", name="attic", slots=1)
+    assert apply_join_defaults(explicit, joined) == explicit
+    assert apply_join_defaults(defaults, home) == defaults
 
 
 @pytest.mark.parametrize(("handler", "ends"), [(signal.SIG_DFL, True), (signal.SIG_IGN, False)])
-def test_a_closed_terminal_ends_a_daemon_properly_unless_nohup_keeps_it(handler: signal.Handlers, ends: bool) -> None:
+def test_sighup_shuts_down_the_daemon_unless_ignored(handler: signal.Handlers, ends: bool) -> None:
     before = signal.signal(signal.SIGHUP, handler)
     try:
         assert (signal.SIGHUP in get_shutdown_signals()) == ends

@@ -1,4 +1,4 @@
-"""Tests how a data directory comes to belong to a coterie, and every way in which that is refused."""
+"""Tests creating and joining a coterie, and the errors of both."""
 
 import random
 import secrets
@@ -45,25 +45,25 @@ DAY_MS = 24 * 3600 * 1000
 ADDRESSES = ("/ip4/127.0.0.1/tcp/4001",)
 
 
-def read(data_dir: Path) -> MembershipRecord:
+def load_membership(data_dir: Path) -> MembershipRecord:
     return read_membership(data_dir, load_identity(data_dir / IDENTITY_FILE))
 
 
-def token_of(
-    data_dir: Path, founding: MembershipRecord, roles: tuple[Role, ...] = ("work",), expires_ms: int | None = None
+def make_long_token(
+    data_dir: Path, membership: MembershipRecord, roles: tuple[Role, ...] = ("work",), expires_ms: int | None = None
 ) -> LongToken:
-    """An invitation by the peer whose directory that is."""
+    """Return an invitation issued by the peer that owns `data_dir`."""
     invite = SigningKey(secrets.token_bytes(32))
     certificate = issue_certificate(
         load_identity(data_dir / IDENTITY_FILE),
-        coterie=founding.coterie,
+        coterie=membership.coterie,
         invite=invite.peer_id,
         roles=roles,
         labels=("gpu",),
         expires_ms=unix_ms() + DAY_MS if expires_ms is None else expires_ms,
         uses=2,
     )
-    return LongToken(founding.events, certificate, invite.seed, ADDRESSES)
+    return LongToken(membership.events, certificate, invite.seed, ADDRESSES)
 
 
 @pytest.fixture
@@ -73,11 +73,11 @@ def office(tmp_path: Path) -> MembershipRecord:
 
 @pytest.fixture
 def token(tmp_path: Path, office: MembershipRecord) -> LongToken:
-    return token_of(tmp_path / "founder", office)
+    return make_long_token(tmp_path / "founder", office)
 
 
-def refused(tmp_path: Path, token: LongToken | str, mention: str) -> UserError:
-    """The error of a join that must fail, and leave nothing that keeps the next one from succeeding."""
+def assert_join_fails(tmp_path: Path, token: LongToken | str, mention: str) -> UserError:
+    """Assert that joining fails without leaving a membership record behind, and return the error."""
     text = token if isinstance(token, str) else token_to_text(token)
     with pytest.raises(UserError, match=mention) as caught:
         join(tmp_path / "new", text, "new", (), 1)
@@ -86,37 +86,37 @@ def refused(tmp_path: Path, token: LongToken | str, mention: str) -> UserError:
     return caught.value
 
 
-def test_the_founder_is_everything(tmp_path: Path, office: MembershipRecord) -> None:
+def test_founder_has_all_roles(tmp_path: Path, office: MembershipRecord) -> None:
     assert office.coterie_name == "office"
     assert frozenset[str](office.roles) == ROLES
-    assert read(tmp_path / "founder") == office
+    assert load_membership(tmp_path / "founder") == office
     for name in (MEMBERSHIP_FILE, IDENTITY_FILE):
         assert stat.S_IMODE((tmp_path / "founder" / name).stat().st_mode) == 0o600
 
 
 def test_a_directory_belongs_to_one_coterie(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
     before = (tmp_path / "founder" / MEMBERSHIP_FILE).read_bytes()
-    with pytest.raises(UserError, match="belongs to a coterie already"):
+    with pytest.raises(UserError, match="already belongs to a coterie"):
         init_coterie(tmp_path / "founder", "other")
-    with pytest.raises(UserError, match="belongs to office already"):
+    with pytest.raises(UserError, match="already belongs to office"):
         join(tmp_path / "founder", token_to_text(token), None, (), 1)
     foreign = init_coterie(tmp_path / "foreign", "foreign")
-    with pytest.raises(UserError, match="belongs to a coterie already"):
-        join(tmp_path / "founder", token_to_text(token_of(tmp_path / "foreign", foreign)), None, (), 1)
+    with pytest.raises(UserError, match="already belongs to a coterie"):
+        join(tmp_path / "founder", token_to_text(make_long_token(tmp_path / "foreign", foreign)), None, (), 1)
     assert (tmp_path / "founder" / MEMBERSHIP_FILE).read_bytes() == before
 
 
-def test_a_store_without_its_founding_is_not_founded_again(tmp_path: Path, office: MembershipRecord) -> None:
-    """The same key would write a second history beside the one in the store."""
+def test_store_without_a_membership_record_is_not_reinitialized(tmp_path: Path, office: MembershipRecord) -> None:
+    """The same key would fork the history that is in the store."""
     (tmp_path / "founder" / MEMBERSHIP_FILE).unlink()
     (tmp_path / "founder" / "coterie.db").write_bytes(b"")
-    with pytest.raises(UserError, match="belongs to a coterie already"):
+    with pytest.raises(UserError, match="already belongs to a coterie"):
         init_coterie(tmp_path / "founder", "office")
 
 
-def test_a_newcomer_enters(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
+def test_new_peer_joins(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
     joined = join(tmp_path / "new", token_to_text(token), "workshop", ("fast",), 3)
-    assert read(tmp_path / "new") == joined
+    assert load_membership(tmp_path / "new") == joined
     assert (joined.coterie, joined.coterie_name, joined.roles) == (office.coterie, "office", ("work",))
     assert (joined.name, joined.labels, joined.slots) == ("workshop", ("fast",), 3)
     assert joined.contacts == {office.peer: ADDRESSES}
@@ -125,81 +125,85 @@ def test_a_newcomer_enters(tmp_path: Path, office: MembershipRecord, token: Long
 
 
 def test_a_second_admin_invites_a_third(tmp_path: Path, office: MembershipRecord) -> None:
-    token = token_of(tmp_path / "founder", office, ("admin", "work"))
+    token = make_long_token(tmp_path / "founder", office, ("admin", "work"))
     second = join(tmp_path / "second", token_to_text(token), "second", (), 1)
-    third = join(tmp_path / "third", token_to_text(token_of(tmp_path / "second", second)), "third", (), 1)
+    third = join(tmp_path / "third", token_to_text(make_long_token(tmp_path / "second", second)), "third", (), 1)
     assert third.contacts == {second.peer: ADDRESSES}
     assert third.coterie == office.coterie
     assert len(third.events) == 3
 
 
-def test_the_invitation_of_one_who_is_no_admin_is_refused(tmp_path: Path, office: MembershipRecord) -> None:
-    token = token_of(tmp_path / "founder", office, ("submit", "work"))
+def test_rejects_an_invitation_from_a_non_admin(tmp_path: Path, office: MembershipRecord) -> None:
+    token = make_long_token(tmp_path / "founder", office, ("submit", "work"))
     second = join(tmp_path / "second", token_to_text(token), "second", (), 1)
-    refused(tmp_path, token_of(tmp_path / "second", second), "not valid")
+    assert_join_fails(tmp_path, make_long_token(tmp_path / "second", second), "invalid invitation")
 
 
-def test_an_expired_invitation_is_refused(tmp_path: Path, office: MembershipRecord) -> None:
-    told = refused(tmp_path, token_of(tmp_path / "founder", office, expires_ms=unix_ms() - 1), "expired")
-    assert "clock" in told.hint  # who is two days ahead would ask for new ones in vain
+def test_rejects_an_expired_invitation(tmp_path: Path, office: MembershipRecord) -> None:
+    error = assert_join_fails(
+        tmp_path, make_long_token(tmp_path / "founder", office, expires_ms=unix_ms() - 1), "expired"
+    )
+    assert "clock" in error.hint  # a new invitation would not help a machine whose clock is two days ahead
 
 
-def test_an_invitation_with_a_certificate_of_another_coterie_is_refused(tmp_path: Path, token: LongToken) -> None:
+def test_rejects_a_certificate_of_another_coterie(tmp_path: Path, token: LongToken) -> None:
     foreign = init_coterie(tmp_path / "foreign", "foreign")
-    other = token_of(tmp_path / "foreign", foreign)
-    refused(tmp_path, replace(token, certificate=other.certificate, invite_seed=other.invite_seed), "incomplete")
-    refused(tmp_path, replace(token, events=foreign.events), "incomplete")
+    other = make_long_token(tmp_path / "foreign", foreign)
+    assert_join_fails(
+        tmp_path, replace(token, certificate=other.certificate, invite_seed=other.invite_seed), "incomplete"
+    )
+    assert_join_fails(tmp_path, replace(token, events=foreign.events), "incomplete")
 
 
-def test_an_invitation_with_the_wrong_key_is_refused(tmp_path: Path, token: LongToken) -> None:
-    refused(tmp_path, replace(token, invite_seed=bytes(31) + b"\1"), "not valid")
+def test_rejects_an_invitation_with_the_wrong_key(tmp_path: Path, token: LongToken) -> None:
+    assert_join_fails(tmp_path, replace(token, invite_seed=bytes(31) + b"\1"), "invalid invitation")
 
 
-def test_a_changed_certificate_is_refused(tmp_path: Path, token: LongToken) -> None:
+def test_rejects_a_modified_certificate(tmp_path: Path, token: LongToken) -> None:
     certificate = replace(token.certificate, roles=("admin", "submit", "work"))
-    refused(tmp_path, replace(token, certificate=certificate), "not valid")
+    assert_join_fails(tmp_path, replace(token, certificate=certificate), "invalid invitation")
 
 
 @pytest.mark.parametrize(
     "text", ["", "hello", "coterie1.", "coterie1.AAAA", "coterie1.!!!", "coterie1." + "A" * 300_000]
 )
-def test_what_is_no_invitation_is_refused(tmp_path: Path, text: str) -> None:
-    refused(tmp_path, text, "can't be used")
+def test_rejects_a_malformed_token(tmp_path: Path, text: str) -> None:
+    assert_join_fails(tmp_path, text, "invalid invitation")
     assert not (tmp_path / "new").exists()
 
 
-def test_a_cut_invitation_is_refused(tmp_path: Path, token: LongToken) -> None:
+def test_rejects_a_truncated_token(tmp_path: Path, token: LongToken) -> None:
     text = token_to_text(token)
     for length in range(0, len(text), 37):
-        told = refused(tmp_path, text[:length], "invitation")
-        assert "CBOR" not in told.message
+        error = assert_join_fails(tmp_path, text[:length], "invitation")
+        assert "CBOR" not in error.message
 
 
-def test_an_invitation_with_a_changed_letter_is_refused(tmp_path: Path, token: LongToken) -> None:
-    text, chance = token_to_text(token), random.Random(1)
-    for place in chance.sample(range(9, len(text) - 1), 60):
-        letter = "A" if text[place] != "A" else "B"
-        changed = text[:place] + letter + text[place + 1 :]
-        if token_or_none(changed) != replace(token, addresses=()):
-            refused(tmp_path, changed, "invitation")
+def test_rejects_a_token_with_a_changed_character(tmp_path: Path, token: LongToken) -> None:
+    text, rng = token_to_text(token), random.Random(1)
+    for index in rng.sample(range(9, len(text) - 1), 60):
+        letter = "A" if text[index] != "A" else "B"
+        changed = text[:index] + letter + text[index + 1 :]
+        if parse_without_addresses(changed) != replace(token, addresses=()):
+            assert_join_fails(tmp_path, changed, "invitation")
 
 
-def token_or_none(text: str) -> LongToken | None:
-    """The token without its addresses, which nothing protects: they only say where to knock."""
+def parse_without_addresses(text: str) -> LongToken | None:
+    """Parse a token and drop its addresses, which are unauthenticated hints. Return None if it is malformed."""
     try:
         return replace(token_from_text_untrusted(text), addresses=())
-    except Exception:  # noqa: BLE001 - it is for `join` to refuse it
+    except Exception:  # noqa: BLE001 - `join` must reject it
         return None
 
 
-def test_line_breaks_in_a_pasted_invitation_do_no_harm(tmp_path: Path, token: LongToken) -> None:
+def test_accepts_line_breaks_in_a_pasted_token(tmp_path: Path, token: LongToken) -> None:
     text = token_to_text(token)
-    wrapped = "\n".join(text[at : at + 70] for at in range(0, len(text), 70))
+    wrapped = "\n".join(text[offset : offset + 70] for offset in range(0, len(text), 70))
     assert join(tmp_path / "new", f"  {wrapped} \n", "new", (), 1).coterie_name == "office"
 
 
 @pytest.mark.parametrize("name", ["x" * 65, "\ud800"])
-def test_a_name_that_others_could_not_read_is_refused(tmp_path: Path, token: LongToken, name: str) -> None:
+def test_rejects_a_name_that_peers_could_not_decode(tmp_path: Path, token: LongToken, name: str) -> None:
     with pytest.raises(UserError):
         init_coterie(tmp_path / "other", name)
     with pytest.raises(UserError):
@@ -208,34 +212,34 @@ def test_a_name_that_others_could_not_read_is_refused(tmp_path: Path, token: Lon
     assert not (tmp_path / "new" / MEMBERSHIP_FILE).exists()
 
 
-def test_labels_that_others_could_not_read_are_refused(tmp_path: Path, token: LongToken) -> None:
+def test_rejects_labels_that_peers_could_not_decode(tmp_path: Path, token: LongToken) -> None:
     for labels in (("x" * 300,), tuple(f"l{number}" for number in range(40))):
         with pytest.raises(UserError):
             join(tmp_path / "new", token_to_text(token), "new", labels, 1)
 
 
-# -- short tokens: a member must still let the newcomer in -------------------------------------------------------------
+# Short tokens: a member must still admit the joining peer.
 
 
-def short_token(data_dir: Path, founding: MembershipRecord, expires_ms: int | None = None) -> str:
-    """An invitation by the founder whose directory that is."""
+def make_short_token(data_dir: Path, membership: MembershipRecord, expires_ms: int | None = None) -> str:
+    """Return a short token issued by the founder that owns `data_dir`."""
     secret = secrets.token_bytes(SECRET_BYTES)
     certificate = issue_certificate(
         load_identity(data_dir / IDENTITY_FILE),
-        coterie=founding.coterie,
+        coterie=membership.coterie,
         invite=derive_invite_key(secret).peer_id,
         roles=("observe",),
         labels=(),
         expires_ms=(unix_ms() // 1000 + 60) * 1000 if expires_ms is None else expires_ms,
         uses=1,
     )
-    contacts = (MemberContact(founding.peer, ADDRESSES[0]),)
-    return invitation_to_text(Invitation(certificate, secret, IssuerEntry(founding.coterie, 1), "office", contacts))
+    contacts = (MemberContact(membership.peer, ADDRESSES[0]),)
+    return invitation_to_text(Invitation(certificate, secret, IssuerEntry(membership.coterie, 1), "office", contacts))
 
 
-def test_who_is_invited_knows_its_own_entry_alone(tmp_path: Path, office: MembershipRecord) -> None:
-    invited = join(tmp_path / "new", short_token(tmp_path / "founder", office), "workshop", ("fast",), 3)
-    assert read(tmp_path / "new") == invited
+def test_invited_peer_has_only_its_own_join_event(tmp_path: Path, office: MembershipRecord) -> None:
+    invited = join(tmp_path / "new", make_short_token(tmp_path / "founder", office), "workshop", ("fast",), 3)
+    assert load_membership(tmp_path / "new") == invited
     assert (invited.coterie, invited.coterie_name, invited.roles) == (office.coterie, "office", ("observe",))
     assert (invited.is_admitted, len(invited.events)) == (False, 1)
     assert invited.contacts == {office.peer: ADDRESSES}
@@ -244,102 +248,108 @@ def test_who_is_invited_knows_its_own_entry_alone(tmp_path: Path, office: Member
     assert clock.insert(invited.events[0])
 
 
-def test_who_was_not_let_in_yet_may_try_another_token_as_another_peer(tmp_path: Path, office: MembershipRecord) -> None:
-    first = short_token(tmp_path / "founder", office)
+def test_unadmitted_peer_can_use_another_token_with_a_new_key(tmp_path: Path, office: MembershipRecord) -> None:
+    first = make_short_token(tmp_path / "founder", office)
     invited = join(tmp_path / "new", first, "new", (), 1)
-    with pytest.raises(UserError, match="has this invitation already") as caught:
+    with pytest.raises(UserError, match="has already accepted this invitation") as caught:
         join(tmp_path / "new", first, "new", (), 1)
     assert "coterie up" in caught.value.hint
-    again = join(tmp_path / "new", short_token(tmp_path / "founder", office), "new", (), 1)
-    assert again.peer != invited.peer  # members may hold an entry of the first, and one key has one history
-    assert read(tmp_path / "new") == again
+    again = join(tmp_path / "new", make_short_token(tmp_path / "founder", office), "new", (), 1)
+    assert again.peer != invited.peer  # members may already hold the first key's join event
+    assert load_membership(tmp_path / "new") == again
     assert init_coterie(tmp_path / "new", "home").is_admitted
 
 
-def test_another_token_waits_until_the_daemon_has_stopped(tmp_path: Path, office: MembershipRecord) -> None:
-    invited = join(tmp_path / "new", short_token(tmp_path / "founder", office), "new", (), 1)
-    with instance_lock(tmp_path / "new"), pytest.raises(UserError, match="another daemon uses"):
-        join(tmp_path / "new", short_token(tmp_path / "founder", office), "new", (), 1)
-    assert read(tmp_path / "new") == invited
+def test_another_token_is_rejected_while_the_daemon_runs(tmp_path: Path, office: MembershipRecord) -> None:
+    invited = join(tmp_path / "new", make_short_token(tmp_path / "founder", office), "new", (), 1)
+    with instance_lock(tmp_path / "new"), pytest.raises(UserError, match="another daemon is using"):
+        join(tmp_path / "new", make_short_token(tmp_path / "founder", office), "new", (), 1)
+    assert load_membership(tmp_path / "new") == invited
 
 
-def test_short_tokens_that_are_no_good_leave_nothing(tmp_path: Path, office: MembershipRecord) -> None:
-    refused(tmp_path, short_token(tmp_path / "founder", office, expires_ms=1_000), "has expired, at 1970-01-01")
-    refused(tmp_path, short_token(tmp_path / "founder", office)[:-3], "a part of the token is missing")
-    refused(tmp_path, "ghp_0123456789abcdef", "a token begins with coterie2")
+def test_invalid_short_tokens_leave_nothing_behind(tmp_path: Path, office: MembershipRecord) -> None:
+    assert_join_fails(
+        tmp_path, make_short_token(tmp_path / "founder", office, expires_ms=1_000), "expired at 1970-01-01"
+    )
+    assert_join_fails(
+        tmp_path, make_short_token(tmp_path / "founder", office)[:-3], "the token is incomplete or mistyped"
+    )
+    assert_join_fails(tmp_path, "ghp_0123456789abcdef", "a token starts with coterie2")
 
 
-# -- what is read at every start ------------------------------------------------------------------------------------
+# Reading the membership record at startup.
 
 
-def test_an_empty_directory_is_told(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="belongs to no coterie") as caught:
+def test_reports_an_empty_directory(tmp_path: Path) -> None:
+    with pytest.raises(UserError, match="does not belong to a coterie") as caught:
         read_membership(tmp_path, SigningKey(bytes(32)))
     assert "coterie init" in caught.value.hint
 
 
-def test_the_founding_of_another_key_is_refused(tmp_path: Path, office: MembershipRecord) -> None:
+def test_rejects_the_membership_record_of_another_key(tmp_path: Path, office: MembershipRecord) -> None:
     with pytest.raises(UserError, match=IDENTITY_FILE):
         read_membership(tmp_path / "founder", SigningKey(b"\1" * 32))
 
 
-def test_a_damaged_founding_is_told(tmp_path: Path, office: MembershipRecord) -> None:
-    path, chance = tmp_path / "founder" / MEMBERSHIP_FILE, random.Random(2)
-    sound = path.read_bytes()
-    damaged = [sound[:length] for length in range(0, len(sound), 11)]
+def test_reports_a_corrupt_membership_record(tmp_path: Path, office: MembershipRecord) -> None:
+    path, rng = tmp_path / "founder" / MEMBERSHIP_FILE, random.Random(2)
+    original = path.read_bytes()
+    damaged = [original[:length] for length in range(0, len(original), 11)]
     for _ in range(300):
-        changed = bytearray(sound)
-        changed[chance.randrange(len(sound))] ^= 1 << chance.randrange(8)
+        changed = bytearray(original)
+        changed[rng.randrange(len(original))] ^= 1 << rng.randrange(8)
         damaged.append(bytes(changed))
-    refusals = sound_after_all = 0
+    rejected = accepted = 0
     for content in damaged:
         path.write_bytes(content)
         try:
-            read(tmp_path / "founder")
+            load_membership(tmp_path / "founder")
         except UserError as error:
-            refusals += str(path) in error.message and bool(error.hint)
-        else:  # a bit of what nothing protects: a name, a label, an address
-            sound_after_all += 1
-    assert refusals + sound_after_all == len(damaged)
-    assert refusals > 300
+            rejected += str(path) in error.message and bool(error.hint)
+        else:  # the flipped bit is in an unauthenticated field: a name, label or address
+            accepted += 1
+    assert rejected + accepted == len(damaged)
+    assert rejected > 300
 
 
 @pytest.mark.parametrize("events", [[], [1], ["text"], [None], [b""], [[b""]], {}, 7])
-def test_a_founding_with_strange_events_is_told(tmp_path: Path, office: MembershipRecord, events: Value) -> None:
+def test_reports_a_membership_record_with_malformed_events(
+    tmp_path: Path, office: MembershipRecord, events: Value
+) -> None:
     path = tmp_path / "founder" / MEMBERSHIP_FILE
     value = decode_value_untrusted(path.read_bytes(), 65536)
     assert isinstance(value, dict)
     path.write_bytes(encode({**value, "events": events}))
-    with pytest.raises(UserError, match="is damaged"):
-        read(tmp_path / "founder")
+    with pytest.raises(UserError, match="is corrupt"):
+        load_membership(tmp_path / "founder")
 
 
-def test_a_founding_that_cannot_be_read_is_told(tmp_path: Path, office: MembershipRecord) -> None:
+def test_reports_an_unreadable_membership_record(tmp_path: Path, office: MembershipRecord) -> None:
     path = tmp_path / "founder" / MEMBERSHIP_FILE
     path.unlink()
     path.mkdir()
-    with pytest.raises(UserError, match="can't be read"):
-        read(tmp_path / "founder")
+    with pytest.raises(UserError, match="cannot read"):
+        load_membership(tmp_path / "founder")
 
 
-def test_a_key_that_others_can_read_is_refused(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
+def test_rejects_a_key_that_others_can_read(tmp_path: Path, office: MembershipRecord, token: LongToken) -> None:
     (tmp_path / "new").mkdir()
     (tmp_path / "founder" / IDENTITY_FILE).rename(tmp_path / "new" / IDENTITY_FILE)
     (tmp_path / "new" / IDENTITY_FILE).chmod(0o644)
-    error = refused(tmp_path, token, "read by other users")
+    error = assert_join_fails(tmp_path, token, "accessible to other users")
     assert "chmod 600" in error.hint
 
 
-def test_who_takes_the_place_of_another_machine_gets_its_name(tmp_path: Path) -> None:
+def test_replacement_machine_inherits_the_name(tmp_path: Path) -> None:
     _, token = init_coterie_with_recovery_key(tmp_path / "founder", "office")
     named = invitation_to_text(replace(invitation_from_text_untrusted(token), peer_name="laptop"))
     assert join(tmp_path / "new", named, None, (), 1).name == "laptop"
     assert join(tmp_path / "other", named, "desk", (), 1).name == "desk"
 
 
-def test_the_group_key_of_an_invitation_is_kept_until_a_member_answers(tmp_path: Path) -> None:
+def test_invitation_group_key_is_stored_until_a_member_responds(tmp_path: Path) -> None:
     _, token = init_coterie_with_recovery_key(tmp_path / "founder", "office")
-    said = replace(invitation_from_text_untrusted(token), group_secret=bytes(range(16)))
-    joined = join(tmp_path / "new", invitation_to_text(said), "new", (), 1)
-    assert read(tmp_path / "new") == joined
-    assert joined.group_secret == said.group_secret
+    invitation = replace(invitation_from_text_untrusted(token), group_secret=bytes(range(16)))
+    joined = join(tmp_path / "new", invitation_to_text(invitation), "new", (), 1)
+    assert load_membership(tmp_path / "new") == joined
+    assert joined.group_secret == invitation.group_secret

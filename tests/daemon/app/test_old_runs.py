@@ -1,4 +1,4 @@
-"""Runs that an upgrade finds in the clock stay until the owner decides."""
+"""Tests that runs from before an upgrade are retained until the owner chooses a retention period."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,37 +11,37 @@ from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE
 from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
 
-FOUNDING_EVENTS = 2
+INITIAL_EVENTS = 2
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[SqliteStore]:
     opened = SqliteStore(tmp_path / "coterie.db")
-    opened.append(make_history(FOUNDING_EVENTS))
+    opened.append(make_history(INITIAL_EVENTS))
     yield opened
     opened.close()
 
 
-def settings(folder: Path, **said: object) -> Settings:
-    return Settings.model_validate({"data_dir": folder, **said})
+def make_settings(directory: Path, **overrides: object) -> Settings:
+    return Settings.model_validate({"data_dir": directory, **overrides})
 
 
-def test_a_new_coterie_forgets_by_the_setting(store: SqliteStore, tmp_path: Path) -> None:
-    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+def test_new_coterie_uses_the_default_retention(store: SqliteStore, tmp_path: Path) -> None:
+    assert resolve_retention_days(make_settings(tmp_path), store, INITIAL_EVENTS) == 30
     store.append(make_history(40))
-    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+    assert resolve_retention_days(make_settings(tmp_path), store, INITIAL_EVENTS) == 30
 
 
-def test_an_old_one_keeps_all_until_somebody_decides(store: SqliteStore, tmp_path: Path) -> None:
+def test_upgraded_coterie_keeps_all_runs_until_the_owner_decides(store: SqliteStore, tmp_path: Path) -> None:
     store.append(make_history(40))
     for _ in range(2):
-        assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) is None
+        assert resolve_retention_days(make_settings(tmp_path), store, INITIAL_EVENTS) is None
     store.set_metadata(LEGACY_RUNS_KEY, PRUNE)  # as `coterie disk free` does
-    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+    assert resolve_retention_days(make_settings(tmp_path), store, INITIAL_EVENTS) == 30
 
 
-def test_the_setting_decides(store: SqliteStore, tmp_path: Path) -> None:
+def test_explicit_setting_takes_precedence(store: SqliteStore, tmp_path: Path) -> None:
     store.append(make_history(40))
-    assert resolve_retention_days(settings(tmp_path, keep={"days": 7}), store, FOUNDING_EVENTS) == 7
-    assert resolve_retention_days(settings(tmp_path, keep="all"), store, FOUNDING_EVENTS) is None
-    assert resolve_retention_days(settings(tmp_path), store, FOUNDING_EVENTS) == 30
+    assert resolve_retention_days(make_settings(tmp_path, keep={"days": 7}), store, INITIAL_EVENTS) == 7
+    assert resolve_retention_days(make_settings(tmp_path, keep="all"), store, INITIAL_EVENTS) is None
+    assert resolve_retention_days(make_settings(tmp_path), store, INITIAL_EVENTS) == 30

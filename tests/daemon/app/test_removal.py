@@ -1,4 +1,4 @@
-"""The daemon of a machine that was removed."""
+"""Tests the daemon of a machine that has been removed from its coterie."""
 
 import signal
 from collections.abc import Callable
@@ -13,8 +13,8 @@ from coterie.client.calls.client import Client, RequestRejected
 from coterie.settings.settings import Settings
 
 
-class Told:
-    """Stands for systemd."""
+class FakeNotifier:
+    """A fake systemd notifier."""
 
     def __init__(self) -> None:
         self.is_ready = trio.Event()
@@ -26,18 +26,18 @@ class Told:
         await trio.sleep_forever()
 
 
-async def test_it_ends_properly_when_its_terminal_is_closed(tmp_path: Path) -> None:
-    before, told = signal.signal(signal.SIGHUP, lambda *_: None), Told()
-    notify: Any = told
+async def test_shuts_down_cleanly_on_sighup(tmp_path: Path) -> None:
+    before, notifier = signal.signal(signal.SIGHUP, lambda *_: None), FakeNotifier()
+    notify: Any = notifier
     settings = Settings(data_dir=tmp_path, socket=tmp_path / "s")
     try:
         with trio.fail_after(10):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(serve_removed, settings, "desk removed this machine", notify)
-                await told.is_ready.wait()
-                with pytest.raises(RequestRejected, match="desk removed this machine") as refused:
+                await notifier.is_ready.wait()
+                with pytest.raises(RequestRejected, match="desk removed this machine") as caught:
                     await trio.to_thread.run_sync(Client(tmp_path / "s").status)
-                assert refused.value.problem["data_dir"] == str(tmp_path)
+                assert caught.value.problem["data_dir"] == str(tmp_path)
                 signal.raise_signal(signal.SIGHUP)
     finally:
         signal.signal(signal.SIGHUP, before)

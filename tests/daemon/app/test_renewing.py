@@ -1,4 +1,4 @@
-"""A copied machine gets a key of its own, and keeps what is of use to any key."""
+"""Tests key renewal, which gives a cloned machine its own identity."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from coterie_protocols.clock.ops import Join
 from coterie_protocols.errors import UserError
 
 
-def test_an_admins_old_key_lets_the_new_one_in(tmp_path: Path) -> None:
+def test_old_admin_key_admits_the_new_key(tmp_path: Path) -> None:
     old = init_coterie(tmp_path, "office")
     new = renew_key(tmp_path, "", "copy", (), 1)
     entry = new.events[-1]
@@ -32,7 +32,7 @@ def test_an_invitation_to_another_coterie_changes_nothing(tmp_path: Path) -> Non
     assert (tmp_path / "office" / "identity.key").exists()
 
 
-def test_the_key_of_a_removed_admin_lets_nobody_in(tmp_path: Path) -> None:
+def test_key_of_a_removed_admin_cannot_be_renewed(tmp_path: Path) -> None:
     init_coterie(tmp_path, "office")
     write_removal_notice(tmp_path, "desk removed this machine")
     with pytest.raises(UserError, match="desk removed this machine"):

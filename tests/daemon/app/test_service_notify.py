@@ -1,4 +1,4 @@
-"""The way to the service manager: real datagrams to a real socket, and no harm where there is none."""
+"""Tests sd_notify messages over a real socket, and the behavior without a service manager."""
 
 import os
 import socket
@@ -12,8 +12,8 @@ from trio.testing import MockClock
 from coterie.app.service_notify import SystemdNotifier
 
 
-class Manager:
-    """systemd's end of NOTIFY_SOCKET."""
+class FakeServiceManager:
+    """The receiving end of NOTIFY_SOCKET."""
 
     def __init__(self, address: str) -> None:
         self.address = address
@@ -21,7 +21,7 @@ class Manager:
         self._socket.bind(f"\0{address[1:]}" if address.startswith("@") else address)
         self._socket.setblocking(False)
 
-    def heard(self) -> list[str]:
+    def read_messages(self) -> list[str]:
         messages: list[str] = []
         while True:
             try:
@@ -34,28 +34,28 @@ class Manager:
 
 
 @pytest.fixture(params=["path", "abstract"])
-def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Manager]:
+def manager(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[FakeServiceManager]:
     name = f"coterie-test-{os.getpid()}-{tmp_path.name}"
-    manager = Manager(f"@{name}" if request.param == "abstract" else str(tmp_path / "notify"))
+    manager = FakeServiceManager(f"@{name}" if request.param == "abstract" else str(tmp_path / "notify"))
     yield manager
     manager.close()
 
 
-def test_systemd_hears_the_states_of_a_service(manager: Manager) -> None:
+def test_sends_service_states_to_systemd(manager: FakeServiceManager) -> None:
     notify = SystemdNotifier.from_environment({"NOTIFY_SOCKET": manager.address})
     notify.ready("3 peers\nREADY=0")
     notify.status("running 2 tasks")
     notify.stopping("told to")
     notify.close()
     notify.status("after the end")
-    assert manager.heard() == [
+    assert manager.read_messages() == [
         "READY=1\nSTATUS=3 peers READY=0",
         "STATUS=running 2 tasks",
         "STOPPING=1\nSTATUS=told to",
     ]
 
 
-def test_no_child_inherits_the_way_to_systemd(manager: Manager) -> None:
+def test_notify_variables_are_removed_from_the_environment(manager: FakeServiceManager) -> None:
     environ = {"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "1", "WATCHDOG_PID": str(os.getpid()), "HOME": "/"}
     SystemdNotifier.from_environment(environ).close()
     assert environ == {"HOME": "/"}
@@ -72,26 +72,28 @@ def test_no_child_inherits_the_way_to_systemd(manager: Manager) -> None:
         ({}, None),
     ],
 )
-def test_who_is_watched(environ: dict[str, str], watchdog_s: float | None) -> None:
+def test_reads_the_watchdog_interval_from_the_environment(environ: dict[str, str], watchdog_s: float | None) -> None:
     notify = SystemdNotifier.from_environment({"NOTIFY_SOCKET": "/nowhere", **environ})
     assert notify.watchdog_s == watchdog_s
     notify.close()
 
 
-def test_a_service_manager_that_is_gone_does_no_harm(tmp_path: Path) -> None:
+def test_missing_socket_is_ignored(tmp_path: Path) -> None:
     notify = SystemdNotifier(str(tmp_path / "gone"))
     notify.ready("nobody hears this")
     notify.close()
 
 
-async def test_without_a_watchdog_there_is_nothing_to_do() -> None:
+async def test_watchdog_returns_when_disabled() -> None:
     notify = SystemdNotifier.from_environment({})
     notify.ready("nobody is there")
     with trio.fail_after(1):
         await notify.watchdog(lambda: True)
 
 
-async def test_only_a_healthy_peer_gives_signs_of_life(manager: Manager, autojump_clock: MockClock) -> None:
+async def test_only_a_healthy_peer_sends_watchdog_heartbeats(
+    manager: FakeServiceManager, autojump_clock: MockClock
+) -> None:
     notify = SystemdNotifier(manager.address, watchdog_s=10.0)
     healthy = True
 
@@ -104,9 +106,9 @@ async def test_only_a_healthy_peer_gives_signs_of_life(manager: Manager, autojum
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)
         await trio.sleep(21)
-        assert manager.heard() == ["WATCHDOG=1"] * 5
+        assert manager.read_messages() == ["WATCHDOG=1"] * 5
         healthy = False
         await trio.sleep(20)
-        assert manager.heard() == []
+        assert manager.read_messages() == []
         nursery.cancel_scope.cancel()
     notify.close()

@@ -1,4 +1,4 @@
-"""Formatting of text for people."""
+"""Tests human-readable formatting."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Times and sizes as people write them."""
+"""Tests parsing of human-readable durations and sizes."""
 
 import math
 
@@ -19,7 +19,7 @@ def test_durations(text: object, seconds: float) -> None:
 @pytest.mark.parametrize(
     "text", ["soon", "", "5 parsecs", "-1s", -1, True, None, math.inf, math.nan, [1], "1s5", "${{ x }}"]
 )
-def test_what_is_no_duration(text: object) -> None:
+def test_rejects_invalid_durations(text: object) -> None:
     with pytest.raises(ValueError, match="should be a duration"):
         parse_duration_s(text)
 
@@ -41,6 +41,6 @@ def test_sizes(text: object, size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["big", "", "5XB", -1, True, None, math.inf, "-5MB", [1]])
-def test_what_is_no_size(text: object) -> None:
+def test_rejects_invalid_sizes(text: object) -> None:
     with pytest.raises(ValueError, match="should be a size"):
         parse_size_bytes(text)

@@ -1,4 +1,4 @@
-"""Tests addresses that are secrets: what of them is shown, and where they may stand."""
+"""Tests reading and redacting secret URLs."""
 
 from pathlib import Path
 
@@ -20,11 +20,11 @@ from coterie_protocols.errors import UserError
         ("", ""),
     ],
 )
-def test_the_service_is_shown_and_nothing_else(address: str, shown: str) -> None:
+def test_redacted_url_shows_only_the_service(address: str, shown: str) -> None:
     assert redact_url(address) == shown
 
 
-def test_a_secret_stands_in_the_setting_a_variable_or_a_file(tmp_path: Path) -> None:
+def test_reads_a_secret_from_a_literal_variable_or_file(tmp_path: Path) -> None:
     (tmp_path / "hook").write_text("https://b\n")
     assert read_secret("https://a", {}) == "https://a"
     assert read_secret("env:HOOK", {"HOOK": " https://c "}) == "https://c"
@@ -32,13 +32,13 @@ def test_a_secret_stands_in_the_setting_a_variable_or_a_file(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("text", ["env:HOOK", "file:/nonexistent/hook"])
-def test_where_there_is_none_the_error_says_what_to_do(text: str) -> None:
+def test_missing_secret_error_has_a_hint(text: str) -> None:
     with pytest.raises(UserError) as caught:
         read_secret(text, {})
     assert "HOOK" in caught.value.hint or "/nonexistent/hook" in caught.value.hint
 
 
-def test_what_a_service_repeats_of_its_address_is_hidden() -> None:
+def test_redacts_url_parts_echoed_by_a_service() -> None:
     address = "https://anna:pass%20word@hooks.example.com/services/T0KEN123?key=sesame"
-    said = "Cannot POST /services/T0KEN123?key=sesame as pass word at hooks.example.com"
-    assert redact_url_parts(said, address) == "Cannot POST /…/…?key=… as … at hooks.example.com"
+    response = "Cannot POST /services/T0KEN123?key=sesame as pass word at hooks.example.com"
+    assert redact_url_parts(response, address) == "Cannot POST /…/…?key=… as … at hooks.example.com"

@@ -1,4 +1,4 @@
-"""The artifact store of an attempt below the daemon."""
+"""Tests the daemon's artifact store for one attempt."""
 
 from pathlib import Path
 
@@ -15,7 +15,7 @@ from coterie_protocols.errors import UserError
 class TestBlobArtifactStore(ArtifactStoreContract):
     @pytest.fixture
     def open_store(self, tmp_path: Path) -> OpenArtifactStore:
-        """Each attempt knows what those before it have left, as the clock would tell."""
+        """Each store sees the artifacts and caches of earlier attempts, as it would through the clock."""
         blobs = FileBlobs(tmp_path / "blobs", 10**6)
         opened: list[BlobArtifactStore] = []
 
@@ -36,21 +36,21 @@ async def test_a_blob_of_another_peer_is_fetched_once(tmp_path: Path) -> None:
         fetched.append(cid)
         assert blobs.put(b"far away") == cid
 
-    wanted = FileBlobs(tmp_path / "other", 10**6).put(b"far away")
+    remote_cid = FileBlobs(tmp_path / "other", 10**6).put(b"far away")
     store = BlobArtifactStore(blobs, "1", fetch=fetch)
     for _ in range(2):
-        assert (await store.fetch(wanted)).read_bytes() == b"far away"
-    assert fetched == [wanted]
+        assert (await store.fetch(remote_cid)).read_bytes() == b"far away"
+    assert fetched == [remote_cid]
 
 
-def test_an_attempt_keeps_no_more_than_an_event_can_carry(tmp_path: Path) -> None:
+def test_artifacts_and_caches_are_limited_to_what_an_event_can_hold(tmp_path: Path) -> None:
     store = BlobArtifactStore(FileBlobs(tmp_path / "blobs", 10**6), "1")
     for number in range(ARTIFACTS_MAX):
         store.add_artifact(Artifact(f"a{number}", MISSING_CID, 1))
     store.add_artifact(Artifact("a0", MISSING_CID, 2))
-    with pytest.raises(UserError, match="artifacts at most"):
+    with pytest.raises(UserError, match=f"at most {ARTIFACTS_MAX} artifacts"):
         store.add_artifact(Artifact("one more", MISSING_CID, 1))
     for number in range(CACHES_MAX):
         store.add_cache(Cache(str(number), "v", "", MISSING_CID, 1))
-    with pytest.raises(UserError, match="caches at most"):
+    with pytest.raises(UserError, match=f"at most {CACHES_MAX} caches"):
         store.add_cache(Cache("one more", "v", "", MISSING_CID, 1))

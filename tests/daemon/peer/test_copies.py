@@ -1,4 +1,4 @@
-"""Copies of blobs: fetched once, from whoever has the right bytes."""
+"""Tests that each blob is fetched once, from a peer that has the correct content."""
 
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
@@ -33,269 +33,267 @@ ME, FIRST, SECOND, THIRD = (key(number).peer_id for number in (1, 2, 3, 4))
 DATA = b"a source tree"
 
 
-def cid_of(data: bytes) -> Cid:
+def compute_cid(data: bytes) -> Cid:
     return blob_cid_from_digest(hashlib.sha256(data).digest())
 
 
-CID = cid_of(DATA)
+CID = compute_cid(DATA)
 
 
-class WritableBlobs:
-    """The blobs of other peers; `gate` holds every answer back until it is set."""
+class FakeRemoteBlobs:
+    """The blobs of other peers. Responses are delayed until `gate` is set."""
 
     def __init__(self) -> None:
         self.held: dict[PeerId, dict[Cid, bytes]] = {}
         self.gate = trio.Event()
         self.gate.set()
-        self.at_once = self.most_at_once = 0
-        self.breaks_off: set[PeerId] = set()
-        self.dies: set[PeerId] = set()
+        self.concurrent = self.concurrent_max = 0
+        self.interrupting: set[PeerId] = set()
+        self.unresumable: set[PeerId] = set()
         self.pause_s = 0.0
 
     @asynccontextmanager
-    async def answer(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-        asked = decode_request_untrusted(request)
-        assert isinstance(asked, BlobRequest)
-        self.at_once += 1
-        self.most_at_once = max(self.at_once, self.most_at_once)
+    async def respond(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
+        decoded = decode_request_untrusted(request)
+        assert isinstance(decoded, BlobRequest)
+        self.concurrent += 1
+        self.concurrent_max = max(self.concurrent, self.concurrent_max)
         try:
             await self.gate.wait()
-            if asked.blob not in self.held.get(peer, {}):
+            if decoded.blob not in self.held.get(peer, {}):
                 raise Unreachable(f"{peer} refused: no such blob here")
-            if asked.offset and peer in self.dies:
+            if decoded.offset and peer in self.unresumable:
                 raise Unreachable(f"{peer} is gone")
-            async with aclosing(self._chunks(peer, self.held[peer][asked.blob][asked.offset :])) as chunks:
+            async with aclosing(self._chunks(peer, self.held[peer][decoded.blob][decoded.offset :])) as chunks:
                 yield chunks
         finally:
-            self.at_once -= 1
+            self.concurrent -= 1
 
     async def _chunks(self, peer: PeerId, data: bytes) -> AsyncGenerator[bytes]:
-        for at in range(0, len(data), 4):
+        for offset in range(0, len(data), 4):
             await trio.sleep(self.pause_s)
-            yield data[at : at + 4]
-            if peer in self.breaks_off:
+            yield data[offset : offset + 4]
+            if peer in self.interrupting:
                 raise Unreachable(f"{peer} broke off")
 
 
-class Stage:
+class Harness:
     def __init__(self, members: Sequence[PeerId] = (ME, FIRST, SECOND, THIRD)) -> None:
-        self.files, self.stores, self.network = MemoryFiles(), WritableBlobs(), FakeNetwork(ME)
+        self.files, self.stores, self.network = MemoryFiles(), FakeRemoteBlobs(), FakeNetwork(ME)
         self.network.connected_peers = set(members) - {ME}
-        self.network.responder = self.stores.answer
+        self.network.responder = self.stores.respond
         self.alive = set(members)
         self.quotas = DiskQuotas(Path(":memory:"), ME, 2 * len(DATA), lambda member: 0)
         self.copies = BlobFetcher(self.files, self.network, lambda: members, self.alive.__contains__, self.quotas)
 
 
 @pytest.fixture
-def stage() -> Stage:
-    return Stage()
+def harness() -> Harness:
+    return Harness()
 
 
-async def test_what_is_here_is_not_fetched(stage: Stage) -> None:
-    stage.files.put(DATA)
-    await stage.copies.require((CID,), (FIRST,))
-    stage.copies.prefetch((CID,), (FIRST,))
-    assert not stage.network.fetches
+async def test_local_blob_is_not_fetched(harness: Harness) -> None:
+    harness.files.put(DATA)
+    await harness.copies.require((CID,), (FIRST,))
+    harness.copies.prefetch((CID,), (FIRST,))
+    assert not harness.network.fetches
 
 
-async def test_the_named_source_is_asked_first_and_then_the_members(stage: Stage) -> None:
-    stage.stores.held = {SECOND: {CID: DATA}}
-    await stage.copies.require((CID,), (THIRD,))
-    assert stage.files.blob(CID) == DATA
-    assert stage.network.fetches == [THIRD, FIRST, SECOND]
+async def test_named_source_is_tried_before_other_members(harness: Harness) -> None:
+    harness.stores.held = {SECOND: {CID: DATA}}
+    await harness.copies.require((CID,), (THIRD,))
+    assert harness.files.blob(CID) == DATA
+    assert harness.network.fetches == [THIRD, FIRST, SECOND]
 
 
-async def test_a_blob_is_fetched_once_for_all_who_ask(stage: Stage) -> None:
-    stage.stores.held = {FIRST: {CID: DATA}}
-    stage.stores.gate = trio.Event()
+async def test_concurrent_requests_share_one_fetch(harness: Harness) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}}
+    harness.stores.gate = trio.Event()
     async with trio.open_nursery() as nursery:
         for _ in range(20):
-            nursery.start_soon(stage.copies.require, (CID,), (FIRST,))
+            nursery.start_soon(harness.copies.require, (CID,), (FIRST,))
         await wait_all_tasks_blocked()
-        stage.stores.gate.set()
-    assert stage.network.fetches == [FIRST]
+        harness.stores.gate.set()
+    assert harness.network.fetches == [FIRST]
 
 
-async def test_who_waits_fetches_by_himself_when_the_first_asker_gives_up(stage: Stage) -> None:
-    stage.stores.held = {FIRST: {CID: DATA}}
-    stage.stores.gate = trio.Event()
+async def test_waiter_takes_over_when_the_first_requester_is_cancelled(harness: Harness) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}}
+    harness.stores.gate = trio.Event()
     scope = trio.CancelScope()
 
     async def ask_first() -> None:
         with scope:
-            await stage.copies.require((CID,), (FIRST,))
+            await harness.copies.require((CID,), (FIRST,))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask_first)
         await wait_all_tasks_blocked()
-        nursery.start_soon(stage.copies.require, (CID,), (FIRST,))
+        nursery.start_soon(harness.copies.require, (CID,), (FIRST,))
         await wait_all_tasks_blocked()
         scope.cancel()
         await wait_all_tasks_blocked()
-        stage.stores.gate.set()
-    assert stage.files.blob(CID) == DATA
-    assert stage.network.fetches == [FIRST, FIRST]
+        harness.stores.gate.set()
+    assert harness.files.blob(CID) == DATA
+    assert harness.network.fetches == [FIRST, FIRST]
 
 
 @pytest.mark.parametrize("wrong", [b"other bytes", b"", DATA[:-1]])
-async def test_wrong_bytes_are_refused_and_another_source_is_tried(stage: Stage, wrong: bytes) -> None:
-    stage.stores.held = {FIRST: {CID: wrong}, SECOND: {CID: DATA}}
-    await stage.copies.require((CID,), (FIRST,))
-    assert stage.files.blob(CID) == DATA
-    assert stage.network.fetches == [FIRST, SECOND]
+async def test_wrong_content_is_rejected_and_another_source_is_tried(harness: Harness, wrong: bytes) -> None:
+    harness.stores.held = {FIRST: {CID: wrong}, SECOND: {CID: DATA}}
+    await harness.copies.require((CID,), (FIRST,))
+    assert harness.files.blob(CID) == DATA
+    assert harness.network.fetches == [FIRST, SECOND]
 
 
-async def test_a_source_that_is_gone_is_passed_over(stage: Stage, autojump_clock: MockClock) -> None:
-    stage.stores.held = {FIRST: {CID: DATA}, SECOND: {CID: DATA}}
-    stage.stores.breaks_off = stage.stores.dies = {FIRST}
-    await stage.copies.require((CID,), (FIRST,))
-    assert stage.files.blob(CID) == DATA
-    assert stage.network.fetches[-1] == SECOND
+async def test_unreachable_source_is_skipped(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}, SECOND: {CID: DATA}}
+    harness.stores.interrupting = harness.stores.unresumable = {FIRST}
+    await harness.copies.require((CID,), (FIRST,))
+    assert harness.files.blob(CID) == DATA
+    assert harness.network.fetches[-1] == SECOND
 
 
-async def test_an_answer_that_breaks_off_is_taken_up_where_it_ended(stage: Stage, autojump_clock: MockClock) -> None:
-    stage.stores.held = {FIRST: {CID: DATA}}
-    stage.stores.breaks_off = {FIRST}
-    await stage.copies.require((CID,), (FIRST,))
-    assert stage.files.blob(CID) == DATA
-    assert stage.network.fetches == [FIRST] * (len(DATA) // 4 + 2)  # the last one finds nothing more
+async def test_interrupted_transfer_resumes_at_its_offset(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}}
+    harness.stores.interrupting = {FIRST}
+    await harness.copies.require((CID,), (FIRST,))
+    assert harness.files.blob(CID) == DATA
+    assert harness.network.fetches == [FIRST] * (len(DATA) // 4 + 2)  # the last response is empty
 
 
-async def test_nobody_has_it(stage: Stage) -> None:
+async def test_raises_try_later_when_no_peer_has_the_blob(harness: Harness) -> None:
     with pytest.raises(TryLater) as caught:
-        await stage.copies.require((CID,), ())
+        await harness.copies.require((CID,), ())
     assert CID in caught.value.message
-    assert stage.network.fetches == [FIRST, SECOND, THIRD]
+    assert harness.network.fetches == [FIRST, SECOND, THIRD]
 
 
-async def test_of_those_that_are_not_connected_only_the_sources_are_asked_and_last(stage: Stage) -> None:
-    stage.network.connected_peers = {THIRD}
-    stage.alive.clear()
+async def test_disconnected_peers_are_tried_last_and_only_if_named(harness: Harness) -> None:
+    harness.network.connected_peers = {THIRD}
+    harness.alive.clear()
     with pytest.raises(TryLater):
-        await stage.copies.require((CID,), (FIRST,))
-    assert stage.network.fetches == [THIRD, FIRST]
+        await harness.copies.require((CID,), (FIRST,))
+    assert harness.network.fetches == [THIRD, FIRST]
 
 
-async def test_a_source_that_lives_is_waited_for(stage: Stage, autojump_clock: MockClock) -> None:
-    stage.network.connected_peers = {SECOND, THIRD}
+async def test_waits_for_an_online_source_to_reconnect(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.network.connected_peers = {SECOND, THIRD}
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(stage.copies.require, (CID,), (FIRST,))
+        nursery.start_soon(harness.copies.require, (CID,), (FIRST,))
         await trio.sleep(REJOIN_S_MAX * 0.9)
-        stage.stores.held = {FIRST: {CID: DATA}}
-        stage.network.connected_peers = {FIRST}
-    assert stage.files.blob(CID) == DATA
+        harness.stores.held = {FIRST: {CID: DATA}}
+        harness.network.connected_peers = {FIRST}
+    assert harness.files.blob(CID) == DATA
 
 
-async def test_a_source_that_lives_and_does_not_come_is_not_waited_for_any_longer(
-    stage: Stage, autojump_clock: MockClock
-) -> None:
-    stage.network.connected_peers = {SECOND, THIRD}
+async def test_wait_for_an_online_source_times_out(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.network.connected_peers = {SECOND, THIRD}
     with trio.fail_after(REJOIN_S_MAX + 1), pytest.raises(TryLater):
-        await stage.copies.require((CID,), (FIRST,))
+        await harness.copies.require((CID,), (FIRST,))
     assert trio.current_time() >= REJOIN_S_MAX
 
 
-async def test_who_is_away_for_a_moment_is_waited_for(stage: Stage, autojump_clock: MockClock) -> None:
-    stage.stores.held = {FIRST: {CID: DATA}}
-    stage.network.connected_peers = {SECOND, THIRD}
+async def test_waits_for_a_briefly_disconnected_member(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}}
+    harness.network.connected_peers = {SECOND, THIRD}
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(partial(stage.copies.require, (CID,), (), return_s=30))
+        nursery.start_soon(partial(harness.copies.require, (CID,), (), return_s=30))
         await trio.sleep(10)
-        assert stage.network.fetches == [SECOND, THIRD]
-        stage.network.connected_peers = {FIRST, SECOND, THIRD}
-    assert stage.files.blob(CID) == DATA
+        assert harness.network.fetches == [SECOND, THIRD]
+        harness.network.connected_peers = {FIRST, SECOND, THIRD}
+    assert harness.files.blob(CID) == DATA
 
 
-async def test_who_stays_away_is_not_waited_for_any_longer(stage: Stage, autojump_clock: MockClock) -> None:
-    stage.network.connected_peers = {SECOND}
+async def test_wait_for_a_disconnected_member_times_out(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.network.connected_peers = {SECOND}
     with trio.fail_after(31), pytest.raises(TryLater):
-        await stage.copies.require((CID,), (), return_s=30)
+        await harness.copies.require((CID,), (), return_s=30)
     assert trio.current_time() >= 30
-    stage.network.connected_peers = {FIRST, SECOND, THIRD}
+    harness.network.connected_peers = {FIRST, SECOND, THIRD}
     with trio.fail_after(1), pytest.raises(TryLater):
-        await stage.copies.require((CID,), (), return_s=30)
+        await harness.copies.require((CID,), (), return_s=30)
 
 
-async def test_a_source_that_never_ends_is_given_up(stage: Stage, autojump_clock: MockClock) -> None:
-    stage.stores.gate = trio.Event()
-    began = trio.current_time()
+async def test_stalled_source_times_out(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.stores.gate = trio.Event()
+    start = trio.current_time()
     with pytest.raises(TryLater):
-        await stage.copies.require((CID,), (FIRST,))
-    assert trio.current_time() - began == STALL_TIMEOUT_S
-    stage.stores.gate.set()
-    stage.stores.held = {FIRST: {CID: DATA}}
-    await stage.copies.require((CID,), (FIRST,))
+        await harness.copies.require((CID,), (FIRST,))
+    assert trio.current_time() - start == STALL_TIMEOUT_S
+    harness.stores.gate.set()
+    harness.stores.held = {FIRST: {CID: DATA}}
+    await harness.copies.require((CID,), (FIRST,))
 
 
-async def test_a_slow_source_may_take_its_time_while_something_comes(stage: Stage, autojump_clock: MockClock) -> None:
-    stage.stores.held = {FIRST: {CID: DATA}}
-    stage.stores.pause_s = STALL_TIMEOUT_S * 0.9
-    await stage.copies.require((CID,), (FIRST,))
-    assert stage.files.blob(CID) == DATA
+async def test_slow_source_does_not_time_out_while_data_arrives(harness: Harness, autojump_clock: MockClock) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}}
+    harness.stores.pause_s = STALL_TIMEOUT_S * 0.9
+    await harness.copies.require((CID,), (FIRST,))
+    assert harness.files.blob(CID) == DATA
     assert trio.current_time() > 2 * STALL_TIMEOUT_S
 
 
-async def test_copies_are_made_in_the_background_a_few_at_a_time(stage: Stage) -> None:
-    blobs = {cid_of(data): data for data in (bytes([number]) for number in range(20))}
-    stage.stores.held = {FIRST: dict(blobs)}
-    stage.stores.gate = trio.Event()
-    stage.copies.prefetch(tuple(blobs), (FIRST,))
+async def test_prefetch_limits_concurrency(harness: Harness) -> None:
+    blobs = {compute_cid(data): data for data in (bytes([number]) for number in range(20))}
+    harness.stores.held = {FIRST: dict(blobs)}
+    harness.stores.gate = trio.Event()
+    harness.copies.prefetch(tuple(blobs), (FIRST,))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(stage.copies.run)
+        nursery.start_soon(harness.copies.run)
         await wait_all_tasks_blocked()
-        stage.stores.gate.set()
+        harness.stores.gate.set()
         await wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    assert all(map(stage.files.has, blobs))
-    assert stage.stores.most_at_once == CONCURRENT_FETCHES_MAX
+    assert all(map(harness.files.has, blobs))
+    assert harness.stores.concurrent_max == CONCURRENT_FETCHES_MAX
 
 
-async def test_too_many_wishes_are_dropped_and_told(stage: Stage) -> None:
-    cids = tuple(cid_of(str(number).encode()) for number in range(QUEUED_FETCHES_MAX + 1))
+async def test_excess_prefetches_are_dropped_and_logged(harness: Harness) -> None:
+    cids = tuple(compute_cid(str(number).encode()) for number in range(QUEUED_FETCHES_MAX + 1))
     with capture_logs() as lines:
-        stage.copies.prefetch(cids, ())
+        harness.copies.prefetch(cids, ())
     assert [line["blob"] for line in lines] == [cids[-1]]
 
 
-async def test_a_full_disk_costs_a_copy_and_not_the_peer(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    other, large = cid_of(b"other"), cid_of(b"large")
-    stage.stores.held = {FIRST: {CID: DATA, large: b"large", other: b"other"}}
-    receive = stage.files.receive
+async def test_full_disk_fails_the_fetch_but_not_the_peer(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    other, large = compute_cid(b"other"), compute_cid(b"large")
+    harness.stores.held = {FIRST: {CID: DATA, large: b"large", other: b"other"}}
+    receive = harness.files.receive
 
     async def full(cid: Cid, chunks: AsyncIterator[bytes]) -> None:
         if cid != other:
             raise DiskFailed("cannot write below /blobs: the disk is full", "free some space")
         await receive(cid, chunks)
 
-    monkeypatch.setattr(stage.files, "receive", full)
-    stage.copies.prefetch((CID, large, other), (FIRST,))
+    monkeypatch.setattr(harness.files, "receive", full)
+    harness.copies.prefetch((CID, large, other), (FIRST,))
     with capture_logs() as lines:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(stage.copies.run)
+            nursery.start_soon(harness.copies.run)
             await wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
-    assert stage.files.has(other)
+    assert harness.files.has(other)
     assert [line["log_level"] for line in lines] == ["warning"]  # once, not for each blob
     with pytest.raises(DiskFailed):
-        await stage.copies.require((CID,), (FIRST,))
+        await harness.copies.require((CID,), (FIRST,))
 
 
-async def test_for_a_member_without_room_nothing_more_is_fetched(stage: Stage) -> None:
-    blobs = {cid_of(data): data for data in (DATA, DATA[::-1], DATA * 2)}
-    stage.stores.held = {FIRST: blobs}
+async def test_nothing_is_fetched_for_a_member_over_quota(harness: Harness) -> None:
+    blobs = {compute_cid(data): data for data in (DATA, DATA[::-1], DATA * 2)}
+    harness.stores.held = {FIRST: blobs}
     small, other, large = blobs
     with pytest.raises(QuotaExceeded):
-        await stage.copies.require((small, large), (FIRST,), member=SECOND)
-    assert (stage.files.has(small), stage.files.has(large)) == (True, False)
-    assert stage.quotas.get_usage(SECOND) == len(DATA)  # what did not fit takes up nothing
-    await stage.copies.require((other,), (FIRST,), member=SECOND)
-    await stage.copies.require((large,), (FIRST,), member=THIRD)
-    assert [each.member for each in stage.quotas.find_exhausted()] == [SECOND, THIRD]
+        await harness.copies.require((small, large), (FIRST,), member=SECOND)
+    assert (harness.files.has(small), harness.files.has(large)) == (True, False)
+    assert harness.quotas.get_usage(SECOND) == len(DATA)  # the rejected blob is not charged
+    await harness.copies.require((other,), (FIRST,), member=SECOND)
+    await harness.copies.require((large,), (FIRST,), member=THIRD)
+    assert [usage.member for usage in harness.quotas.find_exhausted()] == [SECOND, THIRD]
 
 
-async def test_what_this_machines_user_wants_is_fetched_whatever_its_size(stage: Stage) -> None:
+async def test_local_user_is_not_subject_to_a_quota(harness: Harness) -> None:
     large = DATA * 9
-    stage.stores.held = {FIRST: {cid_of(large): large}}
-    await stage.copies.require((cid_of(large),), (FIRST,))
-    assert stage.quotas.get_all_usage() == {}
+    harness.stores.held = {FIRST: {compute_cid(large): large}}
+    await harness.copies.require((compute_cid(large),), (FIRST,))
+    assert harness.quotas.get_all_usage() == {}

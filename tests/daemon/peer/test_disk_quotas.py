@@ -1,4 +1,4 @@
-"""Tests the limits of the room that runs of each other member take on this disk."""
+"""Tests the disk quota that applies to the runs of each other member."""
 
 from pathlib import Path
 
@@ -20,85 +20,89 @@ def blobs(tmp_path: Path) -> FileBlobs:
     return FileBlobs(tmp_path / "blobs", 10**6)
 
 
-def file_of(tmp_path: Path, size: int, letter: str = "x") -> Path:
+def make_file(tmp_path: Path, size: int, letter: str = "x") -> Path:
     path = tmp_path / f"{letter}{size}"
     path.write_text(letter * size)
     return path
 
 
-def test_a_blob_is_charged_once_and_to_the_first(tmp_path: Path, blobs: FileBlobs) -> None:
-    mine = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
+def test_blob_is_charged_once_to_the_first_member(tmp_path: Path, blobs: FileBlobs) -> None:
+    quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
     for member in (BEA, CHRIS, BEA):
-        mine.put_file(blobs, file_of(tmp_path, 40), member)
-    assert mine.get_all_usage() == {BEA: 40}
+        quotas.put_file(blobs, make_file(tmp_path, 40), member)
+    assert quotas.get_all_usage() == {BEA: 40}
 
 
-def test_beyond_its_room_a_member_stores_nothing_and_others_and_the_owner_do(tmp_path: Path, blobs: FileBlobs) -> None:
-    mine = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
-    mine.put_file(blobs, file_of(tmp_path, 90), BEA)
-    with pytest.raises(QuotaExceeded, match="keeps 100 bytes for the runs of one member, and has 90 bytes"):
-        mine.put_file(blobs, file_of(tmp_path, 20), BEA)
-    assert mine.get_usage(BEA) == 90
-    mine.put_file(blobs, file_of(tmp_path, 99), CHRIS)
-    mine.put_file(blobs, file_of(tmp_path, 999), ME)
-    assert mine.get_all_usage() == {CHRIS: 99, BEA: 90}
-    assert [each.member for each in mine.find_exhausted()] == [CHRIS]
+def test_quota_applies_per_member_and_not_to_the_owner(tmp_path: Path, blobs: FileBlobs) -> None:
+    quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
+    quotas.put_file(blobs, make_file(tmp_path, 90), BEA)
+    with pytest.raises(QuotaExceeded, match="allows 100 bytes per member, and this member uses 90 bytes"):
+        quotas.put_file(blobs, make_file(tmp_path, 20), BEA)
+    assert quotas.get_usage(BEA) == 90
+    quotas.put_file(blobs, make_file(tmp_path, 99), CHRIS)
+    quotas.put_file(blobs, make_file(tmp_path, 999), ME)
+    assert quotas.get_all_usage() == {CHRIS: 99, BEA: 90}
+    assert [usage.member for usage in quotas.find_exhausted()] == [CHRIS]
 
 
-def test_events_count_too(tmp_path: Path, blobs: FileBlobs) -> None:
-    mine = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 30)
+def test_events_count_toward_the_quota(tmp_path: Path, blobs: FileBlobs) -> None:
+    quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 30)
     with pytest.raises(QuotaExceeded):
-        mine.put_file(blobs, file_of(tmp_path, 71), BEA)
-    mine.put_file(blobs, file_of(tmp_path, 70), BEA)
+        quotas.put_file(blobs, make_file(tmp_path, 71), BEA)
+    quotas.put_file(blobs, make_file(tmp_path, 70), BEA)
 
 
-def test_who_has_used_up_its_room_by_events_alone_is_known_to_be_full(tmp_path: Path, blobs: FileBlobs) -> None:
-    mine = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 101)
+def test_events_alone_can_exhaust_the_quota(tmp_path: Path, blobs: FileBlobs) -> None:
+    quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 101)
     with pytest.raises(QuotaExceeded):
-        mine.put_file(blobs, file_of(tmp_path, 1), BEA)
-    assert [(each.member, each.used) for each in mine.find_exhausted()] == [(BEA, 101)]
+        quotas.put_file(blobs, make_file(tmp_path, 1), BEA)
+    assert [(usage.member, usage.used) for usage in quotas.find_exhausted()] == [(BEA, 101)]
 
 
-def test_it_is_known_after_a_restart_until_the_blob_is_removed(tmp_path: Path, blobs: FileBlobs) -> None:
+def test_usage_persists_across_restarts_until_refunded(tmp_path: Path, blobs: FileBlobs) -> None:
     first = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
-    blob = first.put_file(blobs, file_of(tmp_path, 70), BEA)
-    first.charge_blob(blobs, blobs.put_file(file_of(tmp_path, 50)), BEA)  # it is there, room or not
+    blob = first.put_file(blobs, make_file(tmp_path, 70), BEA)
+    first.charge_blob(
+        blobs, blobs.put_file(make_file(tmp_path, 50)), BEA
+    )  # already stored, so charged despite the quota
     first.close()
-    again = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
-    assert again.get_usage(BEA) == 120
-    again.refund((blob, blob))
-    assert again.get_usage(BEA) == 50
+    reopened = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
+    assert reopened.get_usage(BEA) == 120
+    reopened.refund((blob, blob))
+    assert reopened.get_usage(BEA) == 50
 
 
-def test_a_member_is_charged_less_for_what_was_packed(tmp_path: Path, blobs: FileBlobs) -> None:
-    mine = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
-    blob = mine.put_file(blobs, file_of(tmp_path, 90), BEA)
-    mine.shrink([StoredBlob(blob, 20, 0, is_file=False), StoredBlob(Cid("nobody's"), 7, 0)])
-    assert mine.get_usage(BEA) == 20
-    mine.close()
-    again = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
-    again.refund([blob])
-    assert again.get_usage(BEA) == 0
+def test_compression_reduces_usage(tmp_path: Path, blobs: FileBlobs) -> None:
+    quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
+    blob = quotas.put_file(blobs, make_file(tmp_path, 90), BEA)
+    quotas.shrink([StoredBlob(blob, 20, 0, is_file=False), StoredBlob(Cid("nobody's"), 7, 0)])
+    assert quotas.get_usage(BEA) == 20
+    quotas.close()
+    reopened = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
+    reopened.refund([blob])
+    assert reopened.get_usage(BEA) == 0
 
 
-def test_a_damaged_file_is_begun_anew(tmp_path: Path) -> None:
+def test_corrupt_database_is_recreated(tmp_path: Path) -> None:
     (tmp_path / "room.db").write_text("no database" * 100)
     assert DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0).get_all_usage() == {}
 
 
-def test_unless_the_owner_says_more_a_member_may_have_half_of_the_disk(tmp_path: Path, blobs: FileBlobs) -> None:
+def test_default_quota_is_derived_from_the_disk_size(tmp_path: Path, blobs: FileBlobs) -> None:
     first = DiskQuotas(tmp_path / "room.db", ME, None, lambda member: 0)
     assert 0 < first.bytes_max < 2**60
-    first.put_file(blobs, file_of(tmp_path, 70), BEA)
+    first.put_file(blobs, make_file(tmp_path, 70), BEA)
 
 
-async def test_the_peer_is_told_who_has_no_room_left(tmp_path: Path, blobs: FileBlobs) -> None:
-    mine = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
-    told, news = trio.open_memory_channel[DiskQuotaChanged](9)
+async def test_reports_exhausted_quotas(tmp_path: Path, blobs: FileBlobs) -> None:
+    quotas = DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0)
+    sender, receiver = trio.open_memory_channel[DiskQuotaChanged](9)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(mine.report_changes, told.send, str)
-        blob = await trio.to_thread.run_sync(mine.put_file, blobs, file_of(tmp_path, 95), BEA)
-        assert [(each.member, each.used, each.quota) for each in (await news.receive()).reached] == [(BEA, 95, 100)]
-        mine.refund((blob,))
-        assert await news.receive() == DiskQuotaChanged(())
+        nursery.start_soon(quotas.report_changes, sender.send, str)
+        blob = await trio.to_thread.run_sync(quotas.put_file, blobs, make_file(tmp_path, 95), BEA)
+        assert [(usage.member, usage.used, usage.quota) for usage in (await receiver.receive()).reached] == [
+            (BEA, 95, 100)
+        ]
+        quotas.refund((blob,))
+        assert await receiver.receive() == DiskQuotaChanged(())
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Tests how a machine judges the age of its history: by its own marks, never by one look at the wall clock."""
+"""Tests that the age of history is derived from recorded marks, not from a single wall-clock reading."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -13,8 +13,8 @@ EVENTS = make_history(400, authors=1)
 ME = make_signing_key(1).peer_id
 
 
-class Machine:
-    """A store to which events come, and the history that looks at it."""
+class RetentionHarness:
+    """A store that receives events, and its retention tracker."""
 
     def __init__(self, days: float | None = 30.0) -> None:
         self.store, self.now_ms = MemoryStore(), START_MS
@@ -25,16 +25,16 @@ class Machine:
                 checkpoints=(),
                 horizon={},
                 record_pruned=lambda *_: None,
-                lasts=lambda _: False,
+                must_retain=lambda _: False,
             ),
         )
         self.history = HistoryRetention(self.replica, self.store, self.deliver, lambda: self.now_ms, days, 7.0)
 
     async def deliver(self, stimulus: object) -> None:
-        """Drops the stimulus."""
+        """Discard the stimulus."""
 
-    def live(self, days: int) -> None:
-        """Lets days go by, each with an event and a look."""
+    def advance_days(self, days: int) -> None:
+        """Advance the clock, appending one event and recording one mark per day."""
         for _ in range(days):
             count = self.store.count()
             self.store.append(EVENTS[count : count + 1])
@@ -42,62 +42,62 @@ class Machine:
             self.history.record_mark()
 
 
-def test_what_was_there_so_long_ago_is_old() -> None:
-    machine = Machine()
-    machine.live(28)
-    assert machine.history.record_mark().retention_horizon == {}
-    machine.live(12)
-    aged = machine.history.record_mark()
+def test_events_older_than_the_retention_period_expire() -> None:
+    harness = RetentionHarness()
+    harness.advance_days(28)
+    assert harness.history.record_mark().retention_horizon == {}
+    harness.advance_days(12)
+    aged = harness.history.record_mark()
     assert (aged.retention_horizon, aged.retention_lamport) == ({ME: 10}, 10)
     assert aged.retention_ms == START_MS + 10 * DAY_MS
     assert aged.safe_horizon == {ME: 33}
 
 
-def test_a_wall_clock_that_jumps_makes_nothing_old() -> None:
-    machine = Machine()
-    machine.live(10)
-    machine.now_ms += 1_000 * DAY_MS
+def test_wall_clock_jump_expires_nothing() -> None:
+    harness = RetentionHarness()
+    harness.advance_days(10)
+    harness.now_ms += 1_000 * DAY_MS
     for _ in range(20):
-        assert machine.history.record_mark().retention_horizon == {}
-    machine.now_ms -= 1_000 * DAY_MS
-    assert machine.history.record_mark().retention_horizon == {}
+        assert harness.history.record_mark().retention_horizon == {}
+    harness.now_ms -= 1_000 * DAY_MS
+    assert harness.history.record_mark().retention_horizon == {}
 
 
-def test_for_who_keeps_all_nothing_is_old_and_marks_stay_few() -> None:
-    machine = Machine(days=None)
-    machine.live(300)
-    aged = machine.history.record_mark()
+def test_unlimited_retention_expires_nothing_and_bounds_marks() -> None:
+    harness = RetentionHarness(days=None)
+    harness.advance_days(300)
+    aged = harness.history.record_mark()
     assert (aged.retention_horizon, aged.safe_horizon) == ({}, {ME: 293})
-    assert machine.store.get_metadata(MARKS_KEY).count("[") - 1 <= UNLIMITED_RETENTION_MARKS_MAX
+    assert harness.store.get_metadata(MARKS_KEY).count("[") - 1 <= UNLIMITED_RETENTION_MARKS_MAX
 
 
-def test_a_clock_that_was_taken_over_is_young() -> None:
-    machine = Machine()
-    machine.live(60)
-    machine.history.reset()
-    aged = machine.history.record_mark()
+def test_log_replacement_resets_the_age() -> None:
+    harness = RetentionHarness()
+    harness.advance_days(60)
+    harness.history.reset()
+    aged = harness.history.record_mark()
     assert (aged.retention_horizon, aged.safe_horizon) == ({}, {})
 
 
-async def test_what_lies_below_the_cut_leaves_the_store_also_after_a_kill() -> None:
-    machine = Machine()
-    machine.live(100)
-    machine.replica.persistence.horizon = {ME: 60}
-    machine.replica.persistence.checkpoints = (EVENTS[70].cid,)
-    await machine.history.prune()
-    assert machine.store.count() == 40
-    assert machine.store.get_checkpoints() == (EVENTS[70],)
-    machine.replica.persistence.horizon = {ME: 80}
-    machine.replica.persistence.checkpoints = (EVENTS[90].cid,)
-    await machine.history.delete_pruned()  # as a start does
-    assert machine.store.count() == 20
-    assert machine.store.get_checkpoints() == (EVENTS[90],)
+async def test_events_below_the_horizon_are_deleted_even_after_a_crash() -> None:
+    harness = RetentionHarness()
+    harness.advance_days(100)
+    harness.replica.persistence.horizon = {ME: 60}
+    harness.replica.persistence.checkpoints = (EVENTS[70].cid,)
+    await harness.history.prune()
+    assert harness.store.count() == 40
+    assert harness.store.get_checkpoints() == (EVENTS[70],)
+    harness.replica.persistence.horizon = {ME: 80}
+    harness.replica.persistence.checkpoints = (EVENTS[90].cid,)
+    await harness.history.delete_pruned()  # as on startup
+    assert harness.store.count() == 20
+    assert harness.store.get_checkpoints() == (EVENTS[90],)
 
 
-async def test_who_keeps_all_notes_the_cut_and_drops_nothing() -> None:
-    machine = Machine(days=None)
-    machine.live(100)
-    machine.replica.persistence.horizon = {ME: 60}
-    machine.replica.persistence.checkpoints = (EVENTS[70].cid,)
-    await machine.history.prune()
-    assert (machine.store.count(), machine.store.get_checkpoints()) == (100, (EVENTS[70],))
+async def test_unlimited_retention_records_checkpoints_but_deletes_nothing() -> None:
+    harness = RetentionHarness(days=None)
+    harness.advance_days(100)
+    harness.replica.persistence.horizon = {ME: 60}
+    harness.replica.persistence.checkpoints = (EVENTS[70].cid,)
+    await harness.history.prune()
+    assert (harness.store.count(), harness.store.get_checkpoints()) == (100, (EVENTS[70],))

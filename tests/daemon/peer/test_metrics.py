@@ -1,4 +1,4 @@
-"""Metrics: what is counted shows up under its documented name, and daemons do not count for each other."""
+"""Tests that metrics are exported under their documented names and are isolated per daemon."""
 
 from dataclasses import replace
 
@@ -14,7 +14,7 @@ from support.fake_daemon import FakeNetworkReporter
 from support.peer_harness import PeerHarness
 
 
-def _samples(metrics: Metrics) -> dict[str, float]:
+def _read_samples(metrics: Metrics) -> dict[str, float]:
     samples: dict[str, float] = {}
     for family in text_string_to_metric_families(metrics.render().decode()):
         for sample in family.samples:
@@ -23,7 +23,7 @@ def _samples(metrics: Metrics) -> dict[str, float]:
     return samples
 
 
-def test_what_is_counted_shows_under_its_name() -> None:
+def test_metrics_use_their_documented_names() -> None:
     metrics = Metrics("1.2.3", "12D3Koo")
     metrics.count_appended_events(3)
     metrics.count_received_events()
@@ -36,7 +36,7 @@ def test_what_is_counted_shows_under_its_name() -> None:
     metrics.set_run_counts({"running": 1, "success": 5})
     metrics.set_worker_counts(4, {"queued": 2})
     metrics.set_inbox_depth(12)
-    samples = _samples(metrics)
+    samples = _read_samples(metrics)
     expected = {
         "coterie_build_info{peer=12D3Koo,version=1.2.3}": 1,
         "coterie_events_appended_total": 3,
@@ -59,11 +59,11 @@ def test_what_is_counted_shows_under_its_name() -> None:
     assert {name: samples.get(name) for name in expected} == expected
 
 
-def test_the_network_tells_its_own_totals() -> None:
+def test_exports_network_counters() -> None:
     metrics = Metrics()
-    tally = LiveCounters(frames_in=7, frame_bytes_out=900, gossip_out=11, fetch_bytes_in=5, dials=3, dial_failures=1)
-    tally.dropped["queue full"] = 13
-    metrics.set_network_counters(tally.snapshot(connections=2, peers=2, remembered=2))
+    counters = LiveCounters(frames_in=7, frame_bytes_out=900, gossip_out=11, fetch_bytes_in=5, dials=3, dial_failures=1)
+    counters.dropped["queue full"] = 13
+    metrics.set_network_counters(counters.snapshot(connections=2, peers=2, remembered=2))
     expected = {
         "coterie_frames_total{direction=in}": 7,
         "coterie_frame_bytes_total{direction=out}": 900,
@@ -72,37 +72,37 @@ def test_the_network_tells_its_own_totals() -> None:
         "coterie_dials_total{result=failed}": 1,
         "coterie_dropped_total{reason=queue full}": 13,
     }
-    samples = _samples(metrics)
+    samples = _read_samples(metrics)
     assert {name: samples.get(name) for name in expected} == expected
 
 
-def test_a_commit_is_timed_also_when_it_fails() -> None:
+def test_failed_commit_is_timed() -> None:
     metrics = Metrics()
     with metrics.time_save():
         pass
     with pytest.raises(OSError, match="disk full"), metrics.time_save():
         raise OSError("disk full")
-    assert _samples(metrics)["coterie_save_seconds_count"] == 2
+    assert _read_samples(metrics)["coterie_save_seconds_count"] == 2
 
 
-def test_two_daemons_in_one_process_count_apart() -> None:
+def test_daemons_in_one_process_have_separate_metrics() -> None:
     one, other = Metrics(), Metrics()
     one.record_claim()
-    assert _samples(other)["coterie_tasks_claimed_total"] == 0
+    assert _read_samples(other)["coterie_tasks_claimed_total"] == 0
 
 
-def test_the_process_itself_is_measured() -> None:
-    assert _samples(Metrics())["process_resident_memory_bytes"] > 0
+def test_exports_process_metrics() -> None:
+    assert _read_samples(Metrics())["process_resident_memory_bytes"] > 0
 
 
-def test_an_alarm_can_tell_that_nobody_gets_in() -> None:
+def test_exports_reachability() -> None:
     metrics, network = Metrics(), FakeNetworkReporter()
     metrics.register(ReachabilityMetrics(network.report))
     mapping = MappingReport("192.168.7.1", "UPnP", "9.9.9.9:7411", 60.0, "")
     network.current_report = replace(
         network.current_report, mapping=mapping, addresses=(OwnAddress("/ip4/9.9.9.9/tcp/7411", "mapped"),)
     )
-    samples = _samples(metrics)
+    samples = _read_samples(metrics)
     assert {name: value for name, value in samples.items() if name.startswith("coterie_reach") and value} == {
         "coterie_reach{reach=likely}": 1
     }
@@ -110,17 +110,17 @@ def test_an_alarm_can_tell_that_nobody_gets_in() -> None:
     network.current_report = replace(
         network.current_report, mapping=None, addresses=(OwnAddress("/ip4/192.168.7.2/tcp/7411", "listened"),)
     )
-    samples = _samples(metrics)
+    samples = _read_samples(metrics)
     assert (samples["coterie_reach{reach=nearby}"], samples["coterie_port_forwarded"]) == (1, 0)
 
 
-def test_jobs_are_measured_by_workflow_from_when_they_could_begin() -> None:
-    pen = Pen()
-    run = run_of(pen.write(1, submit(spec("build"), spec("test", "build"))))
-    submitted = pen.events[-1].header.time_ms
-    claimed = pen.write(1, claim(run, "build"))
-    pen.write(1, replace(done(run, claimed, task="build"), ended_ms=submitted + 60_000))
-    runs = PeerHarness(pen).replica.runs
+def test_job_wait_time_and_duration_are_labeled_by_workflow() -> None:
+    author = Pen()
+    run = run_of(author.write(1, submit(spec("build"), spec("test", "build"))))
+    submitted = author.events[-1].header.time_ms
+    claimed = author.write(1, claim(run, "build"))
+    author.write(1, replace(done(run, claimed, task="build"), ended_ms=submitted + 60_000))
+    runs = PeerHarness(author).replica.runs
     metrics = Metrics()
     job = StartTask(
         run, "test", "test", 1, claimed.cid, "job", "ci.yml", "push", key(1).peer_id, claimed.cid, None, {}, {}
@@ -132,7 +132,7 @@ def test_jobs_are_measured_by_workflow_from_when_they_could_begin() -> None:
     metrics.jobs.record_end(job, "cancelled", 900.0)
     for number in range(100):
         metrics.jobs.record_end(replace(job, workflow=f"{number}.yml"), "failure", 1.0)
-    samples = _samples(metrics)
+    samples = _read_samples(metrics)
     assert samples["coterie_job_wait_seconds_sum{workflow=ci.yml}"] == 7
     assert samples["coterie_job_wait_seconds_count{workflow=ci.yml}"] == 1
     assert samples["coterie_job_seconds_sum{workflow=ci.yml}"] == 12

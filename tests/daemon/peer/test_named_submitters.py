@@ -1,4 +1,4 @@
-"""Members that a policy names: a name means the peer that had it first."""
+"""Tests that a submitter name in a policy is pinned to the first peer that used it."""
 
 import pytest
 import trio
@@ -19,65 +19,67 @@ ONE, TWO, THREE = (key(number).peer_id for number in (1, 2, 3))
 
 
 @pytest.fixture
-def home() -> PeerHarness:
-    """Peer 2. The name of the founder, number 1, is not in the clock; number 3 joined as "peer 3"."""
-    pen = Pen()
-    pen.join(2)
-    pen.join(3)
-    return PeerHarness(pen, number=2)
+def harness() -> PeerHarness:
+    """Peer 2. The name of the founder (peer 1) is not in the clock; peer 3 joined as "peer 3"."""
+    author = Pen()
+    author.join(2)
+    author.join(3)
+    return PeerHarness(author, number=2)
 
 
-def _policy(*names: str) -> Policy:
+def _make_policy(*names: str) -> Policy:
     return Policy(submitters=names)
 
 
-async def _says(home: PeerHarness, number: int, name: str) -> None:
+async def _announce(harness: PeerHarness, number: int, name: str) -> None:
     announcement = Announcement(1, int(trio.current_time()), name, (), 1, False, (), (), (), bytes(32), ())
-    await home.peer.deliver(GossipReceived(key(number).peer_id, encode_message(announcement)))
+    await harness.peer.deliver(GossipReceived(key(number).peer_id, encode_message(announcement)))
     await trio.sleep(1)
 
 
-async def test_names_become_the_ids_of_those_who_have_them(autojump_clock: MockClock, home: PeerHarness) -> None:
-    named = SubmitterResolver(_policy("boss", "home", THREE), home.store, "home")
-    async with home.start() as nursery:
-        nursery.start_soon(named.resolve_all, home.peer)
+async def test_names_resolve_to_peer_ids(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    resolver = SubmitterResolver(_make_policy("boss", "home", THREE), harness.store, "home")
+    async with harness.start() as nursery:
+        nursery.start_soon(resolver.resolve_all, harness.peer)
         await trio.sleep(1)
-        await _says(home, 1, "boss")
-        assert home.replica.scheduler.candidates.policy == _policy(ONE, TWO, THREE)
+        await _announce(harness, 1, "boss")
+        assert harness.replica.scheduler.candidates.policy == _make_policy(ONE, TWO, THREE)
 
 
-async def test_a_founder_that_is_off_is_found_by_the_name_that_it_noted(autojump_clock: MockClock) -> None:
-    pen = Pen()
-    pen.join(2)
-    pen.write(1, Note(NAMES_TOPIC, {ONE: "boss"}))
-    home = PeerHarness(pen, number=2)
-    async with home.start() as nursery:
-        nursery.start_soon(SubmitterResolver(_policy("boss"), home.store, "home").resolve_all, home.peer)
+async def test_offline_founder_is_resolved_from_its_name_note(autojump_clock: MockClock) -> None:
+    author = Pen()
+    author.join(2)
+    author.write(1, Note(NAMES_TOPIC, {ONE: "boss"}))
+    harness = PeerHarness(author, number=2)
+    async with harness.start() as nursery:
+        nursery.start_soon(SubmitterResolver(_make_policy("boss"), harness.store, "home").resolve_all, harness.peer)
         await trio.sleep(1)
-        assert home.replica.scheduler.candidates.policy == _policy(ONE)
+        assert harness.replica.scheduler.candidates.policy == _make_policy(ONE)
 
 
-async def test_a_name_that_was_found_cannot_be_taken_over(autojump_clock: MockClock, home: PeerHarness) -> None:
-    async with home.start() as nursery:
-        await _says(home, 1, "boss")
-        nursery.start_soon(SubmitterResolver(_policy("boss"), home.store, "home").resolve_all, home.peer)
+async def test_resolved_name_cannot_be_taken_over(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    async with harness.start() as nursery:
+        await _announce(harness, 1, "boss")
+        nursery.start_soon(SubmitterResolver(_make_policy("boss"), harness.store, "home").resolve_all, harness.peer)
         await trio.sleep(1)
-        await _says(home, 1, "renamed")
-        await _says(home, 3, "boss")
-        assert home.replica.scheduler.candidates.policy == _policy(ONE)
-    assert SubmitterResolver(_policy("boss"), home.store, "home").policy == _policy(ONE)
+        await _announce(harness, 1, "renamed")
+        await _announce(harness, 3, "boss")
+        assert harness.replica.scheduler.candidates.policy == _make_policy(ONE)
+    assert SubmitterResolver(_make_policy("boss"), harness.store, "home").policy == _make_policy(ONE)
 
 
-async def test_a_name_that_several_may_have_means_nobody(autojump_clock: MockClock, home: PeerHarness) -> None:
-    named = SubmitterResolver(_policy("peer 3"), home.store, "home")
-    async with home.start() as nursery:
+async def test_ambiguous_name_is_not_resolved(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    resolver = SubmitterResolver(_make_policy("peer 3"), harness.store, "home")
+    async with harness.start() as nursery:
         with capture_logs() as lines:
-            nursery.start_soon(named.resolve_all, home.peer)
-            await trio.sleep(1)  # the founder was not heard: it may have that name, too
-            await _says(home, 1, "peer 3")
-        assert home.replica.scheduler.candidates.policy.submitters is None, "nothing was found, so nothing has changed"
+            nursery.start_soon(resolver.resolve_all, harness.peer)
+            await trio.sleep(1)  # the founder has not announced itself and could have the same name
+            await _announce(harness, 1, "peer 3")
+        assert harness.replica.scheduler.candidates.policy.submitters is None, (
+            "no name was resolved, so the policy is unchanged"
+        )
         assert [line["reason"] for line in lines if line["log_level"] == "warning"] == [
             "1 members may have that name",
             "2 members may have that name",
         ]
-        assert named.policy == _policy("peer 3")
+        assert resolver.policy == _make_policy("peer 3")

@@ -1,4 +1,4 @@
-"""The loop of one peer: the order of effects, time, members and requests."""
+"""Tests the peer loop: effect ordering, timers, member messages and requests."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -30,58 +30,56 @@ OTHER = key(2).peer_id
 
 
 @pytest.fixture
-def home() -> PeerHarness:
+def harness() -> PeerHarness:
     return PeerHarness()
 
 
-# -- save, then send ------------------------------------------------------------------------------------------------
+# Events are saved before they are sent.
 
 
-async def test_nothing_is_shown_that_is_not_durable(autojump_clock: MockClock, home: PeerHarness) -> None:
+async def test_events_are_durable_before_they_are_sent(autojump_clock: MockClock, harness: PeerHarness) -> None:
     def check() -> None:
-        assert home.network.get_sent_events() <= set(home.read_stored_events())
+        assert harness.network.get_sent_events() <= set(harness.read_stored_events())
 
-    home.network.on_sent = check
-    home.runner.finish("t", TaskResult("success"))
-    async with home.start():
-        run = await home.peer.submit(make_submit_op(home))
-        assert await wait_for_task_status(home, run) == "success"
+    harness.network.on_sent = check
+    harness.runner.finish("t", TaskResult("success"))
+    async with harness.start():
+        run = await harness.peer.submit(make_submit_op(harness))
+        assert await wait_for_task_status(harness, run) == "success"
         await trio.sleep(1)
-    assert len(home.network.get_sent_events()) == 3  # the submission, the claim, the result
+    assert len(harness.network.get_sent_events()) == 3  # the submission, the claim, the result
 
 
-async def test_a_store_that_fails_ends_the_peer_and_leaves_nothing_sent(
-    autojump_clock: MockClock, home: PeerHarness
-) -> None:
-    refused: list[UserError] = []
+async def test_store_failure_stops_the_peer_and_sends_nothing(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    errors: list[UserError] = []
 
     async def ask() -> None:
         try:
-            await home.peer.submit(make_submit_op(home))
+            await harness.peer.submit(make_submit_op(harness))
         except UserError as error:
-            refused.append(error)
+            errors.append(error)
 
     sent = 0
 
     async def live() -> None:
         nonlocal sent
-        async with home.start() as nursery:
-            sent = len(home.network.sent)
-            home.store.fail_next_append()
+        async with harness.start() as nursery:
+            sent = len(harness.network.sent)
+            harness.store.fail_next_append()
             nursery.start_soon(ask)
             await trio.sleep_forever()
 
     with pytest.raises(BaseExceptionGroup) as caught:
         await live()
     assert isinstance(unwrap_single_error(caught.value), StoreFailed)
-    assert len(home.network.sent) == sent
-    assert len(home.read_stored_events()) == 1
-    assert not refused
-    assert not home.runner.started
+    assert len(harness.network.sent) == sent
+    assert len(harness.read_stored_events()) == 1
+    assert not errors
+    assert not harness.runner.started
 
 
-async def test_a_failing_store_starts_no_task(autojump_clock: MockClock, home: PeerHarness) -> None:
-    """The claim is saved in the same batch: where that fails, nothing runs."""
+async def test_a_failing_store_starts_no_task(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    """The claim is saved in the same commit, so the task does not start if that commit fails."""
     commits = 0
 
     def fail_second(events: object) -> None:
@@ -90,169 +88,173 @@ async def test_a_failing_store_starts_no_task(autojump_clock: MockClock, home: P
         if commits == 2:
             raise StoreFailed("no room", "make room")
 
-    home.store.before_append = fail_second
+    harness.store.before_append = fail_second
     with suppress(BaseExceptionGroup):
-        async with home.start():
-            await home.peer.submit(make_submit_op(home, "a", "b", "c"))
+        async with harness.start():
+            await harness.peer.submit(make_submit_op(harness, "a", "b", "c"))
             await trio.sleep(5)
-            home.runner.finish("a", TaskResult("success"))
-            home.runner.finish("b", TaskResult("success"))
+            harness.runner.finish("a", TaskResult("success"))
+            harness.runner.finish("b", TaskResult("success"))
             await trio.sleep_forever()
-    assert {task.task for task in home.runner.started} <= {"a", "b"}
-    assert len(home.store.commits) == 2  # the founding and the submission with its claims
+    assert {task.task for task in harness.runner.started} <= {"a", "b"}
+    assert len(harness.store.commits) == 2  # the initial events, then the submission with its claims
 
 
 async def test_many_stimuli_share_a_commit(autojump_clock: MockClock) -> None:
-    pen = make_two_member_history()
-    home = PeerHarness(pen, slots=0)
-    events = [pen.write(2, submit()) for _ in range(2 * STIMULI_PER_COMMIT_MAX)]
-    async with home.start():
-        home.store.commits.clear()
+    author = make_two_member_history()
+    harness = PeerHarness(author, slots=0)
+    events = [author.write(2, submit()) for _ in range(2 * STIMULI_PER_COMMIT_MAX)]
+    async with harness.start():
+        harness.store.commits.clear()
         for event in events:
-            home.peer._inbox._send_channel.send_nowait(FrameReceived(OTHER, encode_events([event.data])))
+            harness.peer._inbox._send_channel.send_nowait(FrameReceived(OTHER, encode_events([event.data])))
         await wait_until_idle()
-    # The first one is taken by the loop that waits; the others gather meanwhile.
-    assert sum(home.store.commits) == len(events)
-    assert len(home.store.commits) <= 3
-    assert max(home.store.commits) == STIMULI_PER_COMMIT_MAX
+    # The waiting loop takes the first stimulus while the others accumulate.
+    assert sum(harness.store.commits) == len(events)
+    assert len(harness.store.commits) <= 3
+    assert max(harness.store.commits) == STIMULI_PER_COMMIT_MAX
 
 
 async def test_deliver_waits_while_the_inbox_is_full(autojump_clock: MockClock) -> None:
-    home = PeerHarness(peer=PeerSettings(inbox_max=2))
+    harness = PeerHarness(peer=PeerSettings(inbox_max=2))
     for _ in range(2):
-        await home.peer.deliver(ShutdownStarted(False))
+        await harness.peer.deliver(ShutdownStarted(False))
     with trio.move_on_after(10) as waiting:
-        await home.peer.deliver(ShutdownStarted(False))
+        await harness.peer.deliver(ShutdownStarted(False))
     assert waiting.cancelled_caught
-    assert home.peer.inbox_depth() == 2
+    assert harness.peer.inbox_depth() == 2
 
 
-# -- time -----------------------------------------------------------------------------------------------------------
+# Timers.
 
 
-async def test_what_is_due_is_done_without_any_news(autojump_clock: MockClock, home: PeerHarness) -> None:
-    async with home.start():
-        before = len(home.network.list_announcements())
+async def test_timers_fire_without_stimuli(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    async with harness.start():
+        before = len(harness.network.list_announcements())
         await trio.sleep(25)
-        assert len(home.network.list_announcements()) - before == 2  # one in ten seconds
+        assert len(harness.network.list_announcements()) - before == 2  # one every ten seconds
 
 
-async def test_a_deadline_in_the_past_does_not_keep_the_inbox_shut(
-    autojump_clock: MockClock, home: PeerHarness
-) -> None:
-    async with home.start():
-        home.replica.deadline = lambda now: now.monotonic - 1
+async def test_past_deadline_does_not_starve_the_inbox(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    async with harness.start():
+        harness.replica.deadline = lambda now: now.monotonic - 1
         for _ in range(3):
             with trio.fail_after(5), pytest.raises(NotFound):
-                await home.peer.cancel(RunId("nothing"), "")
+                await harness.peer.cancel(RunId("nothing"), "")
 
 
 # -- members --------------------------------------------------------------------------------------------------------
 
 
-async def test_a_member_that_asks_is_told_all_it_lacks(autojump_clock: MockClock) -> None:
-    home = PeerHarness(make_two_member_history(), slots=0)
-    async with home.start():
-        run = await home.peer.submit(make_submit_op(home))
+async def test_sync_request_returns_all_missing_events(autojump_clock: MockClock) -> None:
+    harness = PeerHarness(make_two_member_history(), slots=0)
+    async with harness.start():
+        run = await harness.peer.submit(make_submit_op(harness))
         request = SyncRequest((), bytes(32))
-        await home.peer.deliver(FrameReceived(OTHER, encode_message(request)))
+        await harness.peer.deliver(FrameReceived(OTHER, encode_message(request)))
         await wait_until_idle()
-        frames = [message for message in home.network.list_messages_to(OTHER) if isinstance(message, Events | SyncDone)]
+        frames = [
+            message for message in harness.network.list_messages_to(OTHER) if isinstance(message, Events | SyncDone)
+        ]
     assert run
-    assert [data for each in frames if isinstance(each, Events) for data in each.events] == home.read_stored_events()
+    assert [
+        data for frame in frames if isinstance(frame, Events) for data in frame.events
+    ] == harness.read_stored_events()
     done = frames[-1]
     assert isinstance(done, SyncDone)
-    assert done.fingerprint == home.replica.clock.fingerprint
+    assert done.fingerprint == harness.replica.clock.fingerprint
 
 
-async def test_an_answer_ends_when_the_asker_is_gone_and_a_later_question_is_answered(
+async def test_sync_recovers_after_the_requester_disconnects(
     autojump_clock: MockClock,
 ) -> None:
-    home = PeerHarness(make_two_member_history(), slots=0)
-    ask = FrameReceived(OTHER, encode_message(SyncRequest((), bytes(32))))
-    async with home.start():
-        home.network.accepts_frames = False
-        await home.peer.deliver(ask)
+    harness = PeerHarness(make_two_member_history(), slots=0)
+    request = FrameReceived(OTHER, encode_message(SyncRequest((), bytes(32))))
+    async with harness.start():
+        harness.network.accepts_frames = False
+        await harness.peer.deliver(request)
         await wait_until_idle()
-        assert not any(isinstance(message, SyncDone) for message in home.network.list_messages_to(OTHER))
-        home.network.accepts_frames = True
-        await home.peer.deliver(ask)
+        assert not any(isinstance(message, SyncDone) for message in harness.network.list_messages_to(OTHER))
+        harness.network.accepts_frames = True
+        await harness.peer.deliver(request)
         await wait_until_idle()
-        assert any(isinstance(message, SyncDone) for message in home.network.list_messages_to(OTHER))
+        assert any(isinstance(message, SyncDone) for message in harness.network.list_messages_to(OTHER))
 
 
-async def test_a_member_that_sends_garbage_is_dropped_with_the_reason(autojump_clock: MockClock) -> None:
-    home = PeerHarness(make_two_member_history())
-    async with home.start():
+async def test_member_that_sends_garbage_is_disconnected(autojump_clock: MockClock) -> None:
+    harness = PeerHarness(make_two_member_history())
+    async with harness.start():
         with capture_logs() as lines:
-            await home.peer.deliver(FrameReceived(OTHER, b"\xff\xff"))
+            await harness.peer.deliver(FrameReceived(OTHER, b"\xff\xff"))
             await wait_until_idle()
-    ((peer, reason),) = home.network.dropped
+    ((peer, reason),) = harness.network.dropped
     assert peer == OTHER
     assert reason
     assert [line["event"] for line in lines] == ["peer dropped"]
 
 
-async def test_a_restart_is_newer_than_the_life_before_though_the_clock_went_back(
+async def test_announcements_stay_ordered_across_a_restart_with_clock_rollback(
     autojump_clock: MockClock,
 ) -> None:
-    """Others tell announcements by boot time and number: one that seems older would be passed over for ever."""
-    home = PeerHarness()
-    async with home.start():
+    """Peers order announcements by boot time and number, and would permanently ignore one that looked older."""
+    harness = PeerHarness()
+    async with harness.start():
         pass
-    again = PeerHarness(home.author, store=home.store)
-    again.wall_ms = WALL_MS - 365 * 24 * 3600 * 1000
-    async with again.start():
+    restarted = PeerHarness(harness.author, store=harness.store)
+    restarted.wall_ms = WALL_MS - 365 * 24 * 3600 * 1000
+    async with restarted.start():
         pass
-    before, after = home.network.list_announcements()[-1], again.network.list_announcements()[0]
+    before, after = harness.network.list_announcements()[-1], restarted.network.list_announcements()[0]
     assert (before.boot_ms, before.number) < (after.boot_ms, after.number)
 
 
 # -- requests -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_submission_is_durable_when_it_is_answered(autojump_clock: MockClock, home: PeerHarness) -> None:
-    async with home.start():
-        run = await home.peer.submit(make_submit_op(home))
-        assert run in {run_of(decode_stored_event(data)) for data in home.read_stored_events()}
+async def test_submission_is_durable_before_it_is_acknowledged(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    async with harness.start():
+        run = await harness.peer.submit(make_submit_op(harness))
+        assert run in {run_of(decode_stored_event(data)) for data in harness.read_stored_events()}
 
 
-async def test_a_peer_without_the_role_is_refused(autojump_clock: MockClock) -> None:
-    pen = Pen()
-    pen.join(2, "observe")
-    home = PeerHarness(pen, 2)
-    async with home.start():
+async def test_submission_requires_the_submit_role(autojump_clock: MockClock) -> None:
+    author = Pen()
+    author.join(2, "observe")
+    harness = PeerHarness(author, 2)
+    async with harness.start():
         with pytest.raises(NotAllowed):
-            await home.peer.submit(make_submit_op(home))
+            await harness.peer.submit(make_submit_op(harness))
 
 
-async def test_a_submission_that_others_could_not_read_is_refused(autojump_clock: MockClock, home: PeerHarness) -> None:
-    async with home.start():
+async def test_rejects_a_submission_that_peers_could_not_decode(
+    autojump_clock: MockClock, harness: PeerHarness
+) -> None:
+    async with harness.start():
         with pytest.raises(UserError):
-            await home.peer.submit(replace(make_submit_op(home), workflow="w" * 300))
+            await harness.peer.submit(replace(make_submit_op(harness), workflow="w" * 300))
         with pytest.raises(UserError):
-            await home.peer.submit(make_submit_op(home, *(f"t{number}" for number in range(TASKS_MAX + 1))))
-    assert len(home.read_stored_events()) == 1
+            await harness.peer.submit(make_submit_op(harness, *(f"t{number}" for number in range(TASKS_MAX + 1))))
+    assert len(harness.read_stored_events()) == 1
 
 
-async def test_an_unknown_run_cannot_be_cancelled(autojump_clock: MockClock, home: PeerHarness) -> None:
-    async with home.start():
+async def test_an_unknown_run_cannot_be_cancelled(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    async with harness.start():
         with pytest.raises(NotFound):
-            await home.peer.cancel(RunId("nothing"), "")
+            await harness.peer.cancel(RunId("nothing"), "")
 
 
-async def test_a_peer_that_does_not_answer_says_so(autojump_clock: MockClock) -> None:
-    home = PeerHarness(peer=PeerSettings(answer_timeout_s=3.0))
-    began = trio.current_time()
+async def test_request_times_out_if_the_peer_does_not_respond(autojump_clock: MockClock) -> None:
+    harness = PeerHarness(peer=PeerSettings(answer_timeout_s=3.0))
+    start = trio.current_time()
     with pytest.raises(TryLater):
-        await home.peer.submit(make_submit_op(home))  # it was never started
-    assert trio.current_time() - began == 3.0
+        await harness.peer.submit(make_submit_op(harness))  # it was never started
+    assert trio.current_time() - start == 3.0
 
 
-async def test_an_answer_that_nobody_waits_for_is_dropped(autojump_clock: MockClock, home: PeerHarness) -> None:
-    async with home.start():
+async def test_cancelled_request_does_not_block_later_requests(autojump_clock: MockClock, harness: PeerHarness) -> None:
+    async with harness.start():
         with trio.CancelScope() as scope:
             scope.cancel()
-            await home.peer.submit(make_submit_op(home))
+            await harness.peer.submit(make_submit_op(harness))
         await wait_until_idle()
-        assert await home.peer.submit(make_submit_op(home, "u"))
+        assert await harness.peer.submit(make_submit_op(harness, "u"))

@@ -1,4 +1,4 @@
-"""Tests the answers to members that ask for blobs and logs."""
+"""Tests responses to blob and log requests from other members."""
 
 from pathlib import Path
 
@@ -36,35 +36,35 @@ def serve(blobs: FileBlobs, logs: FileLogs) -> Serve:
     return create_fetch_handler(blobs, logs)
 
 
-async def answer(serve: Serve, request: bytes) -> bytes:
+async def fetch(serve: Serve, request: bytes) -> bytes:
     async with serve(PEER, request) as chunks:
         return b"".join([chunk async for chunk in chunks])
 
 
-async def test_a_blob_comes_whole(serve: Serve, blobs: FileBlobs) -> None:
+async def test_serves_a_complete_blob(serve: Serve, blobs: FileBlobs) -> None:
     data = bytes(range(256)) * 1024
     assert len(data) > CHUNK_BYTES
-    assert await answer(serve, encode_request(BlobRequest(blobs.put(data)))) == data
+    assert await fetch(serve, encode_request(BlobRequest(blobs.put(data)))) == data
 
 
-async def test_a_blob_that_is_not_here_is_refused(serve: Serve) -> None:
-    with pytest.raises(BadMessage, match="no such blob"):
-        await answer(serve, encode_request(BlobRequest(MISSING_CID)))
+async def test_rejects_a_missing_blob(serve: Serve) -> None:
+    with pytest.raises(BadMessage, match="blob not found"):
+        await fetch(serve, encode_request(BlobRequest(MISSING_CID)))
 
 
-async def test_a_log_is_read_from_where_the_asker_is(serve: Serve, logs: FileLogs) -> None:
+async def test_serves_a_log_from_an_offset(serve: Serve, logs: FileLogs) -> None:
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("hello")
-    whole = await answer(serve, encode_request(LogRequest(RUN, "build", 1, 0, False)))
+    whole = await fetch(serve, encode_request(LogRequest(RUN, "build", 1, 0, False)))
     assert whole.endswith(b" hello\n")
-    assert await answer(serve, encode_request(LogRequest(RUN, "build", 1, len(whole) - 3, True))) == b"lo\n"
+    assert await fetch(serve, encode_request(LogRequest(RUN, "build", 1, len(whole) - 3, True))) == b"lo\n"
 
 
 async def test_a_growing_log_is_followed_to_its_end(serve: Serve, logs: FileLogs) -> None:
-    got: list[bytes] = []
+    responses: list[bytes] = []
 
     async def follow() -> None:
-        got.append(await answer(serve, encode_request(LogRequest(RUN, "build", 1, 0, True))))
+        responses.append(await fetch(serve, encode_request(LogRequest(RUN, "build", 1, 0, True))))
 
     async with trio.open_nursery() as nursery:
         async with logs.open(RUN, "build", 1) as log:
@@ -72,18 +72,18 @@ async def test_a_growing_log_is_followed_to_its_end(serve: Serve, logs: FileLogs
             nursery.start_soon(follow)
             await trio.testing.wait_all_tasks_blocked()
             log.handle_line("two")
-    assert [line.split(b" ", 1)[1] for line in got[0].splitlines()] == [b"one", b"two"]
+    assert [line.split(b" ", 1)[1] for line in responses[0].splitlines()] == [b"one", b"two"]
 
 
-async def test_a_log_that_is_not_here_is_refused_also_to_a_reader_in_a_nursery(serve: Serve) -> None:
+async def test_missing_log_raises_on_the_first_read(serve: Serve) -> None:
     for run in (RUN, RunId("../../../etc")):
         async with serve(PEER, encode_request(LogRequest(run, "build", 1, 0, False))) as chunks:
-            with pytest.raises(BadMessage, match="no such log"):
+            with pytest.raises(BadMessage, match="log not found"):
                 await anext(aiter(chunks))
 
 
-async def test_a_reader_that_leaves_early_leaves_nothing_open(serve: Serve, blobs: FileBlobs, logs: FileLogs) -> None:
-    """Warnings are errors here: a generator left to the garbage collector would give one."""
+async def test_early_exit_closes_the_generator(serve: Serve, blobs: FileBlobs, logs: FileLogs) -> None:
+    """Warnings are errors in tests, and a generator left to the garbage collector would emit one."""
     cid = blobs.put(bytes(3 * CHUNK_BYTES))
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("one")
@@ -93,19 +93,19 @@ async def test_a_reader_that_leaves_early_leaves_nothing_open(serve: Serve, blob
 
 
 @pytest.mark.parametrize("data", [b"", b"\xff", encode({}), encode({"kind": "blob"}), encode(["blob"])])
-async def test_what_is_no_request_is_refused(serve: Serve, data: bytes) -> None:
+async def test_rejects_malformed_requests(serve: Serve, data: bytes) -> None:
     with pytest.raises(BadMessage):
-        await answer(serve, data)
+        await fetch(serve, data)
 
 
-async def test_a_packed_blob_comes_as_it_was(tmp_path: Path, logs: FileLogs) -> None:
+async def test_serves_a_compressed_blob_decompressed(tmp_path: Path, logs: FileLogs) -> None:
     text = b"a line of a log\n" * 50_000
     blobs = BlobStore(tmp_path / "kept", 10_000_000)
     cid = blobs.put(text)
     assert blobs.compress(blobs.list_blobs()[0])
     serve = create_fetch_handler(blobs, logs)
-    assert await answer(serve, encode_request(BlobRequest(cid))) == text
-    assert await answer(serve, encode_request(BlobRequest(cid, 700_001))) == text[700_001:]
+    assert await fetch(serve, encode_request(BlobRequest(cid))) == text
+    assert await fetch(serve, encode_request(BlobRequest(cid, 700_001))) == text[700_001:]
     blobs.close()
 
 

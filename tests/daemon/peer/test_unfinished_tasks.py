@@ -1,4 +1,4 @@
-"""Notes of the jobs during which a daemon was killed."""
+"""Tests the markers that identify jobs that were running when a daemon was killed."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from coterie_protocols.encoding import event_cid_from_digest
 CLAIM, OTHER = event_cid_from_digest(bytes(32)), event_cid_from_digest(b"\1" * 32)
 
 
-def test_what_runs_is_noted_for_as_long_as_it_does(tmp_path: Path) -> None:
+def test_task_is_tracked_while_it_runs(tmp_path: Path) -> None:
     tasks = UnfinishedTasks(tmp_path / "unfinished", "boot")
     with tasks.track(CLAIM):
         assert UnfinishedTasks(tmp_path / "unfinished", "boot").find_interrupted() == {CLAIM}
@@ -19,7 +19,7 @@ def test_what_runs_is_noted_for_as_long_as_it_does(tmp_path: Path) -> None:
     assert not tasks.find_interrupted()
 
 
-def test_a_power_cut_and_a_proper_stop_blame_no_job(tmp_path: Path) -> None:
+def test_reboot_and_clean_stop_report_no_interrupted_tasks(tmp_path: Path) -> None:
     tasks = UnfinishedTasks(tmp_path, "boot")
     with tasks.track(CLAIM):
         assert not UnfinishedTasks(tmp_path, "the next boot").find_interrupted()

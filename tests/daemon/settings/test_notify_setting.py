@@ -1,4 +1,4 @@
-"""The setting `notify`: its forms, and that no list, log or error shows an address."""
+"""Tests the forms of the `notify` and `pings` settings, and that their URLs are never revealed."""
 
 from pathlib import Path
 
@@ -21,22 +21,22 @@ def _no_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(f"COTERIE_{name}", raising=False)
 
 
-def load(folder: Path, text: str) -> Settings:
-    (folder / "c.yaml").write_text(text)
-    return load_settings(folder / "c.yaml")
+def load(directory: Path, text: str) -> Settings:
+    (directory / "c.yaml").write_text(text)
+    return load_settings(directory / "c.yaml")
 
 
-def addresses(settings: Settings) -> list[str]:
+def get_urls(settings: Settings) -> list[str]:
     return [keys.url.get_secret_value() for keys in settings.notify]
 
 
-def test_a_list_of_addresses_or_of_maps_or_one_alone(tmp_path: Path) -> None:
+def test_accepts_a_single_url_or_a_list_of_urls_and_maps(tmp_path: Path) -> None:
     settings = load(tmp_path, f"notify: ['{HOOK}', {{url: 'slack://a/b/c', secret: {TOKEN}}}, env:HOOK]")
-    assert addresses(settings) == [HOOK, "slack://a/b/c", "env:HOOK"]
-    assert addresses(load(tmp_path, f"notify: '{HOOK}'")) == [HOOK]
+    assert get_urls(settings) == [HOOK, "slack://a/b/c", "env:HOOK"]
+    assert get_urls(load(tmp_path, f"notify: '{HOOK}'")) == [HOOK]
 
 
-def test_a_target_may_be_for_some_runs_alone(tmp_path: Path) -> None:
+def test_target_can_filter_runs(tmp_path: Path) -> None:
     settings = load(
         tmp_path, f"notify: [{{url: '{HOOK}', secret: x, refs: refs/heads/main, events: [push, schedule]}}]"
     )
@@ -53,9 +53,9 @@ def test_a_target_may_be_for_some_runs_alone(tmp_path: Path) -> None:
         f"['{HOOK}', 'mailto://anna:x@example.com?to=b@example.com,c@example.com']",
     ],
 )
-def test_the_environment_has_them_one_after_the_other(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+def test_environment_variable_accepts_several_urls(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
     monkeypatch.setenv("COTERIE_NOTIFY", text)
-    assert addresses(load_settings()) == [HOOK, "mailto://anna:x@example.com?to=b@example.com,c@example.com"]
+    assert get_urls(load_settings()) == [HOOK, "mailto://anna:x@example.com?to=b@example.com,c@example.com"]
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_the_environment_has_them_one_after_the_other(monkeypatch: pytest.Monkey
         f"[{', '.join([repr(HOOK)] * (TARGETS_MAX + 1))}]",
     ],
 )
-def test_an_error_names_the_place_and_no_secret(tmp_path: Path, text: str) -> None:
+def test_error_shows_the_location_but_no_secret(tmp_path: Path, text: str) -> None:
     with pytest.raises(UserError) as caught:
         load(tmp_path, f"notify: {text}")
     assert caught.value.message.startswith(f"{tmp_path}/c.yaml:1: `notify`: ")
@@ -83,25 +83,28 @@ def test_an_error_names_the_place_and_no_secret(tmp_path: Path, text: str) -> No
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "message"),
     [
-        (f"{{coterie: 'slack://{TOKEN}/b'}}", "`pings.coterie`: a ping is a request"),
-        (f"{{coterie: ['{HOOK}']}}", "`pings.coterie`: there is no address"),
-        (f"{{schedules: {{nightly: {TOKEN}}}}}", "`pings.schedules.nightly`: there is no address"),
+        (f"{{coterie: 'slack://{TOKEN}/b'}}", "`pings.coterie`: a ping URL must start with https://"),
+        (f"{{coterie: ['{HOOK}']}}", "`pings.coterie`: invalid URL"),
+        (f"{{schedules: {{nightly: {TOKEN}}}}}", "`pings.schedules.nightly`: invalid URL"),
         (f"{{schedules: ['{HOOK}']}}", "`pings.schedules`: must be a map"),
-        (f"{{schedules: {{nightly: '{HOOK}/{{worflow}}'}}}}", "there is no {worflow}: places are workflow, "),
+        (
+            f"{{schedules: {{nightly: '{HOOK}/{{worflow}}'}}}}",
+            "unknown placeholder {worflow}; valid placeholders are workflow, ",
+        ),
         (f"{{schedule: '{HOOK}'}}", "unknown setting `pings.schedule`; did you mean `pings.schedules`?"),
         (f"'{TOKEN}'", "`pings`: must be a map like"),
     ],
 )
-def test_an_error_in_pings_says_what_is_meant_and_no_secret(tmp_path: Path, text: str, complaint: str) -> None:
+def test_pings_error_is_specific_and_shows_no_secret(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(UserError) as caught:
         load(tmp_path, f"pings: {text}")
-    assert complaint in caught.value.message
+    assert message in caught.value.message
     assert TOKEN not in caught.value.message
 
 
-def test_pings_are_for_the_coterie_and_for_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parses_coterie_and_schedule_pings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     text = f"{{coterie: '{HOOK}', schedules: {{nightly: env:HC, '*': 'https://hc/{{workflow}}'}}}}"
     monkeypatch.setenv("HC", HOOK)
     pings = load(tmp_path, f"pings: {text}").pings
@@ -112,19 +115,19 @@ def test_pings_are_for_the_coterie_and_for_schedules(tmp_path: Path, monkeypatch
     coterie = pings.resolve_coterie_target()
     assert coterie is not None
     assert coterie.address == HOOK
-    assert {name: each.address for name, each in pings.resolve_schedule_targets().items()} == {
+    assert {name: target.address for name, target in pings.resolve_schedule_targets().items()} == {
         "nightly": HOOK,
         "*": "https://hc/{workflow}",
     }
 
 
-def test_config_shows_no_address(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_command_redacts_urls(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "coterie").mkdir()
     (tmp_path / "coterie/coterie.yaml").write_text(
         f"notify: [{{url: '{HOOK}', secret: {TOKEN}}}, 'slack://{TOKEN}/b', 'file:/etc/coterie/hook']"
     )
     shown = "https://alerts.example.com:8443/… (signed), slack://…, file:/etc/coterie/hook"
-    told = run_command(capsys, "config", "--current", "notify")
-    assert told.lines[1].endswith(shown)
-    assert TOKEN not in told.out + run_command(capsys, "config", "--current", "notify", "--json").out
+    result = run_command(capsys, "config", "--current", "notify")
+    assert result.lines[1].endswith(shown)
+    assert TOKEN not in result.out + run_command(capsys, "config", "--current", "notify", "--json").out
     assert TOKEN not in repr(load_settings())

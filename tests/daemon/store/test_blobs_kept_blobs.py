@@ -1,4 +1,4 @@
-"""The blobs of a daemon: whole under their names, whether they lie as files or packed."""
+"""Tests that the blob store returns the same content for plain and compressed blobs."""
 
 import os
 import random
@@ -20,146 +20,148 @@ from coterie_protocols.formats.unixfs import compute_file_cid
 LOG = b"".join(b"2026-11-21T14:31:00.123Z line %d\n" % number for number in range(40_000))
 DAY_MS = 24 * 3600 * 1000
 LONG_AGO_MS = 1_700_000_000_000
-GONE = BlobRemoval(LONG_AGO_MS + 30 * DAY_MS, "after 30 days")
+REMOVAL = BlobRemoval(LONG_AGO_MS + 30 * DAY_MS, "after 30 days")
 
 
 @pytest.fixture
 def blobs(tmp_path: Path) -> Iterator[BlobStore]:
-    made = opened(tmp_path)
-    yield made
-    made.close()
+    store = open_store(tmp_path)
+    yield store
+    store.close()
 
 
-def opened(folder: Path) -> BlobStore:
-    return BlobStore(folder / "blobs", 10**9)
+def open_store(directory: Path) -> BlobStore:
+    return BlobStore(directory / "blobs", 10**9)
 
 
 def put(blobs: BlobStore, data: bytes, used_ms: int = LONG_AGO_MS) -> Cid:
-    """A blob that was last used then."""
+    """Store a blob with the given last-use time."""
     cid = blobs.put(data)
     os.utime(blobs.get_path(cid), ns=(0, used_ms * 1_000_000))
     return cid
 
 
-def listed(blobs: BlobStore, cid: Cid) -> StoredBlob:
-    (found,) = [blob for blob in blobs.list_blobs() if blob.cid == cid]
-    return found
+def find_blob(blobs: BlobStore, cid: Cid) -> StoredBlob:
+    (match,) = [blob for blob in blobs.list_blobs() if blob.cid == cid]
+    return match
 
 
-def is_file(folder: Path, cid: Cid) -> bool:
-    return (folder / "blobs" / cid[-2:] / cid).exists()
+def is_file(directory: Path, cid: Cid) -> bool:
+    return (directory / "blobs" / cid[-2:] / cid).exists()
 
 
-def test_a_packed_blob_is_there_all_the_same(blobs: BlobStore, tmp_path: Path) -> None:
+def test_compressed_blob_is_readable(blobs: BlobStore, tmp_path: Path) -> None:
     cid = put(blobs, LOG)
-    before = listed(blobs, cid)
+    before = find_blob(blobs, cid)
     assert blobs.compress(before)
     assert not is_file(tmp_path, cid)
     assert blobs.has(cid)
     assert blobs.get_size(cid) == len(LOG)
     with blobs.open_blob(cid) as file:
         assert file.read() == LOG
-        for place in (0, 300_000, len(LOG) - 5, len(LOG)):
-            file.seek(place)
-            assert file.read(100) == LOG[place : place + 100]
-    after = listed(blobs, cid)
+        for offset in (0, 300_000, len(LOG) - 5, len(LOG)):
+            file.seek(offset)
+            assert file.read(100) == LOG[offset : offset + 100]
+    after = find_blob(blobs, cid)
     assert after.used_ms == before.used_ms == LONG_AGO_MS
     assert after.bytes < before.bytes / 4
 
 
-def test_who_wants_a_file_gets_one(blobs: BlobStore, tmp_path: Path) -> None:
+def test_get_path_decompresses_the_blob(blobs: BlobStore, tmp_path: Path) -> None:
     cid = put(blobs, LOG)
-    blobs.compress(listed(blobs, cid))
+    blobs.compress(find_blob(blobs, cid))
     assert blobs.get_path(cid).read_bytes() == LOG
-    again = listed(blobs, cid)
-    assert again.used_ms > LONG_AGO_MS
-    assert blobs.compress(again)
+    decompressed = find_blob(blobs, cid)
+    assert decompressed.used_ms > LONG_AGO_MS
+    assert blobs.compress(decompressed)
     assert not is_file(tmp_path, cid)
-    assert listed(blobs, cid).used_ms == again.used_ms
+    assert find_blob(blobs, cid).used_ms == decompressed.used_ms
 
 
-def test_what_is_not_there_is_a_key_error(blobs: BlobStore) -> None:
-    for ask in (blobs.get_path, blobs.open_blob, blobs.get_size):
+def test_missing_blob_raises_key_error(blobs: BlobStore) -> None:
+    for method in (blobs.get_path, blobs.open_blob, blobs.get_size):
         with pytest.raises(KeyError):
-            ask(compute_file_cid(b"nowhere"))
+            method(compute_file_cid(b"nowhere"))
 
 
-def test_what_two_blobs_share_lies_there_once(blobs: BlobStore) -> None:
+def test_shared_chunks_are_stored_once(blobs: BlobStore) -> None:
     tree = random.Random(1).randbytes(2_000_000)
     versions = [b"ustar".rjust(262, b"\0") + tree + b"%d" % number for number in range(5)]
     cids = [put(blobs, version) for version in versions]
     for cid in cids:
-        assert blobs.compress(listed(blobs, cid))
+        assert blobs.compress(find_blob(blobs, cid))
     assert sum(blob.bytes for blob in blobs.list_blobs()) < 2.5 * len(tree)
-    blobs.evict([listed(blobs, cids[0])], GONE)
+    blobs.evict([find_blob(blobs, cids[0])], REMOVAL)
     blobs.give_back()
     for cid, version in list(zip(cids, versions, strict=True))[1:]:
         with blobs.open_blob(cid) as file:
             assert file.read() == version
-    blobs.evict(blobs.list_blobs(), GONE)
+    blobs.evict(blobs.list_blobs(), REMOVAL)
     blobs.give_back()
     assert sum(path.stat().st_size for path in blobs.get_path(blobs.put(b"x")).parents[1].glob("packed.db")) < 100_000
 
 
-def test_what_gets_no_smaller_stays_a_file(blobs: BlobStore, tmp_path: Path) -> None:
+def test_incompressible_blob_stays_a_file(blobs: BlobStore, tmp_path: Path) -> None:
     cid = put(blobs, os.urandom(100_000))
-    assert not blobs.compress(listed(blobs, cid))
+    assert not blobs.compress(find_blob(blobs, cid))
     assert is_file(tmp_path, cid)
 
 
-def test_what_is_used_meanwhile_stays(blobs: BlobStore, tmp_path: Path) -> None:
+def test_blob_stored_again_is_not_evicted(blobs: BlobStore, tmp_path: Path) -> None:
     cid = put(blobs, LOG)
-    before = listed(blobs, cid)
+    before = find_blob(blobs, cid)
     assert blobs.put(LOG) == cid
-    assert blobs.evict([before], GONE) == []
+    assert blobs.evict([before], REMOVAL) == []
     assert blobs.has(cid)
     assert blobs.get_removal(cid) is None
     blobs.compress(before)
     assert is_file(tmp_path, cid)
 
 
-def test_what_somebody_is_about_to_use_stays(blobs: BlobStore) -> None:
+def test_touched_blob_is_not_evicted(blobs: BlobStore) -> None:
     cid = put(blobs, LOG)
-    blobs.compress(listed(blobs, cid))
-    before = listed(blobs, cid)
+    blobs.compress(find_blob(blobs, cid))
+    before = find_blob(blobs, cid)
     assert blobs.touch(cid)
-    assert blobs.evict([before], GONE) == []
-    after = listed(blobs, cid)
+    assert blobs.evict([before], REMOVAL) == []
+    after = find_blob(blobs, cid)
     assert after.used_ms > before.used_ms
-    assert blobs.evict([after], GONE) == [after]
+    assert blobs.evict([after], REMOVAL) == [after]
     assert not blobs.touch(cid)
 
 
-def test_what_is_read_meanwhile_stays(blobs: BlobStore) -> None:
+def test_open_blob_is_not_evicted(blobs: BlobStore) -> None:
     cid = put(blobs, LOG)
-    blobs.compress(listed(blobs, cid))
+    blobs.compress(find_blob(blobs, cid))
     with blobs.open_blob(cid) as file:
         file.read(1)
-        assert blobs.evict([listed(blobs, cid)], GONE) == []
+        assert blobs.evict([find_blob(blobs, cid)], REMOVAL) == []
         assert file.read() == LOG[1:]
-    assert [blob.cid for blob in blobs.evict([listed(blobs, cid)], GONE)] == [cid]
+    assert [blob.cid for blob in blobs.evict([find_blob(blobs, cid)], REMOVAL)] == [cid]
     assert not blobs.has(cid)
 
 
 @pytest.mark.parametrize("is_packed", [False, True])
-def test_it_is_remembered_what_went_and_why(tmp_path: Path, is_packed: bool) -> None:
-    blobs = opened(tmp_path)
+def test_removal_reason_is_persisted(tmp_path: Path, is_packed: bool) -> None:
+    blobs = open_store(tmp_path)
     cid = put(blobs, LOG)
     if is_packed:
-        blobs.compress(listed(blobs, cid))
-    blobs.evict(blobs.list_blobs(), GONE)
+        blobs.compress(find_blob(blobs, cid))
+    blobs.evict(blobs.list_blobs(), REMOVAL)
     blobs.close()
-    again = opened(tmp_path)
-    assert not again.has(cid)
-    assert again.get_removal(cid) == GONE
-    again.put(LOG)
-    assert again.get_removal(cid) is None
-    again.close()
+    reopened = open_store(tmp_path)
+    assert not reopened.has(cid)
+    assert reopened.get_removal(cid) == REMOVAL
+    reopened.put(LOG)
+    assert reopened.get_removal(cid) is None
+    reopened.close()
 
 
-def test_files_can_go_where_not_a_word_has_room(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_are_evicted_when_the_database_cannot_be_written(
+    blobs: BlobStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     packed, plain = put(blobs, LOG), put(blobs, os.urandom(50_000))
-    blobs.compress(listed(blobs, packed))
+    blobs.compress(find_blob(blobs, packed))
     transaction = BlobDatabase.transaction
 
     def refuse(database: BlobDatabase) -> AbstractContextManager[sqlite3.Connection]:
@@ -168,50 +170,50 @@ def test_files_can_go_where_not_a_word_has_room(blobs: BlobStore, monkeypatch: p
         return transaction(database)
 
     monkeypatch.setattr(BlobDatabase, "transaction", refuse)
-    assert [blob.cid for blob in blobs.evict(blobs.list_blobs(), GONE)] == [plain]
-    assert blobs.get_removal(plain) == GONE
+    assert [blob.cid for blob in blobs.evict(blobs.list_blobs(), REMOVAL)] == [plain]
+    assert blobs.get_removal(plain) == REMOVAL
     assert blobs.has(packed)
 
 
-def test_only_so_many_removals_are_remembered(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removal_records_are_bounded(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.store.blobs.blob_store.REMOVALS_MAX", 2)
     cids = [put(blobs, b"%d" % number) for number in range(4)]
     for number, cid in enumerate(cids):
-        blobs.evict([listed(blobs, cid)], BlobRemoval(number, "to make room"))
+        blobs.evict([find_blob(blobs, cid)], BlobRemoval(number, "to make room"))
     assert [blobs.get_removal(cid) is None for cid in cids] == [True, False, False, False]
 
 
-def test_what_the_owner_handed_over_is_known_until_it_is_taken_back(tmp_path: Path) -> None:
-    blobs = opened(tmp_path)
+def test_pin_persists_until_removed(tmp_path: Path) -> None:
+    blobs = open_store(tmp_path)
     cid = blobs.put(b"a model")
     blobs.pin([cid, cid])
     blobs.close()
-    again = opened(tmp_path)
-    assert again.get_pinned() == {cid}
-    again.unpin_and_remove(cid)
-    assert not again.get_pinned()
-    assert not again.has(cid)
-    again.close()
+    reopened = open_store(tmp_path)
+    assert reopened.get_pinned() == {cid}
+    reopened.unpin_and_remove(cid)
+    assert not reopened.get_pinned()
+    assert not reopened.has(cid)
+    reopened.close()
 
 
-def test_a_daemon_that_was_killed_while_it_packed_leaves_nothing_behind(tmp_path: Path) -> None:
-    blobs = opened(tmp_path)
+def test_recovers_from_a_crash_during_compression(tmp_path: Path) -> None:
+    blobs = open_store(tmp_path)
     cid = put(blobs, LOG)
-    blobs.compress(listed(blobs, cid))
+    blobs.compress(find_blob(blobs, cid))
     blobs.close()
     with sqlite3.connect(tmp_path / "blobs" / "packed.db") as database:
         database.execute("UPDATE packed SET size = NULL")
     database.close()
-    (tmp_path / "blobs" / cid[-2:] / cid).write_bytes(LOG)  # which goes last
-    again = opened(tmp_path)
-    assert again.get_path(cid).read_bytes() == LOG
-    assert again.compress(listed(again, cid))
-    with again.open_blob(cid) as file:
+    (tmp_path / "blobs" / cid[-2:] / cid).write_bytes(LOG)  # the plain file is deleted last
+    reopened = open_store(tmp_path)
+    assert reopened.get_path(cid).read_bytes() == LOG
+    assert reopened.compress(find_blob(reopened, cid))
+    with reopened.open_blob(cid) as file:
         assert file.read() == LOG
-    again.close()
+    reopened.close()
 
 
-def test_packing_can_be_stopped_and_begun_again(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_compression_can_be_retried(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.store.blobs.compressed_blobs.BATCH_CHUNKS", 2)
     cid, groups = put(blobs, LOG), list[int]()
 
@@ -221,32 +223,32 @@ def test_packing_can_be_stopped_and_begun_again(blobs: BlobStore, monkeypatch: p
             raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        blobs.compress(listed(blobs, cid), checkpoint)
+        blobs.compress(find_blob(blobs, cid), checkpoint)
     assert blobs.read_bytes(cid) == LOG
-    assert blobs.compress(listed(blobs, cid), checkpoint)
+    assert blobs.compress(find_blob(blobs, cid), checkpoint)
     assert blobs.read_bytes(cid) == LOG
-    blobs.evict(blobs.list_blobs(), GONE)
+    blobs.evict(blobs.list_blobs(), REMOVAL)
     assert blobs.list_blobs() == []
 
 
-def test_a_damaged_piece_is_a_fault_of_the_disk(tmp_path: Path) -> None:
-    blobs = opened(tmp_path)
+def test_corrupt_chunk_raises_os_error(tmp_path: Path) -> None:
+    blobs = open_store(tmp_path)
     cid = put(blobs, LOG)
-    blobs.compress(listed(blobs, cid))
+    blobs.compress(find_blob(blobs, cid))
     blobs.close()
     with sqlite3.connect(tmp_path / "blobs" / "packed.db") as database:
         database.execute("UPDATE content SET data = x'00'")
     database.close()
-    again = opened(tmp_path)
-    with again.open_blob(cid) as file, pytest.raises(OSError, match="damaged"):
+    reopened = open_store(tmp_path)
+    with reopened.open_blob(cid) as file, pytest.raises(OSError, match="corrupt"):
         file.read()
-    again.close()
+    reopened.close()
 
 
-def test_threads_may_pack_read_and_remove_at_the_same_time(blobs: BlobStore) -> None:
+def test_concurrent_compress_read_and_evict(blobs: BlobStore) -> None:
     texts = [b"%d " % number * 30_000 for number in range(24)]
     cids = [put(blobs, text) for text in texts]
-    faults: list[BaseException] = []
+    errors: list[BaseException] = []
 
     def work(part: int) -> None:
         try:
@@ -255,14 +257,14 @@ def test_threads_may_pack_read_and_remove_at_the_same_time(blobs: BlobStore) -> 
                 with blobs.open_blob(cid) as file:
                     assert file.read() == text
                 if part == 0:
-                    assert blobs.evict([StoredBlob(cid, 0, LONG_AGO_MS)], GONE)
-        except BaseException as fault:  # noqa: BLE001 - a thread's own would be lost
-            faults.append(fault)
+                    assert blobs.evict([StoredBlob(cid, 0, LONG_AGO_MS)], REMOVAL)
+        except BaseException as fault:  # noqa: BLE001 - would be lost in the thread
+            errors.append(fault)
 
     threads = [threading.Thread(target=work, args=(part,)) for part in range(3)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert not faults
+    assert not errors
     assert [blobs.has(cid) for cid in cids] == [number % 3 != 0 for number in range(24)]

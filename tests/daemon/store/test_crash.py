@@ -1,4 +1,4 @@
-"""Killed at any instant, or with the tail of its log lost: what was acknowledged is there, parents first."""
+"""Tests that acknowledged events survive SIGKILL or a truncated write-ahead log, with parents first."""
 
 import itertools
 import os
@@ -22,38 +22,38 @@ from coterie_protocols.encoding import Cid
 KILLS = 30
 AUTHORS = 3
 BATCH_MAX = 8
-ACKNOWLEDGEMENTS_MAX = 12  # of one writer, before it is killed
+ACKNOWLEDGEMENTS_MAX = 12  # per writer, before it is killed
 CLOCK_EVENTS = 30
-SPIN_MAX = 20_000  # steps of an empty loop between an acknowledgement and the kill: up to about a millisecond
+SPIN_MAX = 20_000  # busy-loop iterations between an acknowledgement and the kill (up to about 1 ms)
 
 
-def test_a_writer_that_is_killed_loses_nothing_that_it_acknowledged(tmp_path: Path) -> None:
-    assert _output_of("append", tmp_path / "coterie.db") == f"{KILLS} kills, nothing lost\n"
+def test_killed_writer_loses_no_acknowledged_events(tmp_path: Path) -> None:
+    assert _run_scenario("append", tmp_path / "coterie.db") == f"{KILLS} kills, nothing lost\n"
 
 
-def test_who_is_killed_while_it_takes_a_clock_over_has_the_old_or_the_new_one(tmp_path: Path) -> None:
-    assert _output_of("swap", tmp_path / "coterie.db") == f"{KILLS} kills, never a mixture\n"
+def test_log_replacement_is_atomic_under_sigkill(tmp_path: Path) -> None:
+    assert _run_scenario("swap", tmp_path / "coterie.db") == f"{KILLS} kills, never a mixture\n"
 
 
-def _output_of(what: str, path: Path) -> str:
+def _run_scenario(scenario: str, path: Path) -> str:
     tests = str(Path(__file__).parent.parent.parent)
-    done = subprocess.run(
-        [sys.executable, __file__, what, str(path)],
+    result = subprocess.run(
+        [sys.executable, __file__, scenario, str(path)],
         env={**os.environ, "PYTHONPATH": os.pathsep.join([tests, *sys.path])},
         capture_output=True,
         text=True,
         timeout=120,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
-def test_a_log_whose_tail_was_lost_keeps_every_batch_before_it_whole(tmp_path: Path) -> None:
+def test_truncated_wal_keeps_all_earlier_batches(tmp_path: Path) -> None:
     random = Random(3)
     events = make_history(200)
-    cuts = [0, *accumulate(random.randint(1, 20) for _ in range(15))]
-    batches = [events[start:end] for start, end in pairwise(cuts)]
+    boundaries = [0, *accumulate(random.randint(1, 20) for _ in range(15))]
+    batches = [events[start:end] for start, end in pairwise(boundaries)]
     live = tmp_path / "live"
     live.mkdir()
     sizes: list[int] = []
@@ -61,9 +61,9 @@ def test_a_log_whose_tail_was_lost_keeps_every_batch_before_it_whole(tmp_path: P
         for batch in batches:
             store.append(batch)
             sizes.append((live / "coterie.db-wal").stat().st_size)
-        for trial in range(20):
+        for iteration in range(20):
             length = random.randint(0, sizes[-1])
-            copy = tmp_path / str(trial)
+            copy = tmp_path / str(iteration)
             copy.mkdir()
             for name in ("coterie.db", "coterie.db-wal"):
                 shutil.copyfile(live / name, copy / name)
@@ -72,7 +72,7 @@ def test_a_log_whose_tail_was_lost_keeps_every_batch_before_it_whole(tmp_path: P
 
 
 def _lose_tail(log: Path, length: int, random: Random) -> None:
-    """Cuts the log at `length`, as a power cut may that comes before a sync; garbage may follow."""
+    """Truncate the log at `length`, like a power failure before fsync, and sometimes append garbage."""
     size = log.stat().st_size
     os.truncate(log, length)
     if random.random() < 0.5:
@@ -84,8 +84,8 @@ def _check_whole_batches(path: Path, batches: list[list[Event]], acknowledged: i
     with closing(SqliteStore(path)) as store:
         events = read_stored_events(store)
         assert store.quick_check() == ()
-    whole = [event for batch in batches[:acknowledged] for event in batch]
-    assert get_cids(events) == get_cids(whole)
+    expected = [event for batch in batches[:acknowledged] for event in batch]
+    assert get_cids(events) == get_cids(expected)
 
 
 def _kill_swaps(path: Path) -> None:
@@ -96,7 +96,7 @@ def _kill_swaps(path: Path) -> None:
         with closing(SqliteStore(path)) as store:
             assert store.quick_check() == ()
             [checkpoint] = store.get_checkpoints()
-            clocks = [_clock(number) for number in (swapped, swapped + 1)]
+            clocks = [_make_clock(number) for number in (swapped, swapped + 1)]
             [clock] = [clock for clock in clocks if checkpoint == clock[0]]
             assert get_cids(read_stored_events(store)) == get_cids(clock)
     assert swapped > KILLS
@@ -104,30 +104,30 @@ def _kill_swaps(path: Path) -> None:
 
 
 def _swap_until_killed(path: Path, report: int, random: Random) -> NoReturn:
-    """Takes over one clock after the other, each in a few parts."""
+    """Replace the log repeatedly, staging each replacement in two parts."""
     try:
         store = SqliteStore(path)
-        number = _number_of(store)
+        number = _get_clock_number(store)
         while True:
-            clock, number = _clock(number + 1), number + 1
+            clock, number = _make_clock(number + 1), number + 1
             cut = random.randrange(1, len(clock))
             store.stage(clock[:cut])
             store.stage(clock[cut:])
             store.promote_staged([clock[0].cid])
             os.write(report, f"{number}\n".encode())
     finally:
-        os._exit(1)  # reached by an error alone; nothing of the parent's may run here
+        os._exit(1)  # reached only on error; the parent's cleanup must not run in the child
 
 
-def _number_of(store: SqliteStore) -> int:
-    """The number of the stored clock; 0 without one."""
+def _get_clock_number(store: SqliteStore) -> int:
+    """Return the number of the stored clock, or 0 if the store is empty."""
     first = next(store.replay(), None)
     numbers = itertools.count(1)
     return 0 if first is None else next(number for number in numbers if make_genesis(number).data == first)
 
 
-def _clock(number: int) -> list[Event]:
-    """The n-th clock: a log of its own author."""
+def _make_clock(number: int) -> list[Event]:
+    """Return the events of clock `number`, which has a single author."""
     events = [make_genesis(number)]
     for _ in range(CLOCK_EVENTS):
         events.append(make_next_event(number, events[0], events[-1], [events[-1]]))
@@ -158,7 +158,7 @@ def _assert_parents_come_first(events: list[Event]) -> None:
 
 
 def _kill_a_writer(path: Path, random: Random, write: Callable[[Path, int, Random], NoReturn]) -> int:
-    """Starts a writer and kills it at a random instant; returns how many events it acknowledged as stored."""
+    """Start a writer, kill it at a random moment, and return the last number that it acknowledged."""
     reading, writing = os.pipe()
     seed = random.randrange(2**32)
     child = os.fork()
@@ -193,7 +193,7 @@ def _write_until_killed(path: Path, report: int, random: Random) -> NoReturn:
             store.append(batch)
             os.write(report, f"{len(events)}\n".encode())
     finally:
-        os._exit(1)  # reached by an error alone; nothing of the parent's may run here
+        os._exit(1)  # reached only on error; the parent's cleanup must not run in the child
 
 
 def _next_event(events: list[Event], random: Random) -> Event:

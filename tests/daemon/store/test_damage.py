@@ -1,4 +1,4 @@
-"""Each way in which a database file can be unusable gives one clear StoreFailed, and loses nothing."""
+"""Tests that an unusable database file raises a clear StoreFailed and loses no data."""
 
 import os
 import resource
@@ -18,12 +18,12 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.errors import UserError
 
 
-def _filled(path: Path, count: int = 400) -> None:
+def _fill_store(path: Path, count: int = 400) -> None:
     with closing(SqliteStore(path)) as store:
         store.append(make_history(count))
 
 
-def _refusal(path: Path) -> StoreFailed:
+def _get_open_error(path: Path) -> StoreFailed:
     with pytest.raises(StoreFailed) as caught:
         SqliteStore(path)
     failure = caught.value
@@ -35,11 +35,11 @@ def _refusal(path: Path) -> StoreFailed:
 
 
 @pytest.mark.parametrize("content", [b"garbage", b"x" * 100_000, b"SQLite format 3\x00" + bytes(4080)])
-def test_a_file_that_is_no_database_is_refused_and_left_alone(tmp_path: Path, content: bytes) -> None:
+def test_non_database_file_is_rejected_and_untouched(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "coterie.db"
     path.write_bytes(content)
-    failure = _refusal(path)
-    assert "damaged or no database" in failure.message
+    failure = _get_open_error(path)
+    assert "corrupt or not a database" in failure.message
     assert "move coterie.db" in failure.hint
     assert path.read_bytes() == content
 
@@ -47,39 +47,39 @@ def test_a_file_that_is_no_database_is_refused_and_left_alone(tmp_path: Path, co
 def test_an_empty_file_becomes_a_store(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
     path.touch()
-    _filled(path, 5)
+    _fill_store(path, 5)
     with closing(SqliteStore(path)) as store:
         assert store.count() == 5
 
 
 @pytest.mark.parametrize("keep", [0.9, 0.5, 0.1])
-def test_a_truncated_file_is_refused(tmp_path: Path, keep: float) -> None:
+def test_truncated_file_is_rejected(tmp_path: Path, keep: float) -> None:
     path = tmp_path / "coterie.db"
-    _filled(path)
+    _fill_store(path)
     os.truncate(path, int(path.stat().st_size * keep))
-    assert "damaged" in _refusal(path).message
+    assert "corrupt" in _get_open_error(path).message
 
 
-def test_a_database_of_another_program_is_refused_and_left_alone(tmp_path: Path) -> None:
+def test_foreign_database_is_rejected_and_untouched(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
     with closing(sqlite3.connect(path)) as foreign:
         foreign.execute("CREATE TABLE bookmark (url TEXT)")
     before = path.read_bytes()
-    assert "another program" in _refusal(path).message
+    assert "another program" in _get_open_error(path).message
     assert path.read_bytes() == before
 
 
-def test_pages_that_rotted_are_reported_and_never_taken_for_events(tmp_path: Path) -> None:
+def test_corrupt_pages_are_reported(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
     events = make_history(400)
-    _filled(path)
+    _fill_store(path)
     data = bytearray(path.read_bytes())
     middle = len(data) // 2 // 4096 * 4096
     data[middle : middle + 4096] = b"\xa5" * 4096
     path.write_bytes(data)
     with closing(SqliteStore(path)) as store:
         assert store.quick_check()
-        with pytest.raises(StoreFailed, match="damaged"):
+        with pytest.raises(StoreFailed, match="corrupt"):
             _read_all(store, events)
 
 
@@ -89,32 +89,35 @@ def _read_all(store: SqliteStore, events: list[Event]) -> None:
     assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
-def test_a_bit_that_flipped_in_an_event_is_found_when_it_is_read(tmp_path: Path) -> None:
+def test_flipped_bit_is_detected_on_read(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
     events = make_history(5)
-    _filled(path, 5)
+    _fill_store(path, 5)
     data = path.read_bytes()
     with closing(sqlite3.connect(path)) as connection:
         [packed] = connection.execute("SELECT data FROM event WHERE position = 3").fetchone()
-    at = data.index(packed) + len(packed) - 10  # in the signature: the map still decodes
-    path.write_bytes(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :])
-    with closing(SqliteStore(path)) as store, pytest.raises(StoreFailed, match="other bytes than were written"):
+    offset = data.index(packed) + len(packed) - 10  # in the signature: the map still decodes
+    path.write_bytes(data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :])
+    with (
+        closing(SqliteStore(path)) as store,
+        pytest.raises(StoreFailed, match="does not match its hash|cannot be decompressed"),
+    ):
         store.header(events[2].cid)
 
 
-def test_a_directory_or_nothing_in_the_place_of_the_file(tmp_path: Path) -> None:
+def test_reports_a_directory_or_missing_parent(tmp_path: Path) -> None:
     (tmp_path / "coterie.db").mkdir()
-    assert "cannot be opened" in _refusal(tmp_path / "coterie.db").message
-    assert "cannot be opened" in _refusal(tmp_path / "nowhere" / "coterie.db").message
+    assert "cannot open" in _get_open_error(tmp_path / "coterie.db").message
+    assert "cannot open" in _get_open_error(tmp_path / "nowhere" / "coterie.db").message
 
 
-def test_a_second_program_that_writes_is_named_as_the_cause(tmp_path: Path) -> None:
+def test_reports_a_concurrent_writer(tmp_path: Path) -> None:
     path = tmp_path / "coterie.db"
     events = make_history(6)
-    _filled(path, 3)
+    _fill_store(path, 3)
     with closing(SqliteStore(path)) as store, closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
-        with pytest.raises(StoreFailed, match="another program keeps") as caught:
+        with pytest.raises(StoreFailed, match="is locked by another program") as caught:
             store.append(events[3:])
         assert "fuser" in caught.value.hint
         other.execute("ROLLBACK")
@@ -122,7 +125,7 @@ def test_a_second_program_that_writes_is_named_as_the_cause(tmp_path: Path) -> N
         assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
-def test_our_own_mistakes_are_not_blamed_on_the_disk(tmp_path: Path) -> None:
+def test_programming_errors_are_not_translated(tmp_path: Path) -> None:
     with closing(sqlite3.connect(":memory:")) as connection, pytest.raises(sqlite3.OperationalError):
         with translate_store_errors(tmp_path):
             connection.execute("SELECT nonsense")
@@ -130,15 +133,15 @@ def test_our_own_mistakes_are_not_blamed_on_the_disk(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write anywhere; see the mounted file system below")
 def test_a_directory_without_write_permission(tmp_path: Path) -> None:
-    folder = tmp_path / "data"
-    folder.mkdir(mode=0o500)
-    assert "cannot be opened" in _refusal(folder / "coterie.db").message
+    directory = tmp_path / "data"
+    directory.mkdir(mode=0o500)
+    assert "cannot open" in _get_open_error(directory / "coterie.db").message
 
 
-def _in_child(scenario: str, folder: Path, *wrapper: str) -> subprocess.CompletedProcess[str]:
+def _run_in_child(scenario: str, directory: Path, *wrapper: str) -> subprocess.CompletedProcess[str]:
     paths = os.pathsep.join([str(Path(__file__).parent.parent.parent), *sys.path])
     return subprocess.run(
-        [*wrapper, sys.executable, __file__, scenario, str(folder)],
+        [*wrapper, sys.executable, __file__, scenario, str(directory)],
         env={**os.environ, "PYTHONPATH": paths},
         capture_output=True,
         text=True,
@@ -154,21 +157,21 @@ def _can_mount() -> bool:
         return False
 
 
-def test_a_file_that_may_not_grow(tmp_path: Path) -> None:
-    done = _in_child("limit", tmp_path)
-    assert (done.returncode, done.stdout) == (0, "the disk failed; nothing lost; goes on\n"), done.stderr
+def test_file_size_limit_loses_nothing(tmp_path: Path) -> None:
+    result = _run_in_child("limit", tmp_path)
+    assert (result.returncode, result.stdout) == (0, "the disk failed; nothing lost; recovered\n"), result.stderr
 
 
 @pytest.mark.skipif(not _can_mount(), reason="needs root and mount namespaces")
 @pytest.mark.parametrize("scenario", ["full", "read-only"])
-def test_a_mounted_file_system(tmp_path: Path, scenario: str) -> None:
+def test_full_or_read_only_file_system_loses_nothing(tmp_path: Path, scenario: str) -> None:
     mount = 'mount -t tmpfs -o size=1m none "$3" && exec "$0" "$@"'
-    done = _in_child(scenario, tmp_path, "unshare", "-m", "sh", "-c", mount)
-    assert (done.returncode, done.stdout) == (0, "nothing lost; goes on\n"), done.stderr
+    result = _run_in_child(scenario, tmp_path, "unshare", "-m", "sh", "-c", mount)
+    assert (result.returncode, result.stdout) == (0, "nothing lost; recovered\n"), result.stderr
 
 
 def _fill_until_it_fails(store: SqliteStore) -> tuple[StoreFailed, int]:
-    """Appends in batches until the store refuses; returns why, and how many events were acknowledged."""
+    """Append batches until the store fails. Return the error and the number of acknowledged events."""
     events = make_history(6000)
     for start in range(0, len(events), 50):
         try:
@@ -177,10 +180,10 @@ def _fill_until_it_fails(store: SqliteStore) -> tuple[StoreFailed, int]:
             assert get_cids(read_stored_events(store)) == get_cids(events[:start])
             assert store.count() == start
             return failure, start
-    raise AssertionError("the disk took everything")
+    raise AssertionError("the store never failed")
 
 
-def _goes_on(path: Path, acknowledged: int) -> None:
+def _assert_recovers(path: Path, acknowledged: int) -> None:
     events = make_history(6000)
     with closing(SqliteStore(path)) as store:
         assert get_cids(read_stored_events(store)) == get_cids(events[:acknowledged])
@@ -193,31 +196,31 @@ def _scenario_limit(path: Path) -> None:
     resource.setrlimit(resource.RLIMIT_FSIZE, (600_000, resource.RLIM_INFINITY))
     with closing(SqliteStore(path)) as store:
         failure, acknowledged = _fill_until_it_fails(store)
-    assert "the disk failed" in failure.message, failure.message
+    assert "disk I/O error" in failure.message, failure.message
     resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
-    _goes_on(path, acknowledged)
-    print("the disk failed; nothing lost; goes on")
+    _assert_recovers(path, acknowledged)
+    print("the disk failed; nothing lost; recovered")
 
 
 def _scenario_full(path: Path) -> None:
     with closing(SqliteStore(path)) as store:
         failure, acknowledged = _fill_until_it_fails(store)
-        assert "no room is left" in failure.message, failure.message
+        assert "no disk space left" in failure.message, failure.message
         assert acknowledged > 0
     subprocess.run(["mount", "-o", "remount,size=4m", str(path.parent)], check=True)
-    _goes_on(path, acknowledged)
-    print("nothing lost; goes on")
+    _assert_recovers(path, acknowledged)
+    print("nothing lost; recovered")
 
 
 def _scenario_read_only(path: Path) -> None:
-    _filled(path, 100)
+    _fill_store(path, 100)
     subprocess.run(["mount", "-o", "remount,ro", str(path.parent)], check=True)
-    failure = _refusal(path)
-    assert "cannot be opened" in failure.message, failure.message
+    failure = _get_open_error(path)
+    assert "cannot open" in failure.message, failure.message
     subprocess.run(["mount", "-o", "remount,rw", str(path.parent)], check=True)
     with closing(SqliteStore(path)) as store:
         assert store.count() == 100
-    print("nothing lost; goes on")
+    print("nothing lost; recovered")
 
 
 if __name__ == "__main__":
@@ -226,8 +229,8 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("place", [5, -1])
-def test_an_event_whose_bytes_were_changed_is_not_read_as_sound(tmp_path: Path, place: int) -> None:
-    """Also where it decodes as before: its signature would no longer hold, and others would drop us for it."""
+def test_modified_event_fails_verification(tmp_path: Path, place: int) -> None:
+    """Even if the event still decodes, its signature is invalid and other peers would disconnect this one."""
     path = tmp_path / "coterie.db"
     events = make_history(3)
     with closing(SqliteStore(path)) as store:
@@ -239,6 +242,6 @@ def test_an_event_whose_bytes_were_changed_is_not_read_as_sound(tmp_path: Path, 
         database.execute("UPDATE event SET data = ? WHERE position = 2", (bytes(data),))
     with (
         closing(SqliteStore(path)) as reopened,
-        pytest.raises(StoreFailed, match="position 2 has other bytes than were written"),
+        pytest.raises(StoreFailed, match="position 2 does not match its hash"),
     ):
         list(reopened.replay_verified())

@@ -1,4 +1,4 @@
-"""Tests how events are packed for the disk."""
+"""Tests the on-disk compression of events."""
 
 import zlib
 from contextlib import suppress
@@ -8,20 +8,20 @@ import pytest
 
 from coterie.store.event_compression import COMPRESSED_MARKER, build_dictionary, compress_event, decompress_event
 
-WORDS = build_dictionary("12D3KooW" + "A" * 44, bytes(32))
-EVENT = b"\xaaav\x01cops\x81\xa2bopfsubmitcrunx\x1a" + Random(1).randbytes(64) + WORDS[-200:]
+DICTIONARY = build_dictionary("12D3KooW" + "A" * 44, bytes(32))
+EVENT = b"\xaaav\x01cops\x81\xa2bopfsubmitcrunx\x1a" + Random(1).randbytes(64) + DICTIONARY[-200:]
 
 
-def test_an_event_comes_back() -> None:
-    stored = compress_event(EVENT, WORDS)
-    assert (stored[:1], decompress_event(stored, WORDS)) == (COMPRESSED_MARKER, EVENT)
+def test_compression_round_trips() -> None:
+    stored = compress_event(EVENT, DICTIONARY)
+    assert (stored[:1], decompress_event(stored, DICTIONARY)) == (COMPRESSED_MARKER, EVENT)
 
 
 @pytest.mark.parametrize("length", range(60, 76))
-def test_a_change_in_the_last_byte_is_noticed(length: int) -> None:
-    """At some lengths it says only where the event ends."""
-    event = EVENT[:length] + WORDS[-100:]
-    stored = compress_event(event, WORDS)
+def test_change_in_the_last_byte_is_detected(length: int) -> None:
+    """At some lengths, the last byte only marks the end of the stream."""
+    event = EVENT[:length] + DICTIONARY[-100:]
+    stored = compress_event(event, DICTIONARY)
     changed = stored[:-1] + bytes([stored[-1] ^ 1])
     with suppress(zlib.error):
-        assert decompress_event(changed, WORDS) != event
+        assert decompress_event(changed, DICTIONARY) != event

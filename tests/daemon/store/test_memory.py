@@ -1,4 +1,4 @@
-"""The in-memory store keeps the contract, and fails when it is told to."""
+"""Tests that the in-memory store satisfies the store contract and supports fault injection."""
 
 from collections.abc import Callable
 
@@ -29,7 +29,7 @@ def test_a_crash_loses_nothing_that_was_appended() -> None:
     assert store.get_metadata("key") == "value"
 
 
-def test_a_planned_failure_takes_nothing_and_is_over_after_one_append() -> None:
+def test_injected_failure_affects_one_append() -> None:
     store = MemoryStore()
     events = make_history(10)
     store.append(events[:5])
@@ -41,7 +41,7 @@ def test_a_planned_failure_takes_nothing_and_is_over_after_one_append() -> None:
     assert store.count() == 10
 
 
-def test_a_crash_ends_planned_failures() -> None:
+def test_crash_clears_injected_failures() -> None:
     store = MemoryStore()
     store.fail_next_append()
     store.crash()

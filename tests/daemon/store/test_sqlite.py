@@ -1,4 +1,4 @@
-"""The SQLite store keeps the contract, agrees with the model in memory, and lets forked histories converge."""
+"""Tests that the SQLite store satisfies the contract, matches the in-memory model, and converges on forks."""
 
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -23,7 +23,7 @@ from coterie_protocols.clock.event import Event, Tip, shorten_frontier
 from coterie_protocols.encoding import get_event_digest
 from simulation.memory_store import MemoryStore
 
-KNOWN = KnownPeer(
+KNOWN_PEER = KnownPeer(
     make_signing_key(1).peer_id,
     "member",
     1_750_000_000_000,
@@ -44,28 +44,28 @@ def test_contract(store: SqliteStore, check: Callable[[Store], None]) -> None:
     check(store)
 
 
-def test_everything_is_there_after_opening_again(tmp_path: Path) -> None:
+def test_data_persists_after_reopening(tmp_path: Path) -> None:
     events = make_history(50, authors=4, forks=5)
     first = SqliteStore(tmp_path / "coterie.db")
     first.append(events)
     first.set_metadata("name", "value")
-    first.save_peers([KNOWN])
+    first.save_peers([KNOWN_PEER])
     first.close()
     first.close()
-    again = SqliteStore(tmp_path / "coterie.db")
-    assert get_cids(read_stored_events(again)) == get_cids(events)
-    assert again.count() == 50
-    assert [again.header(event.cid) for event in events] == [event.header for event in events]
-    assert again.get_metadata("name") == "value"
-    assert again.load_peers() == (KNOWN,)
-    assert again.quick_check() == ()
-    again.close()
+    reopened = SqliteStore(tmp_path / "coterie.db")
+    assert get_cids(read_stored_events(reopened)) == get_cids(events)
+    assert reopened.count() == 50
+    assert [reopened.header(event.cid) for event in events] == [event.header for event in events]
+    assert reopened.get_metadata("name") == "value"
+    assert reopened.load_peers() == (KNOWN_PEER,)
+    assert reopened.quick_check() == ()
+    reopened.close()
 
 
-def test_peers_are_replaced_and_forgotten(store: SqliteStore) -> None:
+def test_peers_are_replaced_and_deleted(store: SqliteStore) -> None:
     other = KnownPeer(make_signing_key(2).peer_id, "neighbour")
-    store.save_peers([KNOWN, other])
-    moved = replace(KNOWN, addresses=(KnownAddress("/ip4/127.0.0.1/tcp/2", "found"),))
+    store.save_peers([KNOWN_PEER, other])
+    moved = replace(KNOWN_PEER, addresses=(KnownAddress("/ip4/127.0.0.1/tcp/2", "found"),))
     store.save_peers([moved], [other.peer])
     assert store.load_peers() == (moved,)
 
@@ -86,16 +86,16 @@ def test_others_cannot_read_the_file(store: SqliteStore, tmp_path: Path) -> None
     }
 
 
-def test_replay_reads_a_few_rows_at_a_time_and_may_be_given_up(store: SqliteStore) -> None:
+def test_replay_reads_in_batches_and_can_be_abandoned(store: SqliteStore) -> None:
     events = make_history(600)
     store.append(events[:599])
     replay = store.replay()
     assert next(replay) == events[0].data
-    store.append(events[599:])  # an open cursor would not stop this, but would keep the log from being emptied
+    store.append(events[599:])  # an open cursor would not block this, but would prevent WAL truncation
     assert store.quick_check() == ()
 
 
-def test_what_was_undone_spoils_no_later_event(tmp_path: Path) -> None:
+def test_rolled_back_append_does_not_affect_later_events(tmp_path: Path) -> None:
     events = make_history(30, authors=4)
     others = {event.header.author: event for event in events if event.header.prev is None}
     genesis, second, third, fourth = others.values()
@@ -106,17 +106,17 @@ def test_what_was_undone_spoils_no_later_event(tmp_path: Path) -> None:
             store.append([second, stray])
         store.append([third])
         store.append([second])
-    with closing(SqliteStore(tmp_path / "coterie.db")) as again:
-        assert get_cids(read_stored_events(again)) == get_cids([genesis, third, second])
+    with closing(SqliteStore(tmp_path / "coterie.db")) as reopened:
+        assert get_cids(read_stored_events(reopened)) == get_cids([genesis, third, second])
 
 
-def test_a_clock_is_swapped_in_whole_or_not_at_all(tmp_path: Path) -> None:
+def test_log_replacement_is_atomic(tmp_path: Path) -> None:
     old, new = make_history(40), make_history(400, seed=5)
     path = tmp_path / "coterie.db"
     with closing(SqliteStore(path)) as store:
         store.append(old)
         store.stage(new[:300])
-    with closing(SqliteStore(path)) as store:  # as after a kill: what was aside is gone
+    with closing(SqliteStore(path)) as store:  # as after a crash: staged events are discarded
         assert get_cids(read_stored_events(store)) == get_cids(old)
         assert store.staged.event(new[0].cid) is None
         store.stage(new[:300])
@@ -128,13 +128,11 @@ def test_a_clock_is_swapped_in_whole_or_not_at_all(tmp_path: Path) -> None:
         assert store.quick_check() == ()
 
 
-def test_events_aside_are_the_same_in_memory_and_in_the_file(
-    store: SqliteStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_staged_events_are_the_same_in_memory_and_on_disk(store: SqliteStore, monkeypatch: pytest.MonkeyPatch) -> None:
     events = make_history(200)
     author = events[-1].header.author
     hashes = sorted(
-        get_event_digest(each.cid) for each in events if each.header.author == author and each.header.seq > 2
+        get_event_digest(stored.cid) for stored in events if stored.header.author == author and stored.header.seq > 2
     )
     monkeypatch.setattr(sqlite, "STAGING_BUFFER_BYTES_MAX", sum(len(event.data) for event in events[:75]))
     for start in range(0, 200, 10):  # the last ones stay in memory
@@ -146,25 +144,25 @@ def test_events_aside_are_the_same_in_memory_and_in_the_file(
     assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
-def test_a_power_cut_may_take_back_only_what_is_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    said: list[str] = []
+def test_only_staging_commits_skip_fsync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    statements: list[str] = []
 
     def open_traced(path: Path) -> sqlite3.Connection:
         connection = open_database(path)
-        connection.set_trace_callback(said.append)
+        connection.set_trace_callback(statements.append)
         return connection
 
     def modes() -> list[str]:
-        """Lists how durable each commit since the last call was."""
-        found, mode = [], "FULL"
-        for statement in said:
+        """Return the synchronous mode of each commit since the last call."""
+        commit_modes, mode = [], "FULL"
+        for statement in statements:
             if statement.startswith("PRAGMA synchronous"):
                 mode = statement.split()[-1]
             elif statement == "COMMIT":
-                found.append(mode)
-        said.clear()
+                commit_modes.append(mode)
+        statements.clear()
         assert mode == "FULL"
-        return found
+        return commit_modes
 
     monkeypatch.setattr(store_file, "open_database", open_traced)
     monkeypatch.setattr(sqlite, "STAGING_BUFFER_BYTES_MAX", 1)
@@ -180,7 +178,7 @@ def test_a_power_cut_may_take_back_only_what_is_aside(tmp_path: Path, monkeypatc
         assert modes() == ["FULL", "NORMAL", "FULL"]
 
 
-def test_a_file_of_an_earlier_release_shrinks_at_a_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_legacy_file_is_vacuumed_on_startup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, events = tmp_path / "coterie.db", make_history(3_000, authors=1)
     with closing(sqlite3.connect(path)) as connection:
         connection.execute("PRAGMA auto_vacuum = NONE")
@@ -197,7 +195,7 @@ def test_a_file_of_an_earlier_release_shrinks_at_a_start(tmp_path: Path, monkeyp
     assert path.stat().st_size < before / 4
 
 
-def test_forgetting_ends_when_another_clock_is_swapped_in(store: SqliteStore) -> None:
+def test_pruning_stops_after_log_replacement(store: SqliteStore) -> None:
     events = make_history(900)
     store.append(events)
     store.stage(events)
@@ -208,7 +206,7 @@ def test_forgetting_ends_when_another_clock_is_swapped_in(store: SqliteStore) ->
     assert get_cids(read_stored_events(store)) == get_cids(events)
 
 
-def test_events_take_little_room(tmp_path: Path) -> None:
+def test_events_are_stored_compressed(tmp_path: Path) -> None:
     with closing(SqliteStore(tmp_path / "coterie.db")) as store:
         store.append(make_history(3_000))
     assert (tmp_path / "coterie.db").stat().st_size < 0.9 * sum(len(event.data) for event in make_history(3_000))
@@ -216,25 +214,25 @@ def test_events_take_little_room(tmp_path: Path) -> None:
 
 @st.composite
 def _histories(draw: st.DrawFn) -> tuple[list[Event], list[Event], int]:
-    """Two causally closed parts of one forked history: what the store holds, and what the asker holds."""
+    """Generate two causally closed subsets of one forked history: the store's and the requester's."""
     count = draw(st.integers(8, 40))
     authors = draw(st.integers(2, 4))
     events = make_history(
         count, authors, draw(st.integers(0, min(6, count - authors - 2))), draw(st.integers(0, 10_000))
     )
-    parts = [_part(events, draw(st.sets(st.integers(0, count - 1), max_size=4))) for _ in range(2)]
+    parts = [_select_closed_subset(events, draw(st.sets(st.integers(0, count - 1), max_size=4))) for _ in range(2)]
     return parts[0], parts[1], draw(st.sampled_from([1, 500, 4096, 10**6]))
 
 
-def _part(events: list[Event], left_out: set[int]) -> list[Event]:
-    gone = {events[index].cid for index in left_out}
-    kept: list[Event] = []
+def _select_closed_subset(events: list[Event], excluded: set[int]) -> list[Event]:
+    dropped = {events[index].cid for index in excluded}
+    subset: list[Event] = []
     for event in events:
-        if gone.isdisjoint((event.cid, event.header.prev, *event.header.parents)):
-            kept.append(event)
+        if dropped.isdisjoint((event.cid, event.header.prev, *event.header.parents)):
+            subset.append(event)
         else:
-            gone.add(event.cid)
-    return kept
+            dropped.add(event.cid)
+    return subset
 
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
@@ -242,16 +240,16 @@ def _part(events: list[Event], left_out: set[int]) -> list[Event]:
 def test_missing_agrees_with_the_model(
     tmp_path_factory: pytest.TempPathFactory, drawn: tuple[list[Event], list[Event], int]
 ) -> None:
-    ours, theirs, bytes_max = drawn
+    local, remote, bytes_max = drawn
     model, store = MemoryStore(), SqliteStore(tmp_path_factory.mktemp("store") / "coterie.db")
-    model.append(ours)
-    store.append(ours)
-    have = compute_frontier(theirs)
-    answer = read_all_missing(store, have, bytes_max)
-    assert get_cids(answer) == get_cids(read_all_missing(model, have, bytes_max))
+    model.append(local)
+    store.append(local)
+    have = compute_frontier(remote)
+    missing = read_all_missing(store, have, bytes_max)
+    assert get_cids(missing) == get_cids(read_all_missing(model, have, bytes_max))
     short = shorten_frontier(have)
     assert store.read_missing(short, 5, bytes_max) == model.read_missing(short, 5, bytes_max)
-    for event in theirs[::3]:  # nobody honest says more than one tip of an author
+    for event in remote[::3]:  # an honest peer reports only one tip per author
         short += shorten_frontier({event.header.author: Tip(event.header.seq, event.cid)})
     assert store.read_missing(short, 0, bytes_max) == model.read_missing(short, 0, bytes_max)
     store.close()
@@ -259,7 +257,7 @@ def test_missing_agrees_with_the_model(
 
 @settings(max_examples=40)
 @given(_histories(), st.booleans())
-def test_two_that_pull_in_turn_hold_the_union_after_three_pulls(
+def test_two_stores_converge_after_three_alternating_pulls(
     drawn: tuple[list[Event], list[Event], int], ours_first: bool
 ) -> None:
     stores = (MemoryStore(), MemoryStore())
@@ -283,7 +281,7 @@ def test_forked_histories_converge_among_many(seed: int) -> None:
     events = make_history(60, authors=5, forks=8, seed=seed)
     stores = [MemoryStore() for _ in range(4)]
     for store in stores:
-        store.append(_part(events, set(random.sample(range(1, 60), 5))))
+        store.append(_select_closed_subset(events, set(random.sample(range(1, 60), 5))))
     stores[0].append(events)
     converge(stores, random, pulls_max=200)
     assert stores[1].count() == 60

@@ -1,4 +1,4 @@
-"""Watchers of changes: repetitions may be missed, the last word never."""
+"""Tests that change watchers may coalesce notifications but never miss the last change."""
 
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -6,7 +6,7 @@ from trio.testing import wait_all_tasks_blocked
 from coterie.system.changes import ChangeNotifier
 
 
-async def test_each_watcher_hears_what_is_told_from_then_on() -> None:
+async def test_watcher_receives_only_later_notifications() -> None:
     changes = ChangeNotifier()
     changes.notify("before")
     with changes.watch() as one, changes.watch() as other:
@@ -17,7 +17,7 @@ async def test_each_watcher_hears_what_is_told_from_then_on() -> None:
         assert [await anext(other), await anext(other)] == ["run", None]
 
 
-async def test_a_slow_watcher_hears_each_run_once_and_its_last_state() -> None:
+async def test_slow_watcher_receives_coalesced_notifications() -> None:
     changes, version = ChangeNotifier(), 0
     with changes.watch() as watcher:
         for _ in range(1000):
@@ -27,11 +27,11 @@ async def test_a_slow_watcher_hears_each_run_once_and_its_last_state() -> None:
         assert [await anext(watcher), await anext(watcher)] == ["a", "b"]
         with trio.move_on_after(0.01) as waiting:
             await anext(watcher)
-        assert waiting.cancelled_caught, "repetitions are one"
+        assert waiting.cancelled_caught, "repeated notifications are coalesced"
 
 
-async def test_what_is_told_while_a_watcher_works_is_not_lost() -> None:
-    """The watcher reads the state when it is told; whatever changes after that read must be told again."""
+async def test_notification_during_processing_is_not_lost() -> None:
+    """The watcher reads the state when notified, so any later change must notify it again."""
     changes, state, seen = ChangeNotifier(), 0, list[int]()
 
     async def watch() -> None:
@@ -61,7 +61,7 @@ async def test_a_cancelled_wait_loses_nothing() -> None:
         assert await anext(watcher) == "run"
 
 
-async def test_who_no_longer_watches_is_forgotten() -> None:
+async def test_closed_watcher_is_unregistered() -> None:
     changes = ChangeNotifier()
     for _ in range(3):
         with changes.watch() as watcher:

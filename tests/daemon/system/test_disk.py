@@ -1,4 +1,4 @@
-"""Small files are whole or not there, and an older version changes nothing that a newer one left, but says who did."""
+"""Tests atomic file writes, and that files from a newer version are rejected and left untouched."""
 
 import errno
 import json
@@ -35,7 +35,7 @@ def test_a_file_is_written_with_its_mode(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["fsync", "replace"])
-def test_a_disk_that_fails_leaves_the_old_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
+def test_disk_failure_keeps_the_old_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
     write_file_durably(tmp_path / "f", b"old")
 
     def full(*_: object) -> None:
@@ -48,14 +48,14 @@ def test_a_disk_that_fails_leaves_the_old_file(tmp_path: Path, monkeypatch: pyte
     assert os.listdir(tmp_path) == ["f"]
 
 
-def test_what_a_crash_left_beside_is_no_obstacle(tmp_path: Path) -> None:
+def test_leftover_temporary_file_is_overwritten(tmp_path: Path) -> None:
     (tmp_path / f".f.{os.getpid()}").write_bytes(b"half of something longer")
     write_file_durably(tmp_path / "f", b"new")
     assert (tmp_path / "f").read_bytes() == b"new"
     assert os.listdir(tmp_path) == ["f"]
 
 
-def test_a_directory_is_made_private_and_one_that_exists_is_left_alone(tmp_path: Path) -> None:
+def test_new_directory_is_private_and_existing_one_is_unchanged(tmp_path: Path) -> None:
     make_private_dir(tmp_path / "a" / "b")
     assert stat.S_IMODE((tmp_path / "a" / "b").stat().st_mode) == 0o700
     (tmp_path / "a").chmod(0o755)
@@ -64,74 +64,74 @@ def test_a_directory_is_made_private_and_one_that_exists_is_left_alone(tmp_path:
 
 
 @pytest.mark.parametrize("below", ["", "deeper"])
-def test_a_file_in_the_place_of_a_directory_is_told(tmp_path: Path, below: str) -> None:
+def test_reports_a_file_in_place_of_a_directory(tmp_path: Path, below: str) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(UserError, match="file"):
         make_private_dir(tmp_path / "file" / below)
 
 
-HERE = version("coterie")
+CURRENT_VERSION = version("coterie")
 
 
-def raised(path: Path, make: Callable[[Path], object]) -> None:
-    """A database as a version with one more migration leaves it."""
-    made = make(path)
-    made.close()
+def create_newer_database(path: Path, make: Callable[[Path], object]) -> None:
+    """Create a database whose schema version is one ahead."""
+    store = make(path)
+    store.close()
     with closing(sqlite3.connect(path)) as database:
-        (now,) = database.execute("PRAGMA user_version").fetchone()
-        database.execute(f"PRAGMA user_version = {now + 1}")
+        (schema_version,) = database.execute("PRAGMA user_version").fetchone()
+        database.execute(f"PRAGMA user_version = {schema_version + 1}")
 
 
-def newer_store(folder: Path) -> object:
-    raised(folder / "coterie.db", SqliteStore)
-    return lambda: SqliteStore(folder / "coterie.db")
+def make_newer_store(directory: Path) -> object:
+    create_newer_database(directory / "coterie.db", SqliteStore)
+    return lambda: SqliteStore(directory / "coterie.db")
 
 
-def newer_journal(folder: Path) -> object:
-    raised(folder / "engine.db", SqliteJournal)
-    return lambda: SqliteJournal(folder / "engine.db")
+def make_newer_journal(directory: Path) -> object:
+    create_newer_database(directory / "engine.db", SqliteJournal)
+    return lambda: SqliteJournal(directory / "engine.db")
 
 
-def newer_secrets(folder: Path) -> object:
-    (folder / "secrets.json").write_text(json.dumps({"format": "coterie.secrets/3", "values": []}))
-    return lambda: ValueStores.in_directory(folder, lambda: 0)
+def make_newer_secrets(directory: Path) -> object:
+    (directory / "secrets.json").write_text(json.dumps({"format": "coterie.secrets/3", "values": []}))
+    return lambda: ValueStores.in_directory(directory, lambda: 0)
 
 
-def newer_variables(folder: Path) -> object:
-    (folder / "variables.json").write_text(json.dumps({"format": "coterie.variables/3"}))
-    return lambda: ValueStores.in_directory(folder, lambda: 0)
+def make_newer_variables(directory: Path) -> object:
+    (directory / "variables.json").write_text(json.dumps({"format": "coterie.variables/3"}))
+    return lambda: ValueStores.in_directory(directory, lambda: 0)
 
 
-def newer_watch_list(folder: Path) -> object:
-    (folder / "repositories.json").write_text(json.dumps({"format": "coterie.repositories/2", "watched": []}))
-    return lambda: WatchList(folder / "repositories.json")
+def make_newer_watch_list(directory: Path) -> object:
+    (directory / "repositories.json").write_text(json.dumps({"format": "coterie.repositories/2", "watched": []}))
+    return lambda: WatchList(directory / "repositories.json")
 
 
-def newer_founding(folder: Path) -> object:
-    init_coterie(folder, "home")
-    path = folder / MEMBERSHIP_FILE
+def make_newer_membership(directory: Path) -> object:
+    init_coterie(directory, "home")
+    path = directory / MEMBERSHIP_FILE
     path.write_bytes(encode({**decode_value_untrusted(path.read_bytes(), 10**6), "format": "coterie.founding/2"}))
-    return lambda: read_membership(folder, load_identity(folder / IDENTITY_FILE))
+    return lambda: read_membership(directory, load_identity(directory / IDENTITY_FILE))
 
 
-def newer_local_run(folder: Path) -> object:
-    (folder / RUN_FILE).write_text(json.dumps({"schema": "coterie.local-run/2", "run": "1", "request": {}}) + "\n")
-    return lambda: load_run(folder)
+def make_newer_local_run(directory: Path) -> object:
+    (directory / RUN_FILE).write_text(json.dumps({"schema": "coterie.local-run/2", "run": "1", "request": {}}) + "\n")
+    return lambda: load_run(directory)
 
 
 @pytest.mark.parametrize(
     "newer",
     [
-        newer_store,
-        newer_journal,
-        newer_secrets,
-        newer_variables,
-        newer_watch_list,
-        newer_founding,
-        newer_local_run,
+        make_newer_store,
+        make_newer_journal,
+        make_newer_secrets,
+        make_newer_variables,
+        make_newer_watch_list,
+        make_newer_membership,
+        make_newer_local_run,
     ],
 )
-def test_each_store_of_a_newer_version_is_refused_with_both_versions_and_a_way_out(
+def test_newer_format_error_names_both_versions_and_a_fix(
     newer: Callable[[Path], Callable[[], object]], tmp_path: Path
 ) -> None:
     read = newer(tmp_path)
@@ -140,20 +140,20 @@ def test_each_store_of_a_newer_version_is_refused_with_both_versions_and_a_way_o
     with pytest.raises(UserError) as caught:
         read()
     assert "was written by coterie 9.8.7 in format " in caught.value.message
-    assert f"this coterie {HERE} knows format " in caught.value.message
-    assert "install coterie 9.8.7 again" in caught.value.hint
+    assert f"; coterie {CURRENT_VERSION} supports up to format " in caught.value.message
+    assert "reinstall coterie 9.8.7" in caught.value.hint
     assert {path: path.read_bytes() for path in before} == before
 
 
-def test_a_daemon_notes_its_version_where_another_was(tmp_path: Path) -> None:
+def test_record_version_overwrites_the_previous_version(tmp_path: Path) -> None:
     (tmp_path / "version").write_text("0.0.1\n")
     record_version(tmp_path)
-    assert (tmp_path / "version").read_text() == f"{HERE}\n"
+    assert (tmp_path / "version").read_text() == f"{CURRENT_VERSION}\n"
 
 
-@pytest.mark.parametrize("noted", [None, "", "\x1b[31mred\n", HERE])
-def test_without_another_version_on_record_the_writer_is_a_newer_coterie(tmp_path: Path, noted: str | None) -> None:
-    read = newer_secrets(tmp_path)
+@pytest.mark.parametrize("noted", [None, "", "\x1b[31mred\n", CURRENT_VERSION])
+def test_error_is_generic_without_a_different_recorded_version(tmp_path: Path, noted: str | None) -> None:
+    read = make_newer_secrets(tmp_path)
     if noted is not None:
         (tmp_path / "version").write_text(noted)
     with pytest.raises(UserError, match="written by a newer coterie in format 3"):

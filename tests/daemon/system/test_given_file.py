@@ -1,4 +1,4 @@
-"""Files that the user names, and which of them are workflows of the engine."""
+"""Tests reading user-supplied files and detecting engine workflow files."""
 
 from pathlib import Path
 
@@ -9,8 +9,8 @@ from coterie_protocols.errors import UserError
 
 
 @pytest.mark.parametrize("content", [b"{", b"\xff", b'{"a": NaN}', b"[1e999]", b'"\\ud800"', b"[" * 100_000])
-def test_what_is_no_json_is_told(content: bytes) -> None:
-    with pytest.raises(UserError, match=r"event\.json: is not JSON"):
+def test_rejects_invalid_json(content: bytes) -> None:
+    with pytest.raises(UserError, match=r"event\.json is not valid JSON"):
         parse_json_file(Path("event.json"), content)
 
 
@@ -29,7 +29,7 @@ def test_what_is_no_json_is_told(content: bytes) -> None:
         "# a comment\n--- {id: x, 'coterie': 1}",
     ],
 )
-def test_files_of_the_engine(text: str) -> None:
+def test_detects_engine_files(text: str) -> None:
     assert is_engine_file(text)
 
 
@@ -48,29 +48,29 @@ def test_files_of_the_engine(text: str) -> None:
         "\x00\x01",
     ],
 )
-def test_others(text: str) -> None:
+def test_other_files_are_not_engine_files(text: str) -> None:
     assert not is_engine_file(text)
 
 
 @pytest.mark.parametrize(
     ("wanted", "told"), [("tests.yml", "did you mean: tests.yaml"), ("publish", "there are: tests.yaml, ci.yml")]
 )
-def test_a_missing_workflow_is_answered_with_those_that_are_there(wanted: str, told: str, tmp_path: Path) -> None:
+def test_missing_workflow_hint_lists_existing_ones(wanted: str, told: str, tmp_path: Path) -> None:
     (tmp_path / "tests.yaml").touch()
-    (folder := tmp_path / ".github" / "workflows").mkdir(parents=True)
-    (folder / "ci.yml").touch()
+    (directory := tmp_path / ".github" / "workflows").mkdir(parents=True)
+    (directory / "ci.yml").touch()
     with pytest.raises(UserError) as caught:
         read_workflow_bytes(tmp_path / wanted)
     assert caught.value.hint == told
 
 
-def test_a_folder_is_no_workflow_that_is_missing(tmp_path: Path) -> None:
+def test_directory_gets_no_spelling_suggestion(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="Is a directory") as caught:
         read_workflow_bytes(tmp_path)
     assert "did you mean" not in caught.value.hint
 
 
-def test_a_python_program_is_no_workflow_file(tmp_path: Path) -> None:
+def test_python_program_is_rejected_with_a_hint(tmp_path: Path) -> None:
     (tmp_path / "etl.py").write_text("from coterie import workflow\n")
     with pytest.raises(UserError, match="is a Python program") as caught:
         read_workflow_bytes(tmp_path / "etl.py")

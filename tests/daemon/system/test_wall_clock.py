@@ -1,4 +1,4 @@
-"""Times for people."""
+"""Tests timestamp formatting."""
 
 from datetime import datetime
 
@@ -21,16 +21,16 @@ def test_times_are_exact_to_the_millisecond(ms: int, text: str) -> None:
     assert format_rfc3339(ms) == text
 
 
-def test_every_millisecond_survives() -> None:
+def test_every_millisecond_is_formatted_exactly() -> None:
     for ms in range(1_795_271_460_000, 1_795_271_461_000):
         assert format_rfc3339(ms)[-4:-1] == f"{ms % 1000:03}"
 
 
 @pytest.mark.parametrize("ms", [MS_MAX, 2**63, -(2**63)])
-def test_the_time_of_a_mad_clock_can_be_shown(ms: int) -> None:
-    """Events carry what their author's clock said: nobody's may keep others from listing runs."""
+def test_out_of_range_time_is_clamped(ms: int) -> None:
+    """Events carry their author's timestamps, and an absurd one must not break run listings on other peers."""
     assert format_rfc3339(ms) in ("9999-12-31T23:59:59.999Z", "1970-01-01T00:00:00.000Z")
 
 
-def test_now_is_now() -> None:
+def test_unix_ms_returns_a_current_time() -> None:
     assert datetime.fromisoformat(format_rfc3339(unix_ms())).year >= 2024

@@ -1,6 +1,6 @@
-"""The package and the archive on a machine that systemd boots, until they are gone again: part of `make package-test`.
+"""Tests the Debian package and the archive on a machine booted with systemd. Part of `make package-test`.
 
-It runs in process and mount namespaces of its own, so that nothing of it is left when it ends, however it does.
+The machine runs in its own PID and mount namespaces, so nothing is left behind however the test ends.
 """
 
 import os
@@ -22,21 +22,21 @@ DATA = "/var/lib/coterie"
 
 
 def built_image() -> Path:
-    """A Debian 13 without Python, from an earlier run if there was one."""
-    image, beginning = CACHE / "bare-trixie", CACHE / f"bare-new-{os.getpid()}"
+    """Return a Debian 13 image without Python, building it if it is not cached."""
+    image, staging_dir = CACHE / "bare-trixie", CACHE / f"bare-new-{os.getpid()}"
     if not image.exists():
         CACHE.mkdir(exist_ok=True)
-        command = ["mmdebstrap", "--quiet", "--variant=minbase", f"--include={PACKAGES}", "trixie", beginning]
+        command = ["mmdebstrap", "--quiet", "--variant=minbase", f"--include={PACKAGES}", "trixie", staging_dir]
         subprocess.run(command, check=True)
-        settings = beginning / "etc/systemd/system.conf.d/quiet.conf"
+        settings = staging_dir / "etc/systemd/system.conf.d/quiet.conf"
         settings.parent.mkdir()
         settings.write_text(f"[Manager]\nDefaultEnvironment={QUIET}\n", encoding="utf-8")
-        beginning.rename(image)
+        staging_dir.rename(image)
     return image
 
 
 def bring(one: Machine) -> None:
-    """Puts what `make package` built into /srv."""
+    """Copy the output of `make package` to /srv."""
     (package,) = (ROOT / "dist").glob("coterie_*.deb")
     (archive,) = (ROOT / "dist").glob("coterie-*-linux-*.tar.gz")
     (one.root / "srv/tree").mkdir()
@@ -46,30 +46,30 @@ def bring(one: Machine) -> None:
 
 
 def peer(one: Machine) -> str:
-    """Returns the id of the peer that answers on the control socket."""
-    found = re.search(r"12D3KooW\w+", one.run("coterie status", "root"))
-    if found is None:
-        raise Failed("no daemon says who it is")
-    return found[0]
+    """Return the ID of the peer that responds on the control socket."""
+    match = re.search(r"12D3KooW\w+", one.run("coterie status", "root"))
+    if match is None:
+        raise Failed("`coterie status` printed no peer ID")
+    return match[0]
 
 
 def same(what: str, one: object, other: object) -> None:
-    """Raises Failed where two things differ."""
+    """Raise Failed if the two values differ."""
     if one != other:
-        raise Failed(f"{what}: {one} became {other}")
+        raise Failed(f"{what}: changed from {one} to {other}")
 
 
 def life_of_a_package(one: Machine) -> None:
-    """Install, use, upgrade, remove, install again, purge, and come back from a backup."""
+    """Install, use, upgrade, remove, reinstall and purge the package, then restore a backup."""
     one.run("! command -v python3 && dpkg -i /srv/coterie.deb", "root")
     one.run("systemctl is-enabled coterie && ! systemctl is-active coterie", "root")
     one.run("coterie service install", "root")
-    me = peer(one)
+    peer_id = peer(one)
     one.run("cd /srv/tree && coterie workflow submit ci.yml --watch", "root")
 
     pid = one.run("systemctl show --property=MainPID coterie", "root")
     one.run("dpkg -i /srv/coterie.deb", "root")
-    same("the peer after an upgrade", me, peer(one))
+    same("the peer after an upgrade", peer_id, peer(one))
     if one.run("systemctl show --property=MainPID coterie", "root") == pid:
         raise Failed("the old version still runs")
 
@@ -77,17 +77,17 @@ def life_of_a_package(one: Machine) -> None:
     one.run("dpkg --remove coterie", "root")
     one.run(f"test -e {DATA}/identity.key && ! pgrep -u coterie && ! command -v coterie", "root")
     one.run("dpkg -i /srv/coterie.deb", "root")
-    same("the peer after a removal", me, peer(one))
+    same("the peer after a removal", peer_id, peer(one))
 
     one.run("dpkg --purge coterie", "root")
     one.run(f"! ls {DATA} /etc/coterie /etc/systemd/system/coterie.service && ! id coterie", "root")
     one.run("dpkg -i /srv/coterie.deb && coterie restore /srv/backup.tar.gz && coterie service install", "root")
-    same("the peer after a restoration", me, peer(one))
+    same("the peer after a restore", peer_id, peer(one))
     one.run("coterie workflow list | grep success && coterie doctor", "root")
 
 
 def service_from_a_home(one: Machine) -> None:
-    """A user unpacks the archive at home, and makes it the service of the machine."""
+    """Unpack the archive in a user's home directory and install it as the system service."""
     one.run("useradd --create-home alice", "root")
     one.run("tar -xzf /srv/coterie.tar.gz && coterie-*/bin/coterie --version")
     one.run("/home/alice/coterie-*/bin/coterie service install", "root")
@@ -98,15 +98,15 @@ def service_from_a_home(one: Machine) -> None:
 
 
 def main() -> None:
-    """Says in its last line how it went."""
+    """Run all checks and print the result on the last line."""
     image = built_image()
-    with tempfile.TemporaryDirectory(prefix="run-", dir=CACHE) as folder:
+    with tempfile.TemporaryDirectory(prefix="run-", dir=CACHE) as directory:
         try:
-            with machine(image, Path(folder)) as one:
-                bring(one)
-                life_of_a_package(one)
-                one.run("dpkg --purge coterie", "root")
-                service_from_a_home(one)
+            with machine(image, Path(directory)) as host:
+                bring(host)
+                life_of_a_package(host)
+                host.run("dpkg --purge coterie", "root")
+                service_from_a_home(host)
         except Failed as error:
             sys.exit(f"FAILED: {error}")
     print("Package and archive work as services.")
