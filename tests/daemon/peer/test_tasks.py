@@ -131,7 +131,7 @@ async def test_long_release_reason_is_truncated(autojump_clock: MockClock, harne
     ("error", "why"),
     [
         (NotARecipient("sealed for other peers"), "sealed for other peers"),
-        (DeniedByPolicy("bad"), "refuses it: bad"),
+        (DeniedByPolicy("bad"), "denied by this machine's policy: bad"),
         (QuotaExceeded("this machine keeps 1 GiB"), "keeps 1 GiB"),
     ],
 )

@@ -96,7 +96,7 @@ async def test_stops_at_the_limit(blobs: FileBlobs, tmp_path: Path) -> None:
             yield bytes(100)
 
     async with aclosing(endless()) as sent:
-        with pytest.raises(BadMessage, match="exceeds the blob size limit of 1000"):
+        with pytest.raises(BadMessage, match="larger than 1000"):
             await blobs.receive(compute_cid(b"hello"), sent)
     assert chunks_read == 11
     assert list_files(tmp_path / "blobs") == []
@@ -164,7 +164,7 @@ async def test_add_returns_the_cid_of_a_stream(blobs: FileBlobs, tmp_path: Path)
     assert await blobs.add(chunks([b"hello"])) == cid
     assert list_files(tmp_path / "blobs") == [blobs.get_path(cid)]
     async with aclosing(chunks([bytes(1001)])) as sent:
-        with pytest.raises(BadMessage, match="exceeds the blob size limit of 1000"):
+        with pytest.raises(BadMessage, match="larger than 1000"):
             await blobs.add(sent)
 
 

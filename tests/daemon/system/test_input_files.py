@@ -53,7 +53,7 @@ def test_other_files_are_not_engine_files(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "told"), [("tests.yml", "did you mean: tests.yaml"), ("publish", "there are: tests.yaml, ci.yml")]
+    ("wanted", "told"), [("tests.yml", "did you mean: tests.yaml"), ("publish", "available: tests.yaml, ci.yml")]
 )
 def test_missing_workflow_hint_lists_existing_ones(wanted: str, told: str, tmp_path: Path) -> None:
     (tmp_path / "tests.yaml").touch()
