@@ -104,7 +104,7 @@ class ExecutionPlan:
     spec: WorkflowSpec
     order: tuple[Batch, ...]
     estimates: Mapping[str, float] | None = None
-    _cache: dict[str, Any] = field(default_factory=dict[str, Any], repr=False, compare=False)
+    _known: dict[str, Any] = field(default_factory=dict[str, Any], repr=False, compare=False)
 
     def __str__(self) -> str:
         from coterie.engine.rendering.diagram import build_plan_diagram
@@ -143,9 +143,9 @@ class ExecutionPlan:
         """
         import hashlib
 
-        if "hash" not in self._cache:
-            self._cache["hash"] = hashlib.sha256(spec_to_bytes(self.spec)).hexdigest()
-        return str(self._cache["hash"])
+        if "hash" not in self._known:
+            self._known["hash"] = hashlib.sha256(spec_to_bytes(self.spec)).hexdigest()
+        return str(self._known["hash"])
 
     @property
     def critical_path(self) -> tuple[str, ...]:
@@ -208,9 +208,9 @@ class ExecutionPlan:
         return build_edges([step.needs for step in steps], [step.id for step in steps])
 
     def _find_critical_path(self) -> tuple[list[int], float]:
-        if "critical" not in self._cache:
-            self._cache["critical"] = _find_longest_path(self._get_costs(), self._build_edges().dependents, self.order)
-        critical: tuple[list[int], float] = self._cache["critical"]
+        if "critical" not in self._known:
+            self._known["critical"] = _find_longest_path(self._get_costs(), self._build_edges().dependents, self.order)
+        critical: tuple[list[int], float] = self._known["critical"]
         return critical
 
 
