@@ -1,4 +1,4 @@
-"""Derives `vectors/assignment.json` from the design's words with hashlib alone, sharing no code with the product."""
+"""Derive `vectors/assignment.json` from the specification using only hashlib, independently of the product code."""
 
 import base64
 import hashlib
@@ -8,24 +8,24 @@ BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 
 def sha(*parts: bytes) -> bytes:
-    """SHA-256 of the concatenation."""
+    """Return the SHA-256 digest of the concatenated parts."""
     return hashlib.sha256(b"".join(parts)).digest()
 
 
 def event_cid(number: int) -> str:
-    """CIDv1, dag-cbor, sha2-256 of some bytes, as base32 text."""
+    """Return a base32 CIDv1 (dag-cbor, sha2-256) derived from `number`."""
     binary = bytes((0x01, 0x71, 0x12, 0x20)) + sha(b"parent", bytes([number]))
     return "b" + base64.b32encode(binary).decode().lower().rstrip("=")
 
 
 def binary_cid(cid: str) -> bytes:
-    """The 36 bytes behind the text."""
+    """Decode a base32 CID into its 36 bytes."""
     text = cid[1:].upper()
     return base64.b32decode(text + "=" * (-len(text) % 8))
 
 
 def peer_id(number: int) -> str:
-    """base58 of the identity multihash of a protobuf Ed25519 key; the key's bytes are a hash, which will do here."""
+    """Return the base58 identity multihash of a protobuf Ed25519 key. A hash stands in for the key bytes."""
     value = int.from_bytes(bytes.fromhex("002408011220") + sha(b"peer", bytes([number])), "big")
     digits = ""
     while value:
@@ -35,21 +35,21 @@ def peer_id(number: int) -> str:
 
 
 def cbor_text(text: str) -> bytes:
-    """A CBOR text string of fewer than 24 bytes."""
+    """Encode a CBOR text string of fewer than 24 bytes."""
     assert len(text) < 24
     return bytes([0x60 + len(text)]) + text.encode()
 
 
 def bits_that_differ(one: bytes, other: bytes) -> int:
-    """Hamming distance, bit by bit."""
+    """Return the Hamming distance."""
     return sum(bin(a ^ b).count("1") for a, b in zip(one, other, strict=True))
 
 
 def vector(parent_numbers: list[int], run: str, task: str, attempt: int) -> dict[str, object]:
-    """Makes a case with every step shown."""
+    """Build a test case that includes every intermediate value."""
     parents = [event_cid(number) for number in parent_numbers]
     head = sha(*sorted(binary_cid(cid) for cid in parents))
-    # DAG-CBOR orders keys by length: "run" stands before "task"
+    # DAG-CBOR orders keys by length, so "run" precedes "task"
     task_hash = sha(b"\xa2", cbor_text("run"), cbor_text(run), cbor_text("task"), cbor_text(task))
     combined = sha(head, task_hash) if attempt == 1 else sha(head, task_hash, attempt.to_bytes(4, "big"))
     peers = [
@@ -60,7 +60,7 @@ def vector(parent_numbers: list[int], run: str, task: str, attempt: int) -> dict
         }
         for peer in map(peer_id, PEER_KEYS)
     ]
-    ranked = sorted(peers, key=lambda each: (each["distance"], each["tie"]))
+    ranked = sorted(peers, key=lambda entry: (entry["distance"], entry["tie"]))
     return {
         "parents": parents,
         "task": {"run": run, "task": task},
@@ -73,7 +73,7 @@ def vector(parent_numbers: list[int], run: str, task: str, attempt: int) -> dict
 
 
 def vectors() -> list[dict[str, object]]:
-    """Makes cases: one parent, many in any order, the largest head, attempts after the first, many tasks (some tie)."""
+    """Build the cases: one parent, reordered parents, the most parents, retries, and many tasks (some with ties)."""
     cases = [
         vector([1], "r1", "build", 1),
         vector([3, 1, 2], "r1", "build", 1),

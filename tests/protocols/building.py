@@ -1,4 +1,4 @@
-"""Writes the events of a coterie, each over whatever past a test chooses."""
+"""Builders for ops, and for events with arbitrary causal histories."""
 
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
@@ -40,7 +40,7 @@ TAIL = b"\x69signature\x58\x40"
 
 @lru_cache(maxsize=256)
 def key(number: int) -> SigningKey:
-    """A peer's key, the same in every test run."""
+    """Return a deterministic peer key."""
     return SigningKey(number.to_bytes(32, "big"))
 
 
@@ -56,7 +56,7 @@ def spec(
     deferred: bool = False,
     group: ConcurrencyGroup | None = None,
 ) -> TaskSpec:
-    """A task; its job is called as it is unless told otherwise."""
+    """Build a task spec. The job name defaults to the task ID."""
     return TaskSpec(
         id,
         job or id,
@@ -81,7 +81,7 @@ def submit(
     group: ConcurrencyGroup | None = None,
     occasion: TriggerKey | None = None,
 ) -> Submit:
-    """A submission, of one task `t` unless told otherwise."""
+    """Build a Submit op, by default with a single task `t`."""
     return Submit(
         workflow=workflow,
         event="push",
@@ -99,67 +99,67 @@ def submit(
 
 
 def run_of(event: Event, index: int = 0) -> RunId:
-    """The run that an event submitted."""
+    """Return the ID of the run that an event submitted."""
     return compute_run_id(event.cid, index)
 
 
 def claim(run: RunId, task: str = "t", attempt: int = 1, supersedes: Event | None = None) -> Claim:
-    """A claim that consumed nothing."""
+    """Build a Claim op that consumes no results."""
     return Claim(run, task, attempt, None if supersedes is None else supersedes.cid, {})
 
 
 def done(run: RunId, claim: Event, status: Status = "success", *, task: str = "t", attempt: int = 1) -> Done:
-    """The result of an attempt."""
+    """Build a Done op for an attempt."""
     return Done(run, task, attempt, claim.cid, status, {"made": status}, None, 1, 2, "")
 
 
 def expand(run: RunId, claim: Event, *tasks: TaskSpec, task: str = "t", attempt: int = 1) -> Expand:
-    """The cells of a deferred task."""
+    """Build an Expand op with the matrix jobs of a deferred task."""
     return Expand(run, task, attempt, claim.cid, tasks)
 
 
 def register(name: str, *schedules: tuple[str, str]) -> Register:
-    """A workflow that starts by itself."""
+    """Build a Register op for a workflow with a push trigger and the given schedules."""
     return Register(name, PLAN, None, ("push",), schedules)
 
 
 def release(run: RunId, claim: Event, *, task: str = "t", attempt: int = 1) -> Release:
-    """A claim given up."""
+    """Build a Release op for a claim."""
     return Release(run, task, attempt, claim.cid, "why not")
 
 
 def cancel(run: RunId, task: str = "") -> Cancel:
-    """A wish to cancel a run, or one task of it."""
+    """Build a Cancel op for a run or one of its tasks."""
     return Cancel(run, "enough", task)
 
 
 def _founded_before(founder: SigningKey) -> Event:
-    """A genesis without `rules`."""
+    """Build a genesis event without the `rules` op."""
     ops = (Genesis("home", bytes(16)),)
     return write_event(founder, coterie=None, seq=1, prev=None, parents=(), lamport=1, time_ms=0, ops=ops)
 
 
 class Pen:
-    """One coterie's events in the order of writing, parents first. Authors are numbers: those of their keys."""
+    """A builder for the events of one coterie, stored in causal order. Authors are identified by their key numbers."""
 
     def __init__(self, founder: int = 1, *, rules: bool = True, recovery: int | None = None) -> None:
-        """A new coterie; without `rules` one that the first release founded."""
-        paper = None if recovery is None else key(recovery).peer_id
-        founded = create_genesis(key(founder), "home", bytes(16), 0, paper)
-        self.genesis = founded if rules else _founded_before(key(founder))
+        """Create a coterie. With `rules=False`, use the genesis format of the first release."""
+        recovery_id = None if recovery is None else key(recovery).peer_id
+        genesis = create_genesis(key(founder), "home", bytes(16), 0, recovery_id)
+        self.genesis = genesis if rules else _founded_before(key(founder))
         self.events = [self.genesis]
         self.last: dict[PeerId, Event] = {key(founder).peer_id: self.genesis}
         self.entries: dict[int, Event] = {founder: self.genesis}
 
     @property
     def coterie(self) -> Cid:
-        """The coterie's id."""
+        """The coterie's ID."""
         return self.genesis.cid
 
     def heads(self) -> list[Event]:
-        """The newest eight events that have no child yet."""
-        named = {cid for event in self.events for cid in event.header.parents}
-        return [event for event in reversed(self.events) if event.cid not in named][:8]
+        """Return the eight newest events that have no children."""
+        parent_cids = {cid for event in self.events for cid in event.header.parents}
+        return [event for event in reversed(self.events) if event.cid not in parent_cids][:8]
 
     def write(
         self,
@@ -169,18 +169,18 @@ class Pen:
         prev: Event | None = None,
         time_ms: int = 1_000,
     ) -> Event:
-        """The author's next event: over all heads and its own last event, unless told otherwise."""
+        """Write the author's next event. By default it follows all heads and the author's last event."""
         signer = key(author)
         prev = prev or self.last.get(signer.peer_id)
-        over = list(dict.fromkeys(event.cid for event in (self.heads() if parents is None else parents)))
+        parent_cids = list(dict.fromkeys(event.cid for event in (self.heads() if parents is None else parents)))
         past = [*(self.heads() if parents is None else parents), *([prev] if prev else [])]
         event = write_event(
             signer,
             coterie=self.coterie,
             seq=prev.header.seq + 1 if prev else 1,
             prev=prev.cid if prev else None,
-            parents=tuple(over),
-            lamport=1 + max(each.header.lamport for each in past),
+            parents=tuple(parent_cids),
+            lamport=1 + max(ancestor.header.lamport for ancestor in past),
             time_ms=time_ms,
             ops=ops,
         )
@@ -199,7 +199,7 @@ class Pen:
         labels: tuple[str, ...] = (),
         coterie: Cid | None = None,
     ) -> Certificate:
-        """A certificate for the invite key of that number."""
+        """Issue a certificate for the invitation key numbered `invite`."""
         return issue_certificate(
             key(issuer),
             coterie=coterie or self.coterie,
@@ -221,7 +221,7 @@ class Pen:
         slots: int = 2,
         labels: tuple[str, ...] = (),
     ) -> Event:
-        """A newcomer's first event, over the founder's entry unless told otherwise."""
+        """Write a joining peer's first event. The default parent is the genesis event."""
         op: Join = build_join_op(
             key(invite),
             certificate,
@@ -244,11 +244,11 @@ class Pen:
         slots: int = 2,
         labels: tuple[str, ...] = (),
     ) -> Event:
-        """A newcomer with an invitation of its own, from the founder unless told otherwise."""
+        """Join a peer with its own invitation, issued by the founder by default."""
         invite = 1_000 + newcomer
         certificate = self.certificate(invite, roles or ("submit", "work"), issuer=issuer)
-        over = [self.entries[issuer]] if parents is None else parents
-        return self.join_with(newcomer, certificate, invite, parents=over, slots=slots, labels=labels)
+        parent_events = [self.entries[issuer]] if parents is None else parents
+        return self.join_with(newcomer, certificate, invite, parents=parent_events, slots=slots, labels=labels)
 
     def remove(
         self,
@@ -260,11 +260,11 @@ class Pen:
         parents: Sequence[Event] | None = None,
         prev: Event | None = None,
     ) -> Event:
-        """Removes a member. Of its own events those up to `last` count, by default all that there are."""
+        """Remove a member. Its events up to `last` (by default, all of them) remain valid."""
         last = last or self.last[key(member).peer_id]
-        over = self.heads()[:7] if parents is None else parents
+        parent_events = self.heads()[:7] if parents is None else parents
         op = Remove(key(member).peer_id, last.header.seq, last.cid, "why not", self.kept(keep))
-        return self.write(author, op, parents=[last, *over], prev=prev)
+        return self.write(author, op, parents=[last, *parent_events], prev=prev)
 
     def set_roles(
         self,
@@ -276,20 +276,20 @@ class Pen:
         keep: Sequence[int] = (),
         parents: Sequence[Event] | None = None,
     ) -> Event:
-        """Gives a member other roles, from its next event on."""
+        """Change a member's roles, effective from its next event."""
         last = last or self.last[key(member).peer_id]
-        over = self.heads()[:7] if parents is None else parents
+        parent_events = self.heads()[:7] if parents is None else parents
         earlier = tuple(event.cid for event in after)
         op = SetRoles(key(member).peer_id, roles, last.header.seq, last.cid, earlier, self.kept(keep))
-        return self.write(author, op, parents=[last, *over])
+        return self.write(author, op, parents=[last, *parent_events])
 
     def kept(self, members: Sequence[int]) -> frozenset[bytes]:
-        """The names of the entries of some members."""
+        """Return the entry prefixes of the given members."""
         return frozenset(get_entry_prefix(self.entries[member].cid) for member in members)
 
 
 def body_of(event: Event) -> dict[str, Value]:
-    """An event's map without the signature, to be spoilt."""
+    """Return an event's map without the signature, for tests to corrupt."""
     header = event.header
     decoded = raw_body(event)
     assert decoded["seq"] == header.seq
@@ -297,7 +297,7 @@ def body_of(event: Event) -> dict[str, Value]:
 
 
 def raw_body(event: Event) -> dict[str, Value]:
-    """The decoded map behind the signed bytes."""
+    """Decode the signed part of an event."""
     import libipld
 
     value: dict[str, Value] = libipld.decode_dag_cbor(bytes((event.data[0] - 1,)) + event.data[1 : -len(TAIL) - 64])
@@ -305,17 +305,17 @@ def raw_body(event: Event) -> dict[str, Value]:
 
 
 def seal(signer: SigningKey, body: Mapping[str, Value], *, domain: bytes = DOMAIN) -> bytes:
-    """Signs a map as it is, right or wrong, into the bytes of an event."""
+    """Sign a map without validating it and return the encoded event."""
     return seal_bytes(signer, encode(body), domain=domain)
 
 
 def seal_bytes(signer: SigningKey, signed: bytes, *, domain: bytes = DOMAIN) -> bytes:
-    """Signs bytes as they are into those of an event."""
+    """Sign raw bytes without validating them and return the encoded event."""
     return bytes(((signed[0] + 1) % 256,)) + signed[1:] + TAIL + signer.sign(domain + signed)
 
 
 def write_unknown(pen: Pen, author: int, ops: Sequence[Value]) -> Event:
-    """An event whose ops are maps of the test's own making, over all heads."""
+    """Write an event with arbitrary op maps that follows all heads."""
     model = pen.write(author)
     data = seal(key(author), {**raw_body(model), "ops": list(ops)})
     event = decode_event_untrusted(data)
@@ -325,5 +325,5 @@ def write_unknown(pen: Pen, author: int, ops: Sequence[Value]) -> Event:
 
 
 def links(events: Sequence[Event]) -> list[Value]:
-    """The events as links."""
+    """Encode the CIDs of the events as links."""
     return [encode_link(event.cid) for event in events]

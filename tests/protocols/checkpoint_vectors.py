@@ -1,4 +1,4 @@
-"""A coterie that forgets, as `vectors/checkpoints.json` tells it."""
+"""The pruning scenario for `vectors/checkpoints.json`."""
 
 from typing import Any
 
@@ -7,11 +7,11 @@ from protocols.building import Pen, cancel, claim, done, register, run_of, submi
 from protocols.histories import Observer
 
 OLD = 12
-"""The number of events that all have known for long."""
+"""The number of events that are old enough to prune."""
 
 
 def story() -> Pen:
-    """Runs before and after what is forgotten, and one that goes through it."""
+    """Build a history with runs before, after, and spanning the pruning horizon."""
     pen = Pen()
     pen.join(2, "submit", "work")
     pen.join(3, "work")
@@ -30,17 +30,19 @@ def story() -> Pen:
 
 
 def vectors() -> dict[str, Any]:
-    """The digests of peers before and after they heed a checkpoint."""
+    """Return a peer's digests before and after it applies a checkpoint."""
     pen = story()
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     old = pen.events[:OLD]
-    cut = {event.header.author: event.header.seq for event in old}
-    kept = frozenset([run_of(pen.events[7])])
-    lasting = observer.clock.compute_permanent_fingerprint(cut)
-    op = Checkpoint(cut, max(event.header.lamport for event in old), 2_000, lasting, (), kept)
-    written = pen.write(1, op)
-    observer.receive(written)
+    horizon = {event.header.author: event.header.seq for event in old}
+    retained_runs = frozenset([run_of(pen.events[7])])
+    permanent_fingerprint = observer.clock.compute_permanent_fingerprint(horizon)
+    op = Checkpoint(
+        horizon, max(event.header.lamport for event in old), 2_000, permanent_fingerprint, (), retained_runs
+    )
+    checkpoint_event = pen.write(1, op)
+    observer.receive(checkpoint_event)
     before = _look(observer)
     observer.state.prune(op)
     return {

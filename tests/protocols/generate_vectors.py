@@ -1,6 +1,6 @@
-"""Writes all vectors of SPEC.md. `test_vectors.py` checks them.
+"""Generate all test vectors for SPEC.md. `test_vectors.py` checks them.
 
-Run `python tests/protocols/generate_vectors.py` to write the files anew.
+Run `python tests/protocols/generate_vectors.py` to regenerate the files.
 """
 
 import json
@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-if __name__ == "__main__":  # as a script, this directory's parent is where its siblings are found
+if __name__ == "__main__":  # when run as a script, sibling modules are imported through the parent directory
     sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import coterie_protocols
@@ -93,29 +93,31 @@ Json = dict[str, object]
 
 
 def story() -> Pen:
-    """A coterie of four in which everything happens once."""
+    """Build a history that exercises each feature once."""
     pen = Pen(rules=False)
     pen.join(2, labels=("gpu",), slots=4)
     pen.join(3, "work")
     pen.join(4, "observe")
     shared = pen.certificate(900, ("submit",), uses=1)
     late = pen.join_with(6, shared, 900, parents=[pen.write(1), pen.genesis])
-    pen.join_with(5, shared, 900)  # earlier by Lamport: it takes the place of the other
-    void = pen.write(6, submit(), parents=[late, pen.genesis])
+    pen.join_with(5, shared, 900)  # has an earlier Lamport time, so it displaces the other peer
+    invalid_submission = pen.write(6, submit(), parents=[late, pen.genesis])
     matrix = TaskSpec("test (1)", "test", ("build",), ("gpu",), fail_fast=True, max_parallel=1)
     op = submit(spec("build"), matrix, spec("after", "test", conditional=True), retries=1)
     submission = pen.write(2, op)
     run = run_of(submission)
-    rivals = [pen.write(author, claim(run, "build"), parents=[submission]) for author in (1, 2, 3)]
-    pen.write(4, claim(run, "build"), cancel(run))  # an observer: void
-    pen.write(3, release(run, rivals[2], task="build"))
-    again = pen.write(1, claim(run, "build", 2, rivals[2]))
-    pen.write(2, done(run, rivals[1], "failure", task="build"))
-    pen.write(1, replace(done(run, again, task="build", attempt=2), steps=compute_file_cid(bytes(LEAF_BYTES + 1))))
+    competing_claims = [pen.write(author, claim(run, "build"), parents=[submission]) for author in (1, 2, 3)]
+    pen.write(4, claim(run, "build"), cancel(run))  # invalid, because the author is an observer
+    pen.write(3, release(run, competing_claims[2], task="build"))
+    second_claim = pen.write(1, claim(run, "build", 2, competing_claims[2]))
+    pen.write(2, done(run, competing_claims[1], "failure", task="build"))
+    pen.write(
+        1, replace(done(run, second_claim, task="build", attempt=2), steps=compute_file_cid(bytes(LEAF_BYTES + 1)))
+    )
     write_unknown(pen, 1, [{"op": "later", "what": [1, 2.5, None, "é"]}])
     entry = pen.entries[4]
     pen.write(4, prev=entry, parents=[entry], time_ms=5)  # a fork
-    pen.write(2, cancel(run_of(void)))
+    pen.write(2, cancel(run_of(invalid_submission)))
     _deferred(pen)
     _groups(pen)
     pen.write(1, register("nightly", ("0 5 * * *", "UTC")), register("weekly"))
@@ -125,32 +127,33 @@ def story() -> Pen:
 
 
 def _deferred(pen: Pen) -> None:
-    """Two runs for one occasion; the job of the one that counts is expanded."""
+    """Write two runs with the same trigger key, and expand the deferred job of the valid one."""
     op = submit(spec("test", deferred=True), spec("after", "test"), occasion=TriggerKey("nightly", "0 5 * * */1"))
     first, _ = pen.write(1, op), pen.write(2, op)
     run = run_of(first)
-    at = pen.write(1, claim(run, "test"))
-    cells = [spec(f"test ({number})", job="test", fail_fast=True) for number in (1, 2)]
-    pen.write(1, expand(run, at, *cells, task="test"), done(run, at, task="test"))
+    claim_event = pen.write(1, claim(run, "test"))
+    combinations = [spec(f"test ({number})", job="test", fail_fast=True) for number in (1, 2)]
+    pen.write(1, expand(run, claim_event, *combinations, task="test"), done(run, claim_event, task="test"))
     pen.write(2, claim(run, "test (1)"))
 
 
 def _borders(pen: Pen) -> None:
-    """Writes events that another implementation may well take otherwise."""
-    pen.write(4, submit(occasion=TriggerKey("nightly", "0 5 * * */1")))  # void, so it is replaced by none
+    """Write edge cases that another implementation might interpret differently."""
+    pen.write(4, submit(occasion=TriggerKey("nightly", "0 5 * * */1")))  # invalid, so it supersedes no other run
     first = submit(spec("a"), spec("b", "a"), spec("c", deferred=True), spec("d", "c"))
     run = run_of(pen.write(1, first))
     held = pen.write(1, claim(run, "a"))
     pen.write(1, Cancel(run, "not all", waiting=True), Cancel(run, "the holder of a may clean up", "a"))
     pen.write(3, release(run, held, task="a"), Cancel(run, "may not", "b", waiting=True), Cancel(run, "nor this"))
-    at = pen.write(2, claim(run, "c"))
-    pen.write(2, done(run, at, task="c"), expand(run, at, spec("c"), task="c"))  # the cell has the id of its own place
-    for name in ("\ufb00", "\U0001f600"):  # in this order by code points, not by the halves of UTF-16
+    claim_event = pen.write(2, claim(run, "c"))
+    # The matrix task reuses the ID of its placeholder.
+    pen.write(2, done(run, claim_event, task="c"), expand(run, claim_event, spec("c"), task="c"))
+    for name in ("\ufb00", "\U0001f600"):  # sorted by code point, which differs from the UTF-16 order
         pen.write(2, register(name), claim(RunId(name), name))
 
 
 def _groups(pen: Pen) -> None:
-    """Runs and a task of one concurrency group: one goes on, one waits, one had to give way."""
+    """Write runs and a task in one concurrency group: one running, one queued and one superseded."""
     group = ConcurrencyGroup("deploy", pending_max=2)
     pen.write(1, submit(spec("test"), spec("deploy", "test", group=group)))
     waiting = pen.write(2, submit(group=group))
@@ -159,7 +162,7 @@ def _groups(pen: Pen) -> None:
 
 
 def named(event: Event) -> Json:
-    """An event in parts."""
+    """Return the fields of an event as JSON."""
     header = event.header
     return {
         "bytes": event.data.hex(),
@@ -174,7 +177,7 @@ def named(event: Event) -> Json:
 
 
 def events() -> Json:
-    """Good ones, and bad ones with what is wrong with them."""
+    """Build the vectors of valid events, and of invalid events keyed by their defect."""
     pen = story()
     body = raw_body(pen.events[-1])
     author = next(number for number in range(1, 7) if key(number).peer_id == body["author"])
@@ -200,14 +203,14 @@ def events() -> Json:
         "seeds": seeds,
         "coterie": pen.coterie,
         "good": [named(event) for event in pen.events],
-        "odd but good": {why: data.hex() for why, data in odd_but_good(pen)},
-        "bad": {why: data.hex() for why, data in bad.items()},
-        "not accepted": {why: data.hex() for why, data in not_accepted(pen)},
+        "odd but good": {description: data.hex() for description, data in odd_but_good(pen)},
+        "bad": {description: data.hex() for description, data in bad.items()},
+        "not accepted": {description: data.hex() for description, data in not_accepted(pen)},
     }
 
 
 def signed() -> Json:
-    """Signatures about which libraries disagree, and keys that no peer may have."""
+    """Build the vectors of signatures on which libraries disagree, and of forbidden peer keys."""
     message = b"coterie/event/1\n"
     return {
         "about": "SPEC.md section 2",
@@ -221,7 +224,7 @@ def signed() -> Json:
 
 
 def nested(depth: int) -> list[Value]:
-    """Lists in each other."""
+    """Return lists nested to the given depth."""
     value: list[Value] = []
     for _ in range(depth - 1):
         value = [value]
@@ -229,7 +232,7 @@ def nested(depth: int) -> list[Value]:
 
 
 def messages() -> Json:
-    """Makes messages: one of each kind, and a few bad ones."""
+    """Build the vectors of one message of each kind and a few invalid messages."""
     pen = story()
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
@@ -250,13 +253,13 @@ def messages() -> Json:
     request = LogRequest(run_of(pen.events[9]), "test (1)", 2, 100, True)
     record = sign_peer_record(key(1), 1_700_000_000_000, announcement.addresses)
     probe = Probe(key(2).peer_id, key(1).peer_id, 1_700_000_000_000)
-    speaking = Prober(key(2), pen.coterie, Presence(25.0, SuspicionTracker(1.0, 6.0)), Random(1))
-    (vouch,) = speaking.on_probe(key(3).peer_id, probe)
-    assert isinstance(vouch, Send)
-    cut = {author: tip.seq for author, tip in clock.frontier.items()}
+    prober = Prober(key(2), pen.coterie, Presence(25.0, SuspicionTracker(1.0, 6.0)), Random(1))
+    (acknowledgement,) = prober.on_probe(key(3).peer_id, probe)
+    assert isinstance(acknowledgement, Send)
+    horizon = {author: tip.seq for author, tip in clock.frontier.items()}
     heads = tuple(head.cid for head in clock.heads)
-    excerpt = PartialSnapshot(
-        cut, clock.heads[0].lamport, 1_700_000_000_000, clock.compute_permanent_fingerprint(cut), heads
+    snapshot = PartialSnapshot(
+        horizon, clock.heads[0].lamport, 1_700_000_000_000, clock.compute_permanent_fingerprint(horizon), heads
     )
     return {
         "about": "SPEC.md section 10; a frame is sent with four bytes of length before it. The vouch is for `coterie`, "
@@ -272,10 +275,10 @@ def messages() -> Json:
             "done": encode_message(SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, True)).hex(),
             "peers": encode_message(PeerRecords((record.envelope,), bytes(32))).hex(),
             "probe": encode_message(probe).hex(),
-            "vouch": vouch.data.hex(),
+            "vouch": acknowledgement.data.hex(),
             "drain": encode_message(DrainCommand(on=True, persistent=False)).hex(),
             "forgotten": encode_message(EventsPruned((pen.events[0].data,))).hex(),
-            "excerpt": encode_message(excerpt).hex(),
+            "excerpt": encode_message(snapshot).hex(),
             "all": encode_message(ClockChunkRequest(0)).hex(),
             "part": encode_message(ClockChunk((pen.genesis.data,), 1)).hex(),
             "refused": encode_message(JoinRejected("the invitation is used up: it has let in laptop")).hex(),
@@ -297,7 +300,7 @@ def messages() -> Json:
 
 
 def invites() -> Json:
-    """A token, what it holds, and joins that must be refused."""
+    """Build the vectors of a token, its contents, and joins that must be rejected."""
     pen = Pen(rules=False)
     certificate = pen.certificate(900, ("submit", "work"), uses=2, expires_ms=1_800_000_000_000, labels=("gpu",))
     token = LongToken((pen.genesis,), certificate, key(900).seed, ("/ip4/127.0.0.1/tcp/4001/p2p/" + key(1).peer_id,))
@@ -330,10 +333,10 @@ def invites() -> Json:
 
 
 def short_tokens() -> list[Json]:
-    """Makes two tokens: by the founder with all that one can hold, and by an admin whom it invited, with the least."""
+    """Build two tokens: one by the founder with optional fields, and a minimal one by an invited admin."""
     pen, secret = Pen(rules=False), bytes(range(SECRET_BYTES))
     pen.join(2, "admin")
-    invite, made = derive_invite_key(secret), list[Json]()
+    invite, vectors = derive_invite_key(secret), list[Json]()
     members = (
         MemberContact(key(1).peer_id, "/ip4/192.0.2.1/tcp/7411"),
         MemberContact(key(3).peer_id, "/ip6/2001:db8::3/tcp/7411"),
@@ -349,10 +352,10 @@ def short_tokens() -> list[Json]:
             uses=3 - issuer,
         )
         entry = pen.entries[issuer].header
-        said = Invitation(certificate, secret, IssuerEntry(entry.cid, entry.lamport), name, contacts)
-        made.append(
+        invitation = Invitation(certificate, secret, IssuerEntry(entry.cid, entry.lamport), name, contacts)
+        vectors.append(
             {
-                "token": invitation_to_text(said),
+                "token": invitation_to_text(invitation),
                 "certificate": dict(certificate_to_value(certificate)),
                 "seed": invite.seed.hex(),
                 "entry": {"cid": entry.cid, "lamport": entry.lamport},
@@ -360,11 +363,11 @@ def short_tokens() -> list[Json]:
                 "addresses": [f"{contact.address}/p2p/{contact.peer}" for contact in contacts],
             }
         )
-    return made
+    return vectors
 
 
 def digests() -> Json:
-    """The state digests of a coterie after each event, in the order of writing."""
+    """Build the vectors of the state digest after each event, in write order."""
     pen = story()
     observer = Observer(pen.coterie)
     steps: list[Json] = []
@@ -400,7 +403,7 @@ def digests() -> Json:
 
 
 def sealed() -> Json:
-    """Secrets as they travel."""
+    """Build the vector of sealed secrets."""
     submitter, workers = key(1), (key(2), key(3))
     values = {"": {"TOKEN": "hünter2"}, "prod": {"TOKEN": "line 1\nline 2"}}
     random = bytes(range(RANDOM_BYTES))
@@ -415,7 +418,7 @@ def sealed() -> Json:
 
 
 def rendezvous() -> Json:
-    """The names of the places where members of one coterie meet, around a midnight."""
+    """Build the vectors of a coterie's rendezvous keys and names around an epoch boundary."""
     coterie, (speaker, listener) = Pen(rules=False).coterie, (key(1).peer_id, key(2).peer_id)
     midnight = 20_000 * EPOCH_MS
     return {
@@ -444,7 +447,7 @@ def rendezvous() -> Json:
 
 
 def peer_records() -> Json:
-    """Two records, and what two members say of them to a third."""
+    """Build the vectors of two peer records and of a greeting that includes them."""
     records = [
         sign_peer_record(key(1), 1_750_000_000_000, ("/ip4/192.0.2.1/tcp/7411", "/dns4/a.example/tcp/443/wss")),
         sign_peer_record(key(2), 1_750_000_000_001, ("/ip6/2001:db8::1/udp/7411/quic-v1",)),
@@ -474,22 +477,22 @@ def peer_records() -> Json:
 
 
 def blobs() -> Json:
-    """Names of files, around the sizes at which their trees grow."""
+    """Build the vectors of file CIDs around the sizes at which the tree gains a level."""
     sizes = (0, 1, LEAF_BYTES, LEAF_BYTES + 1, LEAF_BYTES * LINKS_MAX, LEAF_BYTES * LINKS_MAX + 1)
     cycle = bytes(range(BYTE_CYCLE))
     nodes = list[str]()
-    naming = UnixfsHasher(lambda _, node: nodes.append(node.hex()))
-    naming.update(bytes(LEAF_BYTES + 1))
+    hasher = UnixfsHasher(lambda _, node: nodes.append(node.hex()))
+    hasher.update(bytes(LEAF_BYTES + 1))
     return {
         "about": f"SPEC.md section 1; byte number n (from 0) of a file is n modulo {BYTE_CYCLE}",
         "files": [{"size": size, "cid": compute_file_cid((cycle * (size // BYTE_CYCLE + 1))[:size])} for size in sizes],
-        "node": {"over": f"{LEAF_BYTES + 1} bytes, all 0", "cid": naming.cid(), "block": nodes[0]},
+        "node": {"over": f"{LEAF_BYTES + 1} bytes, all 0", "cid": hasher.cid(), "block": nodes[0]},
     }
 
 
 def files() -> dict[str, str]:
-    """The content of each file by its name."""
-    made = {
+    """Return the content of each vector file, keyed by file name."""
+    vectors = {
         "assignment": {"about": "SPEC.md section 8; hex is SHA-256", "vectors": assignment_vectors()},
         "signatures": signed(),
         "events": events(),
@@ -506,7 +509,7 @@ def files() -> dict[str, str]:
         "blobs": blobs(),
         "submission": submission_vector(),
     }
-    return {f"{name}.json": json.dumps(value, indent=1, ensure_ascii=False) + "\n" for name, value in made.items()}
+    return {f"{name}.json": json.dumps(value, indent=1, ensure_ascii=False) + "\n" for name, value in vectors.items()}
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Histories of every kind of op, drawn by hypothesis: forks, late joins, over-used invites, early claims, takeovers."""
+"""Hypothesis strategies for histories with every kind of op: forks, late joins, overused invitations, takeovers."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -89,13 +89,13 @@ RIVALS: tuple[Submit, ...] = (
     submit(spec("d", deferred=True), spec("e", "d", group=_BREAKING), occasion=TICK),
     replace(submit(spec("t"), occasion=TICK), event="schedule"),
 )
-"""Runs of which each may ask for the end of another."""
+"""Submissions that can preempt each other."""
 NEXT_TICK = replace(submit(occasion=TriggerKey("nightly", "schedule/0 5 * * */2")), event="schedule")
 CELLS: tuple[tuple[TaskSpec, ...], ...] = (
     (spec("d 1", group=GROUP), spec("d 2", fail_fast=True)),
     (spec("d 1"), spec("d 3"), spec("d 4")),
-    (spec("e"),),  # the name of another task
-    (spec("d"), spec("d 1")),  # the name of a task that may have been replaced
+    (spec("e"),),  # collides with the name of another task
+    (spec("d"), spec("d 1")),  # collides with a task that may have been expanded
     (spec("d 1"), spec("d 1")),
     (),
 )
@@ -105,15 +105,15 @@ moves: st.SearchStrategy[list[Move]] = st.lists(st.tuples(st.sampled_from(KINDS)
 
 
 def random_moves(seed: int, count: int) -> list[Move]:
-    """A long history, for what short ones do not reach."""
-    chance = Random(seed)
-    return [(chance.choice(KINDS), *(chance.randrange(1200) for _ in range(3))) for _ in range(count)]
+    """Return a long random history, to reach states that short ones cannot."""
+    rng = Random(seed)
+    return [(rng.choice(KINDS), *(rng.randrange(1200) for _ in range(3))) for _ in range(count)]
 
 
 class History:
-    """Turns moves into events, each valid for the clock, whatever it is worth.
+    """A history built from moves. The clock accepts every event, although its ops may have no effect.
 
-    The first release founded every other coterie.
+    Half of the histories use the genesis format of the first release.
     """
 
     def __init__(self, moves: Sequence[Move], plans: Sequence[Submit] = PLANS) -> None:
@@ -131,83 +131,101 @@ class History:
             self._play(*move)
 
     def _parents(self, choice: int) -> list[Event] | None:
-        """Chooses all heads, or fewer: then the event knows less than there is."""
+        """Return None for all heads, or fewer parents so that the event is concurrent with others."""
         if choice % 12 < 7:
             return None
         if choice % 12 < 9:
             return [self.pen.genesis]
         return [self.pen.events[-1 - choice % len(self.pen.events)]]
 
-    def _play(self, kind: str, who: int, what: int, over: int) -> None:
-        author = self.authors[who % len(self.authors)]
-        parents = self._parents(over)
+    def _play(self, kind: str, author_choice: int, choice: int, parent_choice: int) -> None:
+        author = self.authors[author_choice % len(self.authors)]
+        parents = self._parents(parent_choice)
         match kind:
             case "submit" if len(self.submitted) < RUNS_MAX:
-                op = self.plans[what % len(self.plans)]
+                op = self.plans[choice % len(self.plans)]
                 self.submitted.append((self.pen.write(author, op, parents=parents), op))
             case "join":
                 self._join(parents)
             case "register":
-                self.pen.write(author, register(NAMES[what % 3]), parents=parents)
+                self.pen.write(author, register(NAMES[choice % 3]), parents=parents)
             case "unregister":
-                self.pen.write(author, register(NAMES[what % 3]), Unregister(NAMES[what % 3]), parents=parents)
+                self.pen.write(author, register(NAMES[choice % 3]), Unregister(NAMES[choice % 3]), parents=parents)
             case "rules":
                 entries = [event.cid for event in self.pen.events if event.header.prev is None]
-                self.pen.write(author, Rules(invalidated_entries=tuple(entries[what % 3 :])), parents=parents)
+                self.pen.write(author, Rules(invalidated_entries=tuple(entries[choice % 3 :])), parents=parents)
             case "unknown":
-                write_unknown(self.pen, author, [{"op": "later", "what": [what]}])
+                write_unknown(self.pen, author, [{"op": "later", "what": [choice]}])
             case "fork":
-                mine = [event for event in self.pen.events if event.header.author == key(author).peer_id]
-                earlier = mine[what % len(mine)]
+                own_events = [event for event in self.pen.events if event.header.author == key(author).peer_id]
+                earlier = own_events[choice % len(own_events)]
                 self.pen.write(author, parents=parents, prev=earlier, time_ms=2_000 + len(self.pen.events))
             case _:
                 if self.submitted:
-                    self._work(kind, author, what, over)
+                    self._work(kind, author, choice, parent_choice)
 
     def _join(self, parents: list[Event] | None) -> None:
         if not self.late:
             return
         newcomer = self.late.pop(0)
-        if newcomer == 7:  # by an admin that may lose its own place again
+        if newcomer == 7:  # invited by an admin that may itself be displaced
             admin = self.authors[-1]
             self.pen.join(7, issuer=admin) if admin in (5, 6) else self.pen.join(7)
         else:
-            # two newcomers, one use: who comes first in (Lamport, CID) stays, however late it is heard of
+            # Two peers share a single-use invitation. The first in (Lamport, CID) order wins, whenever it arrives.
             self.pen.join_with(newcomer, self.shared, 900, parents=[self.pen.genesis, *(parents or [])][:2])
         self.authors.append(newcomer)
 
-    def _work(self, kind: str, author: int, what: int, over: int) -> None:
-        event, op = self.submitted[what % len(self.submitted)]
+    def _work(self, kind: str, author: int, choice: int, parent_choice: int) -> None:
+        event, op = self.submitted[choice % len(self.submitted)]
         tasks = [task.id for task in op.tasks] + (["d 1", "d 2"] if op.tasks[0].deferred else [])
-        run, task, parents = run_of(event), tasks[(what // 2) % len(tasks)], self._parents(over)
-        mine = [(by, at, each) for by, at, each in self.claims if by == author]
+        run, task, parents = run_of(event), tasks[(choice // 2) % len(tasks)], self._parents(parent_choice)
+        own_claims = [
+            (claimant, claim_event, claim_op) for claimant, claim_event, claim_op in self.claims if claimant == author
+        ]
         match kind:
             case "claim":
                 self._claim(author, claim(run, task), parents)
             case "takeover" if self.claims:
-                _, at, each = self.claims[what % len(self.claims)]
-                self._claim(author, claim(each.run, each.task, each.attempt + 1, at), parents)
+                _, claim_event, claim_op = self.claims[choice % len(self.claims)]
+                self._claim(author, claim(claim_op.run, claim_op.task, claim_op.attempt + 1, claim_event), parents)
             case "done" if self.claims:
-                _, at, each = (mine or self.claims)[what % len(mine or self.claims)]
-                status = STATUSES[(what + len(self.pen.events)) % len(STATUSES)]
+                _, claim_event, claim_op = (own_claims or self.claims)[choice % len(own_claims or self.claims)]
+                status = STATUSES[(choice + len(self.pen.events)) % len(STATUSES)]
                 self.pen.write(
-                    author, done(each.run, at, status, task=each.task, attempt=each.attempt), parents=parents
+                    author,
+                    done(claim_op.run, claim_event, status, task=claim_op.task, attempt=claim_op.attempt),
+                    parents=parents,
                 )
-            case "expand" if deferred := [(at, each) for _, at, each in mine if each.task in ("d", "f")]:
-                at, each = deferred[what % len(deferred)]
-                cells = expand(each.run, at, *CELLS[(what // 3) % len(CELLS)], task=each.task, attempt=each.attempt)
-                result = done(each.run, at, task=each.task, attempt=each.attempt)
-                self.pen.write(author, *((cells, result) if what % 3 else (cells,)), parents=parents)
+            case "expand" if deferred := [
+                (claim_event, claim_op) for _, claim_event, claim_op in own_claims if claim_op.task in ("d", "f")
+            ]:
+                claim_event, claim_op = deferred[choice % len(deferred)]
+                expansion = expand(
+                    claim_op.run,
+                    claim_event,
+                    *CELLS[(choice // 3) % len(CELLS)],
+                    task=claim_op.task,
+                    attempt=claim_op.attempt,
+                )
+                result = done(claim_op.run, claim_event, task=claim_op.task, attempt=claim_op.attempt)
+                self.pen.write(author, *((expansion, result) if choice % 3 else (expansion,)), parents=parents)
             case "release" if self.claims:
-                _, at, each = (mine or self.claims)[what % len(mine or self.claims)]
-                self.pen.write(author, release(each.run, at, task=each.task, attempt=each.attempt), parents=parents)
-            case "cancel" if what % 5 == 3:  # as the next run of a schedule does
+                _, claim_event, claim_op = (own_claims or self.claims)[choice % len(own_claims or self.claims)]
+                self.pen.write(
+                    author,
+                    release(claim_op.run, claim_event, task=claim_op.task, attempt=claim_op.attempt),
+                    parents=parents,
+                )
+            case "cancel" if choice % 5 == 3:  # like the next run of a schedule
                 self.pen.write(author, NEXT_TICK, cancel(run), parents=parents)
-            case "cancel" if what % 40 == 0:
+            case "cancel" if choice % 40 == 0:
                 self.pen.write(author, cancel(run), parents=parents)
             case "cancel":
                 waiting = Cancel(run, "it waits", waiting=True)
-                self.pen.write(author, Cancel(run, "it", task, what % 3 == 0) if what % 2 else waiting, parents=parents)
+                self.pen.write(
+                    author, Cancel(run, "it", task, choice % 3 == 0) if choice % 2 else waiting, parents=parents
+                )
             case _:
                 pass
 
@@ -216,7 +234,7 @@ class History:
 
 
 class Observer(EventReader):
-    """A clock and a state that take events as they come; keeps few headers in memory when told so."""
+    """A clock and a state that apply events on arrival. `recent_max` limits the headers kept in memory."""
 
     def __init__(self, coterie: Cid, recent_max: int = 8192, loaded_max: int = 256) -> None:
         self.stored: dict[Cid, Event] = {}
@@ -226,34 +244,32 @@ class Observer(EventReader):
         self.touched: set[Touched] = set()
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of a stored event."""
         event = self.stored.get(cid)
         return None if event is None else event.header
 
     def event(self, cid: Cid) -> Event | None:
-        """A stored event."""
         return self.stored.get(cid)
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterator[bytes]:
-        """The hashes of an author's events with numbers in between."""
+        """Yield the digests of an author's events with `after < seq <= until`."""
         own = (event.header for event in self.stored.values() if event.header.author == author)
         return (get_event_digest(header.cid) for header in own if after < header.seq <= until)
 
     def receive(self, event: Event) -> int:
-        """Inserts an event; returns how many became known by it."""
-        news = self.clock.insert(event)
-        for each in news:
-            wanted = {*each.header.parents, *([each.header.prev] if each.header.prev else [])}
-            assert wanted <= self.stored.keys(), "parents come before children"
-            assert each.cid not in self.stored, "nothing comes twice"
-            self.stored[each.cid] = each
-            self.touched = self.state.apply(each)
+        """Insert an event and return the number of events that this added to the clock."""
+        new_events = self.clock.insert(event)
+        for new_event in new_events:
+            dependencies = {*new_event.header.parents, *([new_event.header.prev] if new_event.header.prev else [])}
+            assert dependencies <= self.stored.keys(), "parents come before children"
+            assert new_event.cid not in self.stored, "no event is inserted twice"
+            self.stored[new_event.cid] = new_event
+            self.touched = self.state.apply(new_event)
             self.state.unload_ended()
-        self.inserted += news
-        return len(news)
+        self.inserted += new_events
+        return len(new_events)
 
     def receive_all(self, events: Sequence[Event], chance: Random | None = None, copies: int = 1) -> None:
-        """Delivers in a random order, with duplicates, and again until nothing new comes of it: as sync does."""
+        """Deliver events repeatedly until none is new, as sync does, optionally shuffled and duplicated."""
         while True:
             order = [event for event in events for _ in range(copies)]
             if chance is not None:
@@ -262,7 +278,7 @@ class Observer(EventReader):
                 return
 
     def look(self) -> dict[str, object]:
-        """Lists all that a peer could say of what it knows, in a form to be compared."""
+        """Return everything that the peer derives from its events, in a comparable form."""
         authority = self.state.authority
         return {
             "fingerprint": self.clock.fingerprint,
@@ -275,7 +291,8 @@ class Observer(EventReader):
             "registrations": dict(self.state.registrations),
             "holder": str(self.state.groups.get_holder(GROUP.name, authority)),
             "overruled": {
-                (str(each.by), each.cancel) for each in self.state.groups.find_preemptions(GROUP.name, authority)
+                (str(preemption.by), preemption.cancel)
+                for preemption in self.state.groups.find_preemptions(GROUP.name, authority)
             },
             "runs": {run.id: self._look_at(run.id) for run in self.state.runs},
             "digest": self.state.digest(),

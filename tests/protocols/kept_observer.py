@@ -1,4 +1,4 @@
-"""Keeps what an observer knows at one moment, so that many histories can go on from there."""
+"""Observer snapshots, from which many histories can continue."""
 
 from io import BytesIO
 from pickle import HIGHEST_PROTOCOL, Pickler, Unpickler
@@ -13,12 +13,12 @@ from coterie_protocols.scheduling.state import State
 from protocols.histories import Observer
 
 NEVER_CHANGE: Final = (Event, Header, Member, AdminAction, *get_args(Op))
-"""Copies share objects of these types, which refer to no others but each other."""
+"""Immutable types that copies share. They refer only to each other."""
 CLOCK, STATE = -1, -2
 
 
 class KeptObserver:
-    """An observer as it was when this was made."""
+    """A snapshot of an observer."""
 
     def __init__(self, observer: Observer) -> None:
         self._coterie, self._stored = observer.clock.coterie, dict(observer.stored)
@@ -28,7 +28,7 @@ class KeptObserver:
         self._data, self._shared = file.getvalue(), writer.shared
 
     def go_on(self) -> Observer:
-        """Another observer that knows the same."""
+        """Return a new observer restored from the snapshot."""
         observer = Observer(self._coterie)
         observer.stored = dict(self._stored)
         clock, state = _Reader(self._data, self._shared, observer).load()
@@ -42,23 +42,23 @@ class _Writer(Pickler):
         super().__init__(file, HIGHEST_PROTOCOL)
         self.shared: list[object] = []
 
-    def persistent_id(self, each: object) -> int | None:
-        """The place of a shared object; None for one that is copied."""
-        if isinstance(each, Clock):
+    def persistent_id(self, obj: object) -> int | None:
+        """Return the index of a shared object, or None if the object must be copied."""
+        if isinstance(obj, Clock):
             return CLOCK
-        if isinstance(each, State):
+        if isinstance(obj, State):
             return STATE
-        if not isinstance(each, NEVER_CHANGE):
+        if not isinstance(obj, NEVER_CHANGE):
             return None
-        self.shared.append(each)
+        self.shared.append(obj)
         return len(self.shared) - 1
 
 
 class _Reader(Unpickler):
     def __init__(self, data: bytes, shared: list[object], observer: Observer) -> None:
         super().__init__(BytesIO(data))
-        self._found = [*shared, observer.state, observer.clock]  # STATE and CLOCK count from the end
+        self._found = [*shared, observer.state, observer.clock]  # STATE and CLOCK are negative indexes
 
-    def persistent_load(self, place: int) -> object:
-        """What stands at a place."""
-        return self._found[place]
+    def persistent_load(self, index: int) -> object:
+        """Return the shared object at an index."""
+        return self._found[index]

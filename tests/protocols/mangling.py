@@ -1,4 +1,4 @@
-"""Values of DAG-CBOR, and the ways in which bytes and maps are spoilt."""
+"""Strategies for DAG-CBOR values, and helpers that corrupt bytes and maps."""
 
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -38,27 +38,27 @@ WRONG: tuple[Value, ...] = (
 
 
 def spoilt(value: Value, wrong: Sequence[Value] = WRONG) -> Iterator[Value]:
-    """The value with each part of it, in turn, replaced by each wrong thing, left out, or added to."""
+    """Yield variants of the value in which each part in turn is replaced by an invalid value, omitted or duplicated."""
     if isinstance(value, Mapping):
         for key, item in value.items():
-            yield {other: each for other, each in value.items() if other != key}
-            for worse in [*wrong, *spoilt(item, wrong)]:
-                yield {**value, key: worse}
+            yield {other: other_item for other, other_item in value.items() if other != key}
+            for corrupted in [*wrong, *spoilt(item, wrong)]:
+                yield {**value, key: corrupted}
     elif isinstance(value, Sequence) and not isinstance(value, str | bytes):
         for index, item in enumerate(value):
-            for worse in [*wrong, *spoilt(item, wrong)]:
-                yield [*value[:index], worse, *value[index + 1 :]]
+            for corrupted in [*wrong, *spoilt(item, wrong)]:
+                yield [*value[:index], corrupted, *value[index + 1 :]]
         if value:
             yield [*value, *value]
 
 
 def cut(data: bytes) -> Iterator[bytes]:
-    """Every proper beginning."""
+    """Yield every proper prefix."""
     return (data[:length] for length in range(len(data)))
 
 
 def flipped(data: bytes) -> Iterator[bytes]:
-    """Every byte changed, in one bit and in all."""
+    """Yield variants in which each byte in turn has one bit flipped, then all bits."""
     for index, byte in enumerate(data):
         for mask in (1 << (index % 8), 0xFF):
             yield data[:index] + bytes([byte ^ mask]) + data[index + 1 :]

@@ -1,4 +1,4 @@
-"""Small histories of a coterie, and the members that they make: with `rules`, and without."""
+"""Small histories and the resulting membership, with and without `rules`."""
 
 from collections.abc import Iterator
 
@@ -11,7 +11,7 @@ INVITE = 900
 
 
 def members() -> dict[str, object]:
-    """The vectors of SPEC.md section 6."""
+    """Build the vectors for SPEC.md section 6."""
     return {
         "about": "SPEC.md section 6; `rules` is the least `lamport` of those that count",
         "histories": [_vector(about, pen) for about, pen in histories()],
@@ -30,7 +30,7 @@ def _vector(about: str, pen: Pen) -> dict[str, object]:
 
 
 def histories() -> Iterator[tuple[str, Pen]]:
-    """Each with what it is about."""
+    """Yield (description, history) pairs."""
     yield from _who_writes_rules()
 
     pen = Pen(rules=False)
@@ -86,7 +86,7 @@ def _old_coteries() -> Iterator[tuple[str, Pen]]:
 
 
 def reuse(pen: Pen) -> list[Event]:
-    """Three newcomers with an invitation for one; the second, an admin now, invites a fourth."""
+    """Join three peers with a single-use admin invitation, and let the second invite a fourth."""
     certificate = pen.certificate(INVITE, ("admin",))
     guests = [pen.join_with(number, certificate, INVITE) for number in (2, 3, 4)]
     pen.join(5, issuer=3)

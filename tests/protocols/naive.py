@@ -1,6 +1,6 @@
-"""Computes the state of a set of events by the words of SPEC.md: whole, slow, recursive, with no caches.
+"""A reference implementation of the state rules in SPEC.md: non-incremental, recursive and without caches.
 
-Shares nothing with the product but the decoded events. `Naive.view` answers what `Run.view` answers.
+It shares only the decoded events with the product code. Tests compare its results with those of `Run`.
 """
 
 import base64
@@ -33,34 +33,34 @@ from coterie_protocols.identity import PeerId
 GIVE_UP_AFTER = 20
 Roles = frozenset[str]
 Verdict = tuple[str, int, Cid | None, Cid | None, int, bool]
-"""(phase, attempt, the claim that stands, the result that counts, failures, lost)."""
+"""(phase, attempt, winning claim, winning result, failures, lost)."""
 
 
 def sha(*parts: bytes) -> bytes:
-    """SHA-256 of the concatenation."""
+    """Return the SHA-256 digest of the concatenated parts."""
     return hashlib.sha256(b"".join(parts)).digest()
 
 
 def binary_cid(cid: str) -> bytes:
-    """The 36 bytes behind the text of a CID."""
+    """Decode a base32 CID into its 36 bytes."""
     text = cid[1:].upper()
     return base64.b32decode(text + "=" * (-len(text) % 8))
 
 
 def cbor_text(text: str) -> bytes:
-    """A CBOR text string of fewer than 256 bytes."""
+    """Encode a CBOR text string of fewer than 256 bytes."""
     raw = text.encode()
     return (bytes([0x60 + len(raw)]) if len(raw) < 24 else bytes([0x78, len(raw)])) + raw
 
 
 def run_name(event: Event, index: int) -> str:
-    """The id of the run that op `index` of an event submits."""
+    """Return the ID of the run that op `index` of an event submits."""
     return base64.b32encode(sha(f"{event.cid}/{index}".encode())).decode().lower()[:26]
 
 
 @dataclass(frozen=True)
 class Said:
-    """An op, and the event that has it."""
+    """An op and the event that contains it."""
 
     event: Event
     op: Claim | Release | Done | Expand | Cancel
@@ -81,29 +81,35 @@ class Naive:
         self.events = {event.cid: event for event in events}
         self.past: dict[Cid, frozenset[Cid]] = {}
         for event in sorted(self.events.values(), key=lambda e: e.header.lamport):
-            near = {*event.header.parents, *([event.header.prev] if event.header.prev else [])}
-            self.past[event.cid] = frozenset(near.union(*(self.past[cid] for cid in near)))
+            dependencies = {*event.header.parents, *([event.header.prev] if event.header.prev else [])}
+            self.past[event.cid] = frozenset(dependencies.union(*(self.past[cid] for cid in dependencies)))
         self.roles = self._roles()
 
     def _roles(self) -> dict[PeerId, Roles]:
-        """The roles by the rules that hold: those of version 2 where an admin wrote so."""
+        """Compute the roles, using the version 2 rules if an admin enabled them."""
         entries = sorted((e for e in self.events.values() if e.header.prev is None), key=_place)
-        papers = [(e, op.certificate if isinstance(op := e.ops[0], Join) else None) for e in entries]
-        admins = {e.header.author for e, paper in papers if paper is None or "admin" in paper.roles}
+        certificates = [(e, op.certificate if isinstance(op := e.ops[0], Join) else None) for e in entries]
+        admins = {
+            e.header.author for e, certificate in certificates if certificate is None or "admin" in certificate.roles
+        }
         rules = [e for e in self.events.values() if e.header.author in admins and _rules_in(e)]
         if not rules:
             return self._roles_of_first_comers()
-        void = {cid for e in rules for op in _rules_in(e) for cid in op.invalidated_entries if entries[0] not in rules}
+        invalidated = {
+            cid for e in rules for op in _rules_in(e) for cid in op.invalidated_entries if entries[0] not in rules
+        }
         roles: dict[PeerId, Roles] = {}
-        for at, (event, paper) in enumerate(papers):
+        for index, (event, certificate) in enumerate(certificates):
             author = event.header.author
-            if paper is None:
+            if certificate is None:
                 roles[author] = frozenset(("admin", "submit", "work", "observe"))
                 continue
-            before = {e.header.author for e, other in papers[:at] if other and other.invite == paper.invite}
-            is_void = event.cid in void and len(before - {author}) >= paper.uses
-            if "admin" in roles.get(paper.issuer, ()) and not is_void:
-                roles[author] = roles.get(author, frozenset()) | frozenset(paper.roles)
+            before = {
+                e.header.author for e, other in certificates[:index] if other and other.invite == certificate.invite
+            }
+            is_invalidated = event.cid in invalidated and len(before - {author}) >= certificate.uses
+            if "admin" in roles.get(certificate.issuer, ()) and not is_invalidated:
+                roles[author] = roles.get(author, frozenset()) | frozenset(certificate.roles)
         return roles
 
     def _roles_of_first_comers(self) -> dict[PeerId, Roles]:
@@ -116,18 +122,18 @@ class Naive:
             if isinstance(op, Genesis):
                 admitted.append((author, frozenset(("admin", "submit", "work", "observe")), None))
             elif isinstance(op, Join):
-                paper = op.certificate
-                by_admin = any(peer == paper.issuer and "admin" in roles for peer, roles, _ in admitted)
-                if by_admin and sum(invite == paper.invite for _, _, invite in admitted) < paper.uses:
-                    admitted.append((author, frozenset(paper.roles), paper.invite))
+                certificate = op.certificate
+                by_admin = any(peer == certificate.issuer and "admin" in roles for peer, roles, _ in admitted)
+                if by_admin and sum(invite == certificate.invite for _, _, invite in admitted) < certificate.uses:
+                    admitted.append((author, frozenset(certificate.roles), certificate.invite))
         return {peer: roles for peer, roles, _ in admitted}
 
     def may(self, event: Event, role: str) -> bool:
-        """Had the event's author the role?"""
+        """Return whether the event's author has the role."""
         return role in self.roles.get(event.header.author, ())
 
     def runs(self) -> dict[str, tuple[Event, Submit]]:
-        """The runs that count."""
+        """Return the runs whose authors may submit."""
         return {
             run_name(event, index): (event, op)
             for event in self.events.values()
@@ -136,8 +142,8 @@ class Naive:
         }
 
     def all_runs(self) -> dict[str, tuple[Event, Submit] | None]:
-        """Every run that anybody speaks of, with its submission by whomever."""
-        spoken: dict[str, tuple[Event, Submit] | None] = {
+        """Return every run that any op mentions, with its submission if there is one, valid or not."""
+        mentioned: dict[str, tuple[Event, Submit] | None] = {
             op.run: None
             for event in self.events.values()
             for op in event.ops
@@ -146,11 +152,11 @@ class Naive:
         for event in self.events.values():
             for index, op in enumerate(event.ops):
                 if isinstance(op, Submit):
-                    spoken[run_name(event, index)] = (event, op)
-        return spoken
+                    mentioned[run_name(event, index)] = (event, op)
+        return mentioned
 
     def digest(self) -> str:
-        """The state digest (SPEC.md, section 9), with another codec."""
+        """Compute the state digest (SPEC.md, section 9) with an independent codec."""
         entries: dict[PeerId, Cid] = {}
         for event in sorted(self.events.values(), key=lambda e: (e.header.lamport, e.cid)):
             if event.header.prev is None:
@@ -161,51 +167,55 @@ class Naive:
         return sha(dag_cbor.encode(members), *runs, dag_cbor.encode(beside)).hex()
 
     def digest_of(self, name: str) -> list[object]:
-        """The part of a run that the state digest covers (SPEC.md, section 9)."""
+        """Return the part of a run that the state digest covers (SPEC.md, section 9)."""
         submitted = self.all_runs()[name]
         run = NaiveRun(self, name, *submitted) if submitted else None
-        said: dict[str, list[list[Cid]]] = {}
+        cids_by_task: dict[str, list[list[Cid]]] = {}
         cancels: set[Cid] = set()
         for event in self.events.values():
             for op in event.ops:
                 if isinstance(op, Cancel) and op.run == name:
                     cancels.add(event.cid)
                 elif isinstance(op, Claim | Release | Done | Expand) and op.run == name:
-                    lists = said.setdefault(op.task, [[], [], [], []])
+                    lists = cids_by_task.setdefault(op.task, [[], [], [], []])
                     lists[(Claim, Release, Done, Expand).index(type(op))].append(event.cid)
         tasks: dict[str, list[object]] = {}
-        for task, lists in said.items():
-            tasks[task] = [sorted(set(each)) for each in lists]
+        for task, lists in cids_by_task.items():
+            tasks[task] = [sorted(set(item)) for item in lists]
             if run is not None and task in run.tasks:
                 tasks[task] += run.verdict(task)[:4]
         return [name, submitted[0].cid if submitted else None, tasks, sorted(cancels)]
 
     def registered(self) -> dict[str, Cid]:
-        """The registered workflows: by name, the event that says the last word."""
-        return {name: said[-1][0].cid for name, said in self.registering().items() if said and said[-1][1]}
+        """Return the CID of the latest registration of each registered workflow."""
+        return {name: history[-1][0].cid for name, history in self.registering().items() if history and history[-1][1]}
 
     def registering(self) -> dict[str, list[tuple[Event, bool]]]:
-        """The ops about each registered name that count, in order, and whether each registers."""
-        words = sorted(
+        """Return the valid ops for each workflow name, in order, as (event, is_registration) pairs."""
+        records = sorted(
             (event.header.lamport, event.cid, index)
             for event in self.events.values()
             for index, op in enumerate(event.ops)
             if isinstance(op, Register | Unregister) and self.may(event, "submit")
         )
-        counting: dict[str, list[tuple[Event, bool]]] = {}
-        for _, cid, index in words:
+        histories: dict[str, list[tuple[Event, bool]]] = {}
+        for _, cid, index in records:
             event = self.events[cid]
             op = event.ops[index]
             assert isinstance(op, Register | Unregister)
-            before = counting.setdefault(op.name, [])
-            past = [(said.header.author, stands) for said, stands in before if said.cid in {cid, *self.past[cid]}]
+            before = histories.setdefault(op.name, [])
+            past = [
+                (record.header.author, is_registration)
+                for record, is_registration in before
+                if record.cid in {cid, *self.past[cid]}
+            ]
             is_free = not past or not past[-1][1] or past[-1][0] == event.header.author
             if is_free or self.may(event, "admin") or not self.is_under_rules(event):
                 before.append((event, isinstance(op, Register)))
-        return counting
+        return histories
 
     def is_under_rules(self, event: Event) -> bool:
-        """Do the rules of version 2 hold for it?"""
+        """Return whether the version 2 rules apply to the event."""
         first = [(e.header.author, e.ops[0]) for e in self.events.values() if e.header.prev is None]
         admins = {
             author
@@ -219,42 +229,42 @@ class Naive:
         )
 
     def void(self) -> set[str]:
-        """The runs whose occasion another run has."""
-        by_occasion: dict[object, list[tuple[bool, int, str]]] = {}
+        """Return the runs that lost their trigger key to another run."""
+        by_trigger_key: dict[object, list[tuple[bool, int, str]]] = {}
         for name, (event, op) in self.runs().items():
             if op.trigger_key is not None:
                 run = self.run(name)
-                through = all(run.status(task) is not None for task in run.tasks)
-                by_occasion.setdefault(op.trigger_key, []).append((not through, event.header.lamport, name))
-        return {name for rivals in by_occasion.values() for _, _, name in sorted(rivals)[1:]}
+                finished = all(run.status(task) is not None for task in run.tasks)
+                by_trigger_key.setdefault(op.trigger_key, []).append((not finished, event.header.lamport, name))
+        return {name for candidates in by_trigger_key.values() for _, _, name in sorted(candidates)[1:]}
 
     def fate(self, name: str, task: str) -> tuple[str | None, bool]:
-        """The status of a task, and whether it is ready."""
+        """Return a task's status and whether it is ready."""
         run = self.run(name)
         status = run.status(task)
         return ("cancelled", False) if status is None and name in self.void() else (status, run.ready(task))
 
     def run(self, name: str) -> "NaiveRun":
-        """Finds a run that counts."""
+        """Return a valid run by ID."""
         return NaiveRun(self, name, *self.runs()[name])
 
 
 def is_tick(op: Submit) -> bool:
-    """Did a schedule bring it about?"""
+    """Return whether a schedule triggered the submission."""
     return op.event == "schedule"
 
 
 def _named(event: Event) -> Iterator[tuple[str, str, ConcurrencyGroup, tuple[int, str] | None]]:
-    """The groups that an event names: for which run, which task of it, and since when, if that is fixed."""
+    """Yield (run, task, group, queue position or None) for each concurrency group that an event names."""
     for index, op in enumerate(event.ops):
         if isinstance(op, Submit):
             run = run_name(event, index)
-            came = (event.header.lamport, run)
+            position = (event.header.lamport, run)
             if op.group:
-                yield run, "", op.group, came
+                yield run, "", op.group, position
             for task in op.tasks:
                 if task.group:
-                    yield run, task.id, task.group, None if task.needs else came
+                    yield run, task.id, task.group, None if task.needs else position
         elif isinstance(op, Expand):
             for task in op.tasks:
                 if task.group:
@@ -262,7 +272,7 @@ def _named(event: Event) -> Iterator[tuple[str, str, ConcurrencyGroup, tuple[int
 
 
 class NaiveRun:
-    """A run of a set of events."""
+    """One run in the reference implementation."""
 
     def __init__(self, world: Naive, name: str, event: Event, op: Submit) -> None:
         self.world, self.name, self.event, self.op = world, name, event, op
@@ -273,38 +283,47 @@ class NaiveRun:
         for task in op.tasks:
             self._unfold(task)
 
-    def _unfold(self, place: TaskSpec) -> None:
-        """Puts cells where a deferred task was, if there are any and they fit."""
-        cells = {cell.id: cell for cell in self._cells(place)} if place.deferred else {}
-        if not cells:
+    def _unfold(self, placeholder: TaskSpec) -> None:
+        """Replace a deferred task with its matrix tasks, if there are any and they fit."""
+        combinations = (
+            {combination.id: combination for combination in self._cells(placeholder)} if placeholder.deferred else {}
+        )
+        if not combinations:
             return
-        others = {id: task for id, task in self.tasks.items() if id != place.id}
-        if len(cells) < len(self._cells(place)) or cells.keys() & self.ids or len(cells | others) > TASKS_MAX:
-            self.refused.add(place.id)
+        others = {id: task for id, task in self.tasks.items() if id != placeholder.id}
+        if (
+            len(combinations) < len(self._cells(placeholder))
+            or combinations.keys() & self.ids
+            or len(combinations | others) > TASKS_MAX
+        ):
+            self.refused.add(placeholder.id)
             return
         tasks: dict[str, TaskSpec] = {}
         for id, task in self.tasks.items():
-            tasks |= cells if id == place.id else {id: task}
+            tasks |= combinations if id == placeholder.id else {id: task}
         self.tasks = tasks
-        self.cells[place.id] = list(cells)
-        self.ids |= cells.keys()
+        self.cells[placeholder.id] = list(combinations)
+        self.ids |= combinations.keys()
 
-    def _cells(self, place: TaskSpec) -> list[TaskSpec]:
-        phase, _, claim, result, *_ = self.verdict(place.id)
-        if phase != "ended" or self._status(place.id, result) != "success":
+    def _cells(self, placeholder: TaskSpec) -> list[TaskSpec]:
+        phase, _, claim, result, *_ = self.verdict(placeholder.id)
+        if phase != "ended" or self._status(placeholder.id, result) != "success":
             return []
         author = self.world.events[result].header.author if result else None
-        said = [
-            (said.event.cid, said.op.tasks)
-            for said in self.said(Expand, place.id)
-            if isinstance(said.op, Expand) and said.op.claim == claim and said.event.header.author == author
+        record = [
+            (record.event.cid, record.op.tasks)
+            for record in self.said(Expand, placeholder.id)
+            if isinstance(record.op, Expand) and record.op.claim == claim and record.event.header.author == author
         ]
-        tasks = min(said)[1] if said else ()
-        same = {"job": place.job, "needs": place.needs, "deferred": False}
-        return [replace(cell, conditional=cell.conditional or place.conditional, **same) for cell in tasks]
+        tasks = min(record)[1] if record else ()
+        same = {"job": placeholder.job, "needs": placeholder.needs, "deferred": False}
+        return [
+            replace(combination, conditional=combination.conditional or placeholder.conditional, **same)
+            for combination in tasks
+        ]
 
     def said(self, kind: type[Claim] | type[Release] | type[Done] | type[Expand], task: str) -> list[Said]:
-        """Lists the ops of one kind about a task; where one event has several, the last counts."""
+        """Return the ops of one kind for a task. If an event has several, only the last is used."""
         last: dict[Cid, Said] = {}
         for event in self.world.events.values():
             for op in event.ops:
@@ -313,54 +332,58 @@ class NaiveRun:
         return list(last.values())
 
     def order(self, task: str, attempt: int, peer: PeerId) -> tuple[int, bytes]:
-        """The nearest is the least."""
+        """Return a peer's sort key for an attempt. The nearest peer sorts first."""
         head = sha(*sorted(binary_cid(parent) for parent in self.event.header.parents))
         task_hash = sha(b"\xa2", cbor_text("run"), cbor_text(self.name), cbor_text("task"), cbor_text(task))
-        both = sha(head, task_hash, attempt.to_bytes(4, "big") if attempt > 1 else b"")
-        apart = sum(bin(a ^ b).count("1") for a, b in zip(both, sha(peer.encode()), strict=True))
-        return apart, sha(both, peer.encode())
+        combined = sha(head, task_hash, attempt.to_bytes(4, "big") if attempt > 1 else b"")
+        distance = sum(bin(a ^ b).count("1") for a, b in zip(combined, sha(peer.encode()), strict=True))
+        return distance, sha(combined, peer.encode())
 
     def valid_claims(self, task: str, attempt: int) -> list[Said]:
-        """Claims by workers that follow a valid claim of the attempt before, and knew no valid rival."""
+        """Return the workers' claims that supersede a valid claim of the previous attempt and follow no competing
+        claim.
+        """
         if attempt == 0:
             return []
-        before = {said.event.cid for said in self.valid_claims(task, attempt - 1)}
+        before = {record.event.cid for record in self.valid_claims(task, attempt - 1)}
         valid: list[Said] = []
-        claims = [said for said in self.said(Claim, task) if said.op.attempt == attempt]
-        for said in sorted(claims, key=lambda each: each.event.header.lamport):
-            assert isinstance(said.op, Claim)
-            follows = attempt == 1 or said.op.supersedes in before
-            knew = any(other.event.cid in self.world.past[said.event.cid] for other in valid)
-            if follows and not knew and self.world.may(said.event, "work"):
-                valid.append(said)
+        claims = [record for record in self.said(Claim, task) if record.op.attempt == attempt]
+        for record in sorted(claims, key=lambda item: item.event.header.lamport):
+            assert isinstance(record.op, Claim)
+            follows = attempt == 1 or record.op.supersedes in before
+            knew = any(other.event.cid in self.world.past[record.event.cid] for other in valid)
+            if follows and not knew and self.world.may(record.event, "work"):
+                valid.append(record)
         return valid
 
     def verdict(self, task: str, attempt: int = 1, failures: int = 0, last: Cid | None = None) -> Verdict:
-        """The state of a task from `attempt` on: open, claimed, or with a result."""
+        """Return the state of a task, starting at `attempt`: open, claimed or ended."""
         claims = self.valid_claims(task, attempt)
         if not claims:
             return "open", attempt, last, None, failures, False
-        authors = {said.event.cid: said.event.header.author for said in claims}
+        authors = {record.event.cid: record.event.header.author for record in claims}
 
         def rank(cid: Cid) -> tuple[int, bytes]:
             return self.order(task, attempt, authors[cid])
 
         holder = min(authors, key=rank)
         results = [
-            (rank(said.op.claim), said.event.cid, said.op)
-            for said in self.said(Done, task)
-            if isinstance(said.op, Done)
-            and said.op.attempt == attempt
-            and authors.get(said.op.claim) == said.event.header.author
+            (rank(record.op.claim), record.event.cid, record.op)
+            for record in self.said(Done, task)
+            if isinstance(record.op, Done)
+            and record.op.attempt == attempt
+            and authors.get(record.op.claim) == record.event.header.author
         ]
         if results:
-            _, cid, result = min(results, key=lambda each: each[:2])
+            _, cid, result = min(results, key=lambda item: item[:2])
             if result.status != "failure" or failures >= self.op.retries:
                 return "ended", attempt, result.claim, cid, failures, False
             return self.verdict(task, attempt + 1, failures + 1, holder)
         given_up = any(
-            isinstance(said.op, Release) and said.op.claim == holder and said.event.header.author == authors[holder]
-            for said in self.said(Release, task)
+            isinstance(record.op, Release)
+            and record.op.claim == holder
+            and record.event.header.author == authors[holder]
+            for record in self.said(Release, task)
         )
         if given_up and attempt - failures >= GIVE_UP_AFTER:
             return "open", attempt + 1, holder, None, failures, True
@@ -369,7 +392,7 @@ class NaiveRun:
         return "claimed", attempt, holder, None, failures, False
 
     def cancelled(self, task: str = "") -> bool:
-        """Did somebody who may want it stopped: the run, or that task alone?"""
+        """Return whether an authorized member cancelled the run or, if given, the task."""
         began = any(map(self._began, [task] if task else self.tasks))
         return any(
             isinstance(op, Cancel)
@@ -384,29 +407,33 @@ class NaiveRun:
     def _is_owner(self, event: Event) -> bool:
         owners = {self.event.header.author}
         if self.op.trigger_key:
-            words = self.world.registering().get(self.op.trigger_key.workflow, [])
-            earlier = [word for word, stands in words if stands and word.header.lamport < self.event.header.lamport]
-            owners |= {word.header.author for word in earlier[-1:]}
+            records = self.world.registering().get(self.op.trigger_key.workflow, [])
+            earlier = [
+                record
+                for record, is_registration in records
+                if is_registration and record.header.lamport < self.event.header.lamport
+            ]
+            owners |= {record.header.author for record in earlier[-1:]}
         return event.header.author in owners or self.world.may(event, "admin")
 
     def _is_demanded(self, event: Event, cancel: Cancel) -> bool:
-        """Did the author know of another one in a group, or start the next run of a schedule beside it?"""
+        """Return whether a concurrency group or the next run of a schedule justifies the cancellation."""
         begun = {
             op.trigger_key.workflow for op in event.ops if isinstance(op, Submit) and is_tick(op) and op.trigger_key
         }
         if is_tick(self.op) and self.op.trigger_key and self.op.trigger_key.workflow in begun:
             return True
         past = [self.world.events[cid] for cid in self.world.past[event.cid]]
-        named = [each for other in {e.cid: e for e in [*past, self.event]}.values() for each in _named(other)]
-        mine = {group.name for run, task, group, _ in named if (run, task) == (self.name, cancel.task)}
-        place = (self.event.header.lamport, self.name)
+        named = [item for other in {e.cid: e for e in [*past, self.event]}.values() for item in _named(other)]
+        own_groups = {group.name for run, task, group, _ in named if (run, task) == (self.name, cancel.task)}
+        own_position = (self.event.header.lamport, self.name)
         return any(
-            group.name in mine
+            group.name in own_groups
             and (run != self.name or (task != cancel.task and task != "" and cancel.task != ""))
             and (group.cancel_in_progress or cancel.waiting)
-            and (came is None or came >= place)
+            and (position is None or position >= own_position)
             for other in past
-            for run, task, group, came in _named(other)
+            for run, task, group, position in _named(other)
         )
 
     def _began(self, task: str) -> bool:
@@ -414,17 +441,19 @@ class NaiveRun:
         return phase != "open" or failures > 0
 
     def failed(self, task: str) -> bool:
-        """Did a task fail by its own records?"""
+        """Return whether a task failed according to its own records."""
         phase, _, _, result, _, lost = self.verdict(task)
         return lost or (phase == "ended" and self._status(task, result) == "failure")
 
     def _status(self, task: str, result: Cid | None) -> str:
         return next(
-            said.op.status for said in self.said(Done, task) if said.event.cid == result and isinstance(said.op, Done)
+            record.op.status
+            for record in self.said(Done, task)
+            if record.event.cid == result and isinstance(record.op, Done)
         )
 
     def status(self, task: str) -> str | None:
-        """The status with which the task ended, None while it did not."""
+        """Return the task's final status, or None if it has not ended."""
         phase, _, _, result, _, lost = self.verdict(task)
         if task in self.refused:
             return "failure"
@@ -446,7 +475,7 @@ class NaiveRun:
         return self.failed(task) and not self.tasks[task].continue_on_error
 
     def needs(self, spec: TaskSpec) -> list[str]:
-        """The tasks that it waits for: all earlier ones of a job that it names, else the one task."""
+        """Return a task's dependencies. A need resolves to all earlier tasks of that job, or else to the named task."""
         ids = list(self.tasks)
         earlier = [self.tasks[id] for id in ids[: ids.index(spec.id)]]
         jobs = {need: [task.id for task in earlier if task.job == need != spec.job] for need in spec.needs}
@@ -456,12 +485,12 @@ class NaiveRun:
         return [other.id for other in self.tasks.values() if other.job == spec.job]
 
     def _outcome(self, task: str) -> str | None:
-        """The status that its dependents see; nothing yet while the holder of a cancelled task cleans up."""
+        """Return the status that dependents see, which is None while the holder of a cancelled task cleans up."""
         status = None if self.verdict(task)[0] == "claimed" else self.status(task)
         return "success" if status == "failure" and self.tasks[task].continue_on_error else status
 
     def ready(self, task: str) -> bool:
-        """May the open attempt be claimed?"""
+        """Return whether the open attempt can be claimed."""
         spec = self.tasks[task]
         if self.status(task) is not None or self.verdict(task)[0] != "open":
             return False

@@ -1,4 +1,4 @@
-"""Events at the borders of what SPEC.md allows: those that every peer takes, and those that every peer refuses."""
+"""Edge cases of SPEC.md: unusual events that every peer must accept, and events that every peer must reject."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -16,18 +16,18 @@ Named = Iterator[tuple[str, bytes]]
 
 
 def with_op(pen: Pen, op: Mapping[str, Value], **others: Value) -> bytes:
-    """The author's last event, signed again with this op alone."""
+    """Return the author's last event, signed again with only this op."""
     last = pen.last[key(AUTHOR).peer_id]
     return seal(key(AUTHOR), {**raw_body(last), "ops": [{**op, **others}]})
 
 
 def without(op: Mapping[str, Value], *names: str) -> dict[str, Value]:
-    """The op, some fields left out."""
+    """Return the op without the named fields."""
     return {name: value for name, value in op.items() if name not in names}
 
 
 def odd_but_good(pen: Pen) -> Named:
-    """Events whose ops are as nobody would write them, and right."""
+    """Yield events with unusual but valid ops."""
     submission, result = op_to_value(submit()), op_to_value(done(RunId("r"), pen.genesis))
     later: dict[str, Value] = {"op": "later"}
     yield "a key that the page does not name", with_op(pen, submission, later=1)
@@ -38,7 +38,7 @@ def odd_but_good(pen: Pen) -> Named:
     yield "a priority that is an integer", with_op(pen, submission, priority=3)
     yield "256 characters outside of the basic plane", with_op(pen, submission, workflow="😀" * 256)
     yield "names that are special elsewhere", with_op(pen, later, __proto__=1, constructor={}, **{"": None})
-    yield "numbers of 64 bits", with_op(pen, later, quota=2**64 - 1, min_count=-(2**64), small=5e-324)
+    yield "numbers of 64 bits", with_op(pen, later, most=2**64 - 1, least=-(2**64), small=5e-324)
     yield "a link to any event", with_op(pen, later, at=encode_link(pen.coterie))
     yield "a run again", with_op(pen, submission, rerun={"run": "r", "attempt": 2, "failed": True})
     yield "a run again of a spoilt kind, which counts as none", with_op(pen, submission, rerun={"run": 7})
@@ -53,7 +53,7 @@ def odd_but_good(pen: Pen) -> Named:
 
 
 def bad_ops(pen: Pen) -> Named:
-    """Events that are signed, and must be refused for what is in their ops."""
+    """Yield correctly signed events that must be rejected because of their ops."""
     submission, claimed = op_to_value(submit()), op_to_value(claim(RunId("r")))
     first: Any = raw_body(pen.entries[AUTHOR])
     join = first["ops"][0]
@@ -73,15 +73,15 @@ def bad_ops(pen: Pen) -> Named:
 
 
 def not_accepted(pen: Pen) -> Named:
-    """Events that are right by themselves, and must be refused over those of `pen`."""
+    """Yield well-formed events that must be rejected when inserted after those of `pen`."""
     last = pen.last[key(AUTHOR).peer_id]
     body, signer = raw_body(last), key(AUTHOR)
     lamport, seq = last.header.lamport, last.header.seq
     first = raw_body(pen.entries[AUTHOR])
 
-    def entry(over: list[Event], time_ms: int) -> bytes:
-        greatest = max(event.header.lamport for event in over)
-        parents: list[Value] = [encode_link(event.cid) for event in over]
+    def entry(parent_events: list[Event], time_ms: int) -> bytes:
+        greatest = max(event.header.lamport for event in parent_events)
+        parents: list[Value] = [encode_link(event.cid) for event in parent_events]
         return seal(signer, {**first, "parents": parents, "lamport": greatest + 1, "time": time_ms})
 
     yield "a Lamport time too late", seal(signer, {**body, "lamport": lamport + 1})

@@ -1,7 +1,7 @@
-"""Ed25519 signatures about which libraries disagree, made with the curve's own arithmetic (RFC 8032, section 5.1).
+"""Ed25519 signatures on which libraries disagree, built with curve arithmetic (RFC 8032, section 5.1).
 
-The group has a part of order 8 beside its large one. A key or an R with a share in it is valid for some verifiers only:
-those that multiply by the cofactor, those that do not, or those that don't look for points of small order.
+The curve has a subgroup of order 8 in addition to the prime-order one. If a key or R has a component in it, validity
+depends on whether the verifier multiplies by the cofactor and whether it checks for small-order points.
 """
 
 import hashlib
@@ -38,7 +38,7 @@ def _encode(point: Point) -> bytes:
 
 
 def _with_y(y: int) -> Point | None:
-    """The point with that y and an even x, if there is one."""
+    """Return the point with the given y and an even x, or None."""
     square = (y * y - 1) * pow(_D * y * y + 1, -1, P) % P
     root = pow(square, (P + 3) // 8, P)
     x = next((x for x in (root, root * pow(2, (P - 1) // 4, P) % P) if x * x % P == square), None)
@@ -57,14 +57,14 @@ _SMALL: Final = _of_order_eight()
 
 
 def peers_of_small_order() -> list[PeerId]:
-    """The peer ids of all spellings of the eight points: y may be beyond P, and zero may have either sign."""
+    """Return the peer IDs of all encodings of the eight small-order points: y may exceed P, and zero has two signs."""
     ys = {_times(n, _SMALL)[1] for n in range(8)}
-    spelled = sorted(y + beyond for y in ys for beyond in (0, P) if y + beyond < 2**255)
-    return [peer_id_from_public_key((y | sign << 255).to_bytes(32, "little")) for y in spelled for sign in (0, 1)]
+    encodings = sorted(y + beyond for y in ys for beyond in (0, P) if y + beyond < 2**255)
+    return [peer_id_from_public_key((y | sign << 255).to_bytes(32, "little")) for y in encodings for sign in (0, 1)]
 
 
 def signatures(message: bytes) -> Iterator[tuple[str, bool, PeerId, bytes]]:
-    """Makes odd signatures: what is odd about each, whether it counts, its signer, and its bytes."""
+    """Yield (description, is_valid, signer, signature) for each unusual signature."""
     secret = 777
     plain = _times(secret, _BASE)
     mixed = _add(plain, _SMALL)
@@ -75,7 +75,7 @@ def signatures(message: bytes) -> Iterator[tuple[str, bool, PeerId, bytes]]:
             hashed = int.from_bytes(hashlib.sha512(r + _encode(key) + message).digest(), "little") % ORDER
             if fits(hashed):
                 return r + ((nonce + hashed * secret) % ORDER).to_bytes(32, "little")
-        raise AssertionError("there is always a further nonce")
+        raise AssertionError("unreachable: the nonces are unbounded")
 
     hashed = hashlib.sha512(_encode(_ZERO) + _encode(plain) + message).digest()
     without_nonce = _encode(_ZERO) + (int.from_bytes(hashed, "little") * secret % ORDER).to_bytes(32, "little")

@@ -1,4 +1,4 @@
-"""A founder who only submits and three workers, one of them on the stage."""
+"""A scheduling scenario with a submitting founder and three workers, one of which is under test."""
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ExecutionGuarantee, Status, TaskSpec
@@ -13,7 +13,7 @@ LEASE_S = SCHEDULING.lease_s
 
 
 class Play:
-    """A founder who only submits, three workers, one of them on the stage: the one of a given rank for task `t`."""
+    """A founder that only submits, and three workers. The worker under test has the given rank for task `t`."""
 
     def __init__(
         self,
@@ -39,26 +39,26 @@ class Play:
         self.stage.wait(5.0)
 
     def begin(self) -> list[Effect]:
-        """The submission arrives."""
+        """Deliver the submission."""
         return self.stage.hear(self.submission)
 
     def starts(self, seconds: float) -> list[tuple[float, str, int]]:
-        """Lists the tasks that are started within some seconds: (when, task, attempt)."""
+        """Return (time, task, attempt) for each task that starts within `seconds`."""
         start = self.stage.now
-        happened = [(0.0, effect) for effect in self.stage.hear(self.submission)] + self.stage.wait(seconds)
+        timed_effects = [(0.0, effect) for effect in self.stage.hear(self.submission)] + self.stage.wait(seconds)
         return [
             (round(at - start if at else 0.0, 3), effect.task, effect.attempt)
-            for at, effect in happened
+            for at, effect in timed_effects
             if isinstance(effect, StartTask)
         ]
 
     def claim_of(self, peer: int, task: str = "t", attempt: int = 1, supersedes: Event | None = None) -> Event:
-        """Another peer's claim, which knows of the submission alone."""
+        """Write a claim by another peer that follows only the submission and the superseded claim."""
         parents = [self.submission, *([supersedes] if supersedes else [])]
         return self.pen.write(peer, claim(self.run, task, attempt, supersedes), parents=parents)
 
 
 def result(play: Stage, start: StartTask, status: Status = "success") -> list[Effect]:
-    """The runner is through."""
+    """Report that the runner finished the task."""
     ended = TaskEnded(start.run, start.task, start.claim, TaskResult(status))
     return play.handle(ended)

@@ -79,7 +79,7 @@ def test_append() -> None:
     assert clock.header(event.cid) == event.header
     assert clock.header(clock.coterie) == clock.events[0].header
     assert MerkleClock(clock.coterie).header(event.cid) is None
-    with pytest.raises(ValueError, match="has not entered"):
+    with pytest.raises(ValueError, match="has not joined"):
         clock.append(key(2), [], 3)
     clock.verify()
 

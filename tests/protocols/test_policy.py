@@ -40,21 +40,24 @@ UNKNOWN = TaskFacts((ALICE,), "push", frozenset())
     ("policy", "reason"),
     [
         (Policy(submitters=(ALICE,)), ""),
-        (Policy(submitters=(BOB,)), "its submitter is not among `submitters`"),
+        (Policy(submitters=(BOB,)), "its submitter is not allowed by `submitters`"),
         (Policy(repositories=("github.com/acme/*",)), ""),
-        (Policy(repositories=("github.com/acme", "acme/app")), "the repository github.com/acme/app is not among"),
+        (Policy(repositories=("github.com/acme", "acme/app")), "the repository github.com/acme/app is not allowed by"),
         (Policy(refs=("refs/tags/*", "refs/heads/main")), ""),
-        (Policy(refs=("refs/heads/main2",)), "the ref refs/heads/main is not among `refs`"),
+        (Policy(refs=("refs/heads/main2",)), "the ref refs/heads/main is not allowed by `refs`"),
         (Policy(actions=("actions/*@*", "acme/deploy@*")), ""),
-        (Policy(actions=("actions/*@*",)), f"the action acme/deploy@{COMMIT} is not among `actions`"),
-        (Policy(pinned=True), "the action actions/checkout@v4 names no full commit, and `pinned` is set"),
+        (Policy(actions=("actions/*@*",)), f"the action acme/deploy@{COMMIT} is not allowed by `actions`"),
+        (
+            Policy(pinned=True),
+            "the action actions/checkout@v4 is not pinned to a full commit hash, and `pinned` is set",
+        ),
         (Policy(labels=("gpu", "big")), ""),
-        (Policy(labels=("big", "arm64")), "it asks for none of `labels`: big, arm64"),
+        (Policy(labels=("big", "arm64")), "it requests none of the allowed `labels`: big, arm64"),
         (Policy(events=("push",)), ""),
-        (Policy(events=("schedule",)), "the event push is not among `events`"),
+        (Policy(events=("schedule",)), "the event push is not allowed by `events`"),
         (Policy(network="none"), ""),
         (Policy(tags=("web-*",)), ""),
-        (Policy(tags=("unit-test", "p2p-only")), "it has none of `tags`: unit-test, p2p-only"),
+        (Policy(tags=("unit-test", "p2p-only")), "it has none of the allowed `tags`: unit-test, p2p-only"),
     ],
 )
 def test_a_key_that_is_set_allows_what_it_names_alone(policy: Policy, reason: str) -> None:
@@ -88,7 +91,7 @@ def test_pinned_is_what_names_a_full_commit_or_digest(action: str, pinned: bool)
     ],
 )
 def test_what_is_not_known_does_not_pass_a_key_that_is_set(policy: Policy, what: str) -> None:
-    assert "not known" in find_policy_violation(policy, UNKNOWN)
+    assert "unknown" in find_policy_violation(policy, UNKNOWN)
     assert what in find_policy_violation(policy, UNKNOWN)
     assert find_policy_violation(policy, replace(UNKNOWN, repository="x", ref="x", actions=())) == ""
 

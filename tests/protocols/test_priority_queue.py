@@ -39,7 +39,7 @@ def test_what_is_in_the_queue() -> None:
         queue.remove("a")
     with pytest.raises(KeyError):
         queue.reprioritise("a", 1.0)
-    with pytest.raises(ValueError, match="queued already"):
+    with pytest.raises(ValueError, match="already queued"):
         queue.push("b", 1.0, 1, 0.0)
     assert drain(queue) == ["b"]
     for empty in (queue.pop, queue.peek):

@@ -1,4 +1,4 @@
-"""Causal insertion: what waits, what is refused, and what the order of arrival cannot change."""
+"""Tests for causal insertion: pending events, rejected events, and independence of arrival order."""
 
 from dataclasses import replace
 from random import Random
@@ -17,16 +17,16 @@ from protocols.building import NEVER_MS, Pen, cancel, key, raw_body, run_of, sea
 from protocols.histories import History, Move, Observer, moves, random_moves
 
 
-def clock_of(pen: Pen) -> Clock:
-    """A clock that knows all of it."""
+def make_clock(pen: Pen) -> Clock:
+    """Return a clock that contains all of the events."""
     clock = Clock(pen.coterie, EmptyEventReader())
     for event in pen.events:
         assert clock.insert(event) == [event]
     return clock
 
 
-def altered(event: Event, signer: int, **changes: Value) -> Event:
-    """The event with fields of its map replaced, signed again."""
+def alter_event(event: Event, signer: int, **changes: Value) -> Event:
+    """Replace fields of the event and sign it again."""
     return decode_event_untrusted(seal(key(signer), {**raw_body(event), **changes}))
 
 
@@ -47,7 +47,7 @@ def test_children_wait_for_their_parents() -> None:
     assert clock.frontier[key(2).peer_id] == Tip(6, events[-1].cid)
 
 
-def test_what_is_known_or_waits_already_changes_nothing() -> None:
+def test_inserting_a_known_or_pending_event_changes_nothing() -> None:
     pen = Pen()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
@@ -61,18 +61,18 @@ def test_what_is_known_or_waits_already_changes_nothing() -> None:
     assert (clock.fingerprint, clock.count) == (before, len(pen.events))
 
 
-def test_who_holds_more_is_told_by_the_frontier() -> None:
+def test_is_behind_compares_frontiers() -> None:
     pen = Pen()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     author, unknown = key(2).peer_id, compute_event_cid(b"unknown")
     for frontier, lacks in (
         ({}, False),
         (clock.frontier, False),
         ({author: Tip(2, first.cid)}, False),
         ({**clock.frontier, author: Tip(4, unknown)}, True),
-        ({**clock.frontier, author: Tip(3, unknown)}, True),  # a fork of which we hold the other side
+        ({**clock.frontier, author: Tip(3, unknown)}, True),  # the local clock has the other branch of this fork
         ({key(3).peer_id: Tip(1, second.cid)}, True),
     ):
         assert clock.is_behind(shorten_frontier(frontier)) is lacks
@@ -82,21 +82,21 @@ def test_the_fingerprint_is_the_sum_of_the_hashes() -> None:
     pen = Pen()
     pen.join(2)
     total = sum(int.from_bytes(encode_link(event.cid)[4:], "big") for event in pen.events) % 2**256
-    assert clock_of(pen).fingerprint == total.to_bytes(32, "big")
+    assert make_clock(pen).fingerprint == total.to_bytes(32, "big")
 
 
-def test_strangers_are_refused_and_their_waiting_events_not_kept() -> None:
+def test_non_member_events_are_rejected_and_not_buffered() -> None:
     pen = Pen()
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     first = pen.write(8)
-    with pytest.raises(BadMessage, match="stranger"):
+    with pytest.raises(BadMessage, match="first event does not start with a join"):
         clock.insert(first)
     assert clock.insert(pen.write(8, prev=first)) == []
     assert clock.pending_count == 0
 
 
-def coterie_of(event: Event) -> Pen:
-    """Makes another coterie than that of the event."""
+def make_other_coterie(event: Event) -> Pen:
+    """Create a coterie other than the one that the event belongs to."""
     return Pen(7)
 
 
@@ -104,38 +104,38 @@ FAULTS: dict[str, dict[str, Value]] = {
     "a Lamport time too small": {"lamport": 3},
     "a Lamport time too large": {"lamport": 5},
     "a gap": {"seq": 4},
-    "a seq that was": {"seq": 2},
+    "a reused seq": {"seq": 2},
     "another coterie": {"coterie": encode_link(Pen(7).coterie)},
 }
 
 
 @pytest.mark.parametrize("changes", FAULTS.values(), ids=FAULTS)
-def test_faults_of_causality(changes: dict[str, Value]) -> None:
+def test_rejects_causality_violations(changes: dict[str, Value]) -> None:
     pen = Pen()
     pen.join(2)
     pen.write(2)
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     good = pen.write(2)
     assert (good.header.seq, good.header.lamport) == (3, 4)
-    bad = altered(good, 2, **changes)
+    bad = alter_event(good, 2, **changes)
     with pytest.raises(BadMessage):
         clock.insert(bad)
     assert not clock.has_event(bad.cid)
     assert clock.insert(good) == [good]
 
 
-def test_prev_is_the_authors_own() -> None:
+def test_prev_must_have_the_same_author() -> None:
     pen = Pen()
     two, three = pen.join(2), pen.join(3)
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     good = pen.write(2)
     with pytest.raises(BadMessage, match="prev"):
-        clock.insert(altered(good, 2, prev=encode_link(three.cid)))
+        clock.insert(alter_event(good, 2, prev=encode_link(three.cid)))
     assert two.cid == good.header.prev
 
 
-def test_another_genesis() -> None:
-    clock = clock_of(Pen())
+def test_rejects_a_different_genesis() -> None:
+    clock = make_clock(Pen())
     with pytest.raises(BadMessage):
         clock.insert(create_genesis(key(1), "home", b"\x01" * 16, 0))
     empty = Clock(Pen().coterie, EmptyEventReader())
@@ -143,25 +143,25 @@ def test_another_genesis() -> None:
         empty.insert(create_genesis(key(2), "home", bytes(16), 0))
 
 
-def test_a_genesis_begins_with_its_op() -> None:
+def test_genesis_op_must_come_first() -> None:
     pen = Pen()
-    odd = altered(pen.genesis, 1, ops=[{"op": "later"}, *raw_body(pen.genesis)["ops"]])
+    odd = alter_event(pen.genesis, 1, ops=[{"op": "later"}, *raw_body(pen.genesis)["ops"]])
     with pytest.raises(BadMessage):
         Clock(odd.cid, EmptyEventReader()).insert(odd)
 
 
-def test_events_of_another_coterie_do_not_wait() -> None:
+def test_events_of_another_coterie_are_not_buffered() -> None:
     pen, other = Pen(), Pen(7)
     other.write(7)
     with pytest.raises(BadMessage, match="another coterie"):
-        clock_of(pen).insert(other.write(7))
+        make_clock(pen).insert(other.write(7))
 
 
 @pytest.mark.parametrize("fault", ["expired", "foreign", "not an admin", "issuer unseen", "for another", "not first"])
-def test_entries_that_are_refused(fault: str) -> None:
+def test_rejects_invalid_entries(fault: str) -> None:
     pen = Pen()
     worker = pen.join(3, "work")
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     match fault:
         case "expired":
             bad = pen.join_with(2, pen.certificate(900, expires_ms=10), 900, time_ms=11)
@@ -186,11 +186,11 @@ def test_entries_that_are_refused(fault: str) -> None:
     assert not clock.has_event(bad.cid)
 
 
-def test_an_event_that_turns_out_worthless_when_its_parents_come_is_dropped() -> None:
+def test_pending_event_is_dropped_if_invalid_once_its_parents_arrive() -> None:
     pen = Pen()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
-    bad = altered(second, 2, lamport=9)
+    bad = alter_event(second, 2, lamport=9)
     clock = Clock(pen.coterie, EmptyEventReader())
     clock.insert(pen.genesis)
     clock.insert(pen.events[1])
@@ -199,12 +199,12 @@ def test_an_event_that_turns_out_worthless_when_its_parents_come_is_dropped() ->
     assert (clock.pending_count, clock.has_event(bad.cid)) == (0, False)
 
 
-def test_what_waits_for_a_worthless_event_is_dropped_with_it() -> None:
+def test_descendants_of_an_invalid_pending_event_are_dropped() -> None:
     pen = Pen()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
-    bad = altered(second, 2, lamport=9)
-    child = altered(pen.write(2, parents=[bad], prev=bad), 2, lamport=10)
+    bad = alter_event(second, 2, lamport=9)
+    child = alter_event(pen.write(2, parents=[bad], prev=bad), 2, lamport=10)
     clock = Clock(pen.coterie, EmptyEventReader())
     for event in (pen.genesis, pen.events[1], bad, child):
         clock.insert(event)
@@ -219,7 +219,7 @@ def test_one_author_cannot_fill_the_pool(monkeypatch: pytest.MonkeyPatch) -> Non
     pen = Pen()
     pen.join(2)
     pen.join(3)
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     lost = pen.write(1)
     by_two = [pen.write(2, parents=[lost]) for _ in range(6)]
     by_three = [pen.write(3, parents=[lost]) for _ in range(6)]
@@ -227,7 +227,7 @@ def test_one_author_cannot_fill_the_pool(monkeypatch: pytest.MonkeyPatch) -> Non
         assert clock.insert(event) == []
     assert clock.pending_count == 5
     assert clock.insert(lost) == [lost, *by_two[:3], *by_three[:2]]
-    assert clock.insert(by_two[3]) == [by_two[3]]  # there is room again, and sync brings the rest
+    assert clock.insert(by_two[3]) == [by_two[3]]  # the pool has capacity again, and sync fetches the rest
 
 
 def test_forks_are_kept_and_the_tip_does_not_depend_on_the_order() -> None:
@@ -250,16 +250,16 @@ def test_forks_are_kept_and_the_tip_does_not_depend_on_the_order() -> None:
     assert len(events) == 6
 
 
-def test_writing() -> None:
+def test_write_appends_a_valid_event() -> None:
     pen = Pen()
     pen.join(2)
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     event = clock.write(key(2), (submit(),), 7)
     assert decode_event_untrusted(event.data) == event
     assert (event.header.seq, event.header.parents, event.header.time_ms) == (2, (pen.events[1].cid,), 7)
     assert clock.heads == (event.header,)
-    assert clock_of(pen).insert(event) == [event]
-    with pytest.raises(ValueError, match="has not entered"):
+    assert make_clock(pen).insert(event) == [event]
+    with pytest.raises(ValueError, match="has not joined"):
         clock.write(key(3), (), 0)
 
 
@@ -267,18 +267,18 @@ def test_the_newest_eight_heads_become_parents() -> None:
     pen = Pen()
     for number in range(2, 14):
         pen.join(number)
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     assert len(clock.heads) == 12
     event = clock.write(key(1), (), 0)
-    assert event.header.parents == tuple(header.cid for header in clock_of(pen).heads[:PARENTS_MAX])
+    assert event.header.parents == tuple(header.cid for header in make_clock(pen).heads[:PARENTS_MAX])
     assert len(clock.heads) == 12 - PARENTS_MAX + 1
 
 
 @settings(max_examples=40)
 @given(moves)
-def test_ancestry_is_what_a_naive_walk_finds(moves: list[Move]) -> None:
+def test_ancestry_matches_a_naive_traversal(moves: list[Move]) -> None:
     pen = History(moves).pen
-    clock = clock_of(pen)
+    clock = make_clock(pen)
     past: dict[Cid, set[Cid]] = {}
     for event in pen.events:
         near = {*event.header.parents, *([event.header.prev] if event.header.prev else [])}
@@ -288,36 +288,36 @@ def test_ancestry_is_what_a_naive_walk_finds(moves: list[Move]) -> None:
             assert clock.is_ancestor(older.cid, newer.header) == (older.cid in past[newer.cid])
 
 
-def test_nothing_unknown_is_an_ancestor() -> None:
+def test_unknown_event_is_not_an_ancestor() -> None:
     pen = Pen()
-    assert not clock_of(pen).is_ancestor(compute_event_cid(b""), pen.genesis.header)
+    assert not make_clock(pen).is_ancestor(compute_event_cid(b""), pen.genesis.header)
 
 
 @settings(max_examples=40)
 @given(moves, st.integers(0, 2**32))
-def test_heads_are_the_events_that_nobody_names(moves: list[Move], seed: int) -> None:
+def test_heads_are_the_events_without_children(moves: list[Move], seed: int) -> None:
     pen = History(moves).pen
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events, Random(seed))
-    named = {cid for event in pen.events for cid in event.header.parents}
-    heads = [event.header for event in pen.events if event.cid not in named]
+    parent_cids = {cid for event in pen.events for cid in event.header.parents}
+    heads = [event.header for event in pen.events if event.cid not in parent_cids]
     assert sorted(observer.clock.heads, key=lambda h: h.cid) == sorted(set(heads), key=lambda h: h.cid)
 
 
 @pytest.mark.parametrize("issuer", [1, 2])
-def test_entering(issuer: int) -> None:
+def test_create_entry_builds_a_valid_entry(issuer: int) -> None:
     pen = Pen()
     pen.join(2, "admin")
     certificate = pen.certificate(900, issuer=issuer, expires_ms=NEVER_MS)
     op = build_join_op(key(900), certificate, joining_peer=key(3).peer_id, name="three", labels=(), slots=1)
     entry = pen.entries[issuer]
     event = create_entry(key(3), pen.coterie, entry.header, op, 5)
-    assert clock_of(pen).insert(decode_event_untrusted(event.data)) == [event]
+    assert make_clock(pen).insert(decode_event_untrusted(event.data)) == [event]
     assert replace(event.header, cid=entry.cid).parents[0] == entry.cid
 
 
-class LateStore(EmptyEventReader):
-    """A store that takes what the clock inserted only when it is told to."""
+class DeferredStore(EmptyEventReader):
+    """A store that contains only the headers that the test adds explicitly."""
 
     def __init__(self) -> None:
         self.headers: dict[Cid, Header] = {}
@@ -326,17 +326,17 @@ class LateStore(EmptyEventReader):
         return self.headers.get(cid)
 
 
-def test_what_is_not_saved_yet_is_not_forgotten() -> None:
-    """One fsync pays for many events: until then the clock alone knows them."""
+def test_unsaved_events_are_not_evicted() -> None:
+    """Events are saved in batches with one fsync. Until then, only the clock has them."""
     pen = Pen()
     pen.join(2)
     for _ in range(20):
         pen.write(2)
-    store = LateStore()
+    store = DeferredStore()
     clock = Clock(pen.coterie, store, recent_max=4)
     for event in [*pen.events, *pen.events]:
         clock.insert(event)
-    assert (clock.count, clock.fingerprint) == (22, clock_of(pen).fingerprint)
+    assert (clock.count, clock.fingerprint) == (22, make_clock(pen).fingerprint)
     store.headers = {event.cid: event.header for event in pen.events}
     for _ in range(2):
         clock.insert(last := pen.write(2))
@@ -344,19 +344,19 @@ def test_what_is_not_saved_yet_is_not_forgotten() -> None:
     assert len(clock._recent) <= 5
 
 
-def test_what_was_stored_is_restored() -> None:
+def test_restore_rebuilds_the_clock_from_stored_events() -> None:
     pen = History(random_moves(7, 60)).pen
-    store = LateStore()
+    store = DeferredStore()
     store.headers = {event.cid: event.header for event in pen.events}
-    clock, whole = Clock(pen.coterie, store, recent_max=4), clock_of(pen)
+    clock, whole = Clock(pen.coterie, store, recent_max=4), make_clock(pen)
     for event in pen.events:
         clock.restore(event)
     assert (clock.fingerprint, clock.heads, clock.frontier) == (whole.fingerprint, whole.heads, whole.frontier)
     assert (clock.forks, clock.entries, clock.count) == (whole.forks, whole.entries, whole.count)
 
 
-def test_an_event_that_came_after_its_child_is_no_head_after_a_restart_either() -> None:
-    """A peer that forgot takes the child in without it, and stores both in that order."""
+def test_event_stored_after_its_child_is_not_a_head_after_restart() -> None:
+    """After pruning, a peer can accept a child before its parent, and stores them in that order."""
     pen = Pen()
     pen.join(2)
     earlier = pen.write(2)

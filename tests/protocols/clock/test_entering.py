@@ -1,4 +1,4 @@
-"""Certificates, proofs and tokens: who may come in, and nothing else."""
+"""Tests for validating certificates, join proofs and invitation tokens."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -24,7 +24,7 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import SigningKey
 from protocols.building import Pen, key
 
-INVITE, NEWCOMER = 9, 2
+INVITE, JOINING_PEER = 9, 2
 pen = Pen()
 CERTIFICATE = pen.certificate(INVITE, ("work",), expires_ms=5_000, labels=("gpu",))
 
@@ -33,19 +33,19 @@ TOKEN = LongToken((pen.genesis, entry), CERTIFICATE, key(INVITE).seed, ("/ip4/12
 TEXT = token_to_text(TOKEN)
 
 
-def join(certificate: Certificate = CERTIFICATE, *, invite: int = INVITE, newcomer: int = NEWCOMER) -> Join:
-    """Makes the op by which a newcomer joins."""
+def join(certificate: Certificate = CERTIFICATE, *, invite: int = INVITE, newcomer: int = JOINING_PEER) -> Join:
+    """Build the Join op of a joining peer."""
     return build_join_op(
         key(invite), certificate, joining_peer=key(newcomer).peer_id, name="two", labels=("big",), slots=3
     )
 
 
-def test_a_good_join() -> None:
-    check_join_untrusted(join(), pen.coterie, key(NEWCOMER).peer_id, 5_000)
+def test_accepts_a_valid_join() -> None:
+    check_join_untrusted(join(), pen.coterie, key(JOINING_PEER).peer_id, 5_000)
 
 
-def signed_as(domain: bytes, signer: SigningKey) -> Certificate:
-    """The certificate, signed for something else or by somebody else."""
+def sign_certificate(domain: bytes, signer: SigningKey) -> Certificate:
+    """Return the certificate signed with a different domain or key."""
     return replace(CERTIFICATE, signature=signer.sign(domain + encode(build_certificate_body(CERTIFICATE))))
 
 
@@ -59,52 +59,52 @@ BAD: dict[str, Callable[[], Join]] = {
     "more uses than were signed": lambda: join(replace(CERTIFICATE, uses=2)),
     "a longer life than was signed": lambda: join(replace(CERTIFICATE, expires_ms=5_001)),
     "an issuer who did not sign": lambda: join(replace(CERTIFICATE, issuer=key(2).peer_id)),
-    "signed as an event": lambda: join(signed_as(DOMAIN, key(1))),
-    "signed by the invite itself": lambda: join(signed_as(CERTIFICATE_DOMAIN, key(INVITE))),
+    "signed as an event": lambda: join(sign_certificate(DOMAIN, key(1))),
+    "signed by the invite itself": lambda: join(sign_certificate(CERTIFICATE_DOMAIN, key(INVITE))),
     "no proof": lambda: replace(join(), proof=bytes(64)),
     "the certificate's signature for a proof": lambda: replace(join(), proof=CERTIFICATE.signature),
 }
 
 
 @pytest.mark.parametrize("make", BAD.values(), ids=BAD)
-def test_bad_joins(make: Callable[[], Join]) -> None:
+def test_rejects_invalid_joins(make: Callable[[], Join]) -> None:
     with pytest.raises(BadMessage):
-        check_join_untrusted(make(), pen.coterie, key(NEWCOMER).peer_id, 1_000)
+        check_join_untrusted(make(), pen.coterie, key(JOINING_PEER).peer_id, 1_000)
 
 
-def test_an_expired_join() -> None:
+def test_rejects_an_expired_join() -> None:
     with pytest.raises(BadMessage, match="expired"):
-        check_join_untrusted(join(), pen.coterie, key(NEWCOMER).peer_id, 5_001)
+        check_join_untrusted(join(), pen.coterie, key(JOINING_PEER).peer_id, 5_001)
 
 
-def test_a_token_survives_being_pasted() -> None:
+def test_token_parsing_ignores_whitespace() -> None:
     assert token_from_text_untrusted(TEXT) == TOKEN
-    in_pieces = "\n".join(TEXT[i : i + 70] for i in range(0, len(TEXT), 70))
-    assert token_from_text_untrusted(f"  {in_pieces}\r\n") == TOKEN
+    wrapped = "\n".join(TEXT[i : i + 70] for i in range(0, len(TEXT), 70))
+    assert token_from_text_untrusted(f"  {wrapped}\r\n") == TOKEN
     assert TEXT.isascii()
     assert not set(TEXT) & set(" +/=\"'$&")
 
 
-def test_what_was_cut_or_mistyped_is_no_token() -> None:
+def test_truncated_or_mistyped_token_is_rejected() -> None:
     for length in range(0, len(TEXT), 7):
         with pytest.raises(BadMessage):
             token_from_text_untrusted(TEXT[:length])
     for index in range(0, len(TEXT), 11):
         letter = "A" if TEXT[index] != "A" else "B"
-        worse = TEXT[:index] + letter + TEXT[index + 1 :]
+        corrupted = TEXT[:index] + letter + TEXT[index + 1 :]
         try:
-            again = token_from_text_untrusted(worse)
+            parsed = token_from_text_untrusted(corrupted)
         except BadMessage:
             continue
-        # What no signature covers: the addresses, the invite's key, the certificate (which its issuer signed).
-        assert again.events == TOKEN.events
+        # The event signatures do not cover the addresses, the invitation key or the separately signed certificate.
+        assert parsed.events == TOKEN.events
 
 
 @given(st.text(max_size=200) | st.binary(max_size=200).map(lambda raw: TOKEN_PREFIX + raw.hex()))
-def test_garbage(text: str) -> None:
-    for each in (text, TOKEN_PREFIX + text):
+def test_rejects_garbage(text: str) -> None:
+    for candidate in (text, TOKEN_PREFIX + text):
         with pytest.raises(BadMessage):
-            token_from_text_untrusted(each)
+            token_from_text_untrusted(candidate)
 
 
 @pytest.mark.parametrize(
@@ -118,11 +118,11 @@ def test_garbage(text: str) -> None:
         replace(TOKEN, certificate=replace(CERTIFICATE, roles=())),
     ],
 )
-def test_tokens_out_of_bounds(token: LongToken) -> None:
+def test_rejects_tokens_that_exceed_limits(token: LongToken) -> None:
     with pytest.raises(BadMessage):
         token_from_text_untrusted(token_to_text(token))
 
 
-def test_a_token_of_any_length() -> None:
+def test_rejects_an_oversized_token() -> None:
     with pytest.raises(BadMessage):
         token_from_text_untrusted(TOKEN_PREFIX + "A" * 200_000)

@@ -1,4 +1,4 @@
-"""An event's bytes: spliced signature, strict shape, one spelling."""
+"""Tests for event encoding: the spliced signature, strict validation and canonical form."""
 
 import hashlib
 
@@ -26,10 +26,10 @@ BODY = raw_body(sample)
 
 @settings(max_examples=30)
 @given(moves)
-def test_what_is_written_is_read(moves: list[Move]) -> None:
+def test_events_round_trip(moves: list[Move]) -> None:
     for event in History(moves).pen.events:
-        again = decode_event_untrusted(event.data)
-        assert again == event
+        decoded = decode_event_untrusted(event.data)
+        assert decoded == event
         assert decode_event_untrusted(event.data, verify=False) == event
 
 
@@ -48,8 +48,8 @@ def test_the_bytes_are_one_canonical_map_with_the_signature_last() -> None:
     assert CID.decode(sample.cid).digest == b"\x12\x20" + hashlib.sha256(sample.data).digest()
 
 
-def test_a_signature_that_looks_like_a_link_is_a_signature() -> None:
-    """The codec takes bytes that spell a CID for a link. A signature is never given to it: it is spliced."""
+def test_signature_that_resembles_a_cid_is_not_parsed_as_a_link() -> None:
+    """The codec treats bytes that form a CID as a link, so the signature is spliced in and bypasses the codec."""
     signed = encode(BODY)
     data = bytes((signed[0] + 1,)) + signed[1:] + TAIL + EVENT_LINK + bytes(60)
     event = decode_event_untrusted(data, verify=False)
@@ -57,7 +57,7 @@ def test_a_signature_that_looks_like_a_link_is_a_signature() -> None:
     assert event.header.seq == sample.header.seq
     with pytest.raises(BadMessage):
         decode_event_untrusted(data)
-    # and a real one whose first bytes are those of a CIDv0, found by trying times
+    # Search the timestamps for a real signature that starts like a CID.
     for time_ms in range(200_000):
         body = {**BODY, "time": time_ms}
         signature = key(2).sign(DOMAIN + encode(body))
@@ -67,36 +67,41 @@ def test_a_signature_that_looks_like_a_link_is_a_signature() -> None:
     pytest.fail("no such signature in 200,000")
 
 
-def test_cut_anywhere() -> None:
-    for worse in cut(sample.data):
+def test_rejects_any_truncation() -> None:
+    for corrupted in cut(sample.data):
         with pytest.raises(BadMessage):
-            decode_event_untrusted(worse)
+            decode_event_untrusted(corrupted)
 
 
-def test_flipped_anywhere() -> None:
-    for worse in flipped(sample.data):
+def test_rejects_any_bit_flip() -> None:
+    for corrupted in flipped(sample.data):
         with pytest.raises(BadMessage):
-            decode_event_untrusted(worse)
+            decode_event_untrusted(corrupted)
 
 
-def test_longer_than_it_should_be() -> None:
-    for worse in (sample.data + b"\x00", sample.data * 2, b"\x00" + sample.data, sample.data + bytes(EVENT_BYTES_MAX)):
+def test_rejects_extra_bytes() -> None:
+    for corrupted in (
+        sample.data + b"\x00",
+        sample.data * 2,
+        b"\x00" + sample.data,
+        sample.data + bytes(EVENT_BYTES_MAX),
+    ):
         with pytest.raises(BadMessage):
-            decode_event_untrusted(worse)
+            decode_event_untrusted(corrupted)
 
 
 @settings(max_examples=300)
 @given(st.binary(max_size=300))
-def test_garbage(data: bytes) -> None:
-    for each in (data, sample.data[:1] + data + TAIL + bytes(64), seal_bytes(key(1), b"\xa9" + data)):
+def test_rejects_garbage(data: bytes) -> None:
+    for candidate in (data, sample.data[:1] + data + TAIL + bytes(64), seal_bytes(key(1), b"\xa9" + data)):
         with pytest.raises(BadMessage):
-            decode_event_untrusted(each)
+            decode_event_untrusted(candidate)
 
 
-def test_spoilt_fields_with_a_good_signature() -> None:
-    for worse in spoilt(BODY):
+def test_corrupted_fields_with_a_valid_signature() -> None:
+    for corrupted in spoilt(BODY):
         try:
-            event = decode_event_untrusted(seal(key(2), worse))
+            event = decode_event_untrusted(seal(key(2), corrupted))
         except BadMessage:
             continue
         assert set(raw_body(event)) == set(BODY)
@@ -107,8 +112,8 @@ PARENT = encode_link(pen.genesis.cid)
 BAD: dict[str, dict[str, Value]] = {
     "another version": {**BODY, "v": 2},
     "no version": {k: v for k, v in BODY.items() if k != "v"} | {"w": 1},
-    "first, but with something before it": {**BODY, "seq": 1},
-    "not the first, with nothing before it": {**BODY, "prev": None},
+    "seq 1 with a prev": {**BODY, "seq": 1},
+    "later seq without a prev": {**BODY, "prev": None},
     "no parents": {**BODY, "parents": []},
     "parents that are null": {**BODY, "parents": None},
     "a parent twice": {**BODY, "parents": [PARENT, PARENT]},
@@ -122,17 +127,17 @@ BAD: dict[str, dict[str, Value]] = {
     "too many ops": {**BODY, "ops": [{"op": "later"}] * (OPS_MAX + 1)},
     "ops that are a map": {**BODY, "ops": {"op": "later"}},
     "two claims": {**BODY, "ops": [{"op": "claim", "run": "r", "task": "t", "attempt": 1, "consumed": {}}] * 2},
-    "nobody": {**BODY, "author": "12D3KooW"},
+    "invalid author": {**BODY, "author": "12D3KooW"},
     "a genesis with parents": {**GENESIS, "parents": [PARENT]},
     "a genesis that is not the first": {**GENESIS, "seq": 2, "prev": PARENT},
-    "a genesis late in time": {**GENESIS, "lamport": 7},
+    "a genesis with a later Lamport time": {**GENESIS, "lamport": 7},
     "coterie left out for something else": {**{k: v for k, v in GENESIS.items() if k != "coterie"}, "x": 1},
     "ops left out for something else": {**{k: v for k, v in BODY.items() if k != "ops"}, "x": 1},
 }
 
 
 @pytest.mark.parametrize("body", BAD.values(), ids=BAD)
-def test_bad_shapes_with_a_good_signature(body: dict[str, Value]) -> None:
+def test_rejects_malformed_events_with_a_valid_signature(body: dict[str, Value]) -> None:
     signer = key(1) if body.get("author") == key(1).peer_id else key(2)
     with pytest.raises(BadMessage):
         decode_event_untrusted(seal(signer, body))
@@ -144,7 +149,7 @@ def test_an_event_has_ten_keys(body: dict[str, Value]) -> None:
         decode_event_untrusted(seal(key(2), body))
 
 
-def test_who_signed_and_for_what() -> None:
+def test_rejects_a_wrong_signer_or_domain() -> None:
     with pytest.raises(BadMessage, match="not signed"):
         decode_event_untrusted(seal(key(1), BODY))
     for domain in (b"", CERTIFICATE_DOMAIN, b"coterie/event/2\n"):
@@ -152,15 +157,15 @@ def test_who_signed_and_for_what() -> None:
             decode_event_untrusted(seal(key(2), BODY, domain=domain))
 
 
-def test_what_is_not_canonical_is_bad_though_signed() -> None:
+def test_rejects_signed_non_canonical_encoding() -> None:
     signed = encode(BODY)
     at = signed.index(b"\x61v\x01")
-    for worse in (signed[:at] + b"\x61v\x18\x01" + signed[at + 3 :], signed[:1] + signed[4:] + b"\x61v\x01"):
+    for corrupted in (signed[:at] + b"\x61v\x18\x01" + signed[at + 3 :], signed[:1] + signed[4:] + b"\x61v\x01"):
         with pytest.raises(BadMessage):
-            decode_event_untrusted(seal_bytes(key(2), worse))
+            decode_event_untrusted(seal_bytes(key(2), corrupted))
 
 
-def test_too_large_to_be_written() -> None:
+def test_writing_an_oversized_event_fails() -> None:
     with pytest.raises(ValueError, match="the limit is 65536"):
         write_event(
             key(1),
@@ -174,16 +179,16 @@ def test_too_large_to_be_written() -> None:
         )
 
 
-def test_unknown_ops_are_kept_to_the_byte() -> None:
+def test_unknown_ops_are_preserved_exactly() -> None:
     event = write_unknown(Pen(), 1, [{"op": "later", "x": [1, 2.5, None, "é"]}])
     assert event.ops == (Unknown("later"),)
     assert decode_event_untrusted(event.data).data == event.data
 
 
-def test_one_claim_to_an_event() -> None:
-    with pytest.raises(BadMessage, match="one at most"):
+def test_event_may_contain_only_one_claim() -> None:
+    with pytest.raises(BadMessage, match="more than one claim"):
         decode_event_untrusted(Pen().write(1, claim(RunId("r")), claim(RunId("s"))).data)
 
 
-def test_keys_are_told_apart_by_their_seed() -> None:
+def test_different_seeds_give_different_peer_ids() -> None:
     assert SigningKey(bytes(32)).peer_id != key(1).peer_id

@@ -1,6 +1,6 @@
-"""Small histories in every order in which their events can arrive: one digest, and with `rules` nobody is ever lost.
+"""Deliver small histories in every causal order. The digest must be the same, and with `rules` no member is lost.
 
-A split in two is such an order as well: one side's events, then those of the other.
+This also covers two-way partitions, which deliver the events of one side before those of the other.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,25 +18,25 @@ MOVES = ("reuse", "invited by the last", "claim", "done")
 LENGTH = 4
 
 
-def histories(*, rules: bool) -> Iterator[Pen]:
-    """Makes all histories of that many moves, by authors that know of each other and by some that don't."""
+def generate_histories(*, rules: bool) -> Iterator[Pen]:
+    """Yield all histories of LENGTH moves, with both sequential and concurrent authors."""
     for moves in product(MOVES, repeat=LENGTH):
         if moves[0].startswith(("invited", "done")) or (
             "done" in moves and "claim" not in moves[: moves.index("done")]
         ):
-            continue  # the same as a shorter one
+            continue  # equivalent to a shorter history
         for apart in (False, True):
-            yield written(moves, rules=rules, apart=apart)
+            yield build_history(moves, rules=rules, apart=apart)
 
 
-def written(moves: Sequence[str], *, rules: bool, apart: bool) -> Pen:
-    """A founder, a run, and what follows; all newcomers but those of the last one use an invitation for one."""
+def build_history(moves: Sequence[str], *, rules: bool, apart: bool) -> Pen:
+    """Build a history with a founder, a run and the given moves. Every "reuse" joins with one single-use invitation."""
     pen = Pen(rules=rules)
     certificate = pen.certificate(INVITE, ("admin", "work"))
     submission = pen.write(1, submit())
     run, author, claimed = run_of(submission), 1, submission
     for move in moves:
-        over = [submission] if apart else None
+        parents = [submission] if apart else None
         match move:
             case "reuse":
                 author = len(pen.entries) + 1
@@ -44,27 +44,27 @@ def written(moves: Sequence[str], *, rules: bool, apart: bool) -> Pen:
             case "invited by the last":
                 pen.join(len(pen.entries) + 1, "work", issuer=author)
             case "claim":
-                claimed = pen.write(author, claim(run), parents=over)
+                claimed = pen.write(author, claim(run), parents=parents)
             case _:
-                pen.write(author, done(run, claimed), parents=over)
+                pen.write(author, done(run, claimed), parents=parents)
     return pen
 
 
-def orders(events: Sequence[Event], known: frozenset[Cid] = frozenset()) -> Iterator[list[Event]]:
-    """Every order in which parents come first."""
+def generate_orders(events: Sequence[Event], delivered: frozenset[Cid] = frozenset()) -> Iterator[list[Event]]:
+    """Yield every topological order of the events."""
     if not events:
         yield []
     for event in events:
-        if known.issuperset([*event.header.parents, *([event.header.prev] if event.header.prev else [])]):
-            others = [each for each in events if each is not event]
-            yield from ([event, *rest] for rest in orders(others, known | {event.cid}))
+        if delivered.issuperset([*event.header.parents, *([event.header.prev] if event.header.prev else [])]):
+            others = [other for other in events if other is not event]
+            yield from ([event, *suffix] for suffix in generate_orders(others, delivered | {event.cid}))
 
 
 @pytest.mark.parametrize("rules", [True, False])
-def test_every_order_of_every_small_history_comes_to_the_same(rules: bool) -> None:
-    for pen in histories(rules=rules):
+def test_every_order_of_every_small_history_converges(rules: bool) -> None:
+    for pen in generate_histories(rules=rules):
         digests = set[str]()
-        for order in orders(pen.events):
+        for order in generate_orders(pen.events):
             observer, members = Observer(pen.coterie), set[str]()
             for event in order:
                 assert observer.receive(event) == 1

@@ -1,4 +1,4 @@
-"""Whatever this peer means to say, it says so that others take it."""
+"""Tests for trimming ops to the limits that other peers enforce."""
 
 from dataclasses import replace
 
@@ -18,23 +18,23 @@ RUN = run_of(held)
 @pytest.mark.parametrize(
     "op", [submit(), claim(RUN), release(RUN, held), done(RUN, held), cancel(RUN), Genesis("home", bytes(16))]
 )
-def test_what_is_good_stays_as_it_is(op: Op) -> None:
+def test_valid_op_is_unchanged(op: Op) -> None:
     assert find_op_error(op) == ""
     assert fit_to_limits(op) == op
 
 
-def test_a_claim_with_more_needs_than_fit_names_none() -> None:
+def test_oversized_claim_drops_its_consumed_results() -> None:
     many = Claim(RUN, "all", 1, None, {f"{i:03d} " + "x" * 60: held.cid for i in range(NEEDS_MAX)})
     assert len(encode(op_to_value(many))) > OP_BYTES_MAX
-    kept = fit_to_limits(many)
-    assert isinstance(kept, Claim)
-    assert (kept.consumed, find_op_error(kept)) == ({}, "")
+    trimmed = fit_to_limits(many)
+    assert isinstance(trimmed, Claim)
+    assert (trimmed.consumed, find_op_error(trimmed)) == ({}, "")
     few = Claim(RUN, "all", 1, None, {"a": held.cid})
     assert fit_to_limits(few) == few
 
 
-def test_of_a_run_with_too_many_jobs_the_failed_ones_are_reported() -> None:
+def test_oversized_result_keeps_only_failed_job_reports() -> None:
     jobs = tuple(JobReport("x" * 200 + str(n), "success" if n else "failure", 1, 2) for n in range(TASKS_MAX))
-    kept = fit_to_limits(replace(done(RUN, held), jobs=jobs))
-    assert isinstance(kept, Done)
-    assert (kept.status, kept.jobs) == ("success", jobs[:1])
+    trimmed = fit_to_limits(replace(done(RUN, held), jobs=jobs))
+    assert isinstance(trimmed, Done)
+    assert (trimmed.status, trimmed.jobs) == ("success", jobs[:1])

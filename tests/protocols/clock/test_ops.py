@@ -1,4 +1,4 @@
-"""Each op survives its round trip; each spoilt field makes it bad, an unknown kind, or another op of the same rank."""
+"""Tests for op encoding. Ops round-trip, and a corrupted field yields an error, an unknown op or another valid op."""
 
 from dataclasses import replace
 
@@ -67,14 +67,14 @@ MATRIX = (
     spec("b (4)", "a", job="b", group=ConcurrencyGroup("g", True, 2)),
     spec("c", "b"),
 )
-EVERY: dict[str, Op] = {
+SAMPLE_OPS: dict[str, Op] = {
     "genesis": Genesis("home", bytes(16), {"quota": "7"}),
     "join": joined,
     "rules": Rules(invalidated_entries=(held.cid,)),
     "remove": Remove(key(2).peer_id, 7, held.cid, "lost", frozenset((get_entry_prefix(held.cid),))),
     "first removal": Remove(key(2).peer_id, 0, None),
     "role": SetRoles(key(2).peer_id, ("work",), 7, held.cid, (held.cid,), frozenset((get_entry_prefix(held.cid),))),
-    "heir": SetSuccessor(key(2).peer_id),
+    "successor": SetSuccessor(key(2).peer_id),
     "recovery": RecoveryKey(key(2).peer_id),
     "submit": FULL,
     "claim": claim(RUN, "t", 2, held),
@@ -104,129 +104,139 @@ EVERY: dict[str, Op] = {
     "unregister shared": Unregister("nightly", shared=True),
     "checkpoint": Checkpoint({key(2).peer_id: 7}, 9, 1_000, bytes(32), (("app", "ci.yml", 3),), frozenset([RUN])),
     "checkpoint in parts": Checkpoint({}, 9, 1_000, bytes(32), parts=(bytes(32), b"\x01" * 32)),
-    "part of a cut": HorizonPart({key(2).peer_id: 7, key(3).peer_id: 1}),
+    "horizon part": HorizonPart({key(2).peer_id: 7, key(3).peer_id: 1}),
     "note": Note("github/acme/app", {"refs/heads/main": "0" * 40, "refs/heads/gone": ""}),
 }
 
 
-def through(value: Value) -> Op:
-    """Reads an op as if it had come from a peer."""
+def parse_encoded(value: Value) -> Op:
+    """Encode a value and parse it as an op received from a peer."""
     return parse_op_untrusted(decode_value_untrusted(encode(value), 1 << 20))
 
 
-@pytest.mark.parametrize("op", EVERY.values(), ids=EVERY)
+@pytest.mark.parametrize("op", SAMPLE_OPS.values(), ids=SAMPLE_OPS)
 def test_round_trip(op: Op) -> None:
     value = op_to_value(op)
-    assert through(value) == op
-    assert op_to_value(through(value)) == value
+    assert parse_encoded(value) == op
+    assert op_to_value(parse_encoded(value)) == value
 
 
-@pytest.mark.parametrize("op", EVERY.values(), ids=EVERY)
-def test_spoilt_fields(op: Op) -> None:
+@pytest.mark.parametrize("op", SAMPLE_OPS.values(), ids=SAMPLE_OPS)
+def test_corrupted_fields(op: Op) -> None:
     bad = 0
-    for worse in spoilt(op_to_value(op)):
+    for corrupted in spoilt(op_to_value(op)):
         try:
-            again = through(worse)
+            parsed = parse_encoded(corrupted)
         except BadMessage:
             bad += 1
             continue
-        if not isinstance(again, Unknown):
-            assert through(op_to_value(again)) == again  # within all bounds: it could be written by us
+        if not isinstance(parsed, Unknown):
+            # The op is within all limits, so this peer could have written it.
+            assert parse_encoded(op_to_value(parsed)) == parsed
     assert bad > (
         10 if isinstance(op, Rules | AdminOp | RecoveryKey | Unregister | Note | Checkpoint | HorizonPart) else 20
     )
 
 
 @pytest.mark.parametrize("name", ["../outside", "/home/u/.ssh", "..", "", "a\0b\x1b[2J"])
-def test_any_text_is_an_artifacts_name_in_the_clock(name: str) -> None:
-    """Release 0.1.0 accepts such events, so whoever refused one would differ for good. Its users judge the name."""
+def test_clock_accepts_any_artifact_name(name: str) -> None:
+    """Release 0.1.0 accepts such events, so rejecting them would cause permanent divergence. Consumers validate
+    names.
+    """
     op = replace(done(RUN, held), artifacts=(Artifact(name, FULL.plan, 7),))
-    assert through(op_to_value(op)) == op
+    assert parse_encoded(op_to_value(op)) == op
 
 
-def wrong(op: Op, **changes: Value) -> dict[str, Value]:
-    """The op's map with fields replaced."""
+def replace_fields(op: Op, **changes: Value) -> dict[str, Value]:
+    """Return the op's map with fields replaced."""
     return {**op_to_value(op), **changes}
 
 
 def task(**changes: Value) -> list[Value]:
-    """Makes a task with fields replaced."""
+    """Build a one-task list with fields replaced."""
     return [{"id": "a", "job": "a", "needs": [], "labels": [], **changes}]
 
 
 BAD: dict[str, Value] = {
     "no kind": {"name": "x"},
     "kind too long": {"op": "x" * 33},
-    "kind is no text": {"op": 1},
-    "no map": "claim",
-    "no tasks": wrong(FULL, tasks=[]),
-    "too many tasks": wrong(FULL, tasks=[*(task(id=str(i))[0] for i in range(ops.TASKS_MAX + 1))]),
-    "a task twice": wrong(FULL, tasks=[*task(), *task()]),
-    "a need that comes later": wrong(FULL, tasks=[*task(needs=["b"]), *task(id="b")]),
-    "a task that needs itself": wrong(FULL, tasks=task(needs=["a"])),
-    "a need that is nowhere": wrong(FULL, tasks=task(needs=["z"])),
-    "a cell of no job": wrong(FULL, tasks=[{"id": "a"}]),
-    "a cell without an id": wrong(FULL, tasks=[*task(), {"labels": ["x"]}]),
-    "a group that is null of its own": wrong(FULL, group=None),
-    "a group where nobody may wait": wrong(FULL, group={"name": "x", "pending": 0}),
-    "an occasion of one text": wrong(FULL, occasion=["nightly"]),
-    "a schedule without a time zone": wrong(register("x"), schedules=[["0 5 * * *"]]),
-    "a flag that is a number": wrong(FULL, tasks=task(**{"if": 1})),
-    "a flag that is null": wrong(FULL, tasks=task(coe=None)),
-    "a flag that is text": wrong(FULL, tasks=task(fail_fast="true")),
-    "a limit that is null": wrong(FULL, tasks=task(max_parallel=None)),
-    "a limit below zero": wrong(FULL, tasks=task(max_parallel=-1)),
-    "priority of a thousand and one": wrong(FULL, priority=1001),
-    "priority below zero": wrong(FULL, priority=-0.5),
-    "a placement of no meaning": wrong(FULL, placement="here"),
-    "care of no meaning": wrong(FULL, care="much"),
-    "a plan that is an event": wrong(FULL, plan=held.cid),
-    "a source that is an event": wrong(FULL, source=held.cid),
-    "attempt 0": wrong(claim(RUN), attempt=0),
-    "attempt 1001": wrong(claim(RUN), attempt=ops.ATTEMPT_MAX + 1),
-    "a claim that is a blob": wrong(release(RUN, held), claim=FULL.plan),
-    "a status of no meaning": wrong(done(RUN, held), status="fine"),
-    "an output too long": wrong(done(RUN, held), outputs={"x": "y" * (ops.OUTPUT_CHARS_MAX + 1)}),
-    "too many outputs": wrong(done(RUN, held), outputs={str(i): "" for i in range(ops.OUTPUTS_MAX + 1)}),
-    "a reason too long": wrong(cancel(RUN), reason="x" * 513),
-    "a run's name too long": wrong(cancel(RUN), run="x" * 33),
-    "an unknown role": wrong(joined, certificate={**wrong(joined)["certificate"], "roles": ["root"]}),
-    "no role": wrong(joined, certificate={**wrong(joined)["certificate"], "roles": []}),
-    "no use": wrong(joined, certificate={**wrong(joined)["certificate"], "uses": 0}),
+    "kind is not a string": {"op": 1},
+    "not a map": "claim",
+    "no tasks": replace_fields(FULL, tasks=[]),
+    "too many tasks": replace_fields(FULL, tasks=[*(task(id=str(i))[0] for i in range(ops.TASKS_MAX + 1))]),
+    "a task twice": replace_fields(FULL, tasks=[*task(), *task()]),
+    "a need that comes later": replace_fields(FULL, tasks=[*task(needs=["b"]), *task(id="b")]),
+    "a task that needs itself": replace_fields(FULL, tasks=task(needs=["a"])),
+    "an unknown need": replace_fields(FULL, tasks=task(needs=["z"])),
+    "a matrix task without a job": replace_fields(FULL, tasks=[{"id": "a"}]),
+    "a matrix task without an id": replace_fields(FULL, tasks=[*task(), {"labels": ["x"]}]),
+    "a null group": replace_fields(FULL, group=None),
+    "a group with a pending limit of 0": replace_fields(FULL, group={"name": "x", "pending": 0}),
+    "a trigger key with one element": replace_fields(FULL, occasion=["nightly"]),
+    "a schedule without a time zone": replace_fields(register("x"), schedules=[["0 5 * * *"]]),
+    "a flag that is a number": replace_fields(FULL, tasks=task(**{"if": 1})),
+    "a flag that is null": replace_fields(FULL, tasks=task(coe=None)),
+    "a flag that is text": replace_fields(FULL, tasks=task(fail_fast="true")),
+    "a limit that is null": replace_fields(FULL, tasks=task(max_parallel=None)),
+    "a limit below zero": replace_fields(FULL, tasks=task(max_parallel=-1)),
+    "priority of a thousand and one": replace_fields(FULL, priority=1001),
+    "priority below zero": replace_fields(FULL, priority=-0.5),
+    "an unknown placement": replace_fields(FULL, placement="here"),
+    "an unknown execution guarantee": replace_fields(FULL, care="much"),
+    "a plan that is an event": replace_fields(FULL, plan=held.cid),
+    "a source that is an event": replace_fields(FULL, source=held.cid),
+    "attempt 0": replace_fields(claim(RUN), attempt=0),
+    "attempt 1001": replace_fields(claim(RUN), attempt=ops.ATTEMPT_MAX + 1),
+    "a claim that is a blob": replace_fields(release(RUN, held), claim=FULL.plan),
+    "an unknown status": replace_fields(done(RUN, held), status="fine"),
+    "an output too long": replace_fields(done(RUN, held), outputs={"x": "y" * (ops.OUTPUT_CHARS_MAX + 1)}),
+    "too many outputs": replace_fields(done(RUN, held), outputs={str(i): "" for i in range(ops.OUTPUTS_MAX + 1)}),
+    "a reason too long": replace_fields(cancel(RUN), reason="x" * 513),
+    "a run's name too long": replace_fields(cancel(RUN), run="x" * 33),
+    "an unknown role": replace_fields(joined, certificate={**replace_fields(joined)["certificate"], "roles": ["root"]}),
+    "no role": replace_fields(joined, certificate={**replace_fields(joined)["certificate"], "roles": []}),
+    "no use": replace_fields(joined, certificate={**replace_fields(joined)["certificate"], "uses": 0}),
 }
 
 
 @pytest.mark.parametrize("value", BAD.values(), ids=BAD)
-def test_bad_ops(value: Value) -> None:
+def test_rejects_invalid_ops(value: Value) -> None:
     with pytest.raises(BadMessage):
-        through(value)
+        parse_encoded(value)
 
 
-def test_ops_of_a_later_version_are_kept_and_never_written() -> None:
-    op = through({"op": "checkpoint", "at": [1, {"deep": True}]})
+def test_unknown_ops_are_parsed_but_cannot_be_written() -> None:
+    op = parse_encoded({"op": "checkpoint", "at": [1, {"deep": True}]})
     assert op == Unknown("checkpoint")
-    with pytest.raises(ValueError, match="can't be written"):
+    with pytest.raises(ValueError, match="cannot encode an op of unknown kind"):
         op_to_value(op)
 
 
-def test_fields_of_a_later_version_are_passed_over() -> None:
-    assert through(wrong(cancel(RUN), later=1)) == cancel(RUN)
+def test_unknown_fields_are_ignored() -> None:
+    assert parse_encoded(replace_fields(cancel(RUN), later=1)) == cancel(RUN)
 
 
-def test_a_great_matrix_fits_into_an_event() -> None:
+def test_large_matrix_fits_into_an_event() -> None:
     systems = ("ubuntu-latest", "windows-latest", "macos-latest")
-    cells = [
+    combinations = [
         spec(f"test ({system}, 3.{minor}, {number})", "build", job="test", labels=(system,), fail_fast=True)
         for system in systems
         for minor in range(17)
         for number in range(5)
     ]
-    alone = [spec(f"job{number}", f"job{number - 1}") for number in range(1, ops.TASKS_MAX)]
-    for tasks in ([spec("build"), *cells, *(replace(each, id=f"{each.id}!", job="more") for each in cells)], alone):
+    chain = [spec(f"job{number}", f"job{number - 1}") for number in range(1, ops.TASKS_MAX)]
+    for tasks in (
+        [
+            spec("build"),
+            *combinations,
+            *(replace(combination, id=f"{combination.id}!", job="more") for combination in combinations),
+        ],
+        chain,
+    ):
         assert find_op_error(submit(spec("job0"), *tasks)) == ""
 
 
-def test_the_cells_of_a_matrix_say_what_tells_them_apart() -> None:
+def test_matrix_tasks_encode_only_their_differences() -> None:
     value = op_to_value(expand(RUN, held, *MATRIX))
     tasks = value["tasks"]
     assert isinstance(tasks, list)
@@ -241,17 +251,17 @@ def test_the_cells_of_a_matrix_say_what_tells_them_apart() -> None:
     }
 
 
-def test_a_result_without_job_reports_is_as_short_as_can_be() -> None:
+def test_result_omits_empty_job_reports() -> None:
     short = op_to_value(done(RUN, held))
     assert "jobs" not in short
-    again = through({**short, "jobs": []})
-    assert isinstance(again, Done)
-    assert again.jobs == ()
+    parsed = parse_encoded({**short, "jobs": []})
+    assert isinstance(parsed, Done)
+    assert parsed.jobs == ()
 
 
 @pytest.mark.parametrize(
     "facts",
     [7, {"ref": 7}, {"actions": "a"}, {"actions": ["a"], "jobs": {"b": [1]}}, {"actions": ["a"], "jobs": {"b": [-1]}}],
 )
-def test_spoilt_facts_count_as_none_as_in_a_release(facts: Value) -> None:
-    assert through({**op_to_value(FULL), "facts": facts}) == FULL
+def test_invalid_facts_are_ignored_as_in_earlier_releases(facts: Value) -> None:
+    assert parse_encoded({**op_to_value(FULL), "facts": facts}) == FULL

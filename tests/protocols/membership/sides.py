@@ -1,4 +1,4 @@
-"""All that four members can do on one side of a split: short histories of invitations, removals, roles and claims."""
+"""The short histories that four members can write on one side of a partition: invitations, removals, roles, claims."""
 
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
@@ -12,12 +12,12 @@ FOUNDER, ANNA, BEN, CARL = 1, 2, 3, 4
 BY_ANNA, BY_BEN = 5, 6
 SECOND, BY_CARL = 7, 8
 BEFORE = 5
-"""The events that both sides know."""
+"""The number of events that both sides know."""
 Move = Callable[[Pen], Event | None]
 
 
 def _last(pen: Pen, member: int) -> Event | None:
-    """The last event of a member that is known on this side."""
+    """Return a member's last event on this side."""
     return pen.last.get(key(member).peer_id)
 
 
@@ -45,18 +45,18 @@ def join(newcomer: int, issuer: int) -> Move:
 
 
 def promote(pen: Pen) -> Event:
-    """Anna makes Carl an admin, who may enter a second key then."""
+    """Have Anna promote Carl to admin, which allows him to join with a second key."""
     last = pen.last[key(CARL).peer_id]
-    paper = pen.certificate(CARL, ("admin",), issuer=ANNA)
-    op = SetRoles(key(CARL).peer_id, ("admin", "work"), last.header.seq, last.cid, certificate=paper)
+    certificate = pen.certificate(CARL, ("admin",), issuer=ANNA)
+    op = SetRoles(key(CARL).peer_id, ("admin", "work"), last.header.seq, last.cid, certificate=certificate)
     return pen.write(ANNA, op, parents=[last, *pen.heads()[:6]])
 
 
 def enter_second(pen: Pen) -> Event | None:
-    said = [op for event in pen.events for op in event.ops if isinstance(op, SetRoles) and op.certificate]
-    if not said or SECOND in pen.entries:
+    promotions = [op for event in pen.events for op in event.ops if isinstance(op, SetRoles) and op.certificate]
+    if not promotions or SECOND in pen.entries:
         return None
-    return pen.join_with(SECOND, said[0].certificate, CARL, parents=[pen.entries[ANNA]])
+    return pen.join_with(SECOND, promotions[0].certificate, CARL, parents=[pen.entries[ANNA]])
 
 
 def _write(by: int, *ops: Remove | SetSuccessor) -> Move:
@@ -68,7 +68,7 @@ def _claim(by: int) -> Move:
 
 
 def _finish(pen: Pen) -> Event | None:
-    """Whoever claimed the task last ends it."""
+    """Complete the task as the author of the latest claim."""
     claims = [event for event in pen.events if event.ops and isinstance(event.ops[0], Claim)]
     if not claims:
         return None
@@ -98,7 +98,7 @@ MOVES: tuple[Move, ...] = (
 
 @cache
 def before() -> Pen:
-    """Writes the events that all know: three members that the founder invited, two of them admins, and a task."""
+    """Write the shared prefix: three members invited by the founder, two of them admins, and one task."""
     pen = Pen()
     for at, (number, role) in enumerate(((ANNA, "admin"), (BEN, "admin"), (CARL, "work"))):
         pen.join_with(number, pen.certificate(900 + at, (role, "work"), expires_ms=10_000 + at), 900 + at)  # type: ignore[arg-type]
@@ -107,20 +107,20 @@ def before() -> Pen:
 
 
 def after(pen: Pen, move: Move) -> Pen | None:
-    """The side after one more move; None where that cannot be made."""
+    """Return a copy of the side with the move applied, or None if the move is not possible."""
     longer = copied(pen)
     return longer if move(longer) else None
 
 
 def copied(pen: Pen) -> Pen:
-    """A pen of its own for who goes on from there."""
+    """Return an independent copy of the builder."""
     other = copy(pen)
     other.events, other.last, other.entries = list(pen.events), dict(pen.last), dict(pen.entries)
     return other
 
 
 def sides(length: int) -> Iterator[Pen]:
-    """Makes all that one side can do in that many moves."""
+    """Yield every history that one side can write in `length` moves."""
     if length == 0:
         yield before()
     for pen in kept_sides(length - 1) if length else ():
@@ -129,5 +129,5 @@ def sides(length: int) -> Iterator[Pen]:
 
 @cache
 def kept_sides(length: int) -> Sequence[Pen]:
-    """Keeps the sides of a length, for all that go on from there or meet them."""
+    """Return the cached result of `sides(length)`."""
     return tuple(sides(length))

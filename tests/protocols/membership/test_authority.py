@@ -1,4 +1,4 @@
-"""Membership is a function of the set of entries, whatever order they come in."""
+"""Tests that membership depends only on the set of entries, not on their order."""
 
 from itertools import permutations
 
@@ -9,26 +9,25 @@ from protocols.building import Pen, key, submit
 
 
 def resolve(events: list[Event]) -> Authority:
-    """The members, the same for every order."""
+    """Resolve the authority and assert that every order gives the same members."""
     ops = [op for event in events for op in extract_authority_ops(event)]
     results = [resolve_authority(order) for order in permutations(ops)]
     assert all(result.members == results[0].members for result in results)
     return results[0]
 
 
-def roles(authority: Authority, number: int) -> set[Role]:
-    """The roles of a peer."""
+def get_roles(authority: Authority, number: int) -> set[Role]:
     member = authority.members.get(key(number).peer_id)
     return set() if member is None else set(member.roles)
 
 
-def test_the_founder_may_everything() -> None:
+def test_founder_has_all_roles() -> None:
     authority = resolve(Pen().events)
-    assert roles(authority, 1) == {"admin", "submit", "work", "observe"}
+    assert get_roles(authority, 1) == {"admin", "submit", "work", "observe"}
     assert not authority.has_role(key(2).peer_id, "observe")
 
 
-def test_a_newcomer_may_what_its_certificate_says() -> None:
+def test_joining_peer_gets_the_roles_of_its_certificate() -> None:
     pen = Pen()
     certificate = pen.certificate(900, ("work",), labels=("gpu", "linux"))
     pen.join_with(2, certificate, 900, labels=("linux", "big"), slots=3)
@@ -39,17 +38,17 @@ def test_a_newcomer_may_what_its_certificate_says() -> None:
     assert not authority.has_role(member.peer, "submit")
 
 
-def test_only_an_admins_certificate_counts() -> None:
+def test_only_certificates_from_admins_are_valid() -> None:
     pen = Pen()
     worker, admin = pen.join(2, "work"), pen.join(3, "admin")
     pen.join(4, issuer=2, parents=[worker])
     pen.join(5, issuer=3, parents=[admin])
     authority = resolve(pen.events)
-    assert not roles(authority, 4)
-    assert roles(authority, 5) == {"submit", "work"}
+    assert not get_roles(authority, 4)
+    assert get_roles(authority, 5) == {"submit", "work"}
 
 
-def test_without_rules_a_certificate_admits_the_first_ones() -> None:
+def test_without_rules_a_certificate_admits_the_earliest_peers() -> None:
     pen = Pen(rules=False)
     certificate = pen.certificate(900, uses=2)
     late = pen.write(1)
@@ -59,23 +58,23 @@ def test_without_rules_a_certificate_admits_the_first_ones() -> None:
         pen.join_with(4, certificate, 900, parents=[late, pen.genesis]),
     ]
     authority = resolve(pen.events)
-    assert [bool(roles(authority, number)) for number in (2, 3, 4)] == [True, True, False]
+    assert [bool(get_roles(authority, number)) for number in (2, 3, 4)] == [True, True, False]
     without = resolve([event for event in pen.events if event is not entries[0]])
-    assert roles(without, 4)
+    assert get_roles(without, 4)
 
 
-def test_without_rules_who_loses_its_place_takes_along_whom_it_invited() -> None:
+def test_without_rules_displacing_an_admin_also_drops_its_invitees() -> None:
     pen = Pen(rules=False)
     certificate = pen.certificate(900, ("admin",), uses=1)
     late = pen.write(1)
     second = pen.join_with(3, certificate, 900, parents=[late, pen.genesis])
     pen.join(4, issuer=3, parents=[second])
-    assert roles(resolve(pen.events), 4)
+    assert get_roles(resolve(pen.events), 4)
     pen.join_with(2, certificate, 900)
     authority = resolve(pen.events)
-    assert roles(authority, 2)
-    assert not roles(authority, 3)
-    assert not roles(authority, 4)
+    assert get_roles(authority, 2)
+    assert not get_roles(authority, 3)
+    assert not get_roles(authority, 4)
 
 
 def test_without_rules_a_second_entry_changes_nothing() -> None:
@@ -83,19 +82,19 @@ def test_without_rules_a_second_entry_changes_nothing() -> None:
     first = pen.join(2, "observe")
     pen.join_with(2, pen.certificate(901, ("admin",)), 901, parents=[pen.write(1)])
     authority = resolve(pen.events)
-    assert roles(authority, 2) == {"observe"}
+    assert get_roles(authority, 2) == {"observe"}
     assert authority.members[key(2).peer_id].entry == first.cid
 
 
-def test_other_events_bear_on_nothing() -> None:
+def test_other_events_have_no_authority_ops() -> None:
     pen = Pen()
     assert extract_authority_ops(pen.write(1)) == ()
     assert extract_authority_ops(pen.write(1, submit())) == ()
     again = pen.join(2).ops
-    assert extract_authority_ops(pen.write(1, *again)) == ()  # a join that is not an author's first
+    assert extract_authority_ops(pen.write(1, *again)) == ()  # a join that is not the author's first event
 
 
-def test_rules_hold_from_the_least_that_an_admin_wrote() -> None:
+def test_rules_apply_from_the_earliest_rules_op_by_an_admin() -> None:
     pen = Pen(rules=False)
     worker, admin = pen.join(2), pen.join(3, "admin")
     assert resolve([*pen.events, pen.write(2, Rules())]).rules_from is None

@@ -1,7 +1,7 @@
-"""Small histories of four members, on both sides of a split: in whatever order they arrive, all peers come to the same.
+"""Tests that all peers converge on small histories across a partition, whatever the delivery order.
 
-Whatever is written next is written once for each side that begins alike, and each side meets each other one.
-`make nightly` plays all histories of up to five moves.
+Histories with a common prefix share its computation, and every side is paired with every other side. `make nightly`
+checks all histories of up to five moves.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -35,36 +35,36 @@ from protocols.membership.sides import (
 )
 
 
-def pairs(moves: int) -> Iterator[tuple[Pen, Pen]]:
-    """Makes all pairs of sides with that many moves together; which of them is called the first makes no difference."""
-    for less in range((moves + 1) // 2):
-        yield from product(kept_sides(moves - less), kept_sides(less))
+def generate_pairs(moves: int) -> Iterator[tuple[Pen, Pen]]:
+    """Yield all unordered pairs of sides with `moves` moves in total."""
+    for shorter in range((moves + 1) // 2):
+        yield from product(kept_sides(moves - shorter), kept_sides(shorter))
     if moves % 2 == 0:
         yield from combinations_with_replacement(kept_sides(moves // 2), 2)
 
 
-def newest(events: Sequence[Event]) -> list[Event]:
-    """The events on which no other one follows."""
-    named = {cid for event in events for cid in (*event.header.parents, event.header.prev)}
-    return [event for event in events if event.cid not in named]
+def find_heads(events: Sequence[Event]) -> list[Event]:
+    """Return the events that have no successors."""
+    referenced = {cid for event in events for cid in (*event.header.parents, event.header.prev)}
+    return [event for event in events if event.cid not in referenced]
 
 
-def every_order(events: Sequence[Event]) -> Iterator[list[Event]]:
-    """Makes all orders in which causes come first."""
+def generate_all_orders(events: Sequence[Event]) -> Iterator[list[Event]]:
+    """Yield every topological order of the events."""
     if not events:
         yield []
-    for last in newest(events):
-        yield from ([*others, last] for others in every_order([each for each in events if each is not last]))
+    for last in find_heads(events):
+        yield from ([*others, last] for others in generate_all_orders([item for item in events if item is not last]))
 
 
-def each_last(events: Sequence[Event]) -> Iterator[list[Event]]:
-    """Makes one order for each newest event, which comes last there. What comes before it is a shorter history."""
-    for last in newest(events):
-        yield [*(each for each in events if each is not last), last]
+def generate_head_orders(events: Sequence[Event]) -> Iterator[list[Event]]:
+    """Yield one order per head, with that head last. Each prefix is covered as a shorter history."""
+    for last in find_heads(events):
+        yield [*(item for item in events if item is not last), last]
 
 
 @cache
-def _at_the_split() -> KeptObserver:
+def _snapshot_before_partition() -> KeptObserver:
     observer = Observer(before().coterie)
     for event in before().events:
         observer.clock.restore(event)
@@ -73,73 +73,76 @@ def _at_the_split() -> KeptObserver:
     return KeptObserver(observer)
 
 
-def having_heard(events: Sequence[Event]) -> Observer:
-    """A peer that had stored what all know, and hears of these events, in this order."""
-    observer = _at_the_split().go_on()
+def make_observer(events: Sequence[Event]) -> Observer:
+    """Return an observer that has the shared prefix and then receives the events in order."""
+    observer = _snapshot_before_partition().go_on()
     for event in events:
-        observer.state.runs  # noqa: B018 - what is derived in between must not stay
+        observer.state.runs  # noqa: B018 - fills caches, which must be invalidated later
         observer.receive(event)
     assert observer.clock.count == BEFORE + len(events)
     return observer
 
 
-def look(observer: Observer, written: Sequence[Header]) -> object:
-    """All on which peers must agree: also which rights the authors had when they wrote. Somebody can invite others."""
+def summarize(observer: Observer, headers: Sequence[Header]) -> object:
+    """Return what peers must agree on, including each author's roles at write time. Assert that an admin remains."""
     state = observer.state
     assert any("admin" in member.roles for member in state.members.values())
-    allowed = [state.authority.had_role(header, role) for header in written for role in ("admin", "work")]
+    allowed = [state.authority.had_role(header, role) for header in headers for role in ("admin", "work")]
     return state.digest(), sorted(state.authority.former), allowed
 
 
-def check(one: Pen, other: Pen, orders: Callable[[Sequence[Event]], Iterator[list[Event]]]) -> None:
-    """The orders lead to one digest and the same rights."""
-    events = list({event.cid: event for event in (*one.events[BEFORE:], *other.events[BEFORE:])}.values())
-    written = [event.header for event in (*before().events, *events)]
-    looks = [look(having_heard(order), written) for order in orders(events)]
-    assert all(each == looks[0] for each in looks)
+def check(left: Pen, right: Pen, orders: Callable[[Sequence[Event]], Iterator[list[Event]]]) -> None:
+    """Assert that all orders lead to the same digest and permissions."""
+    events = list({event.cid: event for event in (*left.events[BEFORE:], *right.events[BEFORE:])}.values())
+    headers = [event.header for event in (*before().events, *events)]
+    snapshots = [summarize(make_observer(order), headers) for order in orders(events)]
+    assert all(item == snapshots[0] for item in snapshots)
 
 
-def check_next(one: Pen, other: Pen) -> None:
-    """Whatever each side writes next, the order in which that arrives changes nothing."""
-    known = list({event.cid: event for event in (*one.events[BEFORE:], *other.events[BEFORE:])}.values())
-    peer = KeptObserver(having_heard(known))
-    ours = _next(one, known, peer)
-    both = combinations(ours, 2) if one is other else product(ours, _next(other, known, peer))
+def check_next(left: Pen, right: Pen) -> None:
+    """Assert that the arrival order of the next event from each side does not matter."""
+    known = list({event.cid: event for event in (*left.events[BEFORE:], *right.events[BEFORE:])}.values())
+    peer = KeptObserver(make_observer(known))
+    ours = _list_next_events(left, known, peer)
+    both = combinations(ours, 2) if left is right else product(ours, _list_next_events(right, known, peer))
     for (event, knows_event), (last, knows_last) in both:
         if event.cid == last.cid:
             continue
-        written = [each.header for each in (*before().events, *known, event, last)]
-        looks = [look(_then(knows_event, last), written), look(_then(knows_last, event), written)]
-        for order in each_last([*known, event, last]):
+        headers = [item.header for item in (*before().events, *known, event, last)]
+        snapshots = [
+            summarize(_apply_event(knows_event, last), headers),
+            summarize(_apply_event(knows_last, event), headers),
+        ]
+        for order in generate_head_orders([*known, event, last]):
             if order[-1] is not event and order[-1] is not last:
-                looks.append(look(having_heard(order), written))
-        assert all(each == looks[0] for each in looks)
+                snapshots.append(summarize(make_observer(order), headers))
+        assert all(item == snapshots[0] for item in snapshots)
 
 
-def _next(side: Pen, known: Sequence[Event], peer: KeptObserver) -> list[tuple[Event, KeptObserver]]:
-    """What a side can write next that is not known yet, each with the peer that has heard of it."""
-    written = [longer.events[-1] for move in MOVES if (longer := after(side, move))]
+def _list_next_events(side: Pen, known: Sequence[Event], peer: KeptObserver) -> list[tuple[Event, KeptObserver]]:
+    """Return each new event that a side can write next, with a snapshot of the peer after receiving it."""
+    next_events = [longer.events[-1] for move in MOVES if (longer := after(side, move))]
     cids = {event.cid for event in known}
-    return [(event, KeptObserver(_then(peer, event))) for event in written if event.cid not in cids]
+    return [(event, KeptObserver(_apply_event(peer, event))) for event in next_events if event.cid not in cids]
 
 
-def _then(peer: KeptObserver, event: Event) -> Observer:
+def _apply_event(peer: KeptObserver, event: Event) -> Observer:
     observer = peer.go_on()
     assert observer.receive(event) == 1
-    observer.state.runs  # noqa: B018 - what is derived in between must not stay
+    observer.state.runs  # noqa: B018 - fills caches, which must be invalidated later
     return observer
 
 
 def check_alone(side: Pen) -> None:
-    """Where the other side writes nothing, somebody stays that can invite others, in whatever order all arrives."""
-    if len(newest(side.events[BEFORE:])) > 1:
-        check(side, before(), each_last)
+    """Assert that an admin remains in every delivery order when the other side writes nothing."""
+    if len(find_heads(side.events[BEFORE:])) > 1:
+        check(side, before(), generate_head_orders)
     ops = [op for event in side.events for op in extract_authority_ops(event)]
     assert any("admin" in member.roles for member in resolve_authority(ops).members.values())
 
 
-def played(*moves: Move, start: Pen | None = None) -> Pen:
-    """Plays moves of one side; those that cannot be made are left out."""
+def apply_moves(*moves: Move, start: Pen | None = None) -> Pen:
+    """Apply moves to one side, skipping those that are not possible."""
     pen = start or before()
     for move in moves:
         pen = after(pen, move) or pen
@@ -150,50 +153,50 @@ def test_every_history_of_up_to_three_moves() -> None:
     for moves in range(1, 4):
         for side in sides(moves):
             check_alone(side)
-        for one, other in pairs(moves - 2) if moves > 1 else ():
-            check_next(one, other)
+        for left, right in generate_pairs(moves - 2) if moves > 1 else ():
+            check_next(left, right)
 
 
-SHARES = 16
-"""So many tests divide the longer histories among themselves, for all processors."""
+SHARDS = 16
+"""The number of tests across which the longer histories are split, so that they can use all CPUs."""
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("share", range(SHARES))
+@pytest.mark.parametrize("share", range(SHARDS))
 @pytest.mark.parametrize("moves", [4, 5])
 def test_every_longer_history(moves: int, share: int) -> None:
-    for side in islice(sides(moves), share, None, SHARES):
+    for side in islice(sides(moves), share, None, SHARDS):
         check_alone(side)
-    for one, other in islice(pairs(moves - 2), share, None, SHARES):
-        check_next(one, other)
+    for left, right in islice(generate_pairs(moves - 2), share, None, SHARDS):
+        check_next(left, right)
 
 
 def test_some_longer_histories_in_every_order() -> None:
-    """So what peers derived on the way changes nothing later either."""
+    """Intermediate derived state must not affect later results."""
     for seed in range(150):
-        chance = Random(seed)
-        moves = [[chance.choice(MOVES) for _ in range(count)] for count in (3, 2)]
-        check(played(*moves[0]), played(*moves[1]), every_order)
+        rng = Random(seed)
+        moves = [[rng.choice(MOVES) for _ in range(count)] for count in (3, 2)]
+        check(apply_moves(*moves[0]), apply_moves(*moves[1]), generate_all_orders)
 
 
-def test_every_move_beside_the_second_key_of_a_new_admin() -> None:
-    promoted = played(promote, enter_second, join(BY_CARL, SECOND))
+def test_every_move_concurrent_with_the_second_key_of_a_new_admin() -> None:
+    promoted = apply_moves(promote, enter_second, join(BY_CARL, SECOND))
     for move in MOVES:
         for ours, theirs in (((move, REMOVE_ANNA), ()), ((move,), (REMOVE_ANNA,)), ((REMOVE_ANNA,), (move,))):
-            check(played(*ours, start=promoted), played(*theirs), every_order)
+            check(apply_moves(*ours, start=promoted), apply_moves(*theirs), generate_all_orders)
 
 
-def test_who_was_removed_changes_nothing_whatever_it_writes() -> None:
-    for one, other in pairs(2):
-        observer = Observer(one.coterie)
-        observer.receive_all([*one.events, *other.events])
-        members, pen = dict(observer.state.members), copied(one)
-        pen.entries.update(other.entries)
-        gone = [number for number in pen.entries if key(number).peer_id in observer.state.authority.former]
-        for by, member in product(gone, pen.entries):
-            if by != member:  # over its entry, and over all that it wrote
-                pen.remove(by, member, pen.entries[member], parents=[pen.genesis], prev=pen.entries[by])
-                pen.remove(by, member, pen.entries[member])
-                pen.write(by, SetSuccessor(key(member).peer_id), prev=pen.entries[by])
+def test_events_of_a_removed_member_have_no_effect() -> None:
+    for left, right in generate_pairs(2):
+        observer = Observer(left.coterie)
+        observer.receive_all([*left.events, *right.events])
+        members, pen = dict(observer.state.members), copied(left)
+        pen.entries.update(right.entries)
+        removed = [number for number in pen.entries if key(number).peer_id in observer.state.authority.former]
+        for author, member in product(removed, pen.entries):
+            if author != member:  # once after its entry, and once after its last event
+                pen.remove(author, member, pen.entries[member], parents=[pen.genesis], prev=pen.entries[author])
+                pen.remove(author, member, pen.entries[member])
+                pen.write(author, SetSuccessor(key(member).peer_id), prev=pen.entries[author])
         observer.receive_all(pen.events)
         assert observer.state.members == members

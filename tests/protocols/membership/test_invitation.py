@@ -1,4 +1,4 @@
-"""Short tokens hold an invitation; nothing but a whole one is taken, wherever it was pasted from."""
+"""Tests for short tokens: encoding an invitation, extracting it from pasted text, and rejecting partial tokens."""
 
 import string
 from contextlib import suppress
@@ -35,7 +35,7 @@ second = pen.join(2, "admin")
 
 LONG = LongToken((pen.genesis,), pen.certificate(9), key(9).seed, ("/ip4/127.0.0.1/tcp/4001",))
 
-AS_PASTED = [
+PASTE_TEMPLATES = [
     "{}",
     "  {}\r\n",
     "\ufeff{}\r\n",
@@ -78,7 +78,7 @@ TEXT = invitation_to_text(invitation())
 
 
 @pytest.mark.parametrize(
-    "said",
+    "original",
     [
         invitation(),
         invitation(roles=("observe",)),
@@ -94,8 +94,8 @@ TEXT = invitation_to_text(invitation())
         replace(invitation(), group_secret=bytes(range(16))),
     ],
 )
-def test_a_token_says_what_was_put_into_it(said: Invitation) -> None:
-    assert invitation_from_text_untrusted(invitation_to_text(said)) == said
+def test_token_round_trips(original: Invitation) -> None:
+    assert invitation_from_text_untrusted(invitation_to_text(original)) == original
 
 
 @pytest.mark.parametrize("issuer", [1, 2])
@@ -105,30 +105,30 @@ def test_a_token_has_less_than_300_letters_and_digits(issuer: int, first: str) -
         MemberContact(key(issuer).peer_id, first),
         *(MemberContact(key(n).peer_id, address(n)) for n in range(3, 20)),
     )
-    said = shorten_invitation(replace(invitation(issuer, contacts=contacts), name="n" * 64))
-    text = invitation_to_text(said)
+    shortened = shorten_invitation(replace(invitation(issuer, contacts=contacts), name="n" * 64))
+    text = invitation_to_text(shortened)
     assert len(text) < 300
-    assert set(text) <= set(string.ascii_letters + string.digits)  # one word for every program that text passes through
-    assert said.contacts[0] == contacts[0]
+    assert set(text) <= set(string.ascii_letters + string.digits)  # so that every program treats it as a single word
+    assert shortened.contacts[0] == contacts[0]
 
 
-def test_the_founders_token_also_names_a_second_member_and_the_coterie() -> None:
+def test_founder_token_has_room_for_a_second_contact_and_the_name() -> None:
     contacts = (MemberContact(key(1).peer_id, address(1)), MemberContact(key(3).peer_id, address(3)))
-    said = shorten_invitation(invitation(contacts=contacts))
-    assert (said.contacts, said.name) == (contacts, "office")
+    shortened = shorten_invitation(invitation(contacts=contacts))
+    assert (shortened.contacts, shortened.name) == (contacts, "office")
 
 
-def test_a_group_key_has_room() -> None:
-    said = replace(invitation(), group_secret=bytes(range(16)))
-    assert shorten_invitation(said) == said
-    assert len(invitation_to_text(said)) < 300
+def test_group_key_fits_into_the_token() -> None:
+    original = replace(invitation(), group_secret=bytes(range(16)))
+    assert shorten_invitation(original) == original
+    assert len(invitation_to_text(original)) < 300
 
 
-def sealed(body: bytes) -> str:
+def encode_token(body: bytes) -> str:
     return INVITATION_PREFIX + base58.b58encode(body + sha256(body).digest()[:4]).decode()
 
 
-def test_every_cut_and_every_wrong_letter_is_noticed() -> None:
+def test_detects_every_truncation_and_typo() -> None:
     wrong = [TEXT[:length] for length in range(len(TEXT))]
     wrong += [TEXT[:at] + ("x" if TEXT[at] != "x" else "y") + TEXT[at + 1 :] for at in range(len(TEXT))]
     wrong += [
@@ -140,53 +140,53 @@ def test_every_cut_and_every_wrong_letter_is_noticed() -> None:
 
 
 @given(st.binary(max_size=300))
-def test_bytes_that_are_no_invitation_are_refused(body: bytes) -> None:
+def test_rejects_arbitrary_bytes(body: bytes) -> None:
     with pytest.raises(BadMessage):
-        invitation_from_text_untrusted(sealed(body))
+        invitation_from_text_untrusted(encode_token(body))
 
 
 @given(st.binary(max_size=40))
-def test_odd_fields_are_refused_or_passed_over(fields: bytes) -> None:
+def test_unknown_fields_are_rejected_or_ignored(fields: bytes) -> None:
     body = base58.b58decode(TEXT.removeprefix(INVITATION_PREFIX))[:-4]
     with suppress(BadMessage):
-        assert invitation_from_text_untrusted(sealed(body + fields)).secret == SECRET
+        assert invitation_from_text_untrusted(encode_token(body + fields)).secret == SECRET
 
 
-def test_more_rights_than_were_signed_are_refused() -> None:
-    said = invitation()
-    for more in (replace(said.certificate, roles=("admin",)), replace(said.certificate, uses=9)):
+def test_rejects_more_permissions_than_were_signed() -> None:
+    original = invitation()
+    for escalated in (replace(original.certificate, roles=("admin",)), replace(original.certificate, uses=9)):
         with pytest.raises(BadMessage):
-            invitation_from_text_untrusted(invitation_to_text(replace(said, certificate=more)))
+            invitation_from_text_untrusted(invitation_to_text(replace(original, certificate=escalated)))
 
 
-def wrapped(text: str, width: int, between: str) -> str:
+def wrap_text(text: str, width: int, between: str) -> str:
     return between.join(text[at : at + width] for at in range(0, len(text), width))
 
 
-@pytest.mark.parametrize("around", AS_PASTED)
+@pytest.mark.parametrize("around", PASTE_TEMPLATES)
 @pytest.mark.parametrize("between", ["", "\n", "\r\n", " ", "\n> ", "\u200b", " \\\n"])
-def test_a_token_is_found_in_what_surrounds_it(around: str, between: str) -> None:
-    for text, said in ((TEXT, invitation()), (token_to_text(LONG), LONG)):
-        assert extract_token_untrusted(around.format(wrapped(text, 64, between))) == said
+def test_token_is_extracted_from_surrounding_text(around: str, between: str) -> None:
+    for text, expected in ((TEXT, invitation()), (token_to_text(LONG), LONG)):
+        assert extract_token_untrusted(around.format(wrap_text(text, 64, between))) == expected
 
 
-def test_a_keyboard_that_begins_with_a_capital_does_no_harm() -> None:
+def test_accepts_a_capitalized_prefix() -> None:
     assert extract_token_untrusted(TEXT.capitalize()[:8] + TEXT[8:]) == invitation()
 
 
 @pytest.mark.parametrize("spoil", [lambda it: it[:-1], lambda it: it[:150], lambda it: it[:9], lambda it: it + "x"])
-def test_a_cut_token_is_said_to_be_incomplete(spoil) -> None:
+def test_truncated_token_is_reported_as_incomplete(spoil) -> None:
     for text in (TEXT, token_to_text(LONG)):
         assert not contains_token(spoil(text))
-        with pytest.raises(BadMessage, match="a part of the token is missing, or a letter of it is wrong"):
+        with pytest.raises(BadMessage, match="the token is incomplete or mistyped"):
             extract_token_untrusted(f"coterie join {spoil(text)}")
 
 
 @pytest.mark.parametrize("text", ["", "hello", "ghp_0123456789", TEXT[9:], "coterie join"])
-def test_text_without_a_token_is_told(text: str) -> None:
-    with pytest.raises(BadMessage, match="a token begins with coterie2"):
+def test_reports_text_without_a_token(text: str) -> None:
+    with pytest.raises(BadMessage, match="a token starts with coterie2"):
         extract_token_untrusted(text)
 
 
-def test_the_second_token_is_taken_where_the_first_is_cut() -> None:
+def test_uses_the_second_token_if_the_first_is_truncated() -> None:
     assert extract_token_untrusted(f"not {TEXT[:100]}, sorry: {TEXT}") == invitation()

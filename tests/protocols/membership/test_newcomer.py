@@ -1,4 +1,4 @@
-"""A newcomer that knows its invitation alone, before members that know their coterie."""
+"""Tests for the handshake between a joining peer, which has only its invitation, and existing members."""
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.genesis_and_join import create_entry
@@ -15,8 +15,8 @@ from protocols.stage import Stage, of
 INVITE = 900
 
 
-class Guest:
-    """Meets members as the shell lets it."""
+class JoiningPeerHarness:
+    """A joining peer, driven the way the I/O shell drives it."""
 
     def __init__(self, pen: Pen, number: int, certificate: Certificate, issuer: int = 1) -> None:
         from coterie_protocols.clock.genesis_and_join import build_join_op
@@ -26,18 +26,18 @@ class Guest:
         self.entry = create_entry(key(number), pen.coterie, pen.entries[issuer].header, op, 1_000)
         self.newcomer = JoiningPeer(pen.coterie, self.entry)
 
-    def meet(self, member: Stage) -> tuple[Event, ...]:
-        """Knocks, and hears the answers."""
+    def handshake(self, member: Stage) -> tuple[Event, ...]:
+        """Send the join frames to a member and handle its responses."""
         effects = member.handle(PeerConnected(self.peer))
         for frame in self.newcomer.build_join_frames():
             effects += member.handle(FrameReceived(self.peer, frame))
-        for data in frames_for(self.peer, effects, member):
+        for data in collect_frames(self.peer, effects, member):
             self.newcomer.handle_frame(member.peer, data)
         return self.newcomer.get_entry_chain()
 
 
-def frames_for(peer: PeerId, effects: list[Effect], member: Stage) -> list[bytes]:
-    """Lists the frames that the shell of a member sends to `peer` for these effects."""
+def collect_frames(peer: PeerId, effects: list[Effect], member: Stage) -> list[bytes]:
+    """Return the frames that a member's shell sends to `peer` for these effects."""
     frames: list[bytes] = []
     for effect in effects:
         if isinstance(effect, Send) and effect.peer == peer:
@@ -47,88 +47,92 @@ def frames_for(peer: PeerId, effects: list[Effect], member: Stage) -> list[bytes
     return frames
 
 
-def test_any_member_lets_it_in_with_the_issuer_away() -> None:
+def test_any_member_admits_a_peer_while_the_issuer_is_offline() -> None:
     pen = Pen()
     pen.join(2)
-    guest = Guest(pen, 5, pen.certificate(INVITE))
+    guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE))
     member = Stage(pen, 2)
-    genesis, *entries = guest.meet(member)
+    genesis, *entries = guest.handshake(member)
     assert genesis == pen.genesis
     assert {event.cid for event in entries} == {pen.entries[2].cid, guest.entry.cid}
     assert guest.peer in member.replica.state.members
 
 
-def test_the_invitation_of_a_second_admin_is_good_at_a_member_that_the_founder_invited() -> None:
+def test_member_accepts_an_invitation_from_another_admin() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3, "admin")
     pen.join(4, issuer=3)
-    guest = Guest(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
-    known = {event.cid for event in guest.meet(Stage(pen, 2))}
+    guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
+    known = {event.cid for event in guest.handshake(Stage(pen, 2))}
     assert known == {pen.coterie, pen.entries[2].cid, pen.entries[3].cid, guest.entry.cid}
 
 
-def test_who_comes_too_late_is_told_who_came_before() -> None:
+def test_used_up_invitation_reports_who_used_it() -> None:
     pen = Pen()
     certificate = pen.certificate(INVITE, uses=2)
     member = Stage(pen, 1)
     for number in (5, 6):
-        assert Guest(pen, number, certificate).meet(member)
+        assert JoiningPeerHarness(pen, number, certificate).handshake(member)
     before = member.replica.state.digest()
-    for number in range(7, 17):  # the order of entries would put some of them before those that are in
-        late = Guest(pen, number, certificate)
-        assert not late.meet(member)
-        assert "used up: it has let in guest 5, guest 6" in late.newcomer.rejection_reason
+    for number in range(7, 17):  # in entry order, some of these would precede the admitted peers
+        late = JoiningPeerHarness(pen, number, certificate)
+        assert not late.handshake(member)
+        assert "used up: it was already used by guest 5, guest 6" in late.newcomer.rejection_reason
     assert member.replica.state.digest() == before
 
 
-def test_a_member_that_lacks_the_issuers_entry_is_asked_again_later() -> None:
+def test_join_is_retried_if_the_member_lacks_the_issuer_entry() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3, "admin")
-    guest = Guest(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
+    guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
     member = Stage(pen, 2, known=[pen.genesis, pen.entries[2]])
-    assert not guest.meet(member)
+    assert not guest.handshake(member)
     assert not guest.newcomer.rejection_reason
     member.hear(pen.entries[3])
-    assert guest.meet(member)
+    assert guest.handshake(member)
 
 
-def test_a_newcomer_cannot_tell_a_member_that_it_has_lost_nothing() -> None:
-    """A member that restored a backup would write a second history over its log."""
+def test_joining_peer_cannot_confirm_that_a_member_is_up_to_date() -> None:
+    """Otherwise, a member restored from a backup would fork its own log."""
     pen = Pen()
     pen.join(2)
     member = Stage(pen, 1, settled=False)
-    assert Guest(pen, 5, pen.certificate(INVITE)).meet(member)
+    assert JoiningPeerHarness(pen, 5, pen.certificate(INVITE)).handshake(member)
     assert not of(member.handle(RunSubmitted(1, submit())), Reply)
     assert member.wait_for(Reply)
 
 
-def test_events_alone_let_nobody_in() -> None:
-    """Whoever knows the coterie may tell its beginnings; that somebody takes us for a member, its records show."""
+def test_events_alone_do_not_complete_a_join() -> None:
+    """Anyone who knows the coterie can send its first events. Only peer records show that a member admitted the
+    peer.
+    """
     pen = Pen()
-    guest = Guest(pen, 5, pen.certificate(INVITE))
+    guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE))
     guest.newcomer.handle_frame(key(1).peer_id, encode_message(Events((pen.genesis.data,))))
     assert not guest.newcomer.get_entry_chain()
     guest.newcomer.handle_frame(key(1).peer_id, encode_message(PeerRecords(())))
     assert guest.newcomer.get_entry_chain() == (pen.genesis, guest.entry)
 
 
-def test_who_entered_by_a_long_token_that_was_used_up_tells_its_user_once() -> None:
-    """It takes itself for a member: its token told it how the coterie began."""
+def test_rejection_of_a_used_up_long_token_is_reported_once() -> None:
+    """The peer considers itself a member, because the long token contains the first events."""
     pen = Pen()
     certificate = pen.certificate(INVITE)
     founder = Stage(pen, 1)
-    assert Guest(pen, 5, certificate).meet(founder)
+    assert JoiningPeerHarness(pen, 5, certificate).handshake(founder)
     late = Pen()
     entry = late.join_with(6, certificate, INVITE)
     guest = Stage(late, 6)
-    for told in (1, 0):
+    for expected_count in (1, 0):
         greeting = guest.handle(PeerConnected(founder.peer))
-        answers = [effect for data in frames_for(founder.peer, greeting, guest) for effect in founder.frame(6, data)]
+        responses = [
+            effect for data in collect_frames(founder.peer, greeting, guest) for effect in founder.frame(6, data)
+        ]
         assert entry.cid not in founder.saved
-        heard = [effect for data in frames_for(guest.peer, answers, founder) for effect in guest.frame(1, data)]
-        refusals = of(heard, MembershipRejected)
-        assert len(refusals) == told
-        assert all("it has let in guest 5" in refusal.reason for refusal in refusals)
+        effects = [effect for data in collect_frames(guest.peer, responses, founder) for effect in guest.frame(1, data)]
+        rejections = of(effects, MembershipRejected)
+        assert len(rejections) == expected_count
+        assert all("it was already used by guest 5" in rejection.reason for rejection in rejections)
         guest.disconnect(1)

@@ -1,4 +1,4 @@
-"""Members are removed, and stay removed, whatever they write afterwards and however they date it."""
+"""Tests that removed members stay removed, whatever they write later and however they backdate it."""
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RecoveryKey, Remove, Role, SetSuccessor
@@ -8,8 +8,8 @@ from protocols.histories import Observer
 from protocols.removal_vectors import ANNA, BEN, CARL, DORA, FOUNDER, PAPER, coterie, leave, recover, recovered
 
 
-def judged(pen: Pen) -> Authority:
-    """The authority after all events of a pen."""
+def compute_authority(pen: Pen) -> Authority:
+    """Return the authority after all events."""
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     assert observer.clock.count == len(pen.events)
@@ -17,42 +17,42 @@ def judged(pen: Pen) -> Authority:
 
 
 def members(pen: Pen) -> set[int]:
-    """The members that remain."""
-    authority = judged(pen)
+    """Return the key numbers of the remaining members."""
+    authority = compute_authority(pen)
     return {number for number in pen.entries if key(number).peer_id in authority.members}
 
 
 def roles(pen: Pen, number: int) -> set[Role]:
-    """The present roles of a peer."""
-    member = judged(pen).members.get(key(number).peer_id)
+    """Return a peer's current roles."""
+    member = compute_authority(pen).members.get(key(number).peer_id)
     return set() if member is None else set(member.roles)
 
 
 def status(pen: Pen, run: Event) -> tuple[str, str | None]:
-    """The phase and the result of the one task of a run."""
+    """Return the phase and result of a run's only task."""
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
-    found = observer.state.run(run_of(run))
-    assert found is not None
-    standing = found.get_task_state("t", observer.state.authority)
-    return standing.phase, standing.done.op.status if standing.done else None
+    run_state = observer.state.run(run_of(run))
+    assert run_state is not None
+    task_state = run_state.get_task_state("t", observer.state.authority)
+    return task_state.phase, task_state.done.op.status if task_state.done else None
 
 
-def test_a_removed_member_is_none_and_others_learn_by_whom() -> None:
+def test_removal_records_its_author_and_reason() -> None:
     pen = coterie()
     removal = pen.remove(ANNA, CARL)
-    authority = judged(pen)
+    authority = compute_authority(pen)
     assert members(pen) == {FOUNDER, ANNA, BEN}
     former = authority.former[key(CARL).peer_id]
     assert (former.by, former.event, former.reason) == (key(ANNA).peer_id, removal.cid, "why not")
     assert former.member.name == "peer 4"
 
 
-def test_what_it_finished_stays_and_what_it_claimed_is_open() -> None:
+def test_removal_keeps_results_and_reopens_claimed_tasks() -> None:
     pen = coterie()
     first, second, third = (pen.write(FOUNDER, submit()) for _ in range(3))
-    held = pen.write(CARL, claim(run_of(first)))
-    pen.write(CARL, done(run_of(first), held))
+    claim_event = pen.write(CARL, claim(run_of(first)))
+    pen.write(CARL, done(run_of(first), claim_event))
     pen.write(CARL, claim(run_of(second)))
     late = pen.write(CARL, claim(run_of(third)))
     pen.remove(ANNA, CARL, pen.events[-2])
@@ -61,20 +61,23 @@ def test_what_it_finished_stays_and_what_it_claimed_is_open() -> None:
     assert [status(pen, run) for run in (second, third)] == [("open", None), ("open", None)]
 
 
-def test_a_task_that_may_run_once_fails_with_the_machine_that_ran_it() -> None:
+def test_at_most_once_task_fails_when_its_worker_is_removed() -> None:
     pen = coterie()
     run = pen.write(FOUNDER, submit(care="at-most-once"))
     pen.write(CARL, claim(run_of(run)))
     pen.remove(ANNA, CARL)
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
-    found, authority = observer.state.run(run_of(run)), observer.state.authority
-    assert found is not None
-    view = found.get_view("t", authority)
-    assert (view.status, view.reason) == ("failure", "it may run once only, and the machine that ran it was removed")
+    run_state, authority = observer.state.run(run_of(run)), observer.state.authority
+    assert run_state is not None
+    view = run_state.get_view("t", authority)
+    assert (view.status, view.reason) == (
+        "failure",
+        "the task may run at most once, and the machine that was running it was removed",
+    )
 
 
-def test_its_runs_from_before_count_and_later_ones_do_not() -> None:
+def test_only_runs_submitted_before_the_removal_are_valid() -> None:
     pen = coterie()
     before = pen.write(CARL, submit())
     pen.remove(ANNA, CARL)
@@ -86,12 +89,12 @@ def test_its_runs_from_before_count_and_later_ones_do_not() -> None:
 
 
 def test_backdating_changes_nothing() -> None:
-    """A removed admin writes over the genesis, beside its log or at its end, and removes everybody else."""
+    """A removed admin writes backdated removals of the other members, on a fork or at the end of its log."""
     pen = coterie()
-    mine = pen.write(BEN)
+    own_event = pen.write(BEN)
     pen.remove(ANNA, BEN)
     digest = _digest(pen)
-    for prev in (pen.entries[BEN], mine):
+    for prev in (pen.entries[BEN], own_event):
         for victim in (ANNA, CARL):
             pen.remove(BEN, victim, pen.entries[victim], parents=[pen.genesis], prev=prev)
     assert members(pen) == {FOUNDER, ANNA, CARL}
@@ -104,7 +107,7 @@ def _digest(pen: Pen) -> str:
     return observer.state.digest()
 
 
-def test_in_a_forked_log_the_branch_of_the_last_event_counts() -> None:
+def test_removal_keeps_the_branch_of_the_named_last_event() -> None:
     pen = coterie()
     runs = [pen.write(CARL, submit(workflow=name), prev=pen.entries[CARL]) for name in ("a", "b")]
     pen.write(CARL)
@@ -114,47 +117,47 @@ def test_in_a_forked_log_the_branch_of_the_last_event_counts() -> None:
     assert [run.id for run in observer.state.runs] == [run_of(runs[1])]
 
 
-def test_an_older_backup_of_a_removed_member_comes_back_to_life_in_vain() -> None:
+def test_removed_member_restored_from_a_backup_cannot_submit() -> None:
     pen = coterie()
     old = pen.write(CARL)
     pen.write(CARL, submit(workflow="new"))
     pen.remove(ANNA, CARL)
     digest = _digest(pen)
     pen.write(CARL, submit(workflow="old"), parents=[old], prev=old)
-    assert _digest(pen) != digest  # the digest tells that somebody spoke of the run
+    assert _digest(pen) != digest  # the digest also covers invalid runs
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     assert [run.submission.op.workflow for run in observer.state.runs if run.submission] == ["new"]
 
 
-def test_of_several_removals_the_strictest_counts() -> None:
+def test_strictest_of_several_removals_applies() -> None:
     pen = coterie()
     runs = [pen.write(CARL, submit()) for _ in range(2)]
-    over = [pen.events[-1]]
-    pen.remove(ANNA, CARL, runs[1], parents=over)
-    pen.remove(BEN, CARL, runs[0], parents=over)
+    parents = [pen.events[-1]]
+    pen.remove(ANNA, CARL, runs[1], parents=parents)
+    pen.remove(BEN, CARL, runs[0], parents=parents)
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     assert [run.id for run in observer.state.runs] == [run_of(runs[0])]
 
 
-def test_of_two_admins_that_remove_each_other_the_elder_stays() -> None:
+def test_senior_admin_wins_a_mutual_removal() -> None:
     pen = coterie()
-    over = [pen.events[-1]]
+    parents = [pen.events[-1]]
     for one, other in ((BEN, ANNA), (ANNA, BEN)):
-        pen.remove(one, other, pen.entries[other], parents=over)
+        pen.remove(one, other, pen.entries[other], parents=parents)
     assert members(pen) == {FOUNDER, ANNA, CARL}
 
 
-def test_a_ring_of_removals_leaves_the_elder() -> None:
+def test_senior_admin_survives_a_cycle_of_removals() -> None:
     pen = coterie()
-    over = [pen.events[-1]]
+    parents = [pen.events[-1]]
     for one, other in ((ANNA, BEN), (BEN, FOUNDER), (FOUNDER, ANNA)):
-        pen.remove(one, other, pen.entries[other], parents=over)
-    assert members(pen) == {FOUNDER, BEN, CARL}  # Anna's word came after the last event that counts
+        pen.remove(one, other, pen.entries[other], parents=parents)
+    assert members(pen) == {FOUNDER, BEN, CARL}  # Anna's op came after her last valid event
 
 
-def test_nobody_removes_an_elder_admin_and_no_worker_removes_anybody() -> None:
+def test_junior_admins_and_workers_cannot_remove_a_senior_admin() -> None:
     pen = coterie()
     pen.remove(BEN, ANNA)
     pen.remove(ANNA, FOUNDER)
@@ -162,7 +165,7 @@ def test_nobody_removes_an_elder_admin_and_no_worker_removes_anybody() -> None:
     assert members(pen) == {FOUNDER, ANNA, BEN, CARL}
 
 
-def test_unused_invitations_of_a_removed_admin_are_void_and_guests_that_are_named_stay() -> None:
+def test_removing_an_admin_revokes_its_invitations_except_for_retained_members() -> None:
     pen = coterie()
     pen.join(DORA, issuer=BEN)
     pen.remove(ANNA, BEN, keep=[DORA])
@@ -170,29 +173,29 @@ def test_unused_invitations_of_a_removed_admin_are_void_and_guests_that_are_name
     late = 6
     pen.join(late, issuer=BEN)
     assert late not in members(pen)
-    assert judged(pen).revoked_joins == {key(late).peer_id}
+    assert compute_authority(pen).revoked_joins == {key(late).peer_id}
 
 
-def test_a_latecomers_work_counts_once_it_is_removed_by_name() -> None:
+def test_work_of_a_revoked_peer_is_valid_once_it_is_removed_explicitly() -> None:
     pen = coterie()
     run = pen.write(FOUNDER, submit())
     pen.join(DORA, issuer=BEN)
     pen.remove(ANNA, BEN, parents=[pen.entries[ANNA]])
-    held = pen.write(DORA, claim(run_of(run)))
-    pen.write(DORA, done(run_of(run), held))
+    claim_event = pen.write(DORA, claim(run_of(run)))
+    pen.write(DORA, done(run_of(run), claim_event))
     own = pen.write(DORA, submit())
     assert status(pen, run) == ("open", None)
     pen.remove(DORA, DORA)
-    assert status(pen, run) == ("open", None)  # nobody speaks for itself
+    assert status(pen, run) == ("open", None)  # a peer cannot validate its own events
     pen.remove(ANNA, DORA, own)
     assert status(pen, run) == ("ended", "success")
-    assert judged(pen).revoked_joins == frozenset()
+    assert compute_authority(pen).revoked_joins == frozenset()
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
-    assert [each.id for each in observer.state.runs] == [run_of(run)]
+    assert [run_state.id for run_state in observer.state.runs] == [run_of(run)]
 
 
-def test_the_admins_that_a_latecomer_was_to_be_change_nothing() -> None:
+def test_admin_admitted_by_a_revoked_invitation_has_no_authority() -> None:
     pen = coterie()
     pen.remove(ANNA, BEN)
     pen.join(DORA, "admin", issuer=BEN)
@@ -201,7 +204,7 @@ def test_the_admins_that_a_latecomer_was_to_be_change_nothing() -> None:
     assert members(pen) == {FOUNDER, ANNA, CARL}
 
 
-def test_roles_hold_from_a_place_in_the_members_log_on() -> None:
+def test_role_change_applies_from_a_position_in_the_member_log() -> None:
     pen = coterie()
     before = pen.write(CARL, submit())
     pen.set_roles(ANNA, CARL, "work")
@@ -213,17 +216,17 @@ def test_roles_hold_from_a_place_in_the_members_log_on() -> None:
     assert after in pen.events
 
 
-def test_of_two_words_about_roles_both_hold_until_one_takes_their_place() -> None:
+def test_concurrent_role_changes_intersect_until_superseded() -> None:
     pen = coterie()
-    over = [pen.events[-1]]
-    one = pen.set_roles(ANNA, CARL, "work", "submit", last=pen.entries[CARL], parents=over)
-    other = pen.set_roles(BEN, CARL, "work", "observe", last=pen.entries[CARL], parents=over)
+    parents = [pen.events[-1]]
+    one = pen.set_roles(ANNA, CARL, "work", "submit", last=pen.entries[CARL], parents=parents)
+    other = pen.set_roles(BEN, CARL, "work", "observe", last=pen.entries[CARL], parents=parents)
     assert roles(pen, CARL) == {"work"}
     pen.set_roles(BEN, CARL, "submit", after=[one, other])
     assert roles(pen, CARL) == {"submit"}
 
 
-def test_an_admin_that_was_demoted_removes_nobody_and_invites_nobody() -> None:
+def test_demoted_admin_cannot_remove_or_invite() -> None:
     pen = coterie()
     pen.join(DORA, issuer=BEN)
     demoted = pen.set_roles(ANNA, BEN, "work", keep=[DORA])
@@ -232,12 +235,12 @@ def test_an_admin_that_was_demoted_removes_nobody_and_invites_nobody() -> None:
     pen.join(late, issuer=BEN)
     assert members(pen) == {FOUNDER, ANNA, BEN, CARL, DORA}
     pen.set_roles(FOUNDER, BEN, "admin", after=[demoted])
-    assert late in members(pen)  # an invitation by an admin
+    assert late in members(pen)  # the issuer is an admin again
     pen.remove(BEN, DORA)
     assert DORA not in members(pen)
 
 
-def test_only_an_elder_makes_an_admin() -> None:
+def test_only_a_senior_admin_can_promote_to_admin() -> None:
     pen = coterie()
     late = pen.join_with(DORA, pen.certificate(990, ("admin",), expires_ms=20_000), 990)
     pen.set_roles(DORA, CARL, "admin", "work")
@@ -248,7 +251,7 @@ def test_only_an_elder_makes_an_admin() -> None:
     assert DORA not in members(pen)
 
 
-def test_an_heir_comes_right_behind_the_admin_that_named_it() -> None:
+def test_successor_ranks_directly_after_the_admin_that_named_it() -> None:
     pen = coterie()
     pen.write(FOUNDER, SetSuccessor(key(BEN).peer_id))
     pen.write(FOUNDER, Remove(key(FOUNDER).peer_id, 0, None, retained_entries=pen.kept([ANNA, BEN, CARL])))
@@ -258,44 +261,45 @@ def test_an_heir_comes_right_behind_the_admin_that_named_it() -> None:
     assert members(pen) == {BEN, CARL}
 
 
-def test_who_left_comes_back_by_no_event_of_its_own() -> None:
+def test_member_that_left_cannot_rejoin_through_its_own_events() -> None:
     pen = coterie()
     pen.write(CARL, Remove(key(CARL).peer_id, 0, None))
     pen.write(CARL, submit())
     assert members(pen) == {FOUNDER, ANNA, BEN}
-    assert judged(pen).former[key(CARL).peer_id].by == key(CARL).peer_id
+    assert compute_authority(pen).former[key(CARL).peer_id].by == key(CARL).peer_id
 
 
 def test_the_last_admin_cannot_leave() -> None:
     pen = coterie()
     everybody = pen.kept([ANNA, BEN, CARL])
-    over = [pen.events[-1]]
+    parents = [pen.events[-1]]
     for admin in (FOUNDER, BEN, ANNA):
-        pen.write(admin, Remove(key(admin).peer_id, 0, None, retained_entries=everybody), parents=over)
+        pen.write(admin, Remove(key(admin).peer_id, 0, None, retained_entries=everybody), parents=parents)
     assert len(members(pen) - {CARL}) == 1
     pen = coterie()
     for admin in (FOUNDER, ANNA, BEN):
         pen.write(admin, Remove(key(admin).peer_id, 0, None, retained_entries=everybody))
-    assert members(pen) == {BEN, CARL}  # who was the last one to leave
+    assert members(pen) == {BEN, CARL}  # Ben was the last admin to try to leave
 
 
-def test_a_removal_that_names_somebody_elses_event_is_void() -> None:
+def test_removal_with_an_invalid_last_event_is_ignored() -> None:
     pen = coterie()
-    theirs = pen.write(BEN)
-    op = Remove(key(CARL).peer_id, theirs.header.seq, theirs.cid)
-    pen.write(ANNA, op, parents=[theirs])
-    pen.write(ANNA, Remove(key(CARL).peer_id, 1, pen.entries[CARL].cid), parents=[theirs])  # not among its parents
+    foreign_event = pen.write(BEN)
+    op = Remove(key(CARL).peer_id, foreign_event.header.seq, foreign_event.cid)
+    pen.write(ANNA, op, parents=[foreign_event])
+    # `last` is not among the parents.
+    pen.write(ANNA, Remove(key(CARL).peer_id, 1, pen.entries[CARL].cid), parents=[foreign_event])
     assert CARL in members(pen)
 
 
-def test_a_coterie_of_the_first_release_removes_nobody_before_it_has_rules() -> None:
+def test_removal_requires_rules_in_a_legacy_coterie() -> None:
     pen = Pen(rules=False)
     pen.join(CARL)
     pen.remove(FOUNDER, CARL)
     assert CARL in members(pen)
 
 
-def test_an_heir_at_the_end_of_a_long_chain_of_invitations() -> None:
+def test_successor_at_the_end_of_a_long_invitation_chain() -> None:
     pen = coterie()
     for number in range(100, 1_300):
         pen.join(number, "admin", issuer=number - 1 if number > 100 else BEN)
@@ -307,7 +311,7 @@ def test_an_heir_at_the_end_of_a_long_chain_of_invitations() -> None:
     assert key(ANNA).peer_id not in authority.members
 
 
-def test_who_comes_by_the_recovery_key_removes_the_founder() -> None:
+def test_recovered_admin_can_remove_the_founder() -> None:
     pen = coterie(PAPER)
     recover(pen, DORA)
     pen.remove(FOUNDER, DORA)
@@ -316,7 +320,7 @@ def test_who_comes_by_the_recovery_key_removes_the_founder() -> None:
     assert members(pen) == {ANNA, BEN, CARL, DORA}
 
 
-def test_a_recovery_key_outlasts_its_maker() -> None:
+def test_recovery_key_stays_valid_after_its_creator_leaves() -> None:
     pen = coterie(PAPER)
     pen.write(FOUNDER, SetSuccessor(key(ANNA).peer_id))
     leave(pen, FOUNDER, [ANNA, BEN, CARL])
@@ -325,7 +329,7 @@ def test_a_recovery_key_outlasts_its_maker() -> None:
     assert members(pen) == {BEN, CARL, DORA}
 
 
-def test_a_recovery_key_ends_with_the_removal_of_its_maker() -> None:
+def test_recovery_key_is_revoked_when_its_creator_is_removed() -> None:
     pen = coterie()
     pen.write(BEN, RecoveryKey(key(PAPER).peer_id))
     pen.remove(ANNA, BEN)
@@ -333,7 +337,7 @@ def test_a_recovery_key_ends_with_the_removal_of_its_maker() -> None:
     assert members(pen) == {FOUNDER, ANNA, CARL}
 
 
-def test_a_later_recovery_key_gives_a_place_before_its_maker_alone() -> None:
+def test_later_recovery_key_outranks_only_its_creator() -> None:
     pen = coterie()
     pen.write(BEN, RecoveryKey(key(PAPER).peer_id))
     recover(pen, DORA, issuer=BEN)
@@ -342,26 +346,26 @@ def test_a_later_recovery_key_gives_a_place_before_its_maker_alone() -> None:
     assert members(pen) == {FOUNDER, ANNA, CARL, DORA}
 
 
-def test_a_thief_of_the_founders_key_comes_after_the_paper() -> None:
+def test_recovery_key_outranks_a_stolen_founder_key() -> None:
     assert members(recovered()) == {CARL, DORA}
 
 
-def test_keys_by_which_two_came_in_a_ring_end_the_pass() -> None:
+def test_cycle_of_recovery_keys_terminates() -> None:
     pen = coterie(PAPER)
     recover(pen, DORA)
     pen.write(DORA, RecoveryKey(key(801).peer_id))
     pen.join_with(
         FOUNDER, pen.certificate(801, ("admin",), issuer=DORA), 801, parents=[pen.entries[DORA]]
-    )  # its second first event
+    )  # the founder's second entry
     pen.remove(DORA, ANNA)
     assert members(pen) == {FOUNDER, BEN, CARL, DORA}
 
 
-def test_who_comes_by_a_recovery_key_is_let_in_though_its_maker_left() -> None:
+def test_recovery_key_is_unrevoked_if_its_creator_left_but_not_if_removed() -> None:
     for by, is_open in ((BEN, True), (ANNA, False)):
         pen = coterie()
         pen.write(BEN, RecoveryKey(key(PAPER).peer_id))
         leave(pen, BEN) if by == BEN else pen.remove(by, BEN)
-        authority = judged(pen)
+        authority = compute_authority(pen)
         assert authority.is_unrevoked(pen.certificate(PAPER, ("admin",), issuer=BEN)) == is_open
         assert not authority.is_unrevoked(pen.certificate(PAPER + 1, ("admin",), issuer=BEN))

@@ -137,7 +137,7 @@ def test_then_it_has_the_whole_clock_and_its_own_work_too() -> None:
 WRONG = {
     "a cut above what anybody wrote": lambda it: replace(it, horizon={**it.horizon, key(WORKER).peer_id: 10_000}),
     "a head that is not there": lambda it: replace(it, heads=(*it.heads, "b" + it.heads[0][1:-4] + "aaaa")),
-    "a workflow that is left out": lambda it: replace(it, permanent_events=bytes(32)),
+    "a workflow that is left out": lambda it: replace(it, permanent_fingerprint=bytes(32)),
 }
 
 

@@ -75,8 +75,8 @@ def test_an_invitation_that_has_expired_by_the_clock_at_the_door_lets_nobody_in(
     stage = Stage(pen, 1, wall_ms=LATE_MS)
     effects = stage.hear(late, by=2)
     (reason,) = refusals(effects)
-    assert "expired, at 1970-01-01 00:33 UTC, and by the clock here it is 2027-01-15 08:00 UTC" in reason
-    assert "ask an admin for a new one" in reason
+    assert "valid until 1970-01-01 00:33 UTC, and the admitting machine's time is 2027-01-15 08:00 UTC" in reason
+    assert "ask an admin for a new invitation" in reason
     assert not of(effects, Save)
     assert len(stage.replica.state.members) == 1
 
@@ -214,7 +214,7 @@ def test_a_one_use_invitation_used_on_both_sides_of_a_split_keeps_both() -> None
         ((first, second),) = stage.replica.state.authority.find_overused_invitations()
         assert {first.name, second.name, first.uses} == {"peer 3", "peer 4", 1}
     assert left.replica.state.digest() == right.replica.state.digest()
-    assert "it has let in" in refusals(left.hear(guest(pen, 5), by=5))[0]
+    assert "it was already used by" in refusals(left.hear(guest(pen, 5), by=5))[0]
 
 
 def test_a_stranger_is_greeted_as_soon_as_others_tell_that_it_is_a_member() -> None:

@@ -109,7 +109,7 @@ def test_questions_about_strangers_leave_nothing_behind() -> None:
     for number in range(50, 60):
         witness.prober.on_probe(key(ME).peer_id, Probe(key(number).peer_id, key(ME).peer_id, 1))
     assert witness.presence.list_connected(EVERYBODY) == [key(ME).peer_id]
-    assert len(vars(witness.presence)["_sightings"]) == 1
+    assert len(vars(witness.presence)["_statuses"]) == 1
 
 
 def test_nobody_is_made_to_ask_in_a_circle() -> None:

@@ -87,12 +87,12 @@ def test_what_would_change_nothing_is_refused() -> None:
     stage.connect(FOUNDER)
     error = answer(remove(stage, ANNA))
     assert isinstance(error, NotAllowed)
-    assert "peer 2 comes before this machine" in error.message
-    assert error.hint == "do it on one of these machines: peer 1"
+    assert "peer 2 is a higher-ranking admin than this machine" in error.message
+    assert error.hint == "run the command on one of these machines: peer 1"
     assert answer(remove(stage, CARL)) is None
     error = answer(remove(stage, CARL))
     assert isinstance(error, UserError)
-    assert "peer 4 is no member any more: peer 3 removed it" in error.message
+    assert "peer 4 is no longer a member: it was removed by peer 3" in error.message
     assert isinstance(answer(remove(stage, 99)), NotFound)
 
 
@@ -217,10 +217,10 @@ def test_the_door_refuses_invitations_of_a_removed_admin_and_a_removed_key() -> 
     stage = Stage(pen, ANNA, known=known)
     refusals = [decode_frame_untrusted(effect.data) for effect in stage.hear(late, by=DORA) if hasattr(effect, "data")]
     (said,) = [each for each in refusals if isinstance(each, JoinRejected)]
-    assert "the invitation ended when peer 3, which made it, was removed" in said.reason
+    assert "the invitation was revoked when its issuer peer 3 was removed" in said.reason
     again = pen.join_with(BEN, pen.certificate(950), 950)
     refusals = [decode_frame_untrusted(effect.data) for effect in stage.hear(again, by=BEN) if hasattr(effect, "data")]
-    assert any("one key does not come back" in each.reason for each in refusals if isinstance(each, JoinRejected))
+    assert any("cannot rejoin with the same key" in each.reason for each in refusals if isinstance(each, JoinRejected))
 
 
 def test_nothing_is_written_over_what_a_former_member_wrote() -> None:

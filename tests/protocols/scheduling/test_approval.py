@@ -85,7 +85,7 @@ def test_a_rejected_job_fails_whatever_its_condition_and_the_retries_of_the_run(
     view = the_run(stage, run).get_view("deploy (...)", authority)
     assert (error, view.status, view.reason) == (None, "failure", "rejected: why not")
     assert the_run(stage, run).get_status(authority) == "failure"
-    assert "has ended" in str(decide(stage, run)[0])
+    assert "has already finished" in str(decide(stage, run)[0])
 
 
 def test_others_decide_nothing() -> None:
@@ -93,7 +93,7 @@ def test_others_decide_nothing() -> None:
     run = submitted(pen, gate(), spec("plain", labels=("gpu",)))
     stage = Stage(pen, 3)
     assert isinstance(decide(stage, run)[0], NotAllowed)
-    assert "waits for no approval" in str(decide(stage, run, task="plain")[0])
+    assert "is not waiting for approval" in str(decide(stage, run, task="plain")[0])
     assert "no such task" in str(decide(stage, run, task="lost")[0])
 
 

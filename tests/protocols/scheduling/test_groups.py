@@ -32,7 +32,7 @@ def test_runs_take_turns() -> None:
     first, second, other = (pen.write(1, submit(group=group)) for group in (DEPLOY, DEPLOY, ConcurrencyGroup("test")))
     state = observe(pen).state
     assert (waits(state, first), waits(state, other)) == ("", "")
-    assert waits(state, second) == f"waits for run {run_of(first)} in the concurrency group deploy"
+    assert waits(state, second) == f"waiting for run {run_of(first)} in concurrency group deploy"
     run_through(pen, first)
     assert not waits(observe(pen).state, second)
 
@@ -45,7 +45,7 @@ def test_runs_and_tasks_share_names() -> None:
     run_through(pen, tasks, "build")
     at = pen.write(1, claim(run_of(tasks), "deploy"))
     state = observe(pen).state
-    assert waits(state, run) == f"waits for deploy of run {run_of(tasks)} in the concurrency group deploy"
+    assert waits(state, run) == f"waiting for deploy of run {run_of(tasks)} in concurrency group deploy"
     pen.write(1, release(run_of(tasks), at, task="deploy"))
     state = observe(pen).state
     assert not waits(state, run)
@@ -84,7 +84,7 @@ def test_the_submitter_of_the_newest_has_the_older_that_wait_give_way() -> None:
     effects = [effect for _, each in runs for effect in each]
     ((_, cancel),) = stage.written(effects, Cancel)
     assert (cancel.run, cancel.waiting) == (runs[1][0], True)
-    assert cancel.reason == f"run {runs[2][0]} is newer in the concurrency group deploy"
+    assert cancel.reason == f"superseded by run {runs[2][0]} in concurrency group deploy"
     state = stage.replica.state
     assert [run.get_status(state.authority) for run in state.runs] == ["running", "cancelled", "queued"]
     (start,) = of(effects, StartTask)

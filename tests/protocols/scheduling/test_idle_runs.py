@@ -45,7 +45,7 @@ def test_a_run_that_nobody_can_run_ends_after_35_days() -> None:
     run = run_of(waiting(pen, known_by=2))
     stage = Stage(pen, 1, wall_ms=36 * DAY_MS)
     assert cancelled(stage) == {}
-    assert cancelled(stage, days=1) == {run: "nothing happened to it for 35 days"}
+    assert cancelled(stage, days=1) == {run: "no activity for 35 days"}
     assert status(stage, run) == "cancelled"
 
 

@@ -49,7 +49,7 @@ def test_a_run_that_began_and_does_not_count_is_stopped_and_says_no_result() -> 
     assert start.run == run_of(late)
     effects = stage.hear(early)
     (stop,) = of(effects, StopTask)
-    assert "the same occasion" in stop.reason
+    assert "the same trigger" in stop.reason
     assert [each.run for each in of(effects, StartTask)] == [run_of(early)]
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, TaskResult("cancelled")))
     assert not stage.written(effects, Done)

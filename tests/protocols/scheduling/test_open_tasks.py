@@ -80,7 +80,7 @@ def test_what_is_due_stays_due() -> None:
 
 def test_waiting_makes_urgent() -> None:
     queue = open_tasks(open_task("old", priority=5.0), open_task("new", priority=3.5, opens_at=2 * AGING_S))
-    assert order(queue, 2 * AGING_S, retention_horizon=0.0, new=0.0) == ["old", "new"]
+    assert order(queue, 2 * AGING_S, old=0.0, new=0.0) == ["old", "new"]
 
 
 def test_an_opening_is_replaced_and_removed_wherever_it_stands() -> None:

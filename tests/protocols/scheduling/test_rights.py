@@ -26,7 +26,7 @@ def test_who_may_not_cancel_a_run_is_told_who_may_and_nothing_is_written() -> No
     error = answer(effects).error
     assert isinstance(error, NotAllowed)
     assert error.message == f"run {run} was submitted by peer 2"
-    assert error.hint == "do it on one of these machines: peer 2, the founder of home"
+    assert error.hint == "run the command on one of these machines: peer 2, the founder of home"
     assert not stage.written(effects, Cancel)
 
 

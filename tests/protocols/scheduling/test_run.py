@@ -91,7 +91,11 @@ def matrix(count: int, *, fail_fast: bool = False, max_parallel: int = 0, coe: b
 
 def test_needs_come_first() -> None:
     case = Case(spec("a"), spec("b", "a"), spec("c"))
-    assert (case.ready(), case.status(), case.view("b").reason) == (["a", "c"], "queued", "waits for its needs")
+    assert (case.ready(), case.status(), case.view("b").reason) == (
+        ["a", "c"],
+        "queued",
+        "waiting for its dependencies",
+    )
     case.claim("c")
     assert (case.ready(), case.status()) == (["a"], "running")
     case.end("a")
@@ -233,7 +237,7 @@ def test_the_end_of_the_longest_chain_may_be_asked_for_first() -> None:
     observer.receive_all(pen.events)
     run = observer.state.run(run_of(event))
     assert run is not None
-    assert run.get_view(str(TASKS_MAX - 1), observer.state.authority).reason == "waits for its needs"
+    assert run.get_view(str(TASKS_MAX - 1), observer.state.authority).reason == "waiting for its dependencies"
 
 
 def test_claims_for_a_run_that_is_not_known_yet_are_ranked_when_it_is() -> None:

@@ -38,7 +38,7 @@ def test_the_holders_own_lease_ends_before_the_patience_of_others() -> None:
     holder.disconnect(*play.others)
     at, stop = holder.wait_for(StopTask)
     assert at <= LEASE_S
-    assert "no member was in reach" in stop.reason
+    assert "no other member was reachable" in stop.reason
     observer = Play(rank=1)
     observer.stage.hear(observer.submission, observer.claim_of(observer.ranking[0]))
     late, _ = observer.stage.wait_for(StartTask)

@@ -183,7 +183,7 @@ def test_a_task_that_everybody_gives_back_fails_in_the_end() -> None:
     give_up(case := Case(), ATTEMPTS_LOST_MAX)
     assert (case.get_view().status, case.get_view().reason) == (
         "failure",
-        "given up after 20 attempts that nobody finished",
+        "abandoned after 20 unfinished attempts",
     )
 
 

@@ -94,7 +94,7 @@ def test_the_next_life_says_that_the_last_one_was_killed() -> None:
     old = pen.write(1, claim(run_of(submission)))
     stage = restarted(pen, old.cid)
     ((_, op),) = stage.written(stage.first, Release)
-    assert (op.claim, op.stopped, op.reason) == (old.cid, True, "the daemon was killed while it ran this job")
+    assert (op.claim, op.stopped, op.reason) == (old.cid, True, "the daemon was killed while running this job")
     assert [start.attempt for start in of(stage.first, StartTask)] == [2], "alone it tries again"
     again = restarted(pen, old.cid)
     assert not [op for _, op in again.written(again.first, Release) if op.stopped], "it says so once"

@@ -172,7 +172,7 @@ def test_a_worker_that_leaves_before_its_claim_has_settled_gives_the_task_back()
     (held,) = stage.replica.scheduler.held.values()
     assert held.worker == 1
     effects = stage.handle(WorkerLeft(1))
-    assert [op.reason for _, op in stage.written(effects, Release)] == ["the worker has left"]
+    assert [op.reason for _, op in stage.written(effects, Release)] == ["the worker has disconnected"]
     assert not of(effects, StopTask), "nothing of it runs"
     assert started(ask(stage, 2)) or started(untimed(stage.wait(5.0))) == [2]
 
@@ -215,7 +215,7 @@ def test_a_task_that_is_to_begin_at_most_once_fails_with_its_worker(restarted: b
     found = stage.replica.state.run(run)
     assert found is not None
     view = found.get_view("task", stage.replica.state.authority)
-    assert (view.status, view.reason.split("; ")[1]) == ("failure", "it was to begin at most once")
+    assert (view.status, view.reason.split("; ")[1]) == ("failure", "not retried because the task is at-most-once")
 
 
 def test_who_may_not_work_has_no_workers() -> None:

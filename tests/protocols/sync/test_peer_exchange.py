@@ -213,7 +213,7 @@ def test_nobody_speaks_for_another() -> None:
         decode_peer_record_untrusted(others_key + RECORD.envelope[38:])
     pair = create_new_key_pair(key(2).seed)
     about_one = seal_record(OtherRecord(ID.from_base58(RECORD.peer), [], 9), pair.private_key).marshal_envelope()
-    with pytest.raises(BadMessage, match="somebody else"):
+    with pytest.raises(BadMessage, match="a peer other than its signer"):
         decode_peer_record_untrusted(about_one)
     assert own_key != others_key
 

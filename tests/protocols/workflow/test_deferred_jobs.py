@@ -100,11 +100,11 @@ def test_who_runs_a_called_workflow_serves_the_labels_of_all_its_jobs() -> None:
     [
         ({}, "Input target is required, but not provided while calling."),
         ({"target": "a", "nope": 1}, "Invalid input, nope is not defined in the referenced workflow."),
-        ({"target": "a", "times": "many"}, "The input 'times' of the called workflow must be a number"),
-        ({"target": "a", "sure": "perhaps"}, "The input 'sure' of the called workflow must be a boolean"),
-        ({"target": "a", "times": "3"}, "The input 'times' of the called workflow must be a number, not '3'"),
-        ({"target": "a", "sure": "true"}, "The input 'sure' of the called workflow must be a boolean, not 'true'"),
-        ({"target": [1]}, "The input 'target' of the called workflow must be a string"),
+        ({"target": "a", "times": "many"}, "the input 'times' of the called workflow must be a number"),
+        ({"target": "a", "sure": "perhaps"}, "the input 'sure' of the called workflow must be a boolean"),
+        ({"target": "a", "times": "3"}, "the input 'times' of the called workflow must be a number, not '3'"),
+        ({"target": "a", "sure": "true"}, "the input 'sure' of the called workflow must be a boolean, not 'true'"),
+        ({"target": [1]}, "the input 'target' of the called workflow must be a string"),
     ],
 )
 def test_arguments_that_do_not_fit_are_told(arguments: dict[str, Json], message: str) -> None:
@@ -132,7 +132,7 @@ def caller(uses: str) -> str:
         ({}, "ci.yml:2:18: Unable to find reusable workflow './b.yml'"),
         ({"./b.yml": "on: push\njobs: {a: {runs-on: x}}"}, "workflow_call key is not defined"),
         ({"./b.yml": caller("./b.yml")}, "Nested reusable workflow depth exceeded 9."),
-        ({"./b.yml": "on: workflow_call\njobs: {a: {}}"}, "In the called workflow ./b.yml, line 2, column 11: There's"),
+        ({"./b.yml": "on: workflow_call\njobs: {a: {}}"}, "in the called workflow ./b.yml, line 2, column 11: There's"),
         ({str(number): "" for number in range(60)}, "calls 60 reusable workflows; the limit is 50"),
     ],
 )

@@ -76,7 +76,9 @@ def test_a_run_reads_nothing_of_an_environment_that_is_closed_to_it() -> None:
     assert (
         side.filter_secrets(kept) == side.filter_variables(kept) == {name: kept[name] for name in ("", "test", "free")}
     )
-    why = "the environment prod is open to the branch main and the tags v*, w*, and this run is of the branch side"
+    why = (
+        "the environment prod is restricted to the branch main and the tags v*, w*, but this run is for the branch side"
+    )
     assert side.denied == {"prod": why}
     assert evaluate_access(rules, "push", {}, MAIN).filter_secrets(kept) == kept
     assert evaluate_access(rules, "push", {}, MAIN).approvers == {"test": (ANNA,)}
@@ -148,7 +150,7 @@ def test_a_job_waits_for_what_the_workflow_uses_that_it_calls(with_: str, enviro
 
 def test_what_nobody_could_approve_is_refused() -> None:
     text = job(f'needs: a, environment: "${{{{ needs.a.outputs.e }}}}", {STEPS}')
-    with pytest.raises(InvalidWorkflow, match="prod, test, and nobody approves all of them"):
+    with pytest.raises(InvalidWorkflow, match="prod, test, and no single peer can approve all of them"):
         build_gates(submission(text), {"prod": (ANNA,), "test": (BERT,)})
 
 
@@ -159,7 +161,7 @@ def test_a_gate_stands_for_a_job_and_for_each_cell() -> None:
     _, first, second = build_task_specs(plan, "job", {"b (1)": gate, "b (2)": gate})
     assert (first.id, first.job, first.needs, first.labels) == ("b (1) (...)", "b", ("a",), gate.to_labels())
     assert (first.deferred, first.conditional, first.group, second.id) == (True, True, None, "b (2) (...)")
-    with pytest.raises(InvalidWorkflow, match="needs an approval"):
+    with pytest.raises(InvalidWorkflow, match="requires approval"):
         build_task_specs(plan, "run", {"b (1)": gate})
 
 
@@ -171,7 +173,7 @@ def test_workers_are_told_why_a_job_cannot_run() -> None:
     assert [step.run for step in closed.steps] == ["exit 1"], "workers of release 0.1.0 know no rules"
     assert [get_denial_reason(told, each, ()) for each in (plain, closed, free)] == ["", "it is closed", ""]
     assert (
-        "nobody whom it names" in get_denial_reason(told, asking, ()),
+        "none of its approvers" in get_denial_reason(told, asking, ()),
         get_denial_reason(told, asking, ("test",)),
     ) == (True, "")
     assert told.environments == {"prod": "it is closed", "test": ""}

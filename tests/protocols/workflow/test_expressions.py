@@ -132,7 +132,7 @@ def test_a_text_cannot_grow_without_bound() -> None:
     source = "'0123456789'"
     for _ in range(40):
         source = f"format('{{0}}{{0}}', {source})"
-    with pytest.raises(ExpressionError, match="more than"):
+    with pytest.raises(ExpressionError, match="longer than"):
         evaluate(source, {})
 
 
@@ -143,7 +143,7 @@ def test_a_long_chain_needs_no_stack() -> None:
 
 def test_json_is_read_to_a_bounded_depth() -> None:
     assert evaluate("fromJSON('" + "[" * 100 + "]" * 100 + "')[0][0]", {}) is not None
-    with pytest.raises(ExpressionError, match="nested more than 100 deep"):
+    with pytest.raises(ExpressionError, match="nested more than 100 levels deep"):
         evaluate("fromJSON('" + "[" * 101 + "]" * 101 + "')", {})
 
 

@@ -46,16 +46,16 @@ def test_the_meaning_of_each_character(pattern: str, name: str, matching: bool) 
 @pytest.mark.parametrize(
     ("pattern", "why"),
     [
-        ("a[b", "a '[' is never closed"),
-        ("a[]b", "'[]' names no character"),
-        ("a\\", "nothing follows the last '\\'"),
-        ("![z-a]", "'z-a' is no range; ranges are of a-z, A-Z and 0-9"),
-        ("[0-z]", "'0-z' is no range; ranges are of a-z, A-Z and 0-9"),
-        ("a" * (PATTERN_CHARS_MAX + 1), f"it has more than {PATTERN_CHARS_MAX} characters"),
+        ("a[b", "'[' has no closing ']'"),
+        ("a[]b", "'[]' is empty"),
+        ("a\\", "it ends with an unescaped '\\'"),
+        ("![z-a]", "'z-a' is not a valid range; ranges must be within a-z, A-Z or 0-9"),
+        ("[0-z]", "'0-z' is not a valid range; ranges must be within a-z, A-Z or 0-9"),
+        ("a" * (PATTERN_CHARS_MAX + 1), f"it is longer than {PATTERN_CHARS_MAX} characters"),
     ],
 )
 def test_a_pattern_that_is_none_is_refused_with_the_reason(pattern: str, why: str) -> None:
-    assert validate_pattern(pattern) == f"Invalid pattern '{pattern}': {why}"
+    assert validate_pattern(pattern) == f"invalid pattern '{pattern}': {why}"
     with pytest.raises(BadFilterPattern):
         matches(pattern.removeprefix("!"), "a")
 

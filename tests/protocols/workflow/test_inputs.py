@@ -27,8 +27,8 @@ def test_a_plan_can_be_looked_at_without_inputs() -> None:
 @pytest.mark.parametrize(
     ("given", "message"),
     [
-        ({}, "The input 'Name' is required"),
-        ({"name": "x", "other": "1"}, "The workflow has no input 'other'; its inputs are Name, debug"),
+        ({}, "the input 'Name' is required"),
+        ({"name": "x", "other": "1"}, "the workflow has no input 'other'; its inputs are Name, debug"),
         ({"name": "x", "debug": "yes"}, "'debug' must be true or false, not 'yes'"),
         ({"name": "x", "count": "many"}, "'count' must be a number, not 'many'"),
         ({"name": "x", "count": ""}, "'count' must be a number"),

@@ -52,12 +52,12 @@ def test_a_file_in_latin_1_is_read_and_its_lost_character_named() -> None:
     workflow, reading = parse_workflow_untrusted(f"name: Größe\non: push\n{JOB}".encode("latin-1"))
     assert workflow is not None
     assert [(one.severity, one.position) for one in reading.problems] == [("warning", Position(1, 9))]
-    assert "save it as UTF-8" in reading.problems[0].message
+    assert "save the file as UTF-8" in reading.problems[0].message
 
 
 def test_a_file_in_utf_16_is_named_as_such() -> None:
     _, reading = parse_workflow_untrusted(f"on: push\n{JOB}".encode("utf-16"))
-    assert "text in UTF-16" in reading.problems[0].message
+    assert "appears to be UTF-16" in reading.problems[0].message
 
 
 def test_inputs_of_workflow_dispatch() -> None:
@@ -177,11 +177,11 @@ HEAD = "on: push\njobs:\n  j:\n    runs-on: x\n"
         (HEAD + "    env: {A: '${{ env.B }}'}", ["5:19 Unrecognized named-value: 'env'."]),
         (HEAD + "    Env: {}", ["5:5 Unexpected value 'Env'; did you mean 'env'?"]),
         (HEAD + "    needs: {}", ["5:12 A mapping was not expected"]),
-        (HEAD + "    strategy: {matrix: {v: [3.9, 3.10, '3.10']}}", ["5:34 3.10 is a number here, and becomes 3.1"]),
+        (HEAD + "    strategy: {matrix: {v: [3.9, 3.10, '3.10']}}", ["5:34 3.10 is parsed as a number and becomes 3.1"]),
         (HEAD + "    timeout-minutes: '9'", ["5:22 Unexpected value '9': it must be a number, without quotes"]),
         (HEAD + '    continue-on-error: "true"', ["5:24 Unexpected value 'true': it must be true or false, without"]),
         (HEAD + "    timeout-minutes: soon", ["5:22 Unexpected value 'soon': it must be a number"]),
-        (HEAD + "    env: &e {A: 1}\n  k: {runs-on: x, env: {<<: *e}}", ["6:25 Merge keys (<<) are not known"]),
+        (HEAD + "    env: &e {A: 1}\n  k: {runs-on: x, env: {<<: *e}}", ["6:25 merge keys (<<) are not supported"]),
         (HEAD + "    env: &e [a]\n  k: {runs-on: x, env: *e}", ["5:10 A sequence was", "6:24 A sequence was"]),
         (HEAD + "    \xa0env: {A: 1}", ["5:5 Unexpected value '\xa0env': the character U+00A0"]),
     ],
@@ -196,10 +196,10 @@ def test_what_is_wrong_is_told_with_line_and_column(text: str, told: list[str]) 
     ("spec", "told"),
     [
         ("{type: date}", "Unexpected value 'date'"),
-        ("{type: choice}", "The input 'i' is a choice without options"),
-        ("{type: choice, options: [a], default: b}", "The input 'i' must be one of a, not 'b'"),
+        ("{type: choice}", "the input 'i' has type choice but no options"),
+        ("{type: choice, options: [a], default: b}", "the input 'i' must be one of a, not 'b'"),
         ("{type: choice, options: a}", "Unexpected value 'a'"),
-        ("{type: boolean, default: maybe}", "The input 'i' must be true or false, not 'maybe'"),
+        ("{type: boolean, default: maybe}", "the input 'i' must be true or false, not 'maybe'"),
         ("{default: [a]}", "A sequence was not expected"),
         ("{requird: true}", "Unexpected value 'requird'; did you mean 'required'?"),
         ("{required: 1}", "Unexpected value '1'"),
@@ -299,5 +299,5 @@ def test_a_pattern_that_github_could_not_read_is_told_where_it_stands() -> None:
     text = "on:\n  push:\n    branches: [main, 'v[']\njobs: {a: {runs-on: x, steps: [{run: y}]}}\n"
     _, reading = parse_workflow_untrusted(text)
     (problem,) = reading.problems
-    assert (problem.message, problem.severity) == ("Invalid pattern 'v[': a '[' is never closed", "warning")
+    assert (problem.message, problem.severity) == ("invalid pattern 'v[': '[' has no closing ']'", "warning")
     assert (problem.position.line, problem.position.column) == (3, 22)

@@ -179,7 +179,10 @@ def test_what_cannot_be_planned_is_told_with_its_place(body: str, message: str) 
         ("strategy: {max-parallel: '${{ true }}', matrix: {v: [1]}}", "Unexpected value 'true'"),
         ("timeout-minutes: '${{ github.nothing_such }}x'", "Unexpected value 'x'"),
         ("continue-on-error: '${{ 1 }}'", "Unexpected value '1'"),
-        ("environment: '${{ matrix.none }}', runs-on: '${{ matrix.none }}'", "'runs-on' must name a label"),
+        (
+            "environment: '${{ matrix.none }}', runs-on: '${{ matrix.none }}'",
+            "'runs-on' must be a label or a list of labels",
+        ),
     ],
 )
 def test_a_job_whose_expressions_come_to_nothing_fails_by_itself(body: str, message: str) -> None:
@@ -191,7 +194,7 @@ def test_a_job_whose_expressions_come_to_nothing_fails_by_itself(body: str, mess
         return
     planned = plan_workflow("ci.yml", text, event="push")
     assert [(job.id, job.deferred) for job in planned.jobs] == [("a (...)", True), ("b", False)]
-    assert planned.warnings[0].message.startswith(f"Job 'a' fails unless it is skipped: {message}")
+    assert planned.warnings[0].message.startswith(f"job 'a' will fail unless it is skipped: {message}")
 
 
 @pytest.mark.parametrize("runs_on", ["''", "[]", "[a, {b: c}]"])
@@ -218,11 +221,13 @@ def test_a_cycle_names_its_jobs_in_order() -> None:
 
 def test_the_event_must_be_one_that_the_workflow_listens_to() -> None:
     text = f"on: [pull_request, push]\njobs: {{a: {{runs-on: x, {STEPS}}}}}"
-    with pytest.raises(UserError, match="not listen to workflow_dispatch; it listens to pull_request, push") as caught:
+    with pytest.raises(
+        UserError, match="not triggered by workflow_dispatch; its triggers are pull_request, push"
+    ) as caught:
         plan_workflow("ci.yml", text)
     assert "--event pull_request" in caught.value.hint
     assert plan_workflow("ci.yml", text, event=None).events == ("pull_request", "push")
-    with pytest.raises(UserError, match="takes no inputs"):
+    with pytest.raises(UserError, match="does not accept inputs"):
         plan_workflow("ci.yml", text, event="push", inputs={"a": "b"})
 
 
@@ -256,7 +261,7 @@ def test_a_timeout_that_is_none_is_not_kept(minutes: str) -> None:
 def test_a_runner_group_chooses_no_machine() -> None:
     planned = plan(f"jobs: {{a: {{runs-on: {{group: org/g}}, {STEPS}}}}}")
     assert planned.jobs[0].labels == ()
-    assert "no runner groups" in planned.warnings[0].message
+    assert "runner groups are not supported" in planned.warnings[0].message
 
 
 def test_there_is_a_bound_to_labels() -> None:
@@ -299,7 +304,7 @@ def test_a_matrix_cannot_keep_the_planner_busy() -> None:
 
 def test_warnings_are_kept_and_do_not_stop_the_plan() -> None:
     planned = plan("permissions: read-all\njobs: {a: {runs-on: x}}")
-    assert [one.message for one in planned.warnings] == ["Job 'a' has no steps"]
+    assert [one.message for one in planned.warnings] == ["job 'a' has no steps"]
 
 
 @pytest.mark.parametrize("source", ["", b"\x00\x01\x02", "a: [", "- x", "on: push\njobs: 1", "42"])

@@ -47,5 +47,5 @@ def test_any_bytes_are_refused_as_a_bad_message(data: bytes) -> None:
 
 
 def test_a_file_that_is_no_text_is_the_users_to_mend() -> None:
-    with pytest.raises(UserError, match="no Unicode text"):
+    with pytest.raises(UserError, match="contains invalid Unicode"):
         encode_registration(RegisteredWorkflow("a.yml", "\ud800"))

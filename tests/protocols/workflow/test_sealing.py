@@ -31,7 +31,7 @@ def test_who_was_not_a_member_then_is_told_so() -> None:
 
 
 def test_a_member_cannot_take_the_secrets_of_another_into_its_own_run() -> None:
-    with pytest.raises(BadMessage, match="by another peer"):
+    with pytest.raises(BadMessage, match="not sealed by the peer that submitted the run"):
         open_sealed_untrusted(SEALED, STRANGER.peer_id, WORKER)
 
 
@@ -58,5 +58,5 @@ def test_garbage(text: str) -> None:
 def test_the_key_of_a_recipient_without_the_right_box_opens_nothing() -> None:
     value = json.loads(SEALED)
     value["keys"][WORKER.peer_id] = value["keys"][OTHER.peer_id]
-    with pytest.raises(BadMessage, match="does not open"):
+    with pytest.raises(BadMessage, match="decryption failed"):
         open_sealed_untrusted(json.dumps(value), SUBMITTER.peer_id, WORKER)

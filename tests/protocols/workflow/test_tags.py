@@ -158,7 +158,9 @@ def test_the_route_follows_from_the_tags(tags: tuple[str, ...], route: str) -> N
 
 
 def test_the_reason_names_the_tags_that_decide() -> None:
-    assert choose_route(("p2p-only", "unit-test"))[1] == "it is tagged `p2p-only`, which comes before `unit-test`"
+    assert (
+        choose_route(("p2p-only", "unit-test"))[1] == "it is tagged `p2p-only`, which takes precedence over `unit-test`"
+    )
     assert "add `p2p-only`" in choose_route(("web-scraping",))[1]
 
 

@@ -79,7 +79,7 @@ def test_the_clock_bounds_how_many_tasks_are_spread() -> None:
     matrix = f"{{runs-on: x, strategy: {{matrix: {{n: {list(range(200))}}}}}, steps: [{{run: a}}]}}"
     text = "on: push\njobs:\n" + "".join(f"  j{n}: {matrix}\n" for n in range(6))
     plan = plan_workflow("ci.yml", text, event="push")
-    with pytest.raises(InvalidWorkflow, match="1200 jobs with all matrices; 1024 can be spread"):
+    with pytest.raises(InvalidWorkflow, match="1200 jobs after matrix expansion; at most 1024 can be distributed"):
         build_task_specs(plan, "job")
     assert len(build_task_specs(plan, "run")) == 1
 

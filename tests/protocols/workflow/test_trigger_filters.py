@@ -15,36 +15,38 @@ TAG = {"ref": "refs/tags/v1"}
         (Trigger("push"), MAIN, None, ""),
         (Trigger("push"), TAG, None, ""),
         (Trigger("push", branches=("main",)), MAIN, None, ""),
-        (Trigger("push", branches=("release/*",)), MAIN, None, "the branch main is not among release/*"),
+        (Trigger("push", branches=("release/*",)), MAIN, None, "the branch main does not match release/*"),
         (Trigger("push", branches_ignore=("m*",)), MAIN, None, "the branch main is ignored by m*"),
         (
             Trigger("push", branches=("**",)),
             TAG,
             None,
-            "it filters branches alone, so that the tag v1 does not start it",
+            "it has only branch filters, so the tag v1 does not trigger it",
         ),
-        (Trigger("push", tags=("v*",)), MAIN, None, "it filters tags alone, so that the branch main does not start it"),
+        (Trigger("push", tags=("v*",)), MAIN, None, "it has only tag filters, so the branch main does not trigger it"),
         (Trigger("push", tags=("v*",)), TAG, None, ""),
         (Trigger("push", tags_ignore=("v*",)), TAG, None, "the tag v1 is ignored by v*"),
         (Trigger("push", branches=("main",), tags=("v*",)), MAIN, None, ""),
         (Trigger("push"), {**MAIN, "deleted": True}, None, "refs/heads/main was deleted"),
         (Trigger("push", paths=("src/**",)), MAIN, ["a.md", "src/a.py"], ""),
-        (Trigger("push", paths=("src/**",)), MAIN, ["a.md"], "no changed path is among src/**"),
-        (Trigger("push", paths=("src/**", "!src/x")), MAIN, ["src/x"], "no changed path is among src/**, !src/x"),
-        (Trigger("push", paths=("src/**",)), MAIN, [], "no file was changed, and it filters paths"),
+        (Trigger("push", paths=("src/**",)), MAIN, ["a.md"], "no changed path matches src/**"),
+        (Trigger("push", paths=("src/**", "!src/x")), MAIN, ["src/x"], "no changed path matches src/**, !src/x"),
+        (Trigger("push", paths=("src/**",)), MAIN, [], "it has path filters, but no files changed"),
         (Trigger("push", paths=("src/**",)), MAIN, None, ""),
         (Trigger("push", paths=("src/**",)), TAG, ["a.md"], ""),
         (Trigger("push", paths_ignore=("*.md",)), MAIN, ["a.md"], "every changed path is ignored by *.md"),
         (Trigger("push", paths_ignore=("*.md",)), MAIN, ["a.md", "b"], ""),
-        (Trigger("push", branches=("x",), paths=("a",)), MAIN, ["a"], "the branch main is not among x"),
-        (Trigger("push", tags=("v[",)), TAG, None, "a pattern of its filters cannot be read: a '[' is never closed"),
+        (Trigger("push", branches=("x",), paths=("a",)), MAIN, ["a"], "the branch main does not match x"),
+        (Trigger("push", tags=("v[",)), TAG, None, "one of its filter patterns is invalid: '[' has no closing ']'"),
     ],
 )  # fmt: skip
 def test_a_push_passes_the_filters_of_branches_tags_and_paths(
     trigger: Trigger, payload: dict[str, Any], changed: list[str] | None, reason: str
 ) -> None:
     decision = match_trigger(trigger, "push", payload, changed)
-    assert decision == TriggerDecision(not reason, reason or f"it listens to push and lets {payload['ref']} through")
+    assert decision == TriggerDecision(
+        not reason, reason or f"it is triggered by push and its filters accept {payload['ref']}"
+    )
 
 
 @pytest.mark.parametrize(
@@ -55,7 +57,9 @@ def test_a_commit_can_say_that_it_starts_nothing(message: str, wish: str) -> Non
     decision = match_trigger(Trigger("push"), "push", {**MAIN, "head_commit": {"message": message}})
     assert decision.starts is not bool(wish)
     assert decision.reason == (
-        f"the commit says {wish}" if wish else "it listens to push and lets refs/heads/main through"
+        f"the commit message contains {wish}"
+        if wish
+        else "it is triggered by push and its filters accept refs/heads/main"
     )
 
 
@@ -67,10 +71,12 @@ def test_a_pull_request_starts_on_what_changes_its_code_and_is_filtered_by_its_b
     trigger = Trigger("pull_request", branches=("main",))
     assert match_trigger(trigger, "pull_request", pull("synchronize"), ["a"]).starts
     closed = match_trigger(trigger, "pull_request", pull("closed"), ["a"])
-    assert closed == TriggerDecision(False, "its types are opened, synchronize, reopened, and this is closed")
+    assert closed == TriggerDecision(
+        False, "its activity types are opened, synchronize, reopened, but the event's type is closed"
+    )
     assert match_trigger(Trigger("pull_request", types=("closed",)), "pull_request", pull("closed"), ["a"]).starts
     topic = match_trigger(Trigger("pull_request", branches=("topic",)), "pull_request", pull("opened"), None)
-    assert topic == TriggerDecision(False, "the branch main is not among topic")
+    assert topic == TriggerDecision(False, "the branch main does not match topic")
 
 
 def test_the_run_of_a_workflow_is_filtered_by_name_branch_and_type() -> None:
@@ -79,14 +85,14 @@ def test_the_run_of_a_workflow_is_filtered_by_name_branch_and_type() -> None:
     assert match_trigger(trigger, "workflow_run", payload).starts
     other = {"action": "completed", "workflow_run": {"name": "Deploy", "head_branch": "main"}}
     refused = match_trigger(trigger, "workflow_run", other)
-    assert refused == TriggerDecision(False, "it waits for runs of Build, Lint, and this is one of Deploy")
+    assert refused == TriggerDecision(False, "it is triggered by runs of Build, Lint, not of Deploy")
 
 
 def test_a_dispatch_from_outside_is_filtered_by_its_type() -> None:
     trigger = Trigger("repository_dispatch", types=("deploy",))
     assert match_trigger(trigger, "repository_dispatch", {"action": "deploy"}).starts
     refused = match_trigger(trigger, "repository_dispatch", {"action": "test"})
-    assert refused == TriggerDecision(False, "its types are deploy, and this is test")
+    assert refused == TriggerDecision(False, "its activity types are deploy, but the event's type is test")
 
 
 def test_a_schedule_is_told_by_its_text() -> None:
@@ -98,6 +104,6 @@ def test_a_schedule_is_told_by_its_text() -> None:
 def test_a_workflow_that_listens_to_others_says_to_which() -> None:
     triggers = (Trigger("push"), Trigger("schedule"))
     assert decide(triggers, "issues", {}, None) == TriggerDecision(
-        False, "it does not listen to issues but to push, schedule"
+        False, "it is not triggered by issues; its triggers are push, schedule"
     )
     assert decide(triggers, "push", dict(MAIN), None).starts
