@@ -167,7 +167,7 @@ def _check_types(steps: Sequence[StepSpec], known_types: Collection[str] | None)
     if not invalid:
         return []
     rule = (
-        f"available types:{', '.join(sorted(known_types))}"
+        f"available types: {', '.join(sorted(known_types))}"
         if known_types is not None
         else "a type must be an identifier"
     )
