@@ -1,4 +1,4 @@
-"""Tests that nothing is late, early or over because somebody set the wall clock."""
+"""Tests that changes to the wall clock do not affect timeouts and delays."""
 
 from pathlib import Path
 from typing import Any
@@ -13,11 +13,11 @@ from coterie.system.wall_clock import unix_ms
 
 HOUR_MS = 3_600_000
 LIMIT_S = 20.0
-SOON = RetryConfig(max_attempts=3, base_delay=0.05, exponential_base=1.0, jitter=False)
+FAST_RETRY = RetryConfig(max_attempts=3, base_delay=0.05, exponential_base=1.0, jitter=False)
 
 
-class SetClock:
-    """A wall clock that somebody sets."""
+class AdjustableClock:
+    """A wall clock with an adjustable offset."""
 
     def __init__(self, engine: WorkflowEngine) -> None:
         self.ahead_ms = 0
@@ -29,21 +29,21 @@ class SetClock:
     ("options", "timeout_s"),
     [
         ({}, 60.0),
-        ({"retry": SOON}, None),
-        ({"retry": SOON, "total_timeout": 60.0}, None),
+        ({"retry": FAST_RETRY}, None),
+        ({"retry": FAST_RETRY, "total_timeout": 60.0}, None),
         ({"queue_timeout": 60}, None),
     ],
     ids=["timeout of the run", "retry", "total timeout", "queue timeout"],
 )
-def test_a_clock_that_is_set_changes_nothing(ahead_ms: int, options: dict[str, Any], timeout_s: float | None) -> None:
+def test_wall_clock_jump_has_no_effect(ahead_ms: int, options: dict[str, Any], timeout_s: float | None) -> None:
     async def main() -> None:
         engine = WorkflowEngine(max_concurrent_tasks=1)
-        wall, tries = SetClock(engine), []
+        wall, attempts = AdjustableClock(engine), []
 
         async def work() -> None:
-            tries.append(1)
+            attempts.append(1)
             wall.ahead_ms = ahead_ms
-            if len(tries) < 3 and "retry" in options:
+            if len(attempts) < 3 and "retry" in options:
                 raise ConnectionError("down")
 
         workflow = engine.create_workflow("w", timeout=timeout_s)
@@ -59,20 +59,20 @@ def test_a_clock_that_is_set_changes_nothing(ahead_ms: int, options: dict[str, A
 
 
 @pytest.mark.parametrize("task", ["wait", "retry"])
-def test_after_a_start_with_a_clock_that_is_behind_a_wait_takes_no_longer(tmp_path: Path, task: str) -> None:
+def test_restart_with_earlier_clock_does_not_extend_a_wait(tmp_path: Path, task: str) -> None:
     async def main() -> None:
-        tries: list[int] = []
+        attempts: list[int] = []
 
         async def work() -> None:
-            tries.append(1)
-            if len(tries) == 1:
+            attempts.append(1)
+            if len(attempts) == 1:
                 raise ConnectionError("down")
 
         waits = Task("pause", type="wait", config={"seconds": 0.6})
         late = RetryConfig(max_attempts=2, base_delay=0.6, jitter=False)
         for ahead_ms in (0, -HOUR_MS):
             engine = WorkflowEngine(store=tmp_path / "w.db")
-            SetClock(engine).ahead_ms = ahead_ms
+            AdjustableClock(engine).ahead_ms = ahead_ms
             engine.create_workflow("w").add_task(waits if task == "wait" else Task("work", work, retry=late))
             with anyio.move_on_after(LIMIT_S if ahead_ms else 0.3) as scope:
                 result = await engine.execute_workflow("w", key="k")

@@ -1,4 +1,4 @@
-"""The short form: tasks and workflows as functions."""
+"""Tests for the `@task` and `@workflow` decorators."""
 
 import copy
 import functools
@@ -54,7 +54,7 @@ def test_calling_a_workflow_executes_it() -> None:
     assert etl(4) == {"total": 18 + 6}
 
 
-def test_inside_of_a_loop() -> None:
+def test_execute_works_inside_an_event_loop() -> None:
     async def main() -> None:
         assert await etl.execute(2) == {"total": 4}
 
@@ -73,11 +73,11 @@ def test_the_plan_is_known_before_anything_runs() -> None:
     }
 
 
-def test_a_plan_is_printed_as_a_drawing() -> None:
+def test_plan_prints_as_a_diagram() -> None:
     assert str(etl.plan(1)).splitlines()[0].split()[1:] == ["fetch", "process"]
 
 
-def test_on_an_engine_of_your_own(tmp_path: Path) -> None:
+def test_execute_on_uses_the_given_engine(tmp_path: Path) -> None:
     async def main() -> None:
         engine = WorkflowEngine(store=tmp_path / "engine.db")
         assert await etl.execute_on(engine, 3) == {"total": 12}
@@ -87,7 +87,7 @@ def test_on_an_engine_of_your_own(tmp_path: Path) -> None:
     anyio.run(main)
 
 
-def test_order_without_results_and_options_for_one_call() -> None:
+def test_after_orders_steps_and_options_apply_to_one_call() -> None:
     order: list[str] = []
 
     @task
@@ -99,7 +99,7 @@ def test_order_without_results_and_options_for_one_call() -> None:
         last = note()
         first = note.options(priority=1.0)()
         last.after([first])
-        with pytest.raises(TypeError, match=r"after\(\) takes what tasks returned, not 'note'"):
+        with pytest.raises(TypeError, match=r"after\(\) expects task results, not 'note'"):
             last.after("note")  # type: ignore[arg-type]
 
     in_order()
@@ -109,14 +109,14 @@ def test_order_without_results_and_options_for_one_call() -> None:
 def test_steps_of_other_types() -> None:
     @workflow
     def shells() -> str:
-        told: str = step("shell", "greet", config={"run": "echo hello $WHO", "env": {"WHO": "you"}})
-        again: str = step("shell", config={"run": "cat", "stdin": told})
-        return again
+        greeting: str = step("shell", "greet", config={"run": "echo hello $WHO", "env": {"WHO": "you"}})
+        echoed: str = step("shell", config={"run": "cat", "stdin": greeting})
+        return echoed
 
     assert shells() == "hello you"
 
 
-def test_settings_of_steps_beside_their_config_are_told() -> None:
+def test_rejects_step_settings_outside_of_config() -> None:
     @workflow
     def made(**wrong: Any) -> None:
         first = step("shell", config={"run": "true"})
@@ -143,7 +143,7 @@ def test_a_failure_is_raised() -> None:
     assert len(caught.traceback) == 2, "the call, and where it is raised"
 
 
-def test_a_mistake_of_the_workflow_is_told_without_the_event_loop() -> None:
+def test_build_error_traceback_omits_the_event_loop() -> None:
     @workflow
     def compares() -> bool:
         return fetch(3) == [0, 1, 2]
@@ -152,10 +152,10 @@ def test_a_mistake_of_the_workflow_is_told_without_the_event_loop() -> None:
     for call in calls:
         with pytest.raises((TypeError, UserError)) as caught:
             call()
-        assert not [each for each in caught.traceback if "anyio" in str(each.path) or "asyncio" in str(each.path)]
+        assert not [entry for entry in caught.traceback if "anyio" in str(entry.path) or "asyncio" in str(entry.path)]
 
 
-def test_what_a_step_returns_is_not_known_while_the_workflow_is_built() -> None:
+def test_step_result_is_unavailable_at_build_time() -> None:
     @workflow
     def loops() -> None:
         for _ in fetch(3):
@@ -170,9 +170,9 @@ def test_what_a_step_returns_is_not_known_while_the_workflow_is_built() -> None:
         loops.build()
     with pytest.raises(TypeError, match="branch inside a task"):
         branches.build()
-    with pytest.raises(UserError, match="workflow functions"):
+    with pytest.raises(UserError, match="outside a workflow function"):
         step("shell", config={"run": "true"})
-    with pytest.raises(UserError, match="no option"):
+    with pytest.raises(UserError, match="unknown task option"):
         task(tiemout=3)
 
 
@@ -182,44 +182,52 @@ def newest(day: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("look", "way_out"),
+    ("use", "hint"),
     [
-        (lambda name: f"/data/{name}.csv", "write the text in a task"),
-        (lambda name: "/data/%s.csv" % name, "write the text in a task"),  # noqa: UP031 - people write it
-        (lambda name: "/data/" + name, "compute with it in a task"),
-        (lambda name: Path("/data") / name, "compute with it in a task"),
-        (open, "write the text in a task"),
+        (lambda name: f"/data/{name}.csv", "pass it to a task and format it there"),
+        (lambda name: "/data/%s.csv" % name, "pass it to a task and format it there"),  # noqa: UP031 - people write it
+        (lambda name: "/data/" + name, "pass it to a task and compute with it there"),
+        (lambda name: Path("/data") / name, "pass it to a task and compute with it there"),
+        (open, "pass it to a task and format it there"),
         (lambda name: name == "orders-17", "branch inside a task"),
         (lambda name: name in ["orders-17"], "branch inside a task"),
         (lambda name: name < "p", "branch inside a task"),
-        (lambda name: name + name[0], "compute with it in a task"),
-        (lambda name: [*name], r"map a task over it, .* or take its parts by index, pair\[0\]"),
-        (len, "compute with it in a task"),
-        (lambda name: name.__array__(copy=None), "compute with it in a task"),  # as numpy.sum(name) asks for it
-        (lambda name: name >> name, r"write second\.after\(first\)"),
-        (lambda name: name.upper(), "take its 'upper' in a task"),
-        (lambda frame: setattr(frame, "columns", ["a"]), "change it in a task"),
-        (lambda frame: operator.setitem(frame, "total", 3), "change it in a task"),
+        (lambda name: name + name[0], "pass it to a task and compute with it there"),
+        (lambda name: [*name], r"iterate with task\.map.* or access elements by index, as in pair\[0\]"),
+        (len, "pass it to a task and compute with it there"),
+        (
+            lambda name: name.__array__(copy=None),
+            "pass it to a task and compute with it there",
+        ),  # as called by numpy.sum(name)
+        (lambda name: name >> name, r"use second\.after\(first\)"),
+        (lambda name: name.upper(), "pass it to a task and read 'upper' there"),
+        (lambda frame: setattr(frame, "columns", ["a"]), "pass it to a task that modifies and returns it"),
+        (lambda frame: operator.setitem(frame, "total", 3), "pass it to a task that modifies and returns it"),
     ],
 )
-def test_a_result_that_is_looked_at_while_the_workflow_is_built_is_refused(look: Any, way_out: str) -> None:
+def test_rejects_use_of_a_result_at_build_time(use: Any, hint: str) -> None:
     @workflow
     def looks() -> None:
-        look(newest("17"))
+        use(newest("17"))
 
-    with pytest.raises((TypeError, AttributeError), match=f"what newest returns is not known yet: .*{way_out}"):
+    with pytest.raises((TypeError, AttributeError), match=f"the result of newest is not available yet: .*{hint}"):
         looks.build()
 
 
-def test_a_part_of_a_result_is_passed_on(tmp_path: Path) -> None:
+def test_item_of_a_result_can_be_passed_on(tmp_path: Path) -> None:
     @task
     def measured() -> dict[str, Any]:
         return {"rows": [1, 2, 3], "by day": {"monday": 4}}
 
     @workflow
     def parts() -> Any:
-        found = measured()
-        return double.map(found["rows"]), found["by day"]["monday"], found["rows"][1:], fetch(4)[fetch(3)[2]]
+        measurement = measured()
+        return (
+            double.map(measurement["rows"]),
+            measurement["by day"]["monday"],
+            measurement["rows"][1:],
+            fetch(4)[fetch(3)[2]],
+        )
 
     assert parts() == ([2, 4, 6], 4, [2, 3], 2)
     assert parts.options(store=tmp_path / "w.db")() == parts()
@@ -233,28 +241,28 @@ def test_a_part_of_a_result_is_passed_on(tmp_path: Path) -> None:
         missing()
 
 
-def test_results_may_stand_in_sets_and_be_shown() -> None:
+def test_result_placeholders_are_hashable_and_printable() -> None:
     seen: list[object] = []
 
     @workflow
     def keeps() -> None:
-        one = newest("1")
-        seen.extend([{one: 1}[one], {one, one} == {one}, repr(one)])
+        placeholder = newest("1")
+        seen.extend([{placeholder: 1}[placeholder], {placeholder, placeholder} == {placeholder}, repr(placeholder)])
 
     keeps.build()
     assert seen == [1, True, "<result of newest>"]
 
 
-def test_a_call_within_an_event_loop_names_the_way_that_works_there() -> None:
-    async def cell() -> None:
+def test_call_inside_an_event_loop_suggests_execute() -> None:
+    async def main() -> None:
         with pytest.raises(RuntimeError, match=r"await etl\.execute\(\.\.\.\)"):
             etl(2)
 
-    anyio.run(cell)
-    anyio.run(cell, backend="trio")
+    anyio.run(main)
+    anyio.run(main, backend="trio")
 
 
-def test_results_hidden_in_objects_and_async_workflows_are_refused() -> None:
+def test_rejects_results_nested_in_objects_and_async_workflows() -> None:
     class Box:
         def __init__(self, inner: object) -> None:
             self.inner = inner
@@ -263,16 +271,16 @@ def test_results_hidden_in_objects_and_async_workflows_are_refused() -> None:
     def hides() -> None:
         total(Box(newest("1")))  # type: ignore[arg-type]
 
-    with pytest.raises(TypeError, match="Box holds what newest returns, which is not known yet"):
+    with pytest.raises(TypeError, match="Box contains the result of newest, which is not available yet"):
         hides.build()
-    with pytest.raises(UserError, match="later is async"):
+    with pytest.raises(UserError, match="later cannot be async"):
 
         @workflow
         async def later() -> None:
             newest("1")
 
 
-def test_names_that_no_id_can_have_become_ids() -> None:
+def test_names_are_sanitized_to_valid_ids() -> None:
     @task
     def _load() -> str:
         return current_context().step_id
@@ -292,35 +300,35 @@ def test_names_that_no_id_can_have_become_ids() -> None:
     assert _nightly() == ["load", "groe", "Tell-the-boss-twice", "lambda"]
     assert (task(name="add_up")(tell.fn).task_name, task(name="a-")(tell.fn).task_name) == ("add_up", "a-")
     assert _nightly.id == "nightly"
-    with pytest.raises(UserError, match=r"'获取' has no letters"):
+    with pytest.raises(UserError, match=r"cannot derive a workflow ID from the name '获取'"):
         workflow(id="")(type("Named", (), {"__name__": "获取", "__call__": lambda _: None})())
 
 
 @pytest.mark.parametrize(
-    ("options", "told"),
+    ("options", "pattern"),
     [
-        ({"retry": 3}, r"retry is 3; .*\n.*max_retries"),
-        ({"max_retries": "3"}, "max_retries is '3'; it must be a whole number"),
-        ({"compensate": 3}, "compensate is 3; it must be a function"),
-        ({"retries": 3}, r"no option 'retries'\n.*max_retries"),
+        ({"retry": 3}, r"retry must be a RetryConfig, got 3.*\n.*max_retries"),
+        ({"max_retries": "3"}, "max_retries must be an integer, got '3'"),
+        ({"compensate": 3}, "compensate must be a function that undoes the task, got 3"),
+        ({"retries": 3}, r"unknown task option 'retries'\n.*max_retries"),
     ],
 )
-def test_a_wrong_option_is_told_where_it_is_written(options: dict[str, Any], told: str) -> None:
+def test_invalid_option_is_reported_at_decoration_time(options: dict[str, Any], pattern: str) -> None:
     with pytest.raises(UserError) as caught:
         task(**options)
-    assert re.search(told, "".join(traceback.format_exception_only(caught.value)))
+    assert re.search(pattern, "".join(traceback.format_exception_only(caught.value)))
 
 
-def test_decorators_that_got_no_function_say_how_they_are_written() -> None:
+def test_decorators_reject_non_functions() -> None:
     with pytest.raises(UserError, match="task takes a function, not 'fetch'"):
         task("fetch")  # type: ignore[call-overload]
     with pytest.raises(UserError, match="workflow takes a function, not 'etl'"):
         workflow("etl")  # type: ignore[call-overload]
-    with pytest.raises(UserError, match="a workflow has no option 'retries'"):
+    with pytest.raises(UserError, match="unknown workflow option 'retries'"):
         workflow(retries=3)  # type: ignore[call-overload]
 
 
-def test_a_call_that_cannot_go_well_fails_before_anything_runs() -> None:
+def test_invalid_arguments_fail_at_build_time() -> None:
     for wrong in (lambda: total(), lambda: total([], 1, 2), lambda: total([], begin=1), lambda: double.map([1], to=3)):
         with pytest.raises(TypeError, match=r"^(add-up|double)\(\): (missing a|too many|got an unexpected)"):
             workflow(wrong).build()
@@ -329,15 +337,15 @@ def test_a_call_that_cannot_go_well_fails_before_anything_runs() -> None:
 def test_a_task_is_mapped_over_several_lists(tmp_path: Path) -> None:
     @workflow
     def scaled(count: int) -> list[list[int]]:
-        known = double.map([1, 2], [3, 4])
-        return [known, double.map(fetch(count), [5, 6, 7]), double.map(fetch(2), known)]
+        products = double.map([1, 2], [3, 4])
+        return [products, double.map(fetch(count), [5, 6, 7]), double.map(fetch(2), products)]
 
     assert total.map([[1], [2]], (3, 4)) == [4, 6]
     assert scaled(3) == [[3, 8], [0, 6, 14], [0, 8]]
     assert scaled.options(store=tmp_path / "store.db", key=1)(3) == [[3, 8], [0, 6, 14], [0, 8]]
 
 
-def test_lists_of_other_lengths_are_named() -> None:
+def test_map_reports_lists_of_different_lengths() -> None:
     expected = "the list for 'start' has more items than the 2 for 'numbers'"
     with pytest.raises(ValueError, match=expected):
         total.map([[1], [2]], itertools.count())
@@ -385,7 +393,7 @@ def test_a_workflow_called_in_another_adds_its_steps() -> None:
     def limited() -> None:
         fetch(1)
 
-    with pytest.raises(UserError, match="limited has options of its own"):
+    with pytest.raises(UserError, match=r"limited has options .* that do not apply inside another workflow"):
         workflow(lambda: limited()).build()
 
 
@@ -413,7 +421,7 @@ def test_tasks_may_be_static_and_class_methods() -> None:
     assert Shop().all() == [1, 2, "Shop"]
 
 
-def test_results_as_keys_are_results_in_the_end() -> None:
+def test_results_used_as_dict_keys_are_resolved() -> None:
     @task
     def give(value: Any) -> Any:
         return value
@@ -425,15 +433,17 @@ def test_results_as_keys_are_results_in_the_end() -> None:
     assert keys() == [{"orders-1": 1}, {"orders-2": 2}]
 
 
-def test_words_of_other_tools_are_answered_with_ours() -> None:
-    with pytest.raises(AttributeError, match=r"a task has no 'submit': call it, fetch\(\.\.\.\), or .* fetch\.map"):
+def test_attributes_from_other_frameworks_get_a_hint() -> None:
+    with pytest.raises(
+        AttributeError, match=r"a task has no attribute 'submit': call it as fetch\(\.\.\.\), or .* fetch\.map"
+    ):
         fetch.submit(1)  # type: ignore[attr-defined]
-    with pytest.raises(AttributeError, match=r"a workflow has no 'serve': it has .*execute.*register"):
+    with pytest.raises(AttributeError, match=r"a workflow has no attribute 'serve'; available: .*execute.*register"):
         etl.serve()  # type: ignore[attr-defined]
     assert copy.copy(fetch)(2) == [0, 1]
 
 
-def test_a_workflow_with_a_store_goes_on_by_its_key(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_workflow_with_a_store_resumes_by_key(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     ran: list[str] = []
 
     @task
@@ -461,13 +471,13 @@ def test_a_workflow_with_a_store_goes_on_by_its_key(tmp_path: Path, caplog: pyte
     assert ran == ["monday", "failed"]
     assert monday("tuesday") == "monday"
     assert "key 'monday' belongs to a different plan of nightly" in caplog.text
-    with pytest.raises(UserError, match="a key needs a store"):
+    with pytest.raises(UserError, match="a key requires a store"):
         nightly.options(key="monday")("monday")
 
 
 def test_an_engine_takes_ids_and_built_workflows() -> None:
     engine = WorkflowEngine()
-    with pytest.raises(UserError, match="is no Workflow"):
+    with pytest.raises(UserError, match="expected a Workflow"):
         engine.add_workflow(etl)  # type: ignore[arg-type]
-    with pytest.raises(UserError, match="a workflow is named by its id"):
+    with pytest.raises(UserError, match="expected a workflow ID"):
         engine.plan(engine.add_workflow(etl.build(1)))  # type: ignore[arg-type]

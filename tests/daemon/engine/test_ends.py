@@ -1,6 +1,6 @@
-"""Tests the ends of steps and programs: of those that hang, that exit, and whose own tasks are cancelled."""
+"""Tests for how steps and programs terminate when they hang, exit or are cancelled."""
 
-import asyncio  # noqa: TID251 - what steps of users run on
+import asyncio  # noqa: TID251 - user steps run on asyncio
 import logging  # noqa: TID251
 import signal
 import subprocess
@@ -24,14 +24,14 @@ from coterie.engine.outcome import WorkflowResult
 from coterie.engine.retry import RetryConfig
 
 LIMIT_S = 20.0
-ONCE_MORE = RetryConfig(max_attempts=2, base_delay=0.0)
+RETRY_ONCE = RetryConfig(max_attempts=2, base_delay=0.0)
 
 Execute = Callable[[Task], WorkflowResult]
 
 
 @pytest.fixture(params=["asyncio", "trio"])
 def execute(request: pytest.FixtureRequest) -> Execute:
-    """Executes a workflow of one step under either loop, with a limit."""
+    """Return a function that executes a one-step workflow with a timeout, on each event loop backend."""
 
     async def limited(task: Task) -> WorkflowResult:
         engine = WorkflowEngine()
@@ -69,58 +69,58 @@ anyio.run(main, backend=sys.argv[1])
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
-def test_a_program_ends_though_functions_of_its_steps_hang(backend: str, tmp_path: Path) -> None:
-    ended = subprocess.run(
+def test_program_exits_although_step_functions_hang(backend: str, tmp_path: Path) -> None:
+    process = subprocess.run(
         [sys.executable, "-c", HANGS, backend], capture_output=True, text=True, timeout=LIMIT_S, cwd=tmp_path
     )
-    assert (ended.returncode, ended.stdout) == (0, "5\n{'report': 'told'}\n"), ended.stderr
+    assert (process.returncode, process.stdout) == (0, "5\n{'report': 'told'}\n"), process.stderr
 
 
-def test_a_step_out_of_time_is_told_of_in_a_sentence_alone(execute: Execute) -> None:
+def test_timeout_is_reported_without_a_traceback(execute: Execute) -> None:
     result = execute(Task("hangs", anyio.sleep_forever, timeout=0.01))
-    assert (dict(result.errors), dict(result.tracebacks)) == ({"hangs": "took more than its 0.01 s"}, {})
+    assert (dict(result.errors), dict(result.tracebacks)) == ({"hangs": "timed out after 0.01 s"}, {})
 
 
-def test_a_step_that_exits_shows_where(execute: Execute) -> None:
+def test_exit_in_a_step_reports_its_location(execute: Execute) -> None:
     def leaves() -> None:
         sys.exit(3)
 
-    where = execute(Task("leaves", leaves)).tracebacks["leaves"]
-    assert where.count("File ") == 1
-    assert where.endswith("SystemExit: 3")
+    trace = execute(Task("leaves", leaves)).tracebacks["leaves"]
+    assert trace.count("File ") == 1
+    assert trace.endswith("SystemExit: 3")
 
 
-def test_an_async_step_that_blocks_past_its_timeout_is_told_of(
+def test_warns_when_async_step_blocks_past_its_timeout(
     execute: Execute, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(loop_watchdog.LoopWatchdog, "poll", lambda _: None)  # a busy machine would have it ended before
+    monkeypatch.setattr(loop_watchdog.LoopWatchdog, "poll", lambda _: None)  # otherwise a busy machine interrupts it
 
     async def blocks() -> str:
-        time.sleep(0.05)  # noqa: ASYNC251 - the fault that is meant
+        time.sleep(0.05)  # noqa: ASYNC251 - blocks on purpose
         return "late"
 
     assert execute(Task("blocks", blocks, timeout=0.01)).results["blocks"] == "late"
-    assert "blocks took more than its 0.01 s: an async function that blocks holds up all steps" in caplog.text
+    assert "blocks timed out after 0.01 s: an async function that blocks stalls all other steps" in caplog.text
 
 
-def test_an_async_step_that_blocks_for_ever_is_ended(execute: Execute) -> None:
-    tries: list[str] = []
+def test_async_step_that_blocks_forever_is_interrupted(execute: Execute) -> None:
+    attempts: list[str] = []
 
     async def blocks() -> None:
         while True:
             try:
-                tries.append("one more")
+                attempts.append("one more")
                 threading.Event().wait()
-            except Exception:  # noqa: BLE001, S112 - as functions do that try again
+            except Exception:  # noqa: BLE001, S112 - imitates a retry loop
                 continue
 
     result = execute(Task("blocks", blocks, timeout=0.01))
-    assert tries == ["one more"]
-    assert result.errors["blocks"].startswith("took more than its 0.01 s, and blocked all other steps in test_ends.py:")
+    assert attempts == ["one more"]
+    assert result.errors["blocks"].startswith("timed out after 0.01 s and blocked all other steps in test_ends.py:")
 
 
-class Warned(logging.Handler):
-    """Notes that the engine has warned."""
+class WarningRecorder(logging.Handler):
+    """A log handler that records the engine's latest warning."""
 
     def __init__(self) -> None:
         super().__init__(logging.WARNING)
@@ -132,24 +132,22 @@ class Warned(logging.Handler):
         self.event.set()
 
 
-def test_a_step_that_blocks_for_long_is_told_of_though_it_may(
-    execute: Execute, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_warns_about_long_blocking_within_the_timeout(execute: Execute, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop_watchdog, "WARNING_POLLS", 1)
-    warned, log = Warned(), logging.getLogger("coterie.engine")
+    recorder, log = WarningRecorder(), logging.getLogger("coterie.engine")
 
     async def blocks() -> None:
-        assert warned.event.wait(LIMIT_S)
+        assert recorder.event.wait(LIMIT_S)
 
-    log.addHandler(warned)
+    log.addHandler(recorder)
     try:
         assert execute(Task("blocks", blocks, timeout=LIMIT_S)).ok
     finally:
-        log.removeHandler(warned)
-    assert "blocks blocks all other steps in test_ends.py:" in warned.text
+        log.removeHandler(recorder)
+    assert "blocks is blocking all other steps in test_ends.py:" in recorder.text
 
 
-def test_a_loop_is_never_interrupted_in_its_own_code() -> None:
+def test_event_loop_code_is_never_interrupted() -> None:
     frames: list[FrameType | None] = []
 
     assert loop_watchdog.is_interruptible(sys._getframe())
@@ -182,12 +180,12 @@ except WorkflowFailed as failed:
 """
 
 
-def test_a_program_ends_though_to_thread_hangs_in_an_async_step(tmp_path: Path) -> None:
+def test_program_exits_although_to_thread_hangs_in_an_async_step(tmp_path: Path) -> None:
     (tmp_path / "flow.py").write_text(HANGS_IN_TO_THREAD)
-    ended = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "flow.py"], capture_output=True, text=True, timeout=LIMIT_S, cwd=tmp_path, check=False
     )
-    assert (ended.returncode, ended.stdout) == (0, "2 1\n"), ended.stderr
+    assert (process.returncode, process.stdout) == (0, "2 1\n"), process.stderr
 
 
 INTERRUPTED = """
@@ -217,9 +215,9 @@ def test_one_ctrl_c_ends_a_script_whose_async_step_blocks(tmp_path: Path, then: 
         command = [sys.executable, "-c", as_in_a_terminal + INTERRUPTED, then]
         return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, cwd=tmp_path, check=False)
 
-    ended = run()
-    assert (ended.returncode, ended.stderr.splitlines()[-1]) == (-signal.SIGINT, "KeyboardInterrupt")
-    assert ended.stderr.count("Traceback") == 1
+    process = run()
+    assert (process.returncode, process.stderr.splitlines()[-1]) == (-signal.SIGINT, "KeyboardInterrupt")
+    assert process.stderr.count("Traceback") == 1
     assert run().stdout == "second try\n"
 
 
@@ -228,13 +226,13 @@ def test_a_function_in_a_thread_may_call_back_into_the_loop(
     execute: Execute, monkeypatch: pytest.MonkeyPatch, own_threads: bool
 ) -> None:
     assert threads.CAN_USE_DAEMON_THREADS
-    monkeypatch.setattr(threads, "CAN_USE_DAEMON_THREADS", own_threads)  # as with an anyio that has other names inside
+    monkeypatch.setattr(threads, "CAN_USE_DAEMON_THREADS", own_threads)  # simulates an anyio with different internals
 
     def ask() -> list[str]:
         anyio.from_thread.check_cancelled()
         name = anyio.from_thread.run_sync(lambda: threading.current_thread().name)
         anyio.from_thread.run(anyio.sleep, 0)
-        return [name, anyio.run(finish)]  # a loop of its own, too
+        return [name, anyio.run(finish)]  # also runs a separate event loop
 
     async def finish() -> str:
         return "finished"
@@ -242,7 +240,7 @@ def test_a_function_in_a_thread_may_call_back_into_the_loop(
     assert execute(Task("ask", function=ask)).results["ask"] == [threading.current_thread().name, "finished"]
 
 
-def test_a_stopped_function_learns_of_it_where_it_asks(execute: Execute) -> None:
+def test_thread_function_can_check_for_cancellation(execute: Execute) -> None:
     stopped = threading.Event()
 
     def works_on() -> None:
@@ -253,20 +251,20 @@ def test_a_stopped_function_learns_of_it_where_it_asks(execute: Execute) -> None
             stopped.set()
 
     result = execute(Task("works-on", function=works_on, timeout=0.05))
-    assert result.errors == {"works-on": "took more than its 0.05 s"}
+    assert result.errors == {"works-on": "timed out after 0.05 s"}
     assert stopped.wait(LIMIT_S)
 
 
-def leave() -> None:
+def call_exit() -> None:
     sys.exit(0)
 
 
-async def leave_from_the_loop() -> None:
+async def call_exit_async() -> None:
     sys.exit("no input")
 
 
 class Panic(BaseException):
-    """An error as libraries in Rust raise it."""
+    """An error like those that Rust extension modules raise."""
 
 
 def panic() -> None:
@@ -274,28 +272,28 @@ def panic() -> None:
 
 
 @pytest.mark.parametrize(
-    ("function", "told"),
+    ("function", "message"),
     [
-        (leave, "the function called sys.exit(0)"),
-        (leave_from_the_loop, "the function called sys.exit('no input')"),
+        (call_exit, "the function called sys.exit(0)"),
+        (call_exit_async, "the function called sys.exit('no input')"),
         (panic, "Panic: index out of bounds"),
     ],
 )
-def test_a_step_that_would_end_the_program_fails(
-    execute: Execute, function: Callable[[], None] | Callable[[], Awaitable[None]], told: str
+def test_base_exception_fails_only_the_step(
+    execute: Execute, function: Callable[[], None] | Callable[[], Awaitable[None]], message: str
 ) -> None:
     result = execute(Task("tool", function=function))
     assert result.status == "failed"
-    assert told in result.errors["tool"]
+    assert message in result.errors["tool"]
 
 
-def test_a_cancellation_of_the_steps_own_is_a_failure_that_is_tried_again() -> None:
-    tries = []
+def test_internal_cancellation_is_a_retryable_failure() -> None:
+    attempts = []
 
     async def follow_a_feed() -> str:
-        tries.append(1)
+        attempts.append(1)
         feed = asyncio.create_task(asyncio.sleep(LIMIT_S))
-        if len(tries) == 1:
+        if len(attempts) == 1:
             feed.cancel()
             await feed
         feed.cancel()
@@ -309,11 +307,11 @@ def test_a_cancellation_of_the_steps_own_is_a_failure_that_is_tried_again() -> N
     failed = asyncio.run(main(None))
     assert failed.status == "failed"
     assert "cancelled" in failed.errors["feed"]
-    tries.clear()
-    assert asyncio.run(main(ONCE_MORE)).results == {"feed": "followed"}
+    attempts.clear()
+    assert asyncio.run(main(RETRY_ONCE)).results == {"feed": "followed"}
 
 
-def test_a_loop_that_closes_fails_no_step(tmp_path: Path) -> None:
+def test_closing_the_loop_does_not_fail_steps(tmp_path: Path) -> None:
     store = tmp_path / "w.db"
     engines: list[WorkflowEngine] = []
 
@@ -331,7 +329,7 @@ def test_a_loop_that_closes_fails_no_step(tmp_path: Path) -> None:
             results = [dict(result.results) for result in await engine.resume()]
             engine.close()
             return results
-        running = asyncio.create_task(engine.execute_workflow("w"))  # which nobody waits for when the program ends
+        running = asyncio.create_task(engine.execute_workflow("w"))  # never awaited before the program exits
         await begun.wait()
         assert not running.done()
         engines.append(engine)

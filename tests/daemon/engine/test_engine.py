@@ -1,4 +1,4 @@
-"""The engine as a library: executions from beginning to end, under asyncio and trio."""
+"""End-to-end tests of the engine as a library, under asyncio and trio."""
 
 import threading
 from collections.abc import Awaitable, Callable, Sequence
@@ -24,7 +24,7 @@ from coterie.engine.outcome import WorkflowFailed
 from coterie.engine.retry import RetryConfig
 from coterie_protocols.errors import InvalidWorkflow, NotFound, UserError
 
-SOON = RetryConfig(max_attempts=3, base_delay=0.0)
+FAST_RETRY = RetryConfig(max_attempts=3, base_delay=0.0)
 LIMIT_S = 20.0
 
 Main = Callable[[], Awaitable[None]]
@@ -32,7 +32,7 @@ Main = Callable[[], Awaitable[None]]
 
 @pytest.fixture(params=["asyncio", "trio"])
 def run(request: pytest.FixtureRequest) -> Callable[[Main], None]:
-    """Runs an async function under either loop, with a limit."""
+    """Return a function that runs an async function with a timeout, on each event loop backend."""
 
     async def limited(main: Main) -> None:
         with anyio.fail_after(LIMIT_S):
@@ -44,7 +44,7 @@ def run(request: pytest.FixtureRequest) -> Callable[[Main], None]:
 Run = Callable[[Main], None]
 
 
-def test_the_long_form(run: Run) -> None:
+def test_explicit_task_api(run: Run) -> None:
     async def fetch() -> list[int]:
         return [3, 1, 2]
 
@@ -70,7 +70,7 @@ def test_the_long_form(run: Run) -> None:
     run(main)
 
 
-def test_a_failure_is_told_and_keeps_others_from_running(run: Run) -> None:
+def test_failure_is_reported_and_skips_dependents(run: Run) -> None:
     def bad() -> None:
         raise StepFailed("the file is not there", "configuration")
 
@@ -78,24 +78,24 @@ def test_a_failure_is_told_and_keeps_others_from_running(run: Run) -> None:
         engine = WorkflowEngine()
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("bad", bad, max_retries=5))
-        workflow.add_task(Task("after", lambda_free, dependencies=["bad"]))
-        workflow.add_task(Task("beside", lambda_free))
+        workflow.add_task(Task("after", return_one, dependencies=["bad"]))
+        workflow.add_task(Task("beside", return_one))
         result = await engine.execute_workflow("w")
         assert result.status == "failed"
         assert result.errors == {"bad": "the file is not there"}
         assert dict(result.results) == {"beside": 1}
         with pytest.raises(WorkflowFailed, match="the file is not there"):
             result.raise_for_status()
-        told = {each.step: each for each in engine.explain("w")}
-        assert told["after"].state == "skipped"
-        assert "bad" in told["after"].why
-        assert told["bad"].attempt == 1  # configuration errors are not tried again
-        assert told["bad"].history[0]["message"] == "the file is not there"
+        explanations = {explanation.step: explanation for explanation in engine.explain("w")}
+        assert explanations["after"].state == "skipped"
+        assert "bad" in explanations["after"].why
+        assert explanations["bad"].attempt == 1  # configuration errors are not retried
+        assert explanations["bad"].history[0]["message"] == "the file is not there"
 
     run(main)
 
 
-def lambda_free(*_: Any) -> int:
+def return_one(*_: Any) -> int:
     return 1
 
 
@@ -110,7 +110,7 @@ def test_retries_until_it_works(run: Run) -> None:
 
     async def main() -> None:
         engine = WorkflowEngine()
-        engine.create_workflow("w").add_task(Task("flaky", flaky, retry=SOON))
+        engine.create_workflow("w").add_task(Task("flaky", flaky, retry=FAST_RETRY))
         result = await engine.execute_workflow("w")
         assert result.results["flaky"] == "there"
         assert calls == [0, 1, 2]
@@ -121,25 +121,25 @@ def test_retries_until_it_works(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "told"),
+    ("options", "message"),
     [
-        ({"timeout": 0.05}, "took more than its 0.05 s"),
-        ({"total_timeout": 0.05}, "all tries together took more than 0.05 s"),
-        ({"heartbeat_timeout": 0.05}, "gave no sign of life for 0.05 s"),
+        ({"timeout": 0.05}, "timed out after 0.05 s"),
+        ({"total_timeout": 0.05}, "exceeded the total timeout of 0.05 s for all attempts"),
+        ({"heartbeat_timeout": 0.05}, "sent no heartbeat for 0.05 s"),
     ],
 )
-def test_time_limits(run: Run, options: dict[str, Any], told: str) -> None:
+def test_time_limits(run: Run, options: dict[str, Any], message: str) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         engine.create_workflow("w").add_task(Task("slow", anyio.sleep_forever, **options))
         result = await engine.execute_workflow("w")
-        assert result.errors["slow"] == told
+        assert result.errors["slow"] == message
 
     run(main)
 
 
-class Failed:
-    """Tells when a step has failed."""
+class FailureObserver:
+    """An observer that sets an event when a step fails."""
 
     def __init__(self) -> None:
         self.seen = anyio.Event()
@@ -155,20 +155,20 @@ class Failed:
             self.seen.set()
 
 
-def test_the_wait_for_room_has_a_limit(run: Run) -> None:
+def test_queue_timeout(run: Run) -> None:
     async def main() -> None:
-        failed = Failed()
+        failed = FailureObserver()
         engine = WorkflowEngine(max_concurrent_tasks=1, observers=(failed,))
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("long", failed.seen.wait))
-        workflow.add_task(Task("waits", lambda_free, queue_timeout=0.05))
+        workflow.add_task(Task("waits", return_one, queue_timeout=0.05))
         result = await engine.execute_workflow("w")
-        assert result.errors["waits"] == "waited for room for more than its 0.05 s"
+        assert result.errors["waits"] == "timed out after waiting 0.05 s for a free slot"
 
     run(main)
 
 
-def test_branches_run_side_by_side(run: Run) -> None:
+def test_branches_run_concurrently(run: Run) -> None:
     together = anyio.Event
     inside: list[str] = []
     barrier = threading.Barrier(2, timeout=LIMIT_S)
@@ -193,7 +193,7 @@ def test_branches_run_side_by_side(run: Run) -> None:
     run(main)
 
 
-def test_a_step_that_fails_while_it_is_cancelled_ends_nothing_else(run: Run) -> None:
+def test_cleanup_error_during_cancellation_is_contained(run: Run) -> None:
     async def fail_to_clean_up() -> None:
         try:
             await anyio.sleep_forever()
@@ -238,7 +238,7 @@ def test_cancelling(run: Run) -> None:
 
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("hangs", hangs))
-        workflow.add_task(Task("after", lambda_free, dependencies=["hangs"]))
+        workflow.add_task(Task("after", return_one, dependencies=["hangs"]))
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
             await started.wait()
@@ -252,7 +252,7 @@ def test_cancelling(run: Run) -> None:
     run(main)
 
 
-def test_pausing_and_going_on(run: Run) -> None:
+def test_pause_and_resume(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         gate, started = anyio.Event(), anyio.Event()
@@ -263,7 +263,7 @@ def test_pausing_and_going_on(run: Run) -> None:
 
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("first", first))
-        workflow.add_task(Task("second", lambda_free, dependencies=["first"]))
+        workflow.add_task(Task("second", return_one, dependencies=["first"]))
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
             await started.wait()
@@ -278,7 +278,7 @@ def test_pausing_and_going_on(run: Run) -> None:
     run(main)
 
 
-def test_skipping_what_hangs(run: Run) -> None:
+def test_skip_a_hanging_step(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         started = anyio.Event()
@@ -289,7 +289,7 @@ def test_skipping_what_hangs(run: Run) -> None:
 
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("hangs", hangs))
-        workflow.add_task(Task("after", lambda_free, dependencies=["hangs"]))
+        workflow.add_task(Task("after", return_one, dependencies=["hangs"]))
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
             await started.wait()
@@ -302,7 +302,7 @@ def test_skipping_what_hangs(run: Run) -> None:
     run(main)
 
 
-def test_trying_a_failed_execution_again(run: Run, tmp_path: Path) -> None:
+def test_retry_a_failed_execution(run: Run, tmp_path: Path) -> None:
     broken = [True]
     ran: list[str] = []
 
@@ -323,7 +323,7 @@ def test_trying_a_failed_execution_again(run: Run, tmp_path: Path) -> None:
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("good", good))
         workflow.add_task(Task("repaired", repaired, dependencies=["good"]))
-        workflow.add_task(Task("last", lambda_free, dependencies=["repaired"]))
+        workflow.add_task(Task("last", return_one, dependencies=["repaired"]))
         failed = await engine.execute_workflow("w")
         assert failed.counts["failed"] == 1
         assert failed.counts["skipped"] == 1
@@ -338,7 +338,7 @@ def test_trying_a_failed_execution_again(run: Run, tmp_path: Path) -> None:
     run(main)
 
 
-def test_trying_again_by_hand_has_all_its_retries(run: Run) -> None:
+def test_manual_retry_resets_the_retry_budget(run: Run) -> None:
     calls: list[int] = []
 
     def bad() -> None:
@@ -348,7 +348,7 @@ def test_trying_again_by_hand_has_all_its_retries(run: Run) -> None:
     async def main() -> None:
         calls.clear()
         engine = WorkflowEngine()
-        engine.create_workflow("w").add_task(Task("bad", bad, retry=SOON))
+        engine.create_workflow("w").add_task(Task("bad", bad, retry=FAST_RETRY))
         failed = await engine.execute_workflow("w")
         assert calls == [1, 2, 3]
         await engine.retry_workflow(failed.execution_id, "bad")
@@ -357,7 +357,7 @@ def test_trying_again_by_hand_has_all_its_retries(run: Run) -> None:
     run(main)
 
 
-def test_rerunning_takes_over_what_had_completed(run: Run, tmp_path: Path) -> None:
+def test_rerun_reuses_completed_steps(run: Run, tmp_path: Path) -> None:
     ran: list[str] = []
 
     def note() -> str:
@@ -373,12 +373,12 @@ def test_rerunning_takes_over_what_had_completed(run: Run, tmp_path: Path) -> No
         workflow.add_task(Task("c", note, dependencies=["b"], args=[]))
         first = await engine.execute_workflow("w")
         ran.clear()
-        again = await engine.rerun_workflow(first.execution_id, step="b")
-        assert again.ok
-        assert again.execution_id != first.execution_id
+        rerun = await engine.rerun_workflow(first.execution_id, step="b")
+        assert rerun.ok
+        assert rerun.execution_id != first.execution_id
         assert ran == ["b", "c"]
-        assert again.results["a"] == first.execution_id
-        assert engine.execution(again.execution_id).origin == first.execution_id
+        assert rerun.results["a"] == first.execution_id
+        assert engine.execution(rerun.execution_id).origin == first.execution_id
         ran.clear()
         await engine.rerun_workflow(first.execution_id)
         assert ran == ["a", "b", "c"]
@@ -387,7 +387,7 @@ def test_rerunning_takes_over_what_had_completed(run: Run, tmp_path: Path) -> No
     run(main)
 
 
-def test_an_interrupted_execution_goes_on(run: Run, tmp_path: Path) -> None:
+def test_interrupted_execution_resumes(run: Run, tmp_path: Path) -> None:
     ran: list[tuple[str, int, str]] = []
 
     async def main() -> None:
@@ -403,7 +403,7 @@ def test_an_interrupted_execution_goes_on(run: Run, tmp_path: Path) -> None:
 
             async def hang() -> None:
                 await note()
-                reached.set()  # noqa: B023 - called in this round
+                reached.set()  # noqa: B023 - called within this iteration
                 if interrupted:  # noqa: B023
                     await anyio.sleep_forever()
 
@@ -428,7 +428,7 @@ def test_an_interrupted_execution_goes_on(run: Run, tmp_path: Path) -> None:
     run(main)
 
 
-def test_resume_takes_up_all_that_had_not_ended(run: Run, tmp_path: Path) -> None:
+def test_resume_continues_all_unfinished_executions(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         engine = WorkflowEngine(store=tmp_path / "engine.db")
         workflow = engine.create_workflow("w")
@@ -439,7 +439,7 @@ def test_resume_takes_up_all_that_had_not_ended(run: Run, tmp_path: Path) -> Non
         engine.close()
 
         engine = WorkflowEngine(store=tmp_path / "engine.db")
-        engine.register_function("work", lambda_free)
+        engine.register_function("work", return_one)
         results = await engine.resume()
         assert [result.status for result in results] == ["completed"]
         kinds = [note.kind for _, note in engine.core.journal.notes(results[0].execution_id)]
@@ -449,7 +449,7 @@ def test_resume_takes_up_all_that_had_not_ended(run: Run, tmp_path: Path) -> Non
     run(main)
 
 
-def test_a_key_makes_it_once(run: Run, tmp_path: Path) -> None:
+def test_key_makes_execution_idempotent(run: Run, tmp_path: Path) -> None:
     ran: list[int] = []
 
     async def main() -> None:
@@ -465,7 +465,7 @@ def test_a_key_makes_it_once(run: Run, tmp_path: Path) -> None:
     run(main)
 
 
-def test_a_key_whose_execution_failed_says_so_and_is_tried_again_when_asked(run: Run, tmp_path: Path) -> None:
+def test_failed_key_is_reported_and_retried_only_on_request(run: Run, tmp_path: Path) -> None:
     ran: list[str] = []
 
     async def main() -> None:
@@ -476,14 +476,14 @@ def test_a_key_whose_execution_failed_says_so_and_is_tried_again_when_asked(run:
         workflow.add_task(Task("load", lambda: ran.append("load") or 1 / (len(ran) - 2), dependencies=["fetch"]))
         first = await engine.execute_workflow("etl", key="monday")
         assert (first.status, first.earlier) == ("failed", False)
-        again = await engine.execute_workflow("etl", key="monday")
-        assert (again.execution_id, again.earlier) == (first.execution_id, True)
-        assert "nothing has run now, and retry=True" in again.reason
+        repeated = await engine.execute_workflow("etl", key="monday")
+        assert (repeated.execution_id, repeated.earlier) == (first.execution_id, True)
+        assert "nothing was run; pass retry=True" in repeated.reason
         with pytest.raises(WorkflowFailed, match=r"ZeroDivisionError.*retry=True"):
-            again.raise_for_status()
+            repeated.raise_for_status()
         assert ran == ["fetch", "load"]
-        mended = await engine.execute_workflow("etl", key="monday", retry=True)
-        assert (mended.status, mended.execution_id, mended.earlier) == ("completed", first.execution_id, False)
+        retried = await engine.execute_workflow("etl", key="monday", retry=True)
+        assert (retried.status, retried.execution_id, retried.earlier) == ("completed", first.execution_id, False)
         assert ran == ["fetch", "load", "load"]
         assert (await engine.execute_workflow("etl", key="monday", retry=True)).ok
         assert len(ran) == 3
@@ -492,19 +492,21 @@ def test_a_key_whose_execution_failed_says_so_and_is_tried_again_when_asked(run:
     run(main)
 
 
-def test_a_key_of_another_workflow_gives_no_strange_result(run: Run) -> None:
+def test_rejects_key_of_another_workflow(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         engine.create_workflow("etl").add_task(Task("load", type="process", config={"expression": "fromJSON('{')"}))
         engine.create_workflow("report").add_task(Task("write", lambda: "written"))
         first = await engine.execute_workflow("etl", key="monday")
-        with pytest.raises(UserError, match=rf"{first.execution_id} of etl was submitted with the key 'monday'"):
+        with pytest.raises(
+            UserError, match=rf"{first.execution_id} of etl was already submitted with the key 'monday'"
+        ):
             await engine.execute_workflow("report", key="monday")
 
     run(main)
 
 
-def test_a_mended_workflow_goes_on_with_what_has_not_changed(run: Run, tmp_path: Path) -> None:
+def test_fixed_workflow_reuses_unchanged_steps(run: Run, tmp_path: Path) -> None:
     ran: list[str] = []
 
     def work(name: str, *_: object) -> str:
@@ -526,19 +528,19 @@ def test_a_mended_workflow_goes_on_with_what_has_not_changed(run: Run, tmp_path:
         assert (old.status, sorted(ran)) == ("failed", ["a", "b", "c", "typo"])
         ran.clear()
         build(engine, ("new", "new", []), ("a", "a", []), ("b", "B", []), ("c", "c", ["b"]), ("load", "load", ["a"]))
-        mended = await engine.execute_workflow("etl", key="monday", retry=True)
-        assert (mended.status, sorted(ran)) == ("completed", ["B", "c", "load", "new"])  # a is as it was
-        assert dict(mended.results) == {"new": "new", "a": "a", "b": "B", "c": "c", "load": "load"}
-        assert engine.execution(mended.execution_id).origin == old.execution_id
-        again = await engine.execute_workflow("etl", key="monday")
-        assert (again.execution_id, again.earlier, len(ran)) == (mended.execution_id, False, 4)
+        fixed = await engine.execute_workflow("etl", key="monday", retry=True)
+        assert (fixed.status, sorted(ran)) == ("completed", ["B", "c", "load", "new"])  # a is unchanged
+        assert dict(fixed.results) == {"new": "new", "a": "a", "b": "B", "c": "c", "load": "load"}
+        assert engine.execution(fixed.execution_id).origin == old.execution_id
+        repeated = await engine.execute_workflow("etl", key="monday")
+        assert (repeated.execution_id, repeated.earlier, len(ran)) == (fixed.execution_id, False, 4)
         assert engine.result(old.execution_id).status == "failed"
         engine.close()
 
     run(main)
 
 
-def test_a_full_queue_answers(run: Run) -> None:
+def test_full_queue_raises(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine(queue_max=1)
         engine.create_workflow("w").add_task(Task("a", anyio.sleep_forever))
@@ -553,33 +555,33 @@ def test_a_full_queue_answers(run: Run) -> None:
     run(main)
 
 
-def test_workflows_of_one_engine_have_functions_of_their_own(run: Run) -> None:
+def test_functions_are_scoped_to_their_workflow(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
-        arrived, go_on = anyio.Event(), anyio.Event()
+        arrived, proceed = anyio.Event(), anyio.Event()
 
         async def wait() -> None:
             arrived.set()
-            await go_on.wait()
+            await proceed.wait()
 
         def build(name: str) -> None:
             workflow = engine.create_workflow("tell")
             workflow.add_task(Task("wait", wait))
             workflow.add_task(Task("tell", lambda: name, dependencies=["wait"], args=[]))
 
-        async def tell(name: str) -> None:
-            told[name] = (await engine.execute_workflow("tell")).results["tell"]
+        async def execute(name: str) -> None:
+            results[name] = (await engine.execute_workflow("tell")).results["tell"]
 
-        told: dict[str, str] = {}
+        results: dict[str, str] = {}
         async with anyio.create_task_group() as tasks:
             build("first")
-            tasks.start_soon(tell, "first")
+            tasks.start_soon(execute, "first")
             await arrived.wait()
             build("second")  # while the first one runs
-            go_on.set()
-            await tell("second")
+            proceed.set()
+            await execute("second")
         engine.create_workflow("other").add_task(Task("tell", lambda: "other"))
-        assert told == {"first": "first", "second": "second"}
+        assert results == {"first": "first", "second": "second"}
         assert (await engine.execute_workflow("other")).results["tell"] == "other"
         engine.register_function("double", lambda: "registered")
         engine.create_workflow("named").add_task(Task("tell", "double"))
@@ -588,28 +590,28 @@ def test_workflows_of_one_engine_have_functions_of_their_own(run: Run) -> None:
     run(main)
 
 
-def test_all_problems_at_once(run: Run) -> None:
+def test_reports_all_problems_at_once(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         workflow = engine.create_workflow("w")
-        workflow.add_task(Task("a", lambda_free, dependencies=["c"]))
-        workflow.add_task(Task("b", lambda_free, dependencies=["a", "nowhere"]))
-        workflow.add_task(Task("c", lambda_free, dependencies=["b"]))
+        workflow.add_task(Task("a", return_one, dependencies=["c"]))
+        workflow.add_task(Task("b", return_one, dependencies=["a", "nowhere"]))
+        workflow.add_task(Task("c", return_one, dependencies=["b"]))
         workflow.add_task(Task("d", type="htpp"))
         with pytest.raises(InvalidWorkflow) as raised:
             await engine.execute_workflow("w")
-        told = raised.value.message
-        assert "nowhere" in told
-        assert "htpp" in told
-        assert "http" in told
-        assert "a -> c -> b -> a" in told or "a -> b -> c -> a" in told
+        message = raised.value.message
+        assert "nowhere" in message
+        assert "htpp" in message
+        assert "http" in message
+        assert "a -> c -> b -> a" in message or "a -> b -> c -> a" in message
         with pytest.raises(NotFound):
             await engine.execute_workflow("v")
 
     run(main)
 
 
-def test_what_is_undone_when_the_run_fails(run: Run, tmp_path: Path) -> None:
+def test_compensations_run_in_reverse_order_on_failure(run: Run, tmp_path: Path) -> None:
     undone: list[tuple[str, Any]] = []
 
     def reserve() -> dict[str, int]:
@@ -644,7 +646,7 @@ def test_what_is_undone_when_the_run_fails(run: Run, tmp_path: Path) -> None:
     run(main)
 
 
-def test_what_was_undone_is_done_again_when_the_rest_is(run: Run, tmp_path: Path) -> None:
+def test_rerun_repeats_compensated_steps(run: Run, tmp_path: Path) -> None:
     done: list[str] = []
 
     async def main() -> None:
@@ -659,14 +661,14 @@ def test_what_was_undone_is_done_again_when_the_rest_is(run: Run, tmp_path: Path
         workflow.add_task(Task("pay", lambda: 1 / (len(done) - 3), dependencies=["tell"]))
         failed = await engine.execute_workflow("trip")
         assert (failed.status, done) == ("failed", ["look", "book", "tell", "unbook"])
-        again = await engine.rerun_workflow(failed.execution_id, failed=True)
-        assert (again.status, done[4:]) == ("completed", ["book", "tell"])
+        rerun = await engine.rerun_workflow(failed.execution_id, failed=True)
+        assert (rerun.status, done[4:]) == ("completed", ["book", "tell"])
         engine.close()
 
     run(main)
 
 
-def test_a_map_over_what_a_step_returned(run: Run, tmp_path: Path) -> None:
+def test_map_over_a_step_result(run: Run, tmp_path: Path) -> None:
     running = [0, 0]
 
     def numbers() -> list[int]:
@@ -675,7 +677,7 @@ def test_a_map_over_what_a_step_returned(run: Run, tmp_path: Path) -> None:
     async def square(number: int) -> int:
         running[0] += 1
         running[1] = max(running)
-        await anyio.wait_all_tasks_blocked()  # whoever else may run does by now
+        await anyio.wait_all_tasks_blocked()  # lets every other admitted step start
         running[0] -= 1
         return number * number
 
@@ -699,7 +701,7 @@ def test_a_map_over_what_a_step_returned(run: Run, tmp_path: Path) -> None:
     run(main)
 
 
-def test_a_signal_and_an_answer(run: Run, tmp_path: Path) -> None:
+def test_signal_and_input(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         engine = WorkflowEngine(store=tmp_path / "engine.db")
         workflow = engine.create_workflow("w")
@@ -723,7 +725,7 @@ def test_a_signal_and_an_answer(run: Run, tmp_path: Path) -> None:
     run(main)
 
 
-def test_objects_pass_where_nothing_is_stored_and_json_where_it_is(run: Run, tmp_path: Path) -> None:
+def test_results_must_be_json_only_with_a_store(run: Run, tmp_path: Path) -> None:
     class Thing:
         pass
 
@@ -754,7 +756,7 @@ def test_executions_share_the_limits_of_the_engine(run: Run) -> None:
     async def work() -> None:
         running[0] += 1
         running[1] = max(running)
-        await anyio.wait_all_tasks_blocked()  # whoever else may run does by now
+        await anyio.wait_all_tasks_blocked()  # lets every other admitted step start
         running[0] -= 1
 
     async def main() -> None:
@@ -771,7 +773,7 @@ def test_executions_share_the_limits_of_the_engine(run: Run) -> None:
     run(main)
 
 
-def test_one_key_runs_one_at_a_time(run: Run) -> None:
+def test_steps_with_the_same_key_run_serially(run: Run) -> None:
     running = [0, 0]
 
     async def work() -> None:
@@ -792,7 +794,7 @@ def test_one_key_runs_one_at_a_time(run: Run) -> None:
     run(main)
 
 
-def test_sync_functions_do_not_hold_up_the_loop(run: Run) -> None:
+def test_sync_functions_do_not_block_the_loop(run: Run) -> None:
     async def main() -> None:
         blocking, freed = anyio.Event(), threading.Event()
 
@@ -813,12 +815,12 @@ def test_sync_functions_do_not_hold_up_the_loop(run: Run) -> None:
     run(main)
 
 
-def test_what_cannot_be_done_is_told_to_who_asked(run: Run) -> None:
+def test_invalid_commands_raise(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
-        engine.create_workflow("w").add_task(Task("a", lambda_free))
+        engine.create_workflow("w").add_task(Task("a", return_one))
         result = await engine.execute_workflow("w")
-        with pytest.raises(UserError, match="nothing in"):
+        with pytest.raises(UserError, match="has no failed steps"):
             await engine.retry_workflow(result.execution_id)
         with pytest.raises(UserError, match="completed"):
             await engine.retry_workflow(result.execution_id, "a")
@@ -832,7 +834,7 @@ def test_what_cannot_be_done_is_told_to_who_asked(run: Run) -> None:
     run(main)
 
 
-def test_a_command_that_is_refused_leaves_the_execution_as_it_is(run: Run) -> None:
+def test_rejected_command_leaves_execution_unchanged(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         gate, started = anyio.Event(), anyio.Event()
@@ -843,7 +845,7 @@ def test_a_command_that_is_refused_leaves_the_execution_as_it_is(run: Run) -> No
 
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("first", first))
-        workflow.add_task(Task("done", lambda_free))
+        workflow.add_task(Task("done", return_one))
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
             await started.wait()
@@ -880,8 +882,8 @@ def test_a_step_does_not_see_the_context_variables_of_another(run: Run) -> None:
     run(main)
 
 
-def test_a_sign_of_life_in_time_keeps_a_step_going() -> None:
-    clock = MockClock()  # it moves as the steps say, and so does not run on while the machine is busy
+def test_timely_heartbeat_keeps_a_step_alive() -> None:
+    clock = MockClock()  # only the steps advance it, so machine load has no effect
 
     async def live() -> str:
         for _ in range(6):
@@ -907,7 +909,7 @@ def test_a_sign_of_life_in_time_keeps_a_step_going() -> None:
     anyio.run(main, backend="trio", backend_options={"clock": clock})
 
 
-def test_more_ready_steps_than_the_admission_is_told_of(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_more_ready_steps_than_offer_limit(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.engine.executor.ready_steps.OFFERED_MAX", 3)
     order: list[str] = []
 
@@ -928,9 +930,9 @@ def test_more_ready_steps_than_the_admission_is_told_of(run: Run, monkeypatch: p
     run(main)
 
 
-def test_a_command_that_comes_with_the_end_is_answered(run: Run) -> None:
+def test_command_racing_with_completion_gets_a_response(run: Run) -> None:
     async def main() -> None:
-        for turns in range(12):  # of the loop, until the command is given
+        for turns in range(12):  # event loop iterations before the command
             engine = WorkflowEngine()
             engine.create_workflow("w").add_task(Task("a", anyio.lowlevel.checkpoint))
             async with anyio.create_task_group() as tasks:
@@ -945,15 +947,15 @@ def test_a_command_that_comes_with_the_end_is_answered(run: Run) -> None:
     run(main)
 
 
-def test_why_there_is_no_further_try_is_told(run: Run) -> None:
+def test_history_records_why_there_was_no_retry(run: Run) -> None:
     def bad() -> None:
         raise StepFailed("no such table", "configuration")
 
     async def main() -> None:
         engine = WorkflowEngine()
-        engine.create_workflow("w").add_task(Task("bad", bad, retry=SOON))
+        engine.create_workflow("w").add_task(Task("bad", bad, retry=FAST_RETRY))
         await engine.execute_workflow("w")
-        (told,) = engine.explain("w", "bad")[0].history
-        assert told["no_retry"] == "errors of the class 'configuration' are not tried again"
+        (entry,) = engine.explain("w", "bad")[0].history
+        assert entry["no_retry"] == "errors of class 'configuration' are not retried"
 
     run(main)

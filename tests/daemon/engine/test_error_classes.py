@@ -1,4 +1,4 @@
-"""Classes of exit codes and statuses, Retry-After, bounded texts."""
+"""Tests for error classification, Retry-After parsing and text truncation."""
 
 import pytest
 from hypothesis import given
@@ -85,7 +85,7 @@ def test_retry_after(text: str, seconds: float | None) -> None:
     assert parse_retry_after(text, NOW_S) == seconds
 
 
-def test_a_date_needs_the_time_of_day() -> None:
+def test_retry_after_date_needs_the_current_time() -> None:
     assert parse_retry_after("Sat, 21 Nov 2026 18:01:30 GMT", None) is None
     assert parse_retry_after("90", None) == 90.0
 
@@ -97,7 +97,7 @@ def test_any_header_is_a_bounded_wait_or_none(text: str) -> None:
 
 
 @given(st.text(st.characters()), st.integers(100, 200))
-def test_a_shortened_text_is_utf8_and_keeps_both_ends(text: str, limit: int) -> None:
+def test_truncated_text_is_utf8_and_keeps_both_ends(text: str, limit: int) -> None:
     result = truncate_middle(text, limit)
     result.encode()
     if text.isascii():
@@ -107,24 +107,24 @@ def test_a_shortened_text_is_utf8_and_keeps_both_ends(text: str, limit: int) -> 
             assert result.endswith(text[-20:])
 
 
-def test_what_is_left_out_is_said() -> None:
+def test_truncation_reports_omitted_characters() -> None:
     assert truncate_middle("a" * 50 + "b" * 1000 + "c" * 50, 100) == (
-        "a" * 25 + "\n... 1000 characters left out ...\n" + "c" * (100 - 25 - 34)
+        "a" * 25 + "\n... 1000 characters omitted ...\n" + "c" * (100 - 25 - 33)
     )
 
 
-def test_failures_that_people_raise() -> None:
+def test_failure_subclasses_set_their_error_class() -> None:
     raised: list[StepFailed] = [
         StepFailed("as it is"),
         TemporaryFailure("busy", retry_after_s=3.0),
         ValidationFailure("no number"),
         ConfigurationFailure("no such file", detail=""),
     ]
-    assert [each.error_class for each in raised] == ["failure", "temporary", "validation", "configuration"]
-    assert [each.detail for each in raised] == [None, None, None, ""]
+    assert [failure.error_class for failure in raised] == ["failure", "temporary", "validation", "configuration"]
+    assert [failure.detail for failure in raised] == [None, None, None, ""]
     assert raised[1].retry_after_s == 3.0
 
 
-def test_the_words_are_as_agreed() -> None:
+def test_error_class_list_is_stable() -> None:
     assert len(ERROR_CLASSES) == 11
     assert "lost" in ERROR_CLASSES

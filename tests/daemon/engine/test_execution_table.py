@@ -1,4 +1,4 @@
-"""Tests which steps run by their merge rules and arms, and which by the limits of their group."""
+"""Tests for how merge rules and branches decide which steps run."""
 
 import pytest
 
@@ -32,77 +32,77 @@ from support.machine_driver import NOW_MS, make_driver
     ],
 )
 def test_merge_rules(merge: Merge, ends: str, expected: StepState, reason: str) -> None:
-    play = make_driver("a b join:a,b", {"join": merge})
-    play.begin()
+    driver = make_driver("a b join:a,b", {"join": merge})
+    driver.begin()
     for name, end in zip("ab", ends, strict=True):
         match end:
             case "c":
-                play.complete(name)
+                driver.complete(name)
             case "t":
-                play.fail(name, tolerated=True)
+                driver.fail(name, tolerated=True)
             case "f":
-                play.fail(name)
+                driver.fail(name)
             case "x":
-                play.start(name)
-                play.confirm_cancelled(name)
+                driver.start(name)
+                driver.confirm_cancelled(name)
             case _:
-                play.machine.mark_skipped(play.get_position(name), "no", NOW_MS)
-    assert play.state("join") == expected
-    assert play.reason("join") == reason
+                driver.machine.mark_skipped(driver.get_position(name), "no", NOW_MS)
+    assert driver.state("join") == expected
+    assert driver.reason("join") == reason
 
 
 def test_only_first_starts_before_all_needs_have_ended() -> None:
     rules: tuple[Merge, ...] = ("none-failed", "all", "any", "ended", "first")
-    merge: dict[str, Merge] = {f"m{place}": rule for place, rule in enumerate(rules)}
-    play = make_driver("a b " + " ".join(f"{id_}:a,b" for id_ in merge), merge)
-    assert play.begin() == ["Ready a", "Ready b"]
-    assert play.complete("a") == ["Ready m4"]
-    play.start("m4")
-    assert play.complete("b") == ["Ready m0", "Ready m1", "Ready m2", "Ready m3"]
+    merge: dict[str, Merge] = {f"m{index}": rule for index, rule in enumerate(rules)}
+    driver = make_driver("a b " + " ".join(f"{id_}:a,b" for id_ in merge), merge)
+    assert driver.begin() == ["Ready a", "Ready b"]
+    assert driver.complete("a") == ["Ready m4"]
+    driver.start("m4")
+    assert driver.complete("b") == ["Ready m0", "Ready m1", "Ready m2", "Ready m3"]
 
 
-def test_a_single_need_of_an_any_is_named() -> None:
-    play = make_driver("a b:a", {"b": "any"})
-    play.begin()
-    play.fail("a")
-    assert play.reason("b") == "a failed"
+def test_reason_names_the_only_dependency_of_an_any_merge() -> None:
+    driver = make_driver("a b:a", {"b": "any"})
+    driver.begin()
+    driver.fail("a")
+    assert driver.reason("b") == "a failed"
 
 
 # --- branches ---
 
 BRANCHES = "size small:size large:size join:small,large"
-ARMS = {"small": {"size": "small"}, "large": {"size": "large"}}
+REQUIRED_BRANCHES = {"small": {"size": "small"}, "large": {"size": "large"}}
 
 
-def test_a_join_after_a_branch_runs_when_one_arm_did() -> None:
-    play = make_driver(BRANCHES, arms=ARMS)
-    play.begin()
-    assert play.complete("size", arm="small") == ["Ready small"]
-    assert play.machine.row(0).arm == "small"
-    assert (play.state("large"), play.reason("large")) == ("skipped", "arm 'large' of size was not chosen")
-    assert play.complete("small") == ["Ready join"]
-    assert play.complete("join") == ["Ended completed"]
+def test_join_runs_after_the_chosen_branch() -> None:
+    driver = make_driver(BRANCHES, arms=REQUIRED_BRANCHES)
+    driver.begin()
+    assert driver.complete("size", arm="small") == ["Ready small"]
+    assert driver.machine.row(0).arm == "small"
+    assert (driver.state("large"), driver.reason("large")) == ("skipped", "branch 'large' of size was not chosen")
+    assert driver.complete("small") == ["Ready join"]
+    assert driver.complete("join") == ["Ended completed"]
 
 
 @pytest.mark.parametrize("merge", ["none-failed", "all", "any", "first", "ended"])
-def test_an_arm_must_have_been_chosen_whatever_the_merge_rule(merge: Merge) -> None:
-    play = make_driver("size x both:size,x", {"both": merge}, {"both": {"size": "small"}})
-    play.begin()
-    play.complete("x")
-    assert play.state("both") == "pending"
-    play.complete("size", arm="large")
-    assert play.state("both") == "skipped"
+def test_branch_must_be_chosen_under_every_merge_rule(merge: Merge) -> None:
+    driver = make_driver("size x both:size,x", {"both": merge}, {"both": {"size": "small"}})
+    driver.begin()
+    driver.complete("x")
+    assert driver.state("both") == "pending"
+    driver.complete("size", arm="large")
+    assert driver.state("both") == "skipped"
 
 
-def test_first_waits_for_its_arms_and_for_nothing_else() -> None:
-    play = make_driver("size x y j:size,x,y", {"j": "first"}, {"j": {"size": "small"}})
-    play.begin()
-    assert play.complete("x") == []
-    assert play.complete("size", arm="small") == ["Ready j"]
+def test_first_merge_waits_only_for_its_branches() -> None:
+    driver = make_driver("size x y j:size,x,y", {"j": "first"}, {"j": {"size": "small"}})
+    driver.begin()
+    assert driver.complete("x") == []
+    assert driver.complete("size", arm="small") == ["Ready j"]
 
 
-def test_a_conditional_that_failed_chose_no_arm() -> None:
-    play = make_driver(BRANCHES, arms=ARMS)
-    play.begin()
-    assert play.fail("size", tolerated=True) == ["Ended completed"]
-    assert play.format_states() == "fkkk"
+def test_failed_conditional_chooses_no_branch() -> None:
+    driver = make_driver(BRANCHES, arms=REQUIRED_BRANCHES)
+    driver.begin()
+    assert driver.fail("size", tolerated=True) == ["Ended completed"]
+    assert driver.format_states() == "fkkk"

@@ -1,4 +1,4 @@
-"""Executions tell what they took, and what determined their end. The times are made up, so that they stay the same."""
+"""Tests for execution metrics and the critical path. Timestamps are synthetic, so results are deterministic."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -24,17 +24,17 @@ from support.executions_harness import (
 T0 = 1_700_000_000_000
 
 
-def row(position: int, ready: int, started: int, over: int, attempt: int = 1, lost: int = 0) -> StepRow:
-    """A completed step with these times, in milliseconds after the start."""
-    return StepRow(position, "completed", attempt, lost, T0 + ready, T0 + started, T0 + over)
+def make_row(position: int, ready: int, started: int, ended: int, attempt: int = 1, lost: int = 0) -> StepRow:
+    """Return a completed step row. Times are in milliseconds after `T0`."""
+    return StepRow(position, "completed", attempt, lost, T0 + ready, T0 + started, T0 + ended)
 
 
-def keep(
-    executions: ExecutionService, flow: dict[str, Any], rows: Iterable[StepRow], over: int, *notes: JournalNote
+def store_execution(
+    executions: ExecutionService, flow: dict[str, Any], rows: Iterable[StepRow], duration_ms: int, *notes: JournalNote
 ) -> str:
-    """An execution that ended after so many milliseconds."""
+    """Store a completed execution that lasted `duration_ms`, and return its ID."""
     planned = executions.engine.submissions.plans.plan_spec(spec_from_json(flow))
-    kept = list(rows)
+    step_rows = list(rows)
     record = ExecutionRecord(
         id="ex-1",
         workflow="flow",
@@ -44,19 +44,19 @@ def keep(
         created_ms=T0,
         state="completed",
         started_ms=T0,
-        ended_ms=T0 + over,
-        counts={"completed": len(kept)},
+        ended_ms=T0 + duration_ms,
+        counts={"completed": len(step_rows)},
     )
-    executions.journal.create(record, kept)
+    executions.journal.create(record, step_rows)
     executions.journal.commit(record.id, (), notes)
     return record.id
 
 
-async def metrics(executions: ExecutionService, id_: str, start: int = 0, limit: int = 100) -> MetricsView:
+async def get_metrics(executions: ExecutionService, id_: str, start: int = 0, limit: int = 100) -> MetricsView:
     return await executions.measurer.get_metrics(id_, start, limit)
 
 
-async def test_what_ran_together_and_what_determined_the_end(tmp_path: Path) -> None:
+async def test_reports_parallelism_and_critical_path(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     flow = make_workflow_document(
         make_shell_step("short", "x"),
@@ -64,109 +64,109 @@ async def test_what_ran_together_and_what_determined_the_end(tmp_path: Path) -> 
         make_shell_step("beside", "x"),
         make_step("last", "short", "long"),
     )
-    rows = [row(0, 0, 0, 100), row(1, 0, 0, 400), row(2, 0, 50, 450), row(3, 400, 420, 500)]
-    id_ = keep(executions, flow, rows, 500)
-    seen = await metrics(executions, id_)
-    assert (seen.steps, seen.retries, seen.lost) == (4, 0, 0)
-    assert (seen.work_s, seen.wall_s, seen.parallel_efficiency) == (0.98, 0.5, 1.96)
-    assert (seen.queue_wait_s, seen.queue_wait_max_s) == (0.07, 0.05)
-    assert seen.critical_path == (CriticalStep("long", 0.0, 0.4), CriticalStep("last", 0.02, 0.08))
-    assert seen.critical_path_s == 0.48
-    assert [(each.step, each.duration_max_s) for each in seen.by_step] == [
+    rows = [make_row(0, 0, 0, 100), make_row(1, 0, 0, 400), make_row(2, 0, 50, 450), make_row(3, 400, 420, 500)]
+    id_ = store_execution(executions, flow, rows, 500)
+    view = await get_metrics(executions, id_)
+    assert (view.steps, view.retries, view.lost) == (4, 0, 0)
+    assert (view.work_s, view.wall_s, view.parallel_efficiency) == (0.98, 0.5, 1.96)
+    assert (view.queue_wait_s, view.queue_wait_max_s) == (0.07, 0.05)
+    assert view.critical_path == (CriticalStep("long", 0.0, 0.4), CriticalStep("last", 0.02, 0.08))
+    assert view.critical_path_s == 0.48
+    assert [(entry.step, entry.duration_max_s) for entry in view.by_step] == [
         ("short", 0.1),
         ("long", 0.4),
         ("beside", 0.4),
         ("last", 0.08),
     ]
-    page = await metrics(executions, id_, 1, 2)
-    assert ([each.step for each in page.by_step], page.next) == (["long", "beside"], 3)
+    page = await get_metrics(executions, id_, 1, 2)
+    assert ([entry.step for entry in page.by_step], page.next) == (["long", "beside"], 3)
     executions.close()
 
 
-async def test_maps_are_told_by_their_children(tmp_path: Path) -> None:
+async def test_map_metrics_aggregate_its_children(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     child = {"type": "shell", "config": {"run": "x"}}
     flow = make_workflow_document(make_step("m", type="map", config={"items": [1, 2, 3], "step": child}))
-    rows = [row(0, 0, 0, 170), row(1, 1, 1, 11), row(2, 1, 11, 61), row(3, 1, 61, 161)]
+    rows = [make_row(0, 0, 0, 170), make_row(1, 1, 1, 11), make_row(2, 1, 11, 61), make_row(3, 1, 61, 161)]
     expanded = JournalNote(T0, "expanded", 0, {"first": 1, "items": [1, 2, 3]})
-    seen = await metrics(executions, keep(executions, flow, rows, 170, expanded))
-    only = seen.by_step[0]
-    assert (only.step, only.items, seen.steps) == ("m", 3, 4)
-    assert (only.duration_p50_s, only.duration_max_s) == (0.05, 0.1)
-    assert (only.queue_wait_p50_s, only.queue_wait_max_s) == (0.01, 0.06)
-    assert seen.work_s == 0.16
+    view = await get_metrics(executions, store_execution(executions, flow, rows, 170, expanded))
+    map_metrics = view.by_step[0]
+    assert (map_metrics.step, map_metrics.items, view.steps) == ("m", 3, 4)
+    assert (map_metrics.duration_p50_s, map_metrics.duration_max_s) == (0.05, 0.1)
+    assert (map_metrics.queue_wait_p50_s, map_metrics.queue_wait_max_s) == (0.01, 0.06)
+    assert view.work_s == 0.16
     executions.close()
 
 
-async def test_who_waits_does_no_work_and_tries_count(tmp_path: Path) -> None:
+async def test_waits_are_not_work_and_retries_are_counted(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     flow = make_workflow_document(make_step("w", type="wait", config={"seconds": 1}), make_shell_step("a", "x"))
-    rows = [row(0, 0, 0, 1000), row(1, 500, 500, 700, attempt=3, lost=1)]
+    rows = [make_row(0, 0, 0, 1000), make_row(1, 500, 500, 700, attempt=3, lost=1)]
     tried = {"started_ms": T0, "ended_ms": T0 + 150}
     notes = (
         JournalNote(T0 + 150, "failed", 1, {"attempt": 1, **tried}),
         JournalNote(T0 + 400, "lost", 1, {"attempt": 2, "started_ms": T0 + 300}),
     )
-    seen = await metrics(executions, keep(executions, flow, rows, 1000, *notes))
-    assert (seen.retries, seen.lost, seen.by_step[1].retries) == (1, 1, 2)
-    assert seen.work_s == 0.45
+    view = await get_metrics(executions, store_execution(executions, flow, rows, 1000, *notes))
+    assert (view.retries, view.lost, view.by_step[1].retries) == (1, 1, 2)
+    assert view.work_s == 0.45
     executions.close()
 
 
-async def test_steps_that_never_were_leave_gaps(tmp_path: Path) -> None:
+async def test_steps_that_never_ran_have_no_durations(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     flow = make_workflow_document(make_step("a"), make_step("b"), make_step("c", "a"), make_step("d", "b"))
-    seen = await metrics(executions, keep(executions, flow, [row(1, 0, 0, 20)], 20))
-    assert [each.duration_p50_s for each in seen.by_step] == [None, 0.02, None, None]
-    assert [each.step for each in seen.critical_path] == ["b"]
+    view = await get_metrics(executions, store_execution(executions, flow, [make_row(1, 0, 0, 20)], 20))
+    assert [entry.duration_p50_s for entry in view.by_step] == [None, 0.02, None, None]
+    assert [entry.step for entry in view.critical_path] == ["b"]
     executions.close()
 
 
-async def test_one_under_way_is_measured_again_after_a_moment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_running_execution_is_measured_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
-        begun = await executions.submit(
+        submitted = await executions.submit(
             ExecutionSubmission(
                 make_workflow_document(make_step("a"), make_step("w", "a", type="wait", config={"signal": "go"}))
             )
         )
-        await wait_for_execution(executions, begun.id, lambda view: view.running == ("w",))
-        seen = await metrics(executions, begun.id)
-        assert (seen.status, seen.by_step[1].duration_max_s) == ("running", None)
-        assert seen.critical_path[-1].step == "a"
-        await executions.signal(begun.id, "go", None)
-        await wait_until_finished(executions, begun.id)
-        last = await metrics(executions, begun.id)
+        await wait_for_execution(executions, submitted.id, lambda view: view.running == ("w",))
+        measured = await get_metrics(executions, submitted.id)
+        assert (measured.status, measured.by_step[1].duration_max_s) == ("running", None)
+        assert measured.critical_path[-1].step == "a"
+        await executions.signal(submitted.id, "go", None)
+        await wait_until_finished(executions, submitted.id)
+        last = await get_metrics(executions, submitted.id)
         assert last.critical_path[-1].step == "w"
         monkeypatch.setattr(measurements, "CACHE_TTL_MS", 0)
-        assert await metrics(executions, begun.id) == last
+        assert await get_metrics(executions, submitted.id) == last
         with pytest.raises(NotFound):
-            await metrics(executions, "ex-nothing")
+            await get_metrics(executions, "ex-nothing")
 
 
-async def test_one_that_was_tried_again_is_measured_again(tmp_path: Path) -> None:
+async def test_retried_execution_is_measured_again(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
         flow = make_workflow_document(
             make_shell_step("a", f"test -e {tmp_path}/there"), make_step("w", "a", type="wait", config={"signal": "go"})
         )
-        begun = await executions.submit(ExecutionSubmission(flow))
-        await wait_until_finished(executions, begun.id)
-        assert (await metrics(executions, begun.id)).by_step[0].retries == 0
+        submitted = await executions.submit(ExecutionSubmission(flow))
+        await wait_until_finished(executions, submitted.id)
+        assert (await get_metrics(executions, submitted.id)).by_step[0].retries == 0
         (tmp_path / "there").touch()
-        await executions.retry(begun.id, None)
-        again = await wait_for_execution(executions, begun.id, lambda view: view.running == ("w",))
-        assert again.ended_at is None
-        assert (await metrics(executions, begun.id)).by_step[0].retries == 1
-        await executions.signal(begun.id, "go", None)
-        await wait_until_finished(executions, begun.id)
-        assert [each.step for each in (await metrics(executions, begun.id)).critical_path] == ["a", "w"]
+        await executions.retry(submitted.id, None)
+        retried = await wait_for_execution(executions, submitted.id, lambda view: view.running == ("w",))
+        assert retried.ended_at is None
+        assert (await get_metrics(executions, submitted.id)).by_step[0].retries == 1
+        await executions.signal(submitted.id, "go", None)
+        await wait_until_finished(executions, submitted.id)
+        assert [entry.step for entry in (await get_metrics(executions, submitted.id)).critical_path] == ["a", "w"]
 
 
-async def test_nothing_has_been_done_yet(tmp_path: Path) -> None:
+async def test_metrics_of_a_queued_execution_are_empty(tmp_path: Path) -> None:
     executions = make_executions(tmp_path, steps=1)
     async with executions.open():
         await executions.submit(ExecutionSubmission(make_workflow_document(make_shell_step("a", "sleep 30"))))
         waiting = await executions.submit(ExecutionSubmission(make_workflow_document(make_step("b"), id="other")))
-        seen = await metrics(executions, waiting.id)
-    assert (seen.wall_s, seen.parallel_efficiency, seen.critical_path) == (0.0, None, ())
+        view = await get_metrics(executions, waiting.id)
+    assert (view.wall_s, view.parallel_efficiency, view.critical_path) == (0.0, None, ())

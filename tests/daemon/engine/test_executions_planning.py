@@ -1,4 +1,4 @@
-"""Plans and timelines of executions, and what is wrong with documents."""
+"""Tests for execution plans, timelines and document validation."""
 
 from functools import partial
 from pathlib import Path
@@ -30,38 +30,38 @@ async def test_the_plan_of_a_workflow_is_estimated_from_its_executions(tmp_path:
     assert plan["estimate"]["sequential_s"] >= 0.1
 
 
-async def test_a_document_is_told_all_that_is_wrong_with_it() -> None:
-    circle = make_workflow_document(
+async def test_validation_reports_all_problems() -> None:
+    cyclic = make_workflow_document(
         make_step("a", "c"), make_step("b", "a"), make_step("c", "b"), make_step("d", "nothing")
     )
-    seen = await validate(partial(spec_from_json, circle))
-    assert not seen.valid
-    assert seen.cycles == (("a", "c", "b", "a"),)
-    assert any("nothing" in problem.message for problem in seen.problems)
-    formless = await validate(partial(spec_from_json, {"steps": 7}))
-    assert (formless.valid, formless.cycles) == (False, ())
-    sound = await validate(partial(spec_from_json, make_workflow_document(make_step("a"), make_step("b", "a"))))
-    assert (sound.valid, sound.batches, sound.critical_path) == (True, (("a",), ("b",)), ("a", "b"))
+    report = await validate(partial(spec_from_json, cyclic))
+    assert not report.valid
+    assert report.cycles == (("a", "c", "b", "a"),)
+    assert any("nothing" in problem.message for problem in report.problems)
+    malformed = await validate(partial(spec_from_json, {"steps": 7}))
+    assert (malformed.valid, malformed.cycles) == (False, ())
+    valid = await validate(partial(spec_from_json, make_workflow_document(make_step("a"), make_step("b", "a"))))
+    assert (valid.valid, valid.batches, valid.critical_path) == (True, (("a",), ("b",)), ("a", "b"))
 
 
-async def test_every_attempt_is_a_bar(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_timeline_has_a_bar_per_attempt(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     executions = make_executions(tmp_path)
     retry = {"max_attempts": 2, "base_delay": 0.001}
     async with executions.open():
-        over = await run_to_completion(
+        finished = await run_to_completion(
             executions, make_step("a"), make_shell_step("b", "exit 75", "a", retry=retry), make_step("c", "b")
         )
-        seen = await executions.timelines.get_timeline(over.id, 0)
-        assert [(bar.step, bar.attempt, bar.state) for bar in seen.bars] == [
+        timeline = await executions.timelines.get_timeline(finished.id, 0)
+        assert [(bar.step, bar.attempt, bar.state) for bar in timeline.bars] == [
             ("a", 1, "completed"),
             ("b", 1, "failed"),
             ("b", 2, "failed"),
         ]
-        assert all(bar.ready_at and bar.started_at and bar.ended_at for bar in seen.bars)
-        assert "b" in await executions.timelines.render(over.id, "text", 80)
-        assert (await executions.timelines.render(over.id, "svg", 80)).startswith("<svg")
+        assert all(bar.ready_at and bar.started_at and bar.ended_at for bar in timeline.bars)
+        assert "b" in await executions.timelines.render(finished.id, "text", 80)
+        assert (await executions.timelines.render(finished.id, "svg", 80)).startswith("<svg")
         monkeypatch.setattr(measurements, "BARS_MAX", 1)
-        first = await executions.timelines.get_timeline(over.id, 0)
+        first = await executions.timelines.get_timeline(finished.id, 0)
         assert ([bar.step for bar in first.bars], first.next) == (["a"], 1)
-        rest = await executions.timelines.get_timeline(over.id, 1)
-        assert ([bar.step for bar in rest.bars], rest.next) == (["b", "b"], None)
+        second = await executions.timelines.get_timeline(finished.id, 1)
+        assert ([bar.step for bar in second.bars], second.next) == (["b", "b"], None)

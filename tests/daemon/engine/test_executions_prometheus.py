@@ -1,4 +1,4 @@
-"""The counts of the engine show up under their documented names, and labels stay few."""
+"""Tests that engine metrics use their documented names and have bounded label cardinality."""
 
 from pathlib import Path
 
@@ -18,18 +18,18 @@ from support.executions_harness import (
 )
 
 
-def samples(metrics: EngineMetrics) -> dict[str, float]:
+def collect_samples(metrics: EngineMetrics) -> dict[str, float]:
     registry = CollectorRegistry()
     registry.register(metrics)
-    found: dict[str, float] = {}
+    values: dict[str, float] = {}
     for family in text_string_to_metric_families(generate_latest(registry).decode()):
         for sample in family.samples:
             labels = ",".join(f"{key}={value}" for key, value in sorted(sample.labels.items()))
-            found[f"{sample.name.removeprefix('coterie_engine_')}{{{labels}}}"] = sample.value
-    return found
+            values[f"{sample.name.removeprefix('coterie_engine_')}{{{labels}}}"] = sample.value
+    return values
 
 
-async def test_what_happens_is_counted(tmp_path: Path) -> None:
+async def test_counts_executions_steps_and_retries(tmp_path: Path) -> None:
     metrics = EngineMetrics()
     executions = make_executions(tmp_path, metrics)
     metrics.watch(executions.engine.submissions.live)
@@ -40,7 +40,7 @@ async def test_what_happens_is_counted(tmp_path: Path) -> None:
         await executions.submit(
             ExecutionSubmission(make_workflow_document(make_step("w", type="wait", config={"signal": "go"}), id="held"))
         )
-        seen = samples(metrics)
+        values = collect_samples(metrics)
     expected = {
         "attempts_total{workflow=flow}": 2,
         "attempts_total{workflow=bad}": 2,
@@ -56,18 +56,18 @@ async def test_what_happens_is_counted(tmp_path: Path) -> None:
         "steps_waiting{}": 0,
         "lost_total{workflow=flow}": 0,
     }
-    assert {name: seen.get(name) for name in expected} == expected
+    assert {name: values.get(name) for name in expected} == expected
 
 
-async def test_only_some_workflows_have_series_of_their_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_workflow_label_cardinality_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     metrics = EngineMetrics()
     executions = make_executions(tmp_path, metrics)
     monkeypatch.setattr(prometheus, "WORKFLOWS_MAX", 2)
     async with executions.open():
         for name in ("one", "two", "three", "four", "one"):
             await run_to_completion(executions, make_step("a"), id=name)
-    seen = samples(metrics)
-    counted = {name: value for name, value in seen.items() if name.startswith("executions_total")}
+    values = collect_samples(metrics)
+    counted = {name: value for name, value in values.items() if name.startswith("executions_total")}
     assert counted == {
         "executions_total{state=completed,workflow=one}": 2,
         "executions_total{state=completed,workflow=two}": 1,

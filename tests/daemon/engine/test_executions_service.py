@@ -1,4 +1,4 @@
-"""The daemon's executions: they begin at once, survive restarts and full disks, and take commands."""
+"""Tests for the daemon's execution service: submission, restarts, disk errors and commands."""
 
 import json
 import os
@@ -27,40 +27,47 @@ from support.executions_harness import (
 )
 
 
-async def test_a_workflow_is_executed_to_its_end(tmp_path: Path) -> None:
+async def test_workflow_runs_to_completion(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
-        begun = await executions.submit(
+        submitted = await executions.submit(
             ExecutionSubmission(
-                make_workflow_document(make_step("a"), make_step("b", "a", type="output", config={"values": {"x": "${{ inputs.n }}"}}),
-                         inputs=[{"name": "n", "type": "integer"}]),
+                make_workflow_document(
+                    make_step("a"),
+                    make_step("b", "a", type="output", config={"values": {"x": "${{ inputs.n }}"}}),
+                    inputs=[{"name": "n", "type": "integer"}],
+                ),
                 {"n": 7},
             ),
             submitter="0:root",
-        )  # fmt: skip
-        assert (begun.status, begun.submitter, begun.workflow) == ("running", "0:root", "flow")
-        assert begun.started_at is not None
-        over = await wait_until_finished(executions, begun.id)
-        assert (over.status, over.counts, over.outputs) == ("completed", {"completed": 2}, {"x": 7})
-        assert executions.queries.get_view("@last").id == begun.id == executions.queries.get_view("flow").id
+        )
+        assert (submitted.status, submitted.submitter, submitted.workflow) == ("running", "0:root", "flow")
+        assert submitted.started_at is not None
+        finished = await wait_until_finished(executions, submitted.id)
+        assert (finished.status, finished.counts, finished.outputs) == ("completed", {"completed": 2}, {"x": 7})
+        assert executions.queries.get_view("@last").id == submitted.id == executions.queries.get_view("flow").id
 
 
-async def test_a_key_that_failed_goes_on_with_what_was_mended(tmp_path: Path) -> None:
+async def test_retry_of_a_failed_key_reuses_unchanged_steps(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
-        kept, once = make_shell_step("kept", "echo $RANDOM-$$"), {"key": "monday"}
+        unchanged, key_option = make_shell_step("kept", "echo $RANDOM-$$"), {"key": "monday"}
         failed = await executions.submit(
-            ExecutionSubmission(make_workflow_document(kept, make_shell_step("load", "exit 1", "kept")), **once)
+            ExecutionSubmission(
+                make_workflow_document(unchanged, make_shell_step("load", "exit 1", "kept")), **key_option
+            )
         )
         assert (await wait_until_finished(executions, failed.id)).status == "failed"
-        mended = make_workflow_document(kept, make_shell_step("load", "true", "kept"))
-        assert (await executions.submit(ExecutionSubmission(mended, **once))).id == failed.id
-        again = await executions.submit(ExecutionSubmission(mended, **once, retry=True))
-        assert again.id != failed.id
-        assert (await wait_until_finished(executions, again.id)).status == "completed"
-        before, after = [json.loads(await executions.queries.get_result(each.id, "kept")) for each in (failed, again)]
+        fixed = make_workflow_document(unchanged, make_shell_step("load", "true", "kept"))
+        assert (await executions.submit(ExecutionSubmission(fixed, **key_option))).id == failed.id
+        retried = await executions.submit(ExecutionSubmission(fixed, **key_option, retry=True))
+        assert retried.id != failed.id
+        assert (await wait_until_finished(executions, retried.id)).status == "completed"
+        before, after = [
+            json.loads(await executions.queries.get_result(execution.id, "kept")) for execution in (failed, retried)
+        ]
         assert after["result"] == before["result"]
-        assert (await executions.submit(ExecutionSubmission(mended, **once, retry=True))).id == again.id
+        assert (await executions.submit(ExecutionSubmission(fixed, **key_option, retry=True))).id == retried.id
 
 
 async def test_the_same_key_is_the_same_execution(tmp_path: Path) -> None:
@@ -69,11 +76,11 @@ async def test_the_same_key_is_the_same_execution(tmp_path: Path) -> None:
         submission = ExecutionSubmission(make_workflow_document(make_step("a")), key="once")
         first = await executions.submit(submission)
         await wait_until_finished(executions, first.id)
-        again = await executions.submit(submission)
-        assert (again.id, again.status) == (first.id, "completed")
+        repeated = await executions.submit(submission)
+        assert (repeated.id, repeated.status) == (first.id, "completed")
 
 
-async def test_what_cannot_be_executed_is_refused(tmp_path: Path) -> None:
+async def test_rejects_invalid_submissions(tmp_path: Path) -> None:
     executions = make_executions(tmp_path, queue_max=1)
     async with executions.open():
         with pytest.raises(InvalidWorkflow, match="schema"):
@@ -92,10 +99,10 @@ async def test_what_cannot_be_executed_is_refused(tmp_path: Path) -> None:
             await executions.submit(ExecutionSubmission(make_workflow_document(make_step("a"))))
 
 
-async def test_what_a_daemon_left_goes_on_by_itself_with_the_next(tmp_path: Path) -> None:
+async def test_unfinished_execution_resumes_after_restart(tmp_path: Path) -> None:
     first = make_executions(tmp_path)
     async with first.open():
-        left = await first.submit(
+        interrupted = await first.submit(
             ExecutionSubmission(
                 make_workflow_document(
                     make_shell_step("a", "echo one"),
@@ -104,68 +111,70 @@ async def test_what_a_daemon_left_goes_on_by_itself_with_the_next(tmp_path: Path
             )
         )
         await wait_for_execution(
-            first, left.id, lambda view: view.running == ("b",) and view.counts.get("completed") == 1
+            first, interrupted.id, lambda view: view.running == ("b",) and view.counts.get("completed") == 1
         )
-    again = make_executions(tmp_path)
-    async with again.open():
-        assert again.supervisor.get_progress(left.id) is not None
-        over = await wait_until_finished(again, left.id)
-        steps = (await again.queries.list_steps(left.id, 0, 10)).steps
-    assert over.status == "completed"
-    assert [(each.id, each.attempt) for each in steps] == [("a", 1), ("b", 2)]
+    restarted = make_executions(tmp_path)
+    async with restarted.open():
+        assert restarted.supervisor.get_progress(interrupted.id) is not None
+        finished = await wait_until_finished(restarted, interrupted.id)
+        steps = (await restarted.queries.list_steps(interrupted.id, 0, 10)).steps
+    assert finished.status == "completed"
+    assert [(step.id, step.attempt) for step in steps] == [("a", 1), ("b", 2)]
 
 
-async def test_what_belongs_to_a_step_goes_on_with_that_step(tmp_path: Path) -> None:
+async def test_child_execution_resumes_with_its_parent_step(tmp_path: Path) -> None:
     marks = tmp_path / "marks"
     script = f'echo "$COTERIE_ATTEMPT" >> {marks}; echo; test "$COTERIE_ATTEMPT" = 2 || sleep 60'
-    below = make_workflow_document(make_shell_step("c", script), id="below")
+    child = make_workflow_document(make_shell_step("c", script), id="below")
     first = make_executions(tmp_path)
     async with first.open():
-        flow = make_workflow_document(make_step("p", type="workflow", config={"document": below}))
-        left = await first.submit(ExecutionSubmission(flow))
+        flow = make_workflow_document(make_step("p", type="workflow", config={"document": child}))
+        interrupted = await first.submit(ExecutionSubmission(flow))
         with trio.fail_after(10):
             while not first.queries.list_views(1, "below").executions:
                 await trio.lowlevel.checkpoint()
             async with aclosing(first.streams.stream_log("below", "c", None, 0, follow=True)) as chunks:
                 while not marks.exists():
                     await anext(chunks)
-    again = make_executions(tmp_path)
-    async with again.open():
-        assert (await wait_until_finished(again, left.id)).status == "completed"
-        assert again.queries.get_view("below").status == "completed"
+    restarted = make_executions(tmp_path)
+    async with restarted.open():
+        assert (await wait_until_finished(restarted, interrupted.id)).status == "completed"
+        assert restarted.queries.get_view("below").status == "completed"
     assert marks.read_text().split() == ["1", "2"]
 
 
-async def test_what_was_left_goes_on_at_once(tmp_path: Path) -> None:
+async def test_interrupted_steps_restart_immediately(tmp_path: Path) -> None:
     first = make_executions(tmp_path)
     async with first.open():
-        left = await first.submit(
-            ExecutionSubmission(make_workflow_document(*(make_shell_step(f"s{each}", "sleep 60") for each in range(4))))
+        interrupted = await first.submit(
+            ExecutionSubmission(
+                make_workflow_document(*(make_shell_step(f"s{index}", "sleep 60") for index in range(4)))
+            )
         )
-    again = make_executions(tmp_path)
-    async with again.open():
+    restarted = make_executions(tmp_path)
+    async with restarted.open():
         with trio.fail_after(5):
-            await wait_for_execution(again, left.id, lambda view: len(view.running) == 2)
+            await wait_for_execution(restarted, interrupted.id, lambda view: len(view.running) == 2)
 
 
 async def test_a_stopped_daemon_leaves_no_process(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     pid_file = tmp_path / "pid"
     async with executions.open():
-        left = await executions.submit(
+        interrupted = await executions.submit(
             ExecutionSubmission(
                 make_workflow_document(make_shell_step("a", f"echo $$ > {pid_file}; echo up; sleep 60"))
             )
         )
-        async with aclosing(executions.streams.stream_log(left.id, "a", None, 0, follow=True)) as chunks:
+        async with aclosing(executions.streams.stream_log(interrupted.id, "a", None, 0, follow=True)) as chunks:
             await anext(chunks)
         pid = int(pid_file.read_text())
         await executions.stop()
-        assert not _lives(pid)
-        assert executions.journal.execution(left.id).state == "running"
+        assert not _is_alive(pid)
+        assert executions.journal.execution(interrupted.id).state == "running"
 
 
-def _lives(pid: int) -> bool:
+def _is_alive(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -176,87 +185,87 @@ def _lives(pid: int) -> bool:
 async def test_commands(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
-        held = await executions.submit(
+        waiting = await executions.submit(
             ExecutionSubmission(
                 make_workflow_document(
                     make_step("w", type="wait", config={"signal": "go"}), make_step("b", "w"), make_step("c", "b")
                 )
             )
         )
-        assert (await executions.pause(held.id)).status == "paused"
-        assert (await executions.resume(held.id)).status == "running"
-        await executions.skip(held.id, "c", "not today")
-        await executions.signal(held.id, "go", {"by": "me"})
-        over = await wait_until_finished(executions, held.id)
-        assert (over.status, over.counts) == ("completed", {"completed": 2, "skipped": 1})
-        assert b'"by":"me"' in await executions.queries.get_result(held.id, "w")
+        assert (await executions.pause(waiting.id)).status == "paused"
+        assert (await executions.resume(waiting.id)).status == "running"
+        await executions.skip(waiting.id, "c", "not today")
+        await executions.signal(waiting.id, "go", {"by": "me"})
+        finished = await wait_until_finished(executions, waiting.id)
+        assert (finished.status, finished.counts) == ("completed", {"completed": 2, "skipped": 1})
+        assert b'"by":"me"' in await executions.queries.get_result(waiting.id, "w")
         with pytest.raises(UserError, match="has completed"):
-            await executions.pause(held.id)
+            await executions.pause(waiting.id)
         with pytest.raises(NotFound):
             await executions.cancel("ex-nothing", "")
 
 
-async def test_a_command_at_the_very_end_is_not_lost(tmp_path: Path) -> None:
+async def test_command_racing_with_completion_gets_a_response(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
         for _ in range(20):
-            begun = await executions.submit(ExecutionSubmission(make_workflow_document(make_step("a"))))
-            while executions.journal.execution(begun.id).state != "completed":
+            submitted = await executions.submit(ExecutionSubmission(make_workflow_document(make_step("a"))))
+            while executions.journal.execution(submitted.id).state != "completed":
                 await trio.lowlevel.checkpoint()
             with trio.fail_after(5), pytest.raises(UserError, match="has completed"):
-                await executions.pause(begun.id)
+                await executions.pause(submitted.id)
 
 
-async def test_cancel_means_now(tmp_path: Path) -> None:
+async def test_cancel_stops_steps_immediately(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
-        begun = await executions.submit(
+        submitted = await executions.submit(
             ExecutionSubmission(make_workflow_document(make_shell_step("a", "sleep 60"), make_step("b", "a")))
         )
         with trio.fail_after(10):
-            over = await executions.cancel(begun.id, "no need")
-        assert (over.status, over.reason) == ("cancelled", "no need")
+            finished = await executions.cancel(submitted.id, "no need")
+        assert (finished.status, finished.reason) == ("cancelled", "no need")
 
 
-async def test_a_question_is_shown_until_it_is_answered(tmp_path: Path) -> None:
+async def test_prompt_is_shown_until_answered(tmp_path: Path) -> None:
     fields = [{"name": "ok", "type": "boolean"}]
     executions = make_executions(tmp_path)
     async with executions.open():
-        begun = await executions.submit(
+        submitted = await executions.submit(
             ExecutionSubmission(
                 make_workflow_document(make_step("q", type="input", config={"fields": fields, "deadline": "1h"}))
             )
         )
-        asking = await wait_for_execution(executions, begun.id, lambda view: bool(view.asks))
-        assert asking.asks[0].step == "q"
-        assert asking.asks[0].deadline_at is not None
-        with pytest.raises(UserError, match="does not fit"):
-            await executions.answer(begun.id, "q", {"ok": 1})
-        await executions.answer(begun.id, "q", {"ok": True})
-        over = await wait_until_finished(executions, begun.id)
-        assert (over.status, over.asks) == ("completed", ())
+        prompting = await wait_for_execution(executions, submitted.id, lambda view: bool(view.asks))
+        assert prompting.asks[0].step == "q"
+        assert prompting.asks[0].deadline_at is not None
+        with pytest.raises(UserError, match="invalid answer"):
+            await executions.answer(submitted.id, "q", {"ok": 1})
+        await executions.answer(submitted.id, "q", {"ok": True})
+        finished = await wait_until_finished(executions, submitted.id)
+        assert (finished.status, finished.asks) == ("completed", ())
 
 
-async def test_retry_goes_on_and_rerun_begins_anew(tmp_path: Path) -> None:
+async def test_retry_continues_and_rerun_creates_a_new_execution(tmp_path: Path) -> None:
     flag = tmp_path / "flag"
     executions = make_executions(tmp_path)
     async with executions.open():
         failed = await run_to_completion(executions, make_step("a"), make_shell_step("b", f"test -e {flag}", "a"))
         assert (failed.status, failed.counts) == ("failed", {"completed": 1, "failed": 1})
-        again = await executions.rerun(failed.id, failed=True, step=None)
-        assert again.origin == failed.id
-        assert (await wait_until_finished(executions, again.id)).status == "failed"
+        rerun = await executions.rerun(failed.id, failed=True, step=None)
+        assert rerun.origin == failed.id
+        assert (await wait_until_finished(executions, rerun.id)).status == "failed"
         flag.touch()
-        tried = await executions.retry(failed.id, None)
-        assert tried.id == failed.id
-        over = await wait_until_finished(executions, failed.id)
-        assert (over.status, over.counts, over.reason) == ("completed", {"completed": 2}, "")
-        with pytest.raises(UserError, match="nothing in"):
+        retried = await executions.retry(failed.id, None)
+        assert retried.id == failed.id
+        finished = await wait_until_finished(executions, failed.id)
+        assert (finished.status, finished.counts, finished.reason) == ("completed", {"completed": 2}, "")
+        with pytest.raises(UserError, match="has no failed steps"):
             await executions.retry(failed.id, None)
 
 
 class FullDisk:
-    """A journal that refuses commits for a while."""
+    """Patches the journal so that the next `failures` commits of a completed step fail."""
 
     def __init__(self, executions: ExecutionService) -> None:
         self._commit = executions.journal.commit
@@ -271,78 +280,78 @@ class FullDisk:
         self._commit(execution, rows, listed, change)
 
 
-async def test_a_full_disk_interrupts_and_no_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_disk_only_pauses_the_execution(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "RETRY_DELAY_FIRST_S", 0.01)
     executions = make_executions(tmp_path)
     with capture_logs() as logged:
         async with executions.open():
             disk = FullDisk(executions)
             disk.failures = 2
-            begun = await executions.submit(
+            submitted = await executions.submit(
                 ExecutionSubmission(make_workflow_document(make_step("a"), make_step("b", "a")))
             )
-            over = await wait_until_finished(executions, begun.id)
-    assert over.status == "completed"
-    assert over.started_at == begun.started_at  # when it first began, not when the disk had room again
-    assert [entry["event"] for entry in logged].count("execution interrupted: it goes on when the disk does") == 2
+            finished = await wait_until_finished(executions, submitted.id)
+    assert finished.status == "completed"
+    assert finished.started_at == submitted.started_at  # the original start time, not the time of resumption
+    assert [entry["event"] for entry in logged].count(
+        "execution paused by a disk error; it will resume when writes succeed"
+    ) == 2
 
 
-async def test_a_submission_that_cannot_be_written_leaves_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_failed_submission_write_leaves_no_execution(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     executions = make_executions(tmp_path, steps=1)
 
-    def refuse(*_: object, **__: object) -> None:
+    def fail_write(*_: object, **__: object) -> None:
         raise DiskFailed("no room is left")
 
     async with executions.open():
         submission = ExecutionSubmission(make_workflow_document(make_step("a")), key="monday")
         with monkeypatch.context() as full:
-            full.setattr(executions.journal, "create", refuse)
+            full.setattr(executions.journal, "create", fail_write)
             with pytest.raises(DiskFailed):
                 await executions.submit(submission)
         assert executions.queries.list_views(10, None).executions == ()
-        begun = await executions.submit(submission)
-        assert (await wait_until_finished(executions, begun.id)).status == "completed"  # there is room for its step
+        submitted = await executions.submit(submission)
+        assert (await wait_until_finished(executions, submitted.id)).status == "completed"  # no slot was leaked
 
 
-async def test_a_step_that_fails_before_it_starts_is_told_of(tmp_path: Path) -> None:
+async def test_failure_before_a_step_starts_is_reported(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
-        over = await run_to_completion(executions, make_step("a", **{"if": "fromJSON('{')"}))
-        assert over.status == "failed"
-        assert "if: " in over.reason
-        assert executions.journal.execution(over.id).state == "failed"
+        finished = await run_to_completion(executions, make_step("a", **{"if": "fromJSON('{')"}))
+        assert finished.status == "failed"
+        assert "if: " in finished.reason
+        assert executions.journal.execution(finished.id).state == "failed"
 
 
-async def test_nothing_begins_while_the_daemon_stops(tmp_path: Path) -> None:
+async def test_rejects_new_work_while_stopping(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     async with executions.open():
-        over = await run_to_completion(executions, make_step("a"))
+        finished = await run_to_completion(executions, make_step("a"))
         await executions.stop()
         for begin in (
             lambda: executions.submit(ExecutionSubmission(make_workflow_document(make_step("a")))),
-            lambda: executions.rerun(over.id, failed=False, step=None),
-            lambda: executions.retry(over.id, None),
+            lambda: executions.rerun(finished.id, failed=False, step=None),
+            lambda: executions.retry(finished.id, None),
         ):
             with pytest.raises(TryLater, match="stopping"):
                 await begin()
         assert len(executions.queries.list_views(10, None).executions) == 1
 
 
-async def test_an_interrupted_execution_takes_no_commands(tmp_path: Path) -> None:
+async def test_execution_paused_by_disk_error_rejects_commands(tmp_path: Path) -> None:
     executions = make_executions(tmp_path)
     with capture_logs():
         async with executions.open():
             FullDisk(executions).failures = 1
-            begun = await executions.submit(ExecutionSubmission(make_workflow_document(make_step("a"))))
-            await wait_for_execution(executions, begun.id, lambda _: not executions.queries.is_live(begun.id))
-            with pytest.raises(TryLater, match="waits for the disk"):
-                await executions.cancel(begun.id, "")
-            assert executions.queries.get_view(begun.id).counts == {"pending": 1}
+            submitted = await executions.submit(ExecutionSubmission(make_workflow_document(make_step("a"))))
+            await wait_for_execution(executions, submitted.id, lambda _: not executions.queries.is_live(submitted.id))
+            with pytest.raises(TryLater, match="is paused by a disk error"):
+                await executions.cancel(submitted.id, "")
+            assert executions.queries.get_view(submitted.id).counts == {"pending": 1}
 
 
-async def test_our_own_bug_ends_the_daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_internal_error_crashes_the_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     executions = make_executions(tmp_path)
 
     def broken(*_: object) -> None:
@@ -359,7 +368,7 @@ async def test_our_own_bug_ends_the_daemon(tmp_path: Path, monkeypatch: pytest.M
     assert caught.group_contains(RuntimeError, match="on purpose")
 
 
-async def test_a_large_workflow_is_planned_beside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_workflow_is_planned_in_a_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.engine.service.service.LARGE_DOCUMENT_STEPS", 2)
     executions = make_executions(tmp_path)
     async with executions.open():

@@ -1,4 +1,4 @@
-"""Traces are made of what was committed: one trace an execution, whatever came between, and no harm from collectors."""
+"""Tests for OpenTelemetry tracing: one trace per execution, even across restarts, and tolerance of collector errors."""
 
 import builtins
 import threading
@@ -28,8 +28,8 @@ from support.executions_harness import (
 RESOURCE = {"service.name": "coterie"}
 
 
-class Collected:
-    """Keeps the spans in memory, and gives them by name."""
+class SpanRecorder:
+    """A tracer with an in-memory exporter."""
 
     def __init__(self) -> None:
         self.exporter = InMemorySpanExporter()
@@ -39,40 +39,40 @@ class Collected:
         return {span.name: span for span in self.exporter.get_finished_spans()}
 
 
-def attributes(span: ReadableSpan) -> Mapping[str, Any]:
+def get_attributes(span: ReadableSpan) -> Mapping[str, Any]:
     assert span.attributes is not None
     return span.attributes
 
 
 async def test_runs_steps_and_attempts_are_spans_of_one_trace(tmp_path: Path) -> None:
-    collected = Collected()
-    executions = make_executions(tmp_path, collected.tracing)
+    recorder = SpanRecorder()
+    executions = make_executions(tmp_path, recorder.tracing)
     retry = {"max_attempts": 2, "base_delay": 0.001}
     async with executions.open():
-        over = await run_to_completion(
+        finished = await run_to_completion(
             executions, make_step("a"), make_shell_step("b", 'test "$COTERIE_ATTEMPT" = 2 || exit 75', "a", retry=retry)
         )
-    assert over.status == "completed"
-    spans = collected.spans()
+    assert finished.status == "completed"
+    spans = recorder.spans()
     assert set(spans) == {"run flow", "step a", "a attempt 1", "step b", "b attempt 1", "b attempt 2"}
     run, attempt = spans["run flow"], spans["b attempt 1"]
-    assert {span.context.trace_id for span in spans.values() if span.context} == {derive_trace_id(over.id)}
+    assert {span.context.trace_id for span in spans.values() if span.context} == {derive_trace_id(finished.id)}
     assert run.parent is None
     for name, parent in (("step b", "run flow"), ("b attempt 1", "step b"), ("b attempt 2", "step b")):
-        above = spans[name].parent
-        assert above is not None
-        assert above.span_id == _id(spans[parent])
+        parent_context = spans[name].parent
+        assert parent_context is not None
+        assert parent_context.span_id == _id(spans[parent])
     assert [spans[name].status.is_ok for name in ("run flow", "step b", "b attempt 2")] == [True] * 3
     assert not attempt.status.is_ok
-    assert attributes(attempt)["coterie.error.class"] == "temporary"
-    assert attributes(spans["step b"])["coterie.attempts"] == 2
+    assert get_attributes(attempt)["coterie.error.class"] == "temporary"
+    assert get_attributes(spans["step b"])["coterie.attempts"] == 2
     assert run.start_time is not None
     assert run.end_time is not None
     for span in spans.values():
         assert span.start_time is not None
         assert span.end_time is not None
         assert run.start_time <= span.start_time <= span.end_time <= run.end_time
-    assert attributes(run)["coterie.execution"] == over.id
+    assert get_attributes(run)["coterie.execution"] == finished.id
     assert run.resource.attributes["service.name"] == "coterie"
 
 
@@ -81,40 +81,40 @@ def _id(span: ReadableSpan) -> int:
     return int(span.context.span_id)
 
 
-async def test_failures_are_told_once(tmp_path: Path) -> None:
-    collected = Collected()
-    executions = make_executions(tmp_path, collected.tracing)
+async def test_failure_is_recorded_once(tmp_path: Path) -> None:
+    recorder = SpanRecorder()
+    executions = make_executions(tmp_path, recorder.tracing)
     async with executions.open():
         await run_to_completion(executions, make_shell_step("a", "exit 3"), make_step("b", "a"))
-    spans = collected.spans()
+    spans = recorder.spans()
     assert set(spans) == {"run flow", "step a", "a attempt 1"}
-    assert len(collected.exporter.get_finished_spans()) == 3
+    assert len(recorder.exporter.get_finished_spans()) == 3
     assert "exit code 3" in str(spans["run flow"].status.description)
     assert "exit code 3" in str(spans["a attempt 1"].status.description)
 
 
-async def test_a_resumed_run_goes_on_in_its_trace(tmp_path: Path) -> None:
-    first, second = Collected(), Collected()
+async def test_resumed_run_continues_its_trace(tmp_path: Path) -> None:
+    first, second = SpanRecorder(), SpanRecorder()
     executions = make_executions(tmp_path, first.tracing)
     async with executions.open():
         flow = make_workflow_document(
             make_step("a"), make_shell_step("b", 'test "$COTERIE_ATTEMPT" = 2 || sleep 60', "a")
         )
-        left = await executions.submit(ExecutionSubmission(flow))
-        await wait_for_execution(executions, left.id, lambda view: view.running == ("b",))
+        interrupted = await executions.submit(ExecutionSubmission(flow))
+        await wait_for_execution(executions, interrupted.id, lambda view: view.running == ("b",))
     assert set(first.spans()) == {"step a", "a attempt 1"}
-    again = make_executions(tmp_path, second.tracing)
-    async with again.open():
-        await wait_until_finished(again, left.id)
+    restarted = make_executions(tmp_path, second.tracing)
+    async with restarted.open():
+        await wait_until_finished(restarted, interrupted.id)
     spans = second.spans()
     assert set(spans) == {"run flow", "step b", "b attempt 1", "b attempt 2"}
-    assert attributes(spans["b attempt 1"])["coterie.state"] == "lost"
+    assert get_attributes(spans["b attempt 1"])["coterie.state"] == "lost"
     both = [*first.spans().values(), *spans.values()]
-    assert {span.context.trace_id for span in both if span.context} == {derive_trace_id(left.id)}
+    assert {span.context.trace_id for span in both if span.context} == {derive_trace_id(interrupted.id)}
 
 
 class Collector:
-    """A collector on loopback that keeps what it is sent, or refuses it."""
+    """A loopback OTLP collector that records request bodies and responds with a fixed status."""
 
     def __init__(self, status: int) -> None:
         bodies = self.bodies = list[bytes]()
@@ -127,7 +127,7 @@ class Collector:
                 self.end_headers()
 
             def log_message(self, format: str, *args: object) -> None:
-                """Quiet."""
+                """Suppress request logging."""
 
         self.server = HTTPServer(("127.0.0.1", 0), Handler)
         self.thread = threading.Thread(target=self.server.serve_forever, kwargs={"poll_interval": 0.01})
@@ -139,26 +139,26 @@ class Collector:
 
 @pytest.fixture(params=[200, 400])
 def collector(request: pytest.FixtureRequest) -> Generator[Collector]:
-    made = Collector(request.param)
-    made.thread.start()
-    yield made
-    made.server.shutdown()
-    made.thread.join()
-    made.server.server_close()
+    instance = Collector(request.param)
+    instance.thread.start()
+    yield instance
+    instance.server.shutdown()
+    instance.thread.join()
+    instance.server.server_close()
 
 
-async def test_a_collector_gets_them_by_otlp(tmp_path: Path, collector: Collector) -> None:
+async def test_collector_receives_spans_over_otlp(tmp_path: Path, collector: Collector) -> None:
     tracing = open_tracing(collector.endpoint, RESOURCE)
     executions = make_executions(tmp_path, tracing)
     async with executions.open():
         assert (await run_to_completion(executions, make_step("a"))).status == "completed"
     tracing.close()
     request = ExportTraceServiceRequest.FromString(collector.bodies[0])
-    names = {span.name for each in request.resource_spans for scope in each.scope_spans for span in scope.spans}
+    names = {span.name for group in request.resource_spans for scope in group.scope_spans for span in scope.spans}
     assert names == {"run flow", "step a", "a attempt 1"}
 
 
-async def test_a_collector_that_is_gone_costs_nothing_but_spans(tmp_path: Path) -> None:
+async def test_unreachable_collector_does_not_affect_executions(tmp_path: Path) -> None:
     tracing = open_tracing("http://127.0.0.1:9", RESOURCE)
     executions = make_executions(tmp_path, tracing)
     async with executions.open():
@@ -166,13 +166,13 @@ async def test_a_collector_that_is_gone_costs_nothing_but_spans(tmp_path: Path) 
     tracing.close()
 
 
-def test_what_is_missing_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_packages_produce_an_install_hint(monkeypatch: pytest.MonkeyPatch) -> None:
     real = builtins.__import__
 
-    def without(name: str, *rest: Any) -> Any:
+    def without(name: str, *args: Any) -> Any:
         if name.startswith("opentelemetry"):
             raise ImportError(f"no module named {name}")
-        return real(name, *rest)
+        return real(name, *args)
 
     monkeypatch.setattr(builtins, "__import__", without)
     with pytest.raises(TracingNotInstalled) as missing:

@@ -1,6 +1,6 @@
-"""Tests the classes that errors are put into."""
+"""Tests for error classification."""
 
-import asyncio  # noqa: TID251 - users' errors come from it
+import asyncio  # noqa: TID251 - user code raises its errors
 import email.message
 import errno
 import json
@@ -37,19 +37,19 @@ from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, TryL
 NOW_S = 1_795_284_000.0  # Sat, 21 Nov 2026 18:00:00 GMT
 
 
-def class_of(error: BaseException, classifier: Classifier | None = None) -> ErrorClass:
+def classify(error: BaseException, classifier: Classifier | None = None) -> ErrorClass:
     return (classifier or Classifier()).classify(error, NOW_S).error_class
 
 
 class RequestsConnectionError(OSError):
-    """An error of a library that need not be installed."""
+    """A stand-in for an error class of `requests`, which need not be installed."""
 
 
 RequestsConnectionError.__module__, RequestsConnectionError.__qualname__ = "requests.exceptions", "ConnectionError"
 
 
-class RequestsAnswer:
-    """An answer as `requests` has it: false when it tells of an error."""
+class RequestsResponse:
+    """A fake `requests.Response`, which is falsy for error statuses."""
 
     def __init__(self, status_code: int) -> None:
         self.status_code = status_code
@@ -60,20 +60,20 @@ class RequestsAnswer:
 
 
 class RequestsHTTPError(OSError):
-    """An error as `requests` has it."""
+    """A fake `requests.HTTPError`."""
 
-    def __init__(self, response: RequestsAnswer) -> None:
+    def __init__(self, response: RequestsResponse) -> None:
         self.response = response
 
 
-def raised(error: BaseException, cause: BaseException | None = None) -> BaseException:
+def raise_and_catch(error: BaseException, cause: BaseException | None = None) -> BaseException:
     try:
         raise error from cause
     except BaseException as caught:  # noqa: BLE001
         return caught
 
 
-def of_pydantic() -> Exception:
+def make_pydantic_error() -> Exception:
     try:
         pydantic.TypeAdapter(int).validate_python("x")
     except pydantic.ValidationError as error:
@@ -81,7 +81,7 @@ def of_pydantic() -> Exception:
     raise AssertionError
 
 
-def of_json() -> Exception:
+def make_json_error() -> Exception:
     try:
         json.loads("{")
     except json.JSONDecodeError as error:
@@ -114,8 +114,8 @@ def of_json() -> Exception:
         (TryLater("full"), "temporary"),
         (PermissionError(errno.EACCES, "no"), "permission"),
         (NotAllowed("no"), "permission"),
-        (of_json(), "validation"),
-        (of_pydantic(), "validation"),
+        (make_json_error(), "validation"),
+        (make_pydantic_error(), "validation"),
         (jsonschema.ValidationError("no"), "validation"),
         (UnicodeDecodeError("utf-8", b"x", 0, 1, "no"), "validation"),
         (NotFound("no"), "validation"),
@@ -136,61 +136,61 @@ def of_json() -> Exception:
         (OSError("no number"), "failure"),
         (FileNotFoundError(errno.ENOENT, "no"), "failure"),
     ],
-    ids=lambda each: type(each).__name__ if isinstance(each, BaseException) else each,
+    ids=lambda value: type(value).__name__ if isinstance(value, BaseException) else value,
 )
 def test_known_errors(error: BaseException, error_class: ErrorClass) -> None:
-    assert class_of(error) == error_class
+    assert classify(error) == error_class
 
 
 @pytest.mark.parametrize(
     ("status", "error_class"), [(401, "authentication"), (403, "permission"), (422, "validation"), (502, "server")]
 )
-def test_answers_of_http_clients(status: int, error_class: ErrorClass) -> None:
+def test_http_client_errors_are_classified_by_status(status: int, error_class: ErrorClass) -> None:
     request = httpx.Request("GET", "http://localhost/")
-    of_httpx = httpx.HTTPStatusError("no", request=request, response=httpx.Response(status))
-    of_requests = RequestsHTTPError(RequestsAnswer(status))
-    of_urllib = urllib.error.HTTPError("http://localhost/", status, "no", email.message.Message(), None)
-    for error in (of_httpx, of_requests, of_urllib):
-        assert class_of(error) == error_class
-    of_urllib.close()
+    httpx_error = httpx.HTTPStatusError("no", request=request, response=httpx.Response(status))
+    requests_error = RequestsHTTPError(RequestsResponse(status))
+    urllib_error = urllib.error.HTTPError("http://localhost/", status, "no", email.message.Message(), None)
+    for error in (httpx_error, requests_error, urllib_error):
+        assert classify(error) == error_class
+    urllib_error.close()
 
 
 @pytest.mark.parametrize(
     ("header", "seconds"),
     [("7", 7.0), ("Sat, 21 Nov 2026 18:00:30 GMT", 30.0), ("x", None), (None, None), ("99999999", RETRY_AFTER_S_MAX)],
 )
-def test_retry_after_of_an_answer(header: str | None, seconds: float | None) -> None:
+def test_retry_after_of_a_response(header: str | None, seconds: float | None) -> None:
     headers = {} if header is None else {"retry-after": header}
     response = httpx.Response(429, headers=headers)
     error = httpx.HTTPStatusError("no", request=httpx.Request("GET", "http://localhost/"), response=response)
-    failure = Classifier().classify(raised(RuntimeError("could not fetch"), error), NOW_S)
+    failure = Classifier().classify(raise_and_catch(RuntimeError("could not fetch"), error), NOW_S)
     assert (failure.error_class, failure.retry_after_s) == ("temporary", seconds)
     assert failure.message == "could not fetch"
 
 
-@pytest.mark.parametrize(("asked", "waits"), [(5.0, 5.0), (-5.0, 0.0), (1e9, RETRY_AFTER_S_MAX), (None, None)])
-def test_retry_after_of_a_step(asked: float | None, waits: float | None) -> None:
-    assert Classifier().classify(TemporaryFailure("busy", asked), NOW_S).retry_after_s == waits
+@pytest.mark.parametrize(("requested", "expected"), [(5.0, 5.0), (-5.0, 0.0), (1e9, RETRY_AFTER_S_MAX), (None, None)])
+def test_retry_after_of_a_step(requested: float | None, expected: float | None) -> None:
+    assert Classifier().classify(TemporaryFailure("busy", requested), NOW_S).retry_after_s == expected
 
 
-def test_an_object_with_headers_but_no_status_is_no_answer() -> None:
+def test_object_with_headers_but_no_status_is_not_a_response() -> None:
     class Odd(Exception):
         headers: dict[str, str] = {}  # noqa: RUF012
         status = "late"
         code = 7
 
-    assert class_of(Odd()) == "failure"
+    assert classify(Odd()) == "failure"
 
 
 class Flaky(Exception):
-    """An error of a user's library."""
+    """An error from a user's library."""
 
 
 class Flakier(Flaky):
-    """A kind of it."""
+    """A subclass of `Flaky`."""
 
 
-def test_rules_of_users_come_first_and_in_their_order() -> None:
+def test_user_rules_apply_first_and_in_order() -> None:
     classifier = Classifier()
     classifier.add(Flakier, "connection")
     classifier.add((Flaky, KeyError), "temporary")
@@ -198,35 +198,35 @@ def test_rules_of_users_come_first_and_in_their_order() -> None:
     classifier.add(3, "validation")
     classifier.add(r"database is (locked|busy)", "temporary")
     classifier.add(re.compile("OUT OF MEMORY", re.IGNORECASE), "configuration")
-    assert class_of(Flakier(), classifier) == "connection"
-    assert class_of(Flaky(), classifier) == "temporary"
-    assert class_of(KeyError(), classifier) == "temporary"
-    assert class_of(TimeoutError("quota"), classifier) == "permission"
-    assert class_of(ExitFailed("ended", 3), classifier) == "validation"
-    assert class_of(subprocess.CalledProcessError(3, "x"), classifier) == "validation"
-    assert class_of(RuntimeError("the database is busy"), classifier) == "temporary"
-    assert class_of(ExitFailed("ended", 1, detail="fatal: out of memory"), classifier) == "configuration"
-    assert class_of(RuntimeError("boom"), classifier) == "failure"
+    assert classify(Flakier(), classifier) == "connection"
+    assert classify(Flaky(), classifier) == "temporary"
+    assert classify(KeyError(), classifier) == "temporary"
+    assert classify(TimeoutError("quota"), classifier) == "permission"
+    assert classify(ExitFailed("ended", 3), classifier) == "validation"
+    assert classify(subprocess.CalledProcessError(3, "x"), classifier) == "validation"
+    assert classify(RuntimeError("the database is busy"), classifier) == "temporary"
+    assert classify(ExitFailed("ended", 1, detail="fatal: out of memory"), classifier) == "configuration"
+    assert classify(RuntimeError("boom"), classifier) == "failure"
 
 
-def test_the_exit_code_of_our_own_command_line_is_no_exit_code_of_a_step() -> None:
+def test_cli_exit_code_is_not_treated_as_a_step_exit_code() -> None:
     classifier = Classifier()
     classifier.add(UserError("no").exit_code, "temporary")
-    assert class_of(UserError("no"), classifier) == "configuration"
+    assert classify(UserError("no"), classifier) == "configuration"
 
 
 def test_a_rule_also_sees_causes_and_members() -> None:
     classifier = Classifier()
     classifier.add(Flaky, "temporary")
-    assert class_of(raised(RuntimeError("wrapped"), Flaky()), classifier) == "temporary"
-    assert class_of(ExceptionGroup("some", [Flaky()]), classifier) == "temporary"
+    assert classify(raise_and_catch(RuntimeError("wrapped"), Flaky()), classifier) == "temporary"
+    assert classify(ExceptionGroup("some", [Flaky()]), classifier) == "temporary"
     classifier.add(ExceptionGroup, "configuration")
-    assert class_of(ExceptionGroup("some", [Flaky()]), classifier) == "configuration"
+    assert classify(ExceptionGroup("some", [Flaky()]), classifier) == "configuration"
 
 
-def test_a_rule_for_an_unknown_class_is_refused() -> None:
+def test_rejects_a_rule_for_an_unknown_class() -> None:
     unknown: Any = "flaky"
-    with pytest.raises(UserError, match="'flaky' is no class of errors") as caught:
+    with pytest.raises(UserError, match="unknown error class 'flaky'") as caught:
         Classifier().add(Flaky, unknown)
     assert "temporary" in caught.value.hint
 
@@ -237,12 +237,12 @@ def test_a_rule_that_fails_does_not_hide_the_error() -> None:
     classifier.add(ValueError, "validation")
     failure = classifier.classify(ValueError("boom"), NOW_S)
     assert (failure.error_class, failure.message) == ("validation", "boom")
-    assert "A rule for 'temporary' errors failed itself: IndexError" in failure.detail
+    assert "A classifier rule for 'temporary' errors raised IndexError" in failure.detail
 
 
 def test_causes_count_and_mere_context_does_not() -> None:
-    assert class_of(raised(RuntimeError("x"), PermissionError())) == "permission"
-    assert class_of(raised(StepFailed("x"), PermissionError())) == "failure"
+    assert classify(raise_and_catch(RuntimeError("x"), PermissionError())) == "permission"
+    assert classify(raise_and_catch(StepFailed("x"), PermissionError())) == "failure"
     error = RuntimeError()
     try:
         try:
@@ -251,24 +251,26 @@ def test_causes_count_and_mere_context_does_not() -> None:
             raise RuntimeError("while cleaning up")  # noqa: B904
     except RuntimeError as caught:
         error = caught
-    assert class_of(error) == "failure"
+    assert classify(error) == "failure"
 
 
-def test_causes_are_followed_only_so_far() -> None:
+def test_cause_chain_depth_is_limited() -> None:
     error: BaseException = PermissionError()
     for _ in range(CAUSES_MAX):
-        error = raised(RuntimeError(), error)
-    assert class_of(error) == "permission"
-    assert class_of(raised(RuntimeError(), error)) == "failure"
+        error = raise_and_catch(RuntimeError(), error)
+    assert classify(error) == "permission"
+    assert classify(raise_and_catch(RuntimeError(), error)) == "failure"
 
 
-def test_the_worst_of_a_group_speaks_for_it() -> None:
-    assert class_of(ExceptionGroup("one", [TimeoutError()])) == "timeout"
-    assert class_of(ExceptionGroup("two", [TimeoutError(), PermissionError(), ConnectionError()])) == "permission"
-    assert class_of(ExceptionGroup("two", [TimeoutError(), RuntimeError()])) == "failure"
-    assert class_of(BaseExceptionGroup("two", [asyncio.CancelledError(), TimeoutError()])) == "timeout"
-    nested = BaseExceptionGroup("a", [BaseExceptionGroup("b", [raised(RuntimeError(), ImportError())]), TimeoutError()])
-    assert class_of(nested) == "configuration"
+def test_group_is_classified_by_its_worst_member() -> None:
+    assert classify(ExceptionGroup("one", [TimeoutError()])) == "timeout"
+    assert classify(ExceptionGroup("two", [TimeoutError(), PermissionError(), ConnectionError()])) == "permission"
+    assert classify(ExceptionGroup("two", [TimeoutError(), RuntimeError()])) == "failure"
+    assert classify(BaseExceptionGroup("two", [asyncio.CancelledError(), TimeoutError()])) == "timeout"
+    nested = BaseExceptionGroup(
+        "a", [BaseExceptionGroup("b", [raise_and_catch(RuntimeError(), ImportError())]), TimeoutError()]
+    )
+    assert classify(nested) == "configuration"
 
 
 def test_the_traceback_begins_with_the_users_code() -> None:
@@ -289,7 +291,7 @@ def test_the_traceback_begins_with_the_users_code() -> None:
     assert failure.type_name == "RuntimeError"
 
 
-def test_a_traceback_of_the_engine_alone_is_kept() -> None:
+def test_engine_only_traceback_is_preserved() -> None:
     engine: dict[str, Any] = {"__name__": "coterie.engine.driver"}
     exec(compile("def fail():\n    raise RuntimeError('boom')\n", "driver.py", "exec"), engine)
     with pytest.raises(RuntimeError) as caught:
@@ -298,12 +300,12 @@ def test_a_traceback_of_the_engine_alone_is_kept() -> None:
     assert "driver.py" in Classifier().classify(caught.value, NOW_S).detail
 
 
-def test_details_of_a_step_stand_for_the_traceback() -> None:
-    assert Classifier().classify(raised(ExitFailed("it ended", 1, detail="no such table")), NOW_S).detail == (
+def test_step_detail_replaces_the_traceback() -> None:
+    assert Classifier().classify(raise_and_catch(ExitFailed("it ended", 1, detail="no such table")), NOW_S).detail == (
         "no such table"
     )
-    assert Classifier().classify(raised(ConfigurationFailure("no", detail="")), NOW_S).detail == ""
-    assert "Traceback" in Classifier().classify(raised(ConfigurationFailure("no")), NOW_S).detail
+    assert Classifier().classify(raise_and_catch(ConfigurationFailure("no", detail="")), NOW_S).detail == ""
+    assert "Traceback" in Classifier().classify(raise_and_catch(ConfigurationFailure("no")), NOW_S).detail
 
 
 def test_texts_are_bounded_and_never_empty() -> None:
@@ -316,7 +318,7 @@ def test_texts_are_bounded_and_never_empty() -> None:
     assert DETAIL_CHARACTERS_MAX <= len(failure.detail) <= DETAIL_CHARACTERS_MAX + 10
     failure.detail.encode()
     assert Classifier().classify(RuntimeError(), NOW_S).message == "RuntimeError"
-    assert Classifier().classify(Broken(), NOW_S).message.endswith("Broken (its text failed: KeyError)")
+    assert Classifier().classify(Broken(), NOW_S).message.endswith("Broken (__str__ raised KeyError)")
 
 
 def test_json_of_a_failure() -> None:

@@ -1,4 +1,4 @@
-"""The files that are delivered as examples do what they say."""
+"""Tests that the example workflow files behave as documented."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -20,10 +20,10 @@ JSON = {"Content-Type": "application/json"}
 def execute(
     name: str, answer: Callable[[HttpRequest], Json], inputs: Callable[[str], Mapping[str, Json]], backend: str
 ) -> WorkflowResult:
-    """Runs an example; `inputs` are made of the URL of a server that answers so."""
+    """Run an example against a fake server. `answer` builds its responses, and `inputs` maps its URL to inputs."""
 
     async def main() -> WorkflowResult:
-        async with serve_fake_web(lambda asked: Reply(200, JSON, (json.dumps(answer(asked)).encode(),))) as web:
+        async with serve_fake_web(lambda request: Reply(200, JSON, (json.dumps(answer(request)).encode(),))) as web:
             engine = WorkflowEngine(env={"PATH": "/usr/bin:/bin"})
             engine.add_spec(read_workflow_file(EXAMPLES / f"{name}.yml"))
             async with engine:
@@ -40,13 +40,13 @@ def test_orders_are_priced(backend: str) -> None:
     assert result.outputs == {"currency": "USD", "prices": [10.8, 2.7]}
 
 
-def test_no_orders_are_another_branch() -> None:
+def test_empty_order_list_takes_the_other_branch() -> None:
     result = execute("etl", lambda _: [], lambda url: {"url": url}, "trio")
     assert result.outputs == {"currency": "EUR", "prices": []}
     assert result.counts["skipped"] == 1
 
 
-def test_orders_that_are_none_stop_it() -> None:
+def test_invalid_orders_fail_the_run() -> None:
     result = execute("etl", lambda _: [{"id": "x"}], lambda url: {"url": url}, "trio")
     assert result.status == "failed"
     assert "[0].id: 'x' is not of type 'integer'" in result.errors["check"]
@@ -54,8 +54,8 @@ def test_orders_that_are_none_stop_it() -> None:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_messages_are_sorted(backend: str) -> None:
-    def answer(asked: HttpRequest) -> Json:
-        prompt = json.loads(asked.body)["messages"][-1]["content"]
+    def answer(request: HttpRequest) -> Json:
+        prompt = json.loads(request.body)["messages"][-1]["content"]
         kind = {"kind": "bug" if "not" in prompt else "praise", "urgent": False}
         return {"choices": [{"message": {"content": json.dumps(kind)}}]}
 

@@ -1,4 +1,4 @@
-"""The JSON Schema of workflow files, and the files that are delivered as examples."""
+"""Tests for the JSON Schema of workflow files and the example files."""
 
 import json
 import re
@@ -19,12 +19,12 @@ FILES = sorted(path for path in EXAMPLES.glob("*.yml") if is_engine_file(path.re
 VALIDATOR: Any = Draft202012Validator(build_file_schema())
 
 
-def fits(steps: Any, **head: Any) -> bool:
+def matches_schema(steps: Any, **head: Any) -> bool:
     valid: bool = VALIDATOR.is_valid({"coterie": 1, "steps": steps, **head})
     return valid
 
 
-def test_the_schema_beside_the_code_is_that_of_the_code() -> None:
+def test_committed_schema_is_up_to_date() -> None:
     assert SCHEMA_FILE.read_text(encoding="utf-8") == render_schema(), "run: python -m coterie.engine.files.file_model"
     Draft202012Validator.check_schema(json.loads(render_schema()))
 
@@ -36,7 +36,7 @@ def test_there_are_examples() -> None:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.name))
-def test_an_example_can_be_read_and_fits_the_schema(path: Path) -> None:
+def test_example_parses_and_matches_the_schema(path: Path) -> None:
     assert read_workflow_file(path).steps
     assert [error.message for error in VALIDATOR.iter_errors(FileText(path.read_text()).value)] == []
 
@@ -53,8 +53,8 @@ def test_an_example_can_be_read_and_fits_the_schema(path: Path) -> None:
         {"type": "workflow", "file": "a.yml"},
     ],
 )
-def test_good_steps_fit_the_schema(step: Any) -> None:
-    assert fits({"a": step})
+def test_valid_steps_match_the_schema(step: Any) -> None:
+    assert matches_schema({"a": step})
 
 
 @pytest.mark.parametrize(
@@ -71,14 +71,14 @@ def test_good_steps_fit_the_schema(step: Any) -> None:
         {"type": "output", "values": {}, "compensate": {"type": "output"}},
     ],
 )
-def test_bad_steps_do_not(step: Any) -> None:
-    assert not fits({"a": step})
+def test_invalid_steps_do_not_match_the_schema(step: Any) -> None:
+    assert not matches_schema({"a": step})
 
 
-def test_the_head_is_checked_too() -> None:
+def test_top_level_fields_are_validated() -> None:
     good: Any = {"a": {"type": "output", "values": {}}}
-    assert fits(good, name="x", inputs={"u": {"type": "string"}, "v": None}, timeout="1h")
-    assert not fits(good, nmae="x")
-    assert not fits({})
+    assert matches_schema(good, name="x", inputs={"u": {"type": "string"}, "v": None}, timeout="1h")
+    assert not matches_schema(good, nmae="x")
+    assert not matches_schema({})
     assert not VALIDATOR.is_valid({"steps": good})
     assert not VALIDATOR.is_valid({"coterie": 2, "steps": good})

@@ -1,4 +1,4 @@
-"""Functions are found where they can be imported, get their arguments, and run in processes of their own."""
+"""Tests for Python function steps: argument binding, import paths and worker processes."""
 
 import functools
 import math
@@ -48,7 +48,7 @@ from support.engine_processes import (
 # --- binding ---
 
 
-def called(function: Callable[..., Any], results: dict[str, Any], item: Any = NO_ITEM) -> Any:
+def call_bound(function: Callable[..., Any], results: dict[str, Any], item: Any = NO_ITEM) -> Any:
     args, kwargs = bind_arguments(get_parameters(function), results, item)
     return function(*args, **kwargs)
 
@@ -61,95 +61,95 @@ def pair(x: Any, row: Any) -> Any:
     return x, row
 
 
-def test_results_go_by_name_then_in_order() -> None:
+def test_results_bind_by_name_then_by_position() -> None:
     def two(a: int, b: int) -> tuple[int, int]:
         return a, b
 
     def mixed(first: int, fetch_rows: int, last: int) -> tuple[int, int, int]:
         return first, fetch_rows, last
 
-    assert called(two, {"x": 1, "y": 2}) == (1, 2)
-    assert called(two, {"b": 1, "a": 2}) == (2, 1)
-    assert called(two, {"b": 1, "x": 2}) == (2, 1)
-    assert called(mixed, {"fetch-rows": 1, "x": 2, "y": 3}) == (2, 1, 3)
+    assert call_bound(two, {"x": 1, "y": 2}) == (1, 2)
+    assert call_bound(two, {"b": 1, "a": 2}) == (2, 1)
+    assert call_bound(two, {"b": 1, "x": 2}) == (2, 1)
+    assert call_bound(mixed, {"fetch-rows": 1, "x": 2, "y": 3}) == (2, 1, 3)
 
 
-def test_a_function_with_fewer_parameters_gets_fewer() -> None:
-    assert called(lambda: "none", {"x": 1}) == "none"
-    assert called(top_level, {"z": 1, "y": 2}) == 2
+def test_surplus_results_are_dropped() -> None:
+    assert call_bound(lambda: "none", {"x": 1}) == "none"
+    assert call_bound(top_level, {"z": 1, "y": 2}) == 2
 
 
-def test_defaults_are_left_alone_unless_named() -> None:
+def test_defaults_are_kept_unless_named() -> None:
     def function(a: int, limit: int = 10) -> tuple[int, int]:
         return a, limit
 
-    assert called(function, {"x": 1, "y": 2}) == (1, 10)
-    assert called(function, {"x": 1, "limit": 2}) == (1, 2)
+    assert call_bound(function, {"x": 1, "y": 2}) == (1, 10)
+    assert call_bound(function, {"x": 1, "limit": 2}) == (1, 2)
 
 
-def test_star_gets_the_rest() -> None:
+def test_var_positional_receives_remaining_results() -> None:
     def function(a: int, b: int = 0, *rest: int, key: int = 5) -> tuple[int, int, tuple[int, ...], int]:
         return a, b, rest, key
 
-    assert called(function, {"x": 1, "y": 2, "z": 3, "u": 4}) == (1, 2, (3, 4), 5)
-    assert called(function, {"x": 1, "b": 2, "key": 3, "u": 4}) == (1, 2, (4,), 3)
-    assert called(function, {"x": 1}) == (1, 0, (), 5)
-    assert called(lambda *all_: all_, {"a": 1, "all_": 2}) == (1, 2)
+    assert call_bound(function, {"x": 1, "y": 2, "z": 3, "u": 4}) == (1, 2, (3, 4), 5)
+    assert call_bound(function, {"x": 1, "b": 2, "key": 3, "u": 4}) == (1, 2, (4,), 3)
+    assert call_bound(function, {"x": 1}) == (1, 0, (), 5)
+    assert call_bound(lambda *all_: all_, {"a": 1, "all_": 2}) == (1, 2)
 
 
-def test_double_star_gets_the_rest_by_name() -> None:
+def test_var_keyword_receives_remaining_results() -> None:
     def function(a: int, **rest: int) -> tuple[int, dict[str, int]]:
         return a, rest
 
-    assert called(function, {"x": 1, "load-rows": 2, "z": 3}) == (1, {"load_rows": 2, "z": 3})
-    assert called(function, {"x": 1, "a": 2}) == (2, {"x": 1})
-    assert called(function, {"x": 1, "y": 2}, item=0) == (0, {"x": 1, "y": 2})
+    assert call_bound(function, {"x": 1, "load-rows": 2, "z": 3}) == (1, {"load_rows": 2, "z": 3})
+    assert call_bound(function, {"x": 1, "a": 2}) == (2, {"x": 1})
+    assert call_bound(function, {"x": 1, "y": 2}, item=0) == (0, {"x": 1, "y": 2})
 
 
 def test_positional_only_and_keyword_only() -> None:
     def function(a: int, /, b: int, *, c: int) -> tuple[int, int, int]:
         return a, b, c
 
-    assert called(function, {"c": 3, "x": 1, "y": 2}) == (1, 2, 3)
-    assert called(function, {"a": 1, "c": 3, "y": 2}) == (1, 2, 3)
+    assert call_bound(function, {"c": 3, "x": 1, "y": 2}) == (1, 2, 3)
+    assert call_bound(function, {"a": 1, "c": 3, "y": 2}) == (1, 2, 3)
 
     def optional(a: int = 1, b: int = 2, /, c: int = 3, d: int = 4) -> tuple[int, int, int, int]:
         return a, b, c, d
 
-    assert called(optional, {"b": 20}) == (1, 20, 3, 4)
-    assert called(optional, {"d": 40}) == (1, 2, 3, 40)
-    assert called(optional, {}) == (1, 2, 3, 4)
+    assert call_bound(optional, {"b": 20}) == (1, 20, 3, 4)
+    assert call_bound(optional, {"d": 40}) == (1, 2, 3, 40)
+    assert call_bound(optional, {}) == (1, 2, 3, 4)
 
 
-def test_the_item_is_first() -> None:
-    assert called(pair, {"y": 1}, item=0) == (0, 1)
-    assert called(single, {}, item=None) is None
-    assert called(pair, {"x": 1}, item=0) == (1, 0)
-    assert called(lambda: "none", {}, item=0) == "none"
+def test_map_item_is_the_first_argument() -> None:
+    assert call_bound(pair, {"y": 1}, item=0) == (0, 1)
+    assert call_bound(single, {}, item=None) is None
+    assert call_bound(pair, {"x": 1}, item=0) == (1, 0)
+    assert call_bound(lambda: "none", {}, item=0) == "none"
 
 
 def test_missing_arguments_are_named() -> None:
     def function(rows: int, limit: int, *, key: int) -> None: ...
 
-    with pytest.raises(ConfigurationFailure, match="function's 'limit' and 'key': give it in `args`"):
-        called(function, {"x": 1})
+    with pytest.raises(ConfigurationFailure, match="parameter 'limit' and 'key': set it in `args`"):
+        call_bound(function, {"x": 1})
     with pytest.raises(ConfigurationFailure, match="'rows', 'limit' and 'key'"):
-        called(function, {})
+        call_bound(function, {})
 
 
-def test_functions_that_do_not_tell_their_parameters_get_all() -> None:
+def test_functions_without_a_signature_receive_all_results() -> None:
     assert bind_arguments(None, {"a": 1, "b": 2}, 0) == ((0, 1, 2), {})
-    assert called(len, {"fetch": [1, 2]}) == 2
+    assert call_bound(len, {"fetch": [1, 2]}) == 2
 
 
-def test_an_object_that_can_be_called_and_has_no_hash() -> None:
+def test_unhashable_callable() -> None:
     class Callable_:
         __hash__ = None
 
         def __call__(self, a: int) -> int:
             return a
 
-    assert called(Callable_(), {"x": 1}) == 1
+    assert call_bound(Callable_(), {"x": 1}) == 1
     assert get_parameters(int.from_bytes) is not None
 
 
@@ -162,11 +162,11 @@ def test_references_are_resolved_at_any_depth() -> None:
     assert resolve({"$value": 3}, results.__getitem__) == 3
     assert find_references([value, literal]) == ["a", "b", "a"]
     assert resolve({"$result": "a", "more": 1}, results.__getitem__) == {"$result": "a", "more": 1}
-    with pytest.raises(ConfigurationFailure, match="no item outside of a map"):
+    with pytest.raises(ConfigurationFailure, match="only available inside a map step"):
         resolve({"$item": True}, results.__getitem__)
 
 
-def test_given_arguments_must_fit() -> None:
+def test_explicit_arguments_must_match_the_signature() -> None:
     def function(a: int, b: int = 0) -> None: ...
 
     nothing: dict[str, Any] = {}
@@ -193,7 +193,7 @@ class Holder:
 
 
 class Decorated:
-    """Wraps a function as `@task` does."""
+    """A wrapper that behaves like `@task`."""
 
     def __init__(self, fn: Callable[..., Any]) -> None:
         functools.update_wrapper(self, fn)
@@ -210,31 +210,31 @@ def decorated(x: int) -> int:
 
 
 def test_import_paths() -> None:
-    here = top_level.__module__
-    assert get_import_path(top_level) == f"{here}:top_level"
-    assert get_import_path(Holder.made) == f"{here}:Holder.made"
-    assert get_import_path(decorated) == f"{here}:decorated"
+    module = top_level.__module__
+    assert get_import_path(top_level) == f"{module}:top_level"
+    assert get_import_path(Holder.made) == f"{module}:Holder.made"
+    assert get_import_path(decorated) == f"{module}:decorated"
     assert get_import_path(math.sqrt) == "math:sqrt"
 
 
-def test_what_cannot_be_imported_is_refused() -> None:
+def test_rejects_functions_that_cannot_be_imported() -> None:
     def inner() -> None: ...
 
     shadow: Any = functools.wraps(top_level)(single)
-    refused: list[tuple[Any, str]] = [
+    cases: list[tuple[Any, str]] = [
         (lambda: 1, "it is a lambda"),
-        (inner, "within another function"),
-        (Holder().method, "bound to an object"),
-        (functools.partial(top_level, 1), "no function that a module defines"),
-        (shadow, "something else has that name"),
+        (inner, "it is a nested function"),
+        (Holder().method, "it is a bound method"),
+        (functools.partial(top_level, 1), "not a module-level function"),
+        (shadow, "refers to a different object"),
     ]
-    for function, why in refused:
-        with pytest.raises(UserError, match=why) as raised:
+    for function, reason in cases:
+        with pytest.raises(UserError, match=reason) as raised:
             get_import_path(function)
         assert "top level of a module" in raised.value.hint
 
 
-def test_functions_of_the_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_functions_defined_in_the_main_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     main = ModuleType("__main__")
     (tmp_path / "src" / "pkg").mkdir(parents=True)
     vars(main)["__file__"] = str(tmp_path / "src" / "pkg" / "etl.py")
@@ -244,19 +244,19 @@ def test_functions_of_the_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     assert get_import_path(fetch) == "etl:fetch"
     assert get_import_path(fetch, tmp_path / "src") == "pkg.etl:fetch"
     assert get_import_path(fetch, tmp_path) == "pkg.etl:fetch"
-    with pytest.raises(UserError, match="outside of the source tree"):
+    with pytest.raises(UserError, match="outside the source tree"):
         get_import_path(fetch, tmp_path / "src" / "other")
     vars(main)["__file__"] = str(tmp_path / "my.etl.py")
-    with pytest.raises(UserError, match="there is a dot in its name"):
+    with pytest.raises(UserError, match="its name contains a dot"):
         get_import_path(fetch)
     del vars(main)["__file__"]
-    with pytest.raises(UserError, match="typed into an interpreter"):
+    with pytest.raises(UserError, match="defined in an interactive session"):
         get_import_path(fetch)
-    main.__spec__ = importlib_spec("pkg.etl.__main__")
+    main.__spec__ = make_module_spec("pkg.etl.__main__")
     assert get_import_path(fetch) == "pkg.etl:fetch"
 
 
-def importlib_spec(name: str) -> Any:
+def make_module_spec(name: str) -> Any:
     from importlib.machinery import ModuleSpec
 
     return ModuleSpec(name, None)
@@ -274,10 +274,10 @@ def test_functions_are_found_in_the_source_tree(tmp_path: Path, monkeypatch: pyt
     for path, message in [
         ("found_here_e1:fetsh", "has no function fetsh; did you mean fetch?"),
         ("found_here_e1:zzz", "has no function zzz$"),
-        ("found_here_e1:rows", "is a int, no function"),
-        ("none_e1:fetch", "there is no module none_e1 in "),
-        ("none_e1.deep:fetch", "there is no module none_e1 in "),
-        ("fetch", "write it as module:function"),
+        ("found_here_e1:rows", "is a int, not a function"),
+        ("none_e1:fetch", "cannot find module none_e1 in "),
+        ("none_e1.deep:fetch", "cannot find module none_e1 in "),
+        ("fetch", "expected module:function"),
     ]:
         with pytest.raises(ConfigurationFailure, match=message):
             load_function(path, tmp_path)
@@ -368,11 +368,11 @@ MODULE = textwrap.dedent(
 )
 
 
-class Pool:
-    """Workers on a source tree of its own."""
+class PoolHarness:
+    """A worker pool with its own source tree."""
 
-    def __init__(self, folder: Path, spawner: Spawner, workers: FunctionWorkerPool) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, spawner: Spawner, workers: FunctionWorkerPool) -> None:
+        self.directory = directory
         self._spawner = spawner
         self.workers = workers
         self.lines: list[str] = []
@@ -385,32 +385,36 @@ class Pool:
         here: ExecutionContext | None = None,
         python: str | None = None,
         module: str = "jobs",
-        **given: Any,
+        **options: Any,
     ) -> Any:
-        here = here or make_execution_context(results, source_dir=self.folder)
-        call = WorkerCall(f"{module}:{function}", results or {}, here, python=python, **given)
+        here = here or make_execution_context(results, source_dir=self.directory)
+        call = WorkerCall(f"{module}:{function}", results or {}, here, python=python, **options)
         return await self.workers.call(self._spawner, call, self.lines.append)
 
 
-def with_pool(
-    backend: str, folder: Path, test: Callable[[Pool], Any], settings: EngineSettings | None = None, seconds: float = 30
+def run_with_pool(
+    backend: str,
+    directory: Path,
+    test: Callable[[PoolHarness], Any],
+    settings: EngineSettings | None = None,
+    seconds: float = 30,
 ) -> None:
-    """Runs a test with a pool of workers, and sees that none is left."""
-    (folder / "jobs.py").write_text(MODULE)
+    """Run `test` with a fresh worker pool, then shut the pool down."""
+    (directory / "jobs.py").write_text(MODULE)
     settings = settings or EngineSettings(grace_s=0.5, env={"PATH": PATH}, result_bytes_max=1_000_000)
 
     async def main() -> None:
         async with anyio.create_task_group() as tasks:
             resources = Resources(tasks, settings)
-            await test(Pool(folder, await resources.get(Spawner), await resources.get(FunctionWorkerPool)))
+            await test(PoolHarness(directory, await resources.get(Spawner), await resources.get(FunctionWorkerPool)))
             tasks.cancel_scope.cancel()
 
     run_on_backend(backend, main, seconds)
 
 
 @backends
-def test_a_function_in_a_process_of_its_own(backend: str, tmp_path: Path) -> None:
-    async def test(pool: Pool) -> None:
+def test_function_runs_in_a_worker_process(backend: str, tmp_path: Path) -> None:
+    async def test(pool: PoolHarness) -> None:
         assert await pool.call("add", {"x": 2}) == 3
         assert pool.lines == ["adding 2 1", "to stderr"]
         assert await pool.call("add", args=[{"$result": "x"}], kwargs={"b": 5}, results={"x": 2}) == 7
@@ -422,23 +426,23 @@ def test_a_function_in_a_process_of_its_own(backend: str, tmp_path: Path) -> Non
         child = make_execution_context(source_dir=tmp_path, item=21, index=0)
         assert await pool.call("twice", here=child) == 42
 
-    with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test)
 
 
 @backends
 def test_async_functions(backend: str, tmp_path: Path) -> None:
-    async def test(pool: Pool) -> None:
+    async def test(pool: PoolHarness) -> None:
         assert await pool.call("slow", {"x": 2}) == 2
         assert await pool.call("on_trio", {"x": 2}) == [2, "one"]
-        with pytest.raises(StepFailed, match="can be 'asyncio' or 'trio'"):
+        with pytest.raises(StepFailed, match="must be 'asyncio' or 'trio'"):
             await pool.call("on_other")
 
-    with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test)
 
 
 @backends
 def test_the_context_reaches_the_function(backend: str, tmp_path: Path) -> None:
-    async def test(pool: Pool) -> None:
+    async def test(pool: PoolHarness) -> None:
         here = make_execution_context(
             {"before": {"rows": 2}, "many": [1, 2]}, source_dir=tmp_path, work_dir=tmp_path, attempt=2
         )
@@ -457,12 +461,12 @@ def test_the_context_reaches_the_function(backend: str, tmp_path: Path) -> None:
         }
         assert await pool.call("unknown") == "unknown 'nobody'"
 
-    with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test)
 
 
 @backends
 def test_failures_keep_type_text_traceback_and_class(backend: str, tmp_path: Path) -> None:
-    async def test(pool: Pool) -> None:
+    async def test(pool: PoolHarness) -> None:
         with pytest.raises(StepFailed, match=r"^row 7$") as raised:
             await pool.call("fail")
         failure = Classifier().classify(raised.value)
@@ -478,23 +482,23 @@ def test_failures_keep_type_text_traceback_and_class(backend: str, tmp_path: Pat
         assert raised.value.error_class == "temporary"
         with pytest.raises(StepFailed):
             await pool.call("interrupt")
-        with pytest.raises(StepFailed, match="a function cannot be kept") as raised:
+        with pytest.raises(StepFailed, match="a function cannot be stored") as raised:
             await pool.call("odd")
         assert raised.value.error_class == "configuration"
-        with pytest.raises(StepFailed, match="2000002 bytes of JSON; the limit is 1000000"):
+        with pytest.raises(StepFailed, match="2000002 bytes of JSON, over the limit of 1000000"):
             await pool.call("large")
-        with pytest.raises(StepFailed, match="there is no module nowhere"):
+        with pytest.raises(StepFailed, match="cannot find module nowhere"):
             await pool.call("f", module="nowhere")
         assert await pool.call("twice", {"x": 2}) == 4
         assert pool.workers.idle == 1
 
-    with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test)
 
 
 @backends
-def test_a_worker_that_dies_fails_that_attempt_alone(backend: str, tmp_path: Path) -> None:
-    async def test(pool: Pool) -> None:
-        with pytest.raises(TemporaryFailure, match=r"died in the middle of the call: signal 6 \(SIGABRT\)") as raised:
+def test_worker_crash_fails_only_that_attempt(backend: str, tmp_path: Path) -> None:
+    async def test(pool: PoolHarness) -> None:
+        with pytest.raises(TemporaryFailure, match=r"died during the call: signal 6 \(SIGABRT\)") as raised:
             await pool.call("crash")
         assert raised.value.detail == "last words"
         assert pool.lines == ["last words"]
@@ -505,13 +509,13 @@ def test_a_worker_that_dies_fails_that_attempt_alone(backend: str, tmp_path: Pat
         await anyio.to_thread.run_sync(wait_for_exit, killed)
         assert await pool.call("twice", {"x": 2}) == 4
 
-    with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test)
 
 
 @backends
-def test_cancelled_the_worker_ends_with_all_that_it_started(backend: str, tmp_path: Path) -> None:
-    async def test(pool: Pool) -> None:
-        begun = time.monotonic()
+def test_cancellation_kills_the_worker_and_its_children(backend: str, tmp_path: Path) -> None:
+    async def test(pool: PoolHarness) -> None:
+        start = time.monotonic()
         pids: list[int] = []
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(pool.call, "wait", {"folder": str(tmp_path)})
@@ -519,103 +523,103 @@ def test_cancelled_the_worker_ends_with_all_that_it_started(backend: str, tmp_pa
             tasks.cancel_scope.cancel()
         assert not any(is_alive(pid) for pid in pids)
         assert (tmp_path / "finally").read_text() == "done"
-        assert time.monotonic() - begun < 60
+        assert time.monotonic() - start < 60
         assert pool.workers.idle == 0
         assert await pool.call("twice", {"x": 2}) == 4
 
-    with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test)
 
 
-def test_calls_at_a_time_are_bounded_and_idle_workers_make_room(tmp_path: Path) -> None:
+def test_worker_count_is_bounded_and_idle_workers_are_evicted(tmp_path: Path) -> None:
     other = tmp_path / "other"
     other.mkdir()
     (other / "jobs.py").write_text(MODULE)
 
-    async def test(pool: Pool) -> None:
-        found: set[int] = set()
+    async def test(pool: PoolHarness) -> None:
+        pids: set[int] = set()
 
-        async def one() -> None:
-            found.add(await pool.call("pid"))
+        async def record_pid() -> None:
+            pids.add(await pool.call("pid"))
 
         async with anyio.create_task_group() as tasks:
             for _ in range(6):
-                tasks.start_soon(one)
-        assert len(found) <= 2
-        assert pool.workers.idle == len(found)
+                tasks.start_soon(record_pid)
+        assert len(pids) <= 2
+        assert pool.workers.idle == len(pids)
         await pool.call("pid", here=make_execution_context(source_dir=other))
         assert pool.workers.idle == 2
-        assert sum(is_alive(pid) for pid in found) == 1
+        assert sum(is_alive(pid) for pid in pids) == 1
 
     settings = EngineSettings(grace_s=0.5, env={"PATH": PATH}, max_concurrent_tasks=2)
-    with_pool("trio", tmp_path, test, settings)
+    run_with_pool("trio", tmp_path, test, settings)
 
 
 @backends
 def test_idle_workers_end(backend: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers_module, "IDLE_S", 0.05)
 
-    async def test(pool: Pool) -> None:
+    async def test(pool: PoolHarness) -> None:
         pid = await pool.call("pid")
         await anyio.to_thread.run_sync(wait_for_exit, pid)
         assert pool.workers.idle == 0
         assert await pool.call("pid") != pid
 
-    with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test)
 
 
-def test_an_interpreter_that_cannot_be_had_is_said(tmp_path: Path) -> None:
+def test_unusable_interpreter_is_reported(tmp_path: Path) -> None:
     broken = tmp_path / "python"
     broken.write_text("#!/bin/sh\necho 'no interpreter' >&2\nexit 9\n")
     broken.chmod(0o755)
 
-    async def test(pool: Pool) -> None:
+    async def test(pool: PoolHarness) -> None:
         with pytest.raises(ConfigurationFailure, match=r"cannot be run with /none: .*No such file"):
             await pool.call("pid", python="/none")
-        with pytest.raises(ConfigurationFailure, match="it ended with exit code 9") as raised:
+        with pytest.raises(ConfigurationFailure, match="it exited with exit code 9") as raised:
             await pool.call("pid", python=str(broken))
         assert raised.value.detail == "no interpreter"
-        with pytest.raises(ConfigurationFailure, match="an argument is no JSON, so it cannot be passed"):
+        with pytest.raises(ConfigurationFailure, match="cannot pass an argument that is not JSON"):
             await pool.call("twice", {"x": object()})
 
-    with_pool("trio", tmp_path, test)
+    run_with_pool("trio", tmp_path, test)
 
 
-def test_an_interpreter_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interpreter_startup_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.engine.functions.worker_handle.START_S_MAX", 0.1)
     hanging = tmp_path / "python"
     hanging.write_text("#!/bin/sh\nexec sleep 1000\n")
     hanging.chmod(0o755)
 
-    async def test(pool: Pool) -> None:
-        with pytest.raises(TemporaryFailure, match="did not start in"):
+    async def test(pool: PoolHarness) -> None:
+        with pytest.raises(TemporaryFailure, match="did not start within"):
             await pool.call("pid", python=str(hanging))
 
-    with_pool("trio", tmp_path, test)
+    run_with_pool("trio", tmp_path, test)
 
 
-def test_another_interpreter_has_this_package_last(tmp_path: Path) -> None:
+def test_other_interpreter_can_import_this_package(tmp_path: Path) -> None:
     python = tmp_path / "other-python"
     python.write_text(f'#!/bin/sh\nexec {sys.executable} -S "$@"\n')  # without site-packages
     python.chmod(0o755)
 
-    async def test(pool: Pool) -> None:
+    async def test(pool: PoolHarness) -> None:
         assert await pool.call("twice", {"x": 2}, python=str(python)) == 4
         assert (await pool.call("model", python=str(python)))["json"] == {"name": "Ada"}
 
-    with_pool("trio", tmp_path, test)
+    run_with_pool("trio", tmp_path, test)
 
 
-def test_the_users_modules_come_first_and_do_not_hide_ours(tmp_path: Path) -> None:
+def test_user_modules_take_precedence_but_cannot_shadow_coterie(tmp_path: Path) -> None:
     (tmp_path / "coterie").mkdir()
     (tmp_path / "coterie" / "__init__.py").write_text("raise RuntimeError('hidden')")
     (tmp_path / "colorsys.py").write_text("own = True")
     module = MODULE + "\ndef own():\n    import colorsys\n    return colorsys.own\n"
 
-    async def test(pool: Pool) -> None:
+    async def test(pool: PoolHarness) -> None:
         (tmp_path / "jobs.py").write_text(module)
         assert await pool.call("own") is True
 
-    with_pool("trio", tmp_path, test)
+    run_with_pool("trio", tmp_path, test)
 
 
 ENGINE = textwrap.dedent(
@@ -623,8 +627,8 @@ ENGINE = textwrap.dedent(
     import anyio, sys
     from pathlib import Path
     sys.path[:0] = [sys.argv[2]]
-    from support.engine_processes import context
-    from coterie.engine.functions.worker_pool import WorkerCall, FunctionWorkers
+    from support.engine_processes import make_execution_context
+    from coterie.engine.functions.worker_pool import WorkerCall, FunctionWorkerPool
     from coterie.engine.settings import EngineSettings
     from coterie.sandbox.spawner import Spawner
     from coterie.engine.steps.executor import Resources
@@ -633,8 +637,8 @@ ENGINE = textwrap.dedent(
         folder = Path(sys.argv[1])
         async with anyio.create_task_group() as tasks:
             resources = Resources(tasks, EngineSettings(env={"PATH": "/usr/bin:/bin"}))
-            call = WorkerCall("jobs:wait", {"folder": str(folder)}, context(source_dir=folder))
-            workers = await resources.get(FunctionWorkers)
+            call = WorkerCall("jobs:wait", {"folder": str(folder)}, make_execution_context(source_dir=folder))
+            workers = await resources.get(FunctionWorkerPool)
             await workers.call(await resources.get(Spawner), call, print)
 
     anyio.run(main, backend="asyncio")

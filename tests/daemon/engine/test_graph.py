@@ -1,4 +1,4 @@
-"""The graph of an execution: ints and flat lists, and errors that name the steps."""
+"""Tests for the step graph: its compact representation and its validation errors."""
 
 from itertools import pairwise
 
@@ -16,12 +16,12 @@ def test_steps_are_positions() -> None:
     assert DIAMOND.ids == ["a", "b", "c", "d"]
     assert DIAMOND.position == {"a": 0, "b": 1, "c": 2, "d": 3}
     assert DIAMOND.needs == [(), (0,), (0,), (1, 2)]
-    assert [list(found) for found in DIAMOND.dependents] == [[1, 2], [3], [3], []]
+    assert [list(positions) for positions in DIAMOND.dependents] == [[1, 2], [3], [3], []]
     assert DIAMOND.merge == ["none-failed"] * 4
     assert DIAMOND.sort_topologically() == [0, 1, 2, 3]
 
 
-def test_a_need_that_is_named_twice_is_one_need() -> None:
+def test_duplicate_dependency_counts_once() -> None:
     graph = StepGraph("ab", ((), ("a", "a")))
     assert graph.needs == [(), (0,)]
     assert list(graph.dependents[0]) == [1]
@@ -32,13 +32,13 @@ def test_many_dependents_of_one_step() -> None:
     assert list(graph.dependents[0]) == [1, 2, 3, 4]
 
 
-def test_steps_may_stand_before_their_needs() -> None:
+def test_steps_may_be_listed_before_their_dependencies() -> None:
     graph = StepGraph("cba", ("b", "a", ()))
     assert graph.needs == [(1,), (2,), ()]
     assert graph.sort_topologically() == [2, 1, 0]
 
 
-def test_nothing_is_a_graph_too() -> None:
+def test_empty_graph() -> None:
     assert StepGraph((), ()).sort_topologically() == []
 
 
@@ -61,7 +61,7 @@ def test_a_graph_of_a_workflow() -> None:
     assert graph.group_of is None
 
 
-def test_what_map_steps_say_of_their_children() -> None:
+def test_child_settings_of_map_steps() -> None:
     inner = {"type": "map", "config": {"max_parallel": 2, "step": {"type": "shell", "compensate": {"type": "shell"}}}}
     spec = WorkflowSpec(
         "w",
@@ -79,7 +79,7 @@ def test_what_map_steps_say_of_their_children() -> None:
     }
 
 
-def test_the_first_failure_of_a_workflow_stops_siblings_unless_their_map_is_tolerated() -> None:
+def test_fail_fast_applies_to_map_children_unless_the_map_is_tolerated() -> None:
     inner = {"type": "map", "tolerated": True, "config": {"step": {"type": "map"}}}
     steps = (
         StepSpec("strict", "map", config={"step": inner}),
@@ -97,13 +97,13 @@ def test_bad_graphs_name_the_steps() -> None:
         StepGraph("a", ("b",))
     with pytest.raises(InvalidStepGraph, match=r"^c needs x, which does not exist$"):
         StepGraph("abc", ((), (), ("a", "x")))
-    with pytest.raises(InvalidStepGraph, match=r"^more than one step has the id a and b$"):
+    with pytest.raises(InvalidStepGraph, match=r"^more than one step has the ID a and b$"):
         StepGraph("abcab", ("",) * 5)
-    with pytest.raises(InvalidStepGraph, match=r"^a wants an arm of b, which it does not need$"):
+    with pytest.raises(InvalidStepGraph, match=r"^a requires a branch of b but does not depend on it$"):
         StepGraph("ab", ("", ""), arms={0: {"b": "yes"}})
-    with pytest.raises(InvalidStepGraph, match=r"^a wants an arm of x, which it does not need$"):
+    with pytest.raises(InvalidStepGraph, match=r"^a requires a branch of x but does not depend on it$"):
         StepGraph("ab", ("b", ""), arms={0: {"x": "yes"}})
-    with pytest.raises(InvalidStepGraph, match=r"^b is of the unknown group 1$"):
+    with pytest.raises(InvalidStepGraph, match=r"^b belongs to the unknown group 1$"):
         StepGraph("ab", ("", ""), group_of=(0, 1), groups=(StepGroup(),))
     with pytest.raises(InvalidStepGraph, match=r"^b has the unknown merge rule maybe$"):
         StepGraph("ab", ("", ""), ["all", "maybe"])
@@ -119,36 +119,36 @@ def test_bad_graphs_name_the_steps() -> None:
         ("a", "a", "a -> a"),
         ("abc", "cab", "a -> c -> b -> a"),
         ("xabcy", ("", "cx", "a", "b", "c"), "a -> c -> b -> a"),
-        ("yab", "aba", "a -> b -> a"),  # y is only behind the circle
+        ("yab", "aba", "a -> b -> a"),  # y depends on the cycle but is not part of it
     ],
 )
-def test_a_circle_is_told_as_its_path(ids: str, needs: str, path: str) -> None:
-    with pytest.raises(InvalidStepGraph, match=f"each needs the next: {path}$"):
+def test_cycle_is_reported_as_a_path(ids: str, needs: str, path: str) -> None:
+    with pytest.raises(InvalidStepGraph, match=rf"each step needs the next\): {path}$"):
         StepGraph(ids, needs)
 
 
 @given(st.lists(st.sets(st.integers(0, 6), max_size=3), min_size=1, max_size=7))
-def test_a_graph_is_refused_exactly_where_there_is_a_circle(needs: list[set[int]]) -> None:
+def test_graph_is_rejected_exactly_when_it_has_a_cycle(needs: list[set[int]]) -> None:
     count = len(needs)
-    named = [[str(need) for need in found if need < count] for found in needs]
-    left = set(range(count))
-    while free := {node for node in left if not any(int(need) in left for need in named[node])}:
-        left -= free
+    named = [[str(need) for need in indexes if need < count] for indexes in needs]
+    remaining = set(range(count))
+    while free := {node for node in remaining if not any(int(need) in remaining for need in named[node])}:
+        remaining -= free
     try:
         graph = StepGraph(map(str, range(count)), named)
     except InvalidStepGraph as error:
-        assert left
-        path = str(error).partition("next: ")[2].split(" -> ")
+        assert remaining
+        path = str(error).partition("next): ")[2].split(" -> ")
         assert path[0] == path[-1]
         assert all(follower in named[int(node)] for node, follower in pairwise(path))
     else:
-        assert not left
-        place = {position: index for index, position in enumerate(graph.sort_topologically())}
-        assert len(place) == count
-        assert all(place[need] < place[node] for node in range(count) for need in graph.needs[node])
+        assert not remaining
+        order = {position: index for index, position in enumerate(graph.sort_topologically())}
+        assert len(order) == count
+        assert all(order[need] < order[node] for node in range(count) for need in graph.needs[node])
 
 
-def test_long_lists_are_cut() -> None:
+def test_long_name_lists_are_truncated() -> None:
     assert format_names([]) == ""
     assert format_names(["a"]) == "a"
     assert format_names(["a", "b", "c"]) == "a, b and c"

@@ -1,4 +1,4 @@
-"""Executions hold in rarer weather: sub-workflows, branches, maps that were interrupted, undoing that fails."""
+"""Edge cases of executions: child workflows, branches, interrupted maps and failing compensations."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -23,7 +23,7 @@ Run = Callable[[Main], None]
 
 @pytest.fixture(params=["asyncio", "trio"])
 def run(request: pytest.FixtureRequest) -> Run:
-    """Runs an async function under either loop, with a limit."""
+    """Return a function that runs an async function with a timeout, on each event loop backend."""
 
     async def limited(main: Main) -> None:
         with anyio.fail_after(LIMIT_S):
@@ -32,16 +32,16 @@ def run(request: pytest.FixtureRequest) -> Run:
     return lambda main: anyio.run(limited, main, backend=request.param)
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    while not holds():
+async def wait_until(condition: Callable[[], bool]) -> None:
+    while not condition():
         await anyio.lowlevel.checkpoint()
 
 
-def one(*_: Any) -> int:
+def return_one(*_: Any) -> int:
     return 1
 
 
-def one_over(item: int) -> float:
+def invert(item: int) -> float:
     return 1 / item
 
 
@@ -49,7 +49,7 @@ def add_index(number: int) -> int:
     return number + (current_context().index or 0)
 
 
-# --- what a step may know ---
+# --- step context ---
 
 
 def test_the_context_of_a_step(run: Run) -> None:
@@ -89,7 +89,7 @@ def test_the_context_of_a_step(run: Run) -> None:
         step = {"type": "process", "config": {"function": "add"}}
         workflow.add_task(Task("double", type="map", config={"items": [10, 20], "step": step}, dependencies=["flaky"]))
         workflow.add_task(Task("look", look, dependencies=["flaky", "double"], args=[]))
-        workflow.add_task(Task("later", one, dependencies=["look"], args=[]))
+        workflow.add_task(Task("later", return_one, dependencies=["look"], args=[]))
         result = await engine.execute_workflow("w", submitter="me")
         assert result.errors == {}
         assert seen == {
@@ -121,7 +121,7 @@ def test_the_context_of_a_step(run: Run) -> None:
     run(main)
 
 
-def test_inputs_that_do_not_fit(run: Run) -> None:
+def test_rejects_invalid_inputs(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         inputs = [
@@ -129,11 +129,11 @@ def test_inputs_that_do_not_fit(run: Run) -> None:
             InputSpec("mode", options=("fast", "slow"), default="fast"),
             InputSpec("more", "boolean"),
         ]
-        engine.create_workflow("w", inputs=inputs).add_task(Task("a", one))
+        engine.create_workflow("w", inputs=inputs).add_task(Task("a", return_one))
         with pytest.raises(BadInputs) as raised:
             await engine.execute_workflow("w", {"mode": "medium", "more": 1, "els": 2})
-        for told in ("'els' is no input", "'count' is required", "one of fast, slow", "must be a boolean"):
-            assert told in raised.value.message
+        for fragment in ("'els' is not an input", "'count' is required", "one of fast, slow", "must be a boolean"):
+            assert fragment in raised.value.message
         with pytest.raises(BadInputs, match="must be a integer"):
             await engine.execute_workflow("w", {"count": True})
 
@@ -157,19 +157,19 @@ def test_conditions_branches_joins_and_outputs(run: Run) -> None:
             StepSpec("no", "process", ("size",), config={"expression": "'small'"}, arms={"size": "small"})
         )
         workflow.add_task(Task("join", lambda *taken: list(taken), dependencies=["yes", "no"]))
-        workflow.add_task(Task("x", one, condition="steps.number.result < 5", dependencies=["number"]))
+        workflow.add_task(Task("x", return_one, condition="steps.number.result < 5", dependencies=["number"]))
         workflow.add_task(
-            Task("y", one, condition="fromJSON('{') == 1", dependencies=["number"], continue_on_error=True)
+            Task("y", return_one, condition="fromJSON('{') == 1", dependencies=["number"], continue_on_error=True)
         )
         workflow.add_task(Task("out", type="output", dependencies=["join"], config={"values": {"n": "${{ 1 }}"}}))
         result = await engine.execute_workflow("w")
         assert result.status == "completed"
         assert result.results["join"] == ["big"]
         assert dict(result.outputs) == {"said": ["big"], "not": None, "n": 1}
-        told = {each.step: each.why for each in engine.explain("w")}
-        assert "its condition is false" in told["x"]
-        assert "arm 'small' of size was not chosen" in told["no"]
-        assert told["y"].startswith("failed")
+        reasons = {explanation.step: explanation.why for explanation in engine.explain("w")}
+        assert "its condition is false" in reasons["x"]
+        assert "branch 'small' of size was not chosen" in reasons["no"]
+        assert reasons["y"].startswith("failed")
 
     run(main)
 
@@ -177,28 +177,28 @@ def test_conditions_branches_joins_and_outputs(run: Run) -> None:
 # --- sub-workflows ---
 
 
-def nested(engine: WorkflowEngine, inner: Callable[..., Any]) -> None:
+def add_nested_workflows(engine: WorkflowEngine, inner: Callable[..., Any]) -> None:
     engine.create_workflow("inner", inputs=[InputSpec("n", "integer")]).add_task(Task("work", inner))
     engine.spec("inner")
     outer = engine.create_workflow("outer")
     outer.add_task(Task("sub", type="workflow", config={"id": "inner", "inputs": {"n": 3}}))
 
 
-def test_a_workflow_in_a_workflow(run: Run, tmp_path: Path) -> None:
+def test_child_workflow(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         engine = WorkflowEngine(max_concurrent_tasks=1, store=tmp_path / "engine.db")
-        nested(engine, lambda: current_context().inputs["n"])
+        add_nested_workflows(engine, lambda: current_context().inputs["n"])
         result = await engine.execute_workflow("outer")
         assert result.errors == {}
-        below = result.results["sub"]
-        assert below["state"] == "completed"
-        assert engine.result(below["id"]).results["work"] == 3
+        child = result.results["sub"]
+        assert child["state"] == "completed"
+        assert engine.result(child["id"]).results["work"] == 3
         engine.close()
 
     run(main)
 
 
-def test_a_workflow_in_a_workflow_is_cancelled_with_it(run: Run, tmp_path: Path) -> None:
+def test_child_workflow_is_cancelled_with_its_parent(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         engine = WorkflowEngine(store=tmp_path / "engine.db")
         started = anyio.Event()
@@ -207,7 +207,7 @@ def test_a_workflow_in_a_workflow_is_cancelled_with_it(run: Run, tmp_path: Path)
             started.set()
             await anyio.sleep_forever()
 
-        nested(engine, hang)
+        add_nested_workflows(engine, hang)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "outer")
             await started.wait()
@@ -219,7 +219,7 @@ def test_a_workflow_in_a_workflow_is_cancelled_with_it(run: Run, tmp_path: Path)
     run(main)
 
 
-def test_both_go_on_after_a_restart_and_the_inner_one_runs_once(run: Run, tmp_path: Path) -> None:
+def test_parent_and_child_resume_without_a_duplicate_child(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         starts: list[int] = []
         for interrupted in (True, False):
@@ -227,15 +227,15 @@ def test_both_go_on_after_a_restart_and_the_inner_one_runs_once(run: Run, tmp_pa
 
             async def work() -> int:
                 starts.append(current_context().attempt)
-                if interrupted:  # noqa: B023 - called in this round
+                if interrupted:  # noqa: B023 - called within this iteration
                     await anyio.sleep_forever()
                 return 9
 
-            nested(engine, work)
+            add_nested_workflows(engine, work)
             if interrupted:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(engine.execute_workflow, "outer")
-                    await until(lambda: bool(starts))
+                    await wait_until(lambda: bool(starts))
                     tasks.cancel_scope.cancel()
             else:
                 results = await engine.resume()
@@ -250,7 +250,7 @@ def test_both_go_on_after_a_restart_and_the_inner_one_runs_once(run: Run, tmp_pa
 def test_waiting_for_another_execution(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
-        engine.create_workflow("first").add_task(Task("a", one))
+        engine.create_workflow("first").add_task(Task("a", return_one))
         first = await engine.execute_workflow("first")
         second = engine.create_workflow("second")
         second.add_task(Task("wait", type="wait", config={"execution": first.execution_id}))
@@ -265,7 +265,7 @@ def test_waiting_for_another_execution(run: Run) -> None:
 # --- maps ---
 
 
-def test_a_map_that_was_interrupted_keeps_what_its_children_did(run: Run, tmp_path: Path) -> None:
+def test_interrupted_map_keeps_completed_children(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         ran: list[int] = []
         for interrupted in (True, False):
@@ -273,7 +273,7 @@ def test_a_map_that_was_interrupted_keeps_what_its_children_did(run: Run, tmp_pa
 
             async def work(item: int) -> int:
                 ran.append(item)
-                if interrupted and item == 3:  # noqa: B023 - called in this round
+                if interrupted and item == 3:  # noqa: B023 - called within this iteration
                     await anyio.sleep_forever()
                 return item * 10
 
@@ -284,12 +284,12 @@ def test_a_map_that_was_interrupted_keeps_what_its_children_did(run: Run, tmp_pa
             if interrupted:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(lambda: engine.execute_workflow("w", key="k"))  # noqa: B023
-                    await until(lambda: 3 in ran)
+                    await wait_until(lambda: 3 in ran)
                     tasks.cancel_scope.cancel()
             else:
                 result = await engine.execute_workflow("w", key="k")
                 assert result.results["each"] == [10, 20, 30, 40]
-                assert [each.step for each in engine.explain("w", "each[2]")] == ["each[2]"]
+                assert [explanation.step for explanation in engine.explain("w", "each[2]")] == ["each[2]"]
                 with pytest.raises(NotFound):
                     engine.explain("w", "each[4]")
             engine.close()
@@ -302,20 +302,20 @@ def test_a_map_with_a_failure_names_it(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         workflow = engine.create_workflow("w")
-        engine.register_function("half", one_over)
+        engine.register_function("half", invert)
         step = {"type": "process", "config": {"function": "half"}}
         workflow.add_task(Task("each", type="map", config={"items": [1, 0, 2], "step": step}))
         result = await engine.execute_workflow("w")
-        assert result.errors == {"each": "1 of 3 did not complete: each[1] (ZeroDivisionError: division by zero)"}
+        assert result.errors == {"each": "1 of 3 items did not complete: each[1] (ZeroDivisionError: division by zero)"}
         assert result.reason == "each[1]: ZeroDivisionError: division by zero"
 
     run(main)
 
 
-# --- undoing, and ends by limits ---
+# --- compensation and limits ---
 
 
-def test_undoing_is_tried_again_and_may_fail(run: Run) -> None:
+def test_compensation_is_retried_and_may_fail(run: Run) -> None:
     undone: list[str] = []
 
     def undo(take: int) -> None:
@@ -334,7 +334,7 @@ def test_undoing_is_tried_again_and_may_fail(run: Run) -> None:
             "take-undo", "process", ("take",), config={"function": "undo"}, retry=RetryConfig(base_delay=0.0)
         )
         engine.register_function("undo", undo)
-        engine.register_function("one", one)
+        engine.register_function("one", return_one)
         workflow.add_step(StepSpec("take", "process", config={"function": "one"}, compensate=compensate))
         workflow.add_task(Task("take-more", "one", dependencies=["take"], compensate=cannot))
         workflow.add_task(Task("fails", lambda: 1 // 0, dependencies=["take-more"], args=[]))
@@ -355,9 +355,9 @@ def test_a_run_has_a_time_limit(run: Run) -> None:
         engine = WorkflowEngine()
         workflow = engine.create_workflow("w", timeout=0.1)
         workflow.add_task(Task("slow", anyio.sleep_forever))
-        workflow.add_task(Task("after", one, dependencies=["slow"], args=[]))
+        workflow.add_task(Task("after", return_one, dependencies=["slow"], args=[]))
         result = await engine.execute_workflow("w")
-        assert (result.status, result.reason) == ("cancelled", "the run took more than its 0.1 s")
+        assert (result.status, result.reason) == ("cancelled", "the run timed out after 0.1 s")
         assert result.counts["cancelled"] == 2
 
     run(main)
@@ -376,12 +376,12 @@ def test_fail_fast_stops_what_runs(run: Run) -> None:
     run(main)
 
 
-def test_what_asks_for_more_than_there_is_fails_at_once(run: Run) -> None:
+def test_oversized_resource_request_fails_immediately(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine(resources={"cpu": 2})
         workflow = engine.create_workflow("w")
-        workflow.add_task(Task("large", one, resources={"cpu": 3}))
-        workflow.add_task(Task("fits", one, resources={"cpu": 2}))
+        workflow.add_task(Task("large", return_one, resources={"cpu": 3}))
+        workflow.add_task(Task("fits", return_one, resources={"cpu": 2}))
         result = await engine.execute_workflow("w")
         assert "cpu" in result.errors["large"]
         assert result.results["fits"] == 1
@@ -389,7 +389,7 @@ def test_what_asks_for_more_than_there_is_fails_at_once(run: Run) -> None:
     run(main)
 
 
-def test_what_waits_for_room_is_explained(run: Run) -> None:
+def test_explains_why_steps_are_waiting(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine(max_concurrent_tasks=1)
         gate, started = anyio.Event(), anyio.Event()
@@ -401,19 +401,19 @@ def test_what_waits_for_room_is_explained(run: Run) -> None:
 
         workflow = engine.create_workflow("w")
         workflow.add_task(Task("first", first))
-        workflow.add_task(Task("second", one))
+        workflow.add_task(Task("second", return_one))
         workflow.add_task(Task("asks", type="input", config={"fields": [{"name": "x"}], "deadline": "1h"}))
         workflow.add_task(Task("waits", type="wait", config={"signal": "go"}))
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
             await started.wait()
             execution = engine.execution("w").id
-            await until(lambda: any(note.kind == "asked" for _, note in engine.core.journal.notes(execution)))
-            told = {each.step: each.why for each in engine.explain("w")}
-            assert "half way" in told["first"]
-            assert "1 of 1" in told["second"]
-            assert told["asks"].startswith("asks for an answer")
-            assert "go" in told["waits"]
+            await wait_until(lambda: any(note.kind == "asked" for _, note in engine.core.journal.notes(execution)))
+            reasons = {explanation.step: explanation.why for explanation in engine.explain("w")}
+            assert "half way" in reasons["first"]
+            assert "1 of 1" in reasons["second"]
+            assert reasons["asks"].startswith("waiting for input")
+            assert "go" in reasons["waits"]
             gate.set()
             await engine.cancel_workflow("w")
         with pytest.raises(UserError):
@@ -422,17 +422,17 @@ def test_what_waits_for_room_is_explained(run: Run) -> None:
     run(main)
 
 
-def test_steps_that_wait_take_no_room(run: Run) -> None:
+def test_waiting_steps_use_no_slot(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine(max_concurrent_tasks=1)
         workflow = engine.create_workflow("w")
         for number in range(3):
             workflow.add_task(Task(f"wait{number}", type="wait", config={"signal": f"s{number}"}))
-        workflow.add_task(Task("work", one))
+        workflow.add_task(Task("work", return_one))
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
-            await until(lambda: bool(engine.submissions.live))
-            await until(lambda: engine.get_workflow_status("w").counts["completed"] == 1)
+            await wait_until(lambda: bool(engine.submissions.live))
+            await wait_until(lambda: engine.get_workflow_status("w").counts["completed"] == 1)
             for number in range(3):
                 await engine.signal("w", f"s{number}")
         assert engine.get_workflow_status("w").status == "completed"
@@ -440,7 +440,7 @@ def test_steps_that_wait_take_no_room(run: Run) -> None:
     run(main)
 
 
-def test_arguments_that_stand_for_results(run: Run) -> None:
+def test_result_placeholders_in_arguments(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         workflow = engine.create_workflow("w")
@@ -453,7 +453,7 @@ def test_arguments_that_stand_for_results(run: Run) -> None:
     run(main)
 
 
-def test_a_time_to_wait_counts_across_restarts(run: Run, tmp_path: Path) -> None:
+def test_wait_duration_counts_across_restarts(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         for interrupted in (True, False):
             engine = WorkflowEngine(store=tmp_path / "engine.db")
@@ -473,17 +473,17 @@ def test_a_time_to_wait_counts_across_restarts(run: Run, tmp_path: Path) -> None
     run(main)
 
 
-def test_answers_that_do_not_fit_are_refused_and_asked_for_again(run: Run) -> None:
+def test_invalid_answer_is_rejected_and_the_prompt_stays_open(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine()
         fields = [{"name": "count", "type": "integer", "required": True}]
         engine.create_workflow("w").add_task(Task("ask", type="input", config={"fields": fields}))
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
-            await until(lambda: bool(engine.submissions.live))
+            await wait_until(lambda: bool(engine.submissions.live))
             execution = engine.execution("w").id
-            await until(lambda: any(note.kind == "asked" for _, note in engine.core.journal.notes(execution)))
-            with pytest.raises(UserError, match="does not fit"):
+            await wait_until(lambda: any(note.kind == "asked" for _, note in engine.core.journal.notes(execution)))
+            with pytest.raises(UserError, match="invalid answer"):
                 await engine.answer("w", "ask", {"count": "three"})
             await engine.answer("w", "ask", {"count": 3})
         assert engine.result(engine.execution("w").id).results["ask"] == {"count": 3}
@@ -491,7 +491,7 @@ def test_answers_that_do_not_fit_are_refused_and_asked_for_again(run: Run) -> No
     run(main)
 
 
-def test_what_kills_the_engine_each_time_is_not_started_for_ever(tmp_path: Path) -> None:
+def test_step_that_crashes_the_engine_is_eventually_failed(tmp_path: Path) -> None:
     starts: list[int] = []
 
     async def dies() -> None:
@@ -503,7 +503,10 @@ def test_what_kills_the_engine_each_time_is_not_started_for_ever(tmp_path: Path)
         engine.create_workflow("w").add_task(Task("dies", dies))
         try:
             result = await engine.execute_workflow("w", key="k")
-            assert result.errors == {"dies": "the engine died 10 times while it ran: see what it does to the machine"}
+            assert result.errors == {
+                "dies": "the engine crashed 10 times while this step was running: "
+                "check whether the step causes the crashes"
+            }
         finally:
             engine.close()
 
@@ -514,14 +517,14 @@ def test_what_kills_the_engine_each_time_is_not_started_for_ever(tmp_path: Path)
     assert starts == list(range(1, 11))
 
 
-def test_what_a_step_makes_of_an_interruption_is_not_how_it_ended(run: Run, tmp_path: Path) -> None:
+def test_error_raised_during_interruption_is_not_recorded(run: Run, tmp_path: Path) -> None:
     async def main() -> None:
         for interrupted in (True, False):
             engine = WorkflowEngine(store=tmp_path / "engine.db")
             started = anyio.Event()
 
             async def stubborn() -> str:
-                started.set()  # noqa: B023 - called in this round
+                started.set()  # noqa: B023 - called within this iteration
                 if not interrupted:  # noqa: B023
                     return f"try {current_context().attempt}"
                 try:
@@ -545,7 +548,7 @@ def test_what_a_step_makes_of_an_interruption_is_not_how_it_ended(run: Run, tmp_
     run(main)
 
 
-def test_nor_what_steps_return_when_they_are_interrupted_together(run: Run) -> None:
+def test_results_returned_during_interruption_are_not_recorded(run: Run) -> None:
     async def main() -> None:
         engine = WorkflowEngine(max_concurrent_tasks=21)
 
@@ -556,7 +559,7 @@ def test_nor_what_steps_return_when_they_are_interrupted_together(run: Run) -> N
 
         async def interrupts() -> None:
             await anyio.wait_all_tasks_blocked()
-            engine.submissions.live[current_context().execution_id].post(lambda _: None)  # a turn is due
+            engine.submissions.live[current_context().execution_id].post(lambda _: None)  # forces a scheduler iteration
             scope.cancel()
 
         workflow = engine.create_workflow("w")

@@ -1,4 +1,4 @@
-"""Killed at any instant, or cut from power: the journal has every acknowledged commit whole, and no half of one."""
+"""Crash tests: after a kill or a power cut, the journal has every acknowledged commit and no partial one."""
 
 import os
 import signal
@@ -27,10 +27,10 @@ from support.journal_model import (
 )
 
 KILLS = 25
-CALLS = 400  # of a workload, which several writers in a row go through
-ACKNOWLEDGEMENTS_MAX = 12  # of one writer, before it is killed
-SPIN_MAX = 20_000  # steps of an empty loop between an acknowledgement and the kill: up to about a millisecond
-CUT_CALLS = 150  # of a writer that is cut from power
+CALLS = 400  # workload length, shared by successive writers
+ACKNOWLEDGEMENTS_MAX = 12  # per writer, before it is killed
+SPIN_MAX = 20_000  # busy-loop iterations between an acknowledgement and the kill (up to about 1 ms)
+CUT_CALLS = 150  # workload length in the power cut tests
 CUTS = 100
 KILL_SEED, CUT_SEED = 5, 6
 
@@ -51,16 +51,19 @@ def _open(path: Path, durability: Durability = "strict") -> SqliteJournal:
     return SqliteJournal(path, durability=durability, result_inline_bytes_max=INLINE_BYTES_MAX)
 
 
-def _assert_holds(path: Path, calls: list[Call], acknowledged: int, lost_max: int = 0) -> int:
-    """Is the journal as after `acknowledged` calls, or one more? Returns after how many; `lost_max` may be missing."""
+def _assert_recovered(path: Path, calls: list[Call], acknowledged: int, lost_max: int = 0) -> int:
+    """Assert that the journal reflects a prefix of `calls`, and return the length of that prefix.
+
+    The prefix may be one call longer than `acknowledged`, or up to `lost_max` calls shorter.
+    """
     with closing(_open(path)) as journal:
         assert journal.quick_check() == ()
         candidates = range(min(acknowledged + 1, len(calls)), max(acknowledged - lost_max, 0) - 1, -1)
-        return next(count for count in candidates if _holds(journal, calls[:count], last=count == candidates[-1]))
+        return next(count for count in candidates if _matches(journal, calls[:count], last=count == candidates[-1]))
 
 
-def _holds(journal: SqliteJournal, calls: list[Call], last: bool) -> bool:
-    """Is the journal as after those calls? Fails with the difference where it is the last that it may be."""
+def _matches(journal: SqliteJournal, calls: list[Call], last: bool) -> bool:
+    """Return whether the journal reflects exactly `calls`. If `last` is set, raise the mismatch instead."""
     model = JournalModel()
     for call in calls:
         model.apply(call)
@@ -73,24 +76,28 @@ def _holds(journal: SqliteJournal, calls: list[Call], last: bool) -> bool:
     return True
 
 
-def test_a_writer_that_is_killed_loses_nothing_that_it_acknowledged(tmp_path: Path) -> None:
-    done = _run("kill", str(tmp_path / "journal.db"))
-    assert (done.returncode, done.stdout) == (0, f"{KILLS} kills, nothing lost\n"), done.stdout + done.stderr
+def test_killed_writer_loses_no_acknowledged_commit(tmp_path: Path) -> None:
+    process = _run("kill", str(tmp_path / "journal.db"))
+    assert (process.returncode, process.stdout) == (0, f"{KILLS} kills, nothing lost\n"), (
+        process.stdout + process.stderr
+    )
 
 
-def _recorded(tmp_path: Path, *arguments: str) -> tuple[power_cut.SimulatedDisk, list[power_cut.Record]]:
-    folder, log = tmp_path / "live", tmp_path / "log"
-    folder.mkdir()
+def _record_writes(tmp_path: Path, *arguments: str) -> tuple[power_cut.SimulatedDisk, list[power_cut.Record]]:
+    directory, log = tmp_path / "live", tmp_path / "log"
+    directory.mkdir()
     library = power_cut.compile_recorder(tmp_path)
-    done = _run(*arguments, str(folder / "journal.db"), preload=power_cut.make_recorder_env(library, folder, log))
-    assert (done.returncode, done.stderr) == (0, ""), done.stderr
-    return power_cut.SimulatedDisk(folder), list(power_cut.read_records(log))
+    process = _run(
+        *arguments, str(directory / "journal.db"), preload=power_cut.make_recorder_env(library, directory, log)
+    )
+    assert (process.returncode, process.stderr) == (0, ""), process.stderr
+    return power_cut.SimulatedDisk(directory), list(power_cut.read_records(log))
 
 
-def _cuts(
+def _simulate_cuts(
     records: Iterable[power_cut.Record], disk: power_cut.SimulatedDisk, random: Random, target: Path
 ) -> Iterable[int]:
-    """Cuts the power at random instants, and gives the number of marks that were made before each."""
+    """Write a disk image at random points, and yield the number of marks recorded before each."""
     listed = list(records)
     instants = set(random.sample(range(len(listed)), min(CUTS, len(listed))))
     for at, record in enumerate(listed):
@@ -101,25 +108,25 @@ def _cuts(
 
 
 @pytest.mark.parametrize("durability", ["strict", "relaxed"])
-def test_a_power_cut_takes_nothing_that_was_acknowledged(tmp_path: Path, durability: Durability) -> None:
-    """Relaxed may lose the last commits, in order; strict none."""
-    disk, records = _recorded(tmp_path, "write", durability)
+def test_power_cut_loses_no_acknowledged_commit(tmp_path: Path, durability: Durability) -> None:
+    """Relaxed durability may lose the most recent commits. Strict durability loses none."""
+    disk, records = _record_writes(tmp_path, "write", durability)
     calls = generate_workload(CUT_SEED, CUT_CALLS)
     assert sum(record.kind == "m" for record in records) == CUT_CALLS
     assert any(record.kind == "r" for record in records), "large results were written as files"
     cut = tmp_path / "cut"
     lost = 0
-    for acknowledged in _cuts(records, disk, Random(7), cut):
+    for acknowledged in _simulate_cuts(records, disk, Random(7), cut):
         lost_max = CUT_CALLS if durability == "relaxed" else 0
         if (cut / "journal.db").exists():
-            lost = max(lost, acknowledged - _assert_holds(cut / "journal.db", calls, acknowledged, lost_max))
+            lost = max(lost, acknowledged - _assert_recovered(cut / "journal.db", calls, acknowledged, lost_max))
         else:
             assert acknowledged == 0
     assert lost <= 0 if durability == "strict" else lost > 0
 
 
-def test_a_power_cut_in_the_middle_of_pruning_leaves_executions_whole_or_gone(tmp_path: Path) -> None:
-    disk, records = _recorded(tmp_path, "prune")
+def test_power_cut_during_pruning_leaves_no_partial_execution(tmp_path: Path) -> None:
+    disk, records = _record_writes(tmp_path, "prune")
     model = JournalModel()
     for call in generate_workload(CUT_SEED, CUT_CALLS):
         model.apply(call)
@@ -127,42 +134,44 @@ def test_a_power_cut_in_the_middle_of_pruning_leaves_executions_whole_or_gone(tm
     for record in records[: written + 1]:
         disk.apply(record)
     cut = tmp_path / "cut"
-    found: set[int] = set()
-    for _ in _cuts(records[written + 1 :], disk, Random(8), cut):
+    remaining_counts: set[int] = set()
+    for _ in _simulate_cuts(records[written + 1 :], disk, Random(8), cut):
         with closing(_open(cut / "journal.db")) as journal:
             assert journal.quick_check() == ()
-            left = [record.id for record in journal.executions(1_000)]
-            for id_ in left:
+            remaining = [record.id for record in journal.executions(1_000)]
+            for id_ in remaining:
                 assert_execution_matches(journal, model.executions[id_])
-            assert {record.id for record in journal.unfinished()} == _unfinished(model)
-            found.add(len(left))
+            assert {record.id for record in journal.unfinished()} == _list_unfinished(model)
+            remaining_counts.add(len(remaining))
             journal.prune(0, 0, NOW_MS * 2)
-            assert {record.id for record in journal.executions(1_000)} == _unfinished(model)
+            assert {record.id for record in journal.executions(1_000)} == _list_unfinished(model)
             files = {path.name for path in (cut / "journal.db.results").glob("??/*")}
-            assert files >= {row.result_blob for id_ in _unfinished(model) for row in journal.rows(id_)} - {None}
-            assert files == _needed_files(cut / "journal.db")
-    assert len(found) > 1
+            assert files >= {row.result_blob for id_ in _list_unfinished(model) for row in journal.rows(id_)} - {None}
+            assert files == _list_result_files(cut / "journal.db")
+    assert len(remaining_counts) > 1
 
 
-def _needed_files(path: Path) -> set[str]:
+def _list_result_files(path: Path) -> set[str]:
     with closing(sqlite3.connect(path)) as database:
         return {row[0] for row in database.execute("SELECT cid FROM result_file")}
 
 
-def _unfinished(model: JournalModel) -> set[str]:
-    return {id_ for id_, kept in model.executions.items() if kept.record.state in ("pending", "running", "paused")}
+def _list_unfinished(model: JournalModel) -> set[str]:
+    return {
+        id_ for id_, execution in model.executions.items() if execution.record.state in ("pending", "running", "paused")
+    }
 
 
 def _main_kill(path: Path) -> None:
     random, calls, count = Random(KILL_SEED), generate_workload(KILL_SEED, CALLS), 0
     for _ in range(KILLS):
-        count = _assert_holds(path, calls, _kill_a_writer(path, calls, count, random))
+        count = _assert_recovered(path, calls, _kill_a_writer(path, calls, count, random))
     assert count > 2 * KILLS
     print(f"{KILLS} kills, nothing lost")
 
 
 def _kill_a_writer(path: Path, calls: list[Call], begin: int, random: Random) -> int:
-    """Starts a writer and kills it at a random instant; returns how many calls were acknowledged, of all so far."""
+    """Start a writer, kill it at a random point, and return the total number of acknowledged calls."""
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:
@@ -188,7 +197,7 @@ def _write_until_killed(path: Path, calls: list[Call], report: int) -> NoReturn:
             os.write(report, b"done\n")
         signal.pause()
     finally:
-        os._exit(1)  # reached by an error alone; nothing of the parent's may run here
+        os._exit(1)  # reached only on error; the parent's cleanup must not run in the child
 
 
 def _main_write(durability: Durability, path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Each way in which a journal can be unusable gives one clear error that names the file, and loses nothing."""
+"""Tests that an unusable journal produces one clear error that names the file, without losing data."""
 
 import os
 import sqlite3
@@ -45,7 +45,7 @@ def journal(path: Path) -> Iterator[SqliteJournal]:
 
 
 def test_two_engines_do_not_share_a_file(journal: SqliteJournal, path: Path) -> None:
-    with pytest.raises(JournalInUse, match=f"another engine uses {path} \\(process {os.getpid()}\\)") as caught:
+    with pytest.raises(JournalInUse, match=f"another engine is using {path} \\(process {os.getpid()}\\)") as caught:
         SqliteJournal(path)
     assert isinstance(caught.value, UserError)
     assert caught.value.hint
@@ -64,11 +64,11 @@ def test_two_engines_do_not_share_a_file(journal: SqliteJournal, path: Path) -> 
         with pytest.raises(JournalInUse, match=f"process {other.pid}"):
             SqliteJournal(path)
         other.kill()
-    with closing(open_journal_without_fsync(path)) as again:
-        assert again.execution("ex-00000001").id == "ex-00000001"
+    with closing(open_journal_without_fsync(path)) as reopened:
+        assert reopened.execution("ex-00000001").id == "ex-00000001"
 
 
-def _refusal(path: Path) -> DiskFailed:
+def _get_open_error(path: Path) -> DiskFailed:
     with pytest.raises(DiskFailed) as caught:
         SqliteJournal(path)
     assert str(path) in caught.value.message
@@ -77,13 +77,13 @@ def _refusal(path: Path) -> DiskFailed:
 
 
 @pytest.mark.parametrize("content", [b"garbage", b"x" * 100_000, b"SQLite format 3\x00" + bytes(4080)])
-def test_a_file_that_is_no_database_is_refused_and_left_alone(path: Path, content: bytes) -> None:
+def test_non_database_file_is_rejected_and_left_untouched(path: Path, content: bytes) -> None:
     path.write_bytes(content)
-    assert isinstance(_refusal(path), JournalDamaged)
+    assert isinstance(_get_open_error(path), JournalDamaged)
     assert path.read_bytes() == content
 
 
-def _filled(path: Path) -> None:
+def _fill(path: Path) -> None:
     with closing(open_journal_without_fsync(path)) as journal:
         for number in range(40):
             journal.create(
@@ -92,34 +92,32 @@ def _filled(path: Path) -> None:
 
 
 @pytest.mark.parametrize("keep", [0.9, 0.5, 0.1])
-def test_a_torn_file_is_refused(path: Path, keep: float) -> None:
-    _filled(path)
+def test_truncated_file_is_rejected(path: Path, keep: float) -> None:
+    _fill(path)
     os.truncate(path, int(path.stat().st_size * keep))
-    assert isinstance(_refusal(path), JournalDamaged)
+    assert isinstance(_get_open_error(path), JournalDamaged)
 
 
-def test_pages_that_rotted_are_found_when_the_file_is_opened(path: Path) -> None:
-    _filled(path)
-    _rot(path)
-    assert isinstance(_refusal(path), JournalDamaged)
+def test_corrupt_pages_are_detected_on_open(path: Path) -> None:
+    _fill(path)
+    _corrupt_page(path)
+    assert isinstance(_get_open_error(path), JournalDamaged)
 
 
-def _rot(path: Path) -> None:
+def _corrupt_page(path: Path) -> None:
     data = bytearray(path.read_bytes())
     middle = len(data) // 2 // 4096 * 4096
     data[middle : middle + 4096] = b"\xa5" * 4096
     path.write_bytes(data)
 
 
-def test_pages_that_rotted_in_a_large_file_are_found_when_they_are_read(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    _filled(path)
-    _rot(path)
+def test_corrupt_pages_in_a_large_file_are_detected_on_read(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    _fill(path)
+    _corrupt_page(path)
     monkeypatch.setattr(journal_file, "QUICK_CHECK_BYTES_MAX", 0)
     with closing(open_journal_without_fsync(path)) as journal:
         assert journal.quick_check()
-        for use in (_read_all, _overwrite_all, _forget_all):
+        for use in (_read_all, _overwrite_all, _prune_all):
             with pytest.raises(JournalDamaged, match=str(path)):
                 use(journal)
 
@@ -134,14 +132,14 @@ def _overwrite_all(journal: SqliteJournal) -> None:
         journal.commit(f"ex-{number:08d}", [make_completed_row(position) for position in range(50)])
 
 
-def _forget_all(journal: SqliteJournal) -> None:
+def _prune_all(journal: SqliteJournal) -> None:
     for number in range(40):
         journal.commit(f"ex-{number:08d}", change=ExecutionChange(state="completed", ended_ms=1))
     journal.prune(0, 0, NOW_MS * 2)
 
 
 @pytest.mark.parametrize(
-    "rotten",
+    "corruption",
     [
         "UPDATE step SET state = 'complefed'",
         "UPDATE execution SET state = 'runnind'",
@@ -152,14 +150,14 @@ def _forget_all(journal: SqliteJournal) -> None:
         "UPDATE execution SET name = CAST(x'ff' AS TEXT)",
     ],
 )
-def test_rows_that_rotted_are_the_files_fault(path: Path, rotten: str) -> None:
+def test_corrupt_rows_are_reported_as_damage(path: Path, corruption: str) -> None:
     with closing(open_journal_without_fsync(path)) as journal:
         journal.create(make_execution_record(1), [make_completed_row(0)])
         journal.commit(
             "ex-00000001", notes=[JournalNote(NOW_MS, "failed", 0, {"name": "go"})], change=ExecutionChange("failed")
         )
     with closing(sqlite3.connect(path)) as database, database:
-        database.execute(rotten)
+        database.execute(corruption)
     with closing(open_journal_without_fsync(path)) as journal, pytest.raises(JournalDamaged, match=str(path)):
         _read_one(journal)
 
@@ -171,7 +169,7 @@ def _read_one(journal: SqliteJournal) -> None:
 
 
 @pytest.mark.parametrize("method", ["attempts", "signals"])
-def test_timelines_of_rotten_notes_too(path: Path, method: str) -> None:
+def test_corrupt_notes_are_reported_as_damage(path: Path, method: str) -> None:
     with closing(open_journal_without_fsync(path)) as journal:
         journal.create(make_execution_record(1), [make_completed_row(0)])
         journal.commit(
@@ -184,59 +182,59 @@ def test_timelines_of_rotten_notes_too(path: Path, method: str) -> None:
         list(journal.attempts("ex-00000001") if method == "attempts" else journal.signals("ex-00000001", "go"))
 
 
-def test_a_database_of_another_program_is_refused_and_left_alone(path: Path) -> None:
+def test_database_of_another_program_is_rejected_and_left_untouched(path: Path) -> None:
     with closing(sqlite3.connect(path)) as foreign:
         foreign.execute("CREATE TABLE bookmark (url TEXT)")
     before = path.read_bytes()
-    assert "another program" in _refusal(path).message
+    assert "another program" in _get_open_error(path).message
     assert path.read_bytes() == before
 
 
-def test_a_journal_of_a_newer_version_is_refused(path: Path) -> None:
-    _filled(path)
+def test_journal_of_a_newer_version_is_rejected(path: Path) -> None:
+    _fill(path)
     with closing(sqlite3.connect(path)) as database:
         database.execute(f"PRAGMA user_version = {len(load_migrations(MIGRATIONS)) + 1}")
-    assert "newer coterie" in _refusal(path).message
+    assert "newer coterie" in _get_open_error(path).message
 
 
-def test_a_directory_or_nothing_in_the_place_of_the_file(path: Path, tmp_path: Path) -> None:
+def test_path_is_a_directory_or_has_no_parent(path: Path, tmp_path: Path) -> None:
     path.mkdir()
-    assert "is a folder" in _refusal(path).message
-    with pytest.raises(JournalFailed, match=r"^\. is a folder"):
+    assert "is a directory" in _get_open_error(path).message
+    with pytest.raises(JournalFailed, match=r"^\. is a directory"):
         SqliteJournal(Path())
-    with pytest.raises(JournalFailed, match=r"nowhere.*cannot be opened"):
+    with pytest.raises(JournalFailed, match=r"cannot open.*nowhere"):
         SqliteJournal(tmp_path / "nowhere" / "journal.db")
 
 
-def test_a_file_system_without_logs_or_locks(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*_: object) -> None:
+def test_file_system_without_wal_or_lock_support(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_lock(*_: object) -> None:
         raise OSError(37, "No locks available")
 
     with monkeypatch.context() as patched:
-        patched.setattr("fcntl.flock", refuse)
-        with pytest.raises(JournalFailed, match=r"journal\.db\.lock cannot be locked: No locks available"):
+        patched.setattr("fcntl.flock", fail_lock)
+        with pytest.raises(JournalFailed, match=r"cannot lock .*journal\.db\.lock: No locks available"):
             SqliteJournal(path)
 
     monkeypatch.setattr(journal_file, "_WRITE_AHEAD", "PRAGMA journal_mode = DELETE")
-    with pytest.raises(JournalFailed, match="cannot hold a write-ahead log"):
+    with pytest.raises(JournalFailed, match="does not support a write-ahead log"):
         SqliteJournal(path)
 
 
-def test_a_second_program_that_writes_is_named_as_the_cause(journal: SqliteJournal, path: Path) -> None:
+def test_concurrent_writer_is_reported_as_the_cause(journal: SqliteJournal, path: Path) -> None:
     journal.create(make_execution_record(1))
     with closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
-        with pytest.raises(JournalFailed, match="another program keeps") as caught:
+        with pytest.raises(JournalFailed, match="is locked by another program") as caught:
             journal.commit("ex-00000001", [make_completed_row(0)])
         assert "fuser" in caught.value.hint
-        with pytest.raises(JournalFailed, match="another program keeps"):
+        with pytest.raises(JournalFailed, match="is locked by another program"):
             journal.create(make_execution_record(2))
         other.execute("ROLLBACK")
     journal.commit("ex-00000001", [make_completed_row(0)])
     assert [row.position for row in journal.rows("ex-00000001")] == [0]
 
 
-def test_our_own_mistakes_are_not_blamed_on_the_disk(journal: SqliteJournal) -> None:
+def test_programming_errors_are_not_reported_as_disk_errors(journal: SqliteJournal) -> None:
     journal.create(make_execution_record(1))
     with pytest.raises(sqlite3.IntegrityError):
         journal.create(make_execution_record(1))
@@ -245,39 +243,39 @@ def test_our_own_mistakes_are_not_blamed_on_the_disk(journal: SqliteJournal) -> 
     with pytest.raises(sqlite3.OperationalError), translate_journal_errors("journal.db"):
         raise sqlite3.OperationalError("no such table: nonsense")
     journal.close()
-    assert len(journal.executions(1)) == 1  # what was kept in memory can still be read
+    assert len(journal.executions(1)) == 1  # data cached in memory is still readable
 
 
 @pytest.mark.parametrize(
-    ("code", "said"),
+    ("code", "message"),
     [
-        (sqlite3.SQLITE_FULL, "no room is left for"),
-        (sqlite3.SQLITE_IOERR_FSYNC, "the disk failed"),
-        (sqlite3.SQLITE_READONLY_DIRECTORY, "cannot be opened or written"),
+        (sqlite3.SQLITE_FULL, "no disk space left for"),
+        (sqlite3.SQLITE_IOERR_FSYNC, "disk I/O error"),
+        (sqlite3.SQLITE_READONLY_DIRECTORY, "cannot open or write"),
     ],
 )
-def test_what_the_disk_refuses_is_said_in_a_sentence(code: int, said: str) -> None:
+def test_sqlite_disk_errors_are_translated(code: int, message: str) -> None:
     error = sqlite3.OperationalError("as SQLite says it")
     error.sqlite_errorcode, error.sqlite_errorname = code, "SQLITE_SOMETHING"
     failure = convert_sqlite_error("/data/journal.db", error)
     assert failure is not None
-    assert said in failure.message
+    assert message in failure.message
     assert "/data/journal.db" in failure.message
     assert (failure.code, failure.exit_code) == ("journal-failed", 74)
 
 
-def test_a_full_disk_loses_nothing_and_the_journal_goes_on(journal: SqliteJournal) -> None:
+def test_journal_recovers_from_a_full_disk_without_loss(journal: SqliteJournal) -> None:
     journal.create(make_execution_record(1))
     connection = journal._file.connection
     pages = connection.execute("PRAGMA page_count").fetchone()[0]
     connection.execute(f"PRAGMA max_page_count = {pages + 4}")
-    with pytest.raises(DiskFailed, match="no room is left"):
+    with pytest.raises(DiskFailed, match="no disk space left"):
         _write_many(journal)
-    kept = [row.position for row in journal.rows("ex-00000001")]
-    assert kept == list(range(len(kept)))
+    positions = [row.position for row in journal.rows("ex-00000001")]
+    assert positions == list(range(len(positions)))
     connection.execute("PRAGMA max_page_count = 100000")
-    journal.commit("ex-00000001", [make_completed_row(len(kept))])
-    assert len(list(journal.rows("ex-00000001"))) == len(kept) + 1
+    journal.commit("ex-00000001", [make_completed_row(len(positions))])
+    assert len(list(journal.rows("ex-00000001"))) == len(positions) + 1
     assert journal.quick_check() == ()
 
 

@@ -1,4 +1,4 @@
-"""A journal forgets what is old, and the disk gets the room back."""
+"""Tests for journal retention: old executions are pruned and their disk space is reclaimed."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -34,13 +34,13 @@ def journal(path: Path) -> Iterator[SqliteJournal]:
         yield opened
 
 
-def _ended(number: int, key: str | None = None) -> ExecutionRecord:
+def _make_finished_record(number: int, key: str | None = None) -> ExecutionRecord:
     return make_execution_record(number, state="completed", ended_ms=NOW_MS + number, key=key)
 
 
-def test_pruning_forgets_what_ended_long_ago(journal: SqliteJournal, path: Path) -> None:
+def test_pruning_deletes_old_finished_executions(journal: SqliteJournal, path: Path) -> None:
     for number in range(5):
-        journal.create(_ended(number, key=f"key {number}"), [make_completed_row(0)])
+        journal.create(_make_finished_record(number, key=f"key {number}"), [make_completed_row(0)])
         journal.commit(f"ex-{number:08d}", notes=[JournalNote(NOW_MS, "paused", None, {})])
     journal.create(make_execution_record(9, state="running"), [make_completed_row(0)])
     assert journal.prune(2**40, 60, NOW_MS + 60_003) == 3
@@ -49,7 +49,7 @@ def test_pruning_forgets_what_ended_long_ago(journal: SqliteJournal, path: Path)
         journal.commit("ex-00000000", [make_completed_row(0)])
     journal.create(make_execution_record(10, key="key 1"))
     assert journal.prune(2**40, 60, NOW_MS + 60_003) == 0
-    assert journal.prune(0, 10**9, NOW_MS) == 2, "bytes count as well as age; what has not ended stays"
+    assert journal.prune(0, 10**9, NOW_MS) == 2, "the size limit applies too, but never to unfinished executions"
     journal.close()
     with closing(sqlite3.connect(path)) as database:
         counts = [
@@ -59,44 +59,43 @@ def test_pruning_forgets_what_ended_long_ago(journal: SqliteJournal, path: Path)
     assert counts == [2, 2, 1, 0, 0, 1]
 
 
-def test_pruning_gives_pages_and_files_back(
-    journal: SqliteJournal, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pruning_reclaims_pages_and_files(journal: SqliteJournal, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_file, "VACUUM_PAGES_MAX", 16)
     monkeypatch.setattr(journal_retention, "BATCH_BYTES_MAX", 5_000)
     shared = b"s" * 30_000
     for number in range(20):
         results = [make_completed_row(position, b"r" * INLINE_BYTES_MAX) for position in range(200)]
         journal.create(
-            _ended(number),
+            _make_finished_record(number),
             [*results, make_completed_row(200, shared), make_completed_row(201, b"%d" % number * 20_000)],
         )
     journal.create(make_execution_record(90), [make_completed_row(0, shared)])
-    before, used = _size(path), journal.get_used_bytes()
+    before, used = _measure_size(path), journal.get_used_bytes()
     assert used > 20 * 200 * INLINE_BYTES_MAX
     assert journal.prune(used // 2, 10**9, NOW_MS) in range(8, 13)
     assert used // 3 < journal.get_used_bytes() <= used // 2
-    assert _size(path) < before * 0.6
+    assert _measure_size(path) < before * 0.6
     journal.prune(0, 0, NOW_MS * 2)
-    assert _size(path) < before * 0.1
+    assert _measure_size(path) < before * 0.1
     assert len(list(path.with_name("journal.db.results").glob("??/*"))) == 1
     assert journal.result("ex-00000090", 0) == shared
     assert journal.quick_check() == ()
 
 
-def _size(path: Path) -> int:
+def _measure_size(path: Path) -> int:
     return sum(file.stat().st_size for file in path.parent.rglob("*") if file.is_file() and "-shm" not in file.name)
 
 
-def test_pruning_goes_on_in_pieces_also_after_a_restart(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pruning_works_in_batches_and_resumes_after_restart(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal_retention, "BATCH_ROWS_MAX", 10)
     with closing(open_journal_without_fsync(path)) as journal:
         for number in range(3):
             journal.create(
-                _ended(number), [make_completed_row(position, LARGE + bytes(position)) for position in range(15)]
+                _make_finished_record(number),
+                [make_completed_row(position, LARGE + bytes(position)) for position in range(15)],
             )
-        piece = journal.prune_batch(0, 0, NOW_MS * 2)
-        assert (piece.executions, piece.has_more) == (1, True)
+        batch = journal.prune_batch(0, 0, NOW_MS * 2)
+        assert (batch.executions, batch.has_more) == (1, True)
         assert len(journal.executions(9)) == 2
     orphan = path.with_name("journal.db.results") / "ab" / ("b" * 57 + "ab")
     orphan.parent.mkdir(exist_ok=True)
@@ -108,7 +107,7 @@ def test_pruning_goes_on_in_pieces_also_after_a_restart(path: Path, monkeypatch:
     assert [file.name for file in path.with_name("journal.db.results").glob("??/*")] == ["note"]
 
 
-def test_a_long_log_is_cut_when_there_is_time(journal: SqliteJournal, path: Path) -> None:
+def test_compact_truncates_a_large_wal(journal: SqliteJournal, path: Path) -> None:
     journal.create(make_execution_record(1), [make_completed_row(position, b"x" * 100) for position in range(10_000)])
     log = path.with_name("journal.db-wal")
     assert log.stat().st_size > journal_file.WAL_IDLE_BYTES_MAX

@@ -1,4 +1,4 @@
-"""Plans of random graphs, against networks that are planned by hand and the standard library's sorter."""
+"""Property tests that compare plans of random graphs with reference computations and `graphlib`."""
 
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
@@ -26,7 +26,7 @@ def graphs(draw: st.DrawFn, acyclic: bool = False) -> Graph:
     }
 
 
-def workflow(graph: Graph) -> WorkflowSpec:
+def make_spec(graph: Graph) -> WorkflowSpec:
     steps = (StepSpec(f"s{node}", "x", tuple(f"s{need}" for need in needs)) for node, needs in graph.items())
     return WorkflowSpec("w", steps=tuple(steps))
 
@@ -34,11 +34,11 @@ def workflow(graph: Graph) -> WorkflowSpec:
 @settings(max_examples=100)
 @given(graphs(acyclic=True))
 def test_batches_put_each_step_right_after_the_last_of_its_needs(graph: Graph) -> None:
-    plan = make_plan(workflow(graph))
-    place = {id_: number for number, batch in enumerate(plan.batches) for id_ in batch}
-    assert len(place) == len(graph)
+    plan = make_plan(make_spec(graph))
+    batch_index = {id_: number for number, batch in enumerate(plan.batches) for id_ in batch}
+    assert len(batch_index) == len(graph)
     for node, needs in graph.items():
-        assert place[f"s{node}"] == max((place[f"s{need}"] + 1 for need in needs), default=0)
+        assert batch_index[f"s{node}"] == max((batch_index[f"s{need}"] + 1 for need in needs), default=0)
 
 
 @settings(max_examples=100)
@@ -47,7 +47,7 @@ def test_the_critical_path_is_a_chain_of_needs_that_bounds_every_estimate(
     graph: Graph, costs: list[int], workers: int
 ) -> None:
     estimates = {f"s{node}": float(costs[node]) for node in graph}
-    plan = make_plan(workflow(graph), estimates=estimates)
+    plan = make_plan(make_spec(graph), estimates=estimates)
     path = [int(id_[1:]) for id_ in plan.critical_path]
     assert all(before in graph[after] for before, after in pairwise(path))
     longest: dict[int, int] = {}
@@ -62,38 +62,38 @@ def test_the_critical_path_is_a_chain_of_needs_that_bounds_every_estimate(
 
 @settings(max_examples=150)
 @given(graphs())
-def test_a_plan_is_refused_exactly_where_the_standard_library_finds_a_cycle(graph: Graph) -> None:
+def test_plan_is_rejected_exactly_when_graphlib_finds_a_cycle(graph: Graph) -> None:
     try:
         TopologicalSorter(graph).prepare()
     except CycleError:
         with pytest.raises(InvalidSpec) as caught:
-            make_plan(workflow(graph))
-        itself = sum("needs itself" in problem.message for problem in caught.value.problems)
-        circles = sum("in a circle" in problem.message for problem in caught.value.problems)
-        assert itself == sum(node in needs for node, needs in graph.items())
-        assert circles == len(
-            independent_cycles({node: [n for n in needs if n != node] for node, needs in graph.items()})
+            make_plan(make_spec(graph))
+        self_loops = sum("needs itself" in problem.message for problem in caught.value.problems)
+        cycles = sum("dependency cycle:" in problem.message for problem in caught.value.problems)
+        assert self_loops == sum(node in needs for node, needs in graph.items())
+        assert cycles == len(
+            find_reference_components({node: [n for n in needs if n != node] for node, needs in graph.items()})
         )
     else:
-        assert make_plan(workflow(graph)).steps == len(graph)
+        assert make_plan(make_spec(graph)).steps == len(graph)
 
 
-def independent_cycles(graph: Graph) -> list[frozenset[int]]:
-    """Components by reachability alone: nodes that reach each other."""
+def find_reference_components(graph: Graph) -> list[frozenset[int]]:
+    """Return the cyclic components, computed from the transitive closure."""
     reach = {node: set(needs) for node, needs in graph.items()}
     for middle in graph:
         for node in graph:
             if middle in reach[node]:
                 reach[node] |= reach[middle]
-    found = {
+    components = {
         frozenset(other for other in graph if other == node or (other in reach[node] and node in reach[other]))
         for node in graph
         if node in reach[node]
     }
-    return list(found)
+    return list(components)
 
 
-def shortest_length(graph: Graph, component: frozenset[int]) -> int:
+def find_shortest_cycle_length(graph: Graph, component: frozenset[int]) -> int:
     lengths: list[int] = []
     for start in component:
         level, length = {start}, 0
@@ -107,12 +107,12 @@ def shortest_length(graph: Graph, component: frozenset[int]) -> int:
 @settings(max_examples=150)
 @given(graphs())
 def test_each_component_yields_one_cycle_and_it_is_a_shortest(graph: Graph) -> None:
-    expected = independent_cycles(graph)
-    assert {frozenset(each) for each in find_cyclic_components(graph)} == set(expected)
-    found = find_cycles(graph)
-    assert len(found) == len(expected)
-    for cycle in found:
+    expected = find_reference_components(graph)
+    assert {frozenset(nodes) for nodes in find_cyclic_components(graph)} == set(expected)
+    cycles = find_cycles(graph)
+    assert len(cycles) == len(expected)
+    for cycle in cycles:
         assert cycle[0] == cycle[-1] == min(cycle)
         assert all(need in graph[node] for node, need in pairwise(cycle))
-        (component,) = [each for each in expected if set(cycle) <= each]
-        assert len(cycle) - 1 == shortest_length(graph, component)
+        (component,) = [nodes for nodes in expected if set(cycle) <= nodes]
+        assert len(cycle) - 1 == find_shortest_cycle_length(graph, component)

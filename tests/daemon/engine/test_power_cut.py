@@ -1,6 +1,6 @@
-"""Power cuts and kill -9 at any moment: what was committed stays, and the run ends right all the same.
+"""Tests that commits survive power cuts and SIGKILL, and that the run still finishes correctly.
 
-Whenever a step began, the disk must already say so, and must hold what the steps returned that it needs.
+Before a step starts, its state and the results of its dependencies must be on disk.
 """
 
 import os
@@ -26,7 +26,7 @@ SEED = 7
 
 
 def _run(store: Path, ledger: Path, preload: dict[str, str]) -> str:
-    ran = subprocess.run(
+    process = subprocess.run(
         [sys.executable, str(CHILD), str(store), str(ledger)],
         env={**os.environ, **preload},
         capture_output=True,
@@ -34,12 +34,12 @@ def _run(store: Path, ledger: Path, preload: dict[str, str]) -> str:
         timeout=CHILD_S_MAX,
         check=False,
     )
-    assert (ran.returncode, ran.stderr) == (0, "")
-    return ran.stdout
+    assert (process.returncode, process.stderr) == (0, "")
+    return process.stdout
 
 
-def _assert_holds(store: Path, started: list[str]) -> None:
-    """Is the disk as far as those steps say that it is?"""
+def _assert_durable(store: Path, started: list[str]) -> None:
+    """Assert that the journal records the `started` steps and the results of their dependencies."""
     values = expected()
     with closing(SqliteJournal(store)) as journal:
         record = journal.by_key(KEY)
@@ -54,33 +54,33 @@ def _assert_holds(store: Path, started: list[str]) -> None:
                 assert journal.result(record.id, position) == str(values[position]).encode()
 
 
-def test_a_power_cut_takes_nothing_that_a_step_was_built_on(tmp_path: Path) -> None:
-    folder, log = tmp_path / "live", tmp_path / "log"
-    folder.mkdir()
-    preload = power_cut.make_recorder_env(power_cut.compile_recorder(tmp_path), folder, log)
-    told = _run(folder / "engine.db", tmp_path / "ledger", preload)
-    assert told.split()[0] == "completed"
+def test_power_cut_preserves_the_dependencies_of_started_steps(tmp_path: Path) -> None:
+    directory, log = tmp_path / "live", tmp_path / "log"
+    directory.mkdir()
+    preload = power_cut.make_recorder_env(power_cut.compile_recorder(tmp_path), directory, log)
+    output = _run(directory / "engine.db", tmp_path / "ledger", preload)
+    assert output.split()[0] == "completed"
 
-    random, disk = Random(SEED), power_cut.SimulatedDisk(folder)
+    random, disk = Random(SEED), power_cut.SimulatedDisk(directory)
     records = list(power_cut.read_records(log))
     cuts = sorted(random.sample(range(len(records)), CUTS))
     resumed = set(random.sample(cuts, RESUMED))
-    seen = 0
-    for place, record in enumerate(records):
+    checked = 0
+    for index, record in enumerate(records):
         disk.apply(record)
-        if place not in cuts or not disk.marks:
+        if index not in cuts or not disk.marks:
             continue
-        seen += 1
-        image = tmp_path / f"cut-{place}"
-        disk.write_image(image, random if place % 2 else None)
-        _assert_holds(image / "engine.db", list(disk.marks))
-        if place in resumed:
-            assert _run(image / "engine.db", tmp_path / f"ledger-{place}", {}) == told
-    assert seen > CUTS // 2
+        checked += 1
+        image = tmp_path / f"cut-{index}"
+        disk.write_image(image, random if index % 2 else None)
+        _assert_durable(image / "engine.db", list(disk.marks))
+        if index in resumed:
+            assert _run(image / "engine.db", tmp_path / f"ledger-{index}", {}) == output
+    assert checked > CUTS // 2
 
 
 @pytest.mark.parametrize("kills", [4, *mark_nightly([12])])
-def test_an_engine_killed_again_and_again_ends_its_run_right(kills: int) -> None:
-    tally = kill_until(kills, seed=20)
-    assert tally.kills == kills
-    assert tally.runs >= 1
+def test_repeatedly_killed_engine_finishes_its_run(kills: int) -> None:
+    counters = kill_until(kills, seed=20)
+    assert counters.kills == kills
+    assert counters.runs >= 1

@@ -1,4 +1,4 @@
-"""Tests that a task gets what the workflow function passed to it, and its caller what that returned."""
+"""Tests for recording workflow functions: arguments reach tasks, and results reach the caller."""
 
 import dataclasses
 import functools
@@ -83,23 +83,23 @@ HOLDERS: list[Callable[[Any], Any]] = [
 
 @pytest.mark.parametrize("hold", [*HOLDERS, lambda inner: functools.partial(max, inner), lambda inner: lambda: inner])
 @pytest.mark.parametrize("call", [shown, lambda value: shown(value=value), lambda value: shown.map([value])])
-def test_a_result_within_an_object_is_no_argument(hold: Callable[[Any], Any], call: Callable[[Any], Any]) -> None:
-    with pytest.raises(TypeError, match="holds what three returns, which is not known yet: make it in a task"):
+def test_rejects_a_result_nested_in_an_object_argument(hold: Callable[[Any], Any], call: Callable[[Any], Any]) -> None:
+    with pytest.raises(TypeError, match="contains the result of three, which is not available yet: create the object"):
         workflow(id="w")(lambda: call(hold(three()))).build()
 
 
-def test_also_where_it_is_put_there_after_the_call() -> None:
+def test_rejects_a_result_added_to_an_argument_after_the_call() -> None:
     @workflow
     def fills_later() -> None:
         box = Box([])
         shown(box)
         box.inner.append(three())
 
-    with pytest.raises(TypeError, match="a Box holds what three returns"):
+    with pytest.raises(TypeError, match="a Box contains the result of three"):
         fills_later.build()
 
 
-def test_results_that_an_argument_only_shares_a_module_with_do_no_harm(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_in_module_globals_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     @workflow
     def remembers() -> Any:
         monkeypatch.setitem(globals(), "LAST", three())
@@ -116,8 +116,8 @@ def test_a_workflow_returns_objects_with_the_results_in_them(run: Run, hold: Cal
 
 
 @pytest.mark.parametrize("hold", [lambda inner: Box([inner, threading.Lock()]), lambda inner: lambda: inner])
-def test_an_object_that_cannot_take_its_results_is_refused_before_anything_runs(hold: Callable[[Any], Any]) -> None:
-    with pytest.raises(TypeError, match=r"holds what three returns, .* return it in a list, tuple or dict"):
+def test_rejects_an_uncopyable_return_value_at_build_time(hold: Callable[[Any], Any]) -> None:
+    with pytest.raises(TypeError, match=r"contains the result of three .* return the result in a list, tuple or dict"):
         workflow(id="w")(lambda: hold(three())).build()
 
 
@@ -143,12 +143,12 @@ def test_calls_within_generators_are_steps(run: Run, make: Callable[[], Any], ex
     assert workflow(id="w")(lambda: shown(make())).plan().steps > 1
 
 
-def test_a_file_is_passed_as_it_is() -> None:
+def test_file_is_passed_unchanged() -> None:
     with open(__file__) as file:
-        assert workflow(id="w")(lambda: task(name="is-it")(lambda given: given is file)(file))()
+        assert workflow(id="w")(lambda: task(name="is-it")(lambda argument: argument is file)(file))()
 
 
-def test_a_list_is_passed_as_it_is_at_the_call(run: Run) -> None:
+def test_list_is_captured_at_call_time(run: Run) -> None:
     def batches() -> Any:
         batch, sent = [], []
         for number in range(4):
@@ -171,12 +171,12 @@ def test_a_list_is_passed_as_it_is_at_the_call(run: Run) -> None:
         lambda result: str({"rows": result}),
     ],
 )
-def test_a_text_that_shows_a_result_in_a_list_is_refused(use: Callable[[Any], Any]) -> None:
-    with pytest.raises(TypeError, match="what three returns is not known yet: write the text in a task"):
+def test_rejects_a_string_containing_the_repr_of_a_result(use: Callable[[Any], Any]) -> None:
+    with pytest.raises(TypeError, match="the result of three is not available yet: pass it to a task and format it"):
         workflow(id="w")(lambda: use(three())).build()
 
 
-def test_a_text_about_no_step_of_this_workflow_is_a_text() -> None:
+def test_string_resembling_an_unknown_result_is_allowed() -> None:
     assert workflow(id="w")(lambda: same("<result of voting>"))() == "<result of voting>"
 
 
@@ -185,7 +185,7 @@ texts = some.lists(some.sampled_from(["${{", "}}", "'", " inputs.day ", "$", "{"
 
 @settings(max_examples=40, deadline=None)
 @given(texts)
-def test_any_text_is_passed_as_it_is(text: str) -> None:
+def test_any_string_is_passed_unchanged(text: str) -> None:
     def passes() -> Any:
         return same(text), same({text: (text,), 1: 2}), pair.map([text, (text, three())], right={text: text})
 
@@ -193,14 +193,14 @@ def test_any_text_is_passed_as_it_is(text: str) -> None:
     assert workflow(id="w")(passes)() == (text, {text: (text,), 1: 2}, [(text, right), ((text, 3), right)])
 
 
-def test_also_to_another_process() -> None:
+def test_strings_reach_a_worker_process_unchanged() -> None:
     text = "run: echo ${{ github.sha }} ${{"
     passes = workflow(id="w")(lambda: pair.map([text], right=text))
     with closing(WorkflowEngine(settings=EngineSettings(isolate_functions=True))) as engine:
         assert anyio.run(passes.execute_on, engine) == [[text, text]]
 
 
-def test_a_workflow_that_declares_inputs_names_them_in_templates() -> None:
+def test_declared_inputs_are_available_in_templates() -> None:
     def names() -> Any:
         return same("of ${{ inputs.day }}"), same.map(["${{ inputs.day }}"])
 
@@ -211,16 +211,16 @@ def test_a_workflow_that_declares_inputs_names_them_in_templates() -> None:
 def test_a_file_that_was_written_does_not_arrive_as_an_empty_list(make: Callable[[], Any]) -> None:
     @task
     def draw() -> Any:
-        picture = make()
-        picture.write(b"PNG")
-        return picture
+        image = make()
+        image.write(b"PNG")
+        return image
 
-    with workflow(id="w")(lambda: same(draw()))() as picture:
-        picture.seek(0)
-        assert picture.read() == b"PNG"
+    with workflow(id="w")(lambda: same(draw()))() as image:
+        image.seek(0)
+        assert image.read() == b"PNG"
 
 
-def test_with_a_store_it_comes_back_or_is_named(tmp_path: Path) -> None:
+def test_stored_file_object_is_restored_or_reported(tmp_path: Path) -> None:
     @task
     def text() -> io.StringIO:
         written = io.StringIO()
@@ -228,7 +228,7 @@ def test_with_a_store_it_comes_back_or_is_named(tmp_path: Path) -> None:
         return written
 
     assert workflow(id="w")(lambda: same(text())).options(store=tmp_path / "w.db")().getvalue() == "a,b\n"
-    with tempfile.TemporaryFile() as file, pytest.raises(WorkflowFailed, match="a BufferedRandom cannot be kept"):
+    with tempfile.TemporaryFile() as file, pytest.raises(WorkflowFailed, match="a BufferedRandom cannot be stored"):
         workflow(id="w")(task(name="opens")(lambda: file)).options(store=tmp_path / "w.db")()
 
 

@@ -169,7 +169,7 @@ def test_steps_hand_on_what_they_return(etl: Job) -> None:
     assert "ConnectionError: refused: 100% ::of:: the time" in fetch.lines
     assert (
         fetch.lines[-2]
-        == "::warning::fetch: connection: refused: 100%25 ::of:: the time (attempt 1; the next in 0.0 s)"
+        == "::warning::fetch: connection: refused: 100%25 ::of:: the time (attempt 1; retrying in 0.0 s)"
     )
 
     size = etl.run("size", {"fetch": fetch.need()})
@@ -218,10 +218,12 @@ def test_what_no_output_can_hold_is_a_failure_that_says_so(tmp_path: Path, kind:
             assert (done.code, len(done.outputs["result"])) == (0, OUTPUT_CHARS_MAX)
         case "object":
             assert done.code == 1
-            assert "a TextIOWrapper cannot be kept" in done.outputs["error"]
+            assert "a TextIOWrapper cannot be stored" in done.outputs["error"]
         case _:
             assert (done.code, done.outputs["state"], done.outputs["result"]) == (1, "failed", "null")
-            assert f"a job can hand on {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes)" in done.lines[-1]
+            assert (
+                f"job outputs are limited to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes)" in done.lines[-1]
+            )
             assert "placement run" in done.lines[-1]
 
 
@@ -244,7 +246,7 @@ def test_a_whole_workflow_tells_where_it_is(tmp_path: Path) -> None:
         "[fetch] started",
         "[fetch] started, attempt 2",
         "[fetch] fetch bafyrun 2 1 bafyrun/fetch",
-        "[nothing] skipped: arm 'few' of size was not chosen",
+        "[nothing] skipped: branch 'few' of size was not chosen",
         "[square[2]] started",
         "::warning::broken: failure: no good",
     ):
@@ -270,16 +272,16 @@ def test_a_whole_workflow_that_fails(tmp_path: Path) -> None:
 def test_outside_of_a_job_there_is_nothing_to_do(etl: Job) -> None:
     environment = etl.environment("fetch", {})
     for without, told in (
-        ("COTERIE_RUN", "the variable COTERIE_RUN is not set"),
-        ("GITHUB_EVENT_PATH", "the variable GITHUB_EVENT_PATH is not set"),
+        ("COTERIE_RUN", "environment variable COTERIE_RUN is not set"),
+        ("GITHUB_EVENT_PATH", "environment variable GITHUB_EVENT_PATH is not set"),
     ):
         done = etl.here({name: value for name, value in environment.items() if name != without})
         assert (done.code, done.outputs) == (2, {})
         assert told in done.lines[0]
     for changed, told in (
         ({"COTERIE_STEP": "unheard"}, "has no step 'unheard'"),
-        ({"COTERIE_STEP": "size"}, "does not tell what a need"),
-        ({"GITHUB_EVENT_PATH": "/nonexistent"}, "cannot be read"),
+        ({"COTERIE_STEP": "size"}, "the result of a dependency of this step is missing"),
+        ({"GITHUB_EVENT_PATH": "/nonexistent"}, "cannot read"),
     ):
         done = etl.here({**environment, **changed})
         assert done.code == 2

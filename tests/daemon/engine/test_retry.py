@@ -68,7 +68,7 @@ def test_classes_that_are_tried_again(error_class: ErrorClass) -> None:
 def test_classes_that_fail_at_once(error_class: ErrorClass) -> None:
     failure = Failure(error_class, "no")
     assert RetryConfig().decide(failure, 1, 0.0, None, half) is None
-    assert RetryConfig().why_no_retry(failure, 1) == f"errors of the class {error_class!r} are not tried again"
+    assert RetryConfig().why_no_retry(failure, 1) == f"errors of class {error_class!r} are not retried"
 
 
 def test_attempts_are_counted() -> None:
@@ -90,7 +90,7 @@ def test_no_try_begins_after_the_total_timeout() -> None:
     config, failure = RetryConfig(jitter=False), Failure("timeout", "no")
     assert config.decide(failure, 1, 8.9, 10.0, half) == 1.0
     assert config.decide(failure, 1, 9.0, 10.0, half) is None
-    assert config.why_no_retry(failure, 1) == "the next try would begin after the total timeout"
+    assert config.why_no_retry(failure, 1) == "the next attempt would start after the total timeout"
     assert config.decide(Failure("temporary", "no", retry_after_s=60.0), 1, 0.0, 30.0, half) is None
 
 
@@ -105,21 +105,21 @@ def test_types_of_exceptions_may_be_named() -> None:
 @pytest.mark.parametrize(
     ("fields", "words"),
     [
-        ({"max_attempts": 0}, "max_attempts must be from 1 to"),
-        ({"max_attempts": ATTEMPTS_MAX + 1}, "max_attempts must be from 1 to"),
-        ({"max_attempts": 2.0}, "max_attempts must be a whole number"),
-        ({"max_attempts": True}, "max_attempts must be a whole number"),
-        ({"base_delay": -1.0}, "base_delay must be from 0"),
-        ({"base_delay": "1s"}, "base_delay must be a number, and is '1s'"),
-        ({"max_delay": float("inf")}, "max_delay must be a number, and is inf"),
-        ({"max_delay": float("nan")}, "max_delay must be a number, and is nan"),
-        ({"exponential_base": 0.5}, "exponential_base must be from 1 to 1000"),
+        ({"max_attempts": 0}, "max_attempts must be between 1 and"),
+        ({"max_attempts": ATTEMPTS_MAX + 1}, "max_attempts must be between 1 and"),
+        ({"max_attempts": 2.0}, "max_attempts must be an integer"),
+        ({"max_attempts": True}, "max_attempts must be an integer"),
+        ({"base_delay": -1.0}, "base_delay must be between 0"),
+        ({"base_delay": "1s"}, "base_delay must be a number, got '1s'"),
+        ({"max_delay": float("inf")}, "max_delay must be a number, got inf"),
+        ({"max_delay": float("nan")}, "max_delay must be a number, got nan"),
+        ({"exponential_base": 0.5}, "exponential_base must be between 1 and 1000"),
         ({"exponential_base": True}, "exponential_base must be a number"),
         ({"retryable_errors": "timeout"}, "retryable_errors must be a set of names"),
-        ({"retryable_errors": {"timeuot"}}, "retryable_errors names 'timeuot'"),
-        ({"retryable_errors": {"zzz"}}, "retryable_errors names 'zzz'"),
-        ({"retryable_errors": {"cancelled"}}, "never tried again"),
-        ({"retryable_errors": {KeyError}}, "retryable_errors names KeyError itself, and not its name"),
+        ({"retryable_errors": {"timeuot"}}, "retryable_errors contains the unknown error class 'timeuot'"),
+        ({"retryable_errors": {"zzz"}}, "retryable_errors contains the unknown error class 'zzz'"),
+        ({"retryable_errors": {"cancelled"}}, "never retried"),
+        ({"retryable_errors": {KeyError}}, "retryable_errors contains the type KeyError instead of its name"),
         ({"retryable_errors": KeyError}, "retryable_errors must be a set of names"),
     ],
 )

@@ -69,5 +69,7 @@ def test_an_interpreter_that_jobs_do_not_see_is_named(tmp_path: Path) -> None:
     hidden = tmp_path / "it's" / "python"
     failed = carried_out(script_of(text_of(python=str(hidden))), tmp_path)
     assert failed.returncode == 1
-    assert failed.stdout == f"::error::Jobs here do not see {hidden}. Name its folder in the setting isolation_shows.\n"
+    assert failed.stdout == (
+        f"::error::Jobs on this machine cannot access {hidden}. Add its directory to the isolation_shows setting.\n"
+    )
     assert json.loads(carried_out(script_of(text_of(python="sh")), tmp_path).stdout)["coterie"]

@@ -167,8 +167,8 @@ def test_what_is_no_object_is_refused(document: object) -> None:
 
 BAD_HEADS: list[tuple[dict[str, Any], str]] = [
     ({"schema": "coterie.workflow/2"}, "schema must be coterie.workflow/1"),
-    ({"id": "1a"}, "id must be letters, digits, '_' and '-', not beginning with a digit or '-', at most 100"),
-    ({"stepz": []}, "'stepz' is no key of a workflow; did you mean 'steps'?"),
+    ({"id": "1a"}, "id must be at most 100 letters, digits, '_' or '-', starting with a letter or '_'"),
+    ({"stepz": []}, "unknown key 'stepz' in a workflow; did you mean 'steps'?"),
     ({"steps": {}}, "steps must be a list of at most 1000000 steps"),
     ({"steps": [3]}, "steps[0] must be an object"),
     ({"inputs": 3}, "inputs must be a list of at most 1000 inputs"),
@@ -176,14 +176,14 @@ BAD_HEADS: list[tuple[dict[str, Any], str]] = [
     ({"inputs": [{}]}, "inputs[0]: name is missing"),
     ({"inputs": [{"name": "a", "type": "date"}]}, "inputs[0]: type must be one of string, number, integer"),
     ({"inputs": [{"name": "a", "options": 1}]}, "inputs[0]: options must be a list of at most 10000 values"),
-    ({"max_parallel": -1}, "max_parallel must be a whole number from 0 to 1000000"),
+    ({"max_parallel": -1}, "max_parallel must be an integer from 0 to 1000000"),
     ({"fail_fast": 1}, "fail_fast must be true or false"),
     ({"timeout_s": True}, "timeout_s must be a number from 0 to 1e+09"),
-    ({"outputs": {"a": 1}}, "outputs must be an object in which 'a' is a text of at most 1048576 characters"),
-    ({"variables": {"a": float("nan")}}, "variables must be JSON, which has neither NaN nor infinities"),
-    ({"variables": {"a": "\ud800"}}, "variables must be text that can be written as UTF-8"),
-    ({"variables": {"\ud800": 1}}, "variables must be an object whose keys are text"),
-    ({"variables": {"a": {1}}}, "variables must be JSON: null, true, false"),
+    ({"outputs": {"a": 1}}, "outputs must be an object in which 'a' is a string of at most 1048576 characters"),
+    ({"variables": {"a": float("nan")}}, "variables must be valid JSON, without NaN or infinity"),
+    ({"variables": {"a": "\ud800"}}, "variables must be text that can be encoded as UTF-8"),
+    ({"variables": {"\ud800": 1}}, "variables must be an object with string keys"),
+    ({"variables": {"a": {1}}}, "variables must be valid JSON (null, booleans"),
 ]
 
 
@@ -193,32 +193,35 @@ def test_a_malformed_head_is_refused_with_its_reason(change: Mapping[str, object
 
 
 BAD_STEPS: list[tuple[dict[str, Any], str]] = [
-    ({"id": "a b"}, "steps[1]: id must be letters, digits"),
-    ({"id": None}, "steps[1]: id must be letters, digits"),
-    ({"id": "x" * 101}, "steps[1]: id must be letters, digits"),
+    ({"id": "a b"}, "steps[1]: id must be at most 100 letters, digits"),
+    ({"id": None}, "steps[1]: id must be at most 100 letters, digits"),
+    ({"id": "x" * 101}, "steps[1]: id must be at most 100 letters, digits"),
     ({"type": ""}, "step 'b': type must be the name of a step type"),
-    ({"nedds": ["a"]}, "step 'b': 'nedds' is no key of a step; did you mean 'needs'?"),
-    ({"needs": "a"}, "step 'b': needs must be a list of at most 1000000 texts"),
-    ({"needs": [1]}, "step 'b': needs must be a text of at most"),
+    ({"nedds": ["a"]}, "step 'b': unknown key 'nedds'; did you mean 'needs'?"),
+    ({"needs": "a"}, "step 'b': needs must be a list of at most 1000000 strings"),
+    ({"needs": [1]}, "step 'b': needs must be a string of at most"),
     ({"config": []}, "step 'b': config must be an object"),
-    ({"config": {"a": float("inf")}}, "step 'b': config must be JSON, which has neither NaN nor infinities"),
+    ({"config": {"a": float("inf")}}, "step 'b': config must be valid JSON, without NaN or infinity"),
     ({"merge": "some"}, "step 'b': merge must be one of none-failed, all, any, first, ended"),
-    ({"arms": {"a": 1}}, "step 'b': arms must be an object in which 'a' is a text"),
+    ({"arms": {"a": 1}}, "step 'b': arms must be an object in which 'a' is a string"),
     ({"retry": 3}, "step 'b': retry must be an object"),
-    ({"retry": {"max_atempts": 3}}, "step 'b': retry must be an object without 'max_atempts'; did you mean"),
-    ({"retry": {"max_attempts": 0}}, "step 'b': retry must be sound: max_attempts"),
+    (
+        {"retry": {"max_atempts": 3}},
+        "step 'b': retry must be an object without the unknown key 'max_atempts'; did you mean",
+    ),
+    ({"retry": {"max_attempts": 0}}, "step 'b': retry must be a valid retry policy: max_attempts"),
     ({"retry": {"retryable_errors": "timeout"}}, "step 'b': retry must be a list of at most"),
     ({"timeout_s": -1}, "step 'b': timeout_s must be a number from 0 to 1e+09"),
     ({"queue_timeout_s": "5"}, "step 'b': queue_timeout_s must be a number from 0 to 1e+09"),
     ({"priority": None}, "step 'b': priority must be a number from 0 to 1e+06"),
     ({"resources": {"cpu": -1}}, "step 'b': resources must be an object in which 'cpu' is a number from 0"),
     ({"tolerated": 0}, "step 'b': tolerated must be true or false"),
-    ({"name": "x" * 1001}, "step 'b': name must be a text of at most 1000 characters"),
+    ({"name": "x" * 1001}, "step 'b': name must be a string of at most 1000 characters"),
     ({"compensate": []}, "step 'b': compensate must be a step"),
     ({"compensate": {"id": "u"}}, "step 'u': type is missing"),
     (
         {"compensate": {"id": "u", "type": "x", "compensate": {"id": "v", "type": "x"}}},
-        "step 'u': compensate must be a step (which has no compensation of its own)",
+        "step 'u': compensate must be a step without a compensation of its own",
     ),
 ]
 
@@ -251,14 +254,14 @@ def test_values_too_deep_are_refused() -> None:
     for _ in range(DEPTH_MAX):
         value = [value]
     (told,) = refusals({**HEAD, "variables": {"a": value}})
-    assert told == f"variables must be lists and objects at most {DEPTH_MAX} deep in each other"
+    assert told == f"variables must be nested at most {DEPTH_MAX} levels deep"
 
 
 def test_a_config_that_is_no_json_is_told_with_its_step() -> None:
     spec = WorkflowSpec("w", steps=(StepSpec("ok", "x"), StepSpec("bad", "x", config={"a": object()}, line=4)))
     with pytest.raises(InvalidSpec) as caught:
         spec_to_bytes(spec)
-    assert caught.value.message.startswith("4:0: step 'bad': what it is configured with must be JSON")
+    assert caught.value.message.startswith("4:0: step 'bad': its configuration must be valid JSON")
     with pytest.raises(InvalidSpec, match="variables, inputs and outputs must be JSON"):
         spec_to_bytes(WorkflowSpec("w", variables={"a": float("nan")}))
 

@@ -310,14 +310,14 @@ def test_earlier_attempts_of_other_peers_count_as_lost() -> None:
 
 
 def test_a_need_of_which_nothing_is_known_is_told() -> None:
-    with pytest.raises(UserError, match="does not tell"):
+    with pytest.raises(UserError, match="result of a dependency of this step is missing"):
         build_initial_rows(flow(value("a"), value("b", "a")), "b", {}, 1)
 
 
 # --- what cannot be ---
 
 REFUSED: list[tuple[StepSpec, str]] = [
-    (StepSpec("s", "input", config={"fields": [{"name": "ok"}]}), "asks a person"),
+    (StepSpec("s", "input", config={"fields": [{"name": "ok"}]}), "waits for input"),
     (StepSpec("s", "wait", config={"signal": "go"}), "waits for a signal"),
     (StepSpec("s", "wait", config={"execution": "ex-1"}), "waits for an execution"),
     (StepSpec("s", "workflow", config={"id": "other"}), "runs another workflow"),
@@ -326,12 +326,12 @@ REFUSED: list[tuple[StepSpec, str]] = [
     (value("s", "a", "b", merge="first"), "merge: first"),
     (value("s", compensate=StepSpec("s-undo", "shell", ("s",), config={"run": "x"})), "compensation"),
     (value("s", key="database"), "'database'"),
-    (value("s", resources={"cpu": 1.0, "licence": 1.0}), "takes licence"),
-    (value("__s"), "cannot be that of a job"),
-    (value("A"), "differ by case"),
+    (value("s", resources={"cpu": 1.0, "licence": 1.0}), "uses per-machine resources (licence)"),
+    (value("__s"), "is not a valid job id"),
+    (value("A"), "differ only by case"),
     (
         StepSpec("s", "conditional", config={"branches": [{"name": "x", "if": "true"}, {"name": "X"}]}),
-        "x and X apart by case",
+        "x and X, which differ only by case",
     ),
 ]
 
@@ -345,7 +345,7 @@ def test_what_peers_cannot_do_together_is_refused(step: StepSpec, told: str) -> 
 
 
 def test_one_peer_alone_can_do_more() -> None:
-    able = [step for step, told in REFUSED if told.split()[0] not in ("asks", "waits", "for", "runs", "takes")]
+    able = [step for step, told in REFUSED if told.split()[0] not in ("waits", "for", "runs", "uses")]
     for step in able:
         plan_distribution(flow(value("a"), value("b"), step), {}, placement="run", source=False)
     inner: dict[str, Any] = {"schema": "coterie.workflow/1", "id": "inner", "steps": []}
@@ -354,7 +354,7 @@ def test_one_peer_alone_can_do_more() -> None:
     for step, told in REFUSED[:3]:
         with pytest.raises(CannotDistribute, match=told):
             plan_distribution(flow(step), {}, placement="run", source=False)
-    with pytest.raises(CannotDistribute, match="give its document"):
+    with pytest.raises(CannotDistribute, match="provide its document"):
         plan_distribution(flow(REFUSED[3][0]), {}, placement="run", source=False)
 
 
@@ -386,7 +386,7 @@ def test_what_is_done_differently_is_told() -> None:
     spec = flow(*many, queued, max_parallel=2, fail_fast=True, timeout_s=60.0)
     sheet = plan_distribution(spec, {}, placement="job", source=False)
     told = " ".join(sheet.notes)
-    for text in ("max_parallel", "fail_fast", "60 s", "(of s0, s1, s2, s3, s4, …)", "queue_timeout", "resources"):
+    for text in ("max_parallel", "fail_fast", "60 s", "(affects s0, s1, s2, s3, s4, …)", "queue_timeout", "resources"):
         assert text in told
     assert plan_distribution(spec, {}, placement="run", source=False).notes == ()
     assert plan_distribution(flow(value("a")), {}, placement="job", source=False).notes == ()
@@ -395,7 +395,7 @@ def test_what_is_done_differently_is_told() -> None:
 def test_what_is_wrong_is_told_before_it_is_submitted() -> None:
     with pytest.raises(InvalidSpec, match="type 'unheard'"):
         plan_distribution(flow(StepSpec("a", "unheard")), {}, placement="job", source=False)
-    with pytest.raises(InvalidSpec, match="does not wait for it"):
+    with pytest.raises(InvalidSpec, match="does not depend on it"):
         plan_distribution(flow(value("a"), value("b", if_="steps.a.result")), {}, placement="job", source=False)
     with pytest.raises(UserError, match="'n' is required"):
         plan_distribution(flow(value("a"), inputs=(InputSpec("n", required=True),)), {}, placement="job", source=False)
@@ -403,7 +403,11 @@ def test_what_is_wrong_is_told_before_it_is_submitted() -> None:
 
 @pytest.mark.parametrize(
     ("event", "told"),
-    [([], "no workflow"), ({}, "no workflow"), ({"coterie": {"schema": "coterie.spread/9"}}, "one version")],
+    [
+        ([], "not contain an engine workflow"),
+        ({}, "not contain an engine workflow"),
+        ({"coterie": {"schema": "coterie.spread/9"}}, "the same version"),
+    ],
 )
 def test_events_of_others_are_refused(event: object, told: str) -> None:
     with pytest.raises(UserError) as caught:

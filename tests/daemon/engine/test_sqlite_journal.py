@@ -154,9 +154,9 @@ def test_an_id_is_found_by_what_it_begins_with(journal: SqliteJournal) -> None:
     assert journal.find("ex-00000011").id == "ex-00000011"
     assert journal.find("ex-00000020").id == "ex-00000020", "the whole id, though another begins with it"
     assert journal.find("ex-00000020-").id == "ex-00000020-2"
-    with pytest.raises(UserError, match=r"ex-00000011 \(build\), ex-00000012 \(build\) begin with 'ex-0000001'"):
+    with pytest.raises(UserError, match=r"'ex-0000001' is ambiguous: .* ex-00000011 \(build\), ex-00000012 \(build\)"):
         journal.find("ex-0000001")
-    with pytest.raises(UserError, match="and more begin with"):
+    with pytest.raises(UserError, match=r"is ambiguous: .* and more"):
         journal.find("ex-0000003")
     with pytest.raises(NotFound, match="ex-7"):
         journal.find("ex-7")
@@ -199,7 +199,7 @@ def test_documents_are_kept_once_and_only_under_their_own_hash(journal: SqliteJo
     for number in range(20):
         journal.create(make_execution_record(number, document=document, plan_hash="large"))
     assert journal.get_used_bytes() < 300_000
-    with pytest.raises(ValueError, match="names another document"):
+    with pytest.raises(ValueError, match="belongs to a different document"):
         journal.create(make_execution_record(90, document=b"other", plan_hash="large"))
     journal.close()
     with closing(open_journal_without_fsync(path)) as again:
@@ -294,9 +294,9 @@ def test_large_results_are_files_in_a_folder_of_the_journal(journal: SqliteJourn
     with pytest.raises(JournalDamaged, match=cid):
         journal.result("ex-00000001", 0)
     file.unlink()
-    with pytest.raises(JournalDamaged, match=f"gone: {cid}"):
+    with pytest.raises(JournalDamaged, match=f"missing: {cid}"):
         journal.result("ex-00000001", 0)
-    with pytest.raises(JournalDamaged, match="gone: bafynowhere"):
+    with pytest.raises(JournalDamaged, match="missing: bafynowhere"):
         journal.commit("ex-00000001", [make_completed_row(2, None, result_blob="bafynowhere")])
 
 

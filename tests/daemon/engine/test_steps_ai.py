@@ -160,7 +160,7 @@ def test_an_answer_that_does_not_fit_is_asked_for_again_with_what_is_wrong() -> 
 def test_after_so_many_answers_that_do_not_fit_the_step_fails_for_good() -> None:
     error = failure(whole("no"), whole("never"), json_schema=COLOUR, schema_attempts=2)
     assert isinstance(error, ValidationFailure)
-    assert str(error).startswith("none of 2 answers fits the schema: it is not JSON")
+    assert str(error).startswith("none of 2 responses matches the schema: it is not JSON")
     assert error.detail == "never"
 
 
@@ -178,7 +178,7 @@ def test_a_stream_that_breaks_off_is_a_lost_connection(backend: str) -> None:
     ("reply", "told"),
     [
         (Reply(200, STREAM, (b"data: <html>\n\n",)), "is not JSON"),
-        (Reply(200, STREAM, (b"data: [1]\n\n",)), "is no JSON object"),
+        (Reply(200, STREAM, (b"data: [1]\n\n",)), "is not a JSON object"),
         (Reply(200, {"Content-Type": "text/html"}, (b"<html>Log in</html>",)), "is not JSON"),
         (Reply(200, {"Content-Type": "application/json"}, (b'{"choices": []}',)), "has no text"),
         (Reply(200, {"Content-Type": "application/json"}, (b'{"choices": [{"message": 5}]}',)), "has no text"),
@@ -192,16 +192,16 @@ def test_garbage_is_the_fault_of_the_server(reply: Reply, told: str) -> None:
 
 def test_an_answer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.engine.steps.ai.RESPONSE_CHARS_MAX", 100)
-    assert "more than 100 characters" in str(failure(streamed("x" * 60, "x" * 60)))
-    assert "more than 100 bytes" in str(failure(whole("x" * 60)))
+    assert "exceeds 100 characters" in str(failure(streamed("x" * 60, "x" * 60)))
+    assert "exceeds 100 bytes" in str(failure(whole("x" * 60)))
     monkeypatch.setattr("coterie.engine.steps.ai_response.EVENT_CHARS_MAX", 50)
-    assert "an event has more than 50 characters" in str(failure(Reply(200, STREAM, (b"data: " + b"x" * 60,))))
+    assert "an event exceeds 50 characters" in str(failure(Reply(200, STREAM, (b"data: " + b"x" * 60,))))
 
 
 def test_errors_within_an_answer_are_told() -> None:
     overloaded = event({"error": {"message": "overloaded", "code": 429}})
     error = failure(Reply(200, STREAM, (piece("Hel"), overloaded)))
-    assert str(error) == "the server says: overloaded"
+    assert str(error) == "the server returned an error: overloaded"
     assert error.error_class == "temporary"
     assert failure(Reply(200, STREAM, (event({"error": "out of memory"}),))).error_class == "server"
     refused = {"choices": [{"message": {"content": None, "refusal": "I will not"}}]}
@@ -278,14 +278,14 @@ def test_tries_of_one_step_share_its_budget() -> None:
     ("config", "problem"),
     [
         ({"prompt": None}, "exactly one of 'prompt' and 'messages' must be given"),
-        ({"base_url": "localhost"}, "'base_url' should begin with http:// or https://, not 'localhost'"),
-        ({"json_schema": {"type": "objekt"}}, "'json_schema' is no JSON Schema: type: "),
+        ({"base_url": "localhost"}, "'base_url' should start with http:// or https://, not 'localhost'"),
+        ({"json_schema": {"type": "objekt"}}, "'json_schema' is not a valid JSON Schema: type: "),
         (
             {"prompt": None, "messages": [{"role": "user", "content": "x"}], "system": "s"},
-            "'system' goes with 'prompt'",
+            "'system' requires 'prompt'",
         ),
-        ({"extra": {"stream": False}}, "'extra' should not have 'stream', which is a field of its own"),
-        ({"budget": {"max_cost": 1}}, "'budget': 'max_cost' needs 'price_per_1k_input' or 'price_per_1k_output'"),
+        ({"extra": {"stream": False}}, "'extra' should not contain 'stream', which is a separate field"),
+        ({"budget": {"max_cost": 1}}, "'budget': 'max_cost' requires 'price_per_1k_input' or 'price_per_1k_output'"),
         ({"schema_attempts": 0}, "'schema_attempts' should be greater than or equal to 1, not 0"),
         ({"api_key_env": "sk-123"}, "'api_key_env' should match"),
     ],

@@ -36,7 +36,7 @@ def test_the_last_branch_may_be_the_default() -> None:
 
 
 def test_an_expression_may_fail_when_it_is_evaluated() -> None:
-    with pytest.raises(ConfigurationFailure, match="the branch 'a': Error parsing JSON"):
+    with pytest.raises(ConfigurationFailure, match="branch 'a': Error parsing JSON"):
         choose([{"name": "a", "if": "fromJSON('{')"}])
 
 
@@ -44,12 +44,15 @@ def test_an_expression_may_fail_when_it_is_evaluated() -> None:
     ("branches", "problem"),
     [
         ([], "'branches': List should have at least 1 item"),
-        ([{"name": "a"}, {"name": "b", "if": "true"}], "the branch 'a' has no 'if': only the last may be the default"),
-        ([{"name": "a", "if": "true"}, {"name": "a"}], "two branches are named 'a'"),
+        (
+            [{"name": "a"}, {"name": "b", "if": "true"}],
+            "branch 'a' has no 'if': only the last branch may be the default",
+        ),
+        ([{"name": "a", "if": "true"}, {"name": "a"}], "duplicate branch name 'a'"),
         ([{"name": "a", "if": "github.ref"}], "'branches[0].if': Unrecognized named-value: 'github'"),
-        ([{"name": "a", "if": "${{ steps.* }}"}], "'branches[0].if': 'steps.*' does not say which step it means"),
+        ([{"name": "a", "if": "${{ steps.* }}"}], "'branches[0].if': 'steps.*' does not specify a step"),
         ([{"name": ""}], "'branches[0].name': String should have at least 1 character"),
-        ([{"name": "a", "than": 5}], "'branches[0].than' is not known here"),
+        ([{"name": "a", "than": 5}], "unknown field 'branches[0].than'"),
     ],
 )
 def test_mistakes_are_told_before_it_runs(branches: list[Json], problem: str) -> None:

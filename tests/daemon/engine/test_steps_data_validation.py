@@ -55,7 +55,7 @@ def test_every_error_is_told_with_its_path() -> None:
     with pytest.raises(ValidationFailure) as caught:
         check({"schema": ROWS}, [{"id": "x"}, {}, {"id": 1, "mail": "nobody"}])
     assert str(caught.value) == (
-        "the data does not fit: [0].id: 'x' is not of type 'integer'; [1]: 'id' is a required property;"
+        "the data is invalid: [0].id: 'x' is not of type 'integer'; [1]: 'id' is a required property;"
         " [2].mail: 'nobody' is not a 'email'"
     )
     assert (caught.value.detail or "").count("\n") == 2
@@ -79,7 +79,7 @@ def test_what_is_told_is_bounded() -> None:
 
 
 def test_nothing_is_fetched_for_a_schema() -> None:
-    with pytest.raises(ConfigurationFailure, match=r"refers to 'http://127\.0\.0\.1:1/schema'"):
+    with pytest.raises(ConfigurationFailure, match=r"unresolvable reference: 'http://127\.0\.0\.1:1/schema'"):
         check({"schema": {"$ref": "http://127.0.0.1:1/schema"}}, 5)
     own = {"$defs": {"a": {"type": "integer"}}, "$ref": "#/$defs/a"}
     assert check({"schema": own}, 5) == 5
@@ -87,7 +87,7 @@ def test_nothing_is_fetched_for_a_schema() -> None:
 
 def test_a_schema_can_come_from_another_step() -> None:
     assert check({"schema": "${{ steps.before.result.schema }}"}, {"schema": {"type": "object"}})
-    with pytest.raises(ValidationFailure, match="'schema' is no JSON Schema: type"):
+    with pytest.raises(ValidationFailure, match="'schema' is not a valid JSON Schema: type"):
         check({"schema": "${{ steps.before.result }}"}, {"type": 5})
 
 
@@ -100,13 +100,13 @@ def test_a_model_gives_the_data_its_types_and_defaults() -> None:
 
 @pytest.mark.parametrize("model", ["no_such_module:X", "json:NoSuchName", "json:dumps.nothing"])
 def test_a_model_that_there_is_not(model: str) -> None:
-    with pytest.raises(ConfigurationFailure, match="cannot be used"):
+    with pytest.raises(ConfigurationFailure, match="cannot load model"):
         validate_with_model(model, 1)
 
 
 def test_a_model_is_asked_where_functions_run_here_and_refused_where_they_do_not() -> None:
     assert check({"model": "decimal:Decimal"}, 5) == "5"
-    with pytest.raises(ConfigurationFailure, match="use a 'schema'"):
+    with pytest.raises(ConfigurationFailure, match="use 'schema'"):
         check({"model": "decimal:Decimal"}, 5, isolated=True)
 
 
@@ -115,7 +115,7 @@ def test_a_model_is_asked_where_functions_run_here_and_refused_where_they_do_not
     [
         ({"data": 1}, "exactly one of 'schema' and 'model' must be given"),
         ({"data": 1, "schema": {}, "model": "a:B"}, "exactly one of 'schema' and 'model' must be given"),
-        ({"data": 1, "schema": {"type": "txt"}}, "'schema' is no JSON Schema: type: 'txt' is not valid"),
+        ({"data": 1, "schema": {"type": "txt"}}, "'schema' is not a valid JSON Schema: type: 'txt' is not valid"),
         ({"data": 1, "model": "a.B"}, "'model' should match"),
         ({"schema": {}}, "'data' is missing"),
     ],

@@ -76,9 +76,9 @@ def test_types_can_be_added() -> None:
     assert StepExecutorFactory.executor_class("sql") is SqlExecutor
     assert StepExecutorFactory.known() == sorted([*BUILT_IN, "sql"])
     StepExecutorFactory.register("sql", SqlExecutor)
-    with pytest.raises(UserError, match="the step type 'sql' is SqlExecutor already"):
+    with pytest.raises(UserError, match="step type 'sql' is already registered to SqlExecutor"):
         StepExecutorFactory.register("sql", OtherExecutor)
-    with pytest.raises(UserError, match="the step type 'http' is HttpExecutor already"):
+    with pytest.raises(UserError, match="step type 'http' is already registered to HttpExecutor"):
         StepExecutorFactory.register("http", OtherExecutor)
     StepExecutorFactory.register("sql", OtherExecutor, replace=True)
     assert StepExecutorFactory.executor_class("sql") is OtherExecutor
@@ -89,9 +89,9 @@ def test_only_executors_can_be_added() -> None:
         async def execute(self, call: StepCall[SqlConfig]) -> Json:
             return None
 
-    with pytest.raises(UserError, match="cannot carry out 'x' steps"):
+    with pytest.raises(UserError, match="is not a valid executor for 'x' steps"):
         StepExecutorFactory.register("x", SqlConfig)
-    with pytest.raises(UserError, match="does not say how its steps are configured"):
+    with pytest.raises(UserError, match="has no valid config_model"):
         StepExecutorFactory.register("x", Bare)
 
 
@@ -99,7 +99,7 @@ def test_an_unknown_type_names_the_known_ones() -> None:
     with pytest.raises(UnknownStepType) as caught:
         StepExecutorFactory.executor_class("htpp")
     assert str(caught.value).startswith(
-        "the type 'htpp' is unknown; known types: ai, conditional, data_validation, http"
+        "unknown step type 'htpp'; available types: ai, conditional, data_validation, http"
     )
     assert str(caught.value).endswith("; did you mean 'http'?")
     assert StepExecutorFactory.check_step(step({}, "htpp")) == [str(caught.value)]
@@ -131,7 +131,7 @@ def test_installed_packages_bring_types(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr("importlib.metadata.entry_points", entry_points)
     assert "graphql" in StepExecutorFactory.known()
     assert StepExecutorFactory.executor_class("graphql") is OtherExecutor
-    with pytest.raises(UserError, match="cannot carry out 'wrong' steps"):
+    with pytest.raises(UserError, match="is not a valid executor for 'wrong' steps"):
         StepExecutorFactory.executor_class("wrong")
     told = StepExecutorFactory.check_step(step({}, "broken"))
     assert "the step type 'broken' cannot be loaded from no_such_module_at_all:X" in told[0]
@@ -143,7 +143,7 @@ def test_what_is_wrong_is_told_in_sentences_with_its_place() -> None:
     told = {problem.path: problem.message for problem in problems}
     assert told == {
         ("query",): "'query': String should have at least 3 characters",
-        ("limt",): "'limt' is not known here; did you mean 'limit'?",
+        ("limt",): "unknown field 'limt'; did you mean 'limit'?",
         ("where",): "'where.host' is missing",
         ("where", "port"): "'where.port' should be an integer, unable to parse string as an integer, not 'x'",
         ("tags", 1): "'tags[1]' should be an integer, unable to parse string as an integer or a boolean,"
@@ -153,7 +153,7 @@ def test_what_is_wrong_is_told_in_sentences_with_its_place() -> None:
     }
     assert [problem.path for problem in problems if problem.at_key] == [("limt",)]
     near = StepExecutorFactory.problems(step({"query": "abc", "timeut": 1}), more_fields=("timeout",))
-    assert near[0].message == "'timeut' is not known here; did you mean 'timeout'?"
+    assert near[0].message == "unknown field 'timeut'; did you mean 'timeout'?"
 
 
 def test_the_executor_says_what_the_model_cannot_see() -> None:

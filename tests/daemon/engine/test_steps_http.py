@@ -107,7 +107,7 @@ def test_the_status_says_whether_another_try_helps(status: int, error_class: str
     error = failure(Reply(status, {}, (b"why not",)))
     assert Classifier().classify(error, 0.0).error_class == error_class
     assert "GET http://127.0.0.1:" in str(error)
-    assert f"answered {status}" in str(error)
+    assert f"returned {status}" in str(error)
     assert error.detail == "why not"
 
 
@@ -137,7 +137,7 @@ def test_the_statuses_of_a_success_can_be_named() -> None:
 
 
 def test_a_body_is_bounded_while_it_comes() -> None:
-    with pytest.raises(ValidationFailure, match="more than 1000 bytes"):
+    with pytest.raises(ValidationFailure, match="exceeds 1000 bytes"):
         ask({"max_bytes": "1kB"}, Reply(200, {}, (b"x" * 600, b"x" * 600)))
 
 
@@ -229,7 +229,7 @@ def test_what_is_no_proxy_fails_the_step_and_names_the_variable() -> None:
         stage.services.resources.settings = EngineSettings(env={"ALL_PROXY": "ftp://proxy.test"})
         await stage.execute("http", {"url": "http://outside.test"})
 
-    with pytest.raises(ConfigurationFailure, match="ALL_PROXY names no proxy that can be used"):
+    with pytest.raises(ConfigurationFailure, match="ALL_PROXY is not a usable proxy"):
         run_with_step_harness(play, "trio")
 
 
@@ -237,17 +237,17 @@ def test_what_is_no_proxy_fails_the_step_and_names_the_variable() -> None:
     ("config", "problem"),
     [
         ({}, "'url' is missing"),
-        ({"url": "x"}, "'url' should begin with http:// or https:// and a host, not 'x'"),
-        ({"url": "http://"}, "'url' should begin with http:// or https:// and a host, not 'http://'"),
-        ({"url": "http://a:port/"}, "'url' is no URL: "),
+        ({"url": "x"}, "'url' should start with http:// or https:// and a host, not 'x'"),
+        ({"url": "http://"}, "'url' should start with http:// or https:// and a host, not 'http://'"),
+        ({"url": "http://a:port/"}, "'url' is not a valid URL: "),
         ({"url": "http://a", "method": "GO"}, "'method' should be 'GET', 'HEAD', 'OPTIONS', 'POST', 'PUT', 'PATCH'"),
-        ({"url": "http://a", "json": 1}, "'json' is given, but a GET has no body; did you mean 'method: POST'?"),
-        ({"url": "http://a", "method": "PUT", "json": 1, "body": ""}, "'json' and 'body' are both given"),
-        ({"url": "http://a", "headers": {"A": "b\r\nC: d"}}, "'headers' cannot have the header 'A' with a line break"),
-        ({"url": "http://a", "headers": {"A b": ""}}, "'headers' cannot have the header 'A b'"),
+        ({"url": "http://a", "json": 1}, "'json' is set, but a GET request has no body; did you mean 'method: POST'?"),
+        ({"url": "http://a", "method": "PUT", "json": 1, "body": ""}, "'json' and 'body' are both set"),
+        ({"url": "http://a", "headers": {"A": "b\r\nC: d"}}, "'headers' has a line break in the value of header 'A'"),
+        ({"url": "http://a", "headers": {"A b": ""}}, "'headers' has an invalid header name: 'A b'"),
         ({"url": "http://a", "expect_status": "7xx"}, "'expect_status' should be"),
         ({"url": "http://a", "max_bytes": "much"}, "'max_bytes' should be a size such as 512MB or 2GiB, not 'much'"),
-        ({"url": "http://a", "queri": {}}, "'queri' is not known here; did you mean 'query'?"),
+        ({"url": "http://a", "queri": {}}, "unknown field 'queri'; did you mean 'query'?"),
     ],
 )
 def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:

@@ -62,7 +62,7 @@ def test_at_the_deadline_the_defaults_are_taken_or_the_step_fails() -> None:
     fields = FIELDS[1:]
     result, _ = ask({"fields": fields, "deadline": 1, "on_deadline": "default"}, TimeoutError())
     assert result["how_many"] == 3
-    with pytest.raises(ValidationFailure, match="nobody answered within 60 s") as caught:
+    with pytest.raises(ValidationFailure, match="no answer was received within 60 s") as caught:
         ask({"deadline": "1m"}, TimeoutError())
     assert Classifier().classify(caught.value, 0.0).error_class == "validation"
 
@@ -71,13 +71,13 @@ def test_at_the_deadline_the_defaults_are_taken_or_the_step_fails() -> None:
     ("config", "problem"),
     [
         ({"fields": []}, "'fields': List should have at least 1 item"),
-        ({"on_deadline": "default"}, "'on_deadline' says what happens at a deadline, but there is no 'deadline'"),
-        ({"on_deadline": "default", "deadline": 1}, "the field 'who' is required and has no default for 'on_deadline'"),
-        ({"fields": [FIELDS[0], FIELDS[0]]}, "two fields are named 'who'"),
-        ({"fields": [{"name": "a", "type": "choice"}]}, "'fields[0]': 'options' are missing"),
-        ({"fields": [{"name": "a", "options": [1]}]}, "'fields[0]': 'options' are for a choice alone"),
+        ({"on_deadline": "default"}, "'on_deadline' requires 'deadline'"),
+        ({"on_deadline": "default", "deadline": 1}, "required field 'who' needs a default for 'on_deadline"),
+        ({"fields": [FIELDS[0], FIELDS[0]]}, "duplicate field name 'who'"),
+        ({"fields": [{"name": "a", "type": "choice"}]}, "'fields[0]': a choice field requires 'options'"),
+        ({"fields": [{"name": "a", "options": [1]}]}, "'fields[0]': only a choice field can have 'options'"),
         ({"fields": [{"name": "a", "min": 2, "max": 1}]}, "'fields[0]': 'min' is greater than 'max'"),
-        ({"fields": [{"name": "a", "type": "integer", "default": "x"}]}, "'fields[0]': 'default' does not fit: "),
+        ({"fields": [{"name": "a", "type": "integer", "default": "x"}]}, "'fields[0]': 'default' is invalid: "),
         ({"fields": [{"name": "a b"}]}, "'fields[0].name' should match"),
         ({"fields": [{"name": "a", "type": "date"}]}, "'fields[0].type' should be 'string', 'text', 'number'"),
     ],

@@ -48,15 +48,15 @@ def nested(depth: int) -> Json:
     [
         ({"items": 5, "step": CHILD}, "'items' should be a list, not 5"),
         ({"items": []}, "'step' is missing"),
-        ({"items": [], "step": {"type": "output"}}, "its step: 'values' is missing"),
-        ({"items": [], "step": {"type": "outptu"}}, "its step: the type 'outptu' is unknown"),
-        ({"items": [], "step": {}}, "its step: type is missing"),
-        ({"items": [], "step": {**CHILD, "needs": ["a"]}}, "its step: 'needs' has no place there"),
+        ({"items": [], "step": {"type": "output"}}, "nested step: 'values' is missing"),
+        ({"items": [], "step": {"type": "outptu"}}, "nested step: unknown step type 'outptu'"),
+        ({"items": [], "step": {}}, "nested step: type is missing"),
+        ({"items": [], "step": {**CHILD, "needs": ["a"]}}, "nested step: 'needs' is not allowed"),
         (
             {"items": [], "step": CHILD, "max_parallel": -1},
             "'max_parallel' should be greater than or equal to 0, not -1",
         ),
-        ({"items": [], "step": nested(6)}, "maps stand in each other more than 5 deep"),
+        ({"items": [], "step": nested(6)}, "map steps are nested more than 5 levels deep"),
     ],
 )
 def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:

@@ -62,7 +62,7 @@ def test_a_script_does_not_start_itself_again_in_its_steps(backend: str, tmp_pat
 
     async def main() -> None:
         async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
-            with pytest.raises(StepFailed, match="script starts a workflow whenever a step imports it: put that below"):
+            with pytest.raises(StepFailed, match="script starts a workflow on import: move that code under"):
                 await bench.execute({"function": "script:fetch"}, source_dir=tmp_path)
 
     run_on_backend(backend, main)
@@ -90,7 +90,7 @@ def test_functions_in_processes_of_their_own(backend: str, tmp_path: Path) -> No
             step, pid = await bench.execute({"function": "etl:other"}, **here)
             assert step == "one"
             assert pid != os.getpid()
-            with pytest.raises(ConfigurationFailure, match="there is no function 'etl'"):
+            with pytest.raises(ConfigurationFailure, match="function 'etl' not found"):
                 await bench.execute({"function": "etl"}, **here)
             with pytest.raises(StepFailed, match="has no function totl; did you mean total") as raised:
                 await bench.execute({"function": "etl:totl"}, **here)
@@ -127,9 +127,9 @@ def test_functions_by_import_path_in_this_process(tmp_path: Path, monkeypatch: p
         async with open_executor_harness(ProcessExecutor) as bench:
             assert await bench.execute({"function": "by_path_e1:one"}, source_dir=tmp_path) == 1
             assert await bench.execute({"function": "by_path_e1:two"}, source_dir=tmp_path) == 2
-            with pytest.raises(ConfigurationFailure, match="there is no function 'fetch': register it, or write"):
+            with pytest.raises(ConfigurationFailure, match="function 'fetch' not found: register it, or use"):
                 await bench.execute({"function": "fetch"})
-            with pytest.raises(ConfigurationFailure, match="in its own process"):
+            with pytest.raises(ConfigurationFailure, match="does not run functions in separate processes"):
                 await bench.execute({"function": "by_path_e1:two", "python": "/usr/bin/python3"})
 
     run_on_backend("trio", main)
@@ -138,9 +138,9 @@ def test_functions_by_import_path_in_this_process(tmp_path: Path, monkeypatch: p
 def test_references_to_other_steps(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as bench:
-            with pytest.raises(ConfigurationFailure, match="an argument names the step 'zzz', which there is not"):
+            with pytest.raises(ConfigurationFailure, match="an argument refers to step 'zzz', which does not exist"):
                 await bench.execute({"function": "total", "args": [{"$result": "zzz"}]})
-            with pytest.raises(ConfigurationFailure, match="nothing is passed for the function's 'rows'"):
+            with pytest.raises(ConfigurationFailure, match="no value for the function's parameter 'rows'"):
                 await bench.execute({"function": "total"})
         async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
             (tmp_path / "etl.py").write_text("def same(*args, **kwargs): return [list(args), kwargs]\n")
@@ -163,7 +163,7 @@ def test_expressions(backend: str) -> None:
             assert await bench.execute({"expression": "steps.fetch.result.rows"}, results) == [1, 2, 3]
             assert await bench.execute({"expression": "steps.fetch.result.rows[1] >= vars.level"}, results) is False
             assert await bench.execute({"expression": "${{ inputs.name }} and ${{ item }}"}, item="x") == "Ada and x"
-            with pytest.raises(ConfigurationFailure, match="the expression: "):
+            with pytest.raises(ConfigurationFailure, match="cannot evaluate the expression: "):
                 await bench.execute({"expression": "fromJSON('{')"})
 
     run_on_backend(backend, main)
@@ -181,7 +181,7 @@ def test_expressions_that_cannot_be_read_are_problems() -> None:
     [
         ({}, "exactly one of 'function' and 'expression'"),
         ({"function": "f", "expression": "1"}, "exactly one of 'function' and 'expression'"),
-        ({"expression": "1", "args": []}, "'args' goes with 'function'"),
+        ({"expression": "1", "args": []}, "'args' can be used only with 'function'"),
         ({"function": ""}, "function"),
         ({"function": "f", "kwarg": {}}, "kwarg"),
     ],

@@ -58,7 +58,7 @@ def test_kinds_of_results(kind: str, script: str, result: Any, tmp_path: Path) -
 def test_what_is_no_json_is_said(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_executor_harness(ShellExecutor) as bench:
-            with pytest.raises(ValidationFailure, match="stdout is no JSON: expected"):
+            with pytest.raises(ValidationFailure, match="stdout is not valid JSON: expected"):
                 await bench.execute({"run": "echo hello", "result": "json"}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
@@ -120,7 +120,7 @@ def test_shells(tmp_path: Path) -> None:
                 await bench.execute({"run": "false | cat", "shell": "bash"}, work_dir=tmp_path)
             python = {"run": "print(1 + 1)", "shell": ["python3", "-c"], "result": "json"}
             assert await bench.execute(python, work_dir=tmp_path) == 2
-            with pytest.raises(ConfigurationFailure, match="'no-shell' is not installed here"):
+            with pytest.raises(ConfigurationFailure, match="'no-shell' not found"):
                 await bench.execute({"run": "x", "shell": ["no-shell"]}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
@@ -181,7 +181,7 @@ def test_the_item_of_a_map(tmp_path: Path) -> None:
 def test_a_result_that_is_no_json_is_said(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_executor_harness(ShellExecutor) as bench:
-            with pytest.raises(ConfigurationFailure, match="a result that this step needs is no JSON"):
+            with pytest.raises(ConfigurationFailure, match="cannot serialize the result of a dependency as JSON"):
                 await bench.execute({"run": "true"}, {"need": object()}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
@@ -197,7 +197,7 @@ def test_folders(tmp_path: Path) -> None:
             assert await bench.execute({"run": "pwd", "cwd": "sub"}, **here) == str(tmp_path / "tree" / "sub")
             assert await bench.execute({"run": "pwd", "cwd": "/"}, **here) == "/"
             assert await bench.execute({"run": "pwd"}) == str(Path.cwd())
-            with pytest.raises(ConfigurationFailure, match=r"there is no folder .*/tree/none to run in"):
+            with pytest.raises(ConfigurationFailure, match=r"working directory .*/tree/none does not exist"):
                 await bench.execute({"run": "pwd", "cwd": "none"}, **here)
 
     run_on_backend("trio", main)
@@ -206,7 +206,7 @@ def test_folders(tmp_path: Path) -> None:
 def test_a_script_that_is_too_long_is_said(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_executor_harness(ShellExecutor) as bench:
-            with pytest.raises(ConfigurationFailure, match=r"cannot be started: argument 3 has 200001 bytes"):
+            with pytest.raises(ConfigurationFailure, match=r"cannot start .*: argument 3 is 200001 bytes"):
                 await bench.execute({"run": "#" * 200_000}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
@@ -229,9 +229,9 @@ def test_output_is_bounded(tmp_path: Path) -> None:
             result = await bench.execute({"run": "seq 1000"}, work_dir=tmp_path)
             assert result.startswith("1\n2\n")
             assert result.endswith("999\n1000")
-            assert "bytes left out" in result
+            assert "bytes omitted" in result
             assert len(bench.lines) == 1000
-            with pytest.raises(ValidationFailure, match="bytes longer than output_bytes_max"):
+            with pytest.raises(ValidationFailure, match="stdout exceeds output_bytes_max by"):
                 await bench.execute({"run": "echo '['; seq 1000", "result": "json"}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
@@ -273,7 +273,7 @@ def test_cancelled_it_ends_with_all_that_it_started(backend: str, tmp_path: Path
 def test_a_lost_supervisor_is_worth_another_try(tmp_path: Path) -> None:
     async def main() -> None:
         async with open_executor_harness(ShellExecutor) as bench:
-            with pytest.raises(TemporaryFailure, match="supervises"):
+            with pytest.raises(TemporaryFailure, match="supervisor process exited"):
                 await bench.execute({"run": "kill -9 $PPID; sleep 1000"}, work_dir=tmp_path)
             assert await bench.execute({"run": "echo on"}, work_dir=tmp_path) == "on"
 
@@ -287,7 +287,7 @@ def test_a_lost_supervisor_is_worth_another_try(tmp_path: Path) -> None:
         ({"run": ""}, "run"),
         ({"run": "x", "shell": "fish"}, "shell"),
         ({"run": "x", "shell": []}, "should name a program"),
-        ({"run": "x", "env": {"A=B": "x"}}, "cannot have the variable 'A=B'"),
+        ({"run": "x", "env": {"A=B": "x"}}, "has an invalid variable 'A=B'"),
         ({"run": "x", "ok_codes": []}, "ok_codes"),
         ({"run": "x", "rnu": "x"}, "rnu"),
     ],

@@ -49,7 +49,7 @@ def test_for_a_signal(backend: str) -> None:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_a_signal_that_does_not_come(backend: str) -> None:
-    with pytest.raises(ValidationFailure, match="no signal 'go' came within 60 s"):
+    with pytest.raises(ValidationFailure, match="signal 'go' was not received within 60 s"):
         wait({"signal": "go", "deadline": "1m"}, backend)
 
 
@@ -61,11 +61,11 @@ def test_for_another_run_whatever_it_comes_to() -> None:
     ("config", "problem"),
     [
         ({}, "exactly one of seconds, duration, until, signal, execution must be"),
-        ({"seconds": 1, "signal": "x"}, "'seconds' and 'signal' are given; exactly one of"),
+        ({"seconds": 1, "signal": "x"}, "'seconds' and 'signal' cannot be combined; exactly one of"),
         ({"seconds": -1}, "'seconds' should be greater than or equal to 0, not -1"),
         ({"until": "tomorrow"}, "'until' should be a datetime"),
         ({"until": "2027-01-01T00:00:00"}, "'until' should have timezone info"),
-        ({"seconds": 1, "deadline": 5}, "'deadline' is for a signal alone"),
+        ({"seconds": 1, "deadline": 5}, "'deadline' applies only to a signal"),
     ],
 )
 def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:

@@ -33,7 +33,7 @@ def test_a_document_is_run_as_it_is() -> None:
 
 
 def test_it_fails_for_good_when_the_other_run_did() -> None:
-    with pytest.raises(StepFailed, match="the run ex-2 of the workflow failed") as caught:
+    with pytest.raises(StepFailed, match="child execution ex-2 did not complete: failed") as caught:
         run({"id": "other"}, "failed")
     assert Classifier().classify(caught.value, 0.0).error_class == "validation"
 
@@ -43,7 +43,7 @@ def test_it_fails_for_good_when_the_other_run_did() -> None:
     [
         ({}, "exactly one of 'file' and 'id' must be given"),
         ({"id": "a", "file": "b.yml"}, "exactly one of 'file' and 'id' must be given"),
-        ({"file": "b.yml"}, "'file' is for workflow files alone"),
+        ({"file": "b.yml"}, "'file' can be used only in workflow files"),
         ({"id": "a", "inputs": []}, "'inputs' should be a map, not a list"),
     ],
 )

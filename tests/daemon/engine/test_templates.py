@@ -117,7 +117,7 @@ def test_references_name_what_a_value_depends_on() -> None:
 
 @pytest.mark.parametrize("template", ["${{ steps.*.result }}", "${{ toJSON(steps) }}", "${{ steps[inputs.x].result }}"])
 def test_a_template_must_say_which_step_it_means(template: str) -> None:
-    assert "does not say which step it means" in find_template_problems(template)[0].message
+    assert "does not specify a step" in find_template_problems(template)[0].message
 
 
 def test_all_needs_together_may_be_meant() -> None:
@@ -141,7 +141,7 @@ def told(*steps: StepSpec, **head: Json) -> list[str]:
 
 
 def early(step: str, named: str) -> str:
-    return f"step '{step}' names step '{named}' in a template, but does not wait for it: add it to its needs"
+    return f"step '{step}' references step '{named}' in a template, but does not depend on it: add it to its needs"
 
 
 A = step("a")
@@ -171,17 +171,17 @@ def test_what_has_ended_may_be_named(last: StepSpec) -> None:
         (step("c", (), "${{ steps.a.result }}"), early("c", "a")),
         (step("c", ("b",), "${{ needs.a.result }}"), early("c", "a")),
         (step("c", (), if_="steps.b.state"), early("c", "b")),
-        (step("c", (), "${{ steps.c.result }}"), "step 'c' names itself in a template, before it has a result"),
+        (step("c", (), "${{ steps.c.result }}"), "step 'c' references itself in a template, before it has a result"),
         (
             step("fetch", (), "${{ steps.fetsh.result }}"),
-            "step 'fetch' names step 'fetsh' in a template, which does not exist; did you mean 'fetch'?",
+            "step 'fetch' references step 'fetsh' in a template, which does not exist; did you mean 'fetch'?",
         ),
         (step("c", (), type="process", config={"expression": "steps.a.result"}), early("c", "a")),
         (step("c", type="conditional", config={"branches": [{"name": "x", "if": "steps.a"}]}), early("c", "a")),
         (step("c", (), compensate=step("c-undo", ("c",), "${{ steps.a }}")), early("c-undo", "a")),
         (
             step("c", (), "${{ vars.sise }}"),
-            "step 'c' names the variable 'sise', which does not exist; did you mean 'size'?",
+            "step 'c' references the variable 'sise', which does not exist; did you mean 'size'?",
         ),
     ],
 )
@@ -193,14 +193,16 @@ def test_inputs_must_be_declared_where_any_is() -> None:
     named = step("c", (), "${{ inputs.URL }} ${{ inputs.ulr }}")
     assert told(named) == []
     declared = (InputSpec("url"),)
-    assert told(named, inputs=declared) == ["step 'c' names the input 'ulr', which does not exist; did you mean 'url'?"]
+    assert told(named, inputs=declared) == [
+        "step 'c' references the input 'ulr', which does not exist; did you mean 'url'?"
+    ]
 
 
 def test_outputs_may_name_every_step_that_there_is() -> None:
     outputs = {"good": "${{ steps.a.result }}", "bad": "${{ steps.z.result }}", "odd": "${{ needs.a.result }}"}
     assert told(A, B, outputs=outputs) == [
-        "the output 'bad' names step 'z' in a template, which does not exist",
-        "the output 'odd' names needs.a, but outputs have no needs: write steps.a",
+        "the output 'bad' references step 'z' in a template, which does not exist",
+        "the output 'odd' references needs.a, but outputs have no needs: write steps.a",
     ]
 
 

@@ -51,7 +51,7 @@ def test_retries_failures_and_waits_are_visible() -> None:
     found = lines(RETRIED, now_ms=20_000)
     assert "▒" in found["fetch"]
     assert found["fetch"].index("▒") < found["fetch"].index("░") < found["fetch"].index("█")
-    assert found["fetch"].endswith("✓ completed 7.0 s, 2 tries")
+    assert found["fetch"].endswith("✓ completed 7.0 s, 2 attempts")
     assert found["later"].endswith("● running 10.0 s")
     assert "█" not in found["queued"]
     assert found["queued"].endswith("○ ready")
@@ -78,12 +78,12 @@ def test_the_text_keeps_to_its_columns(columns: int, ascii_only: bool) -> None:
 
 
 def test_nothing_has_begun() -> None:
-    assert render_timeline_text([], 0) == "nothing has begun\n"
+    assert render_timeline_text([], 0) == "no steps have started\n"
     assert (
         render_timeline_text([AttemptBar("a", 1, None, None, None, "pending")], 0)
-        == "nothing has begun\n1 not ready yet\n"
+        == "no steps have started\n1 not ready yet\n"
     )
-    assert "nothing has begun" in render_timeline_svg([], 0)
+    assert "no steps have started" in render_timeline_svg([], 0)
 
 
 def test_a_run_of_no_length_is_drawn() -> None:
@@ -105,7 +105,7 @@ def test_svg_has_a_bar_for_each_attempt_and_a_lighter_one_for_each_wait() -> Non
     states = [each.get("class") for each in root.iter(f"{SVG}g")]
     assert states.count("state-failed") == 1
     titles = [each.text for each in root.iter(f"{SVG}title")]
-    assert "fetch, try 1: failed" in titles
+    assert "fetch, attempt 1: failed" in titles
     assert any(each.get("class") == "on-bar" for each in root.iter(f"{SVG}path"))
 
 
@@ -132,4 +132,4 @@ def test_only_the_longest_of_many_steps_and_the_latest_of_many_tries_are_shown()
     assert "9,800 shorter steps" in picture
     tries = [AttemptBar("a", n, n * 10, n * 10, n * 10 + 5, "failed") for n in range(1, 1001)]
     assert len(rects(ElementTree.fromstring(render_timeline_svg(tries, 20_000)), "bar")) == BARS_SHOWN_MAX
-    assert "1000 tries" in render_timeline_text(tries, 20_000)
+    assert "1000 attempts" in render_timeline_text(tries, 20_000)

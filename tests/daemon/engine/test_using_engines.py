@@ -66,7 +66,7 @@ def test_who_gives_up_waiting_for_a_turn_leaves_it_to_others() -> None:
         with anyio.move_on_after(0.05) as waited:
             await engine.execute_workflow("short")
         assert waited.cancelled_caught
-        with pytest.raises(UserError, match="another thread uses this engine now"):
+        with pytest.raises(UserError, match="another thread is using this engine"):
             await engine.cancel_workflow("long")
         go_on.set()
         assert (await engine.execute_workflow("short")).ok
@@ -85,7 +85,7 @@ def test_an_engine_that_is_held_open_belongs_to_its_thread() -> None:
 
     async def main() -> None:
         async with engine:
-            with pytest.raises(UserError, match="another thread uses this engine now"):
+            with pytest.raises(UserError, match="another thread is using this engine"):
                 await anyio.to_thread.run_sync(other)
 
     anyio.run(main)
@@ -101,7 +101,7 @@ def test_results_can_be_read_after_the_engine_was_closed(tmp_path: Path, stored:
     engine.close()
     assert result.results["large"] == (1, "x" * 100_000)
     assert "StepResults({'large'" in repr(result)
-    with pytest.raises(UserError, match="this engine has been closed"):
+    with pytest.raises(UserError, match="this engine is closed"):
         anyio.run(engine.execute_workflow, "w")
 
 
@@ -132,7 +132,9 @@ def fails() -> list[float]:
 
 
 def test_a_failure_says_in_which_line() -> None:
-    with pytest.raises(WorkflowFailed, match=r"1 of 2 did not complete: divide\[1\] \(ZeroDivisionError") as raised:
+    with pytest.raises(
+        WorkflowFailed, match=r"1 of 2 items did not complete: divide\[1\] \(ZeroDivisionError"
+    ) as raised:
         fails()
     told = "".join(traceback.format_exception(raised.value))
     line = divide.fn.__code__.co_firstlineno + 2
@@ -189,14 +191,14 @@ def test_inputs_signals_and_answers_that_are_no_json_are_refused_and_end_nothing
         engine = WorkflowEngine()
         waits = engine.create_workflow("w")
         waits.add_task(Task("waits", type="wait", config={"signal": "go"}))
-        with pytest.raises(UserError, match=r"the input 'when' is no JSON \(.* date .*"):
+        with pytest.raises(UserError, match=r"the input 'when' is not valid JSON \(.* date .*"):
             await engine.execute_workflow("w", {"when": day})
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(engine.execute_workflow, "w")
             await anyio.wait_all_tasks_blocked()
-            with pytest.raises(UserError, match="the data of the signal is no JSON"):
+            with pytest.raises(UserError, match="the signal data is not valid JSON"):
                 await engine.signal("w", "go", day)
-            with pytest.raises(UserError, match="the answer is no JSON"):
+            with pytest.raises(UserError, match="the answer is not valid JSON"):
                 await engine.answer("w", "waits", day)
             await engine.signal("w", "go", "2026-01-01")
         assert engine.get_workflow_status("w").status == "completed"
@@ -271,7 +273,7 @@ def test_a_map_ends_when_its_results_are_too_large_and_not_after_all(tmp_path: P
         config = {"items": [*range(40)], "step": step, "max_parallel": 2}
         engine.create_workflow("w").add_task(Task("rows", type="map", config=config))
         result = await engine.execute_workflow("w")
-        assert "more than 10000 bytes of JSON (result_bytes_max)" in result.errors["rows"]
+        assert "exceed 10000 bytes of JSON (result_bytes_max)" in result.errors["rows"]
         assert 9 <= result.counts["completed"] <= 12
         engine.close()
 

@@ -185,13 +185,13 @@ def test_where_there_is_no_pydantic(monkeypatch: pytest.MonkeyPatch) -> None:
         uuid.UUID(int=1),
     ]
     assert to_readable_json(value)[:5] == [{"day": "2026-01-02", "prices": []}, [1], "red", "1.5", "/a"]
-    with pytest.raises(ConfigurationFailure, match="there is no JSON of a list"):
+    with pytest.raises(ConfigurationFailure, match="cannot convert a list to JSON"):
         to_readable_json([object()])
 
 
 def test_what_cannot_be_kept_is_named_with_a_way_out() -> None:
     with pytest.raises(
-        ConfigurationFailure, match=r"a lock cannot be kept, or handed to another process .*: pass on what it is"
+        ConfigurationFailure, match=r"a lock cannot be stored or sent to another process .*: pass plain data"
     ):
         encode_value({"rows": [1, threading.Lock()]}, pickle_value)
 
@@ -204,7 +204,9 @@ class Refused(Exception):
 
 
 def test_what_could_not_be_read_again_is_not_kept() -> None:
-    with pytest.raises(ConfigurationFailure, match=r"a Refused cannot be kept, .*missing 1 required .*: pass on what"):
+    with pytest.raises(
+        ConfigurationFailure, match=r"a Refused cannot be stored .*missing 1 required .*: pass plain data"
+    ):
         encode_value([Refused(403, "no")], pickle_value)
 
 
@@ -351,7 +353,7 @@ def test_what_can_be_read_once_becomes_a_list(tmp_path: Path) -> None:
 
 
 def test_an_iterator_without_an_end_is_a_failure() -> None:
-    with pytest.raises(ConfigurationFailure, match="a count has more than"):
+    with pytest.raises(ConfigurationFailure, match="a count yielded more than"):
         materialize_iterators(itertools.count())
 
 
@@ -368,7 +370,7 @@ def test_objects_pass_as_they_are_where_nothing_is_stored(tmp_path: Path) -> Non
 
     assert passes() is True
     engine = WorkflowEngine(store=tmp_path / "engine.db")
-    with pytest.raises(UserError, match="an argument of the step 'same': a lock cannot be kept"):
+    with pytest.raises(UserError, match="invalid argument for step 'same': a lock cannot be stored"):
         anyio.run(passes.execute_on, engine)
     engine.close()
 
@@ -389,7 +391,7 @@ class Shop:
 
     @workflow
     def nightly(self, count: int) -> list[str]:
-        return self.loud.map(self.orders(count=count), version="?")
+        return self.loud.map(self.orders(count=count), mark="?")
 
 
 def test_methods_are_tasks_and_workflows(tmp_path: Path) -> None:
