@@ -105,7 +105,7 @@ class ValueStore:
         values = dict(environments.get(environment, {}))
         if values.pop(name, None) is None:
             environment_suffix = f" in the environment {environment}" if environment else ""
-            repository_suffix = f" of the repository {repository}" if repository else ""
+            repository_suffix = f" for the repository {repository}" if repository else ""
             raise NotFound(
                 f"{self._kind} {name} not found{environment_suffix}{repository_suffix}",
                 f"see: coterie {self._kind} list",
