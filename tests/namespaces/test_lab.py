@@ -42,12 +42,12 @@ calls = socket.socket(type=socket.SOCK_DGRAM)
 calls.settimeout(0.2)
 times = []
 for number in range(int(sys.argv[2])):
-    began = time.monotonic()
+    started_at = time.monotonic()
     calls.sendto(str(number).encode(), (sys.argv[1], 7000))
     try:
         while int(calls.recv(100)) != number:
             pass
-        times.append(time.monotonic() - began)
+        times.append(time.monotonic() - started_at)
     except OSError:
         pass
 print(json.dumps(times))

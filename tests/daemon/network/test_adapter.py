@@ -127,9 +127,9 @@ class PeerStore:
     def __init__(self) -> None:
         self.peers: dict[PeerId, KnownPeer] = {}
 
-    def save_peers(self, kept: Sequence[KnownPeer], forgotten: Sequence[PeerId] = ()) -> None:
-        self.peers |= {entry.peer: entry for entry in kept}
-        for peer in forgotten:
+    def save_peers(self, updated: Sequence[KnownPeer], deleted: Sequence[PeerId] = ()) -> None:
+        self.peers |= {entry.peer: entry for entry in updated}
+        for peer in deleted:
             del self.peers[peer]
 
     def load_peers(self) -> tuple[KnownPeer, ...]:

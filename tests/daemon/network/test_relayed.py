@@ -33,7 +33,7 @@ class TestRelayed(NetworkContract):
                 ]
             yield NodePair(left, right)
 
-    async def test_both_learn_of_the_connection_once(self, pair: NodePair) -> None:
+    async def test_both_peers_are_notified_of_the_connection_once(self, pair: NodePair) -> None:
         """The connection to the relay is not counted."""
         for local, remote in ((pair.left, pair.right), (pair.right, pair.left)):
             assert local.get_stimuli(PeerConnected) == [PeerConnected(remote.peer)]
