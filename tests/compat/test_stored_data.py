@@ -1,4 +1,4 @@
-"""Opens what a release stored: two daemons of one coterie and a local run, as their user left them."""
+"""Tests that data stored by earlier releases still opens: two daemons of one coterie, and a local run."""
 
 import json
 import os
@@ -19,8 +19,14 @@ FIRST_FORMAT = [Path(__file__).with_name("data-8d7a38b.tgz")]
 """Data from 0.1.0."""
 SECOND_FORMAT = [path for path in RELEASES if path not in FIRST_FORMAT]
 """Data from 0.2.0 and later, which adds environments, tasks and repositories."""
-MADE_IN = "/tmp/coterie-compat"
-QUIET = {"public_network": False, "local_discovery": False, "port_mapping": False, "ipfs_nodes": [], "ip_services": []}
+ORIGINAL_DIR = "/tmp/coterie-compat"
+OFFLINE_SETTINGS = {
+    "public_network": False,
+    "local_discovery": False,
+    "port_mapping": False,
+    "ipfs_nodes": [],
+    "ip_services": [],
+}
 
 
 def format_release_id(path):
@@ -37,36 +43,39 @@ def stored(request, tmp_path):
     with tarfile.open(request.param) as archive:
         archive.extractall(tmp_path, filter="data")
     for peer in "ab":
-        forget_addresses(tmp_path / peer / "coterie.db")
+        clear_addresses(tmp_path / peer / "coterie.db")
     for watch_list in tmp_path.glob("*/repositories.json"):  # contains absolute paths
-        watch_list.write_text(watch_list.read_text().replace(MADE_IN, str(tmp_path)))
+        watch_list.write_text(watch_list.read_text().replace(ORIGINAL_DIR, str(tmp_path)))
     return tmp_path
 
 
-def forget_addresses(store):
-    """Keeps a peer from meeting other copies of this data, which have the same keys and ports, on this machine."""
+def clear_addresses(store):
+    """Stop a peer from connecting to other copies of this data on this machine, which use the same keys and ports."""
     with closing(sqlite3.connect(store)) as database, database:
         database.execute("DELETE FROM known_peer")
         database.execute("DELETE FROM known_address")
         database.execute("DELETE FROM note WHERE key = 'tcp-port'")
 
 
-def test_both_daemons_have_all_that_they_had(stored):
-    a, b = DaemonProcess(stored / "a", settings=QUIET), DaemonProcess(stored / "b", settings=QUIET)
+def test_runs_logs_secrets_and_members_are_preserved(stored):
+    a, b = (
+        DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS),
+        DaemonProcess(stored / "b", settings=OFFLINE_SETTINGS),
+    )
     with kill_on_exit(a, b):
         a.start().wait_until_ready()
         b.start().wait_until_ready()
         runs = {run["workflow"]: run["run"] for run in a.client.runs(50)["runs"]}
-        assert says(a, "success", "workflow", "status", runs["kept"])
-        assert says(b, "success", "workflow", "status", runs["kept"])
-        assert says(a, "cell 2", "workflow", "logs", runs["kept"])
-        assert says(a, "out", "workflow", "artifacts", runs["kept"])
-        assert says(a, "a.py", "workflow", "status", runs["fails"])
-        assert says(a, "kept", "workflow", "registered")
-        assert says(a, "TOKEN", "secret", "list")
-        assert says(a, "REGION", "variable", "list")
+        assert output_contains(a, "success", "workflow", "status", runs["kept"])
+        assert output_contains(b, "success", "workflow", "status", runs["kept"])
+        assert output_contains(a, "cell 2", "workflow", "logs", runs["kept"])
+        assert output_contains(a, "out", "workflow", "artifacts", runs["kept"])
+        assert output_contains(a, "a.py", "workflow", "status", runs["fails"])
+        assert output_contains(a, "kept", "workflow", "registered")
+        assert output_contains(a, "TOKEN", "secret", "list")
+        assert output_contains(a, "REGION", "variable", "list")
         assert len(a.client.members()["members"]) == 2
-        assert says(a, "bob", "peer", "list")
+        assert output_contains(a, "bob", "peer", "list")
         new_run = a.submit(stored / "src/fails.yml")
         assert a.wait_until_finished(new_run)["status"] == "failure"
         a.assert_store_valid()
@@ -75,7 +84,7 @@ def test_both_daemons_have_all_that_they_had(stored):
 
 @second_format
 def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
-    a = DaemonProcess(stored / "a", settings=QUIET)
+    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
     with kill_on_exit(a):
         a.start().wait_until_ready()
         secrets = query(a, "secret list")["values"]
@@ -101,7 +110,7 @@ def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
 
 @second_format
 def test_run_waiting_for_approval_succeeds_with_its_environment_secret(stored):
-    a = DaemonProcess(stored / "a", settings=QUIET)
+    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
     with kill_on_exit(a):
         a.start().wait_until_ready()
         [gated] = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "gated"]
@@ -112,39 +121,41 @@ def test_run_waiting_for_approval_succeeds_with_its_environment_secret(stored):
 
 
 @first_format  # later releases already have a retention policy
-def test_its_files_stay_until_the_owner_decides(stored):
-    a = DaemonProcess(stored / "a", settings=QUIET)
+def test_old_files_are_retained_until_disk_free_is_run(stored):
+    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
     with kill_on_exit(a):
         a.start().wait_until_ready()
-        until(lambda: says(a, "not subject to retention yet; run `coterie disk free`", "disk"), bool, 10)
+        until(lambda: output_contains(a, "not subject to retention yet; run `coterie disk free`", "disk"), bool, 10)
         assert a.run_command("disk", "free").code == 0
-        assert not says(a, "not subject to retention yet", "disk")
+        assert not output_contains(a, "not subject to retention yet", "disk")
 
 
-def test_an_execution_that_waited_goes_on(stored):
-    a = DaemonProcess(stored / "a", settings=QUIET)
+def test_waiting_execution_resumes_after_a_signal(stored):
+    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
     with kill_on_exit(a):
         a.start().wait_until_ready()
-        [waits] = [each["id"] for each in a.client.executions(50)]
-        assert a.run_command("workflow", "signal", waits, "go").code == 0
-        until(lambda: a.client.execution(waits)["status"], lambda status: status == "completed", 30)
+        [execution_id] = [execution["id"] for execution in a.client.executions(50)]
+        assert a.run_command("workflow", "signal", execution_id, "go").code == 0
+        until(lambda: a.client.execution(execution_id)["status"], lambda status: status == "completed", 30)
 
 
-def test_a_run_without_a_daemon_is_resumed(stored):
-    [kept] = stored.glob("home/state/coterie/local/*/run.jsonl")
-    kept.write_text(kept.read_text().replace(MADE_IN, str(stored)))  # a run names its file by the whole path
+def test_local_run_can_be_resumed(stored):
+    [journal] = stored.glob("home/state/coterie/local/*/run.jsonl")
+    journal.write_text(journal.read_text().replace(ORIGINAL_DIR, str(stored)))  # the journal contains absolute paths
     command = [sys.executable, "-m", "coterie.cli", "workflow", "run", "--resume", "last"]
-    home = make_isolated_env(stored / "home") | {"XDG_STATE_HOME": str(stored / "home/state")}
-    ran = subprocess.run(command, cwd=stored / "src", env=home, capture_output=True, text=True, timeout=60, check=False)
-    assert ran.returncode == 1
-    assert "exit code 3" in ran.stdout + ran.stderr
+    env = make_isolated_env(stored / "home") | {"XDG_STATE_HOME": str(stored / "home/state")}
+    result = subprocess.run(
+        command, cwd=stored / "src", env=env, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert result.returncode == 1
+    assert "exit code 3" in result.stdout + result.stderr
 
 
-def says(daemon, word, *command):
-    """Tells whether a command succeeds and prints the word."""
-    ended = daemon.run_command(*command)
-    assert ended.code in (0, 1), ended.stderr
-    return word in ended.stdout
+def output_contains(daemon, text, *command):
+    """Run a command and return whether its output contains `text`."""
+    result = daemon.run_command(*command)
+    assert result.code in (0, 1), result.stderr
+    return text in result.stdout
 
 
 def query(daemon, command):

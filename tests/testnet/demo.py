@@ -1,6 +1,6 @@
-"""`make demo`: three daemons run a workflow, the one that runs `simulate` is killed, and the run finishes all the same.
+"""`make demo`: run a workflow on three daemons, kill the one that runs `simulate`, and show that the run finishes.
 
-A client like any other: it knows the command `coterie` and the control sockets, and nothing of what is behind them.
+The demo uses only the `coterie` command and the control sockets, like any other client.
 """
 
 import json
@@ -39,7 +39,7 @@ COLOURS = {"success": "32", "failure": "31", "cancelled": "33", "running": "36"}
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """A daemon of the testnet."""
+    """A testnet daemon."""
 
     id: str
     name: str
@@ -58,7 +58,7 @@ class Line:
 
 @dataclass(slots=True)
 class Demo:
-    """The state of the demo while it runs; background threads only put things into `news`."""
+    """The demo's state. Background threads only write to the `news` queue."""
 
     peers: list[Peer]
     run_id: str = ""
@@ -74,20 +74,20 @@ class Demo:
     def name_of(self, peer_id: str | None) -> str:
         return next((peer.name for peer in self.peers if peer.id == peer_id), peer_id or "")
 
-    def say(self, text: str, colour: str = "") -> None:
-        moment = f"{time.monotonic() - self.began:6.1f} s  "
-        print(moment + (f"\x1b[{colour}m{text}\x1b[0m" if colour and sys.stdout.isatty() else text), flush=True)
+    def say(self, text: str, color: str = "") -> None:
+        timestamp = f"{time.monotonic() - self.began:6.1f} s  "
+        print(timestamp + (f"\x1b[{color}m{text}\x1b[0m" if color and sys.stdout.isatty() else text), flush=True)
 
 
 def coterie(*arguments: str) -> str:
-    """Runs the command as a user would, shows it, and returns what it printed on standard output."""
+    """Print a `coterie` command, run it, and return its standard output."""
     print(f"\n$ coterie {shlex.join(arguments)}", flush=True)
     command = [str(Path(sys.executable).parent / "coterie"), *arguments]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=COMMAND_S_MAX, check=True).stdout
 
 
 def main() -> int:
-    """Runs the demo in a directory of its own and leaves nothing behind."""
+    """Run the demo in a temporary directory and clean up afterwards."""
     directory = Path(tempfile.mkdtemp(prefix="coterie-"))
     try:
         try:
@@ -100,9 +100,9 @@ def main() -> int:
 
 
 def show(directory: Path) -> int:
-    """Submits, kills, waits, and judges. Returns the exit code."""
+    """Submit the workflow, kill a peer, verify the result, and return the exit code."""
     status = json.loads(coterie("testnet", "status", "--dir", str(directory), "--json"))
-    demo = Demo([_peer(each) for each in status["peers"]])
+    demo = Demo([_peer(candidate) for candidate in status["peers"]])
     for peer in demo.peers:
         print(f"{peer.name}  pid {peer.pid}  {peer.id}")
     first = demo.peers[0].client.path
@@ -112,7 +112,7 @@ def show(directory: Path) -> int:
     try:
         final = watch(demo)
     except queue.Empty:
-        print(f"the run has not ended within {DEMO_S_MAX:.0f} s")
+        print(f"the run did not finish within {DEMO_S_MAX:.0f} s")
         return 1
     print_table(demo, final)
     return judge(demo, final)
@@ -124,7 +124,7 @@ def _peer(document: Mapping[str, Any]) -> Peer:
 
 
 def follow_run(demo: Demo) -> None:
-    """Puts each new state of the run into the news, from whichever peer still lives."""
+    """Queue each new state of the run, as reported by any surviving peer."""
     while True:
         for peer in demo.living():
             try:
@@ -132,29 +132,29 @@ def follow_run(demo: Demo) -> None:
                     if event == "run":
                         demo.news.put(document)
             except (UserError, OSError):
-                continue  # this peer is gone: the next one knows as much
+                continue  # this peer is offline; try the next one
         time.sleep(POLL_S)
 
 
 def follow_log(demo: Demo, job: str, attempt: int, holder: str | None) -> None:
-    """Puts the lines of one attempt into the news, as the peer that runs it writes them."""
-    peer = next((each for each in demo.peers if each.id == holder), demo.peers[0])
+    """Queue the log lines of one attempt as its peer writes them."""
+    peer = next((candidate for candidate in demo.peers if candidate.id == holder), demo.peers[0])
     try:
         for text in _unfolded(_lines(peer.client.log(demo.run_id, job, attempt, follow=True))):
             demo.news.put(Line(job, attempt, text))
     except UserError:
-        return  # the peer was killed in the middle of this log
+        return  # the peer was killed while streaming the log
 
 
 def _lines(chunks: Iterator[bytes]) -> Iterator[str]:
-    rest = b""
+    remainder = b""
     for chunk in chunks:
-        *whole, rest = (rest + chunk).split(b"\n")
-        yield from (line.decode(errors="replace") for line in whole)
+        *complete_lines, remainder = (remainder + chunk).split(b"\n")
+        yield from (line.decode(errors="replace") for line in complete_lines)
 
 
 def _unfolded(lines: Iterator[str]) -> Iterator[str]:
-    """The lines without their times, and of each group its title alone, as GitHub shows them."""
+    """Strip timestamps and collapse each group to its title, as GitHub does."""
     folded = False
     for line in lines:
         text = line.partition(" ")[2]
@@ -168,26 +168,26 @@ def _unfolded(lines: Iterator[str]) -> Iterator[str]:
 
 
 def watch(demo: Demo) -> Run:
-    """Shows what happens until the run has ended; kills in the middle. Raises queue.Empty after DEMO_S_MAX."""
+    """Print progress until the run finishes, killing a peer midway. Raise queue.Empty after DEMO_S_MAX."""
     while True:
-        news = demo.news.get(timeout=max(0.0, demo.began + DEMO_S_MAX - time.monotonic()))
-        if isinstance(news, Line):
-            demo.say(f"  {news.job}: {news.text}", "2")
-            if (news.job, news.attempt) == (VICTIM_JOB, 1) and news.text == LAST_WORDS:
+        update = demo.news.get(timeout=max(0.0, demo.began + DEMO_S_MAX - time.monotonic()))
+        if isinstance(update, Line):
+            demo.say(f"  {update.job}: {update.text}", "2")
+            if (update.job, update.attempt) == (VICTIM_JOB, 1) and update.text == LAST_WORDS:
                 kill_holder(demo)
             continue
-        show_changes(demo, news)
-        if news["status"] in ENDED:
-            return news
+        show_changes(demo, update)
+        if update["status"] in ENDED:
+            return update
 
 
 def show_changes(demo: Demo, run: Run) -> None:
-    """Prints a line for each job that moved on."""
+    """Print a line for each job whose state changed."""
     for job in run["jobs"]:
-        now = (job["status"], job["peer"], job["attempt"])
-        if demo.seen.get(job["id"]) == now:
+        state = (job["status"], job["peer"], job["attempt"])
+        if demo.seen.get(job["id"]) == state:
             continue
-        demo.seen[job["id"]] = now
+        demo.seen[job["id"]] = state
         if job["peer"]:
             demo.holders.add(job["peer"])
         if job["status"] == "running":
@@ -199,21 +199,21 @@ def show_changes(demo: Demo, run: Run) -> None:
 
 
 def kill_holder(demo: Demo) -> None:
-    """kill -9 for the daemon that runs the named job."""
+    """Send SIGKILL to the daemon that runs VICTIM_JOB."""
     holder = demo.seen[VICTIM_JOB][1]
     if demo.killed is None and holder is not None:
         demo.killed = next(peer for peer in demo.peers if peer.id == holder)
         demo.say(f"$ kill -9 {demo.killed.pid}   # {demo.killed.name}, in the middle of {VICTIM_JOB}", "1;31")
-        demo.say("its lease is no longer renewed: once it has run out, another peer starts the job again", "1;31")
+        demo.say("its lease is no longer renewed; when it expires, another peer restarts the job", "1;31")
         os.kill(demo.killed.pid, signal.SIGKILL)
 
 
 def print_table(demo: Demo, run: Run) -> None:
-    """Prints the end of each job, with its peer and its attempt."""
+    """Print each job's result, peer and attempt."""
     rows = [("JOB", "STATUS", "PEER", "ATTEMPT", "TOOK")]
     for job in run["jobs"]:
-        took = _seconds(job["started_at"], job["ended_at"])
-        rows.append((job["id"], job["status"], demo.name_of(job["peer"]), str(job["attempt"]), took))
+        duration = _seconds(job["started_at"], job["ended_at"])
+        rows.append((job["id"], job["status"], demo.name_of(job["peer"]), str(job["attempt"]), duration))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     print(f"\nrun {run['run']}: {run['status']}")
     for row in rows:
@@ -227,25 +227,25 @@ def _seconds(began: str | None, ended: str | None) -> str:
 
 
 def judge(demo: Demo, run: Run) -> int:
-    """Is it what was promised? Says so, and returns the exit code."""
+    """Print the result of each check and return the exit code."""
     attempts = {job["id"]: job["attempt"] for job in run["jobs"]}
     checks = {
         "the run succeeded": run["status"] == "success",
         f"its jobs ran on {len(demo.holders)} peers": len(demo.holders) >= 2,
         f"{demo.killed.name if demo.killed else 'no peer'} was killed": demo.killed is not None,
         f"{VICTIM_JOB} took {attempts[VICTIM_JOB]} attempts": attempts[VICTIM_JOB] >= 2,
-        "the peers that are left hold the same clock and the same result": agree(demo.living(), run),
+        "the surviving peers agree on the clock and the result": agree(demo.living(), run),
     }
     print()
-    for text, holds in checks.items():
-        print(f"{'yes' if holds else ' NO'}  {text}")
+    for text, passed in checks.items():
+        print(f"{'yes' if passed else ' NO'}  {text}")
     return 0 if all(checks.values()) else 1
 
 
 def agree(peers: Sequence[Peer], run: Run) -> bool:
-    """Do all peers come to the same state, with the run ended in it? Gossip may need a moment."""
-    limit = time.monotonic() + AGREE_S_MAX
-    while time.monotonic() < limit:
+    """Wait for the peers to converge on the same clock and run status. Return False on timeout."""
+    deadline = time.monotonic() + AGREE_S_MAX
+    while time.monotonic() < deadline:
         digests = {peer.client.clock()["digest"] for peer in peers}
         statuses = {peer.client.run(run["run"])["status"] for peer in peers}
         if len(digests) == 1 and statuses == {run["status"]}:

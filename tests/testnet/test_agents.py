@@ -1,4 +1,4 @@
-"""An agent starts `coterie mcp`, runs a workflow on a real daemon, and learns why it failed."""
+"""Tests `coterie mcp` against a real daemon: run a workflow and find out why it failed."""
 
 import sys
 from collections.abc import Iterator
@@ -28,27 +28,25 @@ jobs:
 @pytest.fixture
 def daemon(tmp_path: Path) -> Iterator[DaemonProcess]:
     init_coterie(tmp_path / "one", "agents")
-    alone = {"public_network": False, "local_discovery": False, "port_mapping": False}
-    one = DaemonProcess(tmp_path / "one", settings=alone)
-    with kill_on_exit(one):
-        one.start().wait_until_ready()
-        yield one
+    settings = {"public_network": False, "local_discovery": False, "port_mapping": False}
+    process = DaemonProcess(tmp_path / "one", settings=settings)
+    with kill_on_exit(process):
+        process.start().wait_until_ready()
+        yield process
 
 
 @pytest.mark.parametrize("protocol", ["legacy", "2026-07-28"])
-async def test_three_calls_run_a_workflow_wait_for_it_and_show_why_it_failed(
-    daemon: DaemonProcess, tmp_path: Path, protocol: str
-):
+async def test_agent_runs_a_workflow_and_reads_the_failure(daemon: DaemonProcess, tmp_path: Path, protocol: str):
     (tmp_path / "flow.yml").write_text(FLOW)
     env = {**make_isolated_env(tmp_path), "COTERIE_SOCKET": str(daemon.socket)}
     command = StdioServerParameters(command=sys.executable, args=["-m", "coterie.cli", "mcp"], env=env, cwd=tmp_path)
     async with Client(command, mode=protocol) as client:
-        begun = await client.call_tool("run_workflow", {"workflow": "flow.yml"})
-        name = begun.content[0].text.split("run ")[1].split(":")[0]
-        ended = await client.call_tool("wait_for_run", {"run": name})
+        started = await client.call_tool("run_workflow", {"workflow": "flow.yml"})
+        name = started.content[0].text.split("run ")[1].split(":")[0]
+        finished = await client.call_tool("wait_for_run", {"run": name})
         logs = await client.call_tool("get_logs", {"run": name})
-    assert not any(answer.is_error for answer in (begun, ended, logs))
-    assert f"run {name}: failure" in ended.content[0].text
-    assert "| src/app.py:12 division by zero" in ended.content[0].text
+    assert not any(response.is_error for response in (started, finished, logs))
+    assert f"run {name}: failure" in finished.content[0].text
+    assert "| src/app.py:12 division by zero" in finished.content[0].text
     assert "| error: Process completed with exit code 3." in logs.content[0].text.splitlines()
     assert daemon.client.run(name)["status"] == "failure"

@@ -1,4 +1,4 @@
-"""A machine that goes back to an old backup gets from the others what it wrote since, and writes on from there."""
+"""Tests that a member restored from an old backup recovers its newer events from other members."""
 
 from pathlib import Path
 
@@ -9,17 +9,17 @@ from support.real_daemon import START_S_MAX, DaemonProcess, ThreeDaemonCluster, 
 QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo done}]}}\n"
 
 
-def digests(daemons: list[DaemonProcess]) -> set[str]:
+def get_digests(daemons: list[DaemonProcess]) -> set[str]:
     return {daemon.client.clock()["digest"] for daemon in daemons}
 
 
 @pytest.mark.daemons
-def test_nothing_is_lost_when_a_member_restores_a_backup_older_than_what_others_hold(tmp_path: Path) -> None:
+def test_restoring_an_old_backup_loses_no_runs(tmp_path: Path) -> None:
     file, archive = tmp_path / "quick.yml", tmp_path / "two.tar.gz"
     file.write_text(QUICK)
-    three = ThreeDaemonCluster(tmp_path)
+    cluster = ThreeDaemonCluster(tmp_path)
     try:
-        one, two, _ = three.daemons
+        one, two, _ = cluster.daemons
         runs = [two.submit(file)]
         two.wait_until_finished(runs[0])
         assert run_coterie("backup", archive, "--data-dir", two.data_dir, home=tmp_path).code == 0
@@ -38,10 +38,10 @@ def test_nothing_is_lost_when_a_member_restores_a_backup_older_than_what_others_
         two.start().wait_until_ready()
         runs.append(two.submit(file))
         two.wait_until_finished(runs[-1])
-        until(lambda: digests(three.daemons), lambda it: len(it) == 1, START_S_MAX)
-        for daemon in three.daemons:
-            known = {run["run"]: run["status"] for run in daemon.client.runs(100)["runs"]}
-            assert known == dict.fromkeys(runs, "success")
+        until(lambda: get_digests(cluster.daemons), lambda it: len(it) == 1, START_S_MAX)
+        for daemon in cluster.daemons:
+            statuses = {run["run"]: run["status"] for run in daemon.client.runs(100)["runs"]}
+            assert statuses == dict.fromkeys(runs, "success")
             daemon.assert_store_valid()
     finally:
-        three.kill()
+        cluster.kill()

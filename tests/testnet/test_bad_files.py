@@ -1,4 +1,4 @@
-"""Workflow files that are none: each told with its place, and none reaches a daemon."""
+"""Tests that invalid workflow files are reported with a location and never reach a daemon."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo don
 EXIT_INVALID = 65
 
 
-def _many_jobs(count: int) -> str:
+def _make_large_workflow(count: int) -> str:
     return "on: push\njobs:\n" + "".join(
         f"  j{number}: {{runs-on: ubuntu-latest, steps: [{{run: 'true'}}]}}\n" for number in range(count)
     )
@@ -35,24 +35,24 @@ FILES = {
     "bomb": (b"a: &a [x,x]\nb: &b [*a,*a]\nc: [*b,*b]\n", 65, ["bomb.yml:"]),
     "deep": (b"[" * 100_000, 65, ["deep.yml:1:"]),
 }
-MANY = _many_jobs(2_500).encode()
-"""A workflow that can be planned, and is too much for the clock."""
+TOO_LARGE = _make_large_workflow(2_500).encode()
+"""A valid workflow that is too large for the clock."""
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_a_file_that_cannot_be_planned_is_told_with_its_place(tmp_path: Path, name: str) -> None:
+def test_invalid_file_is_reported_with_its_location(tmp_path: Path, name: str) -> None:
     content, code, mentions = FILES[name]
     path = tmp_path / f"{name}.yml"
     path.write_bytes(content)
-    ended = run_coterie("workflow", "plan", path)
-    assert ended.code == code, ended.stderr
-    assert "Traceback" not in ended.stderr
+    result = run_coterie("workflow", "plan", path)
+    assert result.code == code, result.stderr
+    assert "Traceback" not in result.stderr
     for mention in mentions:
-        assert mention in ended.stderr
-    assert not ended.stdout
+        assert mention in result.stderr
+    assert not result.stdout
 
 
-def test_a_file_that_cannot_be_read_is_told(tmp_path: Path) -> None:
+def test_unreadable_file_is_reported(tmp_path: Path) -> None:
     run_coterie("workflow", "plan", tmp_path).assert_error(2, str(tmp_path), "has no workflow files")
     run_coterie("workflow", "plan", tmp_path / "none.yml").assert_error(2, "none.yml", "No such file")
     (tmp_path / "large.yml").write_bytes(b"#" * 3_000_000)
@@ -60,15 +60,18 @@ def test_a_file_that_cannot_be_read_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.daemons
-def test_a_file_that_cannot_be_planned_reaches_no_daemon(tmp_path: Path) -> None:
+def test_invalid_file_is_not_submitted(tmp_path: Path) -> None:
     init_coterie(tmp_path / "a", "home")
-    one = DaemonProcess(tmp_path / "a")
-    with kill_on_exit(one):
-        events = one.start().wait_until_ready()["events"]
-        for name, content in {**{name: FILES[name][0] for name in ("empty", "binary", "cyclic")}, "many": MANY}.items():
+    daemon = DaemonProcess(tmp_path / "a")
+    with kill_on_exit(daemon):
+        events = daemon.start().wait_until_ready()["events"]
+        for name, content in {
+            **{name: FILES[name][0] for name in ("empty", "binary", "cyclic")},
+            "many": TOO_LARGE,
+        }.items():
             path = tmp_path / f"{name}.yml"
             path.write_bytes(content)
-            ended = one.run_command("workflow", "submit", path)
-            assert ended.code == EXIT_INVALID
-            assert f"{name}.yml:" in ended.stderr
-        assert one.client.status()["events"] == events
+            result = daemon.run_command("workflow", "submit", path)
+            assert result.code == EXIT_INVALID
+            assert f"{name}.yml:" in result.stderr
+        assert daemon.client.status()["events"] == events

@@ -1,4 +1,4 @@
-"""The demo of the README, as a newcomer runs it: it survives the loss of a peer and leaves nothing behind."""
+"""Tests that the README demo survives the loss of a peer and cleans up after itself."""
 
 import subprocess
 import sys

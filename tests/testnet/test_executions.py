@@ -1,4 +1,4 @@
-"""A real daemon that executes a workflow of the engine, killed in the middle of it."""
+"""Tests that engine executions survive a restart of the daemon."""
 
 import os
 import signal
@@ -15,7 +15,7 @@ RUN_S_MAX = 90.0
 
 
 @pytest.mark.daemons
-def test_a_killed_daemon_goes_on_and_repeats_what_was_running(tmp_path: Path) -> None:
+def test_killed_daemon_resumes_and_retries_only_the_running_step(tmp_path: Path) -> None:
     daemon = DaemonProcess(tmp_path / "alpha")
     daemon.data_dir.mkdir()
     init_coterie(daemon.data_dir, "home")
@@ -27,24 +27,30 @@ def test_a_killed_daemon_goes_on_and_repeats_what_was_running(tmp_path: Path) ->
     ]
     with kill_on_exit(daemon):
         daemon.start().wait_until_ready()
-        begun = daemon.client.execute({"document": make_workflow_document(*chain), "key": "once"})
+        execution = daemon.client.execute({"document": make_workflow_document(*chain), "key": "once"})
         until(lambda: len(marks.read_text().split()), lambda count: count > 3, RUN_S_MAX)
         os.kill(daemon.pid, signal.SIGKILL)
         daemon.wait_for_exit()
         daemon.start().wait_until_ready()
-        assert daemon.client.execute({"document": make_workflow_document(*chain), "key": "once"})["id"] == begun["id"]
-        last = [told for event, told in daemon.client.execution_events(begun["id"], RUN_S_MAX) if event == "execution"]
-        assert (last[-1]["status"], last[-1]["counts"]) == ("completed", {"completed": STEPS})
-        ran = marks.read_text().split()
-        again = [step["id"] for step in daemon.client.all_steps(begun["id"]) if step["attempt"] > 1]
-        assert sorted(set(ran), key=int) == [str(number) for number in range(STEPS)]
-        assert len(ran) <= STEPS + 1
-        assert len(again) == 1
+        assert (
+            daemon.client.execute({"document": make_workflow_document(*chain), "key": "once"})["id"] == execution["id"]
+        )
+        updates = [
+            document
+            for event, document in daemon.client.execution_events(execution["id"], RUN_S_MAX)
+            if event == "execution"
+        ]
+        assert (updates[-1]["status"], updates[-1]["counts"]) == ("completed", {"completed": STEPS})
+        executed = marks.read_text().split()
+        retried = [step["id"] for step in daemon.client.all_steps(execution["id"]) if step["attempt"] > 1]
+        assert sorted(set(executed), key=int) == [str(number) for number in range(STEPS)]
+        assert len(executed) <= STEPS + 1
+        assert len(retried) == 1
         assert daemon.stop().code == 0
 
 
 @pytest.mark.daemons
-def test_a_stopped_daemon_leaves_an_execution_for_the_next(tmp_path: Path) -> None:
+def test_execution_resumes_after_a_graceful_stop(tmp_path: Path) -> None:
     daemon = DaemonProcess(tmp_path / "alpha")
     daemon.data_dir.mkdir()
     init_coterie(daemon.data_dir, "home")
@@ -52,12 +58,16 @@ def test_a_stopped_daemon_leaves_an_execution_for_the_next(tmp_path: Path) -> No
     script = f'echo $$ > {pid_file}; test "$COTERIE_ATTEMPT" -gt 1 || sleep 60'
     with kill_on_exit(daemon):
         daemon.start().wait_until_ready()
-        begun = daemon.client.execute({"document": make_workflow_document(make_shell_step("a", script))})
+        execution = daemon.client.execute({"document": make_workflow_document(make_shell_step("a", script))})
         until(pid_file.exists, bool, RUN_S_MAX)
         pid = int(until(pid_file.read_text, bool, RUN_S_MAX))
         assert daemon.stop().code == 0
         assert not Path(f"/proc/{pid}").exists()
         daemon.start().wait_until_ready()
-        last = [told for event, told in daemon.client.execution_events(begun["id"], RUN_S_MAX) if event == "execution"]
-        assert last[-1]["status"] == "completed"
+        updates = [
+            document
+            for event, document in daemon.client.execution_events(execution["id"], RUN_S_MAX)
+            if event == "execution"
+        ]
+        assert updates[-1]["status"] == "completed"
         assert daemon.stop().code == 0

@@ -1,4 +1,4 @@
-"""Bad input and faults, against real daemons: one clear error each, nothing lost, nothing stuck."""
+"""Tests that real daemons report bad input and faults clearly, without losing data or hanging."""
 
 import contextlib
 import os
@@ -32,69 +32,69 @@ QUICK = "on: push\njobs: {quick: {runs-on: ubuntu-latest, steps: [{run: echo don
 
 @pytest.fixture
 def home(tmp_path: Path) -> Path:
-    """A directory that belongs to a coterie of one."""
+    """The data directory of a single-member coterie."""
     init_coterie(tmp_path / "a", "home")
     return tmp_path / "a"
 
 
-def flow(folder: Path, name: str, text: str) -> Path:
-    path = folder / name
+def write_workflow(directory: Path, name: str, text: str) -> Path:
+    path = directory / name
     path.write_text(text)
     return path
 
 
-def sleeping(folder: Path, name: str, seconds: int = 600) -> tuple[Path, str]:
-    """A workflow whose step sleeps, and the argument by which to find its process."""
+def write_sleeping_workflow(directory: Path, name: str, seconds: int = 600) -> tuple[Path, str]:
+    """Write a workflow whose step sleeps. Return its path and an argument that identifies the sleeping process."""
     marker = f"{seconds}.{secrets.randbelow(10**9):09}"  # unique among concurrent test runs
     text = f"on: push\njobs: {{sleep: {{runs-on: ubuntu-latest, steps: [{{run: sleep {marker}}}]}}}}\n"
-    return flow(folder, name, text), marker
+    return write_workflow(directory, name, text), marker
 
 
-def processes_with(argument: str) -> list[psutil.Process]:
-    """Lists the processes that have the argument on their command line."""
-    holders: list[psutil.Process] = []
+def find_processes(argument: str) -> list[psutil.Process]:
+    """Return the processes that have `argument` on their command line."""
+    matches: list[psutil.Process] = []
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error):
             if argument in process.cmdline():
-                holders.append(process)
-    return holders
+                matches.append(process)
+    return matches
 
 
 @contextmanager
 def tmpfs(path: Path, options: str) -> Generator[None]:
-    """A small file system at `path`; skips where we may not mount."""
+    """Mount a small file system at `path`, or skip the test if mounting is not permitted."""
     path.mkdir()
     if os.geteuid() != 0 or subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(path)]).returncode:
-        pytest.skip("needs the right to mount")
+        pytest.skip("requires permission to mount")
     try:
         yield
     finally:
         subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
-# -- what is in the way ---------------------------------------------------------------------------------------------
+# -- resource conflicts --
 
 
-def test_one_place_one_daemon(home: Path, tmp_path: Path) -> None:
-    """Directory, control socket and port each belong to one daemon; who comes second is told, and harms nobody."""
+def test_second_daemon_cannot_use_the_same_directory_socket_or_port(home: Path, tmp_path: Path) -> None:
+    """The second daemon exits with an error and does not affect the first."""
     init_coterie(tmp_path / "b", "other")
-    first, same = DaemonProcess(home), DaemonProcess(home)
+    first, same_directory = DaemonProcess(home), DaemonProcess(home)
     with kill_on_exit(first):
         status = first.start().wait_until_ready()
         port = int(status["addresses"][0].split("/")[4])
-        with kill_on_exit(same):
-            same.start().wait_for_exit().assert_error(2, "another daemon is using", f"pid {first.pid}")
+        with kill_on_exit(same_directory):
+            same_directory.start().wait_for_exit().assert_error(2, "another daemon is using", f"pid {first.pid}")
         second = DaemonProcess(tmp_path / "b", listen=f"/ip4/127.0.0.1/tcp/{port}")
         with kill_on_exit(second):
             second.start().wait_for_exit().assert_error(2, f"/tcp/{port}", "Address already in use")
-        thief = DaemonProcess(tmp_path / "b", options=("--socket", str(first.socket)))
-        with kill_on_exit(thief):
-            thief.start().wait_for_exit().assert_error(2, "another daemon is listening on", str(first.socket))
-        _shout_at(first, port)
+        same_socket = DaemonProcess(tmp_path / "b", options=("--socket", str(first.socket)))
+        with kill_on_exit(same_socket):
+            same_socket.start().wait_for_exit().assert_error(2, "another daemon is listening on", str(first.socket))
+        _send_garbage(first, port)
         assert first.client.status()["peer"] == status["peer"]
         first.assert_store_valid()
 
-        # Killed, it leaves a socket that nobody answers; the next start takes its place, and the same port.
+        # A killed daemon leaves a stale socket. The next start replaces it and reuses the port.
         first.stop(signal.SIGKILL)
         assert first.socket.exists()
         first.run_command("status").assert_error(69)
@@ -102,7 +102,7 @@ def test_one_place_one_daemon(home: Path, tmp_path: Path) -> None:
         assert first.stop().code == 0
         assert not first.socket.exists()
 
-        # A port that the system chose is not worth dying for.
+        # If an automatically chosen port is in use, the daemon picks another.
         with socket.socket() as taken:
             taken.bind(("127.0.0.1", port))
             taken.listen()
@@ -110,31 +110,31 @@ def test_one_place_one_daemon(home: Path, tmp_path: Path) -> None:
         assert first.stop(signal.SIGINT).code == 0
 
 
-def _shout_at(daemon: DaemonProcess, port: int) -> None:
-    """Garbage at both doors: bytes at random, halves of what is right, and more than anybody may send."""
-    chance = random.Random(1)
-    garbage = [chance.randbytes(size) for size in (1, 100, 5_000, 200_000)]
+def _send_garbage(daemon: DaemonProcess, port: int) -> None:
+    """Send random, truncated and oversized data to the control socket and the peer port."""
+    rng = random.Random(1)
+    garbage = [rng.randbytes(size) for size in (1, 100, 5_000, 200_000)]
     garbage += [
         b"GET /v1/status HTTP/1.1\r\n",
         b"POST /v1/workflows HTTP/1.1\r\ncontent-length: 99\r\n\r\n{",
         b"\0" * 9,
     ]
-    garbage += [b"\x13/multistream/1.0.0\n", b"\x13/multistream/1.0.0\n\x07/noise\n" + chance.randbytes(400)]
+    garbage += [b"\x13/multistream/1.0.0\n", b"\x13/multistream/1.0.0\n\x07/noise\n" + rng.randbytes(400)]
     garbage += [b"GET /" + b"a" * 100_000 + b" HTTP/1.1\r\n\r\n"]
     for data in garbage:
         for family, address in ((socket.AF_UNIX, str(daemon.socket)), (socket.AF_INET, ("127.0.0.1", port))):
-            with socket.socket(family) as door, contextlib.suppress(ConnectionError):
-                door.connect(address)
-                door.settimeout(5)
-                door.sendall(data)
+            with socket.socket(family) as connection, contextlib.suppress(ConnectionError):
+                connection.connect(address)
+                connection.settimeout(5)
+                connection.sendall(data)
     assert daemon.process is not None
     assert daemon.process.poll() is None
 
 
-# -- the disk -------------------------------------------------------------------------------------------------------
+# -- disk faults --
 
 
-def test_a_read_only_directory_is_told(tmp_path: Path) -> None:
+def test_read_only_directory_is_reported(tmp_path: Path) -> None:
     with tmpfs(tmp_path / "disk", "size=8m"):
         init_coterie(tmp_path / "disk" / "a", "home")
         subprocess.run(["mount", "-o", "remount,ro", str(tmp_path / "disk")], check=True)
@@ -148,7 +148,7 @@ def test_a_read_only_directory_is_told(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory to another user")
 @pytest.mark.needs_tool("setpriv")
-def test_a_directory_of_another_user_is_told() -> None:
+def test_directory_of_another_user_is_reported() -> None:
     """The daemon runs as the owner of the checkout, because other users may be unable to read the code or Python.
 
     It has no capabilities, so file permissions apply to it even if that owner is root.
@@ -166,87 +166,91 @@ def test_a_directory_of_another_user_is_told() -> None:
             daemon.start().wait_for_exit().assert_error(2, "not readable")
 
 
-def test_a_full_disk_loses_nothing_that_was_acknowledged(tmp_path: Path) -> None:
+def test_full_disk_loses_no_acknowledged_writes(tmp_path: Path) -> None:
     with tmpfs(tmp_path / "disk", "size=6m"):
         init_coterie(tmp_path / "disk" / "a", "home")
-        one = DaemonProcess(tmp_path / "disk" / "a", options=("--slots", "0"))
-        with kill_on_exit(one):
-            one.start().wait_until_ready()
+        daemon = DaemonProcess(tmp_path / "disk" / "a", options=("--slots", "0"))
+        with kill_on_exit(daemon):
+            daemon.start().wait_until_ready()
             ballast = tmp_path / "disk" / "ballast"
             ballast.write_bytes(bytes(4 * 1024 * 1024))
-            submitted = _submit_until_it_is_full(one)
-            cancelled = _cancel_until_it_ends(one, submitted)
-            one.wait_for_exit().assert_error(EXIT_DISK, "no disk space left", STORE_FILE)
+            submitted = _submit_until_disk_full(daemon)
+            cancelled = _cancel_until_daemon_exits(daemon, submitted)
+            daemon.wait_for_exit().assert_error(EXIT_DISK, "no disk space left", STORE_FILE)
             ballast.unlink()
-            one.start().wait_until_ready()
+            daemon.start().wait_until_ready()
             for run in submitted:
-                assert one.client.run(run)["status"] in (
+                assert daemon.client.run(run)["status"] in (
                     ("cancelled",) if run in cancelled else ("queued", "cancelled")
                 )
-            one.assert_store_valid()
-            one.client.submit(_request(QUICK))
-            assert one.stop().code == 0
+            daemon.assert_store_valid()
+            daemon.client.submit(_make_request(QUICK))
+            assert daemon.stop().code == 0
 
 
-def _submit_until_it_is_full(one: DaemonProcess) -> list[str]:
-    """The runs that were acknowledged before the daemon refused one, since its plan could not be kept."""
+def _submit_until_disk_full(daemon: DaemonProcess) -> list[str]:
+    """Submit runs until the daemon has no space to store a plan. Return the acknowledged runs."""
     submitted: list[str] = []
     for number in range(2_000):
         try:
-            submitted.append(one.client.submit(_request(QUICK.replace("done", "x" * 8_000 + str(number))))["run"])
+            submitted.append(
+                daemon.client.submit(_make_request(QUICK.replace("done", "x" * 8_000 + str(number))))["run"]
+            )
         except UserError as error:
             if "disk is full" in error.message:
                 return submitted
             raise
-    pytest.fail("the disk never was full")
+    pytest.fail("the disk never filled up")
 
 
-def _cancel_until_it_ends(one: DaemonProcess, runs: list[str]) -> set[str]:
-    """Fills what is left, and asks for small events. Returns the runs whose cancellation was acknowledged."""
-    with contextlib.suppress(OSError), (one.data_dir / "rest").open("wb", buffering=0) as rest:
+def _cancel_until_daemon_exits(daemon: DaemonProcess, runs: list[str]) -> set[str]:
+    """Fill the remaining space and cancel runs until the daemon exits. Return the acknowledged cancellations."""
+    with contextlib.suppress(OSError), (daemon.data_dir / "rest").open("wb", buffering=0) as rest:
         while rest.write(bytes(4096)):
             pass
     cancelled: set[str] = set()
     for run in runs:
         try:
-            one.client.cancel(run, "enough")
-        except UserError:  # it ended instead of answering
-            (one.data_dir / "rest").unlink()
+            daemon.client.cancel(run, "enough")
+        except UserError:  # the daemon exited without responding
+            (daemon.data_dir / "rest").unlink()
             return cancelled
         cancelled.add(run)
-    pytest.fail("the store never was full")
+    pytest.fail("the store never filled up")
 
 
-def _request(text: str) -> Document:
+def _make_request(text: str) -> Document:
     return {"file": "ci.yml", "text": text, "event": "push"}
 
 
-def test_a_damaged_store_is_told_at_the_start(home: Path) -> None:
-    one = DaemonProcess(home)
-    with kill_on_exit(one):
-        one.start().wait_until_ready()
+def test_corrupt_store_is_reported_at_startup(home: Path) -> None:
+    daemon = DaemonProcess(home)
+    with kill_on_exit(daemon):
+        daemon.start().wait_until_ready()
         for _ in range(3):
-            one.client.submit(_request(QUICK))
-        one.stop()
-        sound = (home / STORE_FILE).read_bytes()
+            daemon.client.submit(_make_request(QUICK))
+        daemon.stop()
+        original = (home / STORE_FILE).read_bytes()
         with sqlite3.connect(home / STORE_FILE) as database:
             (data,) = database.execute("SELECT data FROM event WHERE position = 2").fetchone()
-            changed = data[:-1] + bytes([data[-1] ^ 1])  # of the signature: it decodes all the same
+            changed = data[:-1] + bytes([data[-1] ^ 1])  # corrupts the signature or the end of the compressed stream
             database.execute("UPDATE event SET data = ? WHERE position = 2", (changed,))
         database.close()
-        one.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE, "does not match its hash")
-        (home / STORE_FILE).write_bytes(sound[:5_000])
-        one.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE)
-        (home / STORE_FILE).write_bytes(sound)
-        one.start().wait_until_ready()
-        one.assert_store_valid()
-        one.stop()
+        result = daemon.start().wait_for_exit()
+        result.assert_error(EXIT_DISK, STORE_FILE)
+        assert "does not match its hash" in result.stderr or "an event cannot be decompressed" in result.stderr
+        (home / STORE_FILE).write_bytes(original[:5_000])
+        daemon.start().wait_for_exit().assert_error(EXIT_DISK, STORE_FILE)
+        (home / STORE_FILE).write_bytes(original)
+        daemon.start().wait_until_ready()
+        daemon.assert_store_valid()
+        daemon.stop()
 
 
-# -- sudden death ---------------------------------------------------------------------------------------------------
+# -- crashes --
 
 
-def test_killed_at_any_instant_it_loses_nothing_and_ends_what_it_began(home: Path, tmp_path: Path) -> None:
+def test_killed_daemon_loses_no_runs_and_finishes_them_after_restart(home: Path, tmp_path: Path) -> None:
     text = """
 on: push
 jobs:
@@ -255,49 +259,49 @@ jobs:
   c: {runs-on: ubuntu-latest, needs: a, steps: [{run: sleep 0.3}]}
   d: {runs-on: ubuntu-latest, needs: [b, c], steps: [{run: echo end}]}
 """
-    chance, one, acknowledged = random.Random(KILL_TIME_SEED), DaemonProcess(home), list[str]()
-    sleeper, marker = sleeping(tmp_path, "sleep.yml")
-    with kill_on_exit(one):
+    rng, daemon, acknowledged = random.Random(KILL_TIME_SEED), DaemonProcess(home), list[str]()
+    sleeper, marker = write_sleeping_workflow(tmp_path, "sleep.yml")
+    with kill_on_exit(daemon):
         for _ in range(2):
-            one.start().wait_until_ready()
-            acknowledged.append(one.client.submit(_request(text))["run"])
-            time.sleep(chance.uniform(0, 0.8))
-            one.stop(signal.SIGKILL)
-        one.start().wait_until_ready()
-        sleeping_run = one.submit(sleeper)
-        until(lambda: processes_with(marker), bool, 20)
-        one.stop(signal.SIGKILL)
-        # No step outlives its daemon, even killed.
-        until(lambda: processes_with(marker), lambda left: not left, 10)
-        one.start().wait_until_ready()
+            daemon.start().wait_until_ready()
+            acknowledged.append(daemon.client.submit(_make_request(text))["run"])
+            time.sleep(rng.uniform(0, 0.8))
+            daemon.stop(signal.SIGKILL)
+        daemon.start().wait_until_ready()
+        sleeping_run = daemon.submit(sleeper)
+        until(lambda: find_processes(marker), bool, 20)
+        daemon.stop(signal.SIGKILL)
+        # Steps do not outlive their daemon, even after SIGKILL.
+        until(lambda: find_processes(marker), lambda left: not left, 10)
+        daemon.start().wait_until_ready()
         for run in acknowledged:
-            assert one.wait_until_finished(run)["status"] == "success"
-        again = one.wait_for_run(sleeping_run, lambda it: it["jobs"][0]["status"] == "running")
-        assert again["jobs"][0]["attempt"] == 2
-        assert one.run_command("workflow", "cancel", sleeping_run).code == 0
-        assert one.wait_until_finished(sleeping_run)["status"] == "cancelled"
-        until(lambda: processes_with(marker), lambda left: not left, 10)
-        one.assert_store_valid()
-        assert one.stop().code == 0
+            assert daemon.wait_until_finished(run)["status"] == "success"
+        restarted = daemon.wait_for_run(sleeping_run, lambda it: it["jobs"][0]["status"] == "running")
+        assert restarted["jobs"][0]["attempt"] == 2
+        assert daemon.run_command("workflow", "cancel", sleeping_run).code == 0
+        assert daemon.wait_until_finished(sleeping_run)["status"] == "cancelled"
+        until(lambda: find_processes(marker), lambda left: not left, 10)
+        daemon.assert_store_valid()
+        assert daemon.stop().code == 0
 
 
-# -- several peers --------------------------------------------------------------------------------------------------
+# -- multiple peers --
 
 
-class Coterie:
-    """A founder that runs nothing, and those who join it."""
+class Cluster:
+    """A founder without slots, and the members that join it."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        init_coterie(folder / "founder", "several")
-        self.founder = DaemonProcess(folder / "founder", options=("--slots", "0"))
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        init_coterie(directory / "founder", "several")
+        self.founder = DaemonProcess(directory / "founder", options=("--slots", "0"))
         self.all = [self.founder]
         self.founder.start().wait_until_ready()
 
-    def newcomer(self, name: str, roles: list[str], *options: str) -> DaemonProcess:
+    def add_member(self, name: str, roles: list[str], *options: str) -> DaemonProcess:
         token = self.founder.client.invite({"roles": roles, "uses": 1, "valid_s": 600.0})["token"]
-        join(self.folder / name, token, name, (), 2)
-        daemon = DaemonProcess(self.folder / name, options=options)
+        join(self.directory / name, token, name, (), 2)
+        daemon = DaemonProcess(self.directory / name, options=options)
         self.all.append(daemon)
         daemon.start().wait_until_ready()
         until(daemon.client.status, lambda it: it["connected"] == 1 + len(self.all) - 2, 20)
@@ -305,9 +309,9 @@ class Coterie:
 
 
 @pytest.fixture(scope="module")
-def several(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Coterie]:
-    """A founder without slots for the tests of this part; each brings its own workers and stops them."""
-    coterie = Coterie(tmp_path_factory.mktemp("several"))
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """A shared founder without slots. Each test starts and stops its own workers."""
+    coterie = Cluster(tmp_path_factory.mktemp("several"))
     try:
         yield coterie
     finally:
@@ -315,31 +319,29 @@ def several(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Coterie]:
             daemon.kill()
 
 
-def test_an_observer_may_look_and_not_submit_and_a_worker_with_the_label_is_waited_for(
-    several: Coterie, tmp_path: Path
-) -> None:
-    founder = several.founder
-    observer = several.newcomer("observer", ["observe"])
-    observer.run_command("workflow", "submit", flow(tmp_path, "ci.yml", QUICK)).assert_error(
+def test_observer_cannot_submit_and_job_waits_for_a_matching_label(cluster: Cluster, tmp_path: Path) -> None:
+    founder = cluster.founder
+    observer = cluster.add_member("observer", ["observe"])
+    observer.run_command("workflow", "submit", write_workflow(tmp_path, "ci.yml", QUICK)).assert_error(
         EXIT_NOT_ALLOWED, "does not have the `submit` role"
     )
-    wanted = flow(tmp_path, "gpu.yml", QUICK.replace("ubuntu-latest", "[self-hosted, gpu]"))
-    run = founder.submit(wanted)
+    gpu_workflow = write_workflow(tmp_path, "gpu.yml", QUICK.replace("ubuntu-latest", "[self-hosted, gpu]"))
+    run = founder.submit(gpu_workflow)
     job = founder.wait_for_run(run, lambda it: it["jobs"][0]["reason"])["jobs"][0]
     assert (job["status"], job["reason"]) == ("queued", "no member offers the labels self-hosted, gpu")
-    seen = until(lambda: _known(observer, run), bool, 20)
+    seen = until(lambda: _find_run(observer, run), bool, 20)
     assert seen["status"] == "queued"
     observer.run_command("workflow", "cancel", run).assert_error(EXIT_NOT_ALLOWED)
-    worker = several.newcomer("gpu", ["work"], "--label", "gpu")
-    ended = founder.wait_until_finished(run)
-    assert (ended["status"], ended["jobs"][0]["peer"]) == ("success", worker.client.status()["peer"])
-    until(lambda: _known(observer, run), lambda it: it and it["status"] == "success", 20)
+    worker = cluster.add_member("gpu", ["work"], "--label", "gpu")
+    finished = founder.wait_until_finished(run)
+    assert (finished["status"], finished["jobs"][0]["peer"]) == ("success", worker.client.status()["peer"])
+    until(lambda: _find_run(observer, run), lambda it: it and it["status"] == "success", 20)
     for daemon in (observer, worker):
         assert daemon.stop().code == 0
-        several.all.remove(daemon)
+        cluster.all.remove(daemon)
 
 
-def _known(daemon: DaemonProcess, run: str) -> Document | None:
+def _find_run(daemon: DaemonProcess, run: str) -> Document | None:
     try:
         return daemon.client.run(run)
     except UserError:
@@ -347,28 +349,28 @@ def _known(daemon: DaemonProcess, run: str) -> Document | None:
 
 
 @pytest.mark.nightly
-def test_what_a_stopped_daemon_ran_is_finished_by_another(several: Coterie, tmp_path: Path) -> None:
-    """SIGTERM in the middle of a step: the task is given back at once, not when its lease ends."""
-    founder = several.founder
-    workers = [several.newcomer(name, ["work"]) for name in ("one", "two")]
-    sleeper, marker = sleeping(tmp_path, "sleep.yml")
+def test_another_daemon_takes_over_the_job_of_a_stopped_daemon(cluster: Cluster, tmp_path: Path) -> None:
+    """On SIGTERM during a step, the task is released immediately instead of when its lease expires."""
+    founder = cluster.founder
+    workers = [cluster.add_member(name, ["work"]) for name in ("one", "two")]
+    sleeper, marker = write_sleeping_workflow(tmp_path, "sleep.yml")
     run = founder.submit(sleeper)
     job = founder.wait_for_run(run, lambda it: it["jobs"][0]["status"] == "running")["jobs"][0]
-    until(lambda: processes_with(marker), bool, 20)
+    until(lambda: find_processes(marker), bool, 20)
     holder = next(worker for worker in workers if worker.client.status()["peer"] == job["peer"])
     assert holder.stop().code == 0
     other = founder.wait_for_run(run, lambda it: it["jobs"][0]["attempt"] == 2)["jobs"][0]
     assert other["peer"] != job["peer"]
-    until(lambda: processes_with(marker), bool, 20)
+    until(lambda: find_processes(marker), bool, 20)
     assert founder.run_command("workflow", "cancel", run).code == 0
     assert founder.wait_until_finished(run)["status"] == "cancelled"
-    until(lambda: processes_with(marker), lambda left: not left, 10)
+    until(lambda: find_processes(marker), lambda left: not left, 10)
 
     log = founder.run_command("workflow", "logs", run, "sleep")
     assert log.code == 0, log.stderr
     founder.assert_store_valid()
     for worker in workers:
         worker.kill()
-        several.all.remove(worker)
-    run = founder.submit(flow(tmp_path, "ci.yml", QUICK))
+        cluster.all.remove(worker)
+    run = founder.submit(write_workflow(tmp_path, "ci.yml", QUICK))
     founder.run_command("workflow", "logs", run, "quick").assert_error(5, "it has not started")

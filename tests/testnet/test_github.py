@@ -1,4 +1,4 @@
-"""Repositories that three daemons look after: one does so for all, and when it is killed another one goes on."""
+"""Tests that one of three daemons polls the repositories, and that another takes over when it is killed."""
 
 import signal
 from collections.abc import Generator
@@ -13,7 +13,7 @@ from support.real_daemon import DaemonProcess, ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
 
-TAKEOVER_S_MAX = 120.0
+FAILOVER_S_MAX = 120.0
 SCRAPE = """
 # P2P: p2p-only
 on: push
@@ -24,17 +24,17 @@ UNTAGGED = SCRAPE.replace("# P2P", "# ")
 
 @pytest.fixture
 def github(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Generator[FakeForge]:
-    """A double of GitHub with a private repository that is allowed, and one that is not."""
-    double = FakeForge()
-    double.state.git_root = tmp_path / "git"
-    double.state.git_root.mkdir()
+    """A fake GitHub with two private repositories, of which the policy allows only one."""
+    forge = FakeForge()
+    forge.state.git_root = tmp_path / "git"
+    forge.state.git_root.mkdir()
     for name in ("acme/app", "acme/other"):
         files = {".github/workflows/scrape.yml": SCRAPE, ".github/workflows/ci.yml": UNTAGGED, "what": "first\n"}
-        double.state.push(name, files, private=True)
-    with serve_forge(double):
-        for name, value in double.get_environment().items():
+        forge.state.push(name, files, private=True)
+    with serve_forge(forge):
+        for name, value in forge.get_environment().items():
             monkeypatch.setenv(name, value)
-        yield double
+        yield forge
 
 
 def push(github: FakeForge, name: str, text: str) -> None:
@@ -42,27 +42,29 @@ def push(github: FakeForge, name: str, text: str) -> None:
         github.state.push(name, {"what": text})
 
 
-def runs(daemon: DaemonProcess) -> list[Document]:
-    """The runs of workflows, the newest first."""
+def list_push_runs(daemon: DaemonProcess) -> list[Document]:
+    """Return the runs that pushes triggered, newest first."""
     return [run for run in daemon.client.runs(100)["runs"] if run["event"] == "push"]
 
 
-def ended(daemon: DaemonProcess, count: int) -> list[Document]:
-    """The runs, once there are so many and all are over."""
-    seen: list[Document] = until(
-        lambda: runs(daemon), lambda all_: len(all_) >= count and all(run["ended_at"] for run in all_), TAKEOVER_S_MAX
+def wait_for_runs(daemon: DaemonProcess, count: int) -> list[Document]:
+    """Wait until there are at least `count` runs and all have finished, then return them."""
+    finished: list[Document] = until(
+        lambda: list_push_runs(daemon),
+        lambda push_runs: len(push_runs) >= count and all(run["ended_at"] for run in push_runs),
+        FAILOVER_S_MAX,
     )
-    return seen
+    return finished
 
 
-def reported(github: FakeForge, name: str) -> list[str]:
-    """The state that each commit of a repository shows."""
+def get_commit_states(github: FakeForge, name: str) -> list[str]:
+    """Return the latest reported state of each commit in a repository."""
     with github.changed:
         statuses = github.state.repos[name].statuses
         return list({status["sha"]: status["state"] for status in statuses}.values())
 
 
-def test_a_killed_poller_costs_no_push_and_none_runs_twice(github: FakeForge, tmp_path: Path) -> None:
+def test_each_push_runs_exactly_once_when_the_poller_is_killed(github: FakeForge, tmp_path: Path) -> None:
     settings = {
         "public_network": False,
         "local_discovery": False,
@@ -70,36 +72,43 @@ def test_a_killed_poller_costs_no_push_and_none_runs_twice(github: FakeForge, tm
         "github": {"owners": [f"{github.url}/acme"], "interval_s": 0.3, "report": True},
         "policy": {"allow": [f"{github.url.removeprefix('http://')}/acme/app"]},
     }
-    three = ThreeDaemonCluster(tmp_path, **settings)
+    cluster = ThreeDaemonCluster(tmp_path, **settings)
     try:
 
-        def poller() -> DaemonProcess | None:
-            """Finds the daemon that has seen the repository, and goes on looking."""
-            found = ((daemon, daemon.client.github()) for daemon in three.daemons)
+        def find_poller() -> DaemonProcess | None:
+            """Return the daemon that polls and has discovered the repository, if any."""
+            responses = ((daemon, daemon.client.github()) for daemon in cluster.daemons)
             return next(
-                (daemon for daemon, told in found if told["owners"][0]["is_here"] and told["repositories"]), None
+                (
+                    daemon
+                    for daemon, response in responses
+                    if response["owners"][0]["is_here"] and response["repositories"]
+                ),
+                None,
             )
 
-        first: DaemonProcess = until(poller, lambda found: found is not None, TAKEOVER_S_MAX)
-        until(first.client.github, lambda told: told["repositories"][0]["looked_at"], TAKEOVER_S_MAX)
+        first: DaemonProcess = until(find_poller, lambda candidate: candidate is not None, FAILOVER_S_MAX)
+        until(first.client.github, lambda response: response["repositories"][0]["looked_at"], FAILOVER_S_MAX)
         push(github, "acme/other", "second\n")
         push(github, "acme/app", "second\n")
-        (run,) = ended(first, 1)
+        (run,) = wait_for_runs(first, 1)
         assert "second" in first.run_command("workflow", "logs", run["run"], "show").stdout
 
-        for daemon in three.daemons:  # the survivors must know the result before the poller is killed
-            daemon.wait_until_finished(run["run"], TAKEOVER_S_MAX)
+        for daemon in cluster.daemons:  # the survivors must know the result before the poller is killed
+            daemon.wait_until_finished(run["run"], FAILOVER_S_MAX)
         first.stop(signal.SIGKILL)
-        three.daemons.remove(first)
-        push(github, "acme/app", "third\n")  # nobody looks now
-        last, before = ended(three.founder, 2)
-        assert "third" in three.founder.run_command("workflow", "logs", last["run"], "show").stdout
+        cluster.daemons.remove(first)
+        push(github, "acme/app", "third\n")  # no daemon is polling at this point
+        last, before = wait_for_runs(cluster.founder, 2)
+        assert "third" in cluster.founder.run_command("workflow", "logs", last["run"], "show").stdout
         assert (before["run"], last["status"]) == (run["run"], "success")
-        [owner] = three.founder.client.github()["owners"]
-        assert owner["member"] in {daemon.client.status()["peer"] for daemon in three.daemons}
+        [owner] = cluster.founder.client.github()["owners"]
+        assert owner["member"] in {daemon.client.status()["peer"] for daemon in cluster.daemons}
         push(github, "acme/app", "fourth\n")
-        assert len(ended(three.founder, 3)) == 3
-        until(lambda: reported(github, "acme/app"), lambda told: told == ["success"] * 3, TAKEOVER_S_MAX)
-        assert reported(github, "acme/other") == []
+        assert len(wait_for_runs(cluster.founder, 3)) == 3
+        until(
+            lambda: get_commit_states(github, "acme/app"), lambda response: response == ["success"] * 3, FAILOVER_S_MAX
+        )
+        assert get_commit_states(github, "acme/other") == []
     finally:
-        three.kill()
+        cluster.kill()

@@ -1,4 +1,4 @@
-"""Three daemons lend runners to GitHub's queue, while machines die: each job gets exactly one."""
+"""Tests that three daemons provide exactly one self-hosted runner per job, even if a daemon is killed."""
 
 import signal
 from collections.abc import Generator
@@ -15,31 +15,33 @@ pytestmark = pytest.mark.daemons
 
 
 @pytest.fixture
-def double(monkeypatch: pytest.MonkeyPatch) -> Generator[FakeScaleSet]:
-    """A GitHub for all daemons of a test, which soon gives up listeners and runners that fell silent."""
-    with serve_fake_scale_set(poll_s=0.5, session_s=1.5, job_s=10.0) as it:
-        monkeypatch.setenv("GITHUB_API_URL", it.url)
+def scale_set(monkeypatch: pytest.MonkeyPatch) -> Generator[FakeScaleSet]:
+    """A fake GitHub shared by all daemons, with short timeouts for unresponsive listeners and runners."""
+    with serve_fake_scale_set(poll_s=0.5, session_s=1.5, job_s=10.0) as fake:
+        monkeypatch.setenv("GITHUB_API_URL", fake.url)
         monkeypatch.setenv("GH_TOKEN", "secret-token")
-        yield it
+        yield fake
 
 
-def listener(three: list[DaemonProcess], double: FakeScaleSet) -> DaemonProcess:
-    """The daemon whose session it is."""
-    double.wait_until(lambda: double.session is not None and double.capacity > 0, 60.0)
-    return next(each for each in three if double.session and each.data_dir.name == double.session["ownerName"])
+def wait_for_listener(daemons: list[DaemonProcess], scale_set: FakeScaleSet) -> DaemonProcess:
+    """Return the daemon that holds the listener session."""
+    scale_set.wait_until(lambda: scale_set.session is not None and scale_set.capacity > 0, 60.0)
+    return next(
+        daemon for daemon in daemons if scale_set.session and daemon.data_dir.name == scale_set.session["ownerName"]
+    )
 
 
-def test_every_job_gets_one_runner_though_the_listener_dies(tmp_path: Path, double: FakeScaleSet) -> None:
+def test_each_job_gets_one_runner_when_the_listener_is_killed(tmp_path: Path, scale_set: FakeScaleSet) -> None:
     program = install_fake_runner(tmp_path / "program", job_s=0.3)
-    three = ThreeDaemonCluster(tmp_path, github={"runners": ["acme"], "runner_dir": str(program)})
+    cluster = ThreeDaemonCluster(tmp_path, github={"runners": ["acme"], "runner_dir": str(program)})
     try:
-        first = listener(three.daemons, double)
-        double.queue_jobs(6)
-        double.wait_until(lambda: sum(job.state == "completed" for job in double.jobs.values()) >= 2)
+        first = wait_for_listener(cluster.daemons, scale_set)
+        scale_set.queue_jobs(6)
+        scale_set.wait_until(lambda: sum(job.state == "completed" for job in scale_set.jobs.values()) >= 2)
         first.stop(signal.SIGKILL)
-        double.queue_jobs(4)
-        double.wait_until(double.are_all_jobs_completed, 90.0)
-        assert len(double.listeners) >= 2
-        assert [len(job.runners) for job in double.jobs.values()] == [1] * 10
+        scale_set.queue_jobs(4)
+        scale_set.wait_until(scale_set.are_all_jobs_completed, 90.0)
+        assert len(scale_set.listeners) >= 2
+        assert [len(job.runners) for job in scale_set.jobs.values()] == [1] * 10
     finally:
-        three.kill()
+        cluster.kill()

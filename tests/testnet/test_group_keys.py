@@ -1,4 +1,4 @@
-"""Real daemons after removals: all that remain hear each other, and who slept or was invited before gets in."""
+"""Tests group key rotation after a removal, including members that were offline or were invited earlier."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -7,47 +7,49 @@ from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Document
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
-QUIET = {"public_network": False, "local_discovery": False, "port_mapping": False}
+OFFLINE_SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False}
 
 
-def token(office: DaemonProcess) -> str:
-    made: str = office.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
-    return made
+def create_invitation(office: DaemonProcess) -> str:
+    invitation: str = office.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
+    return invitation
 
 
-def joined(folder: Path, name: str, invitation: str) -> DaemonProcess:
-    join(folder / name, invitation, name, (), 1)
-    return DaemonProcess(folder / name, settings={**QUIET, "slots": 1})
+def join_member(directory: Path, name: str, invitation: str) -> DaemonProcess:
+    join(directory / name, invitation, name, (), 1)
+    return DaemonProcess(directory / name, settings={**OFFLINE_SETTINGS, "slots": 1})
 
 
-def hears(*names: str) -> Callable[[Document], bool]:
-    """Is a daemon connected to all of these, and believes that they are there?"""
+def is_connected_to(*names: str) -> Callable[[Document], bool]:
+    """Return a predicate that is true when all the named members are connected and online."""
 
-    def all_heard(members: Document) -> bool:
-        heard = {each["name"] for each in members["members"] if each["connected"] and each["state"] == "alive"}
-        return {*names} <= heard
+    def are_all_connected(members: Document) -> bool:
+        connected = {
+            member["name"] for member in members["members"] if member["connected"] and member["state"] == "alive"
+        }
+        return {*names} <= connected
 
-    return all_heard
+    return are_all_connected
 
 
-def test_after_a_removal_the_others_find_each_other_under_another_name(tmp_path: Path) -> None:
+def test_members_reconnect_with_the_new_group_key_after_a_removal(tmp_path: Path) -> None:
     init_coterie(tmp_path / "office", "office")
-    office = DaemonProcess(tmp_path / "office", settings={**QUIET, "slots": 0})
+    office = DaemonProcess(tmp_path / "office", settings={**OFFLINE_SETTINGS, "slots": 0})
     with kill_on_exit(office):
         office.start().wait_until_ready()
-        before = token(office)
-        desk, gone = (joined(tmp_path, name, token(office)) for name in ("desk", "gone"))
+        early_invitation = create_invitation(office)
+        desk, gone = (join_member(tmp_path, name, create_invitation(office)) for name in ("desk", "gone"))
         with kill_on_exit(desk, gone):
             for machine in (desk, gone):
                 machine.start().wait_until_ready()
-            until(office.client.members, hears("desk", "gone"), 60)
+            until(office.client.members, is_connected_to("desk", "gone"), 60)
             desk.stop()
             assert office.run_command("peer", "remove", "gone", "--yes").code == 0
             office.stop()
-            office.start().wait_until_ready()  # it has kept the key
+            office.start().wait_until_ready()  # the new key was persisted
             desk.start().wait_until_ready()
-            until(office.client.members, hears("desk"), 60)
-            late = joined(tmp_path, "late", before)
+            until(office.client.members, is_connected_to("desk"), 60)
+            late = join_member(tmp_path, "late", early_invitation)
             with kill_on_exit(late):
                 late.start().wait_until_ready()
-                until(desk.client.members, hears("office", "late"), 60)
+                until(desk.client.members, is_connected_to("office", "late"), 60)

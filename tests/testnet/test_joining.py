@@ -1,4 +1,4 @@
-"""Newcomers with short tokens, before real daemons."""
+"""Tests joining real daemons with short invitation tokens."""
 
 import signal
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ ONE_MACHINE = {"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0}
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[tuple[DaemonProcess, DaemonProcess]]:
-    """The founder, and a member that it has invited."""
+    """The founder and a member that it invited."""
     init_coterie(tmp_path / "one", "office")
     one, two = DaemonProcess(tmp_path / "one"), DaemonProcess(tmp_path / "two")
     with kill_on_exit(one, two):
@@ -26,35 +26,35 @@ def pair(tmp_path: Path) -> Iterator[tuple[DaemonProcess, DaemonProcess]]:
         yield one, two
 
 
-def newcomer(folder: Path, name: str, token: str) -> DaemonProcess:
-    """Has joined on the command line, as a person would, and runs."""
-    ended = run_coterie("join", f"coterie join {token}.", "--data-dir", folder / name, "--name", name)
-    assert ended.code == 0, ended.stderr
-    assert "invited to office" in ended.stderr
-    return DaemonProcess(folder / name).start()
+def join_and_start(directory: Path, name: str, token: str) -> DaemonProcess:
+    """Join through the command line, as a user would, and start the daemon."""
+    result = run_coterie("join", f"coterie join {token}.", "--data-dir", directory / name, "--name", name)
+    assert result.code == 0, result.stderr
+    assert "invited to office" in result.stderr
+    return DaemonProcess(directory / name).start()
 
 
-def still_looks(newcomer: DaemonProcess) -> bool:
-    """Does it answer that no member has let it in yet?"""
+def is_joining(daemon: DaemonProcess) -> bool:
+    """Return whether the daemon reports that it has not been admitted yet."""
     try:
-        newcomer.client.status()
+        daemon.client.status()
     except UserError as error:
         return error.exit_code == 75
     return False
 
 
-def test_any_member_lets_a_newcomer_in_and_who_comes_second_is_refused(
+def test_any_member_admits_a_peer_and_a_used_invitation_is_rejected(
     tmp_path: Path, pair: tuple[DaemonProcess, DaemonProcess]
 ) -> None:
     one, two = pair
     token = one.client.invite(ONE_MACHINE)["token"]
     assert len(token) < 300
     one.stop()
-    three = newcomer(tmp_path, "three", token)
+    three = join_and_start(tmp_path, "three", token)
     with kill_on_exit(three):
         assert three.wait_until_ready()["coterie_name"] == "office"
-        until(lambda: {each.client.clock()["digest"] for each in (two, three)}, lambda it: len(it) == 1, 30)
-        late = newcomer(tmp_path, "late", token)
+        until(lambda: {daemon.client.clock()["digest"] for daemon in (two, three)}, lambda it: len(it) == 1, 30)
+        late = join_and_start(tmp_path, "late", token)
         with kill_on_exit(late):
             late.wait_for_exit().assert_error(
                 4, "the invitation is used up: it was already used by three", "coterie invite"
@@ -62,7 +62,7 @@ def test_any_member_lets_a_newcomer_in_and_who_comes_second_is_refused(
         assert two.client.status()["members"] == 3
 
 
-def test_who_finds_nobody_says_so_and_goes_on_when_somebody_comes(
+def test_joining_peer_waits_until_a_member_is_reachable(
     tmp_path: Path, pair: tuple[DaemonProcess, DaemonProcess]
 ) -> None:
     one, two = pair
@@ -70,9 +70,9 @@ def test_who_finds_nobody_says_so_and_goes_on_when_somebody_comes(
     address, _, _ = one.client.status()["addresses"][0].partition("/p2p/")
     one.stop()
     two.stop()
-    three = newcomer(tmp_path, "three", token)
+    three = join_and_start(tmp_path, "three", token)
     with kill_on_exit(three):
-        until(lambda: still_looks(three), bool, 30)
+        until(lambda: is_joining(three), bool, 30)
         three.run_command("status").assert_error(
             75, "still looking for a member of office", "no response from", "coterie up"
         )
@@ -82,16 +82,16 @@ def test_who_finds_nobody_says_so_and_goes_on_when_somebody_comes(
         until(three.client.status, lambda it: it["members"] == 3, 30)
 
 
-def test_a_newcomer_that_still_looks_can_be_stopped(tmp_path: Path) -> None:
+def test_joining_peer_can_be_stopped(tmp_path: Path) -> None:
     init_coterie(tmp_path / "one", "office")
     with kill_on_exit(one := DaemonProcess(tmp_path / "one")):
         one.start().wait_until_ready()
         token = one.client.invite(ONE_MACHINE)["token"]
-    three = newcomer(tmp_path, "three", token)
+    three = join_and_start(tmp_path, "three", token)
     with kill_on_exit(three):
-        until(lambda: still_looks(three), bool, 30)
+        until(lambda: is_joining(three), bool, 30)
         assert three.stop(signal.SIGINT).code == 0
         three.start()
-        until(lambda: still_looks(three), bool, 30)
+        until(lambda: is_joining(three), bool, 30)
         assert three.run_command("down").code == 0
         assert three.wait_for_exit().code == 0

@@ -1,4 +1,4 @@
-"""Two machines, of which one refuses a repository: the other runs its jobs, and what neither runs is told at once."""
+"""Tests repository policies on two daemons: denied jobs run elsewhere, and unrunnable jobs produce a warning."""
 
 import subprocess
 from collections.abc import Generator
@@ -19,27 +19,27 @@ jobs:
     steps: [{run: 'true'}]
   there: {runs-on: [self-hosted, big], steps: [{run: 'true'}]}
 """
-QUIET = {"public_network": False, "local_discovery": False, "port_mapping": False}
+OFFLINE_SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False}
 
 
-def _repository(folder: Path, origin: str) -> Path:
-    folder.mkdir()
+def _create_repository(directory: Path, origin: str) -> Path:
+    directory.mkdir()
     for command in (("init", "-q", "-b", "main"), ("remote", "add", "origin", origin)):
-        subprocess.run(["git", "-C", folder, *command], check=True)
-    (folder / "ci.yml").write_text(FLOW)
-    subprocess.run(["git", "-C", folder, "add", "."], check=True)
+        subprocess.run(["git", "-C", directory, *command], check=True)
+    (directory / "ci.yml").write_text(FLOW)
+    subprocess.run(["git", "-C", directory, "add", "."], check=True)
     author = ("-c", "user.name=a", "-c", "user.email=a@example.org")
-    subprocess.run(["git", "-C", folder, *author, "commit", "-qm", "first"], check=True)
-    return folder / "ci.yml"
+    subprocess.run(["git", "-C", directory, *author, "commit", "-qm", "first"], check=True)
+    return directory / "ci.yml"
 
 
 @pytest.fixture
-def two(tmp_path: Path) -> Generator[tuple[DaemonProcess, DaemonProcess]]:
-    """The founder serves everything, the other one only what the founder submits of acme's repositories."""
+def pair(tmp_path: Path) -> Generator[tuple[DaemonProcess, DaemonProcess]]:
+    """A founder without a policy, and a member that runs only the founder's jobs for acme's repositories."""
     init_coterie(tmp_path / "open", "two")
-    first = DaemonProcess(tmp_path / "open", settings=QUIET)
+    first = DaemonProcess(tmp_path / "open", settings=OFFLINE_SETTINGS)
     policy = {"repositories": ["github.com/acme/*"], "submitters": ["open"]}
-    second = DaemonProcess(tmp_path / "strict", settings={**QUIET, "labels": ["big"], "policy": policy})
+    second = DaemonProcess(tmp_path / "strict", settings={**OFFLINE_SETTINGS, "labels": ["big"], "policy": policy})
     with kill_on_exit(first, second):
         first.start().wait_until_ready()
         token = first.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
@@ -49,22 +49,22 @@ def two(tmp_path: Path) -> Generator[tuple[DaemonProcess, DaemonProcess]]:
         yield first, second
 
 
-def test_a_machine_runs_no_job_of_a_repository_that_its_policy_refuses(
-    two: tuple[DaemonProcess, DaemonProcess], tmp_path: Path
+def test_machine_does_not_run_jobs_that_its_policy_denies(
+    pair: tuple[DaemonProcess, DaemonProcess], tmp_path: Path
 ) -> None:
-    first, second = two
-    served = _repository(tmp_path / "app", "git@github.com:Acme/App.git")
-    run = first.wait_until_finished(first.submit(served))
+    first, second = pair
+    allowed = _create_repository(tmp_path / "app", "git@github.com:Acme/App.git")
+    run = first.wait_until_finished(first.submit(allowed))
     assert run["status"] == "success"
     assert run["jobs"][-1]["peer"] == second.client.status()["peer"]
 
-    refused = _repository(tmp_path / "other", "https://github.com/other/app")
-    told = first.run_command("workflow", "submit", refused, "--no-source")
-    assert [line for line in told.stderr.splitlines() if "to watch it" not in line] == [
+    denied = _create_repository(tmp_path / "other", "https://github.com/other/app")
+    result = first.run_command("workflow", "submit", denied, "--no-source")
+    assert [line for line in result.stderr.splitlines() if "to watch it" not in line] == [
         "warning: no member can run there:",
         "  open: does not offer big",
         "  strict: policy: the repository github.com/other/app is not allowed by `repositories`",
     ]
-    run = first.wait_for_run(told.stdout.strip(), lambda it: all(job["ended_at"] for job in it["jobs"][:-1]))
+    run = first.wait_for_run(result.stdout.strip(), lambda it: all(job["ended_at"] for job in it["jobs"][:-1]))
     assert {job["peer"] for job in run["jobs"][:-1]} == {first.client.status()["peer"]}
     assert run["jobs"][-1]["status"] == "queued"

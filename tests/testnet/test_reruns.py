@@ -1,4 +1,4 @@
-"""A failed run that is run again on three real daemons, from another than submitted it, while one of them dies."""
+"""Tests rerunning a failed run from another member, on three real daemons of which one is killed."""
 
 import signal
 from collections.abc import Iterator
@@ -40,44 +40,44 @@ jobs:
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
-    """Three daemons that are gone afterwards."""
-    three = ThreeDaemonCluster(tmp_path)
+def cluster(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
+    """A cluster of three daemons, killed after the test."""
+    cluster = ThreeDaemonCluster(tmp_path)
     try:
-        yield three
+        yield cluster
     finally:
-        three.kill()
+        cluster.kill()
 
 
-def test_nothing_that_succeeded_runs_again_though_a_daemon_dies(three: ThreeDaemonCluster, tmp_path: Path) -> None:
+def test_rerun_skips_successful_jobs_when_a_daemon_is_killed(cluster: ThreeDaemonCluster, tmp_path: Path) -> None:
     file, ran = tmp_path / "flow.yml", tmp_path / "ran"
     file.write_text(FLOW.replace("HERE", str(tmp_path)))
-    first, second, third = three.daemons
+    first, second, third = cluster.daemons
     run = first.submit(file)
     assert first.wait_until_finished(run, RUN_S_MAX)["status"] == "failure"
     assert set(ran.read_text().splitlines()) == {"make", "x 1", "y 1"}
     (blob,) = (str(artifact["blob"]) for artifact in first.client.artifacts(run)["artifacts"])
-    places = [daemon.data_dir / "blobs" / blob[-2:] / blob for daemon in three.daemons]
-    until(lambda: sum(place.exists() for place in places), lambda copies: copies > 1, RUN_S_MAX)
+    blob_paths = [daemon.data_dir / "blobs" / blob[-2:] / blob for daemon in cluster.daemons]
+    until(lambda: sum(path.exists() for path in blob_paths), lambda copies: copies > 1, RUN_S_MAX)
 
     ran.unlink()
     (tmp_path / "mended").touch()
     assert second.wait_until_finished(run, RUN_S_MAX)["status"] == "failure"
-    ended = second.run_command("workflow", "rerun", run, "--failed")
-    assert ended.code == 0, ended.stderr
-    again = ended.stdout.strip()
+    result = second.run_command("workflow", "rerun", run, "--failed")
+    assert result.code == 0, result.stderr
+    rerun = result.stdout.strip()
     until(ran.exists, bool, RUN_S_MAX)
-    for daemon in three.daemons:  # the survivors must know the claim before its holder is killed
+    for daemon in cluster.daemons:  # the survivors must know the claim before its holder is killed
         claimed = daemon.wait_for_run(
-            again, lambda it: any(job["id"] == "test (y)" and job["peer"] for job in it["jobs"]), RUN_S_MAX
+            rerun, lambda it: any(job["id"] == "test (y)" and job["peer"] for job in it["jobs"]), RUN_S_MAX
         )
-    victim = three.find_job_daemon(claimed, "test (y)")
+    victim = cluster.find_job_daemon(claimed, "test (y)")
     victim.stop(signal.SIGKILL)
     (tmp_path / "go").touch()
-    left = next(daemon for daemon in (third, second) if daemon is not victim)
-    view = left.wait_until_finished(again, RUN_S_MAX)
+    survivor = next(daemon for daemon in (third, second) if daemon is not victim)
+    view = survivor.wait_until_finished(rerun, RUN_S_MAX)
     assert (view["status"], view["rerun_of"], view["run_attempt"]) == ("success", run, 2)
     assert [job["kept_from"] for job in view["jobs"]] == [run, run, None, None]
-    lines = ran.read_text().splitlines()  # an attempt may run twice; what was kept does not run at all
+    lines = ran.read_text().splitlines()  # an attempt may run twice, but reused jobs never run
     assert ({line.split()[0] for line in lines}, lines[0], lines[-1]) == ({"y", "ship"}, "y 2", "ship precious")
-    assert "echo make" in left.run_command("workflow", "logs", again, "make").stdout
+    assert "echo make" in survivor.run_command("workflow", "logs", rerun, "make").stdout

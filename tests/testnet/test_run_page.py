@@ -1,4 +1,4 @@
-"""The page of a run of a real daemon in a real browser: what failed and where, and the logs of its jobs."""
+"""Tests the run page of a real daemon in a real browser: failures, summaries and job logs."""
 
 from collections.abc import Generator
 from typing import Any
@@ -58,8 +58,8 @@ def daemon(chromium: Browser, tmp_path_factory: pytest.TempPathFactory) -> Gener
 
 
 @pytest.fixture(scope="module")
-def failed(daemon: DaemonProcess) -> str:
-    """A run of which one job has failed."""
+def failed_run(daemon: DaemonProcess) -> str:
+    """A run with one failed job."""
     (daemon.data_dir.parent / "ci.yml").write_text(CI)
     run = daemon.submit(daemon.data_dir.parent / "ci.yml")
     assert daemon.wait_until_finished(run, RUN_S_MAX)["status"] == "failure"
@@ -67,16 +67,16 @@ def failed(daemon: DaemonProcess) -> str:
 
 
 def visit(
-    daemon: DaemonProcess, chromium: Browser, path: str, script: str, argument: object = None, **look: Any
+    daemon: DaemonProcess, chromium: Browser, path: str, script: str, argument: object = None, **options: Any
 ) -> Any:
-    return chromium.visit(str(daemon.client.open_dashboard()["url"]), script, argument, path=path, **look)
+    return chromium.visit(str(daemon.client.open_dashboard()["url"]), script, argument, path=path, **options)
 
 
 JOB = "test%20(3.13%2C%20linux)"
 
 
-def test_what_failed_stands_on_top_with_its_place_and_last_lines(
-    daemon: DaemonProcess, chromium: Browser, failed: str
+def test_failures_are_shown_first_with_location_and_last_lines(
+    daemon: DaemonProcess, chromium: Browser, failed_run: str
 ) -> None:
     script = """
         const top = page.locator(".failures");
@@ -90,33 +90,33 @@ def test_what_failed_stands_on_top_with_its_place_and_last_lines(
         const last = await page.locator(".log-line").last().innerText();
         return { text, markup, graph, url: page.url(), chosen, last };
     """
-    told = visit(daemon, chromium, f"/runs/{failed}", script)
+    result = visit(daemon, chromium, f"/runs/{failed_run}", script)
     for text in ("Run the tests", "b.py:88", "1 < 2", "FAILED <b>test_accents</b>", "exit code 1"):
-        assert text in told["text"]
-    assert told["markup"] == 0
-    assert [("lint" in box, "3.13" in box, "ship" in box) for box in told["graph"]] == [
+        assert text in result["text"]
+    assert result["markup"] == 0
+    assert [("lint" in box, "3.13" in box, "ship" in box) for box in result["graph"]] == [
         (True, False, False),
         (False, True, False),
         (False, False, True),
     ]
-    assert f"/runs/{failed}/jobs/{JOB}#L" in told["url"]
-    assert "1 < 2" in told["chosen"]
-    assert "exit code 1" in told["last"]
+    assert f"/runs/{failed_run}/jobs/{JOB}#L" in result["url"]
+    assert "1 < 2" in result["chosen"]
+    assert "exit code 1" in result["last"]
 
 
-def test_a_summary_is_markdown_that_can_do_nothing(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
+def test_summary_is_rendered_as_sanitized_markdown(daemon: DaemonProcess, chromium: Browser, failed_run: str) -> None:
     script = """
         const summary = page.locator("details.summary").first();
         await summary.getByRole("cell", { name: "97" }).waitFor();
         return [await summary.locator(".markdown").innerHTML(), await page.title()];
     """
-    text, title = visit(daemon, chromium, f"/runs/{failed}", script)
+    text, title = visit(daemon, chromium, f"/runs/{failed_run}", script)
     assert "<b>bold</b>" in text
-    assert not any(each in text for each in ("<img", "<script", "javascript:", "style", "onclick", "onerror"))
+    assert not any(fragment in text for fragment in ("<img", "<script", "javascript:", "style", "onclick", "onerror"))
     assert title == "failure: ci · Coterie"
 
 
-def test_a_log_folds_is_searched_and_links_to_its_lines(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
+def test_log_supports_folding_search_and_line_links(daemon: DaemonProcess, chromium: Browser, failed_run: str) -> None:
     script = """
         await page.locator(".log-line").first().waitFor();
         const before = await page.getByText("package 417").count();
@@ -132,13 +132,13 @@ def test_a_log_folds_is_searched_and_links_to_its_lines(daemon: DaemonProcess, c
         await found.waitFor({ state: "detached" });
         return { before, chosen, drawn: await page.locator(".log-line").count() };
     """
-    told = visit(daemon, chromium, f"/runs/{failed}/jobs/{JOB}", script)
-    assert told["before"] == 0
-    assert told["chosen"] == ["package 417", "package 418", "package 419"]
-    assert told["drawn"] < 20
+    result = visit(daemon, chromium, f"/runs/{failed_run}/jobs/{JOB}", script)
+    assert result["before"] == 0
+    assert result["chosen"] == ["package 417", "package 418", "package 419"]
+    assert result["drawn"] < 20
 
 
-def test_the_log_of_a_running_job_is_followed_until_one_scrolls_up(daemon: DaemonProcess, chromium: Browser) -> None:
+def test_live_log_autoscrolls_until_the_user_scrolls_up(daemon: DaemonProcess, chromium: Browser) -> None:
     (daemon.data_dir.parent / "live.yml").write_text(LIVE)
     run = daemon.submit(daemon.data_dir.parent / "live.yml")
     until(lambda: daemon.client.run(run)["jobs"][0]["status"], lambda status: status == "running", RUN_S_MAX)
@@ -165,19 +165,21 @@ def test_the_log_of_a_running_job_is_followed_until_one_scrolls_up(daemon: Daemo
     daemon.client.cancel(run, "seen")
 
 
-def test_the_failed_jobs_are_run_again(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
+def test_failed_jobs_can_be_rerun(daemon: DaemonProcess, chromium: Browser, failed_run: str) -> None:
     script = """
         await page.getByRole("button", { name: "Rerun failed" }).click();
         await page.getByText("rerun of").waitFor();
         return page.url();
     """
-    run = daemon.wait_until_finished(visit(daemon, chromium, f"/runs/{failed}", script).rpartition("/")[2], RUN_S_MAX)
-    kept = {job["id"] for job in run["jobs"] if job["kept_from"]}
-    assert (run["rerun_of"], kept) == (failed, {"lint", "test (3.12, linux)"})
+    run = daemon.wait_until_finished(
+        visit(daemon, chromium, f"/runs/{failed_run}", script).rpartition("/")[2], RUN_S_MAX
+    )
+    reused = {job["id"] for job in run["jobs"] if job["kept_from"]}
+    assert (run["rerun_of"], reused) == (failed_run, {"lint", "test (3.12, linux)"})
 
 
-def test_the_page_of_a_run_is_for_everybody(daemon: DaemonProcess, chromium: Browser, failed: str) -> None:
-    run = f"/runs/{failed}"
+def test_run_page_is_accessible(daemon: DaemonProcess, chromium: Browser, failed_run: str) -> None:
+    run = f"/runs/{failed_run}"
     assert (
         find_accessibility_violations(
             chromium, daemon, [run, f"{run}?view=timeline", f"{run}/jobs/{JOB}"], ".log-line >> nth=-1"

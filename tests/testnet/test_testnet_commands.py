@@ -1,4 +1,4 @@
-"""`coterie testnet`, with real daemons."""
+"""Tests `coterie testnet` with real daemons."""
 
 import json
 import os
@@ -28,54 +28,54 @@ jobs:
 """
 
 
-def coterie(*arguments: str) -> subprocess.CompletedProcess[str]:
+def run_cli(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         [sys.executable, "-m", "coterie.cli", *arguments],
         capture_output=True,
         text=True,
         timeout=COMMAND_S_MAX,
         check=False,
-        env={**os.environ, "COTERIE_SLOTS": "99"},  # of the user's own daemon, not of these
+        env={**os.environ, "COTERIE_SLOTS": "99"},  # meant for the user's own daemon; the testnet must ignore it
     )
 
 
-def document(*arguments: str) -> dict[str, Any]:
-    done = coterie(*arguments, "--json")
-    assert done.returncode == 0, done.stderr
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+def run_cli_json(*arguments: str) -> dict[str, Any]:
+    result = run_cli(*arguments, "--json")
+    assert result.returncode == 0, result.stderr
+    output: dict[str, Any] = json.loads(result.stdout)
+    return output
 
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[Path]:
-    where = tmp_path / "net"
-    yield where
-    if where.exists():
-        coterie("testnet", "down", "--dir", str(where))
+    path = tmp_path / "net"
+    yield path
+    if path.exists():
+        run_cli("testnet", "down", "--dir", str(path))
 
 
 def test_up_status_down(directory: Path) -> None:
-    up = document("testnet", "up", "--peers", "2", "--dir", str(directory), "--slots", "3")
-    listed = document("testnet", "status", "--dir", str(directory))
+    up = run_cli_json("testnet", "up", "--peers", "2", "--dir", str(directory), "--slots", "3")
+    listed = run_cli_json("testnet", "status", "--dir", str(directory))
     assert [peer["peer"] for peer in listed["peers"]] == [peer["peer"] for peer in up["peers"]]
     assert len({peer["digest"] for peer in listed["peers"]}) == 1
     first, second = listed["peers"]
     assert {"peer", "pid", "socket", "dir", "digest", "name", "alive"} <= set(first)
-    members = document("peer", "list", "--socket", first["socket"])["members"]
+    members = run_cli_json("peer", "list", "--socket", first["socket"])["members"]
     assert {member["peer"]: member["slots"] for member in members} == {first["peer"]: 3, second["peer"]: 3}
     assert all(address.startswith("/ip4/127.0.0.1/") for member in members for address in member["addresses"])
 
-    again = coterie("testnet", "up", "--dir", str(directory))
-    assert (again.returncode, again.stdout) == (2, "")
-    assert "a testnet already exists in" in again.stderr
+    duplicate = run_cli("testnet", "up", "--dir", str(directory))
+    assert (duplicate.returncode, duplicate.stdout) == (2, "")
+    assert "a testnet already exists in" in duplicate.stderr
 
     os.kill(second["pid"], signal.SIGKILL)
     psutil.wait_procs([psutil.Process(second["pid"])] if psutil.pid_exists(second["pid"]) else [], timeout=10)
-    status = coterie("testnet", "status", "--dir", str(directory), "--json")
+    status = run_cli("testnet", "status", "--dir", str(directory), "--json")
     assert status.returncode == 1
     assert [peer["alive"] for peer in json.loads(status.stdout)["peers"]] == [True, False]
 
-    down = document("testnet", "down", "--dir", str(directory))
+    down = run_cli_json("testnet", "down", "--dir", str(directory))
     assert (down["stopped"], down["killed"]) == (["peer-1", "peer-2"], [])
     assert not directory.exists()
     assert not any(psutil.pid_exists(peer["pid"]) and _is_daemon(peer["pid"]) for peer in listed["peers"])
@@ -88,24 +88,24 @@ def _is_daemon(pid: int) -> bool:
 def test_run_starts_a_testnet_and_takes_it_down(directory: Path, tmp_path: Path) -> None:
     workflow = tmp_path / "ci.yml"
     workflow.write_text(WORKFLOW)
-    run = document("testnet", "run", str(workflow), "--peers", "2", "--dir", str(directory))
+    run = run_cli_json("testnet", "run", str(workflow), "--peers", "2", "--dir", str(directory))
     assert run["schema"] == "coterie.run/1"
     assert run["status"] == "success"
     assert [(job["id"], job["status"]) for job in run["jobs"]] == [("one", "success"), ("two", "success")]
     assert not directory.exists()
 
 
-def test_a_testnet_that_cannot_start_says_why(directory: Path) -> None:
-    done = coterie("testnet", "up", "--peers", "1", "--dir", str(directory), "--lease", "-1")
-    assert done.returncode == 2
-    assert "lease_s" in done.stderr
-    assert "Traceback" not in done.stderr
+def test_startup_failure_is_reported(directory: Path) -> None:
+    result = run_cli("testnet", "up", "--peers", "1", "--dir", str(directory), "--lease", "-1")
+    assert result.returncode == 2
+    assert "lease_s" in result.stderr
+    assert "Traceback" not in result.stderr
     assert not directory.exists()
 
 
-def test_an_invalid_workflow_starts_nothing(directory: Path, tmp_path: Path) -> None:
+def test_invalid_workflow_starts_no_daemons(directory: Path, tmp_path: Path) -> None:
     workflow = tmp_path / "ci.yml"
     workflow.write_text("on: push\njobs: {}\n")
-    done = coterie("testnet", "run", str(workflow), "--dir", str(directory))
-    assert done.returncode == 65
+    result = run_cli("testnet", "run", str(workflow), "--dir", str(directory))
+    assert result.returncode == 65
     assert not directory.exists()

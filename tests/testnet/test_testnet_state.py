@@ -1,4 +1,4 @@
-"""Tests the file in which a testnet keeps its state."""
+"""Tests the testnet's state file and process management."""
 
 import os
 import subprocess
@@ -19,32 +19,32 @@ from coterie_protocols.errors import NotFound, UserError
 REPOSITORY = Path(__file__).parents[2]
 
 
-def test_the_settings_are_those_of_the_example_file() -> None:
+def test_settings_match_the_example_file() -> None:
     assert yaml.safe_load((REPOSITORY / "config" / "testnet.yaml").read_text()) == SETTINGS
 
 
-def test_a_state_is_read_back_as_it_was_written(tmp_path: Path) -> None:
-    made = create_state(tmp_path / "net", 3)
-    changed = made.with_peer(replace(made.peers[1], pid=7, started=1.5, peer="12D3"))
+def test_state_round_trips(tmp_path: Path) -> None:
+    state = create_state(tmp_path / "net", 3)
+    changed = state.with_peer(replace(state.peers[1], pid=7, started=1.5, peer="12D3"))
     assert load_state(tmp_path / "net") == changed
     assert [peer.name for peer in changed.peers] == ["peer-1", "peer-2", "peer-3"]
 
 
-def test_a_second_testnet_in_the_same_place_is_refused(tmp_path: Path) -> None:
+def test_rejects_a_second_testnet_in_the_same_directory(tmp_path: Path) -> None:
     create_state(tmp_path / "net", 1)
     with pytest.raises(UserError, match="a testnet already exists in") as error:
         create_state(tmp_path / "net", 1)
     assert "coterie testnet down --dir" in error.value.hint
 
 
-def test_a_file_that_somebody_put_there_is_left_alone(tmp_path: Path) -> None:
+def test_remove_keeps_files_that_were_added_later(tmp_path: Path) -> None:
     state = create_state(tmp_path / "net", 1)
     (tmp_path / "net" / "notes.txt").write_text("mine")
     state.remove()
     assert [path.name for path in (tmp_path / "net").iterdir()] == ["notes.txt"]
 
 
-def test_no_testnet_and_a_damaged_one(tmp_path: Path) -> None:
+def test_missing_and_corrupt_state_are_reported(tmp_path: Path) -> None:
     with pytest.raises(NotFound):
         load_state(tmp_path)
     (tmp_path / STATE_FILE).write_text('{"peers": [{}]}')
@@ -52,7 +52,7 @@ def test_no_testnet_and_a_damaged_one(tmp_path: Path) -> None:
         load_state(tmp_path)
 
 
-def test_a_deep_directory_gets_short_sockets_elsewhere(tmp_path: Path) -> None:
+def test_long_directory_path_uses_a_separate_socket_directory(tmp_path: Path) -> None:
     state = create_state(tmp_path / ("x" * 120), 2)
     assert all(len(os.fsencode(peer.socket)) <= SOCKET_PATH_BYTES_MAX for peer in state.peers)
     assert Path(state.socket_dir).is_dir()
@@ -61,7 +61,7 @@ def test_a_deep_directory_gets_short_sockets_elsewhere(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_what_was_there_before_stays(tmp_path: Path) -> None:
+def test_remove_keeps_preexisting_files(tmp_path: Path) -> None:
     (tmp_path / "mine.txt").write_text("precious")
     state = create_state(tmp_path, 1)
     Path(state.peers[0].dir).mkdir()
@@ -69,7 +69,7 @@ def test_what_was_there_before_stays(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["mine.txt"]
 
 
-def test_a_pid_that_was_given_to_another_process_is_left_alone(tmp_path: Path) -> None:
+def test_reused_pid_is_not_signaled(tmp_path: Path) -> None:
     peer = create_state(tmp_path / "net", 1).peers[0]
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as process:
         started = psutil.Process(process.pid).create_time()
@@ -83,7 +83,9 @@ def test_a_pid_that_was_given_to_another_process_is_left_alone(tmp_path: Path) -
         assert find_process(own) is None
 
 
-def test_who_does_not_heed_term_is_killed_with_its_children(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_process_that_ignores_sigterm_is_killed_with_its_children(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from coterie.admin.testnet import processes
 
     monkeypatch.setattr(processes, "TERM_TIMEOUT_S", 0.1)

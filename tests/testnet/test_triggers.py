@@ -1,4 +1,4 @@
-"""Workflows that start by themselves on real daemons."""
+"""Tests automatically triggered workflows on real daemons."""
 
 import signal
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from support.real_daemon import DaemonProcess, ThreeDaemonCluster, kill_on_exit,
 pytestmark = pytest.mark.daemons
 
 RUN_S_MAX = 120.0
-ALONE = {"public_network": False, "local_discovery": False, "port_mapping": False}
+OFFLINE_SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False}
 CI = """
 on: {push: {branches: [main]}, workflow_dispatch: {}}
 jobs: {show: {runs-on: ubuntu-latest, steps: [{uses: actions/checkout@v5}, {run: cat what}]}}
@@ -22,51 +22,49 @@ jobs: {show: {runs-on: ubuntu-latest, steps: [{uses: actions/checkout@v5}, {run:
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
-    """Three daemons that are gone afterwards."""
-    three = ThreeDaemonCluster(tmp_path)
+def cluster(tmp_path: Path) -> Iterator[ThreeDaemonCluster]:
+    """A cluster of three daemons, killed after the test."""
+    cluster = ThreeDaemonCluster(tmp_path)
     try:
-        yield three
+        yield cluster
     finally:
-        three.kill()
+        cluster.kill()
 
 
-def ended(daemon: DaemonProcess, count: int) -> list[Document]:
-    """The runs that count, the newest first, once there are so many and all are over."""
+def wait_for_runs(daemon: DaemonProcess, count: int) -> list[Document]:
+    """Wait for at least `count` runs that were not cancelled and for all to finish. Return them newest first."""
 
-    def counting() -> list[Document]:
+    def list_runs() -> list[Document]:
         runs: list[Document] = daemon.client.runs(100)["runs"]
         return [run for run in runs if run["status"] != "cancelled"]
 
-    seen: list[Document] = until(
-        counting, lambda runs: len(runs) >= count and all(run["ended_at"] for run in runs), RUN_S_MAX
+    finished: list[Document] = until(
+        list_runs, lambda runs: len(runs) >= count and all(run["ended_at"] for run in runs), RUN_S_MAX
     )
-    return seen
+    return finished
 
 
 @pytest.mark.nightly
-def test_a_push_that_all_see_runs_once_and_what_is_registered_outlives_who_did_it(
-    three: ThreeDaemonCluster, tmp_path: Path
-) -> None:
+def test_push_runs_once_and_registration_survives_a_killed_daemon(cluster: ThreeDaemonCluster, tmp_path: Path) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.commit({".github/workflows/ci.yml": CI, "what": "first\n"})
-    for daemon in three.daemons:
+    for daemon in cluster.daemons:
         daemon.client.watch_repository({"directory": str(work.directory)})
     work.commit({"what": "second\n"})
-    (run,) = ended(three.founder, 1)
+    (run,) = wait_for_runs(cluster.founder, 1)
     assert (run["status"], run["event"]) == ("success", "push")
-    assert "second" in three.founder.run_command("workflow", "logs", run["run"], "show").stdout
+    assert "second" in cluster.founder.run_command("workflow", "logs", run["run"], "show").stdout
 
-    three.founder.stop(signal.SIGKILL)
-    left = three.daemons[1]
-    (outcome,) = left.client.trigger({"event": "workflow_dispatch"})["outcomes"]
-    assert left.wait_until_finished(outcome["run"], RUN_S_MAX)["status"] == "success", outcome
+    cluster.founder.stop(signal.SIGKILL)
+    survivor = cluster.daemons[1]
+    (outcome,) = survivor.client.trigger({"event": "workflow_dispatch"})["outcomes"]
+    assert survivor.wait_until_finished(outcome["run"], RUN_S_MAX)["status"] == "success", outcome
     work.commit({"what": "third\n"})
-    assert [run["event"] for run in ended(left, 3)] == ["push", "workflow_dispatch", "push"]
-    left.assert_store_valid()
+    assert [run["event"] for run in wait_for_runs(survivor, 3)] == ["push", "workflow_dispatch", "push"]
+    survivor.assert_store_valid()
 
 
-PEEKS = """
+SECRETS_WORKFLOW = """
 on: {push: {}, workflow_dispatch: {}}
 jobs:
   peek:
@@ -79,22 +77,22 @@ jobs:
 def test_a_push_cannot_read_the_secrets_of_another_repository(tmp_path: Path) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.git("remote", "add", "origin", "git@git.example.org:Acme/App.git")
-    work.commit({".github/workflows/ci.yml": PEEKS}, "first")
+    work.commit({".github/workflows/ci.yml": SECRETS_WORKFLOW}, "first")
     init_coterie(tmp_path / "one", "one")
-    daemon = DaemonProcess(tmp_path / "one", settings=ALONE)
+    daemon = DaemonProcess(tmp_path / "one", settings=OFFLINE_SETTINGS)
     with kill_on_exit(daemon):
         daemon.start().wait_until_ready()
         for name, repository in (("OURS", "https://git.example.org/acme/app"), ("OTHERS", "git.example.org/acme/web")):
             (tmp_path / name).write_text("hunter2")
-            done = daemon.run_command("secret", "set", name, "--repository", repository, "--file", tmp_path / name)
-            assert done.code == 0, done.stderr
-        told = daemon.run_command("repository", "watch", work.directory)
-        assert ("OURS" in told.stderr, "OTHERS" in told.stderr) == (True, False), told.stderr
+            result = daemon.run_command("secret", "set", name, "--repository", repository, "--file", tmp_path / name)
+            assert result.code == 0, result.stderr
+        watch_result = daemon.run_command("repository", "watch", work.directory)
+        assert ("OURS" in watch_result.stderr, "OTHERS" in watch_result.stderr) == (True, False), watch_result.stderr
         work.commit({"a": "2"}, "second")
-        (pushed,) = ended(daemon, 1)
-        by_hand = daemon.submit(work.directory / ".github/workflows/ci.yml")
+        (pushed,) = wait_for_runs(daemon, 1)
+        submitted = daemon.submit(work.directory / ".github/workflows/ci.yml")
         (outcome,) = daemon.client.trigger({"event": "workflow_dispatch"})["outcomes"]
-        for run in (pushed["run"], by_hand, outcome["run"]):
+        for run in (pushed["run"], submitted, outcome["run"]):
             assert daemon.wait_until_finished(run, RUN_S_MAX)["status"] == "success"
             log = daemon.run_command("workflow", "logs", run, "peek").stdout
             assert "ours has 7, the others have 0" in log

@@ -1,4 +1,4 @@
-"""Workers on two real daemons: tasks go from one machine to the other, and on when a worker or its machine dies."""
+"""Tests workers on two real daemons, including failover when a worker or its daemon is killed."""
 
 import json
 import os
@@ -27,7 +27,7 @@ SUM_OF_A = "559aead08264d5795d3909718cdd05abd49572e84fe55590eef31a88a08fdffd"
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[tuple[DaemonProcess, DaemonProcess]]:
-    """Two members that know each other."""
+    """Two connected members."""
     init_coterie(tmp_path / "one", "pair")
     one, two = DaemonProcess(tmp_path / "one"), DaemonProcess(tmp_path / "two")
     with kill_on_exit(one, two):
@@ -35,26 +35,26 @@ def pair(tmp_path: Path) -> Iterator[tuple[DaemonProcess, DaemonProcess]]:
         token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
         join(tmp_path / "two", token, "two", (), 2)
         two.start().wait_until_ready()
-        for each in (one, two):
-            until(each.client.status, lambda it: it["connected"] == 1, START_S_MAX)
+        for daemon in (one, two):
+            until(daemon.client.status, lambda it: it["connected"] == 1, START_S_MAX)
         yield one, two
 
 
 class Programs:
-    """Programs of users, which end with the test."""
+    """A launcher for user programs that kills them when the test ends."""
 
     def __init__(self, daemon: DaemonProcess, stack: ExitStack) -> None:
         self._daemon = daemon
         self._stack = stack
 
-    def start(self, *command: str | Path, **more: str) -> "subprocess.Popen[str]":
-        """Starts one that finds this machine's daemon and the command `coterie`."""
+    def start(self, *command: str | Path, **env: str) -> "subprocess.Popen[str]":
+        """Start a program with COTERIE_SOCKET set and `coterie` on its PATH."""
         home = self._daemon.data_dir.parent
         path = {"COTERIE_SOCKET": str(self._daemon.socket), "PATH": f"{BIN}:{os.environ['PATH']}"}
         program = subprocess.Popen(
-            list(map(str, command)), env={**make_isolated_env(home), **path, **more}, text=True, stdout=subprocess.PIPE
+            list(map(str, command)), env={**make_isolated_env(home), **path, **env}, text=True, stdout=subprocess.PIPE
         )
-        self._stack.enter_context(program)  # waits for its end, and closes the pipe
+        self._stack.enter_context(program)  # waits for the process and closes its pipe
         self._stack.callback(program.kill)
         return program
 
@@ -65,13 +65,13 @@ def programs(pair: tuple[DaemonProcess, DaemonProcess]) -> Iterator[Programs]:
         yield Programs(pair[1], stack)
 
 
-def worker_waits(daemon: DaemonProcess, count: int = 1) -> None:
-    """Returns once so many workers wait or work there."""
+def wait_for_workers(daemon: DaemonProcess, count: int = 1) -> None:
+    """Wait until `count` workers are connected to the daemon."""
     until(daemon.client.status, lambda it: it["workers"] == count, WAIT_S)
 
 
 @pytest.mark.parametrize(
-    ("command", "tag", "given", "made"),
+    ("command", "tag", "task_input", "expected"),
     [
         ((sys.executable, "gpu.py"), "gpu", "how do you do", "od uoy od woh"),
         (("bash", "checksums.sh"), "files", "{file}", SUM_OF_A),
@@ -84,9 +84,9 @@ def worker_waits(daemon: DaemonProcess, count: int = 1) -> None:
     ],
     ids=["gpu", "checksums", "browsers"],
 )
-def test_the_workers_of_the_manual_do_what_they_say(
+def test_example_workers_process_tasks(
     pair: tuple[DaemonProcess, DaemonProcess], programs: Programs, tmp_path: Path,
-    command: tuple[str, str], tag: str, given: object, made: object,
+    command: tuple[str, str], tag: str, task_input: object, expected: object,
 ) -> None:  # fmt: skip
     (tmp_path / "file").write_text("A")
     browser = tmp_path / "browser"
@@ -94,20 +94,20 @@ def test_the_workers_of_the_manual_do_what_they_say(
     browser.chmod(0o700)
     programs.start(command[0], EXAMPLES / command[1], BROWSER=str(browser))
     client = Client(pair[0].socket)
-    first = str(tmp_path / "file") if given == "{file}" else given
-    assert client.submit_task("one", first, tags=[tag]).wait(WAIT_S).output == made
+    first = str(tmp_path / "file") if task_input == "{file}" else task_input
+    assert client.submit_task("one", first, tags=[tag]).wait(WAIT_S).output == expected
     with pytest.raises(TaskFailed):
         client.submit_task("broken", {"url": "--version"}, tags=[tag]).wait(WAIT_S)
-    assert client.submit_task("two", first, tags=[tag]).wait(WAIT_S).output == made
+    assert client.submit_task("two", first, tags=[tag]).wait(WAIT_S).output == expected
 
 
-def test_a_task_goes_on_when_its_worker_is_killed(
+def test_task_is_retried_when_its_worker_is_killed(
     pair: tuple[DaemonProcess, DaemonProcess], programs: Programs
 ) -> None:
     one, two = pair
     script = "read -r id input < <(coterie task next --wait | cat); echo $id; sleep 1000; true"
     worker = programs.start("bash", "-c", script)
-    worker_waits(two)
+    wait_for_workers(two)
     task = Client(one.socket).submit_task("precious")
     assert worker.stdout is not None
     assert worker.stdout.readline().strip() == task.id
@@ -115,27 +115,27 @@ def test_a_task_goes_on_when_its_worker_is_killed(
     until(lambda: task.refresh().status, lambda status: status == "running", WAIT_S)
     assert task.document["attempt"] == 1
     worker.kill()
-    again = Client(one.socket).next_task(wait=WAIT_S)
-    assert again is not None
-    assert (again.id, again.document["attempt"]) == (task.id, 2)
-    again.complete("done")
+    retry = Client(one.socket).next_task(wait=WAIT_S)
+    assert retry is not None
+    assert (retry.id, retry.document["attempt"]) == (task.id, 2)
+    retry.complete("done")
     assert task.wait(WAIT_S).output == "done"
 
 
-def test_a_task_goes_on_when_the_daemon_of_its_worker_is_killed(pair: tuple[DaemonProcess, DaemonProcess]) -> None:
+def test_task_is_retried_when_its_workers_daemon_is_killed(pair: tuple[DaemonProcess, DaemonProcess]) -> None:
     one, two = pair
     task = Client(one.socket).submit_task("precious", tags=["x"])
     lost = Client(two.socket).next_task(["x"], wait=WAIT_S)
     assert lost is not None
     until(lambda: task.refresh().status, lambda status: status == "running", WAIT_S)
     two.stop(signal.SIGKILL)
-    again = Client(one.socket).next_task(["x"], wait=WAIT_S)
-    assert again is not None
+    retry = Client(one.socket).next_task(["x"], wait=WAIT_S)
+    assert retry is not None
     two.start().wait_until_ready()
-    with lost:  # its daemon has begun anew, and knows that the task has moved on
-        until(lambda: _heartbeat(lost), lambda told: "the task is held by another worker, on one" in told, WAIT_S)
+    with lost:  # its daemon has restarted and knows that the task was reassigned
+        until(lambda: _heartbeat(lost), lambda message: "the task is held by another worker, on one" in message, WAIT_S)
         lost.complete("late")
-    again.complete("in time")
+    retry.complete("in time")
     assert task.wait(WAIT_S).output == "in time"
     one.assert_store_valid()
 
@@ -143,19 +143,19 @@ def test_a_task_goes_on_when_the_daemon_of_its_worker_is_killed(pair: tuple[Daem
 def _heartbeat(task: WorkerTask) -> str:
     try:
         task.heartbeat()
-    except RequestRejected as refused:
-        return refused.message
+    except RequestRejected as error:
+        return error.message
     return ""
 
 
-def test_what_a_command_was_to_get_goes_to_others_when_it_is_interrupted(
+def test_interrupted_task_next_does_not_consume_a_task(
     pair: tuple[DaemonProcess, DaemonProcess], programs: Programs
 ) -> None:
     waiting = programs.start("coterie", "task", "next", "--wait")
-    worker_waits(pair[1])
+    wait_for_workers(pair[1])
     waiting.send_signal(signal.SIGINT)
     assert waiting.wait(WAIT_S) == 130
-    worker_waits(pair[1], 0)
+    wait_for_workers(pair[1], 0)
     submitted = pair[0].run_command("task", "submit", "--name", "later", "--input", "1")
     taken = pair[1].run_command("task", "next", "--json", "--wait", "30", "--lease", "30")
     assert json.loads(taken.stdout)["task"]["task"] == submitted.stdout.strip()

@@ -1,4 +1,4 @@
-"""The page in a real browser: who is let in, and what the browser keeps from others."""
+"""Tests the dashboard in a real browser: login, rendering and isolation from other origins."""
 
 import threading
 from collections.abc import Callable, Generator
@@ -21,21 +21,19 @@ def address(tmp_path: Path) -> Generator[Address]:
         yield address
 
 
-def test_the_address_of_the_command_lets_a_browser_in_and_then_shows_no_token(
-    chromium: Browser, address: Address
-) -> None:
+def test_login_url_creates_a_session_and_hides_the_token(chromium: Browser, address: Address) -> None:
     script = """
         await page.waitForFunction(() => !location.hash);
         return page.evaluate(async () => {
             const value = localStorage.getItem("coterie-page");
-            const answer = await fetch("/v1/status", { headers: { "x-coterie-page": value } });
-            return [answer.status, document.cookie];
+            const response = await fetch("/v1/status", { headers: { "x-coterie-page": value } });
+            return [response.status, document.cookie];
         });
     """
     assert chromium.visit(address(), script) == [200, ""]
 
 
-def test_a_page_without_its_daemon_names_the_command_that_opens_it_again(chromium: Browser, address: Address) -> None:
+def test_shows_the_login_command_when_the_daemon_is_unreachable(chromium: Browser, address: Address) -> None:
     script = """
         await page.waitForFunction(() => !location.hash);
         await context.route(/[/](v1|session)/, (route) => route.abort());
@@ -49,31 +47,31 @@ def test_another_tab_needs_no_token(chromium: Browser, address: Address) -> None
     script = """
         await page.waitForFunction(() => !location.hash);
         const other = await context.newPage();
-        const answer = other.waitForResponse((response) => response.url().endsWith("/v1/members"));
+        const membersResponse = other.waitForResponse((response) => response.url().endsWith("/v1/members"));
         await other.goto(new URL("/machines", page.url()).href);
-        return (await answer).status();
+        return (await membersResponse).status();
     """
     assert chromium.visit(address(), script) == 200
 
 
-def test_three_pages_tell_who_drains_and_whose_key_is_used_twice(chromium: Browser, tmp_path: Path) -> None:
-    double = FakeDaemon()
-    alpha, beta = double.list_members()
-    status = replace(double.get_status(), draining=True, twin="copy <b>at</b> /ip4/192.0.2.7/tcp/7411")
-    double.get_status = lambda: status
-    double.list_members = lambda: (replace(alpha, draining=True, slots=0, free=0), replace(beta, draining=True))
-    double.run_views = {RUN: make_run_view(RUN, "running", (make_job_view("build", "running"),))}
+def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser, tmp_path: Path) -> None:
+    daemon = FakeDaemon()
+    alpha, beta = daemon.list_members()
+    status = replace(daemon.get_status(), draining=True, twin="copy <b>at</b> /ip4/192.0.2.7/tcp/7411")
+    daemon.get_status = lambda: status
+    daemon.list_members = lambda: (replace(alpha, draining=True, slots=0, free=0), replace(beta, draining=True))
+    daemon.run_views = {RUN: make_run_view(RUN, "running", (make_job_view("build", "running"),))}
     script = """
         await page.waitForFunction(() => !location.hash);
-        const told = [];
+        const texts = [];
         for (const path of ["/", "/machines", "/health"]) {
             await page.goto(new URL(path, page.url()).href);
             await page.getByText("another machine is using this machine's key").waitFor();
-            told.push((await page.locator("main").innerText()).replaceAll(/\\s+/g, " "));
+            texts.push((await page.locator("main").innerText()).replaceAll(/\\s+/g, " "));
         }
-        return told;
+        return texts;
     """
-    with serve_dashboard(double, tmp_path) as address:
+    with serve_dashboard(daemon, tmp_path) as address:
         now, machines, health = chromium.visit(address(), script)
     assert "alpha draining build" in now
     assert "draining: beta" in now
@@ -84,29 +82,29 @@ def test_three_pages_tell_who_drains_and_whose_key_is_used_twice(chromium: Brows
         assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
 
 
-def test_of_a_thousand_machines_the_first_are_drawn_and_each_is_found(chromium: Browser, tmp_path: Path) -> None:
-    double = FakeDaemon()
-    alpha, beta = double.list_members()
-    crowd = [replace(beta, peer=f"peer-{number}", name=f"node-{number}") for number in range(1000)]
-    double.list_members = lambda: (alpha, replace(crowd[0], state="gone"), *reversed(crowd[1:]))
+def test_long_machine_list_is_truncated_and_searchable(chromium: Browser, tmp_path: Path) -> None:
+    daemon = FakeDaemon()
+    alpha, beta = daemon.list_members()
+    members = [replace(beta, peer=f"peer-{number}", name=f"node-{number}") for number in range(1000)]
+    daemon.list_members = lambda: (alpha, replace(members[0], state="gone"), *reversed(members[1:]))
     script = """
         const rows = page.locator("tbody tr");
         await rows.first().waitFor();
-        const told = [await rows.count(), (await rows.allInnerTexts()).slice(0, 3).map((text) => text.split(/\\s/)[0])];
+        const seen = [await rows.count(), (await rows.allInnerTexts()).slice(0, 3).map((text) => text.split(/\\s/)[0])];
         await page.goto(new URL("/machines#peer-777", page.url()).href);
         await page.locator("#peer-777.chosen").waitFor();
         await page.getByLabel("Search").fill("NODE-99");
         await page.waitForFunction(() => document.querySelectorAll("tbody tr").length < 50);
-        return [...told, await rows.count()];
+        return [...seen, await rows.count()];
     """
-    with serve_dashboard(double, tmp_path) as address:
-        told = chromium.visit(address(), script, path="/machines")
-    assert told == [100, ["alpha", "node-1", "node-2"], 11]
+    with serve_dashboard(daemon, tmp_path) as address:
+        result = chromium.visit(address(), script, path="/machines")
+    assert result == [100, ["alpha", "node-1", "node-2"], 11]
 
 
-def test_an_artifact_is_a_download_and_no_page(chromium: Browser, tmp_path: Path) -> None:
-    double = FakeDaemon()
-    double.artifact_contents = {"report": b"<script>alert(1)</script>"}
+def test_artifact_is_downloaded_instead_of_rendered(chromium: Browser, tmp_path: Path) -> None:
+    daemon = FakeDaemon()
+    daemon.artifact_contents = {"report": b"<script>alert(1)</script>"}
     script = """
         await page.waitForFunction(() => !location.hash);
         const [download] = await Promise.all([page.waitForEvent("download"), page.evaluate((path) => {
@@ -118,15 +116,15 @@ def test_an_artifact_is_a_download_and_no_page(chromium: Browser, tmp_path: Path
         for await (const chunk of await download.createReadStream()) chunks.push(chunk);
         return Buffer.concat(chunks).toString();
     """
-    with serve_dashboard(double, tmp_path) as address:
-        told = chromium.visit(address(), script, f"/v1/workflows/{RUN}/artifacts/report")
-    assert told == "<script>alert(1)</script>"
+    with serve_dashboard(daemon, tmp_path) as address:
+        result = chromium.visit(address(), script, f"/v1/workflows/{RUN}/artifacts/report")
+    assert result == "<script>alert(1)</script>"
 
 
-def test_a_program_at_another_port_gets_the_cookie_and_nothing_for_it(
-    chromium: Browser, address: Address, stranger: "Stranger"
+def test_cookie_leaked_to_another_port_grants_no_access(
+    chromium: Browser, address: Address, other_server: "OtherServer"
 ) -> None:
-    """The stranger is the web server of a job that somebody visits."""
+    """The other port could belong to a web server that a job started and a user visits."""
     url = address()
     script = """
         await page.waitForFunction(() => !location.hash);
@@ -134,7 +132,7 @@ def test_a_program_at_another_port_gets_the_cookie_and_nothing_for_it(
         await other.goto(argument[0]);
         return other.evaluate(async (home) => {
             const post = { method: "POST", mode: "no-cors", body: "{}" };
-            const asked = Promise.allSettled([
+            const requests = Promise.allSettled([
                 fetch(`${home}v1/status`, { credentials: "include" }),
                 fetch(`${home}v1/workflows/x/cancel`, { credentials: "include", ...post }),
             ]);
@@ -142,21 +140,23 @@ def test_a_program_at_another_port_gets_the_cookie_and_nothing_for_it(
             frame.src = home;
             document.body.append(frame);
             await new Promise((resolve) => frame.addEventListener("load", resolve));
-            return (await asked).map(({ status }) => status);
+            return (await requests).map(({ status }) => status);
         }, argument[1]);
     """
-    home = url.partition("#")[0]
-    told = chromium.visit(url, script, [stranger.address, home], allowed_errors=("CORS", "frame", "403", "ERR_"))
-    assert told == ["rejected", "rejected"]
-    [cookie] = {each for each in stranger.cookies if "coterie-page" in each}
-    visitor = DashboardClient(url)
-    visitor.cookie = cookie
-    assert visitor.request("/v1/status").status == 401
-    assert visitor.request("/session").status == 401
+    dashboard_url = url.partition("#")[0]
+    result = chromium.visit(
+        url, script, [other_server.address, dashboard_url], allowed_errors=("CORS", "frame", "403", "ERR_")
+    )
+    assert result == ["rejected", "rejected"]
+    [cookie] = {header for header in other_server.cookies if "coterie-page" in header}
+    client = DashboardClient(url)
+    client.cookie = cookie
+    assert client.request("/v1/status").status == 401
+    assert client.request("/session").status == 401
 
 
-class Stranger(ThreadingHTTPServer):
-    """A web server of somebody else on this machine; notes the cookies that browsers send it."""
+class OtherServer(ThreadingHTTPServer):
+    """An unrelated local web server that records the cookies it receives."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -165,21 +165,21 @@ class Stranger(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: Stranger
+    server: OtherServer
 
     def do_GET(self) -> None:
         self.server.cookies.append(self.headers.get("cookie", ""))
         self.send_response(200)
         self.send_header("content-type", "text/html")
         self.end_headers()
-        self.wfile.write(b"<!doctype html><title>Stranger</title><link rel=icon href=data:,>")
+        self.wfile.write(b"<!doctype html><title>Other</title><link rel=icon href=data:,>")
 
     def log_message(self, *_: object) -> None: ...
 
 
 @pytest.fixture
-def stranger() -> Generator[Stranger]:
-    with Stranger() as server:
+def other_server() -> Generator[OtherServer]:
+    with OtherServer() as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         yield server

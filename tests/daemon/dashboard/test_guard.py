@@ -1,4 +1,4 @@
-"""Tests the guard of the page's port: loopback alone lets nobody in."""
+"""Tests access control on the dashboard port. A loopback connection alone grants no access."""
 
 import socket
 from collections.abc import Callable, Generator
@@ -14,7 +14,7 @@ from coterie.dashboard.guard import is_route_allowed
 from support.dashboard_harness import TIMEOUT_S, DashboardClient, serve_dashboard
 from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
 
-DATA = (
+API_PATHS = (
     "/v1/status",
     "/v1/now",
     "/v1/runs",
@@ -26,13 +26,13 @@ DATA = (
 
 
 @pytest.fixture
-def double() -> FakeDaemon:
+def daemon() -> FakeDaemon:
     return FakeDaemon()
 
 
 @pytest.fixture
-def address(double: FakeDaemon, tmp_path: Path) -> Generator[Callable[[], str]]:
-    with serve_dashboard(double, tmp_path) as address:
+def address(daemon: FakeDaemon, tmp_path: Path) -> Generator[Callable[[], str]]:
+    with serve_dashboard(daemon, tmp_path) as address:
         yield address
 
 
@@ -41,17 +41,17 @@ def browser(address: Callable[[], str]) -> DashboardClient:
     return DashboardClient(address()).log_in()
 
 
-def test_who_has_no_session_gets_the_empty_page_and_nothing_else(address: Callable[[], str]) -> None:
-    """Other users of the machine have none, and steps of jobs."""
-    stranger = DashboardClient(address())
-    assert stranger.request("/").status == 200
-    assert {path: stranger.request(path).status for path in DATA} == dict.fromkeys(DATA, 401)
-    assert stranger.request(f"/v1/workflows/{RUN}/cancel", {"reason": ""}).status == 401
-    assert stranger.request("/session").status == 401
+def test_client_without_a_session_gets_only_the_static_page(address: Callable[[], str]) -> None:
+    """Other users of the machine and job steps have no session."""
+    client = DashboardClient(address())
+    assert client.request("/").status == 200
+    assert {path: client.request(path).status for path in API_PATHS} == dict.fromkeys(API_PATHS, 401)
+    assert client.request(f"/v1/workflows/{RUN}/cancel", {"reason": ""}).status == 401
+    assert client.request("/session").status == 401
 
 
-def test_a_session_gets_what_the_page_needs_and_no_more(browser: DashboardClient) -> None:
-    assert {path: browser.request(path).status for path in DATA} == {**dict.fromkeys(DATA, 200), "/v1/x": 404}
+def test_session_grants_access_only_to_dashboard_routes(browser: DashboardClient) -> None:
+    assert {path: browser.request(path).status for path in API_PATHS} == {**dict.fromkeys(API_PATHS, 200), "/v1/x": 404}
     for path in ("/v1/secrets", "/v1/variables", "/v1/openapi.json", "/v1/events", "/v1/blobs/x"):
         assert browser.request(path).status == 404
     for path in ("/v1/stop", "/v1/invites", "/v1/workflows", "/v1/executions", "/v1/dashboard", "/v1/sources"):
@@ -59,11 +59,11 @@ def test_a_session_gets_what_the_page_needs_and_no_more(browser: DashboardClient
 
 
 @pytest.mark.parametrize("path", ["/v1/workflows/a/../../stop", "/v1/workflows/a/cancel/", "/v1/stop", "//v1/stop"])
-def test_no_other_spelling_leads_further(path: str) -> None:
+def test_path_variants_do_not_bypass_the_allowlist(path: str) -> None:
     assert not is_route_allowed("POST", path)
 
 
-def test_a_token_lets_one_browser_in(address: Callable[[], str]) -> None:
+def test_token_can_be_used_by_only_one_browser(address: Callable[[], str]) -> None:
     first = DashboardClient(address())
     second = DashboardClient(f"http://{first.host}/#{first.token}")
     first.log_in()
@@ -71,18 +71,18 @@ def test_a_token_lets_one_browser_in(address: Callable[[], str]) -> None:
     assert first.request("/session").status == 200
 
 
-def test_the_cookie_alone_opens_nothing(browser: DashboardClient) -> None:
-    """Programs at other ports of this machine get to see it."""
+def test_cookie_alone_is_not_sufficient(browser: DashboardClient) -> None:
+    """Browsers also send the cookie to servers on other ports of this machine."""
     assert browser.request("/v1/status", x_coterie_page="").status == 401
     assert browser.request("/session", x_coterie_page="").status == 401
     assert browser.request("/v1/status", cookie="").status == 401
 
 
-def test_the_value_may_stand_in_the_address_of_a_download(browser: DashboardClient) -> None:
+def test_session_value_is_accepted_in_the_query_string(browser: DashboardClient) -> None:
     assert browser.request(f"/v1/status?page={browser.session_header}", x_coterie_page="").status == 200
 
 
-def test_a_cookie_belongs_to_one_port(browser: DashboardClient) -> None:
+def test_cookie_is_specific_to_a_port(browser: DashboardClient) -> None:
     name, _, value = browser.cookie.partition("=")
     assert name == f"coterie-page-{browser.port}"
     assert browser.request("/v1/status", cookie=f"coterie-page-1={value}").status == 401
@@ -91,30 +91,30 @@ def test_a_cookie_belongs_to_one_port(browser: DashboardClient) -> None:
 
 
 @pytest.mark.parametrize("host", ["evil.example:7412", "127.0.0.1.evil.example", "localhost.evil", "0.0.0.0", ""])
-def test_a_name_that_turned_into_this_machine_gets_nothing(browser: DashboardClient, host: str) -> None:
-    """DNS rebinding: for the browser it is the other site's own server."""
+def test_rejects_unknown_host_header(browser: DashboardClient, host: str) -> None:
+    """With DNS rebinding, the browser treats the dashboard as part of another site."""
     for path in ("/", "/v1/status", "/session"):
         assert browser.request(path, host=host).status == 421
 
 
 @pytest.mark.parametrize("host", ["localhost:9000", "127.0.0.1:9000", "[::1]:9000", "LOCALHOST:9000"])
-def test_a_tunnel_may_have_any_port(address: Callable[[], str], host: str) -> None:
-    visitor = DashboardClient(address())
-    visitor.host = host
-    visitor.log_in()
-    assert visitor.cookie.startswith("coterie-page-9000=")
-    assert visitor.request("/v1/status", origin=f"http://{host.lower()}").status == 200
+def test_accepts_loopback_host_with_any_port(address: Callable[[], str], host: str) -> None:
+    client = DashboardClient(address())
+    client.host = host
+    client.log_in()
+    assert client.cookie.startswith("coterie-page-9000=")
+    assert client.request("/v1/status", origin=f"http://{host.lower()}").status == 200
 
 
-def test_a_web_server_may_serve_the_page_by_a_name_that_its_owner_gave(tmp_path: Path) -> None:
-    page = Dashboard("127.0.0.1:0", False, ["ci.example.com"])
-    with serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=page) as path:
-        visitor = DashboardClient(Client(path).open_dashboard()["url"])
-        visitor.host = "ci.example.com"
-        visitor.log_in()
-        assert visitor.request("/v1/status", origin="https://ci.example.com").status == 200
-        assert visitor.request("/v1/status", origin="https://example.com").status == 403
-        assert visitor.request("/v1/status", host="example.com").status == 421
+def test_accepts_configured_reverse_proxy_host(tmp_path: Path) -> None:
+    server = Dashboard("127.0.0.1:0", False, ["ci.example.com"])
+    with serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=server) as path:
+        client = DashboardClient(Client(path).open_dashboard()["url"])
+        client.host = "ci.example.com"
+        client.log_in()
+        assert client.request("/v1/status", origin="https://ci.example.com").status == 200
+        assert client.request("/v1/status", origin="https://example.com").status == 403
+        assert client.request("/v1/status", host="example.com").status == 421
 
 
 @pytest.mark.parametrize(
@@ -127,31 +127,31 @@ def test_a_web_server_may_serve_the_page_by_a_name_that_its_owner_gave(tmp_path:
         {"sec_fetch_site": "same-site"},
     ],
 )
-def test_pages_of_other_sites_can_neither_ask_nor_do(browser: DashboardClient, headers: dict[str, str]) -> None:
+def test_rejects_cross_origin_requests(browser: DashboardClient, headers: dict[str, str]) -> None:
     assert browser.request("/v1/status", **headers).status == 403
     assert browser.request(f"/v1/workflows/{RUN}/cancel", {"reason": ""}, **headers).status == 403
     assert browser.request("/session", {"token": "x"}, **headers).status == 403
 
 
-def test_a_link_from_elsewhere_leads_to_the_page(browser: DashboardClient) -> None:
-    visit = {"sec_fetch_site": "cross-site", "sec_fetch_mode": "navigate"}
-    assert browser.request(f"/runs/{RUN}", **visit).status == 200
+def test_allows_cross_site_navigation(browser: DashboardClient) -> None:
+    headers = {"sec_fetch_site": "cross-site", "sec_fetch_mode": "navigate"}
+    assert browser.request(f"/runs/{RUN}", **headers).status == 200
 
 
-def test_what_jobs_left_is_never_a_part_of_the_site(browser: DashboardClient, double: FakeDaemon) -> None:
-    double.artifact_contents = {"built": b"<script>alert(1)</script>"}
+def test_artifacts_and_logs_are_served_as_untrusted_content(browser: DashboardClient, daemon: FakeDaemon) -> None:
+    daemon.artifact_contents = {"built": b"<script>alert(1)</script>"}
     artifact = browser.request(f"/v1/workflows/{RUN}/artifacts/built")
     assert artifact.headers["content-disposition"].startswith("attachment")
     log = browser.request(f"/v1/workflows/{RUN}/logs/build")
     assert log.headers["content-type"] == "text/plain; charset=utf-8"
-    for answer in (artifact, log):
-        assert answer.status == 200
-        assert "sandbox" in answer.headers["content-security-policy"]
-        assert answer.headers["x-content-type-options"] == "nosniff"
-        assert answer.headers["cache-control"] == "no-store"
+    for response in (artifact, log):
+        assert response.status == 200
+        assert "sandbox" in response.headers["content-security-policy"]
+        assert response.headers["x-content-type-options"] == "nosniff"
+        assert response.headers["cache-control"] == "no-store"
 
 
-def test_the_page_runs_no_script_but_its_own(browser: DashboardClient) -> None:
+def test_content_security_policy_allows_only_own_scripts(browser: DashboardClient) -> None:
     policy = browser.request("/").headers["content-security-policy"]
     assert "default-src 'none'" in policy
     assert "script-src 'self'" in policy
@@ -159,7 +159,7 @@ def test_the_page_runs_no_script_but_its_own(browser: DashboardClient) -> None:
     assert "unsafe" not in policy
 
 
-def test_files_are_kept_for_ever_and_the_page_that_names_them_is_not(browser: DashboardClient) -> None:
+def test_assets_are_immutable_and_html_is_revalidated(browser: DashboardClient) -> None:
     page = browser.request("/runs/x/jobs/test%20(3.12)")
     asset = page.body.decode().partition('src="')[2].partition('"')[0]
     assert page.headers["cache-control"] == "no-cache"
@@ -168,28 +168,30 @@ def test_files_are_kept_for_ever_and_the_page_that_names_them_is_not(browser: Da
         assert browser.request(path).status == 404, path
 
 
-def test_strangers_do_not_crowd_out_who_is_let_in(
-    browser: DashboardClient, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+def test_unauthenticated_connections_do_not_evict_sessions(
+    browser: DashboardClient, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dashboard, "UNAUTHENTICATED_MAX", 3)
     with socket.create_connection(("127.0.0.1", browser.port), TIMEOUT_S) as feed:
         feed.sendall(browser.build_stream_request("/v1/feed"))
         assert feed.recv(100).startswith(b"HTTP/1.1 200")
-        strangers = [socket.create_connection(("127.0.0.1", browser.port), TIMEOUT_S) for _ in range(5)]
+        idle_connections = [socket.create_connection(("127.0.0.1", browser.port), TIMEOUT_S) for _ in range(5)]
         try:
-            assert strangers[0].recv(1) == b""
+            assert idle_connections[0].recv(1) == b""
             assert browser.request("/v1/status").status == 200
-            double.notify(RUN)
-            told = b""
-            while b"event: changes" not in told:
-                told += feed.recv(1000) or pytest.fail("the stream was ended")
+            daemon.notify(RUN)
+            received = b""
+            while b"event: changes" not in received:
+                received += feed.recv(1000) or pytest.fail("the stream was closed")
         finally:
-            for each in strangers:
-                each.close()
+            for connection in idle_connections:
+                connection.close()
 
 
-def test_the_address_is_on_loopback(address: Callable[[], str]) -> None:
+def test_listens_only_on_loopback(address: Callable[[], str]) -> None:
     port = urlsplit(address()).port
     listening = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
-    hosts = {each[1].partition(":")[0] for each in listening if each[3] == "0A" and each[1].endswith(f":{port:04X}")}
+    hosts = {
+        fields[1].partition(":")[0] for fields in listening if fields[3] == "0A" and fields[1].endswith(f":{port:04X}")
+    }
     assert hosts == {"0100007F"}

@@ -1,4 +1,4 @@
-"""Tests what the page of a run computes before it draws: graphs, times, and the lines of logs to show."""
+"""Tests the JavaScript modules behind the run page: graph layout, timeline and log rendering."""
 
 from typing import Any
 
@@ -8,36 +8,36 @@ from support.browser import get_browser
 from support.dashboard_harness import serve_dashboard
 from support.fake_daemon import FakeDaemon
 
-QUESTIONS: list[tuple[str, str, object]] = []
-"""The questions of all tests: a module, the body of a function in which `it` is the module, and its argument."""
+SCRIPTS: list[tuple[str, str, object]] = []
+"""The scripts of all tests: a module, a function body in which `it` is that module, and an argument."""
 
 
-def ask(module: str, body: str, argument: object = None) -> int:
-    """Adds a question, and gives its place among the answers: a browser answers all of them at once."""
-    QUESTIONS.append((module, body, argument))
-    return len(QUESTIONS) - 1
+def register_script(module: str, body: str, argument: object = None) -> int:
+    """Register a script and return its index in `results`. All scripts run in a single browser visit."""
+    SCRIPTS.append((module, body, argument))
+    return len(SCRIPTS) - 1
 
 
 @pytest.fixture(scope="module")
-def answers(tmp_path_factory: pytest.TempPathFactory) -> list[Any]:
+def results(tmp_path_factory: pytest.TempPathFactory) -> list[Any]:
     chromium = get_browser()
-    # The page itself turns no text into code.
-    parts = [f"async (it, argument) => {{ {body} }}" for _, body, _ in QUESTIONS]
+    # The Content Security Policy forbids `eval`, so the bodies are inlined into the script.
+    parts = [f"async (it, argument) => {{ {body} }}" for _, body, _ in SCRIPTS]
     script = """
-        return page.evaluate(async (questions) => {
+        return page.evaluate(async (scripts) => {
             const { src } = document.querySelector("script[type=module]");
             const bodies = [BODIES];
-            return Promise.all(questions.map(async ([module, , argument], number) =>
+            return Promise.all(scripts.map(async ([module, , argument], number) =>
                 bodies[number](await import(new URL(module, src)), argument)));
         }, argument);
     """.replace("BODIES", ",\n".join(parts))
     with serve_dashboard(FakeDaemon(), tmp_path_factory.mktemp("page")) as address:
-        answered: list[Any] = chromium.visit(address(), script, QUESTIONS)
-    return answered
+        values: list[Any] = chromium.visit(address(), script, SCRIPTS)
+    return values
 
 
-def job(name: str, *needs: str, cell: str = "", status: str = "success", **more: object) -> dict[str, object]:
-    return {"id": f"{name} ({cell})" if cell else name, "job": name, "needs": needs, "status": status, **more}
+def make_job(name: str, *needs: str, cell: str = "", status: str = "success", **fields: object) -> dict[str, object]:
+    return {"id": f"{name} ({cell})" if cell else name, "job": name, "needs": needs, "status": status, **fields}
 
 
 GRAPH = """
@@ -50,60 +50,72 @@ GRAPH = """
 """
 
 
-FOUR_JOBS = ask(
+FOUR_JOBS = register_script(
     "run/layout.js",
     GRAPH,
-    [[job("publish", "lint", "test", "build"), job("test", "lint"), job("build", "lint"), job("lint")], []],
+    [
+        [
+            make_job("publish", "lint", "test", "build"),
+            make_job("test", "lint"),
+            make_job("build", "lint"),
+            make_job("lint"),
+        ],
+        [],
+    ],
 )
 
 
-def test_jobs_stand_behind_what_they_need_and_lines_say_nothing_twice(answers: list[Any]) -> None:
-    graph = answers[FOUR_JOBS]
+def test_jobs_are_layered_by_needs_without_redundant_edges(results: list[Any]) -> None:
+    graph = results[FOUR_JOBS]
     assert {box["key"]: box["layer"] for box in graph["boxes"]} == {"lint": 0, "test": 1, "build": 1, "publish": 2}
-    assert len(graph["lines"]) == 4, "publish needs lint by test and build already"
+    assert len(graph["lines"]) == 4, "publish already depends on lint through test and build"
     test, build = (next(box for box in graph["boxes"] if box["key"] == key) for key in ("test", "build"))
     assert test["y"] + test["height"] < build["y"] or build["y"] + build["height"] < test["y"]
 
 
-CELLS = [job("test", cell=str(number), status="failure" if number == 77 else "queued") for number in range(900)]
-FOLDED = ask("run/layout.js", GRAPH, [[*CELLS, job("after", "test")], []])
-UNFOLDED = ask("run/layout.js", GRAPH, [CELLS, ["test"]])
+MATRIX_JOBS = [
+    make_job("test", cell=str(number), status="failure" if number == 77 else "queued") for number in range(900)
+]
+FOLDED = register_script("run/layout.js", GRAPH, [[*MATRIX_JOBS, make_job("after", "test")], []])
+UNFOLDED = register_script("run/layout.js", GRAPH, [MATRIX_JOBS, ["test"]])
 
 
-def test_a_large_matrix_folds_and_shows_what_failed_first(answers: list[Any]) -> None:
-    folded, unfolded = answers[FOLDED]["boxes"][0], answers[UNFOLDED]["boxes"][0]
+def test_large_matrix_is_collapsed_with_failures_first(results: list[Any]) -> None:
+    folded, unfolded = results[FOLDED]["boxes"][0], results[UNFOLDED]["boxes"][0]
     assert (folded["rows"][0], len(folded["rows"]), folded["hiddenCount"]) == ("test (77)", 5, 895)
     assert (unfolded["rows"][0], len(unfolded["rows"]), unfolded["hiddenCount"]) == ("test (0)", 900, 0)
 
 
-SIDE_BY_SIDE = [job(f"job-{number}", "first") for number in range(1000)]
-A_THOUSAND = ask("run/layout.js", GRAPH, [[job("first"), *SIDE_BY_SIDE, job("last", "job-7", "job-999")], []])
+PARALLEL_JOBS = [make_job(f"job-{number}", "first") for number in range(1000)]
+THOUSAND_JOBS = register_script(
+    "run/layout.js", GRAPH, [[make_job("first"), *PARALLEL_JOBS, make_job("last", "job-7", "job-999")], []]
+)
 
 
-def test_of_a_thousand_jobs_side_by_side_most_share_a_box(answers: list[Any]) -> None:
-    graph = answers[A_THOUSAND]
+def test_most_of_a_thousand_parallel_jobs_share_one_box(results: list[Any]) -> None:
+    graph = results[THOUSAND_JOBS]
     layers = [box["layer"] for box in graph["boxes"]]
     assert (layers.count(0), layers.count(1), layers.count(2)) == (1, 20, 1)
     assert sum(box["hiddenCount"] for box in graph["boxes"]) == 1000 - 19
     assert graph["height"] < 2000
 
 
-NAMES = ask(
+NAMES = register_script(
     "run/jobnames.js",
     "return [...it.buildShortNames(argument)];",
-    [job("test", cell="3.11, linux, unit"), job("test", cell="3.12, linux, unit"), job("lint")],
+    [make_job("test", cell="3.11, linux, unit"), make_job("test", cell="3.12, linux, unit"), make_job("lint")],
 )
 
 
-def test_cells_are_told_apart_by_what_differs(answers: list[Any]) -> None:
-    assert answers[NAMES] == [
+def test_matrix_job_names_show_only_the_values_that_differ(results: list[Any]) -> None:
+    assert results[NAMES] == [
         ["test (3.11, linux, unit)", "test (3.11)"],
         ["test (3.12, linux, unit)", "test (3.12)"],
         ["lint", "lint"],
     ]
 
 
-CALLED = ask(
+REUSABLE_JOBS = register_script(
     "run/reusable.js",
     """
         const steps = new Map(argument[1]);
@@ -112,9 +124,9 @@ CALLED = ask(
     """,
     [
         [
-            job("first"),
-            job("call", "first", status="failure", reason="one failed"),
-            job("lost", status="failure", reason="gone"),
+            make_job("first"),
+            make_job("call", "first", status="failure", reason="one failed"),
+            make_job("lost", status="failure", reason="gone"),
         ],
         [
             ["first", []],
@@ -126,18 +138,18 @@ CALLED = ask(
 )
 
 
-def test_the_jobs_of_a_called_workflow_stand_for_the_one_that_called_it(answers: list[Any]) -> None:
-    assert answers[CALLED] == [
+def test_reusable_workflow_jobs_replace_their_caller(results: list[Any]) -> None:
+    assert results[REUSABLE_JOBS] == [
         ["first", "first", "success", None],
         ["call / a", "call", "success", ""],
         ["call / b", "call", "failure", "exit code 1"],
-        ["lost", "lost", "failure", "gone"],  # nothing below it says why
+        ["lost", "lost", "failure", "gone"],  # retained because no called job explains the failure
         ["lost / c", "lost", "success", ""],
     ]
 
 
-def ran(name: str, began: str, ended: str, *needs: str) -> dict[str, object]:
-    return job(name, *needs, started_at=f"2026-11-{began}Z", ended_at=f"2026-11-{ended}Z", kept_from=None)
+def make_finished_job(name: str, began: str, ended: str, *needs: str) -> dict[str, object]:
+    return make_job(name, *needs, started_at=f"2026-11-{began}Z", ended_at=f"2026-11-{ended}Z", kept_from=None)
 
 
 CHART = """
@@ -146,23 +158,23 @@ CHART = """
     const { rows, idle, ticks, omitted } = chart;
     return { places: rows.map(placesOf), idle: idle.length, ticks: ticks.length, omitted };
 """
-TIMELINE = ask(
+TIMELINE = register_script(
     "run/timescale.js",
     CHART,
     {
         "submitted_at": "2026-11-21T20:00:00Z",
         "ended_at": "2026-11-22T08:01:00Z",
         "jobs": [
-            ran("build", "21T20:00:00", "21T20:01:00"),
-            ran("lint", "21T20:00:00", "21T20:00:10"),
-            ran("approved", "22T08:00:00", "22T08:01:00", "build", "lint"),
+            make_finished_job("build", "21T20:00:00", "21T20:01:00"),
+            make_finished_job("lint", "21T20:00:00", "21T20:00:10"),
+            make_finished_job("approved", "22T08:00:00", "22T08:01:00", "build", "lint"),
         ],
     },
 )
 
 
-def test_the_timeline_squeezes_the_night_and_marks_what_took_the_time(answers: list[Any]) -> None:
-    chart = answers[TIMELINE]
+def test_timeline_compresses_idle_time_and_marks_the_critical_path(results: list[Any]) -> None:
+    chart = results[TIMELINE]
     marked = [place[:2] for place in chart["places"]]
     assert (chart["idle"], marked) == (1, [["build", True], ["lint", False], ["approved", True]])
     build, _, approved = (place[2:] for place in chart["places"])
@@ -171,22 +183,22 @@ def test_the_timeline_squeezes_the_night_and_marks_what_took_the_time(answers: l
     assert 2 <= chart["ticks"] <= 14
 
 
-QUEUED = ask(
+QUEUED = register_script(
     "run/timescale.js",
     CHART,
     {
         "submitted_at": "2026-11-21T20:00:00Z",
         "ended_at": "2026-11-21T20:10:00Z",
         "jobs": [
-            ran("build", "21T20:00:00", "21T20:00:05"),
-            *(job("test", "build", cell=str(cell), status="queued", started_at=None) for cell in range(300)),
+            make_finished_job("build", "21T20:00:00", "21T20:00:05"),
+            *(make_job("test", "build", cell=str(cell), status="queued", started_at=None) for cell in range(300)),
         ],
     },
 )
 
 
-def test_jobs_that_wait_for_a_machine_hide_none_that_ran(answers: list[Any]) -> None:
-    chart = answers[QUEUED]
+def test_queued_jobs_do_not_hide_finished_jobs(results: list[Any]) -> None:
+    chart = results[QUEUED]
     assert (chart["places"][0][0], len(chart["places"]), chart["omitted"]) == ("build", 11, 290)
 
 
@@ -200,18 +212,18 @@ LINES: dict[str, list[list[str]]] = {
     "\u202etxt.exe\u2066": [["txt.exe", ""]],
     "<b>&amp;</b>": [["<b>&amp;</b>", ""]],
 }
-READ = ask(
+PARSED_LINES = register_script(
     "log/text.js",
     "return argument.map((line) => it.parseLine(line).parts.map(({ text, classes }) => [text, classes]));",
     [f"2026-11-21T14:31:00.123Z {line}" for line in LINES],
 )
 
 
-def test_a_line_keeps_its_colours_and_no_other_commands(answers: list[Any]) -> None:
-    assert answers[READ] == list(LINES.values())
+def test_log_line_keeps_colors_and_drops_other_control_sequences(results: list[Any]) -> None:
+    assert results[PARSED_LINES] == list(LINES.values())
 
 
-MARKED = ask(
+HIGHLIGHTED = register_script(
     "log/text.js",
     """
         const line = it.parseLine(argument);
@@ -221,15 +233,15 @@ MARKED = ask(
 )
 
 
-def test_markers_addresses_and_found_texts_are_told(answers: list[Any]) -> None:
-    line, found = answers[MARKED]
+def test_parses_markers_links_and_search_matches(results: list[Any]) -> None:
+    line, matches = results[HIGHLIGHTED]
     assert (line["time"], line["kind"], line["omittedChars"]) == ("14:31:00.123", "error", 0)
     assert [part["href"] for part in line["parts"]] == [None, "https://example.org/a", None]
-    assert found == ["TRY"]
+    assert matches == ["TRY"]
 
 
-# Nested folds, some open, at the borders of pieces too: told line by line what has to be seen.
-WRONG_PIECES = ask(
+# Compare the chunks with a line-by-line computation, for nested folds and for folds at chunk boundaries.
+WRONG_CHUNKS = register_script(
     "log/sections.js",
     """
         const folds = [[1, 4], [150, 420], [160, 200], [201, 203], [300, 301], [600, 850], [990, 1000]]
@@ -238,7 +250,7 @@ WRONG_PIECES = ask(
         const wrong = [];
         for (let choice = 0; choice < 2 ** folds.length; choice++) {
             const open = new Set(folds.filter((_, bit) => choice & (1 << bit)).map((fold) => fold.from));
-            const seen = it.buildChunks([1, 1000], folds, open).flatMap((piece) => (piece.fold ? [] : linesOf(piece)));
+            const seen = it.buildChunks([1, 1000], folds, open).flatMap((chunk) => (chunk.fold ? [] : linesOf(chunk)));
             const isSeen = (line) => folds.every(({ from, to }) =>
                 line < from || line > to || (line !== from && open.has(from)));
             if (seen.join() !== linesOf({ from: 1, to: 1000 }).filter(isSeen).join()) wrong.push(choice);
@@ -248,15 +260,15 @@ WRONG_PIECES = ask(
 )
 
 
-def test_every_line_of_a_log_is_in_one_piece_unless_a_closed_fold_has_it(answers: list[Any]) -> None:
-    assert answers[WRONG_PIECES] == []
+def test_each_visible_log_line_is_in_exactly_one_chunk(results: list[Any]) -> None:
+    assert results[WRONG_CHUNKS] == []
 
 
-WINDOWS = ask(
+WINDOWS = register_script(
     "log/sections.js",
     "return [1, 1_500_000, 3_000_000].map((centre) => it.getLineWindow({ from: 5, to: 3_000_000 }, centre));",
 )
 
 
-def test_of_a_section_of_millions_of_lines_a_window_is_drawn(answers: list[Any]) -> None:
-    assert answers[WINDOWS] == [[5, 200_004], [1_400_000, 1_599_999], [2_800_001, 3_000_000]]
+def test_huge_section_renders_only_a_window(results: list[Any]) -> None:
+    assert results[WINDOWS] == [[5, 200_004], [1_400_000, 1_599_999], [2_800_001, 3_000_000]]

@@ -1,4 +1,4 @@
-"""A workflow of the engine on three real daemons: its steps go to several peers, and survive the loss of one."""
+"""Tests an engine workflow that is distributed over three real daemons and survives the loss of one."""
 
 import os
 import signal
@@ -66,7 +66,7 @@ def square(number):
     return number * number
 
 def slow(folder):
-    """Waits for the file `go`, once it has told who it is."""
+    """Record this attempt, then wait for the file `go`."""
     context = current_context()
     with open(Path(folder, "keys"), "a") as keys:
         keys.write(f"{context.idempotency_key} {context.attempt} {os.environ['RUNNER_NAME']}\\n")
@@ -74,7 +74,7 @@ def slow(folder):
         if Path(folder, "go").exists():
             return "slept"
         time.sleep(0.01)
-    raise TimeoutError("nobody let it go")
+    raise TimeoutError("the file `go` was never created")
 
 def report(square, slow):
     return {"squares": square, "slow": slow}
@@ -84,22 +84,22 @@ def report(square, slow):
 SPEC = read_workflow_text(ETL, "etl.yml")
 
 
-class Shop(ThreeDaemonCluster):
-    """Three peers that run the workflow."""
+class EtlCluster(ThreeDaemonCluster):
+    """Three peers that run the ETL workflow."""
 
     def submit(self, tree: Path, placement: Literal["run", "job"], inputs: dict[str, Any]) -> Run:
-        """The file in `tree`, with the functions beside it."""
+        """Submit the workflow in `tree`, with `tree` as its source."""
         return Client(self.founder.socket).submit(tree / "etl.yml", inputs, placement=placement, source=tree)
 
 
 @pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
-    """Three daemons that are gone afterwards."""
-    three = Shop(tmp_path_factory.mktemp("three"))
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EtlCluster]:
+    """A cluster of three daemons, killed after the tests."""
+    cluster = EtlCluster(tmp_path_factory.mktemp("three"))
     try:
-        yield three
+        yield cluster
     finally:
-        for daemon in three.daemons:
+        for daemon in cluster.daemons:
             daemon.kill()
 
 
@@ -112,67 +112,75 @@ def tree(tmp_path: Path) -> Path:
     return tmp_path / "tree"
 
 
-def keys_in(folder: Path) -> list[list[str]]:
-    return [line.split() for line in (folder / "keys").read_text().splitlines()] if (folder / "keys").exists() else []
+def read_keys(directory: Path) -> list[list[str]]:
+    return (
+        [line.split() for line in (directory / "keys").read_text().splitlines()]
+        if (directory / "keys").exists()
+        else []
+    )
 
 
 TOTAL = {"total": {"squares": [0, 1, 4, 9], "slow": "slept"}}
 
 
-def test_one_peer_carries_out_all_of_it(three: Shop, tree: Path, tmp_path: Path) -> None:
+def test_run_placement_executes_all_steps_on_one_peer(cluster: EtlCluster, tree: Path, tmp_path: Path) -> None:
     (tmp_path / "go").touch()
-    submitted = three.submit(tree, "run", {"folder": str(tmp_path)})
+    submitted = cluster.submit(tree, "run", {"folder": str(tmp_path)})
     run = submitted.wait(RUN_S_MAX).id
     assert submitted.outputs == TOTAL
     assert list(submitted.peers) == ["workflow"]
     assert any("[slow] completed in" in line for line in submitted.logs("workflow"))
-    log = three.founder.run_command("workflow", "logs", run, "workflow").stdout
+    log = cluster.founder.run_command("workflow", "logs", run, "workflow").stdout
     assert "[slow] completed in" in log
-    assert keys_in(tmp_path)[0][:2] == [f"{run}/slow", "1"]
+    assert read_keys(tmp_path)[0][:2] == [f"{run}/slow", "1"]
 
 
-def test_a_failure_is_told_with_its_cause(three: Shop, tree: Path, tmp_path: Path) -> None:
-    run = three.submit(tree, "job", {"folder": "/nowhere"})
+def test_failure_is_reported_with_its_cause(cluster: EtlCluster, tree: Path, tmp_path: Path) -> None:
+    run = cluster.submit(tree, "job", {"folder": "/nowhere"})
     with pytest.raises(RunFailed, match="fetch"):
         run.wait(RUN_S_MAX)
     assert "FileNotFoundError" in run.errors["fetch"] or "nowhere" in run.errors["fetch"]
     assert run.document["status"] == "failure"
 
 
-def test_what_the_coterie_cannot_do_is_refused_with_all_reasons(three: Shop, tmp_path: Path) -> None:
+def test_unsupported_steps_are_rejected_with_all_reasons(cluster: EtlCluster, tmp_path: Path) -> None:
     file = tmp_path / "asks.yml"
     file.write_text("coterie: 1\nsteps:\n  a: {type: input, fields: [{name: x}]}\n  b: {type: wait, signal: go}\n")
-    client = Client(three.founder.socket)
+    client = Client(cluster.founder.socket)
     with pytest.raises(UserError, match=r"(?s)'a'.*'b'"):
         client.submit(file, placement="job")
 
 
-def test_peers_share_the_steps_and_survive_the_loss_of_one(three: Shop, tree: Path, tmp_path: Path) -> None:
-    run = three.submit(tree, "job", {"folder": str(tmp_path)}).id
-    (first,) = until(lambda: keys_in(tmp_path), bool, RUN_S_MAX)
-    holder = next(daemon for daemon in three.daemons if daemon.data_dir.name == first[2])
-    left = next(daemon for daemon in three.daemons if daemon is not holder)
-    held = left.wait_for_run(run, lambda it: any(job["id"] == "slow" and job["peer"] for job in it["jobs"]), RUN_S_MAX)
+def test_job_placement_distributes_steps_and_survives_a_killed_peer(
+    cluster: EtlCluster, tree: Path, tmp_path: Path
+) -> None:
+    run = cluster.submit(tree, "job", {"folder": str(tmp_path)}).id
+    (first,) = until(lambda: read_keys(tmp_path), bool, RUN_S_MAX)
+    holder = next(daemon for daemon in cluster.daemons if daemon.data_dir.name == first[2])
+    survivor = next(daemon for daemon in cluster.daemons if daemon is not holder)
+    held = survivor.wait_for_run(
+        run, lambda it: any(job["id"] == "slow" and job["peer"] for job in it["jobs"]), RUN_S_MAX
+    )
     job = next(job for job in held["jobs"] if job["id"] == "slow")
     assert job["peer"] == holder.client.status()["peer"]
     os.kill(holder.pid, signal.SIGKILL)
-    second = until(lambda: keys_in(tmp_path), lambda keys: len(keys) == 2, RUN_S_MAX)[1]
+    second = until(lambda: read_keys(tmp_path), lambda keys: len(keys) == 2, RUN_S_MAX)[1]
     (tmp_path / "go").touch()
-    ended = left.wait_until_finished(run, RUN_S_MAX)
+    finished = survivor.wait_until_finished(run, RUN_S_MAX)
 
-    assert ended["status"] == "success", ended
-    # The same key, the next attempt, another peer.
+    assert finished["status"] == "success", finished
+    # The retry has the same idempotency key and the next attempt number, and runs on another peer.
     assert (first[:2], second[:2]) == ([f"{run}/slow", "1"], [f"{run}/slow", "2"])
     assert first[2] != second[2]
-    jobs = {job["id"]: job for job in ended["jobs"]}
-    results = read_results(ended)
+    jobs = {job["id"]: job for job in finished["jobs"]}
+    results = read_results(finished)
     assert {id_: job["status"] for id_, job in jobs.items() if job["status"] != "success"} == {"nothing": "skipped"}
     assert (results["fetch"], results["square"]) == ([0, 1, 2, 3], [0, 1, 4, 9])
-    assert read_outputs(ended, SPEC, "job") == TOTAL
+    assert read_outputs(finished, SPEC, "job") == TOTAL
     assert results["count"].startswith("it is [0,1,2,3] on ")
     assert jobs["size"]["outputs"]["arm"] == "many"
     assert jobs["slow"]["attempt"] == 2
-    assert len({job["peer"], *(each["peer"] for each in jobs.values() if each["peer"])}) >= 2
-    log = left.run_command("workflow", "logs", run, "fetch")
+    assert len({job["peer"], *(other_job["peer"] for other_job in jobs.values() if other_job["peer"])}) >= 2
+    log = survivor.run_command("workflow", "logs", run, "fetch")
     assert "fetch: connection: the shop is closed (attempt 1; retrying in 0.0 s)" in log.stdout, log.stdout
-    left.assert_store_valid()
+    survivor.assert_store_valid()

@@ -1,4 +1,4 @@
-"""Real daemons whose clock forgets: its room comes back, restarts change nothing, and newcomers take it over."""
+"""Tests clock pruning on real daemons: reclaiming disk space, restarting, and state transfer to new members."""
 
 from pathlib import Path
 
@@ -9,17 +9,17 @@ from support.daemon_with_history import OFFLINE_SETTINGS, OLD_EVENTS, RETENTION_
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
-FORGET_S_MAX = 180.0
+PRUNE_S_MAX = 180.0
 AGREE_S_MAX = 60.0
 
 
-def test_a_coterie_forgets_and_newcomers_take_over_what_is_left(tmp_path: Path) -> None:
+def test_pruning_reclaims_space_and_new_members_get_the_remaining_history(tmp_path: Path) -> None:
     one = make_pruning_daemon(tmp_path / "one")
     two = DaemonProcess(tmp_path / "two", settings={**OFFLINE_SETTINGS, "slots": 0, "keep": "all"})
     before = (tmp_path / "one/coterie.db").stat().st_size
     with kill_on_exit(one, two):
         one.start().wait_until_ready()
-        until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, FORGET_S_MAX)
+        until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, PRUNE_S_MAX)
         assert "history: runs since 20" in one.run_command("disk").stdout
         one.assert_store_valid()
         one.stop()
@@ -37,7 +37,7 @@ def test_a_coterie_forgets_and_newcomers_take_over_what_is_left(tmp_path: Path) 
         assert one.client.clock()["pending"] == 0
 
 
-def test_a_member_that_is_away_is_named_until_it_is_removed(tmp_path: Path) -> None:
+def test_offline_member_blocks_pruning_until_it_is_removed(tmp_path: Path) -> None:
     one = make_pruning_daemon(tmp_path / "one", keep={"days": 30})
     two = DaemonProcess(tmp_path / "two", settings={**OFFLINE_SETTINGS, "slots": 0})
     with kill_on_exit(one, two):
@@ -51,10 +51,10 @@ def test_a_member_that_is_away_is_named_until_it_is_removed(tmp_path: Path) -> N
 
         one.settings = {**one.settings, "keep": {"days": RETENTION_DAYS}}
         one.start().wait_until_ready()
-        until(one.client.status, lambda it: it["old_runs"], FORGET_S_MAX)
+        until(one.client.status, lambda it: it["old_runs"], PRUNE_S_MAX)
         for command in ("status", "clock", "disk"):
             assert "two has been offline" in one.run_command(command).stdout
         removed = one.run_command("peer", "remove", "two", "--yes")
         assert removed.code == 0, removed.stderr
-        until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, FORGET_S_MAX)
+        until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, PRUNE_S_MAX)
         assert not one.client.status()["old_runs"]

@@ -1,4 +1,4 @@
-"""A daemon in a container that denies namespaces and Landlock, as many do."""
+"""Tests a daemon in a container that denies namespaces and Landlock, as many containers do."""
 
 import sys
 from pathlib import Path
@@ -10,13 +10,13 @@ from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 
-WITHOUT_WALLS = (sys.executable, str(Path(__file__).parent.parent / "support" / "without_sandbox.py"))
+WITHOUT_SANDBOX = (sys.executable, str(Path(__file__).parent.parent / "support" / "without_sandbox.py"))
 FLOW = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: echo done}]}}\n"
 
 
-def test_walled_leaves_jobs_to_others_until_there_are_walls(tmp_path: Path) -> None:
+def test_required_sandbox_keeps_jobs_queued_until_it_is_available(tmp_path: Path) -> None:
     init_coterie(tmp_path / "a", "home")
-    daemon = DaemonProcess(tmp_path / "a", wrapper=WITHOUT_WALLS, settings={"isolation": "walled"})
+    daemon = DaemonProcess(tmp_path / "a", wrapper=WITHOUT_SANDBOX, settings={"isolation": "walled"})
     (tmp_path / "ci.yml").write_text(FLOW)
     with kill_on_exit(daemon):
         status = daemon.start().wait_until_ready()
@@ -29,9 +29,9 @@ def test_walled_leaves_jobs_to_others_until_there_are_walls(tmp_path: Path) -> N
         assert daemon.wait_until_finished(run)["status"] == "success"
 
 
-def test_auto_runs_jobs_without_sandbox_and_says_so(tmp_path: Path) -> None:
+def test_auto_runs_jobs_without_a_sandbox_and_warns(tmp_path: Path) -> None:
     init_coterie(tmp_path / "a", "home")
-    daemon = DaemonProcess(tmp_path / "a", wrapper=WITHOUT_WALLS, settings={"isolation": "auto"})
+    daemon = DaemonProcess(tmp_path / "a", wrapper=WITHOUT_SANDBOX, settings={"isolation": "auto"})
     (tmp_path / "ci.yml").write_text(FLOW)
     with kill_on_exit(daemon):
         daemon.start().wait_until_ready()

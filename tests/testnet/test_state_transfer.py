@@ -1,4 +1,4 @@
-"""A real daemon joins an old coterie: it works at once, and has the whole clock later, whatever happens meanwhile."""
+"""Tests that a new member runs jobs from a partial snapshot and eventually gets the full clock."""
 
 import json
 import signal
@@ -13,13 +13,13 @@ from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
 EVENTS = 20_000
-"""So many take some seconds."""
+"""Enough events for the state transfer to take a few seconds."""
 DAY_MS = 86_400_000
-WHOLE_S_MAX = 120.0
+SYNC_S_MAX = 120.0
 CI = {"on": "workflow_dispatch", "jobs": {"job": {"runs-on": "new", "steps": [{"run": "true"}]}}}
 
 
-def test_a_newcomer_works_before_it_has_the_whole_clock_and_gets_it_though_it_is_killed(tmp_path: Path) -> None:
+def test_new_member_runs_jobs_and_completes_its_sync_after_a_crash(tmp_path: Path) -> None:
     old = make_daemon_with_history(tmp_path / "old", EVENTS, unix_ms() - DAY_MS)
     new = DaemonProcess(tmp_path / "new", settings={**OFFLINE_SETTINGS, "slots": 1, "labels": ["new"]})
     (tmp_path / "ci.yml").write_text(json.dumps(CI))
@@ -28,11 +28,11 @@ def test_a_newcomer_works_before_it_has_the_whole_clock_and_gets_it_though_it_is
         token = old.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"]
         join(tmp_path / "new", token, "new", ("new",), 1)
         new.start().wait_until_ready()
-        until(new.client.status, lambda it: it["is_excerpt"], WHOLE_S_MAX)
+        until(new.client.status, lambda it: it["is_excerpt"], SYNC_S_MAX)
         assert "older runs are still syncing" in new.run_command("status").stdout
         new.stop(signal.SIGKILL)
         new.start().wait_until_ready()
         assert old.wait_until_finished(old.submit(tmp_path / "ci.yml"))["status"] == "success"
-        until(lambda: old.client.clock()["digest"] == new.client.clock()["digest"], bool, WHOLE_S_MAX)
+        until(lambda: old.client.clock()["digest"] == new.client.clock()["digest"], bool, SYNC_S_MAX)
         assert not new.client.status()["is_excerpt"]
         new.assert_store_valid()
