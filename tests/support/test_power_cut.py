@@ -1,4 +1,4 @@
-"""The harness itself: what a disk holds of what a program did, when the power fails."""
+"""Tests for the power cut harness, which simulates what a disk holds after a power failure."""
 
 import os
 import subprocess
@@ -42,56 +42,56 @@ os.kill(os.getpid(), 9)
 """
 
 
-def _contents(folder: Path) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+def _read_files(directory: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
 @pytest.fixture
 def records(tmp_path: Path) -> list[power_cut.Record]:
-    folder, log = tmp_path / "live", tmp_path / "log"
-    folder.mkdir()
+    directory, log = tmp_path / "live", tmp_path / "log"
+    directory.mkdir()
     library = power_cut.compile_recorder(tmp_path)
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, str(folder)],
+    process = subprocess.run(
+        [sys.executable, "-c", PROGRAM, str(directory)],
         env={
             **os.environ,
             "PYTHONPATH": os.pathsep.join([str(Path(power_cut.__file__).parent.parent), *sys.path]),
-            **power_cut.make_recorder_env(library, folder, log),
+            **power_cut.make_recorder_env(library, directory, log),
         },
         capture_output=True,
         text=True,
         timeout=60,
         check=False,
     )
-    assert (done.returncode, done.stderr) == (-9, "")
-    assert _contents(folder) == {"kept": b"1" * 1000 + b"2" * 500}
+    assert (process.returncode, process.stderr) == (-9, "")
+    assert _read_files(directory) == {"kept": b"1" * 1000 + b"2" * 500}
     return list(power_cut.read_records(log))
 
 
-def test_what_was_not_synced_is_gone(tmp_path: Path, records: list[power_cut.Record]) -> None:
+def test_unsynced_writes_are_lost(tmp_path: Path, records: list[power_cut.Record]) -> None:
     disk, image = power_cut.SimulatedDisk(tmp_path / "live"), tmp_path / "image"
     kept, final = {"kept": b"1" * 2000}, {"new/final": b"draft"}
     expected = [kept, kept, kept, {**kept, **final}, {**kept, **final}]
-    found: list[dict[str, bytes]] = []
+    images: list[dict[str, bytes]] = []
     for record in records:
         disk.apply(record)
         if record.kind == "m":
             disk.write_image(image)
-            found.append(_contents(image))
-    assert found == expected
+            images.append(_read_files(image))
+    assert images == expected
     assert disk.marks[-1] == "nothing of that is"
 
 
-def test_what_was_not_synced_may_be_there_in_part(tmp_path: Path, records: list[power_cut.Record]) -> None:
+def test_unsynced_writes_may_survive_partially(tmp_path: Path, records: list[power_cut.Record]) -> None:
     disk, image = power_cut.SimulatedDisk(tmp_path / "live"), tmp_path / "image"
     for record in records:
         disk.apply(record)
     random, contents, names = Random(1), set[bytes](), set[bool]()
     for _ in range(100):
         disk.write_image(image, random)
-        found = _contents(image)
-        contents.add(found["kept"])
-        names.add("new/final" in found)
+        files = _read_files(image)
+        contents.add(files["kept"])
+        names.add("new/final" in files)
     torn = b"1" * 1000 + b"2" * power_cut.SECTOR_BYTES
     assert contents >= {
         b"1" * 2000,
@@ -102,12 +102,12 @@ def test_what_was_not_synced_may_be_there_in_part(tmp_path: Path, records: list[
     }
     assert names == {True, False}
     disk.write_image(image)
-    again = power_cut.SimulatedDisk(tmp_path / "live", base=image)
-    again.write_image(tmp_path / "copy")
-    assert _contents(tmp_path / "copy") == {"kept": b"1" * 2000, "new/final": b"draft"}
+    reloaded = power_cut.SimulatedDisk(tmp_path / "live", base=image)
+    reloaded.write_image(tmp_path / "copy")
+    assert _read_files(tmp_path / "copy") == {"kept": b"1" * 2000, "new/final": b"draft"}
 
 
-def test_a_record_that_was_torn_by_the_kill_is_left_out(tmp_path: Path, records: list[power_cut.Record]) -> None:
+def test_a_torn_record_is_skipped(tmp_path: Path, records: list[power_cut.Record]) -> None:
     log = tmp_path / "log"
     os.truncate(log, log.stat().st_size - 3)
     assert list(power_cut.read_records(log)) == records[:-1]

@@ -95,7 +95,7 @@ async def test_rerun_creates_the_next_attempt(subject: Subject) -> None:
     assert subject.daemon.run(rerun.run).rerun_of == subject.older
 
 
-async def test_keep_resolves_the_prefix(subject: Subject) -> None:
+async def test_set_pinned_resolves_the_prefix(subject: Subject) -> None:
     assert (await subject.daemon.set_pinned(subject.older[:8], True)).run == subject.older
 
 
@@ -149,8 +149,8 @@ async def test_overview_filters_ignore_case_and_match_ids(subject: Subject) -> N
 
 
 async def test_overview_reports_queued_jobs(subject: Subject) -> None:
-    now = await subject.overview.get_snapshot()
-    assert (now.running, now.failed) == ((), ())
-    assert {row.run for row in now.waiting} == {subject.older, subject.newer}
-    assert set(now.totals) == {"machines", "free", "draining", "away", "running", "failed", "waiting"}
+    snapshot = await subject.overview.get_snapshot()
+    assert (snapshot.running, snapshot.failed) == ((), ())
+    assert {row.run for row in snapshot.waiting} == {subject.older, subject.newer}
+    assert set(snapshot.totals) == {"machines", "free", "draining", "away", "running", "failed", "waiting"}
     assert subject.overview.explain(subject.older[:8]).run == subject.older

@@ -86,14 +86,16 @@ def test_an_execution_is_found_by_id_prefix_or_workflow(server: Server) -> None:
 
 def test_steps_are_paginated(server: Server) -> None:
     pages = [server.get("/steps", start=start, limit=1) for start in (0, 1)]
-    assert [([each["id"] for each in page["steps"]], page["next"]) for page in pages] == [
+    assert [([step["id"] for step in page["steps"]], page["next"]) for page in pages] == [
         (["fetch"], 1),
         (["process"], None),
     ]
 
 
 def test_a_log_is_read_from_an_offset(server: Server) -> None:
-    whole, tail = (server.client.get(f"{server.path}/logs/fetch", params={"offset": at}).content for at in (0, 5))
+    whole, tail = (
+        server.client.get(f"{server.path}/logs/fetch", params={"offset": offset}).content for offset in (0, 5)
+    )
     assert whole.endswith(b"Z hello\n")
     assert tail == whole[5:]
 

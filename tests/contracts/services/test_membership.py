@@ -25,9 +25,11 @@ def history() -> Pen:
 async def membership(harness: ServiceHarness | None, tmp_path: Path) -> Service:
     if harness is None:
         return FakeMembership()
-    home = harness.peer_harness
-    older_releases = OldReleaseTracker(home.peer, home.store)
-    return MembershipService(home.peer, harness.blobs, home.key, tmp_path, harness.service.invite, older_releases)
+    peer_harness = harness.peer_harness
+    older_releases = OldReleaseTracker(peer_harness.peer, peer_harness.store)
+    return MembershipService(
+        peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite, older_releases
+    )
 
 
 @pytest.fixture

@@ -38,9 +38,11 @@ FAKES = {
 
 
 def describe_call(method: Callable[..., object]) -> tuple[bool, list[inspect.Parameter]]:
-    """Returns what a caller depends on: whether to await the method, and its parameters without annotations."""
+    """Return what a caller depends on: whether to await the method, and its parameters without annotations."""
     parameters = inspect.signature(method).parameters.values()
-    return inspect.iscoroutinefunction(method), [each.replace(annotation=each.empty) for each in parameters]
+    return inspect.iscoroutinefunction(method), [
+        parameter.replace(annotation=parameter.empty) for parameter in parameters
+    ]
 
 
 @pytest.mark.parametrize("interface", FAKES, ids=lambda interface: interface.__name__)

@@ -1,4 +1,4 @@
-"""The contracts of `Registering` and `Watching`."""
+"""The contracts of `RegistrationService` and `RepositoryWatchService`."""
 
 from pathlib import Path
 
@@ -23,8 +23,10 @@ async def triggers(harness: ServiceHarness | None, tmp_path: Path) -> TriggerSer
         fake.registrations.clear()
         fake.directories.clear()
         return TriggerServices(fake, fake)
-    home = harness.peer_harness
-    workflows = WorkflowRegistry(home.peer, harness.blobs, home.blob_fetcher, home.key, harness.submitter)
+    peer_harness = harness.peer_harness
+    workflows = WorkflowRegistry(
+        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
+    )
     watch_list = WatchList(tmp_path / "repositories.json")
     return TriggerServices(workflows, RepositoryWatcher(watch_list, workflows, harness.blobs, tmp_path, 60.0))
 

@@ -1,4 +1,4 @@
-"""Tests the checks of request bodies at the control socket."""
+"""Tests for request body validation on the control socket."""
 
 import pytest
 from pydantic import TypeAdapter, ValidationError
@@ -20,6 +20,6 @@ from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
         {"surprise": 1},
     ],
 )
-def test_a_submission_has_bounds(bad: dict[str, object]) -> None:
+def test_rejects_an_invalid_submit_request(bad: dict[str, object]) -> None:
     with pytest.raises(ValidationError):
         TypeAdapter(SubmitRequest).validate_python({"file": "ci.yml", "text": "on: push", **bad})

@@ -1,4 +1,4 @@
-"""Executions over the control socket: every route, over a real Unix socket."""
+"""Tests for every execution route, over a real Unix socket."""
 
 import getpass
 import json
@@ -34,20 +34,20 @@ def client(path: Path) -> Client:
     return Client(path)
 
 
-def ended(client: Client, id_: str) -> dict[str, Any]:
-    """The execution, once it is over."""
+def wait_for_end(client: Client, id_: str) -> dict[str, Any]:
+    """Wait for the execution to end and return its final state."""
     last: dict[str, Any] = {}
-    for event, told in client.execution_events(id_, TIMEOUT_S):
-        last = told if event == "execution" else last
+    for event, document in client.execution_events(id_, TIMEOUT_S):
+        last = document if event == "execution" else last
     return last
 
 
-def until(client: Client, id_: str, holds: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
-    """The execution, once it is as it should be."""
-    for event, told in client.execution_events(id_, TIMEOUT_S):
-        if event == "execution" and holds(told):
-            return told
-    pytest.fail("it ended before")
+def wait_until(client: Client, id_: str, predicate: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
+    """Wait until the execution satisfies `predicate` and return it."""
+    for event, document in client.execution_events(id_, TIMEOUT_S):
+        if event == "execution" and predicate(document):
+            return document
+    pytest.fail("the execution ended before the condition was met")
 
 
 def execute(client: Client, *steps: dict[str, Any], **head: Any) -> dict[str, Any]:
@@ -55,14 +55,14 @@ def execute(client: Client, *steps: dict[str, Any], **head: Any) -> dict[str, An
 
 
 def exchange(connection: socket.socket, *headers: str, body: bytes, line: str = "POST /v1/executions HTTP/1.1") -> Any:
-    """Status and document of one request on a connection that is kept."""
+    """Send one request on a keep-alive connection and return the status and JSON body."""
     lines = [line, "Host: x", JSON, f"Content-Length: {len(body)}", *headers]
     connection.sendall("\r\n".join(lines).encode() + b"\r\n\r\n" + body)
-    answer = b""
+    response = b""
     while True:
-        answer += connection.recv(65536)
-        head, end, content = answer.partition(b"\r\n\r\n")
-        lengths = [each for each in head.lower().split(b"\r\n") if each.startswith(b"content-length:")]
+        response += connection.recv(65536)
+        head, end, content = response.partition(b"\r\n\r\n")
+        lengths = [header for header in head.lower().split(b"\r\n") if header.startswith(b"content-length:")]
         if end and len(content) == int(lengths[0].split(b":")[1]):
             return int(head.split()[1]), json.loads(content)
 
@@ -75,25 +75,25 @@ def connection(path: Path) -> Generator[socket.socket]:
         yield connection
 
 
-def test_who_has_left_takes_no_place(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_connections_do_not_count_toward_the_limit(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server.ControlServer, "connections_max", 3)
     for _ in range(20):
         client.health()
 
 
-def test_an_execution_from_its_submission_to_its_results(client: Client) -> None:
-    begun = execute(
+def test_submits_an_execution_and_reads_its_results(client: Client) -> None:
+    started = execute(
         client, make_step("a"), make_shell_step("b", "echo hello; echo ${{ steps.a.result }}", "a"), name="A flow"
     )
-    assert (begun["schema"], begun["status"], begun["name"]) == ("coterie.execution/1", "running", "A flow")
-    assert begun["submitter"] == f"{os.getuid()}:{getpass.getuser()}"
-    over = ended(client, begun["id"])
-    assert (over["status"], over["counts"]) == ("completed", {"completed": 2})
-    assert client.executions(10) == client.executions(10, "flow") == [over]
+    assert (started["schema"], started["status"], started["name"]) == ("coterie.execution/1", "running", "A flow")
+    assert started["submitter"] == f"{os.getuid()}:{getpass.getuser()}"
+    finished = wait_for_end(client, started["id"])
+    assert (finished["status"], finished["counts"]) == ("completed", {"completed": 2})
+    assert client.executions(10) == client.executions(10, "flow") == [finished]
     assert client.executions(10, "other") == []
-    assert client.execution("@last") == client.execution("flow") == client.execution(over["id"][:12]) == over
-    steps = list(client.all_steps(over["id"]))
-    assert [(each["id"], each["state"], each["needs"]) for each in steps] == [
+    assert client.execution("@last") == client.execution("flow") == client.execution(finished["id"][:12]) == finished
+    steps = list(client.all_steps(finished["id"]))
+    assert [(step["id"], step["state"], step["needs"]) for step in steps] == [
         ("a", "completed", []),
         ("b", "completed", ["a"]),
     ]
@@ -103,95 +103,95 @@ def test_an_execution_from_its_submission_to_its_results(client: Client) -> None
     assert b"".join(client.step_log("flow", "b", 1, False, offset=len(lines[0]) + 1)).decode() == lines[1] + "\n"
 
 
-def test_what_happens_is_streamed(client: Client) -> None:
-    begun = execute(client, make_step("w", type="wait", config={"signal": "go"}), make_step("b", "w"))
+def test_streams_execution_and_step_events(client: Client) -> None:
+    started = execute(client, make_step("w", type="wait", config={"signal": "go"}), make_step("b", "w"))
     events: list[tuple[str, str]] = []
-    for event, told in client.execution_events(begun["id"], TIMEOUT_S):
-        events.append((event, told["status" if event == "execution" else "state"]))
+    for event, document in client.execution_events(started["id"], TIMEOUT_S):
+        events.append((event, document["status" if event == "execution" else "state"]))
         if len(events) == 1:
-            client.command(begun["id"], "signal", {"name": "go"})
+            client.command(started["id"], "signal", {"name": "go"})
     assert events[0] == ("execution", "running")
     assert events[-1] == ("execution", "completed")
     assert ("step", "completed") in events
 
 
-def test_children_of_maps_are_steps_too(client: Client) -> None:
+def test_map_children_are_listed_as_steps(client: Client) -> None:
     child = {"type": "process", "config": {"expression": "item"}}
-    begun = execute(client, make_step("m", type="map", config={"items": [5, 6, 7], "step": child}))
-    ended(client, begun["id"])
-    page = client.steps(begun["id"], 1, 2)
-    assert ([each["id"] for each in page["steps"]], page["next"]) == (["m[0]", "m[1]"], 3)
-    assert client.result(begun["id"], "m[2]") == 7
-    assert client.result(begun["id"], "m") == [5, 6, 7]
+    started = execute(client, make_step("m", type="map", config={"items": [5, 6, 7], "step": child}))
+    wait_for_end(client, started["id"])
+    page = client.steps(started["id"], 1, 2)
+    assert ([step["id"] for step in page["steps"]], page["next"]) == (["m[0]", "m[1]"], 3)
+    assert client.result(started["id"], "m[2]") == 7
+    assert client.result(started["id"], "m") == [5, 6, 7]
 
 
-def test_every_command(client: Client, tmp_path: Path) -> None:
+def test_supports_every_execution_command(client: Client, tmp_path: Path) -> None:
     flag = tmp_path / "flag"
-    held = execute(
+    blocked = execute(
         client,
         make_step("w", type="wait", config={"signal": "go"}),
         make_shell_step("b", f"test -e {flag}", "w"),
         make_step("c", "b"),
     )
-    id_ = held["id"]
+    id_ = blocked["id"]
     assert client.command(id_, "pause")["status"] == "paused"
     assert client.command(id_, "resume")["status"] == "running"
     client.command(id_, "signal", {"name": "go", "data": 1})
-    assert ended(client, id_)["status"] == "failed"
+    assert wait_for_end(client, id_)["status"] == "failed"
     assert client.execution("@last-failed")["id"] == id_
-    again = client.command(id_, "rerun", {"failed": True})
-    assert (again["origin"], again["id"] != id_) == (id_, True)
-    assert ended(client, again["id"])["status"] == "failed"
+    rerun = client.command(id_, "rerun", {"failed": True})
+    assert (rerun["origin"], rerun["id"] != id_) == (id_, True)
+    assert wait_for_end(client, rerun["id"])["status"] == "failed"
     flag.touch()
     assert client.command(id_, "retry")["id"] == id_
-    assert ended(client, id_)["status"] == "completed"
+    assert wait_for_end(client, id_)["status"] == "completed"
     form = {"fields": [{"name": "ok", "type": "boolean", "required": True}]}
-    asking = execute(
+    input_id = execute(
         client, make_step("q", type="input", config=form), make_shell_step("s", "sleep 60"), make_step("z", "s")
     )["id"]
-    seen = until(client, asking, lambda told: bool(told["asks"]))
-    assert seen["asks"][0]["step"] == "q"
-    with pytest.raises(RequestRejected, match="does not fit") as refused:
-        client.command(asking, "answer", {"step": "q", "value": {"ok": "maybe"}})
-    assert refused.value.exit_code == 65
-    client.command(asking, "answer", {"step": "q", "value": {"ok": True}})
-    client.command(asking, "skip", {"step": "z", "reason": "late"})
-    over = client.command(asking, "cancel", {"reason": "enough"})
-    assert (over["status"], over["reason"]) == ("cancelled", "enough")
+    waiting = wait_until(client, input_id, lambda document: bool(document["asks"]))
+    assert waiting["asks"][0]["step"] == "q"
+    with pytest.raises(RequestRejected, match="invalid answer") as raised:
+        client.command(input_id, "answer", {"step": "q", "value": {"ok": "maybe"}})
+    assert raised.value.exit_code == 65
+    client.command(input_id, "answer", {"step": "q", "value": {"ok": True}})
+    client.command(input_id, "skip", {"step": "z", "reason": "late"})
+    finished = client.command(input_id, "cancel", {"reason": "enough"})
+    assert (finished["status"], finished["reason"]) == ("cancelled", "enough")
 
 
-def test_explanations_metrics_and_pictures(client: Client) -> None:
-    begun = execute(client, make_step("a"), make_shell_step("b", "exit 3", "a"), make_step("c", "b"))
-    ended(client, begun["id"])
-    explained = {each["step"]: each for each in client.explain("flow")["steps"]}
+def test_serves_explanations_metrics_and_timelines(client: Client) -> None:
+    started = execute(client, make_step("a"), make_shell_step("b", "exit 3", "a"), make_step("c", "b"))
+    wait_for_end(client, started["id"])
+    explained = {step["step"]: step for step in client.explain("flow")["steps"]}
     assert set(explained) == {"b", "c"}
     assert explained["b"]["history"][0]["class"] == "failure"
     assert explained["b"]["history"][0]["at"].endswith("Z")
-    assert [each["step"] for each in client.explain("flow", "a")["steps"]] == ["a"]
+    assert [step["step"] for step in client.explain("flow", "a")["steps"]] == ["a"]
     assert client.execution_metrics("flow")["critical_path"][-1]["step"] == "b"
     assert [bar["step"] for bar in client.timeline("flow")["bars"]] == ["a", "b"]
     assert "failed" in client.timeline_text("flow", "text")
     assert client.timeline_text("flow", "svg").startswith("<svg")
 
 
-def test_plans(client: Client) -> None:
-    begun = execute(client, make_step("a"), make_step("b", "a"))
-    for name in ("flow", begun["id"], "@last"):
+def test_serves_plans_and_validates_dependencies(client: Client) -> None:
+    started = execute(client, make_step("a"), make_step("b", "a"))
+    for name in ("flow", started["id"], "@last"):
         assert client.execution_plan(name)["batches"] == [["a"], ["b"]]
     assert client.execution_plan(RUN)["batches"] == [["build"]]
-    sound = client._post("/v1/workflows/flow/validate-dependencies", {})
-    assert (sound["valid"], sound["batches"]) == (True, [["a"], ["b"]])
-    circle = {"document": make_workflow_document(make_step("a", "b"), make_step("b", "a"))}
-    told = client._post("/v1/workflows/any/validate-dependencies", circle)
-    assert (told["valid"], told["cycles"]) == (False, [["a", "b", "a"]])
-    of_run = client._post(f"/v1/workflows/{RUN}/validate-dependencies", {})
-    assert of_run["batches"] == [["build"]]
-    with pytest.raises(RequestRejected) as refused:
+    valid_result = client._post("/v1/workflows/flow/validate-dependencies", {})
+    assert (valid_result["valid"], valid_result["batches"]) == (True, [["a"], ["b"]])
+    cyclic = {"document": make_workflow_document(make_step("a", "b"), make_step("b", "a"))}
+    cyclic_result = client._post("/v1/workflows/any/validate-dependencies", cyclic)
+    assert (cyclic_result["valid"], cyclic_result["cycles"]) == (False, [["a", "b", "a"]])
+    run_result = client._post(f"/v1/workflows/{RUN}/validate-dependencies", {})
+    assert run_result["batches"] == [["build"]]
+    with pytest.raises(RequestRejected) as raised:
         client.execution_plan("nothing")
-    assert refused.value.problem["status"] == 404
+    assert raised.value.problem["status"] == 404
 
 
-def test_a_run_of_github_actions_has_a_plan_too() -> None:
+def test_builds_a_plan_for_a_github_actions_run() -> None:
     jobs = (
         make_job_view("build"),
         make_job_view("test (a)", job="test", needs=("build",)),
@@ -202,17 +202,17 @@ def test_a_run_of_github_actions_has_a_plan_too() -> None:
     assert plan["needs"]["ship"] == ["test (a)", "test (b)"]
 
 
-def test_a_source_tree_comes_along(client: Client, tmp_path: Path) -> None:
+def test_an_execution_uses_an_uploaded_source_tree(client: Client, tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
     (tree / "greeting").write_text("hello")
     pack_source(tree, tmp_path / "tree.tar")
     name = client.upload(tmp_path / "tree.tar")
-    begun = client.execute({"document": make_workflow_document(make_shell_step("a", "cat greeting")), "source": name})
-    assert ended(client, begun["id"])["status"] == "completed"
-    assert client.result(begun["id"], "a") == "hello"
+    started = client.execute({"document": make_workflow_document(make_shell_step("a", "cat greeting")), "source": name})
+    assert wait_for_end(client, started["id"])["status"] == "completed"
+    assert client.result(started["id"], "a") == "hello"
     assert list((tmp_path / "incoming").iterdir()) == []
-    with pytest.raises(RequestRejected, match="no uploaded source"):
+    with pytest.raises(RequestRejected, match=r"uploaded source '\w+' not found"):
         client.execute({"document": make_workflow_document(make_step("a")), "source": name})
 
 
@@ -247,33 +247,33 @@ def test_errors_are_problem_documents(
 ) -> None:
     execute(client, make_step("w", type="wait", config={"signal": "go"}))
     raw = b"" if body is None else json.dumps(body).encode()
-    got, problem = exchange(connection, body=raw, line=f"{method} {target} HTTP/1.1")
-    assert (got, problem["status"], problem["code"]) == (status, status, code), problem
+    actual_status, problem = exchange(connection, body=raw, line=f"{method} {target} HTTP/1.1")
+    assert (actual_status, problem["status"], problem["code"]) == (status, status, code), problem
     assert problem["detail"]
 
 
-def test_a_kept_connection_submits_and_then_asks_anything(connection: socket.socket) -> None:
+def test_a_keep_alive_connection_serves_other_requests_after_submissions(connection: socket.socket) -> None:
     body = json.dumps({"document": make_workflow_document(make_step("a")), "inputs": {"x": 1}}).encode()
-    quick = [exchange(connection, body=body) for _ in range(3)]
-    wrong = exchange(connection, body=b"{}")
+    fast_path = [exchange(connection, body=body) for _ in range(3)]
+    rejected = exchange(connection, body=b"{}")
     status, listed = exchange(connection, body=b"", line="GET /v1/executions HTTP/1.1")
-    general = exchange(connection, "X-More: 1", body=body)
-    assert [each[0] for each in quick] == [201] * 3
-    assert (wrong[0], wrong[1]["code"]) == (422, "bad-request")
-    assert wrong[1]["detail"] == "body.document: Field required"
-    assert exchange(connection, body=b"{}") == wrong
+    slow_path = exchange(connection, "X-More: 1", body=body)
+    assert [response[0] for response in fast_path] == [201] * 3
+    assert (rejected[0], rejected[1]["code"]) == (422, "bad-request")
+    assert rejected[1]["detail"] == "body.document: Field required"
+    assert exchange(connection, body=b"{}") == rejected
     assert (status, len(listed["executions"])) == (200, 3)
-    assert general[0] == 201
-    assert general[1].keys() == quick[0][1].keys()
+    assert slow_path[0] == 201
+    assert slow_path[1].keys() == fast_path[0][1].keys()
 
 
-def test_a_large_document_comes_in_pieces(client: Client) -> None:
-    begun = execute(client, *(make_step(f"s{number}") for number in range(5000)))
-    assert sum(begun["counts"].values()) == 5000
-    assert client.command(begun["id"], "cancel", {"reason": ""})["status"] == "cancelled"
+def test_accepts_a_large_document(client: Client) -> None:
+    started = execute(client, *(make_step(f"s{number}") for number in range(5000)))
+    assert sum(started["counts"].values()) == 5000
+    assert client.command(started["id"], "cancel", {"reason": ""})["status"] == "cancelled"
 
 
-def test_silence_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_connection_is_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "IDLE_TIMEOUT_S", 0.05)
     with serve_executions(tmp_path) as path, socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
@@ -282,25 +282,32 @@ def test_silence_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 def test_openapi_describes_the_routes(connection: socket.socket) -> None:
-    status, described = exchange(connection, body=b"", line="GET /v1/openapi.json HTTP/1.1")
+    status, openapi = exchange(connection, body=b"", line="GET /v1/openapi.json HTTP/1.1")
     assert status == 200
     verbs = ("cancel", "pause", "resume", "retry", "rerun", "skip", "signal", "answer")
-    assert {f"/v1/executions/{{execution}}/{verb}" for verb in verbs} <= set(described["paths"])
-    submit = described["paths"]["/v1/executions"]["post"]
-    taken = submit["requestBody"]["content"]["application/json"]["schema"]
-    assert set(taken["properties"]) == {"document", "inputs", "key", "priority", "retry", "source"}
+    assert {f"/v1/executions/{{execution}}/{verb}" for verb in verbs} <= set(openapi["paths"])
+    submit = openapi["paths"]["/v1/executions"]["post"]
+    request_schema = submit["requestBody"]["content"]["application/json"]["schema"]
+    assert set(request_schema["properties"]) == {"document", "inputs", "key", "priority", "retry", "source"}
     assert "ExecutionView" in json.dumps(submit["responses"]["201"])
-    assert described["components"]["schemas"]["ExecutionView"]["properties"]["schema"]["const"] == "coterie.execution/1"
+    assert openapi["components"]["schemas"]["ExecutionView"]["properties"]["schema"]["const"] == "coterie.execution/1"
 
 
 def test_every_document_names_its_schema() -> None:
-    made = [each for each in vars(views).values() if isinstance(each, type) and is_dataclass(each)]
-    named = [schema for each in made for field in fields(each) if (schema := field.default) and field.name == "schema"]
-    assert len(named) == len(set(named)) == 8
-    assert all(str(schema).startswith("coterie.") for schema in named)
+    view_types = [
+        view_type for view_type in vars(views).values() if isinstance(view_type, type) and is_dataclass(view_type)
+    ]
+    schemas = [
+        schema
+        for view_type in view_types
+        for field in fields(view_type)
+        if (schema := field.default) and field.name == "schema"
+    ]
+    assert len(schemas) == len(set(schemas)) == 8
+    assert all(str(schema).startswith("coterie.") for schema in schemas)
 
 
-def test_runs_are_served_as_before(tmp_path: Path) -> None:
+def test_run_routes_are_served_alongside_execution_routes(tmp_path: Path) -> None:
     with serve_executions(tmp_path, FakeDaemon()) as path:
         assert Client(path).run(RUN)["run"] == RUN
         assert Client(path).runs(5)["runs"][0]["run"] == RUN

@@ -1,4 +1,4 @@
-"""The control socket, spoken to over a real Unix socket."""
+"""Tests for the control server, over a real Unix socket."""
 
 import json
 import os
@@ -21,7 +21,7 @@ TIMEOUT_S = 60.0
 
 @pytest.fixture(autouse=True)
 def logged(caplog: pytest.LogCaptureFixture) -> Generator[list[MutableMapping[str, object]]]:
-    """Collects the log lines of the server, and keeps them from the terminal."""
+    """Capture the server's log entries and keep them off the terminal."""
     caplog.set_level("CRITICAL")
     with capture_logs() as entries:
         yield entries
@@ -39,42 +39,51 @@ def client(path: Path) -> Client:
 
 
 def exchange(path: Path, request: bytes) -> bytes:
-    """Sends these bytes, and returns all that the daemon answers until it closes."""
+    """Send `request` and return everything received until the daemon closes the connection."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.connect(str(path))
         connection.sendall(request)
-        answer = b""
+        response = b""
         while chunk := connection.recv(65536):
-            answer += chunk
-    return answer
+            response += chunk
+    return response
 
 
-def ask(path: Path, method: str, target: str, body: bytes = b"", *headers: str) -> tuple[int, dict[str, str], bytes]:
-    """Status, headers and body of one request."""
+def send_request(
+    path: Path, method: str, target: str, body: bytes = b"", *headers: str
+) -> tuple[int, dict[str, str], bytes]:
+    """Send one request and return the response's status, headers and body."""
     lines = [f"{method} {target} HTTP/1.1", "Host: x", "Connection: close", f"Content-Length: {len(body)}", *headers]
     head, _, content = exchange(path, "\r\n".join(lines).encode() + b"\r\n\r\n" + body).partition(b"\r\n\r\n")
-    first, *rest = head.decode().split("\r\n")
-    return int(first.split()[1]), {k.lower(): v for k, v in (line.split(": ", 1) for line in rest)}, content
+    status_line, *header_lines = head.decode().split("\r\n")
+    return (
+        int(status_line.split()[1]),
+        {k.lower(): v for k, v in (line.split(": ", 1) for line in header_lines)},
+        content,
+    )
 
 
-def test_the_socket_is_private_and_gone_afterwards(double: FakeDaemon, tmp_path: Path) -> None:
+def test_the_socket_is_private_and_removed_on_exit(double: FakeDaemon, tmp_path: Path) -> None:
     with serve_fake_daemon(double, tmp_path) as path:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert not path.exists()
 
 
-def test_other_users_are_refused_unless_a_group_is_let_in(
+def test_other_users_are_rejected_unless_a_group_is_configured(
     double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server.HttpConnection, "get_credentials", lambda _: (os.getpid(), os.geteuid() + 1))
-    with serve_fake_daemon(double, tmp_path) as path, pytest.raises(RequestRejected, match="for its own user and root"):
+    with (
+        serve_fake_daemon(double, tmp_path) as path,
+        pytest.raises(RequestRejected, match="only the daemon's user and root"),
+    ):
         Client(path).status()
     with serve_fake_daemon(double, tmp_path, has_group=True) as path:
         assert Client(path).status()["peer"] == PEER
 
 
-def test_who_may_be_a_job_that_proc_hides_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejects_a_client_whose_origin_is_hidden_by_proc(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "find_process_origin", lambda _: "unknown")
     monkeypatch.setattr(server.os, "geteuid", lambda: 4711)
     monkeypatch.setattr(server.HttpConnection, "get_credentials", lambda _: (1, 4711))
@@ -82,17 +91,17 @@ def test_who_may_be_a_job_that_proc_hides_is_refused(path: Path, monkeypatch: py
         Client(path).status()
 
 
-def test_a_refused_client_that_has_left_is_no_error(
+def test_a_rejected_client_that_disconnects_causes_no_error(
     double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, logged: list[MutableMapping[str, object]]
 ) -> None:
-    left = Event()
-    monkeypatch.setattr(server, "find_process_origin", lambda _: "job" if left.wait(TIMEOUT_S) else "elsewhere")
+    disconnected = Event()
+    monkeypatch.setattr(server, "find_process_origin", lambda _: "job" if disconnected.wait(TIMEOUT_S) else "elsewhere")
     with serve_fake_daemon(double, tmp_path) as path:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(path))
             connection.sendall(b"GET /v1/status HTTP/1.1\r\n\r\n")
-        left.set()
-        with pytest.raises(RequestRejected, match="a step of a job"):
+        disconnected.set()
+        with pytest.raises(RequestRejected, match="job steps are not allowed"):
             Client(path).status()
     assert sorted(str(entry["log_level"]) for entry in logged) == ["debug", "warning", "warning"]
 
@@ -121,28 +130,30 @@ def test_actions_reach_the_daemon(client: Client, double: FakeDaemon) -> None:
     assert double.stop_count == 1
 
 
-def test_a_submission_brings_its_source_tree_and_leaves_no_copy(
+def test_a_submission_uses_the_uploaded_source_and_deletes_the_upload(
     client: Client, double: FakeDaemon, tmp_path: Path
 ) -> None:
     tar = tmp_path / "tree.tar"
     tar.write_bytes(os.urandom(300_000))
     name = client.upload(tar)
-    made = client.submit({"file": "ci.yml", "text": "on: push", "source": name, "inputs": {"a": "b"}, "priority": 1})
-    assert made["run"] == RUN
+    submitted = client.submit(
+        {"file": "ci.yml", "text": "on: push", "source": name, "inputs": {"a": "b"}, "priority": 1}
+    )
+    assert submitted["run"] == RUN
     assert double.sources == [tar.read_bytes()]
     assert (double.submitted[0].inputs, double.submitted[0].priority) == ({"a": "b"}, 1.0)
     assert list((tmp_path / "incoming").iterdir()) == []
-    with pytest.raises(RequestRejected, match="no uploaded source"):
+    with pytest.raises(RequestRejected, match=r"uploaded source '\w+' not found"):
         client.submit({"file": "ci.yml", "text": "on: push", "source": name})
 
 
-def test_a_source_tree_that_is_too_large_is_refused_and_removed(double: FakeDaemon, tmp_path: Path) -> None:
+def test_an_oversized_source_tree_is_rejected_and_removed(double: FakeDaemon, tmp_path: Path) -> None:
     with serve_fake_daemon(double, tmp_path, source_bytes_max=100_000) as path:
         tar = tmp_path / "tree.tar"
         tar.write_bytes(bytes(5_000_000))
-        with pytest.raises(RequestRejected, match="more than 100000 bytes") as refused:
+        with pytest.raises(RequestRejected, match="exceeds 100000 bytes") as raised:
             Client(path).upload(tar)
-        assert refused.value.problem["status"] == 413
+        assert raised.value.problem["status"] == 413
         assert Client(path).health()["status"] == "ok"
     assert list((tmp_path / "incoming").iterdir()) == []
 
@@ -162,9 +173,9 @@ def test_errors_are_problem_documents(path: Path, double: FakeDaemon) -> None:
         ("DELETE", "/v1/status", b"", 405, "bad-request", 2),
         ("PUT", "/v1/sources", b"x" * 100_000, 405, "bad-request", 2),
     ):
-        got, headers, content = ask(path, method, target, body, "Content-Type: application/json")
+        actual_status, headers, content = send_request(path, method, target, body, "Content-Type: application/json")
         problem = json.loads(content)
-        assert (got, headers["content-type"]) == (status, "application/problem+json"), target
+        assert (actual_status, headers["content-type"]) == (status, "application/problem+json"), target
         assert (problem["status"], problem["code"], problem["exit_code"]) == (status, code, exit_code), target
         assert problem["schema"] == "coterie.problem/1"
         assert problem["type"] == f"urn:coterie:problem:{code}"
@@ -172,21 +183,21 @@ def test_errors_are_problem_documents(path: Path, double: FakeDaemon) -> None:
         assert problem["detail"]
 
 
-def test_our_own_bug_is_logged_in_full_and_told_without_secrets(
+def test_an_internal_error_is_logged_but_not_exposed_to_the_client(
     client: Client, double: FakeDaemon, logged: list[MutableMapping[str, object]]
 ) -> None:
     double.broken = True
-    with pytest.raises(RequestRejected) as refused:
+    with pytest.raises(RequestRejected) as raised:
         client.status()
-    assert refused.value.problem["status"] == 500
-    assert refused.value.exit_code == 70
-    assert "on purpose" not in json.dumps(refused.value.problem)
+    assert raised.value.problem["status"] == 500
+    assert raised.value.exit_code == 70
+    assert "on purpose" not in json.dumps(raised.value.problem)
     assert [(entry["event"], str(entry["exc_info"])) for entry in logged] == [("request failed", "a bug, on purpose")]
     assert client.health()["status"] == "ok"
 
 
 def test_openapi_describes_the_routes(path: Path) -> None:
-    _, _, content = ask(path, "GET", "/v1/openapi.json")
+    _, _, content = send_request(path, "GET", "/v1/openapi.json")
     document = json.loads(content)
     assert {"/v1/status", "/v1/events", "/v1/workflows/{run}/logs/{job}", "/metrics"} <= set(document["paths"])
     properties = document["components"]["schemas"]["RunView"]["properties"]
@@ -194,7 +205,7 @@ def test_openapi_describes_the_routes(path: Path) -> None:
 
 
 def test_metrics_are_prometheus_text(path: Path) -> None:
-    status, headers, content = ask(path, "GET", "/metrics")
+    status, headers, content = send_request(path, "GET", "/metrics")
     assert status == 200
     assert headers["content-type"].startswith("text/plain")
     assert b"# HELP" in content
@@ -214,7 +225,7 @@ def test_metrics_are_prometheus_text(path: Path) -> None:
         b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: x\r\n\r\n",
     ],
 )
-def test_garbage_costs_the_connection_and_no_more(path: Path, client: Client, garbage: bytes) -> None:
+def test_a_malformed_request_affects_only_its_connection(path: Path, client: Client, garbage: bytes) -> None:
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.connect(str(path))
@@ -228,13 +239,13 @@ def test_garbage_costs_the_connection_and_no_more(path: Path, client: Client, ga
     assert client.health()["status"] == "ok"
 
 
-def test_a_body_that_is_too_large_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_oversized_body_is_rejected(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(guard, "BODY_BYTES_MAX", 1000)
-    status, _, content = ask(path, "POST", "/v1/workflows", b" " * 5000)
+    status, _, content = send_request(path, "POST", "/v1/workflows", b" " * 5000)
     assert (status, json.loads(content)["code"]) == (413, "bad-request")
 
 
-def test_a_body_that_never_ends_is_refused(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_incomplete_body_times_out(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(guard, "BODY_TIMEOUT_S", 0.05)
     request = b"POST /v1/stop HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 10\r\n\r\n{"
     assert b"408" in exchange(path, request).split(b"\r\n")[0]
@@ -246,7 +257,7 @@ def test_an_idle_connection_is_closed(double: FakeDaemon, tmp_path: Path, monkey
         assert exchange(path, b"GET /v1/sta") == b""
 
 
-def test_more_connections_than_allowed_are_closed(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_over_the_limit_are_closed(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server.ControlServer, "connections_max", 1)
     with socket.socket(socket.AF_UNIX) as first:
         first.settimeout(TIMEOUT_S)
@@ -259,7 +270,7 @@ def test_more_connections_than_allowed_are_closed(path: Path, monkeypatch: pytes
             assert second.recv(100) == b""
 
 
-def test_a_client_that_stops_reading_does_not_hold_up_the_exit(double: FakeDaemon, tmp_path: Path) -> None:
+def test_a_stalled_client_does_not_block_shutdown(double: FakeDaemon, tmp_path: Path) -> None:
     double.job_logs["big"] = bytes(8_000_000)
     with serve_fake_daemon(double, tmp_path) as path:
         stuck = socket.socket(socket.AF_UNIX)
@@ -279,13 +290,13 @@ def test_a_client_that_stops_reading_is_dropped(
     with serve_fake_daemon(double, tmp_path) as path:
         chunks = Client(path).log(RUN, "big", None, False)
         next(chunks)
-        while double.log_reader_count:  # nothing is read meanwhile
+        while double.log_reader_count:  # The stream is not read during this loop.
             Client(path).health()
         with pytest.raises(StreamEnded):
             b"".join(chunks)
 
 
-def test_events_begin_with_the_present_and_go_on(client: Client, double: FakeDaemon) -> None:
+def test_the_event_stream_starts_with_the_current_state(client: Client, double: FakeDaemon) -> None:
     events = client.events()
     assert next(events) == ("coterie", client.status())
     double.update_run(make_run_view(status="running"))
@@ -296,7 +307,7 @@ def test_events_begin_with_the_present_and_go_on(client: Client, double: FakeDae
     events.close()
 
 
-def test_events_of_one_run(client: Client, double: FakeDaemon) -> None:
+def test_the_event_stream_can_be_filtered_by_run(client: Client, double: FakeDaemon) -> None:
     events = client.events("abc")
     assert next(events)[1]["status"] == "success"
     double.update_run(make_run_view(RUN_2, "running"))
@@ -307,7 +318,7 @@ def test_events_of_one_run(client: Client, double: FakeDaemon) -> None:
         next(client.events("zz"))
 
 
-def test_a_stream_that_the_daemon_ends_is_told(double: FakeDaemon, tmp_path: Path) -> None:
+def test_the_client_raises_when_the_daemon_ends_a_stream(double: FakeDaemon, tmp_path: Path) -> None:
     with serve_fake_daemon(double, tmp_path) as path:
         events = Client(path).events()
         next(events)
@@ -315,35 +326,35 @@ def test_a_stream_that_the_daemon_ends_is_told(double: FakeDaemon, tmp_path: Pat
         next(events)
 
 
-def test_a_heartbeat_when_nothing_happens(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_event_stream_sends_heartbeats(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streams, "HEARTBEAT_S", 0.02)
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         connection.connect(str(path))
         connection.sendall(b"GET /v1/events HTTP/1.1\r\nHost: x\r\n\r\n")
-        seen = b""
-        while seen.count(b": still here") < 2:
-            seen += connection.recv(4096)
-    assert b"content-type: text/event-stream" in seen
+        received = b""
+        while received.count(b": still here") < 2:
+            received += connection.recv(4096)
+    assert b"content-type: text/event-stream" in received
 
 
-def test_who_leaves_an_event_stream_is_forgotten(client: Client, double: FakeDaemon) -> None:
+def test_disconnecting_from_an_event_stream_removes_the_listener(client: Client, double: FakeDaemon) -> None:
     events = client.events()
     next(events)
     assert double.listener_count == 1
     events.close()
-    while double.listener_count:  # the daemon notices in its own time
+    while double.listener_count:  # The daemon detects the disconnect asynchronously.
         client.health()
 
 
-def test_logs_from_an_offset(client: Client) -> None:
+def test_reads_a_log_from_an_offset(client: Client) -> None:
     assert b"".join(client.log(RUN, "build", None, False)).endswith(b"hello\n")
     assert b"".join(client.log(RUN, "build", None, False, offset=25)) == b"hello\n"
     with pytest.raises(RequestRejected, match="no job"):
         list(client.log(RUN, "other", None, False))
 
 
-def test_names_of_jobs_may_hold_anything(client: Client, double: FakeDaemon) -> None:
+def test_job_names_may_contain_special_characters(client: Client, double: FakeDaemon) -> None:
     name = "test (a/b, 100%, ünï?&#)"
     double.job_logs[name] = b"found\n"
     assert list(client.log(RUN, name, None, False)) == [b"found\n"]
@@ -358,23 +369,23 @@ def test_logs_are_followed_to_their_end(client: Client, double: FakeDaemon) -> N
     assert list(chunks) == [b"last\n"]
 
 
-def test_a_log_whose_peer_goes_away_breaks_off(client: Client, double: FakeDaemon) -> None:
+def test_a_log_stream_fails_when_its_peer_goes_offline(client: Client, double: FakeDaemon) -> None:
     double.logs_fail_after = 0
-    with pytest.raises(RequestRejected, match="can't be reached") as refused:
+    with pytest.raises(RequestRejected, match="can't be reached") as raised:
         list(client.log(RUN, "build", None, True))
-    assert (refused.value.exit_code, refused.value.problem["status"]) == (75, 503)
+    assert (raised.value.exit_code, raised.value.problem["status"]) == (75, 503)
     double.logs_fail_after = 1
     with pytest.raises(StreamEnded):
         list(client.log(RUN, "build", None, True))
 
 
-def test_an_empty_log_is_an_empty_answer(path: Path, double: FakeDaemon) -> None:
+def test_an_empty_log_returns_an_empty_response(path: Path, double: FakeDaemon) -> None:
     double.job_logs["silent"] = b""
-    status, headers, _ = ask(path, "GET", f"/v1/workflows/{RUN}/logs/silent")
+    status, headers, _ = send_request(path, "GET", f"/v1/workflows/{RUN}/logs/silent")
     assert (status, headers["content-type"]) == (200, "text/plain; charset=utf-8")
 
 
-def test_who_leaves_a_followed_log_frees_it(client: Client, double: FakeDaemon) -> None:
+def test_disconnecting_from_a_followed_log_releases_the_reader(client: Client, double: FakeDaemon) -> None:
     chunks = client.log(RUN, "build", None, True)
     next(chunks)
     chunks.close()
@@ -382,11 +393,11 @@ def test_who_leaves_a_followed_log_frees_it(client: Client, double: FakeDaemon) 
         client.health()
 
 
-def test_a_run_with_many_jobs_passes_whole(client: Client, double: FakeDaemon) -> None:
+def test_a_run_with_many_jobs_is_not_truncated(client: Client, double: FakeDaemon) -> None:
     double.run_views[RUN] = make_run_view(jobs=tuple(make_job_view(f"test ({number})") for number in range(512)))
     assert len(client.run(RUN)["jobs"]) == 512
 
 
-def test_the_stream_answers_carry_no_length() -> None:
+def test_stream_responses_have_no_content_length() -> None:
     response = streams.StreamResponse(lambda: FakeDaemon().open_log(RUN, "x", None, 0, False), "text/plain")
     assert "content-length" not in response.headers

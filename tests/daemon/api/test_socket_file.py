@@ -1,4 +1,4 @@
-"""Tests who may use the control socket."""
+"""Tests for the creation and permissions of the control socket file."""
 
 import grp
 import os
@@ -13,7 +13,7 @@ from coterie.api.socket_file import open_control_socket, parse_credentials
 from coterie_protocols.errors import UserError
 
 
-def test_it_listens_with_mode_0600_in_a_private_directory(tmp_path: Path) -> None:
+def test_listens_with_mode_0600_in_a_private_directory(tmp_path: Path) -> None:
     path = tmp_path / "run" / "control.sock"
     with open_control_socket(path):
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -32,50 +32,53 @@ def test_a_socket_left_by_a_dead_daemon_is_replaced(tmp_path: Path) -> None:
         client.connect(str(path))
 
 
-def test_a_living_daemon_keeps_its_socket(tmp_path: Path) -> None:
+def test_the_socket_of_a_running_daemon_is_not_replaced(tmp_path: Path) -> None:
     path = tmp_path / "control.sock"
     with open_control_socket(path):
-        with pytest.raises(UserError, match="another daemon listens"), open_control_socket(path):
+        with pytest.raises(UserError, match="another daemon is listening"), open_control_socket(path):
             pass
         with socket.socket(socket.AF_UNIX) as client:
             client.connect(str(path))
 
 
-def test_what_is_no_socket_is_left_alone(tmp_path: Path) -> None:
+def test_a_regular_file_is_not_replaced(tmp_path: Path) -> None:
     path = tmp_path / "control.sock"
     path.write_text("precious")
-    with pytest.raises(UserError, match="no socket"), open_control_socket(path):
+    with pytest.raises(UserError, match="is not a socket"), open_control_socket(path):
         pass
     assert path.read_text() == "precious"
 
 
-def test_a_path_that_is_too_long_is_told_with_its_length(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="the system allows 107"), open_control_socket(tmp_path / ("x" * 120)):
+def test_an_overlong_path_error_states_the_limit(tmp_path: Path) -> None:
+    with pytest.raises(UserError, match="the system limit is 107"), open_control_socket(tmp_path / ("x" * 120)):
         pass
 
 
-def test_a_place_that_cannot_be_is_told(tmp_path: Path) -> None:
+def test_reports_a_path_that_cannot_be_created(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with (
-        pytest.raises(UserError, match="cannot make the control socket"),
+        pytest.raises(UserError, match="cannot create the control socket"),
         open_control_socket(tmp_path / "file" / "sock"),
     ):
         pass
 
 
-def test_credentials_name_the_process_and_the_user() -> None:
+def test_parses_the_pid_and_uid_from_credentials() -> None:
     assert parse_credentials(struct.pack("3i", 1, os.geteuid(), 3)) == (1, os.geteuid())
 
 
-def test_a_group_may_use_the_socket_where_one_is_named(tmp_path: Path) -> None:
-    path, own = tmp_path / "run" / "control.sock", grp.getgrgid(os.getegid())
-    with open_control_socket(path, own.gr_name):
+def test_a_configured_group_can_use_the_socket(tmp_path: Path) -> None:
+    path, group = tmp_path / "run" / "control.sock", grp.getgrgid(os.getegid())
+    with open_control_socket(path, group.gr_name):
         assert stat.S_IMODE(path.stat().st_mode) == 0o660
-        assert path.stat().st_gid == own.gr_gid
+        assert path.stat().st_gid == group.gr_gid
         assert stat.S_IMODE(path.parent.stat().st_mode) == 0o755
 
 
-def test_a_group_that_is_not_there_is_told(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="there is no group nobodies"), open_control_socket(tmp_path / "s", "nobodies"):
+def test_reports_an_unknown_group(tmp_path: Path) -> None:
+    with (
+        pytest.raises(UserError, match="the group nobodies does not exist"),
+        open_control_socket(tmp_path / "s", "nobodies"),
+    ):
         pass
     assert not (tmp_path / "s").exists()

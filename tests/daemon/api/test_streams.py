@@ -1,4 +1,4 @@
-"""Streams of events in virtual time: who follows one always knows that the daemon lives."""
+"""Tests for event streams and their heartbeats, in virtual time."""
 
 import itertools
 import json
@@ -17,12 +17,12 @@ from coterie.client.calls.connection import STREAM_TIMEOUT_S
 from coterie.peer.fetch_server import closing
 from support.fake_daemon import RUN, RUN_2, FakeDaemon
 
-WATCHED_S = 4 * STREAM_TIMEOUT_S
+OBSERVATION_S = 4 * STREAM_TIMEOUT_S
 
 
 @asynccontextmanager
-async def quiet_source() -> AsyncIterator[AsyncIterator[bytes]]:
-    """Tells one thing, and then nothing any more."""
+async def open_idle_source() -> AsyncIterator[AsyncIterator[bytes]]:
+    """Yield a stream that emits one event and then stays idle."""
 
     async def chunks() -> AsyncIterator[bytes]:
         yield b"event: run\ndata: {}\n\n"
@@ -33,22 +33,22 @@ async def quiet_source() -> AsyncIterator[AsyncIterator[bytes]]:
     await source.aclose()
 
 
-async def silences(response: StreamResponse) -> list[float]:
-    """Lists the silences that a client hears in the time that it watches, in seconds."""
-    heard = [trio.current_time()]
+async def measure_gaps(response: StreamResponse) -> list[float]:
+    """Return the gaps between the chunks that a client receives, in seconds."""
+    timestamps = [trio.current_time()]
 
     async def send(message: Mapping[str, object]) -> None:
         await trio.lowlevel.checkpoint()
         if message.get("body"):
-            heard.append(trio.current_time())
+            timestamps.append(trio.current_time())
 
-    with trio.move_on_after(WATCHED_S):
+    with trio.move_on_after(OBSERVATION_S):
         await response({"type": "http"}, trio.sleep_forever, send)
-    heard.append(trio.current_time())
-    return [later - earlier for earlier, later in itertools.pairwise(heard)]
+    timestamps.append(trio.current_time())
+    return [later - earlier for earlier, later in itertools.pairwise(timestamps)]
 
 
-async def test_a_quiet_run_is_followed_while_others_are_busy(autojump_clock: MockClock) -> None:
+async def test_an_idle_run_gets_heartbeats_while_other_runs_change(autojump_clock: MockClock) -> None:
     daemon = FakeDaemon()
 
     async def be_busy() -> None:
@@ -58,25 +58,25 @@ async def test_a_quiet_run_is_followed_while_others_are_busy(autojump_clock: Moc
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(be_busy)
-        found = await silences(StreamResponse(lambda: open_event_stream(daemon, RUN), EVENT_STREAM))
+        gaps = await measure_gaps(StreamResponse(lambda: open_event_stream(daemon, RUN), EVENT_STREAM))
         nursery.cancel_scope.cancel()
-    assert max(found) < STREAM_TIMEOUT_S / 2
+    assert max(gaps) < STREAM_TIMEOUT_S / 2
 
 
-async def test_every_stream_of_events_has_signs_of_life(autojump_clock: MockClock) -> None:
-    assert max(await silences(StreamResponse(quiet_source, EVENT_STREAM))) < STREAM_TIMEOUT_S / 2
+async def test_every_event_stream_has_heartbeats(autojump_clock: MockClock) -> None:
+    assert max(await measure_gaps(StreamResponse(open_idle_source, EVENT_STREAM))) < STREAM_TIMEOUT_S / 2
 
 
-async def test_nothing_is_added_to_other_streams(autojump_clock: MockClock) -> None:
-    assert len(await silences(StreamResponse(quiet_source, "text/plain"))) == 2
+async def test_other_streams_have_no_heartbeats(autojump_clock: MockClock) -> None:
+    assert len(await measure_gaps(StreamResponse(open_idle_source, "text/plain"))) == 2
 
 
-async def test_an_error_of_a_slow_source_can_still_be_answered(autojump_clock: MockClock) -> None:
-    """Once a stream has begun it is too late for a problem document."""
+async def test_nothing_is_sent_before_a_slow_source_fails(autojump_clock: MockClock) -> None:
+    """A problem document cannot be sent once the stream has started."""
 
     @asynccontextmanager
     async def failing() -> AsyncIterator[AsyncIterator[bytes]]:
-        await trio.sleep(WATCHED_S / 2)
+        await trio.sleep(OBSERVATION_S / 2)
         raise LookupError("no such run")
         yield
 
@@ -90,26 +90,26 @@ async def test_an_error_of_a_slow_source_can_still_be_answered(autojump_clock: M
     assert not sent
 
 
-async def test_the_feed_tells_the_first_change_at_once_and_joins_what_follows(autojump_clock: MockClock) -> None:
-    daemon, told = FakeDaemon(), list[tuple[float, dict[str, object]]]()
+async def test_the_feed_sends_the_first_change_immediately_and_coalesces_the_rest(autojump_clock: MockClock) -> None:
+    daemon, received = FakeDaemon(), list[tuple[float, dict[str, object]]]()
     async with open_feed(daemon, None) as events, closing(events) as stream:
         assert await anext(stream) == PREAMBLE
         for change in (RUN, RUN_2, None, RUN_2):
             daemon.change_feed.notify(change)
             await trio.testing.wait_all_tasks_blocked()
             if change == RUN:
-                told.append((trio.current_time(), changes_in(await anext(stream))))
-        began = trio.current_time()
-        told.append((trio.current_time(), changes_in(await anext(stream))))
-    assert [each for _, each in told] == [
+                received.append((trio.current_time(), parse_changes(await anext(stream))))
+        started_at = trio.current_time()
+        received.append((trio.current_time(), parse_changes(await anext(stream))))
+    assert [changes for _, changes in received] == [
         {"runs": [RUN], "coterie": False, "executions": []},
         {"runs": [RUN_2], "coterie": True, "executions": []},
     ]
-    assert told[0][0] == began
+    assert received[0][0] == started_at
 
 
-def changes_in(event: bytes) -> dict[str, object]:
+def parse_changes(event: bytes) -> dict[str, object]:
     name, data = event.decode().strip().split("\n")
     assert name == "event: changes"
-    found: dict[str, object] = json.loads(data.removeprefix("data: "))
-    return found
+    changes: dict[str, object] = json.loads(data.removeprefix("data: "))
+    return changes

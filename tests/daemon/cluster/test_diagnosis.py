@@ -63,7 +63,7 @@ def test_step_output_excludes_other_jobs_in_a_shared_log() -> None:
 
 def test_waiting_job_names_unfinished_matrix_combinations() -> None:
     jobs = [make_job("test (a)", "success", ended_at=END), make_job("test (b)", "running")]
-    assert explain_waiting(make_job("deploy", "waiting", needs=["test"]), jobs, {}) == "waits for test (b) (running)"
+    assert explain_waiting(make_job("deploy", "waiting", needs=["test"]), jobs, {}) == "waiting for test (b) (running)"
 
 
 def test_rejections_take_precedence_over_the_job_reason() -> None:

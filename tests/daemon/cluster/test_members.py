@@ -1,4 +1,4 @@
-"""Removals as the user of a machine asks for them, and what becomes of secrets."""
+"""Tests for removing members and for the effect of a removal on secrets."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -29,125 +29,129 @@ WITH_SECRET = SubmitRequest("ci.yml", FILE, "push", secrets={"TOKEN": "hush"})
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> ServiceHarness:
+def harness(tmp_path: Path) -> ServiceHarness:
     return ServiceHarness(tmp_path, coterie(), FOUNDER, slots=0)
 
 
-def membership(house: ServiceHarness, tmp_path: Path) -> MembershipService:
-    home = house.peer_harness
-    older = OldReleaseTracker(home.peer, home.store)
-    return MembershipService(home.peer, house.blobs, home.key, tmp_path, house.service.invite, older)
+def make_membership(harness: ServiceHarness, tmp_path: Path) -> MembershipService:
+    peer_harness = harness.peer_harness
+    old_releases = OldReleaseTracker(peer_harness.peer, peer_harness.store)
+    return MembershipService(
+        peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite, old_releases
+    )
 
 
-def peer(number: int) -> PeerId:
+def get_peer_id(number: int) -> PeerId:
     return key(number).peer_id
 
 
-async def test_the_secrets_that_a_removed_machine_could_read(
-    autojump_clock: trio.testing.MockClock, house: ServiceHarness, tmp_path: Path
+async def test_removal_lists_the_secrets_that_the_member_could_read(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
-    members = membership(house, tmp_path)
-    async with house.peer_harness.start():
-        run = await house.service.submit(WITH_SECRET)
-        await house.service.submit(replace(WITH_SECRET, secrets={}, text=FILE.replace("secrets.TOKEN", "github.sha")))
+    members = make_membership(harness, tmp_path)
+    async with harness.peer_harness.start():
+        run = await harness.service.submit(WITH_SECRET)
+        await harness.service.submit(replace(WITH_SECRET, secrets={}, text=FILE.replace("secrets.TOKEN", "github.sha")))
         removed = await members.remove("peer 4", "", "lost")
-        assert (removed.peer, removed.name, removed.unnamed) == (peer(CARL), "peer 4", 0)
+        assert (removed.peer, removed.name, removed.unnamed) == (get_peer_id(CARL), "peer 4", 0)
         assert removed.secrets == (ReadableSecretView("TOKEN", "", ("home",)),)
         later = await members.remove("peer 2", "", "")
         assert later.secrets == ()  # Anna never had the role work
-        assert house.service.run(run.run).status == "queued"
-        assert {each.name for each in house.service.list_former_members()} == {"peer 2", "peer 4"}
+        assert harness.service.run(run.run).status == "queued"
+        assert {member.name for member in harness.service.list_former_members()} == {"peer 2", "peer 4"}
 
 
-async def test_a_founder_that_left_is_not_called_as_the_coterie(tmp_path: Path) -> None:
-    pen = coterie()
-    leave(pen, FOUNDER, [ANNA, BEN, CARL])
-    house = ServiceHarness(tmp_path, pen, ANNA, slots=0)
-    (former,) = house.service.list_former_members()
-    assert former.name == f"the founder of {house.peer_harness.replica.state.coterie_name}"
+async def test_a_founder_that_left_is_not_named_after_the_coterie(tmp_path: Path) -> None:
+    history = coterie()
+    leave(history, FOUNDER, [ANNA, BEN, CARL])
+    harness = ServiceHarness(tmp_path, history, ANNA, slots=0)
+    (former,) = harness.service.list_former_members()
+    assert former.name == f"the founder of {harness.peer_harness.replica.state.coterie_name}"
 
 
-async def test_members_go_by_name_id_or_its_end(
-    autojump_clock: trio.testing.MockClock, house: ServiceHarness, tmp_path: Path
+async def test_members_are_found_by_name_id_or_id_suffix(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
-    members = membership(house, tmp_path)
-    async with house.peer_harness.start():
-        assert (await members.set_roles(f"…{peer(CARL)[-8:]}", ("submit",))).roles == ("submit",)
-        promoted = await members.set_roles(peer(CARL), ("admin", "work"))
+    members = make_membership(harness, tmp_path)
+    async with harness.peer_harness.start():
+        assert (await members.set_roles(f"…{get_peer_id(CARL)[-8:]}", ("submit",))).roles == ("submit",)
+        promoted = await members.set_roles(get_peer_id(CARL), ("admin", "work"))
         assert (promoted.roles, promoted.invites) == (("admin", "work"), True)
-        assert (await members.name_successor("peer 3")).peer == peer(BEN)
+        assert (await members.name_successor("peer 3")).peer == get_peer_id(BEN)
         for name in ("peer 9", "4", ""):
             with pytest.raises(NotFound):
                 await members.remove(name, "", "")
-        with pytest.raises(UserError, match="the machine itself"):
-            await members.remove(peer(FOUNDER), "", "")
+        with pytest.raises(UserError, match="cannot remove this machine"):
+            await members.remove(get_peer_id(FOUNDER), "", "")
 
 
-async def test_who_is_gone_is_told_from_who_never_was(
-    autojump_clock: trio.testing.MockClock, house: ServiceHarness, tmp_path: Path
+async def test_the_error_for_a_removed_member_says_who_removed_it(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
-    members = membership(house, tmp_path)
-    async with house.peer_harness.start():
+    members = make_membership(harness, tmp_path)
+    async with harness.peer_harness.start():
         await members.remove("peer 4", "", "")
-        with pytest.raises(NotFound, match="peer 4 is no member any more: home removed it"):
+        with pytest.raises(NotFound, match="peer 4 is no longer a member: it was removed by home"):
             await members.set_roles("peer 4", ("submit",))
 
 
-async def test_a_member_with_an_older_release_is_named_also_while_it_is_off(
-    autojump_clock: trio.testing.MockClock, house: ServiceHarness, tmp_path: Path
+async def test_an_offline_member_with_an_older_release_is_listed_as_unaware(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
-    house.peer_harness.store.set_metadata(METADATA_KEY, peer(BEN))  # as a daemon before this one heard
-    members = membership(house, tmp_path)
-    async with house.peer_harness.start():
+    harness.peer_harness.store.set_metadata(METADATA_KEY, get_peer_id(BEN))  # Recorded by an earlier daemon process.
+    members = make_membership(harness, tmp_path)
+    async with harness.peer_harness.start():
         assert (await members.remove("peer 4", "", "")).unaware == ("peer 3",)
 
 
-async def test_another_machine_takes_the_place_of_a_lost_one(
-    autojump_clock: trio.testing.MockClock, house: ServiceHarness, tmp_path: Path
+async def test_replace_invites_a_machine_with_the_same_name_and_roles(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
-    members = membership(house, tmp_path)
-    async with house.peer_harness.start():
+    members = make_membership(harness, tmp_path)
+    async with harness.peer_harness.start():
         replaced = await members.replace("peer 3", "", "")
         invitation = invitation_from_text_untrusted(replaced.token)
         assert (invitation.peer_name, invitation.certificate.roles) == ("peer 3", ("admin", "submit"))
-        assert peer(BEN) in house.peer_harness.replica.state.authority.former
+        assert get_peer_id(BEN) in harness.peer_harness.replica.state.authority.former
         with pytest.raises(UserError):
             await members.replace("home", "", "")
-        assert peer(FOUNDER) in house.peer_harness.replica.state.members
+        assert get_peer_id(FOUNDER) in harness.peer_harness.replica.state.members
 
 
 @pytest.mark.usefixtures("autojump_clock")
-async def test_nothing_counts_since_a_run(tmp_path: Path) -> None:
-    pen = coterie()
+async def test_removal_invalidates_the_events_since_a_given_run(tmp_path: Path) -> None:
+    history = coterie()
     for name in ("good", "bad", "worse"):
-        pen.write(ANNA, submit(workflow=name))
-    house = ServiceHarness(tmp_path, pen, FOUNDER, slots=0)
-    members = membership(house, tmp_path)
-    async with house.peer_harness.start():
-        known = house.service.list_runs(10)
-        bad = next(run.run for run in known if run.workflow == "bad")
+        history.write(ANNA, submit(workflow=name))
+    harness = ServiceHarness(tmp_path, history, FOUNDER, slots=0)
+    members = make_membership(harness, tmp_path)
+    async with harness.peer_harness.start():
+        runs = harness.service.list_runs(10)
+        bad = next(run.run for run in runs if run.workflow == "bad")
         await members.remove("peer 2", bad, "")
-        assert [run.workflow for run in house.service.list_runs(10)] == ["good"]
+        assert [run.workflow for run in harness.service.list_runs(10)] == ["good"]
         with pytest.raises(NotFound):
-            await members.remove("peer 3", house.service.list_runs(10)[0].run, "")
+            await members.remove("peer 3", harness.service.list_runs(10)[0].run, "")
 
 
-async def test_registered_workflows_are_sealed_for_those_who_are_left(
-    autojump_clock: trio.testing.MockClock, house: ServiceHarness, tmp_path: Path
+async def test_registered_secrets_are_resealed_for_the_remaining_members(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
-    home = house.peer_harness
-    registered = WorkflowRegistry(home.peer, house.blobs, home.blob_fetcher, home.key, house.submitter)
+    peer_harness = harness.peer_harness
+    registry = WorkflowRegistry(
+        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
+    )
 
     def readers() -> frozenset[str]:
-        (known,) = home.replica.state.registrations.values()
-        data = house.blobs.get_path(known.op.workflow).read_bytes()
+        (registration,) = peer_harness.replica.state.registrations.values()
+        data = harness.blobs.get_path(registration.op.workflow).read_bytes()
         return parse_recipients_untrusted(decode_registration_untrusted(data).secrets)
 
-    async with home.start(), trio.open_nursery() as nursery:
-        await registered.register(RegisterRequest(WITH_SECRET))
-        assert peer(CARL) in readers()
-        nursery.start_soon(SecretResealer(home.peer, house.blobs, home.key).run)
-        await membership(house, tmp_path).remove("peer 4", "", "")
+    async with peer_harness.start(), trio.open_nursery() as nursery:
+        await registry.register(RegisterRequest(WITH_SECRET))
+        assert get_peer_id(CARL) in readers()
+        nursery.start_soon(SecretResealer(peer_harness.peer, harness.blobs, peer_harness.key).run)
+        await make_membership(harness, tmp_path).remove("peer 4", "", "")
         await trio.testing.wait_all_tasks_blocked()
-        assert readers() == {peer(FOUNDER), peer(ANNA), peer(BEN)}
+        assert readers() == {get_peer_id(FOUNDER), get_peer_id(ANNA), get_peer_id(BEN)}
         nursery.cancel_scope.cancel()

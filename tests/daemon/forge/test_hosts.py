@@ -1,4 +1,4 @@
-"""Owners and hosts as people write them, and the addresses of their APIs."""
+"""Tests for parsing owners and hosts, and for deriving their API URLs."""
 
 import httpx
 import pytest
@@ -26,7 +26,7 @@ from coterie_protocols.errors import UserError
         ("http://[::1]:3000/a", "[::1]:3000/a", "http://[::1]:3000/api/v3", "http://[::1]:3000/api/graphql"),
     ],
 )
-def test_an_owner_is_read_as_people_write_it(text: str, shown: str, api: str, graphql: str) -> None:
+def test_parses_the_common_owner_formats(text: str, shown: str, api: str, graphql: str) -> None:
     owner = parse_owner(text, {})
     assert (str(owner), owner.host.api, owner.host.graphql) == (shown, api, graphql)
 
@@ -34,17 +34,17 @@ def test_an_owner_is_read_as_people_write_it(text: str, shown: str, api: str, gr
 @pytest.mark.parametrize(
     "text", ["", "/", "acme/app", "a b", "https://", "ftp://host/a", "https://me:pw@host/a", "a;b"]
 )
-def test_what_names_no_owner_is_refused_with_examples(text: str) -> None:
-    with pytest.raises(UserError) as refused:
+def test_an_invalid_owner_is_rejected_with_a_hint(text: str) -> None:
+    with pytest.raises(UserError) as raised:
         parse_owner(text, {})
-    assert refused.value.hint
+    assert raised.value.hint
 
 
-def test_the_variables_of_githubs_own_tools_move_the_api() -> None:
-    told = {"GITHUB_API_URL": "http://127.0.0.1:9/api/v3/"}
-    assert parse_owner("acme", told).host.api == "http://127.0.0.1:9/api/v3"
-    assert parse_owner("acme", told).host.graphql == "http://127.0.0.1:9/api/graphql"
-    assert parse_owner("git.example.org/acme", told).host.api == "https://git.example.org/api/v3"
+def test_github_environment_variables_override_the_api_url() -> None:
+    environment = {"GITHUB_API_URL": "http://127.0.0.1:9/api/v3/"}
+    assert parse_owner("acme", environment).host.api == "http://127.0.0.1:9/api/v3"
+    assert parse_owner("acme", environment).host.graphql == "http://127.0.0.1:9/api/graphql"
+    assert parse_owner("git.example.org/acme", environment).host.api == "https://git.example.org/api/v3"
     assert parse_host("", {"GH_HOST": "git.example.org"}).name == "git.example.org"
 
 
@@ -56,7 +56,7 @@ def test_the_variables_of_githubs_own_tools_move_the_api() -> None:
         (None, "github", "https://git.example.org/api/v3"),
     ],
 )
-async def test_an_unknown_host_says_which_software_it_is(version: str | None, kind: str, api: str) -> None:
+async def test_detects_the_forge_type_of_an_unknown_host(version: str | None, kind: str, api: str) -> None:
     def answer(request: httpx.Request) -> httpx.Response:
         assert "authorization" not in request.headers
         return httpx.Response(200, json={"version": version}) if version else httpx.Response(404)
@@ -66,10 +66,10 @@ async def test_an_unknown_host_says_which_software_it_is(version: str | None, ki
     assert (host.kind, host.api, host.is_assumed) == (kind, api, False)
 
 
-async def test_a_host_without_an_answer_is_told_with_its_address() -> None:
+async def test_an_unreachable_host_is_reported_with_its_url() -> None:
     def answer(request: httpx.Request) -> httpx.Response:
         raise httpx.ConnectError("", request=request)
 
     async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as http:
-        with pytest.raises(ForgeUnreachable, match="cannot be reached: ConnectError"):
+        with pytest.raises(ForgeUnreachable, match=r"cannot reach https://git\.example\.org\S*: ConnectError"):
             await detect_forge(parse_host("git.example.org", {}), http)

@@ -1,4 +1,4 @@
-"""Tokens come from the environment or from `gh`, and show themselves to nobody."""
+"""Tests that tokens are read from the environment or from `gh`, and are never displayed."""
 
 from pathlib import Path
 
@@ -44,7 +44,7 @@ async def test_no_host_gets_the_token_of_another() -> None:
         assert await find_token(parse_host(host, {}), {"GH_TOKEN": "x", "GITHUB_TOKEN": "x"}) is None
 
 
-def test_a_token_does_not_show_itself() -> None:
+def test_a_token_is_redacted() -> None:
     token = Token("ghp_0123456789abcdefghijABCDEFGHIJ", "GH_TOKEN")
     assert "0123456789" not in f"{token!r} {token}"
     assert token.redact(f"Bearer {token.value}!") == "Bearer ***!"

@@ -1,0 +1,163 @@
+"""Tests for environment protection rules and approvals, from configuration to submission."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
+from coterie.cluster.secrets.environment_store import EnvironmentStore
+from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.cluster.views import EnvironmentView
+from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.secret_validation import BadValue
+from protocols.building import Pen, key
+from support.service_harness import ServiceHarness, make_two_member_harness
+
+DEPLOYS = """
+on: [push, pull_request, workflow_dispatch]
+jobs:
+  deploy:
+    runs-on: ubuntu-latest
+    environment: prod
+    steps: [{run: 'echo "${{ secrets.KEY }} ${{ secrets.TOKEN }} ${{ vars.WHERE }}"'}]
+"""
+PUSH = SubmitRequest("ci.yml", DEPLOYS, "push", git={"ref": "refs/heads/main", "ref_name": "main"})
+REQUEST = {"head": {"repo": {"full_name": "eve/app"}}, "base": {"repo": {"full_name": "acme/app"}}}
+FORK = {"action": "opened", "pull_request": REQUEST}
+MAIN = EnvironmentRules(("main",))
+
+
+def populate_stores(harness: ServiceHarness) -> ValueStores:
+    stores = harness.service.values
+    stores.secrets.set("KEY", "prod", "1")
+    stores.secrets.set("TOKEN", "", "2")
+    stores.variables.set("WHERE", "prod", "here")
+    return stores
+
+
+def read_submission(harness: ServiceHarness, run: str) -> Submission:
+    run_state = next(candidate for candidate in harness.peer_harness.replica.state.runs if candidate.id == run)
+    assert run_state.submission is not None
+    return decode_submission_untrusted(harness.blobs.get_path(run_state.submission.op.plan).read_bytes())
+
+
+def unseal_secrets(harness: ServiceHarness, submission: Submission) -> dict[str, dict[str, str]]:
+    if not submission.secrets:
+        return {}
+    opened = open_sealed_untrusted(submission.secrets, harness.peer_harness.key.peer_id, harness.peer_harness.key)
+    return {name: dict(inner) for name, inner in opened.items()}
+
+
+def test_rules_are_persisted_and_the_most_specific_apply(tmp_path: Path) -> None:
+    store = EnvironmentStore(tmp_path / "environments.json")
+    assert store.set("Prod", "", MAIN) == ("", "prod")
+    repository_rules = EnvironmentRules((), ("v*",), (PeerId("anna"),))
+    assert store.set("prod", "git@github.com:Acme/App.git", repository_rules) == ("github.com/acme/app", "prod")
+    reloaded = EnvironmentStore(tmp_path / "environments.json")
+    assert reloaded.get_rules() == reloaded.get_rules(["/srv/web"]) == {"prod": MAIN}
+    assert reloaded.get_rules(["github.com/acme/app", "/srv/app"]) == {"prod": repository_rules}
+    reloaded.remove("PROD", "github.com/acme/app")
+    assert reloaded.list() == (("", "prod", MAIN),)
+    with pytest.raises(NotFound, match="has no rules"):
+        reloaded.remove("test")
+
+
+@pytest.mark.parametrize(
+    ("name", "rules"),
+    [("", MAIN), ("x" * 201, MAIN), ("prod", EnvironmentRules()), ("prod", EnvironmentRules(("[a",)))],
+)
+def test_invalid_rules_are_rejected(tmp_path: Path, name: str, rules: EnvironmentRules) -> None:
+    store = EnvironmentStore(tmp_path / "environments.json")
+    with pytest.raises(BadValue):
+        store.set(name, "", rules)
+    assert store.list() == ()
+
+
+async def test_environment_secrets_are_withheld_when_the_rules_deny_the_run(tmp_path: Path) -> None:
+    harness = ServiceHarness(tmp_path, slots=0)
+    populate_stores(harness).environments.set("prod", "", MAIN)
+    side = {"ref": "refs/heads/side", "ref_name": "side"}
+    async with harness.peer_harness.start():
+        for request, secrets, variables, denial in (
+            (PUSH, {"": {"TOKEN": "2"}, "prod": {"KEY": "1"}}, {"prod": {"WHERE": "here"}}, ""),
+            (replace(PUSH, git=side), {"": {"TOKEN": "2"}}, {}, "this run is for the branch side"),
+            (replace(PUSH, event="pull_request", payload=FORK), {}, {}, "not available to pull requests from forks"),
+            (
+                replace(PUSH, event="pull_request", payload=FORK, secrets={"TOKEN": "by hand"}),
+                {"": {"TOKEN": "by hand"}},
+                {},
+                "not available to pull requests from forks",
+            ),
+        ):
+            submission = read_submission(harness, (await harness.service.submit(request)).run)
+            assert unseal_secrets(harness, submission) == secrets
+            assert {name: inner for name, inner in submission.variables.items() if inner} == variables
+            assert denial in submission.environments.get("prod", "")
+
+
+async def test_a_triggered_workflow_follows_the_rules_from_its_registration(tmp_path: Path) -> None:
+    harness = ServiceHarness(tmp_path, slots=0)
+    populate_stores(harness).environments.set("prod", "", MAIN)
+    peer_harness = harness.peer_harness
+    registry = WorkflowRegistry(
+        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
+    )
+    async with peer_harness.start():
+        await registry.register(RegisterRequest(replace(PUSH, event=""), "deploy"))
+        for event, payload, names in (
+            ("push", {"ref": "refs/heads/main"}, {"", "prod"}),
+            ("push", {"ref": "refs/heads/side"}, {""}),
+            ("pull_request", FORK, set[str]()),
+        ):
+            (outcome,) = await registry.trigger(TriggerRequest(event, payload, {}, None))
+            assert outcome.run is not None, outcome.reason
+            assert unseal_secrets(harness, read_submission(harness, outcome.run)).keys() == names
+
+
+async def test_approvers_must_be_members_with_the_work_role(tmp_path: Path) -> None:
+    history = Pen()
+    history.join(2)
+    history.join(3, "observe")
+    harness = ServiceHarness(tmp_path, history)
+    async with harness.peer_harness.start():
+        environment = EnvironmentView("prod", "", ("main",), (), (key(2).peer_id, "peer 2"))
+        assert harness.service.environments.set(environment).approvers == (key(2).peer_id,)
+        for approver, message in (("nobody", "member 'nobody' not found"), ("peer 3", "`work` role")):
+            with pytest.raises(UserError, match=message):
+                harness.service.environments.set(replace(environment, approvers=(approver,)))
+
+
+async def test_a_machine_can_name_itself_as_approver(tmp_path: Path) -> None:
+    harness = ServiceHarness(tmp_path)
+    harness.peer_harness.replica.scheduler.name = "desk"
+    async with harness.peer_harness.start():
+        environment = EnvironmentView("prod", "", (), (), ("desk",))
+        assert harness.service.environments.set(environment).approvers == (key(1).peer_id,)
+
+
+async def test_only_listed_approvers_can_approve(tmp_path: Path) -> None:
+    _, harness = make_two_member_harness(tmp_path)
+    populate_stores(harness).environments.set("prod", "", EnvironmentRules(approvers=(key(2).peer_id,)))
+    async with harness.peer_harness.start():
+        view = await harness.service.submit(PUSH)
+        (job,) = view.jobs
+        assert (job.status, job.approvers, job.labels) == ("waiting", (key(2).peer_id,), ())
+        assert job.reason == f"waiting for approval by peer 2: coterie approve {view.run[:12]}"
+        with pytest.raises(NotAllowed, match="can approve or reject deploy"):
+            await harness.service.approve(view.run, None, False, "")
+        with pytest.raises(UserError, match="is not waiting for approval"):
+            await harness.service.approve(view.run, "other", False, "")
+        assert harness.service.get_status().approvals == ()
+
+        populate_stores(harness).environments.set("prod", "", EnvironmentRules(approvers=(key(1).peer_id,)))
+        own_run = await harness.service.submit(PUSH)
+        assert harness.service.get_status().approvals == (own_run.run,)
+        (job,) = (await harness.service.approve(own_run.run, "deploy", True, "no")).jobs
+        assert (job.status, job.reason) == ("failure", "rejected: no")

@@ -1,0 +1,119 @@
+import os
+from pathlib import Path
+
+import pytest
+
+from coterie.forge.repositories.commit_files import UTF8_BYTES_MAX, pack_commit, read_workflow_files
+from coterie.forge.repositories.git import open_repository
+from coterie.forge.repositories.pushes import read_push, read_refs
+from coterie.source.extraction import unpack_history, unpack_source
+from coterie.source.history import read_facts
+from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
+from support.git_repository import WorkTree
+
+
+async def test_packs_only_the_committed_files(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    work.write({"run.sh": "#!/bin/sh\n", "link": "", ".gitattributes": "hidden export-ignore\n", "hidden": "1"})
+    (work.directory / "run.sh").chmod(0o755)
+    (work.directory / "link").unlink()
+    (work.directory / "link").symlink_to("run.sh")
+    work.commit({"a": "committed"}, "all")
+    work.git("add", "--all")
+    work.git("commit", "--quiet", "--amend", "--message", "all")
+    commit = work.git("rev-parse", "HEAD")
+    work.write({"a": "dirty", "untracked": "1"})
+    repository = await open_repository(work.directory)
+    await pack_commit(repository, commit, "refs/heads/main", tmp_path / "source.tar")
+    unpack_source(tmp_path / "source.tar", tmp_path / "out")
+    out = tmp_path / "out"
+    assert sorted(os.listdir(out)) == [".gitattributes", "a", "hidden", "link", "run.sh"]
+    assert (out / "a").read_text() == "committed"
+    assert os.access(out / "run.sh", os.X_OK)
+    assert os.readlink(out / "link") == "run.sh"
+    assert work.git("status", "--porcelain") == "M a\n?? untracked"  # The user's index is unchanged.
+    assert sorted(os.listdir(tmp_path)) == ["app", "out", "source.tar"]
+
+
+async def test_reads_workflows_from_the_workflows_directory(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    directory = ".github/workflows"
+    commit = work.commit(
+        {f"{directory}/a.yml": "a", f"{directory}/b.yaml": "b", f"{directory}/notes.md": "c", "x.yml": "d"}
+    )
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {f"{directory}/a.yml": "a", f"{directory}/b.yaml": "b"}
+
+
+async def test_a_workflow_symlink_to_a_pipe_does_not_block(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    os.mkfifo(tmp_path / "pipe")
+    directory = work.directory / ".github/workflows"
+    directory.mkdir(parents=True)
+    (directory / "z.yml").symlink_to(tmp_path / "pipe")
+    work.git("add", "--all")
+    commit = work.commit({"a": "1"})
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {".github/workflows/z.yml": str(tmp_path / "pipe")}
+    await pack_commit(repository, commit, "refs/heads/main", tmp_path / "source.tar")
+    unpack_source(tmp_path / "source.tar", tmp_path / "out")
+    assert (tmp_path / "out" / "a").read_text() == "1"
+
+
+async def test_an_oversized_workflow_is_skipped(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    long = "#" * (TEXT_CHARS_MAX * UTF8_BYTES_MAX + 1)
+    commit = work.commit({".github/workflows/a.yml": "a", ".github/workflows/long.yml": long})
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {".github/workflows/a.yml": "a"}
+
+
+async def test_programs_from_the_git_config_are_never_run(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    old = work.commit({".gitattributes": "*.txt filter=evil diff=evil\n*.crlf text eol=crlf\n", "a.txt": "plain\n"})
+    commit = work.commit({"a.txt": "as committed\n", "b.crlf": "line\n"})
+    trap = tmp_path / "trap"
+    trap.write_text(f"#!/bin/sh\ntouch {tmp_path}/sprung\necho changed\n")
+    trap.chmod(0o755)
+    programs = ("filter.evil.smudge", "filter.evil.process", "diff.evil.textconv", "diff.external", "gpg.program")
+    for name in (*programs, "core.fsmonitor", "core.sshCommand", "core.pager", "core.alternateRefsCommand"):
+        work.git("config", name, str(trap))
+    work.git("config", "log.showSignature", "true")
+    repository = await open_repository(work.directory)
+    push = await read_push(repository, "refs/heads/main", {"refs/heads/main": old}, await read_refs(repository))
+    await pack_commit(repository, commit, "refs/heads/main", tmp_path / "source.tar")
+    unpack_source(tmp_path / "source.tar", tmp_path / "out")
+    assert push.changed == ("a.txt", "b.crlf")
+    assert (tmp_path / "out" / "a.txt").read_text() == "as committed\n"
+    # Line endings are converted, as in a normal checkout.
+    assert (tmp_path / "out" / "b.crlf").read_bytes() == b"line\r\n"
+    assert not (tmp_path / "sprung").exists()
+
+
+@pytest.mark.parametrize("kind", ["sha1", "sha256"])
+async def test_a_linked_worktree_has_the_history_of_its_repository(tmp_path: Path, kind: str) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    (work.directory / ".git").rename(tmp_path / "unused")
+    work.git("init", "--quiet", "--initial-branch=main", f"--object-format={kind}")
+    work.commit({"a": "1"})
+    work.git("remote", "add", "origin", "../hub.git")
+    work.git("worktree", "add", "--quiet", "-b", "topic", str(tmp_path / "beside"))
+    worktree = await open_repository(tmp_path / "beside")
+    commit = await worktree.query_line("rev-parse", "HEAD")
+    assert commit == work.git("rev-parse", "topic")
+    await pack_commit(worktree, commit, "refs/heads/topic", tmp_path / "source.tar")
+    unpack_source(tmp_path / "source.tar", tmp_path / "out")
+    (tmp_path / "history").mkdir()
+    unpack_history(tmp_path / "source.tar", tmp_path / "history")
+    assert (tmp_path / "out" / "a").read_text() == "1"
+    origin = read_facts((tmp_path / "history" / "facts").read_bytes()).origin
+    assert origin == str((worktree.git_dir / "../hub.git").resolve())
+
+
+async def test_the_first_existing_workflows_directory_is_used(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    commit = work.commit({".github/workflows/a.yml": "a", ".gitea/workflows/b.yml": "b"})
+    repository = await open_repository(work.directory)
+    assert await read_workflow_files(repository, commit) == {".github/workflows/a.yml": "a"}
+    directories = (".forgejo/workflows", ".gitea/workflows", ".github/workflows")
+    assert await read_workflow_files(repository, commit, directories) == {".gitea/workflows/b.yml": "b"}

@@ -1,0 +1,114 @@
+from dataclasses import replace
+
+import pytest
+
+from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
+from coterie.forge.hosts import parse_host
+from coterie.forge.reporting.reports import JOBS_MAX, Commit, build_reports, format_summary
+from coterie_protocols.scheduling.step_records import Annotation
+
+GITHUB = parse_host("https://github.com", {})
+COMMIT = Commit("github.com", "acme/app", "a" * 40, "acme/app:.github/workflows/ci.yml")
+JOB = JobView(
+    id="test (3.12)",
+    job="test",
+    status="success",
+    peer="12D3KooWAnna",
+    attempt=1,
+    started_at="2026-05-04T10:00:00.000Z",
+    ended_at="2026-05-04T10:02:05.000Z",
+    needs=(),
+    labels=("ubuntu-latest",),
+    step=None,
+    reason="",
+    log=None,
+    outputs={},
+)
+RUN = RunView(
+    run="bafy" * 10,
+    status="failure",
+    workflow="CI",
+    event="push",
+    submitter="12D3KooWAnna",
+    priority=3.0,
+    placement="job",
+    submitted_at="2026-05-04T10:00:00.000Z",
+    ended_at="2026-05-04T10:02:05.000Z",
+    jobs=(JOB,),
+)
+
+
+def report_job(**job):
+    (report,) = build_reports(replace(RUN, jobs=(replace(JOB, **job),)), COMMIT, {"12D3KooWAnna": "anna"})
+    return report.state, report.description
+
+
+@pytest.mark.parametrize(
+    ("job", "state", "description"),
+    [
+        ({}, "success", "success after 2 min 5 s on anna"),
+        ({"status": "running", "ended_at": None}, "pending", "running on anna"),
+        ({"status": "skipped", "peer": None, "started_at": None}, "success", "skipped"),
+        ({"status": "failure", "reason": "step 2 failed"}, "failure", "failure after 2 min 5 s on anna: step 2 failed"),
+        ({"status": "cancelled", "peer": None, "started_at": None}, "error", "cancelled"),
+    ],
+)
+def test_each_job_status_maps_to_a_github_state(job, state, description):
+    assert report_job(**job) == (state, description)
+
+
+def test_the_reason_of_a_queued_job_does_not_change_the_report():
+    queued = {"status": "queued", "peer": None, "started_at": None, "ended_at": None}
+    assert report_job(**queued, reason="all slots are taken") == report_job(**queued, reason="nobody offers gpu")
+
+
+def test_a_job_waiting_for_approval_names_the_approver():
+    report = report_job(status="waiting", peer=None, started_at=None, reason="needs approval by anna", approvers=("x",))
+    assert report == ("pending", "waiting: needs approval by anna")
+
+
+def test_a_long_reason_is_truncated_to_the_github_limit():
+    _, description = report_job(status="failure", reason="so " * 100)
+    assert len(description) == 140
+    assert description.endswith("…")
+
+
+def test_a_run_of_many_jobs_is_reported_as_a_whole():
+    (report,) = build_reports(replace(RUN, jobs=(JOB,) * (JOBS_MAX + 1)), COMMIT, {})
+    assert (report.context, report.state) == ("coterie: ci.yml", "failure")
+    assert report.description.startswith(f"{JOBS_MAX + 1} of {JOBS_MAX + 1} jobs have ended")
+
+
+def make_summary(*annotations, host=GITHUB, **job):
+    times = ("2026-05-04T10:00:00.000Z",) * 2
+    step = StepView(1, "lint", "failure", "failure", *times, "", annotations, None)
+    run = replace(RUN, jobs=(replace(JOB, **job),))
+    return format_summary(run, [JobStepsView("test", (step,), "")], COMMIT, host)
+
+
+def test_a_summary_links_each_annotation_to_its_line():
+    markdown = make_summary(Annotation("error", "unused import", file="src/my app.py", line=12))
+    assert f"(https://github.com/acme/app/blob/{'a' * 40}/src/my%20app.py#L12)" in markdown
+
+
+def test_gitea_links_use_the_gitea_url_format():
+    gitea = replace(GITHUB, kind="gitea", web="https://git.example.org")
+    markdown = make_summary(Annotation("error", "unused import", file="a.py", line=1), host=gitea)
+    assert f"(https://git.example.org/acme/app/src/commit/{'a' * 40}/a.py#L1)" in markdown
+
+
+def test_user_text_cannot_inject_markup_or_mentions():
+    markdown = make_summary(
+        Annotation("warning", "```\n@anna <script>\n````", title="[x](http://evil)"),
+        id="a | b `@anna`",
+        reason="@bob\n#1",
+    )
+    outside, inside = markdown.split("`````", 1)[0], markdown.split("`````")[1]
+    assert inside == "\n```\n@anna <script>\n````\n"
+    assert "`[x](http://evil)`" in outside
+    assert "| `a \\| b '@anna'` | success | `@bob #1` |" in outside
+
+
+def test_errors_come_before_warnings():
+    markdown = make_summary(Annotation("warning", "later"), Annotation("error", "first"))
+    assert markdown.index("first") < markdown.index("later")

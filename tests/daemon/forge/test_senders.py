@@ -1,0 +1,124 @@
+"""Tests that send reports to the fake forge, which validates them against GitHub's API description."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import httpx
+import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from coterie.cluster.views import JobStepsView, StepView
+from coterie.forge.app_key import AppKey
+from coterie.forge.hosts import Owner, parse_host
+from coterie.forge.reporting.accounts import ReportingAccounts
+from coterie.forge.reporting.reports import Commit, build_reports
+from coterie.forge.reporting.senders import RunReport
+from coterie.forge.responses import ApiError
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.scheduling.step_records import Annotation
+from daemon.forge.test_reporting_reports import JOB, RUN
+from support.fake_forge.forge import FakeForge
+
+SHA = "a" * 40
+FAILED = replace(JOB, status="failure", reason="step 2 failed")
+LINT = Annotation("error", "unused import", file="src/app.py", line=12)
+
+
+@pytest.fixture
+def github():
+    forge = FakeForge()
+    forge.state.push("acme/app", {"a": "b"})
+    yield forge
+    assert forge.validation_errors == []
+
+
+@pytest.fixture
+def repo(github):
+    return github.state.repos["acme/app"]
+
+
+@asynccontextmanager
+async def open_accounts(github, app=None, **environment):
+    variables = {**github.get_environment(), **environment}
+    host = replace(parse_host(github.url, variables), name="github.com")
+    async with httpx.AsyncClient(transport=github.make_transport(), headers={"User-Agent": "test"}) as http:
+        yield ReportingAccounts(http, {"GH_TOKEN": "token", **environment}, app), Owner(host, "acme")
+
+
+def make_report(job=JOB, *annotations, run=RUN):
+    commit = Commit("github.com", "acme/app", SHA, "acme/app:.github/workflows/ci.yml")
+    times = ("2026-05-04T10:00:00.000Z",) * 2
+    steps = [JobStepsView(job.id, (StepView(1, "lint", "failure", "failure", *times, "", annotations, None),), "")]
+    run = replace(run, jobs=(job,), status=job.status if job.ended_at else "running", ended_at=job.ended_at)
+    return RunReport(run, commit, build_reports(run, commit, {}), steps)
+
+
+async def send(context, report):
+    open_accounts, owner = context
+    sender = await open_accounts.get_sender(owner, report.commit)
+    await sender.send(report)
+
+
+async def test_a_status_is_sent_once_and_again_when_it_changes(github, repo, autojump_clock):
+    async with open_accounts(github) as context:
+        running = make_report(replace(JOB, status="running", ended_at=None))
+        await send(context, running)
+        await send(context, running)
+        await send(context, make_report())
+    assert [status["state"] for status in repo.statuses] == ["pending", "success"]
+    assert repo.statuses[0]["context"] == "coterie: ci.yml / test (3.12)"
+    assert repo.comments == []
+
+
+async def test_a_failure_links_to_a_comment_that_names_the_line(github, repo, autojump_clock):
+    async with open_accounts(github) as context:
+        await send(context, make_report(FAILED, LINT))
+        await send(context, make_report(replace(FAILED, reason="step 3 failed"), LINT))
+    [comment] = repo.comments
+    assert f"/acme/app/blob/{SHA}/src/app.py#L12" in comment["body"]
+    assert "step 3 failed" in comment["body"]
+    assert repo.statuses[-1]["target_url"] == comment["html_url"]
+
+
+async def test_a_token_without_comment_permission_still_reports(github, repo, autojump_clock):
+    del github.routes["POST /repos/{owner}/{repo}/commits/{commit_sha}/comments"]  # The route now returns 404.
+    async with open_accounts(github) as context:
+        await send(context, make_report(FAILED, LINT))
+    assert [status["state"] for status in repo.statuses] == ["failure"]
+    assert "target_url" not in repo.statuses[0]
+
+
+@pytest.fixture
+def app():
+    return AppKey("123", rsa.generate_private_key(65537, 1024), unix_ms)
+
+
+async def test_an_app_writes_checks_with_annotations_on_their_lines(github, repo, app, autojump_clock):
+    async with open_accounts(github, app) as context:
+        await send(context, make_report(replace(JOB, status="queued", started_at=None, ended_at=None)))
+        await send(context, make_report(FAILED, LINT, Annotation("notice", "no place")))
+    [check] = repo.checks
+    assert (check["status"], check["conclusion"]) == ("completed", "failure")
+    location = {"path": "src/app.py", "start_line": 12, "end_line": 12, "annotation_level": "failure"}
+    assert check["output"]["annotations"] == [{**location, "message": "unused import"}]
+
+
+async def test_annotations_are_sent_in_batches(github, repo, app, autojump_clock):
+    annotations = [replace(LINT, line=number) for number in range(1, 121)]
+    async with open_accounts(github, app) as context:
+        await send(context, make_report(FAILED, *annotations))
+    sent = [call for call in github.requests if "/check-runs" in call.target and call.method != "GET"]
+    assert [call.method for call in sent] == ["POST", "PATCH", "PATCH"]
+    assert len(repo.checks[0]["output"]["annotations"]) == 20
+
+
+async def test_a_missing_app_installation_is_reported(github, repo, app, autojump_clock):
+    repo.has_app = False
+    async with open_accounts(github, app) as context:
+        with pytest.raises(ApiError, match="not installed for acme/app"):
+            await send(context, make_report())
+
+
+async def test_other_owners_are_not_reported_to(github, autojump_clock):
+    async with open_accounts(github) as (context, owner):
+        assert await context.get_sender(owner, Commit("github.com", "stranger/app", SHA, "x")) is None

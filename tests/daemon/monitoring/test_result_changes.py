@@ -1,0 +1,145 @@
+"""Tests which runs cause notifications: those whose result differs from that of the previous run."""
+
+from dataclasses import replace
+
+from coterie.monitoring.notifications.result_changes import NotificationFilter, ResultChangeTracker, is_already_notified
+from coterie_protocols.clock.ops import Note, Rerun, RunFacts
+from protocols.building import Pen, cancel, claim, done, run_of, submit
+from support.peer_harness import PeerHarness
+
+MAIN = RunFacts("github.com/acme/app", "refs/heads/main", workflow="ci.yml")
+TOPIC = "notify x"
+
+
+class History:
+    """Builds a sequence of named runs with given results and end times."""
+
+    def __init__(self):
+        self.author, self.names = Pen(), {}
+
+    def begin(self, name, **submission):
+        self.names[name] = run_of(self.author.write(1, replace(submit(), **{"facts": MAIN, **submission})))
+        return self.names[name]
+
+    def end(self, name, status, at_ms=1_000):
+        run = self.names[name]
+        self.author.write(1, done(run, self.author.write(1, claim(run)), status), time_ms=at_ms)
+
+    def add_run(self, name, status, at_ms=1_000, **submission):
+        self.begin(name, **submission)
+        self.end(name, status, at_ms)
+
+    def find_changes(self, since_ms=0):
+        """Return the run name and result of each change that has not been sent yet."""
+        replica = PeerHarness(self.author).replica
+        changes = ResultChangeTracker(replica.runs, replica.coterie.get_notes(TOPIC), since_ms).find_missed()
+        by_run = {run: name for name, run in self.names.items()}
+        return [(by_run[change.run], change.result) for change in changes]
+
+
+def test_a_failure_and_its_fix_are_each_reported_once():
+    history = History()
+    for number, status in enumerate(("success", "failure", "failure", "success", "success", "failure")):
+        history.add_run(number, status, 1_000 * number)
+    assert history.find_changes() == [(1, "failed"), (3, "fixed"), (5, "failed")]
+
+
+def test_the_first_run_is_reported_only_if_it_fails():
+    history = History()
+    history.add_run("good", "success")
+    history.add_run("bad", "failure", event="schedule")
+    assert history.find_changes() == [("bad", "failed")]
+
+
+def test_results_are_tracked_per_workflow_branch_and_event():
+    history = History()
+    history.add_run("main", "failure")
+    history.add_run("branch", "success", facts=replace(MAIN, ref="refs/heads/next"))
+    history.add_run("nightly", "failure", event="schedule")
+    history.add_run("deploy", "failure", facts=replace(MAIN, workflow="deploy.yml"))
+    history.add_run("again", "failure", workflow="CI, now by another title")
+    assert [name for name, _ in history.find_changes()] == ["main", "nightly", "deploy"]
+
+
+def test_cancelled_and_unfinished_runs_are_not_reported():
+    history = History()
+    history.author.write(1, cancel(history.begin("cancelled")))
+    history.begin("runs")
+    assert history.find_changes() == []
+
+
+def test_a_run_superseded_by_a_newer_one_is_not_reported():
+    history = History()
+    history.begin("slow")
+    history.add_run("quick", "success", 1_000)
+    history.end("slow", "failure", 2_000)
+    assert history.find_changes() == []
+
+
+def test_a_rerun_that_succeeds_fixes_what_failed():
+    history = History()
+    history.add_run("first", "failure", 1_000)
+    history.add_run("second", "success", 2_000, rerun=Rerun(history.names["first"], 2))
+    assert history.find_changes() == [("first", "failed"), ("second", "fixed")]
+
+
+def test_runs_that_predate_the_target_are_not_reported():
+    history = History()
+    history.add_run("old", "failure", 1_000)
+    history.add_run("new", "failure", 9_000, event="schedule")
+    assert history.find_changes(since_ms=5_000) == [("new", "failed")]
+
+
+def test_a_successor_resumes_from_the_notes():
+    history = History()
+    history.add_run("failed", "failure", 1_000)
+    replica = PeerHarness(history.author).replica
+    (change,) = ResultChangeTracker(replica.runs, {}, 0).find_missed()
+    history.author.write(1, Note(TOPIC, {change.subject.key: change.note}))
+    assert history.find_changes() == []
+    history.add_run("still", "failure", 2_000)
+    assert history.find_changes() == []
+    history.add_run("fixed", "success", 3_000)
+    assert history.find_changes() == [("fixed", "fixed")]
+
+
+def test_notes_from_another_partition_prevent_a_duplicate():
+    history = History()
+    history.add_run("failed", "failure", 1_000)
+    history.add_run("fixed", "success", 2_000)
+    replica = PeerHarness(history.author).replica
+    failed, fixed = ResultChangeTracker(replica.runs, {}, 0).find_missed()
+    assert not is_already_notified(failed, {}, replica.runs)
+    history.author.write(1, Note(TOPIC, {failed.subject.key: failed.note}))
+    replica = PeerHarness(history.author).replica
+    assert [
+        is_already_notified(change, replica.coterie.get_notes(TOPIC), replica.runs) for change in (failed, fixed)
+    ] == [
+        True,
+        False,
+    ]
+
+
+def test_a_run_without_facts_is_identified_by_its_title():
+    history = History()
+    history.add_run("a", "failure", facts=None, workflow="a")
+    history.add_run("b", "success", facts=None, workflow="b")
+    assert history.find_changes() == [("a", "failed")]
+
+
+def test_a_target_can_filter_by_branch_event_or_repository():
+    history = History()
+    history.add_run("main", "failure")
+    history.add_run("nightly", "failure", event="schedule")
+    history.add_run("topic", "failure", facts=replace(MAIN, ref="refs/heads/topic/x"))
+    history.add_run("other", "failure", facts=replace(MAIN, repository="github.com/acme/other"))
+    replica = PeerHarness(history.author).replica
+
+    def find_runs(**scope):
+        changes = ResultChangeTracker(replica.runs, {}, 0, NotificationFilter(**scope)).find_missed()
+        return [name for name, run in history.names.items() if run in {change.run for change in changes}]
+
+    assert find_runs() == [*history.names]
+    assert find_runs(refs=("refs/heads/main",)) == ["main", "nightly", "other"]
+    assert find_runs(refs=("refs/heads/topic/*",)) == ["topic"]
+    assert find_runs(repositories=("github.com/acme/app",), events=("schedule", "deployment")) == ["nightly"]
