@@ -241,7 +241,7 @@ outputs:
         "2:1: unknown field 'nmae'; did you mean 'name'?",
         "4:31: the input 'a' must be of type integer, not 'x'",
         "5:32: the input 'b' is required, so its default is never used",
-        "6:30: the default of the input 'c' is not among its options",
+        "6:30: the default of the input 'c' is not one of its options",
         "9:11: step 'one': unknown step type 'htpp'; available types: ",
         "10:3: step 'two': 'url' is missing",
         "10:3: step 'two' needs 'thre', which does not exist; did you mean 'three'?",
@@ -277,7 +277,7 @@ outputs:
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("", "1:1: The file is empty"),
+        ("", "1:1: the file is empty"),
         ("5", "1:1: a workflow file must be a mapping with 'coterie: 1' and 'steps'"),
         ("[1]", "1:1: a workflow file must be a mapping with 'coterie: 1' and 'steps'"),
         ("coterie: 2\nsteps: {}", "1:10: unsupported file version 2: this release reads version 1"),

@@ -1,4 +1,4 @@
-"""A step of the engine as a step of a job: a process with what the runner hands it, and the outputs that it leaves."""
+"""Tests for running an engine step inside a job, using the runner's environment and output file."""
 
 import io
 import json
@@ -83,45 +83,45 @@ def slow():
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
-    """The end of the process: its exit code, and what it left."""
+class StepOutcome:
+    """The exit code, log lines and outputs of a finished step process."""
 
     code: int
     lines: Sequence[str]
     outputs: Mapping[str, str]
 
     def need(self) -> dict[str, Any]:
-        """The result as the `needs` context of the next job has it."""
+        """Return this result as an entry of the next job's `needs` context."""
         return {"result": "success" if self.code == 0 else "failure", "outputs": dict(self.outputs)}
 
 
 class Job:
-    """Carries out each step of a workflow as a runner would."""
+    """A harness that runs the steps of a workflow as a runner would."""
 
-    def __init__(self, folder: Path, spec: WorkflowSpec, placement: Placement = "job") -> None:
-        self.folder = folder
-        self.checkout = folder / "it's a checkout"
+    def __init__(self, directory: Path, spec: WorkflowSpec, placement: Placement = "job") -> None:
+        self.directory = directory
+        self.checkout = directory / "it's a checkout"
         self.checkout.mkdir()
         (self.checkout / "etl.py").write_text(FUNCTIONS)
         (self.checkout / "coterie.py").write_text("raise RuntimeError('not the module that was meant')")
-        (folder / "event.json").write_text(
+        (directory / "event.json").write_text(
             json.dumps(plan_distribution(spec, {}, placement=placement, source=True).payload)
         )
 
     def environment(self, step: str, needs: Mapping[str, Any], attempt: int = 1) -> dict[str, str]:
-        (self.folder / "needs.json").write_text(json.dumps(needs))
-        (self.folder / "output").write_text("")
+        (self.directory / "needs.json").write_text(json.dumps(needs))
+        (self.directory / "output").write_text("")
         return {
             "PATH": os.environ["PATH"],
             "COTERIE_PYTHON": sys.executable,
             "COTERIE_STEP": step,
-            "COTERIE_NEEDS_PATH": str(self.folder / "needs.json"),
+            "COTERIE_NEEDS_PATH": str(self.directory / "needs.json"),
             "COTERIE_RUN": "bafyrun",
             "COTERIE_ATTEMPT": str(attempt),
             "GITHUB_ACTOR": "ada",
-            "GITHUB_EVENT_PATH": str(self.folder / "event.json"),
-            "GITHUB_OUTPUT": str(self.folder / "output"),
-            "RUNNER_TEMP": str(self.folder),
+            "GITHUB_EVENT_PATH": str(self.directory / "event.json"),
+            "GITHUB_OUTPUT": str(self.directory / "output"),
+            "RUNNER_TEMP": str(self.directory),
             "LC_ALL": "C",
         }
 
@@ -135,21 +135,25 @@ class Job:
             encoding="utf-8",
         )
 
-    def run(self, step: str, needs: Mapping[str, Any] | None = None, attempt: int = 1) -> Done:
-        return self.here(self.environment(step, needs or {}, attempt))
+    def run(self, step: str, needs: Mapping[str, Any] | None = None, attempt: int = 1) -> StepOutcome:
+        return self.run_in_process(self.environment(step, needs or {}, attempt))
 
-    def here(self, environment: Mapping[str, str]) -> Done:
-        """Runs in this process, which is quicker: functions and scripts have processes of their own all the same."""
+    def run_in_process(self, environment: Mapping[str, str]) -> StepOutcome:
+        """Run the step in this process for speed. Functions and scripts still get their own processes."""
         out = io.TextIOWrapper(io.BytesIO(), encoding="ascii")
         with patch.dict(os.environ, environment, clear=True), chdir(self.checkout), redirect_stdout(out):
             code = main()
         out.seek(0)
-        return Done(code, out.read().splitlines(), dict(parse_key_values((self.folder / "output").read_text())))
+        return StepOutcome(
+            code, out.read().splitlines(), dict(parse_key_values((self.directory / "output").read_text()))
+        )
 
-    def ended(self, process: "subprocess.Popen[str]") -> Done:
+    def wait(self, process: "subprocess.Popen[str]") -> StepOutcome:
         out, _ = process.communicate(timeout=STEP_S_MAX)
-        assert "remote_step.py" not in out, out  # no traceback of ours
-        return Done(process.returncode, out.splitlines(), dict(parse_key_values((self.folder / "output").read_text())))
+        assert "remote_step.py" not in out, out  # no internal traceback
+        return StepOutcome(
+            process.returncode, out.splitlines(), dict(parse_key_values((self.directory / "output").read_text()))
+        )
 
 
 @pytest.fixture
@@ -161,7 +165,7 @@ COMPLETED: Mapping[str, Any] = {"result": "success", "outputs": {"state": "compl
 SKIPPED: Mapping[str, Any] = {"result": "skipped", "outputs": {}}
 
 
-def test_steps_hand_on_what_they_return(etl: Job) -> None:
+def test_steps_pass_results_through_job_outputs(etl: Job) -> None:
     fetch = etl.run("fetch")
     assert (fetch.code, fetch.outputs) == (0, {"state": "completed", "arm": "", "result": "[0,1,2]", "error": ""})
     assert fetch.lines[0] == "fetch bafyrun 1 0 bafyrun/fetch"
@@ -187,13 +191,13 @@ def test_steps_hand_on_what_they_return(etl: Job) -> None:
     assert etl.run("outputs", {"report": report.need()}).outputs["result"] == '{"total":8}'
 
 
-def test_another_peer_goes_on_counting_with_the_same_key(etl: Job) -> None:
-    again = etl.ended(etl.start(etl.environment("fetch", {}, attempt=2)))
-    assert (again.code, again.outputs["result"]) == (0, "[0,1,2]")
-    assert again.lines[0] == "fetch bafyrun 2 0 bafyrun/fetch"
+def test_later_attempt_keeps_the_idempotency_key(etl: Job) -> None:
+    repeated = etl.wait(etl.start(etl.environment("fetch", {}, attempt=2)))
+    assert (repeated.code, repeated.outputs["result"]) == (0, "[0,1,2]")
+    assert repeated.lines[0] == "fetch bafyrun 2 0 bafyrun/fetch"
 
 
-def test_a_step_whose_condition_is_false_says_that_it_is_skipped(etl: Job) -> None:
+def test_false_condition_reports_skipped(etl: Job) -> None:
     nothing = etl.run("nothing", {"size": COMPLETED})
     assert (nothing.code, nothing.outputs["state"], nothing.outputs["result"]) == (0, "skipped", "null")
     assert "its condition is false: vars.unit == 'no'" in nothing.lines[-1]
@@ -201,7 +205,7 @@ def test_a_step_whose_condition_is_false_says_that_it_is_skipped(etl: Job) -> No
     assert (report.code, report.outputs["state"]) == (0, "skipped")
 
 
-def test_a_failure_is_told_with_its_class(etl: Job) -> None:
+def test_failure_is_reported_with_its_class(etl: Job) -> None:
     broken = etl.run("broken")
     assert (broken.code, broken.outputs["state"], broken.outputs["result"]) == (1, "failed", "null")
     assert broken.outputs["error"] == "failure: no good"
@@ -210,38 +214,39 @@ def test_a_failure_is_told_with_its_class(etl: Job) -> None:
 
 
 @pytest.mark.parametrize("kind", ["fits", "chars", "bytes", "object"])
-def test_what_no_output_can_hold_is_a_failure_that_says_so(tmp_path: Path, kind: str) -> None:
+def test_oversized_or_unserializable_result_fails(tmp_path: Path, kind: str) -> None:
     config = {"function": "etl:large", "args": [kind]}
-    done = Job(tmp_path, WorkflowSpec("w", steps=(StepSpec("large", "process", config=config),))).run("large")
+    outcome = Job(tmp_path, WorkflowSpec("w", steps=(StepSpec("large", "process", config=config),))).run("large")
     match kind:
         case "fits":
-            assert (done.code, len(done.outputs["result"])) == (0, OUTPUT_CHARS_MAX)
+            assert (outcome.code, len(outcome.outputs["result"])) == (0, OUTPUT_CHARS_MAX)
         case "object":
-            assert done.code == 1
-            assert "a TextIOWrapper cannot be stored" in done.outputs["error"]
+            assert outcome.code == 1
+            assert "a TextIOWrapper cannot be stored" in outcome.outputs["error"]
         case _:
-            assert (done.code, done.outputs["state"], done.outputs["result"]) == (1, "failed", "null")
+            assert (outcome.code, outcome.outputs["state"], outcome.outputs["result"]) == (1, "failed", "null")
             assert (
-                f"job outputs are limited to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes)" in done.lines[-1]
+                f"job outputs are limited to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes)"
+                in outcome.lines[-1]
             )
-            assert "placement run" in done.lines[-1]
+            assert "placement run" in outcome.lines[-1]
 
 
-def test_a_step_that_is_stopped_ends_in_its_own_way(tmp_path: Path) -> None:
+def test_sigterm_cancels_the_step(tmp_path: Path) -> None:
     job = Job(tmp_path, WorkflowSpec("w", steps=(StepSpec("slow", "process", config={"function": "etl:slow"}),)))
     process = job.start(job.environment("slow", {}))
     assert process.stdout is not None
     assert process.stdout.readline() == "sleeping\n"
     process.send_signal(signal.SIGTERM)
-    done = job.ended(process)
-    assert (done.code, done.outputs["state"]) == (143, "cancelled")
+    outcome = job.wait(process)
+    assert (outcome.code, outcome.outputs["state"]) == (143, "cancelled")
 
 
-def test_a_whole_workflow_tells_where_it_is(tmp_path: Path) -> None:
+def test_whole_workflow_logs_progress(tmp_path: Path) -> None:
     job = Job(tmp_path, read_workflow_text(ETL, "etl.yml"), "run")
-    done = job.run("")
-    assert (done.code, done.outputs["state"], done.outputs["result"]) == (0, "completed", '{"total":8}')
-    text = "\n".join(done.lines)
+    outcome = job.run("")
+    assert (outcome.code, outcome.outputs["state"], outcome.outputs["result"]) == (0, "completed", '{"total":8}')
+    text = "\n".join(outcome.lines)
     for line in (
         "[fetch] started",
         "[fetch] started, attempt 2",
@@ -250,8 +255,8 @@ def test_a_whole_workflow_tells_where_it_is(tmp_path: Path) -> None:
         "[square[2]] started",
         "::warning::broken: failure: no good",
     ):
-        assert line in done.lines, text
-    assert any(line.startswith("[report] completed in ") for line in done.lines)
+        assert line in outcome.lines, text
+    assert any(line.startswith("[report] completed in ") for line in outcome.lines)
 
 
 def test_a_whole_workflow_that_fails(tmp_path: Path) -> None:
@@ -263,29 +268,29 @@ def test_a_whole_workflow_that_fails(tmp_path: Path) -> None:
         ),
         outputs={"x": "1"},
     )
-    done = Job(tmp_path, spec, "run").run("")
-    assert (done.code, done.outputs["state"]) == (1, "failed")
-    assert done.lines[-1].startswith("::error::one: the script ended with")
-    assert "[two] skipped: one failed" in done.lines
+    outcome = Job(tmp_path, spec, "run").run("")
+    assert (outcome.code, outcome.outputs["state"]) == (1, "failed")
+    assert outcome.lines[-1].startswith("::error::one: the script ended with")
+    assert "[two] skipped: one failed" in outcome.lines
 
 
-def test_outside_of_a_job_there_is_nothing_to_do(etl: Job) -> None:
+def test_invalid_job_environment_exits_with_2(etl: Job) -> None:
     environment = etl.environment("fetch", {})
-    for without, told in (
+    for without, reported in (
         ("COTERIE_RUN", "environment variable COTERIE_RUN is not set"),
         ("GITHUB_EVENT_PATH", "environment variable GITHUB_EVENT_PATH is not set"),
     ):
-        done = etl.here({name: value for name, value in environment.items() if name != without})
-        assert (done.code, done.outputs) == (2, {})
-        assert told in done.lines[0]
-    for changed, told in (
+        outcome = etl.run_in_process({name: value for name, value in environment.items() if name != without})
+        assert (outcome.code, outcome.outputs) == (2, {})
+        assert reported in outcome.lines[0]
+    for changed, reported in (
         ({"COTERIE_STEP": "unheard"}, "has no step 'unheard'"),
         ({"COTERIE_STEP": "size"}, "the result of a dependency of this step is missing"),
         ({"GITHUB_EVENT_PATH": "/nonexistent"}, "cannot read"),
     ):
-        done = etl.here({**environment, **changed})
-        assert done.code == 2
-        assert told in done.lines[0]
+        outcome = etl.run_in_process({**environment, **changed})
+        assert outcome.code == 2
+        assert reported in outcome.lines[0]
 
 
 def test_outputs_are_read_as_they_were_written(tmp_path: Path) -> None:

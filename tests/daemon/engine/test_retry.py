@@ -1,4 +1,4 @@
-"""Tests whether and when a failed attempt is tried again."""
+"""Tests for whether and when a failed attempt is retried."""
 
 from typing import Any
 
@@ -47,7 +47,7 @@ def test_jitter_is_full() -> None:
     assert config.delay_s(3, lambda: 0.999) == pytest.approx(3.996)
 
 
-def test_retry_after_is_kept_to_above_the_cap_but_not_for_ever() -> None:
+def test_retry_after_overrides_max_delay_up_to_a_limit() -> None:
     config = RetryConfig(max_delay=10.0, jitter=False)
     assert config.delay_s(1, half, 0.5) == 1.0
     assert config.delay_s(1, half, 300.0) == 300.0
@@ -60,12 +60,12 @@ def test_every_delay_is_within_bounds(config: RetryConfig, failures: int, drawn:
 
 
 @pytest.mark.parametrize("error_class", sorted(RETRYABLE))
-def test_classes_that_are_tried_again(error_class: ErrorClass) -> None:
+def test_retryable_classes(error_class: ErrorClass) -> None:
     assert RetryConfig().decide(Failure(error_class, "no"), 1, 0.0, None, half) == 0.5
 
 
 @pytest.mark.parametrize("error_class", ["validation", "authentication", "permission", "configuration"])
-def test_classes_that_fail_at_once(error_class: ErrorClass) -> None:
+def test_non_retryable_classes(error_class: ErrorClass) -> None:
     failure = Failure(error_class, "no")
     assert RetryConfig().decide(failure, 1, 0.0, None, half) is None
     assert RetryConfig().why_no_retry(failure, 1) == f"errors of class {error_class!r} are not retried"
@@ -78,7 +78,7 @@ def test_attempts_are_counted() -> None:
     assert NO_RETRY.decide(failure, 1, 0.0, None, half) is None
 
 
-def test_what_was_cancelled_is_never_tried_again_and_what_was_lost_always() -> None:
+def test_cancelled_is_never_retried_and_lost_always_is() -> None:
     cancelled, lost = Failure("cancelled", "no"), Failure("lost", "no")
     assert RetryConfig().decide(cancelled, 1, 0.0, None, half) is None
     assert RetryConfig().why_no_retry(cancelled, 1) == "it was cancelled"
@@ -86,7 +86,7 @@ def test_what_was_cancelled_is_never_tried_again_and_what_was_lost_always() -> N
     assert NO_RETRY.decide(lost, 0, 10.0, 10.0, half) is None
 
 
-def test_no_try_begins_after_the_total_timeout() -> None:
+def test_no_attempt_starts_after_the_total_timeout() -> None:
     config, failure = RetryConfig(jitter=False), Failure("timeout", "no")
     assert config.decide(failure, 1, 8.9, 10.0, half) == 1.0
     assert config.decide(failure, 1, 9.0, 10.0, half) is None
@@ -103,7 +103,7 @@ def test_types_of_exceptions_may_be_named() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "words"),
+    ("fields", "pattern"),
     [
         ({"max_attempts": 0}, "max_attempts must be between 1 and"),
         ({"max_attempts": ATTEMPTS_MAX + 1}, "max_attempts must be between 1 and"),
@@ -123,18 +123,18 @@ def test_types_of_exceptions_may_be_named() -> None:
         ({"retryable_errors": KeyError}, "retryable_errors must be a set of names"),
     ],
 )
-def test_what_cannot_be_meant_is_refused(fields: dict[str, Any], words: str) -> None:
-    with pytest.raises(BadRetryConfig, match=words) as caught:
+def test_rejects_invalid_config(fields: dict[str, Any], pattern: str) -> None:
+    with pytest.raises(BadRetryConfig, match=pattern) as caught:
         RetryConfig(**fields)
     assert isinstance(caught.value, UserError)
     assert isinstance(caught.value, ValueError)
 
 
-def test_a_mistyped_class_is_answered_with_the_right_one() -> None:
+def test_mistyped_class_gets_a_suggestion() -> None:
     with pytest.raises(BadRetryConfig) as caught:
         RetryConfig(retryable_errors=frozenset({"timeuot"}))
     assert caught.value.hint == "did you mean 'timeout'?"
 
 
-def test_whole_numbers_are_numbers_too() -> None:
+def test_accepts_integers() -> None:
     assert RetryConfig(base_delay=2, max_delay=8, exponential_base=3, jitter=False).delay_s(2, half) == 6

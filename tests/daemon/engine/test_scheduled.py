@@ -1,4 +1,4 @@
-"""Workflows of the engine that start by a schedule: planned by the planner of runs, and handed to their step."""
+"""Tests for the Actions workflows that run engine workflows on a schedule."""
 
 import json
 import subprocess
@@ -15,7 +15,7 @@ ODD = 'it\'s ${{ inputs.day }} $(true) `true` "ü"\n\\n END_OF_WORKFLOW'
 SPEC = WorkflowSpec("etl", steps=(StepSpec("tell", "output", config={"values": {"told": ODD}}),))
 
 
-def text_of(**changed: Any) -> str:
+def build_text(**changed: Any) -> str:
     given = {
         "crons": ["0 3 * * *"],
         "timezone": "",
@@ -28,22 +28,22 @@ def text_of(**changed: Any) -> str:
     return build_scheduled_workflow(SPEC, {"day": "monday"}, **given)
 
 
-def script_of(text: str) -> str:
+def get_script(text: str) -> str:
     script: str = json.loads(text)["jobs"][WORKFLOW_JOB_ID]["steps"][-1]["run"]
     return script
 
 
-def carried_out(script: str, folder: Path) -> subprocess.CompletedProcess[str]:
-    """Carries out a script as a runner does, with a program in the interpreter's place that shows the event."""
-    python = folder / "python"
+def run_script(script: str, directory: Path) -> subprocess.CompletedProcess[str]:
+    """Run a script as a runner would, with a fake interpreter that prints the event."""
+    python = directory / "python"
     python.write_text('#!/bin/sh\ncat "$GITHUB_EVENT_PATH"\n')
     python.chmod(0o755)
-    env = {"PATH": "/usr/bin:/bin", "RUNNER_TEMP": str(folder), "COTERIE_PYTHON": str(python)}
+    env = {"PATH": "/usr/bin:/bin", "RUNNER_TEMP": str(directory), "COTERIE_PYTHON": str(python)}
     return subprocess.run(["bash", "-e", "-c", script], env=env, capture_output=True, text=True, check=False)
 
 
-def test_it_starts_at_its_times_on_a_machine_with_its_labels() -> None:
-    text = text_of(crons=["0 3 * * *", "30 12 * * 1-5"], timezone="Europe/Berlin")
+def test_schedules_and_labels_are_planned() -> None:
+    text = build_text(crons=["0 3 * * *", "30 12 * * 1-5"], timezone="Europe/Berlin")
     plan = plan_workflow("etl.yml", text, event=None)
     assert plan.warnings == ()
     schedules = [pair for trigger in plan.triggers for pair in trigger.schedules]
@@ -53,23 +53,23 @@ def test_it_starts_at_its_times_on_a_machine_with_its_labels() -> None:
 
 
 def test_secrets_reach_the_steps_by_variables() -> None:
-    text = text_of(env={"PASSWORD": "${{ secrets.PASSWORD }}"})
+    text = build_text(env={"PASSWORD": "${{ secrets.PASSWORD }}"})
     (job,) = plan_workflow("etl.yml", text, event="schedule").jobs
     assert dict(job.steps[-1].env) == {"PASSWORD": "${{ secrets.PASSWORD }}"}
 
 
 def test_the_workflow_reaches_its_step_as_it_was_registered(tmp_path: Path) -> None:
-    script = script_of(text_of())
+    script = get_script(build_text())
     assert "${{" not in script
-    spec, inputs = read_payload(json.loads(carried_out(script, tmp_path).stdout))
+    spec, inputs = read_payload(json.loads(run_script(script, tmp_path).stdout))
     assert (spec.steps[0].config, inputs) == (SPEC.steps[0].config, {"day": "monday"})
 
 
-def test_an_interpreter_that_jobs_do_not_see_is_named(tmp_path: Path) -> None:
+def test_inaccessible_interpreter_is_reported(tmp_path: Path) -> None:
     hidden = tmp_path / "it's" / "python"
-    failed = carried_out(script_of(text_of(python=str(hidden))), tmp_path)
+    failed = run_script(get_script(build_text(python=str(hidden))), tmp_path)
     assert failed.returncode == 1
     assert failed.stdout == (
         f"::error::Jobs on this machine cannot access {hidden}. Add its directory to the isolation_shows setting.\n"
     )
-    assert json.loads(carried_out(script_of(text_of(python="sh")), tmp_path).stdout)["coterie"]
+    assert json.loads(run_script(get_script(build_text(python="sh")), tmp_path).stdout)["coterie"]

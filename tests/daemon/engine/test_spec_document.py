@@ -1,4 +1,4 @@
-"""The document form of a workflow: round trips, stability, and refusals in clear words."""
+"""Tests for the JSON form of a workflow: round trips, stability and validation errors."""
 
 import copy
 import hashlib
@@ -93,7 +93,7 @@ workflows = st.builds(
 
 @settings(max_examples=60)
 @given(workflows)
-def test_a_workflow_survives_its_document(spec: WorkflowSpec) -> None:
+def test_round_trip(spec: WorkflowSpec) -> None:
     data = spec_to_bytes(spec)
     read = spec_from_json(json.loads(data))
     assert read == spec
@@ -102,7 +102,7 @@ def test_a_workflow_survives_its_document(spec: WorkflowSpec) -> None:
 
 @settings(max_examples=80)
 @given(json_values | st.dictionaries(st.sampled_from([*HEAD, "steps", "inputs", "priority", "x"]), json_values))
-def test_whatever_the_value_it_is_read_or_refused(value: Any) -> None:
+def test_arbitrary_document_is_parsed_or_rejected(value: Any) -> None:
     document: Any = {**HEAD, **cast("dict[str, Any]", value)} if isinstance(value, dict) else value
     with suppress(InvalidSpec):
         spec_from_json(document)
@@ -119,7 +119,7 @@ def test_whatever_the_value_it_is_read_or_refused(value: Any) -> None:
         max_size=3,
     )
 )
-def test_whatever_a_step_says_it_is_read_or_refused(rows: list[dict[str, Any]]) -> None:
+def test_arbitrary_step_is_parsed_or_rejected(rows: list[dict[str, Any]]) -> None:
     document = {**HEAD, "steps": [{"id": f"s{n}", "type": "shell", **row} for n, row in enumerate(rows)]}
     with suppress(InvalidSpec):
         read = spec_from_json(document)
@@ -141,19 +141,19 @@ def test_equal_numbers_make_the_same_document() -> None:
     assert b"30.0" not in spec_to_bytes(float_)
 
 
-def test_the_bytes_are_the_canonical_json_that_the_hash_is_of() -> None:
+def test_plan_hash_covers_the_canonical_json() -> None:
     spec = WorkflowSpec("w", steps=(StepSpec("a", "shell", config={"b": "é", "a": 1}),))
     assert spec_to_bytes(spec) == canonical_json(spec_to_json(spec))
     assert compute_plan_hash(spec_to_json(spec)) == hashlib.sha256(spec_to_bytes(spec)).hexdigest()
 
 
-def test_a_retry_says_only_what_is_unusual() -> None:
+def test_retry_omits_defaults() -> None:
     spec = WorkflowSpec("w", steps=(StepSpec("a", "shell", retry=RetryConfig(max_attempts=4, base_delay=2.0)),))
     assert spec_to_json(spec)["steps"][0]["retry"] == {"max_attempts": 4, "base_delay": 2}
     assert read_step(retry={}).retry == RetryConfig()
 
 
-def refusals(document: object) -> list[str]:
+def get_problems(document: object) -> list[str]:
     with pytest.raises(InvalidWorkflow) as caught:
         spec_from_json(document)
     assert caught.value.exit_code == 65
@@ -161,8 +161,8 @@ def refusals(document: object) -> list[str]:
 
 
 @pytest.mark.parametrize("document", [None, 3, [], "x"])
-def test_what_is_no_object_is_refused(document: object) -> None:
-    assert refusals(document) == ["a workflow must be an object"]
+def test_rejects_non_objects(document: object) -> None:
+    assert get_problems(document) == ["a workflow must be an object"]
 
 
 BAD_HEADS: list[tuple[dict[str, Any], str]] = [
@@ -188,8 +188,8 @@ BAD_HEADS: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("change", "line"), BAD_HEADS)
-def test_a_malformed_head_is_refused_with_its_reason(change: Mapping[str, object], line: str) -> None:
-    assert any(told.startswith(line) for told in refusals({**HEAD, **change}))
+def test_rejects_malformed_top_level_fields(change: Mapping[str, object], line: str) -> None:
+    assert any(reported.startswith(line) for reported in get_problems({**HEAD, **change}))
 
 
 BAD_STEPS: list[tuple[dict[str, Any], str]] = [
@@ -227,59 +227,59 @@ BAD_STEPS: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("change", "line"), BAD_STEPS)
-def test_a_malformed_step_is_refused_with_its_reason(change: Mapping[str, object], line: str) -> None:
+def test_rejects_malformed_steps(change: Mapping[str, object], line: str) -> None:
     rows = [{"id": "a", "type": "shell"}, {"id": "b", "type": "shell", **change}]
-    assert any(told.startswith(line) for told in refusals({**HEAD, "steps": rows}))
+    assert any(reported.startswith(line) for reported in get_problems({**HEAD, "steps": rows}))
 
 
-def test_all_problems_are_told_at_once_and_more_than_a_hundred_are_counted() -> None:
+def test_reports_all_problems_up_to_a_limit() -> None:
     rows: list[dict[str, object]] = [{"id": f"s{number}", "type": "x", "timeout_s": -1} for number in range(150)]
-    told = refusals({"id": 1, "steps": rows})
-    assert told[:2] == ["schema must be coterie.workflow/1", told[1]]
-    assert told[1].startswith("id must be")
-    assert len(told) == PROBLEMS_MAX + 1
-    assert told[-1] == "… and 52 more problems"
+    reported = get_problems({"id": 1, "steps": rows})
+    assert reported[:2] == ["schema must be coterie.workflow/1", reported[1]]
+    assert reported[1].startswith("id must be")
+    assert len(reported) == PROBLEMS_MAX + 1
+    assert reported[-1] == "… and 52 more problems"
 
 
-def test_what_is_missing_is_named() -> None:
-    assert refusals({"schema": HEAD["schema"], "steps": [{"type": "x"}, {"id": "b"}]}) == [
+def test_reports_missing_fields() -> None:
+    assert get_problems({"schema": HEAD["schema"], "steps": [{"type": "x"}, {"id": "b"}]}) == [
         "id is missing",
         "steps[0]: id is missing",
         "step 'b': type is missing",
     ]
 
 
-def test_values_too_deep_are_refused() -> None:
+def test_rejects_deeply_nested_values() -> None:
     value: object = 1
     for _ in range(DEPTH_MAX):
         value = [value]
-    (told,) = refusals({**HEAD, "variables": {"a": value}})
-    assert told == f"variables must be nested at most {DEPTH_MAX} levels deep"
+    (reported,) = get_problems({**HEAD, "variables": {"a": value}})
+    assert reported == f"variables must be nested at most {DEPTH_MAX} levels deep"
 
 
-def test_a_config_that_is_no_json_is_told_with_its_step() -> None:
+def test_non_json_config_is_reported_with_its_step() -> None:
     spec = WorkflowSpec("w", steps=(StepSpec("ok", "x"), StepSpec("bad", "x", config={"a": object()}, line=4)))
     with pytest.raises(InvalidSpec) as caught:
         spec_to_bytes(spec)
     assert caught.value.message.startswith("4:0: step 'bad': its configuration must be valid JSON")
-    with pytest.raises(InvalidSpec, match="variables, inputs and outputs must be JSON"):
+    with pytest.raises(InvalidSpec, match="variables, inputs and outputs must be valid JSON"):
         spec_to_bytes(WorkflowSpec("w", variables={"a": float("nan")}))
 
 
-def read_step(**said: object) -> StepSpec:
-    return spec_from_json({**HEAD, "steps": [{"id": "a", "type": "shell", **said}]}).steps[0]
+def read_step(**overrides: object) -> StepSpec:
+    return spec_from_json({**HEAD, "steps": [{"id": "a", "type": "shell", **overrides}]}).steps[0]
 
 
-def test_a_step_that_was_read_is_like_any_other() -> None:
-    made = StepSpec("a", "shell", name="A")
-    assert made == read_step(name="A")
-    assert read_step(name="A") == made
+def test_parsed_step_behaves_like_a_constructed_one() -> None:
+    created = StepSpec("a", "shell", name="A")
+    assert created == read_step(name="A")
+    assert read_step(name="A") == created
     assert read_step(name="A") == read_step(name="A")
     assert read_step(name="A") != read_step()
-    assert repr(read_step(name="A")) == repr(made)
-    assert pickle.loads(pickle.dumps(read_step(name="A"))) == made
-    assert copy.deepcopy(read_step(name="A")) == made
+    assert repr(read_step(name="A")) == repr(created)
+    assert pickle.loads(pickle.dumps(read_step(name="A"))) == created
+    assert copy.deepcopy(read_step(name="A")) == created
     read = read_step(name="A")
     assert isinstance(read, StepSpec)
-    assert (read.name, read.retry, read.priority, type(read)) == ("A", made.retry, 3.0, StepSpec)
+    assert (read.name, read.retry, read.priority, type(read)) == ("A", created.retry, 3.0, StepSpec)
     assert not hasattr(read_step(), "no_such_field")

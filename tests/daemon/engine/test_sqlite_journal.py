@@ -1,4 +1,4 @@
-"""The journal on SQLite: what is kept, and how it is found again."""
+"""Tests for storing and querying executions in the SQLite journal."""
 
 from collections.abc import Iterator
 from contextlib import closing
@@ -41,13 +41,13 @@ def journal(path: Path) -> Iterator[SqliteJournal]:
         yield opened
 
 
-def test_it_is_a_journal(journal: SqliteJournal) -> None:
+def test_implements_the_journal_protocol(journal: SqliteJournal) -> None:
     port: Journal = journal
     assert port.executions(1) == []
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_it_holds_what_dictionaries_hold(path: Path, seed: int) -> None:
+def test_matches_the_reference_model(path: Path, seed: int) -> None:
     model, random = JournalModel(), Random(seed)
     journal = open_journal_without_fsync(path)
     for call in generate_workload(seed, 60):
@@ -59,7 +59,7 @@ def test_it_holds_what_dictionaries_hold(path: Path, seed: int) -> None:
         if random.random() < 0.1:
             journal.compact()
         if random.random() < 0.05:
-            _prune_alike(journal, model)
+            _prune_both(journal, model)
         if random.random() < 0.2:
             model.assert_matches(journal)
     model.assert_matches(journal)
@@ -67,9 +67,9 @@ def test_it_holds_what_dictionaries_hold(path: Path, seed: int) -> None:
     journal.close()
 
 
-def _prune_alike(journal: SqliteJournal, model: JournalModel) -> None:
-    """Prunes some, and drops the same from the model: the oldest that have ended."""
-    ended = [kept.record for kept in model.executions.values() if kept.record.state in RUN_ENDED]
+def _prune_both(journal: SqliteJournal, model: JournalModel) -> None:
+    """Prune the oldest finished executions from both the journal and the model."""
+    ended = [stored.record for stored in model.executions.values() if stored.record.state in RUN_ENDED]
     ended.sort(key=lambda record: record.ended_ms or 0)
     before = [record.ended_ms or 0 for record in ended]
     limit = before[len(before) // 2] if before else NOW_MS
@@ -79,16 +79,16 @@ def _prune_alike(journal: SqliteJournal, model: JournalModel) -> None:
         model.drop(record.id)
 
 
-def test_in_memory_it_is_the_same_without_files() -> None:
+def test_in_memory_journal_creates_no_files() -> None:
     model = JournalModel()
     with closing(SqliteJournal(None, result_inline_bytes_max=2**40)) as journal:
         for call in generate_workload(99, 80):
             apply_to_journal(journal, call)
             model.apply(call)
-        for id_, kept in model.executions.items():
-            assert journal.execution(id_) == kept.record
+        for id_, stored in model.executions.items():
+            assert journal.execution(id_) == stored.record
             assert {row.position: journal.result(id_, row.position) for row in journal.rows(id_)} == {
-                position: row.result for position, row in kept.rows.items()
+                position: row.result for position, row in stored.rows.items()
             }
         assert not journal.compact()
         assert journal.prune(0, 0, NOW_MS * 2) > 0
@@ -102,9 +102,7 @@ def test_the_file_is_private(journal: SqliteJournal, path: Path) -> None:
 
 
 @pytest.mark.parametrize(("durability", "synchronous"), [("strict", 2), ("relaxed", 1), ("none", 0)])
-def test_durability_is_how_often_sqlite_syncs(
-    path: Path, durability: journal_file.Durability, synchronous: int
-) -> None:
+def test_durability_sets_the_sync_mode(path: Path, durability: journal_file.Durability, synchronous: int) -> None:
     file = journal_file.JournalFile(path, durability)
     assert file.fetch_int("PRAGMA synchronous") == synchronous
     assert file.fetch_one("PRAGMA journal_mode") == ("wal",)
@@ -112,7 +110,7 @@ def test_durability_is_how_often_sqlite_syncs(
     file.close()
 
 
-def test_commits_that_are_synced_use_the_log_again_and_do_not_lengthen_it(path: Path) -> None:
+def test_synced_commits_reuse_the_wal(path: Path) -> None:
     sizes: list[int] = []
     with closing(SqliteJournal(path)) as journal:
         journal.create(make_execution_record(1), sync=False)
@@ -123,31 +121,31 @@ def test_commits_that_are_synced_use_the_log_again_and_do_not_lengthen_it(path: 
     assert sizes[0] < sizes[journal_file.CHECKPOINT_COMMITS] == sizes[-1]
 
 
-def test_closing_puts_the_log_into_the_database_and_lets_go(path: Path) -> None:
+def test_close_checkpoints_the_wal_and_releases_the_lock(path: Path) -> None:
     journal = open_journal_without_fsync(path)
     journal.create(make_execution_record(1))
     journal.close()
     journal.close()
     assert not path.with_name("journal.db-wal").exists()
-    with closing(open_journal_without_fsync(path)) as again:
-        assert again.execution("ex-00000001").workflow == "build"
+    with closing(open_journal_without_fsync(path)) as repeated:
+        assert repeated.execution("ex-00000001").workflow == "build"
 
 
-def test_a_key_is_taken_once(journal: SqliteJournal) -> None:
+def test_keys_are_unique(journal: SqliteJournal) -> None:
     journal.create(make_execution_record(1, key="release-42"))
     with pytest.raises(KeyTaken, match="ex-00000001") as caught:
         journal.create(make_execution_record(2, key="release-42"), [make_completed_row(0)])
     assert (caught.value.execution, caught.value.key, caught.value.code) == ("ex-00000001", "release-42", "key-taken")
     assert [record.id for record in journal.executions(5)] == ["ex-00000001"]
-    found = journal.by_key("release-42")
-    assert found is not None
-    assert found.id == "ex-00000001"
+    actual = journal.by_key("release-42")
+    assert actual is not None
+    assert actual.id == "ex-00000001"
     assert journal.by_key("release-43") is None
     journal.create(make_execution_record(3))
-    journal.create(make_execution_record(4))  # no key is taken by none
+    journal.create(make_execution_record(4))  # executions without a key never conflict
 
 
-def test_an_id_is_found_by_what_it_begins_with(journal: SqliteJournal) -> None:
+def test_finds_an_execution_by_id_prefix(journal: SqliteJournal) -> None:
     for number in (11, 12, 20, *range(30, 37)):
         journal.create(make_execution_record(number))
     journal.create(make_execution_record(21, id="ex-00000020-2"))
@@ -166,7 +164,7 @@ def test_an_id_is_found_by_what_it_begins_with(journal: SqliteJournal) -> None:
         journal.find("ex-x%_")
 
 
-def test_the_last_and_the_last_that_failed(journal: SqliteJournal) -> None:
+def test_finds_the_latest_and_the_latest_failed_execution(journal: SqliteJournal) -> None:
     for name in ("@last", "@last-failed"):
         with pytest.raises(NotFound, match=name):
             journal.find(name)
@@ -187,14 +185,14 @@ def test_the_newest_come_first_and_without_documents(journal: SqliteJournal) -> 
 
 
 @pytest.mark.parametrize("method", ["execution", "rows", "notes", "times", "totals", "repeated_ms"])
-def test_what_is_not_there_is_not_found(journal: SqliteJournal, method: str) -> None:
+def test_unknown_execution_raises_not_found(journal: SqliteJournal, method: str) -> None:
     with pytest.raises(NotFound, match="ex-nothing"):
         getattr(journal, method)("ex-nothing")
     with pytest.raises(NotFound):
         journal.commit("ex-nothing", [make_completed_row(0)])
 
 
-def test_documents_are_kept_once_and_only_under_their_own_hash(journal: SqliteJournal, path: Path) -> None:
+def test_documents_are_deduplicated_by_hash(journal: SqliteJournal, path: Path) -> None:
     document = b"x" * 100_000
     for number in range(20):
         journal.create(make_execution_record(number, document=document, plan_hash="large"))
@@ -202,8 +200,8 @@ def test_documents_are_kept_once_and_only_under_their_own_hash(journal: SqliteJo
     with pytest.raises(ValueError, match="belongs to a different document"):
         journal.create(make_execution_record(90, document=b"other", plan_hash="large"))
     journal.close()
-    with closing(open_journal_without_fsync(path)) as again:
-        assert {record.document for record in again.unfinished()} == {document}
+    with closing(open_journal_without_fsync(path)) as repeated:
+        assert {record.document for record in repeated.unfinished()} == {document}
 
 
 @pytest.fixture
@@ -213,7 +211,7 @@ def small_caches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small_caches")  # set up before `journal`, which reads the limits
-def test_documents_are_remembered_within_a_limit(journal: SqliteJournal, path: Path) -> None:
+def test_document_cache_is_bounded(journal: SqliteJournal, path: Path) -> None:
     for number in range(10):
         journal.create(make_execution_record(number, document=bytes([number]) * 300, plan_hash=f"hash {number}"))
     for number in range(10):
@@ -241,7 +239,7 @@ def test_rows_may_be_written_while_they_are_read(journal: SqliteJournal) -> None
     assert journal.result("ex-00000001", 3) == b"null"
 
 
-def test_a_completed_row_that_comes_without_its_result_keeps_it(journal: SqliteJournal) -> None:
+def test_updating_a_completed_row_preserves_its_result(journal: SqliteJournal) -> None:
     journal.create(
         make_execution_record(1),
         [make_completed_row(0, b"1"), make_completed_row(1, LARGE), make_completed_row(2, b"3")],
@@ -260,7 +258,7 @@ def test_a_completed_row_that_comes_without_its_result_keeps_it(journal: SqliteJ
     assert journal.row("ex-00000001", 1) == make_completed_row(1, None, state="failed")
 
 
-def test_text_that_is_no_text_is_kept_as_escapes(journal: SqliteJournal) -> None:
+def test_invalid_unicode_is_stored_escaped(journal: SqliteJournal) -> None:
     journal.create(make_execution_record(1), [make_completed_row(0, reason="no file \udcff", compensation="\udcfe")])
     journal.commit("ex-00000001", change=ExecutionChange(reason="größer \udcff"))
     row = journal.row("ex-00000001", 0)
@@ -280,12 +278,12 @@ def test_a_commit_that_cannot_be_written_leaves_nothing(journal: SqliteJournal) 
     assert journal.execution("ex-00000001") == make_execution_record(1)
 
 
-def test_large_results_are_files_in_a_folder_of_the_journal(journal: SqliteJournal, path: Path) -> None:
+def test_large_results_are_stored_as_files(journal: SqliteJournal, path: Path) -> None:
     journal.create(make_execution_record(1))
     journal.commit("ex-00000001", [make_completed_row(0, LARGE), make_completed_row(1, b"x" * INLINE_BYTES_MAX)])
-    found = list(journal.rows("ex-00000001"))
-    assert found[1].result_blob is None
-    cid = found[0].result_blob
+    actual = list(journal.rows("ex-00000001"))
+    assert actual[1].result_blob is None
+    cid = actual[0].result_blob
     assert cid is not None
     file = path.with_name("journal.db.results") / cid[-2:] / cid
     assert file.read_bytes() == LARGE == journal.result("ex-00000001", 0)
@@ -300,7 +298,7 @@ def test_large_results_are_files_in_a_folder_of_the_journal(journal: SqliteJourn
         journal.commit("ex-00000001", [make_completed_row(2, None, result_blob="bafynowhere")])
 
 
-def test_large_results_go_among_the_blobs_that_are_given_and_stay_there(path: Path, tmp_path: Path) -> None:
+def test_large_results_use_the_given_blob_store(path: Path, tmp_path: Path) -> None:
     blobs = FileBlobs(tmp_path / "blobs", 2**20)
     with closing(SqliteJournal(path, durability="none", result_inline_bytes_max=10, blobs=blobs)) as journal:
         journal.create(make_execution_record(1, state="completed", ended_ms=NOW_MS), [make_completed_row(0, LARGE)])
@@ -345,7 +343,7 @@ def test_notes_are_numbered_in_each_execution(journal: SqliteJournal) -> None:
     assert journal.signals("ex-00000001", "none") == []
 
 
-def test_attempts_are_told_by_notes_and_by_therow(journal: SqliteJournal) -> None:
+def test_attempts_are_derived_from_notes_and_rows(journal: SqliteJournal) -> None:
     failed = {"attempt": 1, "started_ms": NOW_MS, "ended_ms": NOW_MS + 5, "message": "no"}
     lost = {"attempt": 2, "started_ms": NOW_MS + 7}
     last = {"attempt": 1, "started_ms": NOW_MS + 1, "ended_ms": NOW_MS + 2}
@@ -382,7 +380,7 @@ def test_attempts_are_told_by_notes_and_by_therow(journal: SqliteJournal) -> Non
     assert journal.repeated_ms("ex-00000001") == 5 + 2
 
 
-def test_sums_over_steps_and_over_executions_of_a_plan(journal: SqliteJournal) -> None:
+def test_aggregates_over_steps_and_executions(journal: SqliteJournal) -> None:
     journal.create(make_execution_record(1))
     assert journal.totals("ex-00000001") == Totals(0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
     assert journal.repeated_ms("ex-00000001") == 0

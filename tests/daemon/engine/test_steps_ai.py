@@ -1,4 +1,4 @@
-"""Steps that ask a language model, against a server that answers as the test says."""
+"""Tests for `ai` steps against a fake language model server."""
 
 import json
 from collections.abc import Mapping
@@ -29,13 +29,13 @@ def event(value: Any) -> bytes:
     return f"data: {json.dumps(value)}\n\n".encode()
 
 
-def piece(text: str) -> bytes:
+def make_chunk(text: str) -> bytes:
     return event({"model": "tiny-1", "choices": [{"delta": {"content": text}}]})
 
 
 def streamed(*texts: str, usage: Json = USAGE) -> Reply:
     end = event({"choices": [{"delta": {}, "finish_reason": "stop"}]}) + event({"choices": [], "usage": usage})
-    return Reply(200, STREAM, (*map(piece, texts), end, b"data: [DONE]\n\n"))
+    return Reply(200, STREAM, (*map(make_chunk, texts), end, b"data: [DONE]\n\n"))
 
 
 def whole(text: str, usage: Json = USAGE) -> Reply:
@@ -49,12 +49,12 @@ def ask(
 ) -> tuple[Any, FakeWebServer, StepHarness]:
     left = list(replies)
 
-    async def play(stage: StepHarness) -> tuple[Any, FakeWebServer, StepHarness]:
+    async def scenario(stage: StepHarness) -> tuple[Any, FakeWebServer, StepHarness]:
         async with serve_fake_web(lambda _: left.pop(0)) as web:
             result = await stage.execute("ai", {"base_url": web.url + "/v1", **ASK, **config})
         return result, web, stage
 
-    return run_with_step_harness(play, backend, EngineSettings(env=env or {}))
+    return run_with_step_harness(scenario, backend, EngineSettings(env=env or {}))
 
 
 def failure(*replies: Reply, **config: Json) -> StepFailed:
@@ -63,13 +63,13 @@ def failure(*replies: Reply, **config: Json) -> StepFailed:
     return caught.value
 
 
-def body_of(asked: HttpRequest) -> dict[str, Any]:
-    body: dict[str, Any] = json.loads(asked.body)
+def parse_body(requested: HttpRequest) -> dict[str, Any]:
+    body: dict[str, Any] = json.loads(requested.body)
     return body
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_an_answer_streams_in_and_each_piece_is_a_sign_of_life(backend: str) -> None:
+def test_each_streamed_chunk_is_a_heartbeat(backend: str) -> None:
     result, web, stage = ask({}, streamed("Hel", "lo"), backend=backend)
     assert result == {
         "text": "Hello",
@@ -78,9 +78,9 @@ def test_an_answer_streams_in_and_each_piece_is_a_sign_of_life(backend: str) -> 
         "usage": {**USAGE, "requests": 1, "estimated": False},
     }
     assert stage.reports.progress == ["Hel", "lo"]
-    asked = web.requests[0]
-    assert asked.target == "/v1/chat/completions"
-    assert body_of(asked) == {
+    requested = web.requests[0]
+    assert requested.target == "/v1/chat/completions"
+    assert parse_body(requested) == {
         "model": "tiny",
         "messages": [{"role": "user", "content": "Say hello"}],
         "stream": True,
@@ -88,22 +88,22 @@ def test_an_answer_streams_in_and_each_piece_is_a_sign_of_life(backend: str) -> 
     }
 
 
-def test_a_stream_may_be_cut_anywhere() -> None:
+def test_stream_may_be_split_anywhere() -> None:
     joined = b"".join(streamed("grün", "e\nWiese").chunks).replace(b"\n\n", b"\r\n\r\n")
     cut = Reply(200, STREAM, tuple(joined[at : at + 1] for at in range(len(joined))))
     assert ask({}, cut)[0]["text"] == "grüne\nWiese"
 
 
 def test_comments_and_other_fields_of_a_stream_are_left_out() -> None:
-    pieces = (b"\xef\xbb\xbf: keep-alive\n\ndata:\n\nevent: x\nid: 1\n", piece("Hi"), b"\n\n", b"data: [DONE]\n\n")
+    pieces = (b"\xef\xbb\xbf: keep-alive\n\ndata:\n\nevent: x\nid: 1\n", make_chunk("Hi"), b"\n\n", b"data: [DONE]\n\n")
     assert ask({}, Reply(200, STREAM, pieces))[0]["text"] == "Hi"
 
 
-def test_servers_that_do_not_stream_are_understood_too() -> None:
+def test_supports_non_streaming_servers() -> None:
     assert ask({}, whole("Hello"))[0]["text"] == "Hello"
     result, web, _ = ask({"stream": False, "temperature": 0, "max_tokens": 7, "extra": {"seed": 1}}, whole("Hello"))
     assert result["usage"]["total_tokens"] == 15
-    assert body_of(web.requests[0]) == {
+    assert parse_body(web.requests[0]) == {
         "model": "tiny",
         "messages": [{"role": "user", "content": "Say hello"}],
         "stream": False,
@@ -113,13 +113,13 @@ def test_servers_that_do_not_stream_are_understood_too() -> None:
     }
 
 
-def test_a_conversation_can_be_given_whole_and_a_system_prompt_with_a_prompt() -> None:
+def test_accepts_messages_or_prompt_with_system() -> None:
     messages = [{"role": "system", "content": "s"}, {"role": "user", "content": [{"type": "text", "text": "t"}]}]
     _, web, _ = ask({"prompt": None, "messages": messages}, streamed("x"))
-    assert body_of(web.requests[0])["messages"] == messages
+    assert parse_body(web.requests[0])["messages"] == messages
     _, web, _ = ask({"system": "be kind", "extra": {"stream_options": None}}, streamed("x"))
-    assert body_of(web.requests[0])["messages"][0] == {"role": "system", "content": "be kind"}
-    assert "stream_options" not in body_of(web.requests[0])
+    assert parse_body(web.requests[0])["messages"][0] == {"role": "system", "content": "be kind"}
+    assert "stream_options" not in parse_body(web.requests[0])
 
 
 def test_the_key_comes_from_the_environment_of_the_engine() -> None:
@@ -131,15 +131,15 @@ def test_the_key_comes_from_the_environment_of_the_engine() -> None:
     assert "MY_KEY" in str(error)
 
 
-def test_an_answer_that_fits_its_schema_comes_as_data() -> None:
+def test_valid_response_is_returned_as_data() -> None:
     result, web, _ = ask({"json_schema": COLOUR}, streamed('{"name": "rust",', ' "red": 183}'))
     assert result["data"] == {"name": "rust", "red": 183}
     assert "text" not in result
-    sent = body_of(web.requests[0])["response_format"]
+    sent = parse_body(web.requests[0])["response_format"]
     assert sent == {"type": "json_schema", "json_schema": {"name": "answer", "schema": COLOUR}}
 
 
-def test_an_answer_that_does_not_fit_is_asked_for_again_with_what_is_wrong() -> None:
+def test_invalid_response_is_requested_again_with_the_error() -> None:
     replies = (
         whole("Sure! It is rust."),
         whole('{"name": "rust", "red": 300}'),
@@ -149,15 +149,15 @@ def test_an_answer_that_does_not_fit_is_asked_for_again_with_what_is_wrong() -> 
     assert result["data"] == {"name": "a", "red": 1}
     assert result["usage"]["requests"] == 3
     assert result["usage"]["total_tokens"] == 45
-    last = body_of(web.requests[2])["messages"]
+    last = parse_body(web.requests[2])["messages"]
     assert [message["role"] for message in last] == ["user", "assistant", "user", "assistant", "user"]
     assert "red: 300 is greater than the maximum of 255" in last[-1]["content"]
     assert "it is not JSON" in stage.reports.lines[0]
-    keys = [asked.headers["idempotency-key"] for asked in web.requests]
+    keys = [requested.headers["idempotency-key"] for requested in web.requests]
     assert keys == ["ex-1/it/1", "ex-1/it/3", "ex-1/it/5"]
 
 
-def test_after_so_many_answers_that_do_not_fit_the_step_fails_for_good() -> None:
+def test_fails_permanently_after_schema_attempts() -> None:
     error = failure(whole("no"), whole("never"), json_schema=COLOUR, schema_attempts=2)
     assert isinstance(error, ValidationFailure)
     assert str(error).startswith("none of 2 responses matches the schema: it is not JSON")
@@ -165,17 +165,17 @@ def test_after_so_many_answers_that_do_not_fit_the_step_fails_for_good() -> None
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_stream_that_breaks_off_is_a_lost_connection(backend: str) -> None:
+def test_truncated_stream_is_a_connection_error(backend: str) -> None:
     with pytest.raises(Exception) as torn:
-        ask({}, Reply(200, STREAM, (piece("Hel"),), is_truncated=True), backend=backend)
+        ask({}, Reply(200, STREAM, (make_chunk("Hel"),), is_truncated=True), backend=backend)
     assert Classifier().classify(torn.value, 0.0).error_class == "connection"
-    error = failure(Reply(200, STREAM, (piece("Hel"),)))
+    error = failure(Reply(200, STREAM, (make_chunk("Hel"),)))
     assert error.error_class == "connection"
     assert error.detail == "Hel"
 
 
 @pytest.mark.parametrize(
-    ("reply", "told"),
+    ("reply", "reported"),
     [
         (Reply(200, STREAM, (b"data: <html>\n\n",)), "is not JSON"),
         (Reply(200, STREAM, (b"data: [1]\n\n",)), "is not a JSON object"),
@@ -184,13 +184,13 @@ def test_a_stream_that_breaks_off_is_a_lost_connection(backend: str) -> None:
         (Reply(200, {"Content-Type": "application/json"}, (b'{"choices": [{"message": 5}]}',)), "has no text"),
     ],
 )
-def test_garbage_is_the_fault_of_the_server(reply: Reply, told: str) -> None:
+def test_malformed_response_is_a_server_error(reply: Reply, reported: str) -> None:
     error = failure(reply)
     assert error.error_class == "server"
-    assert told in str(error)
+    assert reported in str(error)
 
 
-def test_an_answer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_response_size_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.engine.steps.ai.RESPONSE_CHARS_MAX", 100)
     assert "exceeds 100 characters" in str(failure(streamed("x" * 60, "x" * 60)))
     assert "exceeds 100 bytes" in str(failure(whole("x" * 60)))
@@ -198,9 +198,9 @@ def test_an_answer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "an event exceeds 50 characters" in str(failure(Reply(200, STREAM, (b"data: " + b"x" * 60,))))
 
 
-def test_errors_within_an_answer_are_told() -> None:
+def test_errors_in_the_response_are_reported() -> None:
     overloaded = event({"error": {"message": "overloaded", "code": 429}})
-    error = failure(Reply(200, STREAM, (piece("Hel"), overloaded)))
+    error = failure(Reply(200, STREAM, (make_chunk("Hel"), overloaded)))
     assert str(error) == "the server returned an error: overloaded"
     assert error.error_class == "temporary"
     assert failure(Reply(200, STREAM, (event({"error": "out of memory"}),))).error_class == "server"
@@ -211,7 +211,7 @@ def test_errors_within_an_answer_are_told() -> None:
     assert failure(Reply(200, STREAM, (too_long,))).error_class == "validation"
 
 
-def test_a_server_that_is_busy_says_when_to_come_back() -> None:
+def test_busy_server_sets_retry_after() -> None:
     error = failure(Reply(429, {"Retry-After": "20"}, (b'{"error": {"message": "slow down"}}',)))
     assert (error.error_class, error.retry_after_s) == ("temporary", 20)
     assert failure(Reply(429, {}, (b'{"error": {"code": "insufficient_quota"}}',))).error_class == "permission"
@@ -219,59 +219,59 @@ def test_a_server_that_is_busy_says_when_to_come_back() -> None:
 
 
 @pytest.mark.parametrize(
-    ("budget", "told"),
+    ("budget", "reported"),
     [
         ({"max_requests": 1}, "1 of 1 requests"),
         ({"max_tokens_total": 60}, "15 of 60 tokens"),
         ({"max_cost": 0.012, "price_per_1k_input": 0.5, "price_per_1k_output": 1.0}, "0.01 of 0.012"),
     ],
 )
-def test_a_budget_that_is_used_up_ends_the_step_for_good(budget: Json, told: str) -> None:
+def test_exhausted_budget_fails_permanently(budget: Json, reported: str) -> None:
     error = failure(whole("no"), whole("no"), json_schema=COLOUR, budget=budget)
     assert isinstance(error, BudgetUsedUp)
     assert Classifier().classify(error, 0.0).error_class == "configuration"
-    assert told in str(error)
+    assert reported in str(error)
 
 
-def test_a_budget_bounds_the_length_of_an_answer_and_is_told_with_the_result() -> None:
+def test_budget_limits_response_length_and_usage_is_reported() -> None:
     budget = {"max_tokens_total": 100, "max_cost": 1, "price_per_1k_input": 2, "price_per_1k_output": 4}
     result, web, _ = ask({"budget": budget, "max_tokens": 1000}, streamed("x"))
-    assert 70 < body_of(web.requests[0])["max_tokens"] < 100
+    assert 70 < parse_body(web.requests[0])["max_tokens"] < 100
     assert result["usage"]["cost"] == 0.04
 
 
-def test_a_model_that_wants_another_name_for_the_limit_gets_it() -> None:
-    told = "Unsupported parameter: 'max_tokens' is not supported. Use 'max_completion_tokens' instead."
-    refused = Reply(400, {"Content-Type": "application/json"}, (json.dumps({"error": {"message": told}}).encode(),))
+def test_token_limit_parameter_can_be_renamed() -> None:
+    reported = "Unsupported parameter: 'max_tokens' is not supported. Use 'max_completion_tokens' instead."
+    refused = Reply(400, {"Content-Type": "application/json"}, (json.dumps({"error": {"message": reported}}).encode(),))
     replies = [refused, whole("no"), whole('{"name": "red", "red": 255}')]
     result, web, _ = ask({"max_tokens": 7, "json_schema": COLOUR, "budget": {"max_requests": 2}}, *replies)
     assert result["data"]["red"] == 255
     names = ("max_tokens", "max_completion_tokens")
-    limits = [[body_of(asked).get(name) for name in names] for asked in web.requests]
+    limits = [[parse_body(requested).get(name) for name in names] for requested in web.requests]
     assert limits == [[7, None], [None, 7], [None, 7]]
     assert "max_completion_tokens" in (failure(refused, refused, max_tokens=7).detail or "")
 
 
-def test_what_the_server_does_not_count_is_counted_by_length() -> None:
+def test_missing_usage_is_estimated_from_length() -> None:
     result, _, _ = ask({}, streamed("x" * 30, usage=None))
     assert result["usage"]["completion_tokens"] == 10
     assert result["usage"]["estimated"] is True
     assert ask({}, whole("x", usage={"prompt_tokens": "many"}))[0]["usage"]["estimated"] is True
 
 
-def test_tries_of_one_step_share_its_budget() -> None:
-    async def play(stage: StepHarness) -> list[str]:
-        told: list[str] = []
-        async with serve_fake_web(lambda _: Reply(200, STREAM, (piece("He"),))) as web:
+def test_attempts_share_the_budget() -> None:
+    async def scenario(stage: StepHarness) -> list[str]:
+        reported: list[str] = []
+        async with serve_fake_web(lambda _: Reply(200, STREAM, (make_chunk("He"),))) as web:
             for _ in range(3):
                 try:
                     config = {"base_url": web.url, **ASK, "budget": {"max_requests": 2}}
                     await stage.execute("ai", config)
                 except StepFailed as error:
-                    told.append(type(error).__name__)
-        return told
+                    reported.append(type(error).__name__)
+        return reported
 
-    assert run_with_step_harness(play, "trio") == ["StepFailed", "StepFailed", "BudgetUsedUp"]
+    assert run_with_step_harness(scenario, "trio") == ["StepFailed", "StepFailed", "BudgetUsedUp"]
 
 
 @pytest.mark.parametrize(
@@ -290,22 +290,22 @@ def test_tries_of_one_step_share_its_budget() -> None:
         ({"api_key_env": "sk-123"}, "'api_key_env' should match"),
     ],
 )
-def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:
+def test_rejects_invalid_config(config: Mapping[str, Json], problem: str) -> None:
     given = {"base_url": "http://a/v1/", **ASK, **config}
-    told = StepExecutorFactory.check_step(StepSpec("it", "ai", config=given))
-    assert len(told) == 1
-    assert told[0].startswith(problem)
+    reported = StepExecutorFactory.check_step(StepSpec("it", "ai", config=given))
+    assert len(reported) == 1
+    assert reported[0].startswith(problem)
 
 
-def test_events_are_whole_however_they_come() -> None:
+def test_events_are_reassembled_from_chunks() -> None:
     data = "\ufeff: hi\r\ndata: a\rdata:b\n\nid: 1\nevent: x\n\ndata: ü\r\n\r\ndata: rest".encode()
     for size in (1, 2, 3, 7, len(data)):
         stream = EventStream()
-        found = [event for at in range(0, len(data), size) for event in stream.feed(data[at : at + size])]
-        assert found == ["a\nb", "ü"]
+        actual = [event for at in range(0, len(data), size) for event in stream.feed(data[at : at + size])]
+        assert actual == ["a\nb", "ü"]
 
 
-def test_a_blank_after_the_colon_is_left_out_once() -> None:
+def test_one_space_after_the_colon_is_stripped() -> None:
     assert EventStream().feed(b"data:  a\n\ndata\n\ndata:\n\n") == [" a", "", ""]
 
 

@@ -1,4 +1,4 @@
-"""Steps that choose a branch."""
+"""Tests for `conditional` steps."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -20,7 +20,7 @@ def choose(branches: list[Json], backend: str = "trio", **context: Any) -> Any:
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_the_first_branch_that_holds_is_chosen(backend: str) -> None:
+def test_first_true_branch_is_chosen(backend: str) -> None:
     branches: list[Json] = [
         {"name": "many", "if": "${{ steps.count.result > 10 }}", "then": ["a"]},
         {"name": "some", "if": "steps.count.result > 1"},
@@ -55,8 +55,8 @@ def test_an_expression_may_fail_when_it_is_evaluated() -> None:
         ([{"name": "a", "than": 5}], "unknown field 'branches[0].than'"),
     ],
 )
-def test_mistakes_are_told_before_it_runs(branches: list[Json], problem: str) -> None:
+def test_rejects_invalid_config(branches: list[Json], problem: str) -> None:
     config: Mapping[str, Json] = {"branches": branches}
-    told = StepExecutorFactory.check_step(StepSpec("it", "conditional", config=config))
-    assert len(told) == 1
-    assert told[0].startswith(problem)
+    reported = StepExecutorFactory.check_step(StepSpec("it", "conditional", config=config))
+    assert len(reported) == 1
+    assert reported[0].startswith(problem)

@@ -1,4 +1,4 @@
-"""Steps that check data."""
+"""Tests for `data_validation` steps."""
 
 import dataclasses
 from collections.abc import Mapping
@@ -44,14 +44,14 @@ def check(config: Mapping[str, Json], data: Json, backend: str = "trio", isolate
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_data_that_fits_is_handed_on(backend: str) -> None:
+def test_valid_data_is_returned(backend: str) -> None:
     rows = [{"id": 1, "mail": "a@b"}, {"id": 2}]
     assert check({"schema": ROWS}, rows, backend) == rows
     many = [{"id": n} for n in range(2000)]
     assert check({"schema": ROWS}, many, backend) == many, "in a thread"
 
 
-def test_every_error_is_told_with_its_path() -> None:
+def test_every_error_is_reported_with_its_path() -> None:
     with pytest.raises(ValidationFailure) as caught:
         check({"schema": ROWS}, [{"id": "x"}, {}, {"id": 1, "mail": "nobody"}])
     assert str(caught.value) == (
@@ -61,7 +61,7 @@ def test_every_error_is_told_with_its_path() -> None:
     assert (caught.value.detail or "").count("\n") == 2
 
 
-def test_a_report_fails_nothing() -> None:
+def test_report_mode_does_not_fail() -> None:
     report = check({"schema": ROWS, "on_failure": "report"}, [{}])
     assert report == {
         "valid": False,
@@ -71,7 +71,7 @@ def test_a_report_fails_nothing() -> None:
     assert check({"schema": True, "on_failure": "report"}, 5) == {"valid": True, "errors": [], "data": 5}
 
 
-def test_what_is_told_is_bounded() -> None:
+def test_error_report_is_bounded() -> None:
     with pytest.raises(ValidationFailure, match="and 95 more") as caught:
         check({"schema": ROWS}, [{"id": "x" * 1000}] * 500)
     assert (caught.value.detail or "").count("\n") == ERRORS_MAX - 1
@@ -99,12 +99,12 @@ def test_a_model_gives_the_data_its_types_and_defaults() -> None:
 
 
 @pytest.mark.parametrize("model", ["no_such_module:X", "json:NoSuchName", "json:dumps.nothing"])
-def test_a_model_that_there_is_not(model: str) -> None:
+def test_unknown_model(model: str) -> None:
     with pytest.raises(ConfigurationFailure, match="cannot load model"):
         validate_with_model(model, 1)
 
 
-def test_a_model_is_asked_where_functions_run_here_and_refused_where_they_do_not() -> None:
+def test_model_requires_in_process_functions() -> None:
     assert check({"model": "decimal:Decimal"}, 5) == "5"
     with pytest.raises(ConfigurationFailure, match="use 'schema'"):
         check({"model": "decimal:Decimal"}, 5, isolated=True)
@@ -120,7 +120,7 @@ def test_a_model_is_asked_where_functions_run_here_and_refused_where_they_do_not
         ({"schema": {}}, "'data' is missing"),
     ],
 )
-def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:
-    told = StepExecutorFactory.check_step(StepSpec("it", "data_validation", config=config))
-    assert len(told) == 1
-    assert told[0].startswith(problem)
+def test_rejects_invalid_config(config: Mapping[str, Json], problem: str) -> None:
+    reported = StepExecutorFactory.check_step(StepSpec("it", "data_validation", config=config))
+    assert len(reported) == 1
+    assert reported[0].startswith(problem)

@@ -1,4 +1,4 @@
-"""The types of steps, and how their configuration is checked and completed."""
+"""Tests for step type registration, and for validating and evaluating step configuration."""
 
 import subprocess
 import sys
@@ -117,7 +117,7 @@ def test_every_built_in_type_can_be_loaded(type_: str) -> None:
         assert field.description, f"{type_}.{name} has no description"
 
 
-def test_installed_packages_bring_types(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loads_types_from_entry_points(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = [
         EntryPoint("graphql", f"{__name__}:OtherExecutor", factory.ENTRY_POINTS),
         EntryPoint("broken", "no_such_module_at_all:X", factory.ENTRY_POINTS),
@@ -133,15 +133,15 @@ def test_installed_packages_bring_types(monkeypatch: pytest.MonkeyPatch) -> None
     assert StepExecutorFactory.executor_class("graphql") is OtherExecutor
     with pytest.raises(UserError, match="is not a valid executor for 'wrong' steps"):
         StepExecutorFactory.executor_class("wrong")
-    told = StepExecutorFactory.check_step(step({}, "broken"))
-    assert "the step type 'broken' cannot be loaded from no_such_module_at_all:X" in told[0]
+    reported = StepExecutorFactory.check_step(step({}, "broken"))
+    assert "cannot load step type 'broken' from no_such_module_at_all:X" in reported[0]
 
 
-def test_what_is_wrong_is_told_in_sentences_with_its_place() -> None:
+def test_problems_have_a_message_and_a_path() -> None:
     config: dict[str, Json] = {"query": "", "limt": 5, "where": {"port": "x"}, "tags": [1, "x", []], "limit": "many"}
     problems = StepExecutorFactory.problems(step(config), more_fields=("timeout",))
-    told = {problem.path: problem.message for problem in problems}
-    assert told == {
+    reported = {problem.path: problem.message for problem in problems}
+    assert reported == {
         ("query",): "'query': String should have at least 3 characters",
         ("limt",): "unknown field 'limt'; did you mean 'limit'?",
         ("where",): "'where.host' is missing",
@@ -156,7 +156,7 @@ def test_what_is_wrong_is_told_in_sentences_with_its_place() -> None:
     assert near[0].message == "unknown field 'timeut'; did you mean 'timeout'?"
 
 
-def test_the_executor_says_what_the_model_cannot_see() -> None:
+def test_executor_adds_its_own_checks() -> None:
     assert StepExecutorFactory.check_step(step({"query": "abc"})) == []
     assert StepExecutorFactory.check_step(step({"query": "abc"}, needs=())) == ["it needs nothing"]
     assert StepExecutorFactory.check_step(step({"query": "abc", "limit": 13})) == ["13 is no limit"]
@@ -174,7 +174,7 @@ def test_values_with_templates_are_checked_when_these_are_evaluated() -> None:
     assert problems == ["'where.host' should be a string, not 5"]
 
 
-def test_templates_that_cannot_be_read_are_told_but_raw_fields_are_left_alone() -> None:
+def test_invalid_templates_are_reported_except_in_raw_fields() -> None:
     problems = StepExecutorFactory.problems(step({"query": "${{ github.ref }}", "raw": {"x": "${{ nonsense"}}))
     assert [problem.path for problem in problems] == [("query",)]
     assert problems[0].message.startswith("'query': Unrecognized named-value: 'github'")
@@ -182,9 +182,9 @@ def test_templates_that_cannot_be_read_are_told_but_raw_fields_are_left_alone() 
 
 def test_a_configuration_is_completed_from_the_contexts() -> None:
     config = {"query": "select ${{ inputs.what }}", "limit": "${{ inputs.n }}", "raw": {"x": "${{ inputs.n }}"}}
-    made = StepExecutorFactory.prepare(step(config), {"inputs": {"what": "*", "n": 5}})
-    assert isinstance(made, SqlConfig)
-    assert (made.query, made.limit, made.raw) == ("select *", 5, {"x": "${{ inputs.n }}"})
+    created = StepExecutorFactory.prepare(step(config), {"inputs": {"what": "*", "n": 5}})
+    assert isinstance(created, SqlConfig)
+    assert (created.query, created.limit, created.raw) == ("select *", 5, {"x": "${{ inputs.n }}"})
 
 
 def test_contexts_are_made_only_where_they_are_needed() -> None:
@@ -194,7 +194,7 @@ def test_contexts_are_made_only_where_they_are_needed() -> None:
     assert StepExecutorFactory.prepare(step({"query": "abc", "raw": {"x": "${{ 1 }}"}}), contexts)
 
 
-def test_what_does_not_fit_when_it_is_evaluated_fails_the_step_for_good() -> None:
+def test_invalid_evaluated_value_fails_permanently() -> None:
     text = "${{ inputs.text }}"
     with pytest.raises(ValidationFailure, match=r"'limit' should be an integer.*, not 'x'"):
         StepExecutorFactory.prepare(step({"query": "abc", "limit": text}), {"inputs": {"text": "x"}})
@@ -204,7 +204,7 @@ def test_what_does_not_fit_when_it_is_evaluated_fails_the_step_for_good() -> Non
         StepExecutorFactory.prepare(step({"query": "abc", "limit": "${{ fromJSON('{') }}"}), {})
 
 
-def test_a_configuration_like_one_that_was_good_is_not_looked_at_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_valid_config_is_cached(monkeypatch: pytest.MonkeyPatch) -> None:
     one = StepSpec("a", "output", config={"values": {"x": 1}})
     assert StepExecutorFactory.check_step(one) == []
 
@@ -215,7 +215,7 @@ def test_a_configuration_like_one_that_was_good_is_not_looked_at_again(monkeypat
     assert StepExecutorFactory.check_step(StepSpec("b", "output", config={"values": {"y": [2]}})) == []
 
 
-def test_a_bad_one_is_told_each_time_and_like_is_not_alike() -> None:
+def test_invalid_or_different_config_is_checked_again() -> None:
     assert StepExecutorFactory.check_step(StepSpec("a", "map", config={"items": 1})) != []
     assert StepExecutorFactory.check_step(StepSpec("b", "map", config={"items": 1})) != []
     for good, bad in (({"seconds": 1}, {"seconds": True, "x": 1}), ({"seconds": 1}, {"seconds": "x"})):
@@ -223,8 +223,8 @@ def test_a_bad_one_is_told_each_time_and_like_is_not_alike() -> None:
         assert StepExecutorFactory.check_step(StepSpec("a", "wait", config=bad)) != []
 
 
-def test_to_import_the_factory_is_light() -> None:
+def test_factory_import_is_lightweight() -> None:
     heavy = ("httpx", "jsonschema", "importlib.metadata", "coterie.engine.steps.http", "sqlite3", "trio", "asyncio")
     code = f"import sys, coterie.engine.steps.factory; print([m for m in {heavy!r} if m in sys.modules])"
-    found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, cwd=Path("/"))
-    assert found.stdout.strip() == "[]"
+    actual = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, cwd=Path("/"))
+    assert actual.stdout.strip() == "[]"

@@ -1,4 +1,4 @@
-"""Steps that ask a web server."""
+"""Tests for `http` steps."""
 
 import json
 from collections.abc import Mapping
@@ -22,14 +22,14 @@ JSON = {"Content-Type": "application/json; charset=utf-8"}
 def ask(
     config: Mapping[str, Json], *replies: Reply, backend: str = "asyncio", path: str = "/"
 ) -> tuple[Any, FakeWebServer]:
-    """Runs a step with that config; returns its result, and the server with what it was asked."""
+    """Run an `http` step, and return its result and the fake server that recorded the requests."""
     left = list(replies)
 
-    async def play(stage: StepHarness) -> tuple[Any, FakeWebServer]:
+    async def scenario(stage: StepHarness) -> tuple[Any, FakeWebServer]:
         async with serve_fake_web(lambda _: left.pop(0)) as web:
             return await stage.execute("http", {"url": web.url + path, **config}), web
 
-    return run_with_step_harness(play, backend)
+    return run_with_step_harness(scenario, backend)
 
 
 def failure(*replies: Reply, **config: Json) -> StepFailed:
@@ -49,7 +49,7 @@ def test_json_is_returned_as_data_and_text_as_text(backend: str) -> None:
     assert ask({}, Reply(200, {"Content-Type": "image/png"}, (b"\xff\x00",)), backend=backend)[0] == {"base64": "/wA="}
 
 
-def test_what_is_returned_can_be_chosen() -> None:
+def test_result_format_is_configurable() -> None:
     body = Reply(200, {"Content-Type": "text/plain", "X-Page": "2"}, (b"[1, 2]",))
     assert ask({"result": "json"}, body)[0] == [1, 2]
     assert ask({"result": "text"}, Reply(200, JSON, (b"[1]",)))[0] == "[1]"
@@ -60,7 +60,7 @@ def test_what_is_returned_can_be_chosen() -> None:
     assert full["url"] == web.url + "/"
 
 
-def test_a_request_says_what_the_step_says() -> None:
+def test_request_matches_the_config() -> None:
     config = {
         "method": "PUT",
         "query": {"q": "a b", "n": 3, "on": True, "many": [1, 2], "none": None},
@@ -68,12 +68,12 @@ def test_a_request_says_what_the_step_says() -> None:
         "json": {"é": [1.5, None]},
     }
     _, web = ask(config, Reply(), path="/p?fixed=1")
-    asked = web.requests[0]
-    assert asked.method == "PUT"
-    assert asked.target == "/p?fixed=1&q=a+b&n=3&on=true&many=1&many=2"
-    assert asked.headers["x-number"] == "5"
-    assert asked.headers["content-type"] == "application/json"
-    assert json.loads(asked.body) == {"é": [1.5, None]}
+    requested = web.requests[0]
+    assert requested.method == "PUT"
+    assert requested.target == "/p?fixed=1&q=a+b&n=3&on=true&many=1&many=2"
+    assert requested.headers["x-number"] == "5"
+    assert requested.headers["content-type"] == "application/json"
+    assert json.loads(requested.body) == {"é": [1.5, None]}
 
 
 def test_bodies_of_other_kinds() -> None:
@@ -85,7 +85,7 @@ def test_bodies_of_other_kinds() -> None:
     assert web.requests[0].headers["content-type"] == "text/x"
 
 
-def test_what_changes_something_carries_the_idempotency_key() -> None:
+def test_mutating_requests_carry_the_idempotency_key() -> None:
     assert ask({"method": "POST"}, Reply())[1].requests[0].headers["idempotency-key"] == "ex-1/it"
     own = ask({"method": "DELETE", "headers": {"Idempotency-Key": "mine"}}, Reply())[1]
     assert own.requests[0].headers["idempotency-key"] == "mine"
@@ -103,7 +103,7 @@ def test_what_changes_something_carries_the_idempotency_key() -> None:
         (404, "validation"),
     ],
 )
-def test_the_status_says_whether_another_try_helps(status: int, error_class: str) -> None:
+def test_status_determines_the_error_class(status: int, error_class: str) -> None:
     error = failure(Reply(status, {}, (b"why not",)))
     assert Classifier().classify(error, 0.0).error_class == error_class
     assert "GET http://127.0.0.1:" in str(error)
@@ -111,18 +111,18 @@ def test_the_status_says_whether_another_try_helps(status: int, error_class: str
     assert error.detail == "why not"
 
 
-def test_a_refusal_tells_neither_query_nor_password() -> None:
-    async def play(stage: StepHarness) -> None:
+def test_error_omits_query_and_password() -> None:
+    async def scenario(stage: StepHarness) -> None:
         async with serve_fake_web(lambda _: Reply(500)) as web:
             url = web.url.replace("http://", "http://ada:secret@") + "/x?token=secret"
             await stage.execute("http", {"url": url})
 
     with pytest.raises(StepFailed) as caught:
-        run_with_step_harness(play, "trio")
+        run_with_step_harness(scenario, "trio")
     assert "secret" not in str(caught.value)
 
 
-def test_retry_after_is_honoured_also_as_a_date_by_the_clock_of_the_server() -> None:
+def test_retry_after_date_uses_the_server_clock() -> None:
     assert failure(Reply(503, {"Retry-After": "7"})).retry_after_s == 7
     dates = {"Date": formatdate(1_000_000, usegmt=True), "Retry-After": formatdate(1_000_030, usegmt=True)}
     assert failure(Reply(429, dates)).retry_after_s == 30
@@ -131,26 +131,26 @@ def test_retry_after_is_honoured_also_as_a_date_by_the_clock_of_the_server() -> 
     assert failure(Reply(429, {"Retry-After": "soon"})).retry_after_s is None
 
 
-def test_the_statuses_of_a_success_can_be_named() -> None:
+def test_success_statuses_are_configurable() -> None:
     assert ask({"expect_status": [404, "2xx"]}, Reply(404, JSON, (b"1",)))[0] == 1
     assert failure(Reply(201), expect_status=200).error_class == "validation"
 
 
-def test_a_body_is_bounded_while_it_comes() -> None:
+def test_body_size_is_limited_while_streaming() -> None:
     with pytest.raises(ValidationFailure, match="exceeds 1000 bytes"):
         ask({"max_bytes": "1kB"}, Reply(200, {}, (b"x" * 600, b"x" * 600)))
 
 
-def test_every_piece_is_a_sign_of_life() -> None:
-    async def play(stage: StepHarness) -> list[str]:
+def test_every_chunk_is_a_heartbeat() -> None:
+    async def scenario(stage: StepHarness) -> list[str]:
         async with serve_fake_web(lambda _: Reply(200, {}, (b"ab", b"cd"))) as web:
             await stage.execute("http", {"url": web.url})
         return stage.reports.progress
 
-    assert run_with_step_harness(play, "trio")[-1] == "4 bytes"
+    assert run_with_step_harness(scenario, "trio")[-1] == "4 bytes"
 
 
-def test_garbage_for_json_is_told_with_its_beginning() -> None:
+def test_invalid_json_error_quotes_the_body() -> None:
     error = failure(Reply(200, JSON, (b"<html>",)))
     assert error.error_class == "validation"
     assert error.detail == "<html>"
@@ -163,41 +163,41 @@ def test_redirects_are_followed_a_few_times() -> None:
         ask({}, *[Reply(302, {"Location": "/"})] * 20)
 
 
-def test_a_broken_connection_may_be_tried_again() -> None:
+def test_broken_connection_is_retryable() -> None:
     with pytest.raises(Exception) as caught:
         ask({}, Reply(200, {}, (b"half",), is_truncated=True))
     assert Classifier().classify(caught.value, 0.0).error_class == "connection"
 
 
 def test_no_cookies_are_kept_between_steps() -> None:
-    async def play(stage: StepHarness) -> list[HttpRequest]:
+    async def scenario(stage: StepHarness) -> list[HttpRequest]:
         async with serve_fake_web(lambda _: Reply(200, {"Set-Cookie": "session=1"})) as web:
             await stage.execute("http", {"url": web.url})
             await stage.execute("http", {"url": web.url})
             return web.requests
 
-    assert all("cookie" not in asked.headers for asked in run_with_step_harness(play, "asyncio"))
+    assert all("cookie" not in requested.headers for requested in run_with_step_harness(scenario, "asyncio"))
 
 
 def test_proxies_are_those_of_the_engine() -> None:
-    async def play(stage: StepHarness) -> str:
+    async def scenario(stage: StepHarness) -> str:
         async with serve_fake_web(lambda _: Reply(200, JSON, (b"1",))) as proxy:
             stage.services.resources.settings = EngineSettings(env={"http_proxy": proxy.url, "NO_PROXY": "inside.test"})
             await stage.execute("http", {"url": "http://outside.test/x"})
             return proxy.requests[0].target
 
-    assert run_with_step_harness(play, "trio") == "http://outside.test/x"
+    assert run_with_step_harness(scenario, "trio") == "http://outside.test/x"
 
 
-def test_servers_that_no_proxy_names_are_asked_without_one() -> None:
-    async def play(stage: StepHarness) -> tuple[int, int]:
+def test_no_proxy_hosts_bypass_the_proxy() -> None:
+    async def scenario(stage: StepHarness) -> tuple[int, int]:
         async with serve_fake_web(lambda _: Reply(200)) as proxy, serve_fake_web(lambda _: Reply(200)) as web:
             env = {"HTTP_PROXY": proxy.url.removeprefix("http://"), "no_proxy": "::1, 127.0.0.0/8"}
             stage.services.resources.settings = EngineSettings(env=env)
             await stage.execute("http", {"url": web.url})
             return len(proxy.requests), len(web.requests)
 
-    assert run_with_step_harness(play, "asyncio") == (0, 1)
+    assert run_with_step_harness(scenario, "asyncio") == (0, 1)
 
 
 @pytest.mark.parametrize(
@@ -220,17 +220,17 @@ def test_servers_that_no_proxy_names_are_asked_without_one() -> None:
         (" , .", "http://anything.test/", False),
     ],
 )
-def test_no_proxy_is_read_as_other_programs_read_it(no_proxy: str, url: str, direct: bool) -> None:
+def test_no_proxy_follows_common_conventions(no_proxy: str, url: str, direct: bool) -> None:
     assert should_bypass_proxy(httpx.URL(url), no_proxy) == direct
 
 
-def test_what_is_no_proxy_fails_the_step_and_names_the_variable() -> None:
-    async def play(stage: StepHarness) -> None:
+def test_invalid_proxy_error_names_the_variable() -> None:
+    async def scenario(stage: StepHarness) -> None:
         stage.services.resources.settings = EngineSettings(env={"ALL_PROXY": "ftp://proxy.test"})
         await stage.execute("http", {"url": "http://outside.test"})
 
     with pytest.raises(ConfigurationFailure, match="ALL_PROXY is not a usable proxy"):
-        run_with_step_harness(play, "trio")
+        run_with_step_harness(scenario, "trio")
 
 
 @pytest.mark.parametrize(
@@ -250,7 +250,7 @@ def test_what_is_no_proxy_fails_the_step_and_names_the_variable() -> None:
         ({"url": "http://a", "queri": {}}, "unknown field 'queri'; did you mean 'query'?"),
     ],
 )
-def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:
-    told = StepExecutorFactory.check_step(StepSpec("it", "http", config=config))
-    assert len(told) == 1
-    assert told[0].startswith(problem)
+def test_rejects_invalid_config(config: Mapping[str, Json], problem: str) -> None:
+    reported = StepExecutorFactory.check_step(StepSpec("it", "http", config=config))
+    assert len(reported) == 1
+    assert reported[0].startswith(problem)

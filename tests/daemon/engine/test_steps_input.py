@@ -1,4 +1,4 @@
-"""Steps that ask a person."""
+"""Tests for `input` steps."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -22,18 +22,18 @@ FIELDS: list[Json] = [
 
 
 def ask(config: Mapping[str, Json], *answers: Json | Exception, backend: str = "trio") -> tuple[Any, Any]:
-    """Runs the step; returns its result, and the last form and deadline that it asked with."""
+    """Run an `input` step, and return its result and the form and deadline of its last prompt."""
 
-    async def play(stage: StepHarness) -> tuple[Any, Any]:
+    async def scenario(stage: StepHarness) -> tuple[Any, Any]:
         stage.services.answers = list(answers)
         result = await stage.execute("input", {"fields": FIELDS, **config})
         return result, stage.services.forms[-1]
 
-    return run_with_step_harness(play, backend, results={"fetch": {"names": ["a", "b"]}})
+    return run_with_step_harness(scenario, backend, results={"fetch": {"names": ["a", "b"]}})
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_the_answer_comes_with_the_defaults_of_what_was_left_out(backend: str) -> None:
+def test_omitted_fields_get_their_defaults(backend: str) -> None:
     result, _ = ask({}, {"who": "Ada", "env": "live"}, backend=backend)
     assert result == {"who": "Ada", "why": None, "how_many": 3, "ratio": None, "sure": False, "env": "live"}
 
@@ -82,7 +82,7 @@ def test_at_the_deadline_the_defaults_are_taken_or_the_step_fails() -> None:
         ({"fields": [{"name": "a", "type": "date"}]}, "'fields[0].type' should be 'string', 'text', 'number'"),
     ],
 )
-def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:
-    told = StepExecutorFactory.check_step(StepSpec("it", "input", config={"fields": FIELDS, **config}))
-    assert len(told) == 1
-    assert told[0].startswith(problem)
+def test_rejects_invalid_config(config: Mapping[str, Json], problem: str) -> None:
+    reported = StepExecutorFactory.check_step(StepSpec("it", "input", config={"fields": FIELDS, **config}))
+    assert len(reported) == 1
+    assert reported[0].startswith(problem)

@@ -1,4 +1,4 @@
-"""Steps that run another step for each item of a list."""
+"""Tests for `map` steps."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -22,7 +22,7 @@ def expand(config: Mapping[str, Json], backend: str = "trio", results: Mapping[s
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_the_items_are_worked_out_and_the_step_is_left_as_it_is(backend: str) -> None:
+def test_evaluates_items_but_not_the_nested_step(backend: str) -> None:
     assert expand({"items": [1, {"a": 2}]}, backend) == Expand([1, {"a": 2}])
     assert expand({"items": "${{ steps.list.result }}"}, backend, {"list": []}) == Expand([])
 
@@ -59,11 +59,11 @@ def nested(depth: int) -> Json:
         ({"items": [], "step": nested(6)}, "map steps are nested more than 5 levels deep"),
     ],
 )
-def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:
-    told = StepExecutorFactory.check_step(StepSpec("it", "map", config=config))
-    assert len(told) == 1
-    assert told[0].startswith(problem)
+def test_rejects_invalid_config(config: Mapping[str, Json], problem: str) -> None:
+    reported = StepExecutorFactory.check_step(StepSpec("it", "map", config=config))
+    assert len(reported) == 1
+    assert reported[0].startswith(problem)
 
 
-def test_maps_may_stand_in_each_other() -> None:
+def test_maps_can_be_nested() -> None:
     assert StepExecutorFactory.check_step(StepSpec("it", "map", config={"items": [], "step": nested(2)})) == []

@@ -1,4 +1,4 @@
-"""Steps that call functions, here or in processes of their own, and that evaluate expressions."""
+"""Tests for `process` steps, which call a function or evaluate an expression."""
 
 import os
 import sys
@@ -37,16 +37,16 @@ FUNCTIONS: dict[str, Callable[..., Any]] = {"total": total, "name": name, "lambd
 @backends
 def test_functions_in_this_process(backend: str) -> None:
     async def main() -> None:
-        async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as bench:
-            assert await bench.execute({"function": "total"}, {"fetch": [1, 2]}) == 3
-            assert await bench.execute({"function": "total"}, {"factor": 10, "fetch": [1, 2]}) == 30
+        async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as harness:
+            assert await harness.execute({"function": "total"}, {"fetch": [1, 2]}) == 3
+            assert await harness.execute({"function": "total"}, {"factor": 10, "fetch": [1, 2]}) == 30
             config: dict[str, Any] = {"function": "total", "args": [{"$result": "a"}], "kwargs": {"factor": 2}}
-            assert await bench.execute(config, {"a": [5], "b": 1}) == 10
-            assert await bench.execute({"function": "name", "args": ["Hello"]}) == "Hello, Ada"
-            assert await bench.execute({"function": "process_id"}) == os.getpid()
+            assert await harness.execute(config, {"a": [5], "b": 1}) == 10
+            assert await harness.execute({"function": "name", "args": ["Hello"]}) == "Hello, Ada"
+            assert await harness.execute({"function": "process_id"}) == os.getpid()
             item = {"function": "total", "args": [[{"$item": True}, 1]]}
-            assert await bench.execute(item, item=4, index=0) == 5
-            assert await bench.execute({"function": "total"}, item=[4], index=0) == 4
+            assert await harness.execute(item, item=4, index=0) == 5
+            assert await harness.execute({"function": "total"}, item=[4], index=0) == 4
 
     run_on_backend(backend, main)
 
@@ -61,15 +61,15 @@ def test_a_script_does_not_start_itself_again_in_its_steps(backend: str, tmp_pat
     )
 
     async def main() -> None:
-        async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
+        async with open_executor_harness(ProcessExecutor, ISOLATED) as harness:
             with pytest.raises(StepFailed, match="script starts a workflow on import: move that code under"):
-                await bench.execute({"function": "script:fetch"}, source_dir=tmp_path)
+                await harness.execute({"function": "script:fetch"}, source_dir=tmp_path)
 
     run_on_backend(backend, main)
 
 
 @backends
-def test_functions_in_processes_of_their_own(backend: str, tmp_path: Path) -> None:
+def test_functions_in_worker_processes(backend: str, tmp_path: Path) -> None:
     (tmp_path / "etl.py").write_text(
         "from coterie.engine.context import current_context\n"
         "def total(rows, factor=1): return sum(rows) * factor\n"
@@ -78,25 +78,25 @@ def test_functions_in_processes_of_their_own(backend: str, tmp_path: Path) -> No
     )
 
     async def main() -> None:
-        async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
+        async with open_executor_harness(ProcessExecutor, ISOLATED) as harness:
             here: Any = {"source_dir": tmp_path}
-            assert await bench.execute({"function": "etl:total"}, {"fetch": [1, 2]}, **here) == 3
+            assert await harness.execute({"function": "etl:total"}, {"fetch": [1, 2]}, **here) == 3
             config: dict[str, Any] = {"function": "etl:total", "args": [{"$result": "a"}]}
-            assert await bench.execute(config, {"a": [5], "b": 1}, **here) == 5
-            assert bench.heartbeats == []
+            assert await harness.execute(config, {"a": [5], "b": 1}, **here) == 5
+            assert harness.heartbeats == []
             heard = StepSpec("one", "process", heartbeat_timeout_s=5)
-            assert await bench.execute({"function": "etl:said"}, step=heard, **here) is None
-            assert (bench.lines, bench.heartbeats) == (["said"], [""])
-            step, pid = await bench.execute({"function": "etl:other"}, **here)
+            assert await harness.execute({"function": "etl:said"}, step=heard, **here) is None
+            assert (harness.lines, harness.heartbeats) == (["said"], [""])
+            step, pid = await harness.execute({"function": "etl:other"}, **here)
             assert step == "one"
             assert pid != os.getpid()
             with pytest.raises(ConfigurationFailure, match="function 'etl' not found"):
-                await bench.execute({"function": "etl"}, **here)
+                await harness.execute({"function": "etl"}, **here)
             with pytest.raises(StepFailed, match="has no function totl; did you mean total") as raised:
-                await bench.execute({"function": "etl:totl"}, **here)
+                await harness.execute({"function": "etl:totl"}, **here)
             assert raised.value.error_class == "configuration"
             with pytest.raises(StepFailed) as raised:
-                await bench.execute({"function": "etl:total"}, {"a": None}, **here)
+                await harness.execute({"function": "etl:total"}, {"a": None}, **here)
             assert Classifier().classify(raised.value).type_name == "TypeError"
 
     run_on_backend(backend, main)
@@ -111,10 +111,10 @@ def test_registered_functions_are_sent_by_their_name(tmp_path: Path, monkeypatch
 
     async def main() -> None:
         functions: dict[str, Callable[..., Any]] = {"process_id": function, "lambda": lambda: 1}
-        async with open_executor_harness(ProcessExecutor, ISOLATED, functions) as bench:
-            assert await bench.execute({"function": "process_id"}) != os.getpid()
+        async with open_executor_harness(ProcessExecutor, ISOLATED, functions) as harness:
+            assert await harness.execute({"function": "process_id"}) != os.getpid()
             with pytest.raises(ConfigurationFailure, match="it is a lambda; define it with `def`"):
-                await bench.execute({"function": "lambda"})
+                await harness.execute({"function": "lambda"})
 
     run_on_backend("trio", main)
 
@@ -124,32 +124,32 @@ def test_functions_by_import_path_in_this_process(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(sys, "path", [*sys.path])
 
     async def main() -> None:
-        async with open_executor_harness(ProcessExecutor) as bench:
-            assert await bench.execute({"function": "by_path_e1:one"}, source_dir=tmp_path) == 1
-            assert await bench.execute({"function": "by_path_e1:two"}, source_dir=tmp_path) == 2
+        async with open_executor_harness(ProcessExecutor) as harness:
+            assert await harness.execute({"function": "by_path_e1:one"}, source_dir=tmp_path) == 1
+            assert await harness.execute({"function": "by_path_e1:two"}, source_dir=tmp_path) == 2
             with pytest.raises(ConfigurationFailure, match="function 'fetch' not found: register it, or use"):
-                await bench.execute({"function": "fetch"})
+                await harness.execute({"function": "fetch"})
             with pytest.raises(ConfigurationFailure, match="does not run functions in separate processes"):
-                await bench.execute({"function": "by_path_e1:two", "python": "/usr/bin/python3"})
+                await harness.execute({"function": "by_path_e1:two", "python": "/usr/bin/python3"})
 
     run_on_backend("trio", main)
 
 
 def test_references_to_other_steps(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as bench:
+        async with open_executor_harness(ProcessExecutor, functions=FUNCTIONS) as harness:
             with pytest.raises(ConfigurationFailure, match="an argument refers to step 'zzz', which does not exist"):
-                await bench.execute({"function": "total", "args": [{"$result": "zzz"}]})
+                await harness.execute({"function": "total", "args": [{"$result": "zzz"}]})
             with pytest.raises(ConfigurationFailure, match="no value for the function's parameter 'rows'"):
-                await bench.execute({"function": "total"})
-        async with open_executor_harness(ProcessExecutor, ISOLATED) as bench:
+                await harness.execute({"function": "total"})
+        async with open_executor_harness(ProcessExecutor, ISOLATED) as harness:
             (tmp_path / "etl.py").write_text("def same(*args, **kwargs): return [list(args), kwargs]\n")
             config: dict[str, Any] = {
                 "function": "etl:same",
                 "args": [[{"$result": "a"}], {"$value": {"$result": "b"}}],
                 "kwargs": {"k": {"deep": {"$result": "a"}}},
             }
-            result = await bench.execute(config, {"a": 1}, source_dir=tmp_path)
+            result = await harness.execute(config, {"a": 1}, source_dir=tmp_path)
             assert result == [[[1], {"$result": "b"}], {"k": {"deep": 1}}]
 
     run_on_backend("trio", main)
@@ -159,17 +159,17 @@ def test_references_to_other_steps(tmp_path: Path) -> None:
 def test_expressions(backend: str) -> None:
     async def main() -> None:
         results = {"fetch": {"rows": [1, 2, 3]}}
-        async with open_executor_harness(ProcessExecutor) as bench:
-            assert await bench.execute({"expression": "steps.fetch.result.rows"}, results) == [1, 2, 3]
-            assert await bench.execute({"expression": "steps.fetch.result.rows[1] >= vars.level"}, results) is False
-            assert await bench.execute({"expression": "${{ inputs.name }} and ${{ item }}"}, item="x") == "Ada and x"
+        async with open_executor_harness(ProcessExecutor) as harness:
+            assert await harness.execute({"expression": "steps.fetch.result.rows"}, results) == [1, 2, 3]
+            assert await harness.execute({"expression": "steps.fetch.result.rows[1] >= vars.level"}, results) is False
+            assert await harness.execute({"expression": "${{ inputs.name }} and ${{ item }}"}, item="x") == "Ada and x"
             with pytest.raises(ConfigurationFailure, match="cannot evaluate the expression: "):
-                await bench.execute({"expression": "fromJSON('{')"})
+                await harness.execute({"expression": "fromJSON('{')"})
 
     run_on_backend(backend, main)
 
 
-def test_expressions_that_cannot_be_read_are_problems() -> None:
+def test_invalid_expressions_are_reported() -> None:
     step = StepSpec("one", "process")
     assert ProcessExecutor.problems(step, ProcessConfig(expression="1 +"))
     assert not ProcessExecutor.problems(step, ProcessConfig(expression="1 == 1"))

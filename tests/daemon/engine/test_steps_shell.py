@@ -1,4 +1,4 @@
-"""Shell steps see their context, and what they write becomes their result."""
+"""Tests for `shell` steps: their environment, results and failures."""
 
 import json
 import time
@@ -28,10 +28,10 @@ from support.engine_processes import (
 @backends
 def test_the_result_is_the_text_of_stdout(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
-            result = await bench.execute({"run": "echo ' a'; echo; echo b >&2; echo"}, work_dir=tmp_path)
+        async with open_executor_harness(ShellExecutor) as harness:
+            result = await harness.execute({"run": "echo ' a'; echo; echo b >&2; echo"}, work_dir=tmp_path)
         assert result == " a\n\n"
-        assert sorted(bench.lines) == ["", "", " a", "b"]
+        assert sorted(harness.lines) == ["", "", " a", "b"]
 
     run_on_backend(backend, main)
 
@@ -49,17 +49,17 @@ def test_the_result_is_the_text_of_stdout(backend: str, tmp_path: Path) -> None:
 )
 def test_kinds_of_results(kind: str, script: str, result: Any, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
-            assert await bench.execute({"run": script, "result": kind}, work_dir=tmp_path) == result
+        async with open_executor_harness(ShellExecutor) as harness:
+            assert await harness.execute({"run": script, "result": kind}, work_dir=tmp_path) == result
 
     run_on_backend("trio", main)
 
 
-def test_what_is_no_json_is_said(tmp_path: Path) -> None:
+def test_invalid_json_output_is_reported(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             with pytest.raises(ValidationFailure, match="stdout is not valid JSON: expected"):
-                await bench.execute({"run": "echo hello", "result": "json"}, work_dir=tmp_path)
+                await harness.execute({"run": "echo hello", "result": "json"}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
 
@@ -67,17 +67,17 @@ def test_what_is_no_json_is_said(tmp_path: Path) -> None:
 @backends
 def test_a_failure_has_the_end_of_stderr(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             script = "for i in $(seq 100); do echo line $i >&2; done; echo out; cd /nowhere; echo never"
             with pytest.raises(ExitFailed) as raised:
-                await bench.execute({"run": script}, work_dir=tmp_path)
+                await harness.execute({"run": script}, work_dir=tmp_path)
         assert str(raised.value).startswith("the script ended with exit code 2: ")
         assert "nowhere" in str(raised.value)
         assert raised.value.exit_code == 2
         assert raised.value.detail is not None
         assert "line 100\n" in raised.value.detail
         assert "line 50\n" not in raised.value.detail
-        assert "never" not in bench.lines
+        assert "never" not in harness.lines
 
     run_on_backend(backend, main)
 
@@ -95,9 +95,9 @@ def test_a_failure_has_the_end_of_stderr(backend: str, tmp_path: Path) -> None:
 )
 def test_classes_of_failures(script: str, error_class: str, message: str, tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             with pytest.raises(ExitFailed, match=message) as raised:
-                await bench.execute({"run": script}, work_dir=tmp_path)
+                await harness.execute({"run": script}, work_dir=tmp_path)
             assert raised.value.error_class == error_class
 
     run_on_backend("trio", main)
@@ -105,23 +105,23 @@ def test_classes_of_failures(script: str, error_class: str, message: str, tmp_pa
 
 def test_other_exit_codes_can_be_a_success(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             config = {"run": "echo two; exit 2", "ok_codes": [0, 2]}
-            assert await bench.execute(config, work_dir=tmp_path) == "two"
+            assert await harness.execute(config, work_dir=tmp_path) == "two"
 
     run_on_backend("trio", main)
 
 
 def test_shells(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
-            assert await bench.execute({"run": "echo ${BASH:+yes}", "shell": "bash"}, work_dir=tmp_path) == "yes"
+        async with open_executor_harness(ShellExecutor) as harness:
+            assert await harness.execute({"run": "echo ${BASH:+yes}", "shell": "bash"}, work_dir=tmp_path) == "yes"
             with pytest.raises(ExitFailed):
-                await bench.execute({"run": "false | cat", "shell": "bash"}, work_dir=tmp_path)
+                await harness.execute({"run": "false | cat", "shell": "bash"}, work_dir=tmp_path)
             python = {"run": "print(1 + 1)", "shell": ["python3", "-c"], "result": "json"}
-            assert await bench.execute(python, work_dir=tmp_path) == 2
+            assert await harness.execute(python, work_dir=tmp_path) == 2
             with pytest.raises(ConfigurationFailure, match="'no-shell' not found"):
-                await bench.execute({"run": "x", "shell": ["no-shell"]}, work_dir=tmp_path)
+                await harness.execute({"run": "x", "shell": ["no-shell"]}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
 
@@ -131,18 +131,18 @@ def test_the_environment_is_the_engines_and_the_steps(tmp_path: Path, monkeypatc
 
     async def main() -> None:
         settings = EngineSettings(env={"PATH": PATH, "FROM_ENGINE": "e", "BOTH": "engine"})
-        async with open_executor_harness(ShellExecutor, settings) as bench:
+        async with open_executor_harness(ShellExecutor, settings) as harness:
             config = {"run": "env -0 | tr '\\0' '\\n'", "result": "lines", "env": {"BOTH": "step", "N": 3, "YES": True}}
-            lines = await bench.execute(config, work_dir=tmp_path, attempt=2, retry_count=1)
-        found = dict(line.split("=", 1) for line in lines)
-        assert (found["FROM_ENGINE"], found["BOTH"], found["N"], found["YES"]) == ("e", "step", "3", "true")
-        assert (found["COTERIE_EXECUTION_ID"], found["COTERIE_ATTEMPT"], found["STEP_KEY"]) == (
+            lines = await harness.execute(config, work_dir=tmp_path, attempt=2, retry_count=1)
+        actual = dict(line.split("=", 1) for line in lines)
+        assert (actual["FROM_ENGINE"], actual["BOTH"], actual["N"], actual["YES"]) == ("e", "step", "3", "true")
+        assert (actual["COTERIE_EXECUTION_ID"], actual["COTERIE_ATTEMPT"], actual["STEP_KEY"]) == (
             "run-1",
             "2",
             "run-1/one",
         )
-        assert "NOT_PASSED_ON" not in found
-        assert "COTERIE_RESULTS" not in found
+        assert "NOT_PASSED_ON" not in actual
+        assert "COTERIE_RESULTS" not in actual
 
     run_on_backend("trio", main)
 
@@ -160,8 +160,8 @@ def test_results_of_needs(backend: str, tmp_path: Path) -> None:
             'echo "$COTERIE_RESULT_FETCH_ROWS"; echo "$COTERIE_RESULT_NAME"; echo "${COTERIE_RESULT_BIG-unset}"; '
             'echo "${COTERIE_RESULT_NO-unset}"; cat "$COTERIE_RESULTS"'
         )
-        async with open_executor_harness(ShellExecutor) as bench:
-            lines = await bench.execute({"run": script, "result": "lines"}, results, work_dir=tmp_path)
+        async with open_executor_harness(ShellExecutor) as harness:
+            lines = await harness.execute({"run": script, "result": "lines"}, results, work_dir=tmp_path)
         assert lines[:4] == ['{"rows":[1]}', "Ada L", "unset", ""]
         assert json.loads(lines[4]) == results
 
@@ -171,53 +171,53 @@ def test_results_of_needs(backend: str, tmp_path: Path) -> None:
 
 def test_the_item_of_a_map(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             config = {"run": 'echo "$COTERIE_ITEM_INDEX $COTERIE_ITEM"'}
-            assert await bench.execute(config, work_dir=tmp_path, item={"a": 1}, index=4) == '4 {"a":1}'
+            assert await harness.execute(config, work_dir=tmp_path, item={"a": 1}, index=4) == '4 {"a":1}'
 
     run_on_backend("trio", main)
 
 
-def test_a_result_that_is_no_json_is_said(tmp_path: Path) -> None:
+def test_unserializable_dependency_result_is_reported(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             with pytest.raises(ConfigurationFailure, match="cannot serialize the result of a dependency as JSON"):
-                await bench.execute({"run": "true"}, {"need": object()}, work_dir=tmp_path)
+                await harness.execute({"run": "true"}, {"need": object()}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
 
 
-def test_folders(tmp_path: Path) -> None:
+def test_working_directory(tmp_path: Path) -> None:
     (tmp_path / "tree" / "sub").mkdir(parents=True)
 
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             here: Any = {"source_dir": tmp_path / "tree", "work_dir": tmp_path}
-            assert await bench.execute({"run": "pwd"}, **here) == str(tmp_path / "tree")
-            assert await bench.execute({"run": "pwd", "cwd": "sub"}, **here) == str(tmp_path / "tree" / "sub")
-            assert await bench.execute({"run": "pwd", "cwd": "/"}, **here) == "/"
-            assert await bench.execute({"run": "pwd"}) == str(Path.cwd())
+            assert await harness.execute({"run": "pwd"}, **here) == str(tmp_path / "tree")
+            assert await harness.execute({"run": "pwd", "cwd": "sub"}, **here) == str(tmp_path / "tree" / "sub")
+            assert await harness.execute({"run": "pwd", "cwd": "/"}, **here) == "/"
+            assert await harness.execute({"run": "pwd"}) == str(Path.cwd())
             with pytest.raises(ConfigurationFailure, match=r"working directory .*/tree/none does not exist"):
-                await bench.execute({"run": "pwd", "cwd": "none"}, **here)
+                await harness.execute({"run": "pwd", "cwd": "none"}, **here)
 
     run_on_backend("trio", main)
 
 
-def test_a_script_that_is_too_long_is_said(tmp_path: Path) -> None:
+def test_oversized_script_is_reported(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             with pytest.raises(ConfigurationFailure, match=r"cannot start .*: argument 3 is 200001 bytes"):
-                await bench.execute({"run": "#" * 200_000}, work_dir=tmp_path)
+                await harness.execute({"run": "#" * 200_000}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
 
 
 def test_stdin(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
-            assert await bench.execute({"run": "cat", "stdin": "ä\n"}, work_dir=tmp_path) == "ä"
-            assert await bench.execute({"run": "cat", "stdin": {"a": [1]}}, work_dir=tmp_path) == '{"a":[1]}'
-            assert await bench.execute({"run": "cat"}, work_dir=tmp_path) == ""
+        async with open_executor_harness(ShellExecutor) as harness:
+            assert await harness.execute({"run": "cat", "stdin": "ä\n"}, work_dir=tmp_path) == "ä"
+            assert await harness.execute({"run": "cat", "stdin": {"a": [1]}}, work_dir=tmp_path) == '{"a":[1]}'
+            assert await harness.execute({"run": "cat"}, work_dir=tmp_path) == ""
 
     run_on_backend("trio", main)
 
@@ -225,57 +225,57 @@ def test_stdin(tmp_path: Path) -> None:
 def test_output_is_bounded(tmp_path: Path) -> None:
     async def main() -> None:
         settings = EngineSettings(env={"PATH": PATH}, output_bytes_max=100)
-        async with open_executor_harness(ShellExecutor, settings) as bench:
-            result = await bench.execute({"run": "seq 1000"}, work_dir=tmp_path)
+        async with open_executor_harness(ShellExecutor, settings) as harness:
+            result = await harness.execute({"run": "seq 1000"}, work_dir=tmp_path)
             assert result.startswith("1\n2\n")
             assert result.endswith("999\n1000")
             assert "bytes omitted" in result
-            assert len(bench.lines) == 1000
+            assert len(harness.lines) == 1000
             with pytest.raises(ValidationFailure, match="stdout exceeds output_bytes_max by"):
-                await bench.execute({"run": "echo '['; seq 1000", "result": "json"}, work_dir=tmp_path)
+                await harness.execute({"run": "echo '['; seq 1000", "result": "json"}, work_dir=tmp_path)
 
     run_on_backend("trio", main)
 
 
-def test_output_is_a_sign_of_life(tmp_path: Path) -> None:
+def test_output_is_a_heartbeat(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
-            await bench.execute({"run": "echo a"}, work_dir=tmp_path)
-            assert bench.heartbeats == []
+        async with open_executor_harness(ShellExecutor) as harness:
+            await harness.execute({"run": "echo a"}, work_dir=tmp_path)
+            assert harness.heartbeats == []
             step = StepSpec("one", "shell", heartbeat_timeout_s=5)
-            await bench.execute({"run": "echo a"}, step=step, work_dir=tmp_path)
-            assert bench.heartbeats != []
+            await harness.execute({"run": "echo a"}, step=step, work_dir=tmp_path)
+            assert harness.heartbeats != []
 
     run_on_backend("trio", main)
 
 
 @backends
-def test_cancelled_it_ends_with_all_that_it_started(backend: str, tmp_path: Path) -> None:
+def test_cancellation_kills_child_processes(backend: str, tmp_path: Path) -> None:
     async def main() -> None:
         pids: list[int] = []
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             begun = time.monotonic()
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(start, bench)
+                tasks.start_soon(start, harness)
                 pids = [await anyio.to_thread.run_sync(wait_for_number, tmp_path / name) for name in ("child", "pid")]
                 tasks.cancel_scope.cancel()
             assert time.monotonic() - begun < 60
             assert not any(is_alive(pid) for pid in pids)
-        assert "up" in bench.lines
+        assert "up" in harness.lines
 
-    async def start(bench: ExecutorHarness) -> None:
+    async def start(harness: ExecutorHarness) -> None:
         script = "sleep 1000 & echo up; echo $! >child; echo $$ >pid; wait"
-        await bench.execute({"run": script}, work_dir=tmp_path)
+        await harness.execute({"run": script}, work_dir=tmp_path)
 
     run_on_backend(backend, main)
 
 
-def test_a_lost_supervisor_is_worth_another_try(tmp_path: Path) -> None:
+def test_lost_supervisor_is_retryable(tmp_path: Path) -> None:
     async def main() -> None:
-        async with open_executor_harness(ShellExecutor) as bench:
+        async with open_executor_harness(ShellExecutor) as harness:
             with pytest.raises(TemporaryFailure, match="supervisor process exited"):
-                await bench.execute({"run": "kill -9 $PPID; sleep 1000"}, work_dir=tmp_path)
-            assert await bench.execute({"run": "echo on"}, work_dir=tmp_path) == "on"
+                await harness.execute({"run": "kill -9 $PPID; sleep 1000"}, work_dir=tmp_path)
+            assert await harness.execute({"run": "echo on"}, work_dir=tmp_path) == "on"
 
     run_on_backend("trio", main)
 

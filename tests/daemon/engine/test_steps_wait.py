@@ -1,4 +1,4 @@
-"""Steps that wait."""
+"""Tests for `wait` steps."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -14,25 +14,25 @@ from support.step_harness import BACKENDS, StepHarness, run_with_step_harness
 def wait(
     config: Mapping[str, Json], backend: str = "trio", ends: bool = True, **signals: Json
 ) -> tuple[Any, list[float]]:
-    """Runs the step; returns its result, and how long it asked to wait."""
+    """Run a `wait` step, and return its result and the waits that it requested."""
 
-    async def play(stage: StepHarness) -> tuple[Any, list[float]]:
+    async def scenario(stage: StepHarness) -> tuple[Any, list[float]]:
         stage.services.signals = signals
         stage.services.waits_finish = ends
         stage.services.executions = {"ex-9": {"id": "ex-9", "state": "failed", "outputs": {}}}
         return await stage.execute("wait", config), stage.services.waits
 
-    return run_with_step_harness(play, backend)
+    return run_with_step_harness(scenario, backend)
 
 
-def test_for_a_time() -> None:
+def test_waits_for_a_duration() -> None:
     assert wait({"seconds": 2.5}) == (None, [2.5])
     assert wait({"duration": "1h30m"}) == (None, [5400.0])
     assert wait({"seconds": 0}) == (None, [0.0])
 
 
-def test_until_a_time_by_a_clock_that_is_set_right_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
-    hours = iter([0, 0, 8])  # as it is looked at
+def test_waits_until_a_time_despite_clock_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    hours = iter([0, 0, 8])  # successive clock readings
     monkeypatch.setattr("coterie.engine.steps.wait.CLOCK_POLL_INTERVAL_S", 0.001)
     monkeypatch.setattr("coterie.engine.steps.wait.unix_ms", lambda: next(hours) * 3_600_000)
     assert wait({"until": "1970-01-01T08:00:00Z"}) == (None, [])
@@ -42,18 +42,18 @@ def test_until_a_time_by_a_clock_that_is_set_right_meanwhile(monkeypatch: pytest
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_for_a_signal(backend: str) -> None:
+def test_waits_for_a_signal(backend: str) -> None:
     assert wait({"signal": "go"}, backend, go={"by": "ada"})[0] == {"by": "ada"}
     assert wait({"signal": "go", "deadline": "1m"}, backend, ends=False, go=None) == (None, [60.0])
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_signal_that_does_not_come(backend: str) -> None:
+def test_signal_deadline(backend: str) -> None:
     with pytest.raises(ValidationFailure, match="signal 'go' was not received within 60 s"):
         wait({"signal": "go", "deadline": "1m"}, backend)
 
 
-def test_for_another_run_whatever_it_comes_to() -> None:
+def test_waits_for_another_execution_with_any_outcome() -> None:
     assert wait({"execution": "ex-9"})[0] == {"id": "ex-9", "state": "failed", "outputs": {}}
 
 
@@ -68,7 +68,7 @@ def test_for_another_run_whatever_it_comes_to() -> None:
         ({"seconds": 1, "deadline": 5}, "'deadline' applies only to a signal"),
     ],
 )
-def test_mistakes_are_told_before_it_runs(config: Mapping[str, Json], problem: str) -> None:
-    told = StepExecutorFactory.check_step(StepSpec("it", "wait", config=config))
-    assert len(told) == 1
-    assert told[0].startswith(problem)
+def test_rejects_invalid_config(config: Mapping[str, Json], problem: str) -> None:
+    reported = StepExecutorFactory.check_step(StepSpec("it", "wait", config=config))
+    assert len(reported) == 1
+    assert reported[0].startswith(problem)

@@ -1,4 +1,4 @@
-"""Templates are evaluated in GitHub's expression language, and name only what exists then."""
+"""Tests for evaluating templates in GitHub's expression language and checking their references."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -66,9 +66,9 @@ def known(**changes: Json) -> Mapping[str, Json]:
 )
 def test_a_template_gives_a_value(template: str, value: Json) -> None:
     contexts_ = known(inputs={"n": 5.0}, variables={"who": "ada"}, item={"x": 1}, index=0)
-    found = evaluate(template, contexts_)
-    assert found == value
-    assert type(found) is type(value)
+    actual = evaluate(template, contexts_)
+    assert actual == value
+    assert type(actual) is type(value)
 
 
 def test_templates_are_found_at_any_depth_and_keys_stay() -> None:
@@ -87,15 +87,15 @@ def test_conditions_may_leave_the_braces_out() -> None:
         evaluate_condition("github.ref", known())
 
 
-def test_what_is_no_step_of_the_plan_has_the_needs_that_it_is_given() -> None:
-    found = build_contexts(make_step_context(RUN, "a-undo"), {"a": 1})
-    assert evaluate("${{ needs.a.result }}", found) == 1
+def test_step_outside_the_plan_uses_the_given_dependencies() -> None:
+    actual = build_contexts(make_step_context(RUN, "a-undo"), {"a": 1})
+    assert evaluate("${{ needs.a.result }}", actual) == 1
 
 
 @pytest.mark.parametrize(
     "template", ["${{ env.HOME }}", "${{ secrets.x }}", "${{ success() }}", "${{ a", "${{ }}", "${{ 1 + 2 }}"]
 )
-def test_what_cannot_be_read_is_an_error(template: str) -> None:
+def test_invalid_template_raises(template: str) -> None:
     with pytest.raises(ExpressionError):
         evaluate(template, known())
     assert [problem.path for problem in find_template_problems({"a": [0, template]})] == [("a", 1)]
@@ -116,15 +116,15 @@ def test_references_name_what_a_value_depends_on() -> None:
 
 
 @pytest.mark.parametrize("template", ["${{ steps.*.result }}", "${{ toJSON(steps) }}", "${{ steps[inputs.x].result }}"])
-def test_a_template_must_say_which_step_it_means(template: str) -> None:
+def test_template_must_specify_a_step(template: str) -> None:
     assert "does not specify a step" in find_template_problems(template)[0].message
 
 
-def test_all_needs_together_may_be_meant() -> None:
+def test_all_dependencies_can_be_referenced_together() -> None:
     assert find_template_problems("${{ toJSON(needs) }} ${{ needs.*.result }}") == []
 
 
-def test_conditions_that_cannot_be_read_are_told() -> None:
+def test_invalid_conditions_are_reported() -> None:
     assert find_condition_problem("inputs.x == 1") is None
     assert find_condition_problem("") is None
     assert "Unrecognized function" in (find_condition_problem("failure()") or "")
@@ -161,7 +161,7 @@ B = step("b", ("a",))
         step("c", ("b",), "${{ inputs.anything }}"),
     ],
 )
-def test_what_has_ended_may_be_named(last: StepSpec) -> None:
+def test_accepts_references_to_finished_steps(last: StepSpec) -> None:
     assert told(A, B, last) == []
 
 
@@ -185,7 +185,7 @@ def test_what_has_ended_may_be_named(last: StepSpec) -> None:
         ),
     ],
 )
-def test_what_has_not_ended_may_not(last: StepSpec, message: str) -> None:
+def test_rejects_invalid_references(last: StepSpec, message: str) -> None:
     assert told(A, B, last, variables={"size": 1}) == [message]
 
 
@@ -198,7 +198,7 @@ def test_inputs_must_be_declared_where_any_is() -> None:
     ]
 
 
-def test_outputs_may_name_every_step_that_there_is() -> None:
+def test_outputs_may_reference_any_step() -> None:
     outputs = {"good": "${{ steps.a.result }}", "bad": "${{ steps.z.result }}", "odd": "${{ needs.a.result }}"}
     assert told(A, B, outputs=outputs) == [
         "the output 'bad' references step 'z' in a template, which does not exist",
@@ -206,7 +206,7 @@ def test_outputs_may_name_every_step_that_there_is() -> None:
     ]
 
 
-def test_most_workflows_need_not_be_looked_at() -> None:
+def test_skips_workflows_without_templates() -> None:
     def asks(*steps: StepSpec) -> bool:
         return may_contain_references(spec_to_bytes(WorkflowSpec("w", steps=steps)))
 
@@ -217,10 +217,10 @@ def test_most_workflows_need_not_be_looked_at() -> None:
     assert asks(step("c", type="process", config={"expression": "steps.a.result"}))
 
 
-def test_a_long_chain_is_no_trouble() -> None:
+def test_handles_a_long_chain() -> None:
     steps = [step("s0"), *(step(f"s{n}", (f"s{n - 1}",)) for n in range(1, 3000))]
     assert told(*steps, step("last", ("s2999",), "${{ steps.s0.result }}")) == []
 
 
-def test_circles_end() -> None:
+def test_terminates_on_cycles() -> None:
     assert told(step("a", ("b",)), step("b", ("a",)), step("c", ("a",), "${{ steps.b.result }}")) == []

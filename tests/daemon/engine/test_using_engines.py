@@ -1,6 +1,6 @@
-"""Tests how programs use an engine: from many threads, after its end, and when steps fail."""
+"""Tests for using an engine from multiple threads, after it is closed, and when steps fail."""
 
-import asyncio  # noqa: TID251 - as web frameworks run it in each of their threads
+import asyncio  # noqa: TID251 - web frameworks run an asyncio loop per thread
 import os
 import threading
 import traceback
@@ -41,7 +41,7 @@ def test_threads_take_turns_with_one_engine(tmp_path: Path, stored: bool) -> Non
     def view(number: int) -> None:
         try:
             seen[asyncio.run(engine.execute_workflow("order", key=f"order-{number}")).status] += 1
-        except Exception as error:  # noqa: BLE001 - it is what the test looks for
+        except Exception as error:  # noqa: BLE001 - the test inspects the error
             seen[repr(error)] += 1
 
     requests = [threading.Thread(target=view, args=(number,)) for number in range(20)]
@@ -53,14 +53,14 @@ def test_threads_take_turns_with_one_engine(tmp_path: Path, stored: bool) -> Non
     assert seen == {"completed": 20}
 
 
-def test_who_gives_up_waiting_for_a_turn_leaves_it_to_others() -> None:
+def test_cancelled_waiter_does_not_block_other_threads() -> None:
     engine = WorkflowEngine()
-    begun, go_on = threading.Event(), threading.Event()
-    engine.create_workflow("long").add_task(Task("wait", lambda: (begun.set(), go_on.wait())[1]))
+    start, go_on = threading.Event(), threading.Event()
+    engine.create_workflow("long").add_task(Task("wait", lambda: (start.set(), go_on.wait())[1]))
     engine.create_workflow("short").add_task(Task("one", lambda: 1))
     other = threading.Thread(target=asyncio.run, args=(engine.execute_workflow("long"),))
     other.start()
-    begun.wait()
+    start.wait()
 
     async def main() -> None:
         with anyio.move_on_after(0.05) as waited:
@@ -105,7 +105,7 @@ def test_results_can_be_read_after_the_engine_was_closed(tmp_path: Path, stored:
         anyio.run(engine.execute_workflow, "w")
 
 
-def test_keys_may_be_what_names_things_elsewhere(tmp_path: Path) -> None:
+def test_accepts_non_string_keys(tmp_path: Path) -> None:
     engine = WorkflowEngine(store=tmp_path / "engine.db")
     engine.create_workflow("w").add_task(Task("one", lambda: 1))
 
@@ -131,15 +131,15 @@ def fails() -> list[float]:
     return divide.map([1, 0])
 
 
-def test_a_failure_says_in_which_line() -> None:
+def test_failure_includes_the_traceback() -> None:
     with pytest.raises(
         WorkflowFailed, match=r"1 of 2 items did not complete: divide\[1\] \(ZeroDivisionError"
     ) as raised:
         fails()
-    told = "".join(traceback.format_exception(raised.value))
+    reported = "".join(traceback.format_exception(raised.value))
     line = divide.fn.__code__.co_firstlineno + 2
-    assert f'test_using_engines.py", line {line}, in divide' in told
-    assert "in divide[1]:" in told
+    assert f'test_using_engines.py", line {line}, in divide' in reported
+    assert "in divide[1]:" in reported
     print(raised.value.result)
 
 
@@ -154,7 +154,7 @@ def load():
 """
 
 
-def test_functions_in_other_processes_tell_their_line_and_their_logs(tmp_path: Path) -> None:
+def test_worker_processes_forward_tracebacks_and_logs(tmp_path: Path) -> None:
     (tmp_path / "apart_logs.py").write_text(APART)
     lines: list[str] = []
 
@@ -179,12 +179,12 @@ def test_functions_in_other_processes_tell_their_line_and_their_logs(tmp_path: P
     assert lines[0] == "INFO etl: loading 3 rows"
     assert lines[1].startswith("Traceback"), "why a function failed"
     assert lines[-1] == "KeyError: 'day'"
-    again = WorkflowEngine(settings=settings, store=tmp_path / "engine.db")
-    assert 'apart_logs.py", line 8, in load' in again.result(id_).tracebacks["load"]
-    again.close()
+    repeated = WorkflowEngine(settings=settings, store=tmp_path / "engine.db")
+    assert 'apart_logs.py", line 8, in load' in repeated.result(id_).tracebacks["load"]
+    repeated.close()
 
 
-def test_inputs_signals_and_answers_that_are_no_json_are_refused_and_end_nothing() -> None:
+def test_rejects_non_json_inputs_signals_and_answers() -> None:
     day = {"day": date(2026, 1, 1)}
 
     async def main() -> None:
@@ -218,40 +218,40 @@ def test_threads_that_wait_for_an_engine_get_the_results_of_their_own_arguments(
     async def charge(customer: int) -> int:
         with anyio.fail_after(20):
             while customer == 0 and len(engine._thread_lock._waiting) < requests - 1:
-                begun.set()
+                start.set()
                 await anyio.lowlevel.checkpoint()
         return customer
 
     def view(customer: int) -> int:
-        assert customer == 0 or begun.wait(20)
+        assert customer == 0 or start.wait(20)
         return asyncio.run(order.execute_on(engine, customer))
 
-    begun, order = threading.Event(), workflow(id="order")(lambda customer: charge(customer))
+    start, order = threading.Event(), workflow(id="order")(lambda customer: charge(customer))
     with closing(engine), ThreadPoolExecutor(requests) as threads:
         assert list(threads.map(view, range(requests))) == list(range(requests))
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_many_executions_that_end_together_return_their_objects(backend: str) -> None:
-    made: list[list[int]] = [[] for _ in range(4 * CACHED_RESULTS_MAX)]
+    created: list[list[int]] = [[] for _ in range(4 * CACHED_RESULTS_MAX)]
 
     @task
     async def make(number: int) -> list[int]:
-        return made[number]
+        return created[number]
 
     async def request(number: int) -> None:
-        assert await workflow(id="w")(lambda: make(number)).execute_on(engine) is made[number]
+        assert await workflow(id="w")(lambda: make(number)).execute_on(engine) is created[number]
 
     async def main() -> None:
         async with anyio.create_task_group() as requests:
-            for number in range(len(made)):
+            for number in range(len(created)):
                 requests.start_soon(request, number)
 
     with closing(WorkflowEngine(100)) as engine:
         anyio.run(main, backend=backend)
 
 
-def test_requests_that_each_open_one_store_are_told_to_share_an_engine(tmp_path: Path) -> None:
+def test_second_engine_on_a_store_suggests_sharing(tmp_path: Path) -> None:
     with closing(WorkflowEngine(store=tmp_path / "w.db")), pytest.raises(UserError, match="another engine") as caught:
         workflow(id="w")(lambda: None).options(store=tmp_path / "w.db")()
     assert "execute_on(engine" in caught.value.hint
@@ -261,7 +261,7 @@ def test_requests_that_each_open_one_store_are_told_to_share_an_engine(tmp_path:
 
 
 @pytest.mark.parametrize("isolated", [False, True])
-def test_a_map_ends_when_its_results_are_too_large_and_not_after_all(tmp_path: Path, isolated: bool) -> None:
+def test_map_fails_early_when_results_are_too_large(tmp_path: Path, isolated: bool) -> None:
     (tmp_path / "large_rows.py").write_text("def row(number): return 'x' * 1000\n")
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
     settings = EngineSettings(result_bytes_max=10_000, isolate_functions=isolated, env=environment)
@@ -280,7 +280,7 @@ def test_a_map_ends_when_its_results_are_too_large_and_not_after_all(tmp_path: P
     anyio.run(main)
 
 
-def test_only_some_bytes_of_results_are_remembered(tmp_path: Path) -> None:
+def test_result_cache_is_bounded(tmp_path: Path) -> None:
     journal = SqliteJournal(tmp_path / "engine.db")
     journal.create(ExecutionRecord("ex-1", "w", "w", b"{}", "hash", 0))
     results = ResultStore(journal, "ex-1", "values", 2**30)
@@ -294,7 +294,7 @@ def test_only_some_bytes_of_results_are_remembered(tmp_path: Path) -> None:
     journal.close()
 
 
-def test_with_a_store_a_step_gets_what_was_returned_whatever_others_did_to_it(tmp_path: Path) -> None:
+def test_stored_results_are_isolated_from_mutation(tmp_path: Path) -> None:
     seen: list[list[int]] = []
 
     @task(retry=RetryConfig(max_attempts=2, base_delay=0.0))
@@ -316,7 +316,7 @@ def test_with_a_store_a_step_gets_what_was_returned_whatever_others_did_to_it(tm
     assert seen == [[1, 2]] * 4
 
 
-def test_the_threads_of_steps_read_a_store_side_by_side(tmp_path: Path) -> None:
+def test_step_threads_read_the_store_concurrently(tmp_path: Path) -> None:
     @task
     def read(step: str, rows: object) -> set[str]:
         return {current_context().step_data(step)[0] for _ in range(500)}
@@ -349,7 +349,7 @@ def test_a_process_is_sent_the_item_of_a_map_and_not_all_of_them(
 ) -> None:
     sent: list[str] = []
     message = WorkerCall.to_message
-    monkeypatch.setattr(WorkerCall, "to_message", lambda *args: sent.append(repr(made := message(*args))) or made)
+    monkeypatch.setattr(WorkerCall, "to_message", lambda *args: sent.append(repr(created := message(*args))) or created)
 
     @workflow
     def measures() -> list[int]:
@@ -358,12 +358,14 @@ def test_a_process_is_sent_the_item_of_a_map_and_not_all_of_them(
     engine = WorkflowEngine(settings=EngineSettings(isolate_functions=True))
     assert anyio.run(measures.execute_on, engine) == [5, 6]
     engine.close()
-    assert sorted(("first" in each, "second" in each) for each in sent) == [(False, True), (True, False), (True, True)]
+    assert sorted(("first" in element, "second" in element) for element in sent) == [
+        (False, True),
+        (True, False),
+        (True, True),
+    ]
 
 
-def test_an_interrupted_key_says_that_it_goes_on_with_its_first_arguments(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_interrupted_key_warns_that_it_keeps_its_arguments(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     @task
     async def load(day: str) -> str:
         if current_context().attempt == 1:

@@ -1,4 +1,4 @@
-"""Tests that return values of functions come back equal: from a store, from other processes, and as arguments."""
+"""Tests that values survive a round trip through the store, worker processes and arguments."""
 
 import dataclasses
 import datetime
@@ -90,14 +90,14 @@ anything = some.recursive(
 
 
 def types_of(value: Any) -> Any:
-    """Equality is blind to them: True == 1, Level.LOW == 1."""
+    """Types need a separate check, because True == 1 and Level.LOW == 1."""
     if isinstance(value, dict):
-        return type(value), [(types_of(key), types_of(each)) for key, each in value.items()]
+        return type(value), [(types_of(key), types_of(element)) for key, element in value.items()]
     return (type(value), [*map(types_of, value)]) if isinstance(value, list | tuple) else type(value)
 
 
 @given(anything)
-def test_any_value_comes_back_equal(value: Any) -> None:
+def test_any_value_round_trips(value: Any) -> None:
     for leaf in (pickle_value, pickle_with_json):
         back = decode_value(json.loads(json.dumps(encode_value(value, leaf))))
         assert back == value
@@ -109,13 +109,13 @@ def test_any_value_comes_back_equal(value: Any) -> None:
 
 
 @given(anything)
-def test_what_others_see_is_json(value: Any) -> None:
+def test_public_form_is_json(value: Any) -> None:
     if "$python:" in repr(value):
         return  # it looks like a document
     try:
         seen = as_json(value)
     except ConfigurationFailure:
-        return  # of complex numbers, for instance, there is none
+        return  # some types, such as complex, have no JSON form
     assert len(json.dumps(seen)) == len(
         json.dumps(as_json(encode_value(value, pickle_with_json)))
     )  # sets have no order
@@ -141,10 +141,10 @@ def handed_on(values: list[Any]) -> list[Any]:
 
 @settings(max_examples=20, deadline=None)
 @given(some.lists(anything, min_size=8, max_size=8))
-def test_steps_and_maps_hand_on_what_was_returned(values: list[Any]) -> None:
+def test_steps_and_maps_preserve_values(values: list[Any]) -> None:
     async def main() -> None:
-        with TemporaryDirectory() as folder:
-            for settings in ({}, {"store": Path(folder, "engine.db")}):
+        with TemporaryDirectory() as directory:
+            for settings in ({}, {"store": Path(directory, "engine.db")}):
                 engine = WorkflowEngine(**settings)
                 assert await handed_on.execute_on(engine, values) == values
                 engine.close()
@@ -154,7 +154,7 @@ def test_steps_and_maps_hand_on_what_was_returned(values: list[Any]) -> None:
 
 @settings(max_examples=3, deadline=None)
 @given(some.lists(anything, min_size=40, max_size=40))
-def test_processes_hand_on_what_was_returned(values: list[Any]) -> None:
+def test_worker_processes_preserve_values(values: list[Any]) -> None:
     engine = WorkflowEngine(settings=EngineSettings(isolate_functions=True, env=dict(os.environ)))
     anyio.run(handed_on.execute_on, engine, values)  # its last step compares them
     engine.close()
@@ -166,7 +166,7 @@ def test_json_stays_as_it_is() -> None:
     assert encode_value((1, b"\x89"), pickle_value) == {"$python:tuple": [1, {"$python:bytes": "iQ=="}]}
 
 
-def test_others_see_dates_as_texts_and_models_as_objects() -> None:
+def test_public_form_has_dates_as_strings_and_models_as_objects() -> None:
     day = datetime.date(2026, 1, 2)
     value = {"orders": [Order(day, (decimal.Decimal("1.5"),))], "tags": {"x"}, 1: Colour.RED}
     seen = {"orders": [{"day": "2026-01-02", "prices": ["1.5"]}], "tags": ["x"], "1": "red"}
@@ -174,7 +174,7 @@ def test_others_see_dates_as_texts_and_models_as_objects() -> None:
     assert as_json(encode_value(value, pickle_with_json)) == seen
 
 
-def test_where_there_is_no_pydantic(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_works_without_pydantic(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pydantic_core", None)
     value = [
         Order(datetime.date(2026, 1, 2), ()),
@@ -189,7 +189,7 @@ def test_where_there_is_no_pydantic(monkeypatch: pytest.MonkeyPatch) -> None:
         to_readable_json([object()])
 
 
-def test_what_cannot_be_kept_is_named_with_a_way_out() -> None:
+def test_unstorable_value_error_has_a_hint() -> None:
     with pytest.raises(
         ConfigurationFailure, match=r"a lock cannot be stored or sent to another process .*: pass plain data"
     ):
@@ -197,20 +197,20 @@ def test_what_cannot_be_kept_is_named_with_a_way_out() -> None:
 
 
 class Refused(Exception):
-    """Python pickles it, and cannot read it again."""
+    """An exception that can be pickled but not unpickled."""
 
     def __init__(self, code: int, reason: str) -> None:
         super().__init__(reason)
 
 
-def test_what_could_not_be_read_again_is_not_kept() -> None:
+def test_unloadable_value_is_not_stored() -> None:
     with pytest.raises(
         ConfigurationFailure, match=r"a Refused cannot be stored .*missing 1 required .*: pass plain data"
     ):
         encode_value([Refused(403, "no")], pickle_value)
 
 
-def test_a_list_that_holds_itself() -> None:
+def test_self_referencing_list() -> None:
     endless: list[Any] = [1]
     endless.append(endless)
     back = decode_value(encode_value(endless, pickle_value))
@@ -256,16 +256,16 @@ for result in asyncio.run(orders.engine().resume()):
 """
 
 
-def test_another_program_goes_on_with_what_a_script_began(tmp_path: Path) -> None:
+def test_another_program_resumes_an_execution_of_a_script(tmp_path: Path) -> None:
     (tmp_path / "orders.py").write_text(SCRIPT)
     (tmp_path / "other.py").write_text(OTHER)
     assert subprocess.run([sys.executable, "orders.py", "cut"], cwd=tmp_path, check=False).returncode == 9
-    told = subprocess.run([sys.executable, "other.py"], cwd=tmp_path, check=True, capture_output=True, text=True)
-    assert told.stdout == "completed True\n"
+    reported = subprocess.run([sys.executable, "other.py"], cwd=tmp_path, check=True, capture_output=True, text=True)
+    assert reported.stdout == "completed True\n"
 
 
 @pytest.mark.parametrize("store", [True, False])
-def test_functions_in_processes_of_their_own_get_what_others_returned(tmp_path: Path, store: bool) -> None:
+def test_worker_functions_receive_other_results(tmp_path: Path, store: bool) -> None:
     (tmp_path / "orders_apart.py").write_text(
         SCRIPT
         + """
@@ -304,7 +304,7 @@ def queue(): return __import__("collections").deque([datetime.date(2026, 1, 5)])
 
 @dataclasses.dataclass
 class Here:
-    """The source tree of every execution."""
+    """A fake that gives every execution the same source tree."""
 
     folder: Path
 
@@ -318,7 +318,7 @@ class Here:
 # --- what can be read once ---
 
 
-def test_what_can_be_read_once_becomes_a_list(tmp_path: Path) -> None:
+def test_one_shot_iterator_becomes_a_list(tmp_path: Path) -> None:
     async def counted() -> AsyncIterator[int]:
         for number in range(3):
             yield number
@@ -352,7 +352,7 @@ def test_what_can_be_read_once_becomes_a_list(tmp_path: Path) -> None:
     anyio.run(main)
 
 
-def test_an_iterator_without_an_end_is_a_failure() -> None:
+def test_infinite_iterator_fails() -> None:
     with pytest.raises(ConfigurationFailure, match="a count yielded more than"):
         materialize_iterators(itertools.count())
 
@@ -376,7 +376,7 @@ def test_objects_pass_as_they_are_where_nothing_is_stored(tmp_path: Path) -> Non
 
 
 class Shop:
-    """Methods are tasks and workflows too."""
+    """A class whose methods are tasks and workflows."""
 
     def __init__(self, name: str) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""Workflows of the engine as runs of a coterie: planned by the planner of runs, with the meaning that they had."""
+"""Tests for distributing an engine workflow as the jobs of a run while preserving its semantics."""
 
 import json
 from collections.abc import Mapping
@@ -72,15 +72,15 @@ def etl() -> WorkflowSpec:
     return read_workflow_text(ETL, "etl.yml")
 
 
-def planned(sheet: DistributedPlan) -> Plan:
-    """Plans a workflow as a daemon does."""
-    plan = plan_workflow("etl.yml", sheet.text, event=EVENT)
+def plan_as_daemon(distribution: DistributedPlan) -> Plan:
+    """Plan the generated workflow as a daemon would."""
+    plan = plan_workflow("etl.yml", distribution.text, event=EVENT)
     assert plan.warnings == ()
     return plan
 
 
-def jobs_of(spec: WorkflowSpec, placement: Placement = "job", *, source: bool = False) -> dict[str, PlannedJob]:
-    return {job.id: job for job in planned(plan_distribution(spec, {}, placement=placement, source=source)).jobs}
+def plan_jobs(spec: WorkflowSpec, placement: Placement = "job", *, source: bool = False) -> dict[str, PlannedJob]:
+    return {job.id: job for job in plan_as_daemon(plan_distribution(spec, {}, placement=placement, source=source)).jobs}
 
 
 def flow(*steps: StepSpec, **changed: Any) -> WorkflowSpec:
@@ -91,11 +91,11 @@ def value(id_: str, *needs: str, **changed: Any) -> StepSpec:
     return StepSpec(id_, "process", needs, config={"expression": "1"}, **changed)
 
 
-# --- each step a job ---
+# --- placement job ---
 
 
 def test_each_step_is_a_job_that_waits_for_what_it_reads() -> None:
-    jobs = jobs_of(etl(), source=True)
+    jobs = plan_jobs(etl(), source=True)
     assert {id_: job.needs for id_, job in jobs.items()} == {
         "fetch": (),
         "size": ("fetch",),
@@ -113,14 +113,14 @@ def test_each_step_is_a_job_that_waits_for_what_it_reads() -> None:
     assert len({job.steps[1].run for job in jobs.values()}) == 1
 
 
-def test_nothing_of_the_users_is_read_by_a_shell_or_as_an_expression() -> None:
+def test_user_text_is_never_evaluated_by_a_shell_or_expression() -> None:
     spec = etl()
-    sheet = plan_distribution(spec, {"count": 7}, placement="job", source=False)
+    distribution = plan_distribution(spec, {"count": 7}, placement="job", source=False)
     for text in ("quote '", "$HOME", "${{ nobody", "etl:fetch", "$result"):
-        assert text not in sheet.text
-    assert planned(sheet).name == 'The "ETL" of $ {{ nobody }}'
-    handed, inputs = read_payload(json.loads(json.dumps(sheet.payload)))
-    assert replace(handed, steps=handed.steps[:-1], outputs=spec.outputs) == replace(
+        assert text not in distribution.text
+    assert plan_as_daemon(distribution).name == 'The "ETL" of $ {{ nobody }}'
+    received, inputs = read_payload(json.loads(json.dumps(distribution.payload)))
+    assert replace(received, steps=received.steps[:-1], outputs=spec.outputs) == replace(
         spec, steps=tuple(replace(step, line=0, column=0) for step in spec.steps)
     )
     assert inputs == {"count": 7}
@@ -128,16 +128,18 @@ def test_nothing_of_the_users_is_read_by_a_shell_or_as_an_expression() -> None:
 
 def test_a_name_may_be_anything() -> None:
     spec = flow(value("a", name="a: \"b\"\n\t# \x7f\x85 ☂ 😀 ${{ github.sha }} {x} 'y'"), name="- [x]\u2028& *y !!z %")
-    job = jobs_of(spec)["a"]
+    job = plan_jobs(spec)["a"]
     assert job.name == "a: \"b\"  #    ☂ 😀 $ {{ github.sha }} {x} 'y'"
 
 
 def test_options_of_a_job() -> None:
     spec = flow(value("a", tolerated=True), value("b", "a"), timeout_s=90.0)
-    jobs = jobs_of(spec)
+    jobs = plan_jobs(spec)
     assert [job.continue_on_error for job in jobs.values()] == [True, False]
     assert {job.timeout_minutes for job in jobs.values()} == {1.5}
-    assert build_task_specs(planned(plan_distribution(spec, {}, placement="job", source=False)), "job")[1].conditional
+    assert build_task_specs(plan_as_daemon(plan_distribution(spec, {}, placement="job", source=False)), "job")[
+        1
+    ].conditional
 
 
 def test_the_outputs_of_the_workflow_are_its_last_step() -> None:
@@ -152,7 +154,7 @@ def test_the_outputs_of_the_workflow_are_its_last_step() -> None:
     assert add_outputs_step(flow(value("a"))) == flow(value("a"))
 
 
-def test_steps_read_in_every_way() -> None:
+def test_finds_every_kind_of_step_reference() -> None:
     nested = {
         "type": "map",
         "config": {"items": [1], "step": {"type": "process", "config": {"expression": "steps.m.result"}}},
@@ -165,27 +167,27 @@ def test_steps_read_in_every_way() -> None:
         "argument": StepSpec("s", "process", ("n",), config={"function": "a:b", "kwargs": {"x": [{"$result": "m"}]}}),
         "map": StepSpec("s", "map", ("n",), config={"items": [1], "step": nested}),
     }
-    for how, step in steps.items():
+    for variant, step in steps.items():
         spec = flow(value("m"), value("n", "m"), step)
-        assert (how, find_required_steps(step, spec)) == (how, ("n", "m"))
+        assert (variant, find_required_steps(step, spec)) == (variant, ("n", "m"))
 
 
-# --- one peer for all of it ---
+# --- placement run ---
 
 
 def test_placement_run_is_one_job() -> None:
     spec = replace(etl(), max_parallel=3, fail_fast=True, timeout_s=60.0)
-    sheet = plan_distribution(spec, {}, placement="run", source=True)
-    (job,) = planned(sheet).jobs
-    assert (job.id, job.needs, job.steps[1].env, sheet.notes) == ("workflow", (), {}, ())
-    handed, _ = read_payload(sheet.payload)
-    assert (handed.outputs, handed.max_parallel, handed.timeout_s) == (spec.outputs, 3, 60.0)
+    distribution = plan_distribution(spec, {}, placement="run", source=True)
+    (job,) = plan_as_daemon(distribution).jobs
+    assert (job.id, job.needs, job.steps[1].env, distribution.notes) == ("workflow", (), {}, ())
+    received, _ = read_payload(distribution.payload)
+    assert (received.outputs, received.max_parallel, received.timeout_s) == (spec.outputs, 3, 60.0)
 
 
-# --- what it came to ---
+# --- results ---
 
 
-def test_a_run_tells_what_the_workflow_came_to() -> None:
+def test_reads_results_and_outputs_from_a_run() -> None:
     out = StepSpec("out", "output", ("a",), config={"values": {"x": 1}})
     spec = flow(value("a"), out, value("b"), outputs={"y": "${{ steps.a.result }}"})
     jobs: list[dict[str, Any]] = [
@@ -205,7 +207,7 @@ def test_a_run_tells_what_the_workflow_came_to() -> None:
 
 # --- merge rules ---
 
-CAME_TO: Mapping[str, tuple[NeededJob, StepRow]] = {
+OUTCOMES: Mapping[str, tuple[NeededJob, StepRow]] = {
     "completed": (NeededJob("success", {"state": "completed", "result": "1"}), StepRow(0, "completed", result=b"1")),
     "tolerated": (NeededJob("success", {"state": "failed"}), StepRow(0, "failed", tolerated=True)),
     "lost": (NeededJob("success", {}), StepRow(0, "failed", tolerated=True)),
@@ -217,14 +219,14 @@ CAME_TO: Mapping[str, tuple[NeededJob, StepRow]] = {
 
 
 def starts(condition: str, needs: Mapping[str, NeededJob]) -> bool:
-    """Does a peer start a job with that `if`?"""
+    """Return whether a peer would start a job with this `if` condition."""
     results = {id_: NeedResult(need.result, need.outputs) for id_, need in needs.items()}
     functions = build_needs_functions({id_: need.result for id_, need in needs.items()})
     return decide_step(condition, {"needs": build_needs_context(results)}, functions).holds
 
 
 def runs(spec: WorkflowSpec, rows: list[StepRow]) -> bool:
-    """Does the engine run the last step, where the others ended so?"""
+    """Return whether the engine would run the last step, given the rows of the other steps."""
     machine = ExecutionMachine.restore(StepGraph.from_spec(spec), rows, 0)
     machine.begin(0)
     return Ready(len(spec.steps) - 1) in machine.take_effects()
@@ -237,10 +239,10 @@ def test_a_job_starts_where_the_engine_would_run_the_step(merge: Merge, count: i
     ids = [f"n-{number}" for number in range(count)]
     last = value("last", *ids, merge=merge)
     spec = flow(*(value(id_, if_=if_) for id_ in ids), last)
-    possible = [end for end in CAME_TO if if_ or end != "skipped itself"]
+    possible = [end for end in OUTCOMES if if_ or end != "skipped itself"]
     for ends in product(possible, repeat=count):
-        needs = {id_: CAME_TO[end][0] for id_, end in zip(ids, ends, strict=True)}
-        rows = [replace(CAME_TO[end][1], position=position, ended_ms=1) for position, end in enumerate(ends)]
+        needs = {id_: OUTCOMES[end][0] for id_, end in zip(ids, ends, strict=True)}
+        rows = [replace(OUTCOMES[end][1], position=position, ended_ms=1) for position, end in enumerate(ends)]
         expected = runs(spec, rows)
         assert (ends, starts(build_job_condition(last, spec), needs)) == (ends, expected)
         part = extract_step_workflow(spec, last)
@@ -248,7 +250,7 @@ def test_a_job_starts_where_the_engine_would_run_the_step(merge: Merge, count: i
 
 
 @pytest.mark.parametrize(("arm", "expected"), [("it's", True), ("other", False), ("", False), (None, False)])
-def test_an_arm_must_have_been_chosen(arm: str | None, expected: bool) -> None:
+def test_branch_must_have_been_chosen(arm: str | None, expected: bool) -> None:
     step = value("step", "chooser", arms={"chooser": "it's"})
     outputs = {"state": "completed"} if arm is None else {"state": "completed", "arm": arm}
     assert (
@@ -257,11 +259,11 @@ def test_an_arm_must_have_been_chosen(arm: str | None, expected: bool) -> None:
     )
 
 
-def test_a_rule_that_no_expression_can_hold_is_left_to_the_job() -> None:
+def test_oversized_condition_is_evaluated_in_the_job() -> None:
     ids = [f"{'x' * 90}-{number}" for number in range(400)]
     few = value("few", *ids[:CONDITION_NEEDS_MAX])
     spec = flow(*(value(id_, if_="true") for id_ in ids), value("last", *ids), few, value("after", "last"))
-    jobs = jobs_of(spec)
+    jobs = plan_jobs(spec)
     assert jobs["last"].if_ == "always()"
     assert jobs["few"].if_ is not None
     assert len(jobs["few"].if_) > 10_000
@@ -276,17 +278,17 @@ def test_an_ordinary_condition_can_be_read() -> None:
     spec = flow(
         value("a"), value("b", "a"), StepSpec("c", "process", config={"function": "x:y", "args": [{"$result": "a"}]})
     )
-    assert {id_: job.if_ for id_, job in jobs_of(spec).items()} == {
+    assert {id_: job.if_ for id_, job in plan_jobs(spec).items()} == {
         "a": None,
         "b": "always() && needs.a.result == 'success'",
         "c": "always()",
     }
 
 
-# --- one step by itself ---
+# --- extracting a step ---
 
 
-def test_a_part_has_the_step_and_what_it_reads() -> None:
+def test_extracted_workflow_has_the_step_and_its_inputs() -> None:
     spec = etl()
     part = extract_step_workflow(spec, spec.steps[-1])
     assert [step.id for step in part.steps] == ["fetch", "square", "nothing", "report"]
@@ -309,14 +311,14 @@ def test_earlier_attempts_of_other_peers_count_as_lost() -> None:
     assert row.attempt < 10
 
 
-def test_a_need_of_which_nothing_is_known_is_told() -> None:
+def test_missing_dependency_result_raises() -> None:
     with pytest.raises(UserError, match="result of a dependency of this step is missing"):
         build_initial_rows(flow(value("a"), value("b", "a")), "b", {}, 1)
 
 
-# --- what cannot be ---
+# --- unsupported workflows ---
 
-REFUSED: list[tuple[StepSpec, str]] = [
+UNSUPPORTED: list[tuple[StepSpec, str]] = [
     (StepSpec("s", "input", config={"fields": [{"name": "ok"}]}), "waits for input"),
     (StepSpec("s", "wait", config={"signal": "go"}), "waits for a signal"),
     (StepSpec("s", "wait", config={"execution": "ex-1"}), "waits for an execution"),
@@ -336,42 +338,42 @@ REFUSED: list[tuple[StepSpec, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("step", "told"), REFUSED, ids=[told for _, told in REFUSED])
-def test_what_peers_cannot_do_together_is_refused(step: StepSpec, told: str) -> None:
+@pytest.mark.parametrize(("step", "reported"), UNSUPPORTED, ids=[message for _, message in UNSUPPORTED])
+def test_job_placement_rejects_unsupported_steps(step: StepSpec, reported: str) -> None:
     with pytest.raises(CannotDistribute) as caught:
         plan_distribution(flow(value("a"), value("b"), step), {}, placement="job", source=False)
-    assert told in caught.value.message
+    assert reported in caught.value.message
     assert "placement local" in caught.value.hint
 
 
-def test_one_peer_alone_can_do_more() -> None:
-    able = [step for step, told in REFUSED if told.split()[0] not in ("waits", "for", "runs", "uses")]
+def test_run_placement_supports_more_steps() -> None:
+    able = [step for step, reported in UNSUPPORTED if reported.split()[0] not in ("waits", "for", "runs", "uses")]
     for step in able:
         plan_distribution(flow(value("a"), value("b"), step), {}, placement="run", source=False)
     inner: dict[str, Any] = {"schema": "coterie.workflow/1", "id": "inner", "steps": []}
     below = StepSpec("s", "workflow", config={"document": inner})
     plan_distribution(flow(below), {}, placement="run", source=False)
-    for step, told in REFUSED[:3]:
-        with pytest.raises(CannotDistribute, match=told):
+    for step, reported in UNSUPPORTED[:3]:
+        with pytest.raises(CannotDistribute, match=reported):
             plan_distribution(flow(step), {}, placement="run", source=False)
     with pytest.raises(CannotDistribute, match="provide its document"):
-        plan_distribution(flow(REFUSED[3][0]), {}, placement="run", source=False)
+        plan_distribution(flow(UNSUPPORTED[3][0]), {}, placement="run", source=False)
 
 
 @pytest.mark.parametrize("placement", get_args(Placement))
-def test_a_workflow_without_steps_is_refused(placement: Placement) -> None:
+def test_rejects_a_workflow_without_steps(placement: Placement) -> None:
     with pytest.raises(CannotDistribute, match="no steps"):
         plan_distribution(flow(), {}, placement=placement, source=False)
 
 
-def test_more_steps_than_jobs_are_refused() -> None:
+def test_rejects_too_many_steps() -> None:
     steps = [value(f"s{number}") for number in range(TASKS_MAX)]
     plan_distribution(flow(*steps), {}, placement="job", source=False)
     with pytest.raises(CannotDistribute, match=f"{TASKS_MAX} jobs"):
         plan_distribution(flow(*steps, outputs={"x": "1"}), {}, placement="job", source=False)
 
 
-def test_all_reasons_are_told_at_once() -> None:
+def test_reports_all_reasons_at_once() -> None:
     with pytest.raises(CannotDistribute) as caught:
         plan_distribution(
             flow(value("a", key="k"), StepSpec("b", "wait", config={"signal": "x"})), {}, placement="job", source=False
@@ -380,19 +382,19 @@ def test_all_reasons_are_told_at_once() -> None:
     assert "step 'b'" in caught.value.message
 
 
-def test_what_is_done_differently_is_told() -> None:
+def test_ignored_options_are_reported() -> None:
     many = [value(f"s{number}", priority=1.0) for number in range(7)]
     queued = value("q", queue_timeout_s=1.0, resources={"cpu": 1.0})
     spec = flow(*many, queued, max_parallel=2, fail_fast=True, timeout_s=60.0)
-    sheet = plan_distribution(spec, {}, placement="job", source=False)
-    told = " ".join(sheet.notes)
+    distribution = plan_distribution(spec, {}, placement="job", source=False)
+    reported = " ".join(distribution.notes)
     for text in ("max_parallel", "fail_fast", "60 s", "(affects s0, s1, s2, s3, s4, …)", "queue_timeout", "resources"):
-        assert text in told
+        assert text in reported
     assert plan_distribution(spec, {}, placement="run", source=False).notes == ()
     assert plan_distribution(flow(value("a")), {}, placement="job", source=False).notes == ()
 
 
-def test_what_is_wrong_is_told_before_it_is_submitted() -> None:
+def test_invalid_workflow_is_rejected_before_submission() -> None:
     with pytest.raises(InvalidSpec, match="type 'unheard'"):
         plan_distribution(flow(StepSpec("a", "unheard")), {}, placement="job", source=False)
     with pytest.raises(InvalidSpec, match="does not depend on it"):
@@ -402,14 +404,14 @@ def test_what_is_wrong_is_told_before_it_is_submitted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("event", "told"),
+    ("event", "reported"),
     [
         ([], "not contain an engine workflow"),
         ({}, "not contain an engine workflow"),
         ({"coterie": {"schema": "coterie.spread/9"}}, "the same version"),
     ],
 )
-def test_events_of_others_are_refused(event: object, told: str) -> None:
+def test_rejects_unknown_payloads(event: object, reported: str) -> None:
     with pytest.raises(UserError) as caught:
         read_payload(event)
-    assert told in f"{caught.value.message} {caught.value.hint}"
+    assert reported in f"{caught.value.message} {caught.value.hint}"
