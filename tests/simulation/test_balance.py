@@ -23,7 +23,7 @@ def simulate_runs(seed: int, runs: int, tasks: int, every_s: float = 0.0) -> lis
     work = Work(median_s=4.0, sigma=0.8, longest_s=60.0)
     swarm = Swarm(SwarmSettings(seed=seed, work=work), members)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         for number in range(runs):
             await swarm.until(SUBMITTED_AT_S + number * every_s)
             name = f"m{1 + number % (MACHINES - 1)}"
@@ -32,7 +32,7 @@ def simulate_runs(seed: int, runs: int, tasks: int, every_s: float = 0.0) -> lis
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return swarm.journal.attempts
 
 

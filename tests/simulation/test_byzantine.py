@@ -28,7 +28,7 @@ def simulate_byzantine(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None
         events = (founding.genesis, *entry)
         rogues.append(Rogue(name, key, events, founding.founder.peer_id, swarm.medium, 5, misdeeds))
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         for rogue in rogues:
             swarm.start(rogue.run, 2.0, UNTIL_S)
         for at_s in (5, 15, 25):
@@ -40,7 +40,7 @@ def simulate_byzantine(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None
         check_runs(swarm)
         assert len(swarm.machines["m1"].replica.state.members) == len(members) + (0 if roles is None else count)
 
-    swarm.run(scene)
+    swarm.run(scenario)
 
 
 def check_runs(swarm: Swarm) -> None:

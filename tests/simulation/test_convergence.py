@@ -21,7 +21,7 @@ def make_members(count: int) -> list[Member]:
 def test_event_reaches_ten_machines_within_300_ms() -> None:
     seen: list[float] = []
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(10)
         swarm.submit("m3", independent_submit(swarm.blob("m3"), 1))
         while not all(machine.replica.state.runs for machine in swarm.machines.values()):
@@ -30,18 +30,18 @@ def test_event_reaches_ten_machines_within_300_ms() -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    Swarm(SwarmSettings(seed=1), make_members(10)).run(scene)
+    Swarm(SwarmSettings(seed=1), make_members(10)).run(scenario)
     assert seen[0] < 0.3
 
 
 def test_clocks_converge_without_gossip() -> None:
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(20)
         swarm.submit("m2", independent_submit(swarm.blob("m2"), 3))
         await swarm.peace()
         check_the_end(swarm)
 
-    Swarm(SwarmSettings(seed=2), make_members(6), [Lose(1.0)]).run(scene)
+    Swarm(SwarmSettings(seed=2), make_members(6), [Lose(1.0)]).run(scenario)
 
 
 @pytest.mark.parametrize("many", [1_000, *mark_nightly([10_000])])
@@ -61,14 +61,14 @@ def test_lagging_peer_catches_up_with_one_request(many: int) -> None:
 
     swarm.medium.on_frame = count
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
         while swarm.unrest() is not None:
             await swarm.until(swarm.medium.now() + 0.1)
         assert swarm.machines["late"].replica.clock.count >= many
         assert swarm.medium.now() < 7
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert len(requests) == 1
     assert sum(received) < 1.1 * event_bytes
 
@@ -87,7 +87,7 @@ def _write_many(swarm: Swarm, many: int) -> int:
 def test_peer_fetches_its_lost_log_tail_before_writing() -> None:
     faults = [LoseTail("m1", at_s, 1.0, events=10) for at_s in (30.0, 45.0, 60.0)]
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         for at_s in range(10, 80, 4):
             await swarm.until(at_s)
             swarm.submit("m1", independent_submit(swarm.blob("m1"), 2))
@@ -96,4 +96,4 @@ def test_peer_fetches_its_lost_log_tail_before_writing() -> None:
         forks = [seq for (_, seq), events in swarm.checkers.authored.items() if len(events) > 1]
         assert not forks
 
-    Swarm(SwarmSettings(seed=4), make_members(4), faults).run(scene)
+    Swarm(SwarmSettings(seed=4), make_members(4), faults).run(scenario)

@@ -42,7 +42,7 @@ def simulate(swarm: Swarm, removals: list[tuple[float, str, str]], until_s: floa
     """Apply removals, each (time, admin, target). Check that the rest share one alias and that nothing leaked."""
     leaks = record_leaks(swarm)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         for at_s, by, target in removals:
             await swarm.until(at_s)
             await remove(swarm, by, target)
@@ -55,7 +55,7 @@ def simulate(swarm: Swarm, removals: list[tuple[float, str, str]], until_s: floa
         assert names != (swarm.founding.genesis.cid,)
         assert not leaks
 
-    swarm.run(scene)
+    swarm.run(scenario)
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -22,7 +22,7 @@ def simulate(seed: int, faults: list[Fault], runs: int = 12) -> Swarm:
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=1.0)), [Member(name) for name in NAMES], faults)
     rng = Random(f"{seed}/groups")
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(15)
         for _ in range(runs):
             await swarm.until(swarm.medium.now() + rng.choice((0.0, 0.0, 0.01, 0.1, 2.0)))
@@ -36,7 +36,7 @@ def simulate(seed: int, faults: list[Fault], runs: int = 12) -> Swarm:
         await swarm.peace()
         check_the_end(swarm, calm_from_s=0 if not faults else 80)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return swarm
 
 
@@ -59,7 +59,7 @@ def test_only_one_of_two_partitioned_runs_with_a_trigger_key_counts() -> None:
         [Cut(frozenset(NAMES[:2]), frozenset(NAMES[2:]), 10, 30)],
     )
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(15)
         for name in ("founder", "m4"):
             run = grouped_submit(swarm.blob(name), ConcurrencyGroup(name))
@@ -67,6 +67,6 @@ def test_only_one_of_two_partitioned_runs_with_a_trigger_key_counts() -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert sum(attempt.finished for attempt in swarm.journal.attempts) in (1, 2)
     assert len(swarm.acknowledged) == 2

@@ -62,7 +62,7 @@ def simulate(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
         for _ in range(10):
             swarm.submit("founder", independent_submit(swarm.blob("founder"), 3))
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
         swarm.machines["founder"].register(
             Register("tick", swarm.blob("founder"), None, ("schedule",), ((CRON, "UTC"),))
@@ -85,7 +85,7 @@ def simulate(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
             bool(faults) or len(times) == len(set(times)), "swarm", f"{len(times)} runs for {len(set(times))} times"
         )
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return worked
 
 

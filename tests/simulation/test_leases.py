@@ -22,33 +22,38 @@ FAULT_AT_S: Final = 30.0
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4")
 
 
-def make_single_task_op(swarm: Swarm, care: ExecutionGuarantee = "normal") -> Submit:
-    return replace(independent_submit(swarm.blob("founder"), 1), guarantee=care)
+def make_single_task_op(swarm: Swarm, guarantee: ExecutionGuarantee = "normal") -> Submit:
+    return replace(independent_submit(swarm.blob("founder"), 1), guarantee=guarantee)
 
 
 def attempts_after(
-    fault: Fault | None, *, seed: int = 1, lease_s: float = 3.0, stop: bool = False, care: ExecutionGuarantee = "normal"
+    fault: Fault | None,
+    *,
+    seed: int = 1,
+    lease_s: float = 3.0,
+    stop: bool = False,
+    guarantee: ExecutionGuarantee = "normal",
 ) -> list[Attempt]:
     """Simulate one long task with a fault partway through, and return its attempts in start order."""
     members = [Member(name, slots=1) for name in NAMES]
     settings = SwarmSettings(seed=seed, work=LONG, lease_s=lease_s, stop_when_isolated=stop, acquainted=True)
     swarm = Swarm(settings, members, [] if fault is None else [fault])
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
-        swarm.submit("founder", make_single_task_op(swarm, care))
+        swarm.submit("founder", make_single_task_op(swarm, guarantee))
         await swarm.until(FAULT_AT_S + 120)
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return swarm.journal.attempts
 
 
 @cache
-def holder(seed: int = 1, care: ExecutionGuarantee = "normal") -> str:
+def holder(seed: int = 1, guarantee: ExecutionGuarantee = "normal") -> str:
     """Return the machine that claims the task without faults. It depends on the seed and the submission."""
-    return attempts_after(None, seed=seed, care=care)[0].machine
+    return attempts_after(None, seed=seed, guarantee=guarantee)[0].machine
 
 
 def test_task_starts_immediately_and_only_once() -> None:
@@ -95,8 +100,8 @@ def test_isolated_holder_continues_if_the_policy_allows_it() -> None:
 
 
 def test_at_most_once_waits_for_its_holder() -> None:
-    fault = Crash(holder(care="at-most-once"), FAULT_AT_S, down_s=60.0)
-    first, second = attempts_after(fault, care="at-most-once")
+    fault = Crash(holder(guarantee="at-most-once"), FAULT_AT_S, down_s=60.0)
+    first, second = attempts_after(fault, guarantee="at-most-once")
     assert first.ended_s == FAULT_AT_S
     assert second.started_s >= FAULT_AT_S + 60.0
 
@@ -113,7 +118,7 @@ def test_checkers_detect_a_run_that_cannot_finish() -> None:
     """Verify that the checkers can fail, using a task that no machine can run."""
     settings = SwarmSettings(seed=1)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
         op = independent_submit(swarm.blob("founder"), 1)
         impossible = replace(op, tasks=(replace(op.tasks[0], labels=("nobody-has-this",)),))
@@ -121,19 +126,19 @@ def test_checkers_detect_a_run_that_cannot_finish() -> None:
         await swarm.peace()
 
     with pytest.raises(CheckFailed, match="job0 of"):
-        Swarm(settings, [Member("founder"), Member("m1")]).run(scene)
+        Swarm(settings, [Member("founder"), Member("m1")]).run(scenario)
 
 
 def test_single_member_completes_careful_tasks() -> None:
     swarm = Swarm(SwarmSettings(seed=1, work=LONG, lease_s=3.0), [Member("founder")])
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
         swarm.submit("founder", make_single_task_op(swarm, "careful"))
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert [attempt.finished for attempt in swarm.journal.attempts] == [True]
 
 
@@ -165,7 +170,7 @@ def test_task_that_crashes_two_daemons_is_not_retried_again() -> None:
 
     swarm.journal.on_start = start
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
         swarm.submit("founder", make_single_task_op(swarm))
         await swarm.until(FAULT_AT_S + 60)
@@ -174,5 +179,5 @@ def test_task_that_crashes_two_daemons_is_not_retried_again() -> None:
         state = swarm.machines["founder"].replica.state
         assert [run.get_status(state.authority) for run in state.runs] == ["failure"]
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert len({attempt.machine for attempt in swarm.journal.attempts}) == 2

@@ -40,7 +40,7 @@ def observe_liveness(
 
     swarm.medium.on_frame = count
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(FAULT_AT_S)
         while (now := swarm.medium.now()) < until_s:
             for machine in others:
@@ -48,7 +48,7 @@ def observe_liveness(
                 seen[machine.name].append((now, liveness))
             await trio.sleep(POLL_INTERVAL_S)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return seen, sent
 
 

@@ -33,7 +33,7 @@ def simulate(seed: int, faults: Sequence[Fault]) -> Swarm:
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=1.0, sigma=0.5)), MEMBERS, faults)
     rng = Random(f"{seed}/forgetting")
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         at_s = 5.0
         while at_s < END_S:
             await swarm.until(at_s)
@@ -52,7 +52,7 @@ def simulate(seed: int, faults: Sequence[Fault]) -> Swarm:
             require(everything.run(id) is not None, "keeps all", f"the run {id} is unknown")
             require(bool(swarm.journal.of(id, "job0")), "swarm", f"the run {id} was lost")
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return swarm
 
 
@@ -67,7 +67,7 @@ def test_long_partitioned_machine_loses_no_runs() -> None:
     faults = [Cut(frozenset({"sleeper"}), names - {"sleeper"}, 100, back_s, notice_s=1.0)]
     swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.5)), members, faults)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         for number in range(80):
             await swarm.until(10 + 10 * number)
             swarm.submit("founder", independent_submit(swarm.blob("founder"), 2))
@@ -84,7 +84,7 @@ def test_long_partitioned_machine_loses_no_runs() -> None:
             require(statuses == ["success"] * len(late), machine.name, f"late runs: {statuses}")
 
     late: list[RunId] = []
-    swarm.run(scene)
+    swarm.run(scenario)
     assert len(late) == 5
 
 
@@ -93,7 +93,7 @@ def test_machine_restored_from_a_pruned_backup_replaces_its_log() -> None:
     members = [Member(name, keep_s=keep_s, known_s=keep_s / 2) for name in ("founder", "m1", "restored")]
     swarm = Swarm(SwarmSettings(seed=2, work=Work(median_s=1.0, sigma=0.5)), members, [])
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         machine = swarm.machines["restored"]
         for number in range(60):
             await swarm.until(10 + 5 * number)
@@ -114,7 +114,7 @@ def test_machine_restored_from_a_pruned_backup_replaces_its_log() -> None:
         assert not any(machine.replica.clock.forks for machine in swarm.machines.values())
         assert bool(swarm.journal.of(swarm.acknowledged[-1], "job0"))
 
-    swarm.run(scene)
+    swarm.run(scenario)
 
 
 @pytest.mark.parametrize("count", [4, 80])
@@ -127,7 +127,7 @@ def test_runs_submitted_in_isolation_after_a_restore_are_kept(count: int) -> Non
     swarm = Swarm(SwarmSettings(seed=3, work=Work(median_s=1.0, sigma=0.5)), members, faults)
     names = [f"alone {number}" for number in range(count)]
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         machine = swarm.machines["restored"]
         for number in range(60):
             await swarm.until(10 + 5 * number)
@@ -156,7 +156,7 @@ def test_runs_submitted_in_isolation_after_a_restore_are_kept(count: int) -> Non
         assert len(digests) == 1
 
     ids: list[RunId] = []
-    swarm.run(scene)
+    swarm.run(scenario)
     assert len(ids) == len(names)
 
 

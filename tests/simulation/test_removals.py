@@ -42,7 +42,7 @@ def test_work_of_a_removed_machine_continues_elsewhere(seed: int) -> None:
     faults = [Lose(0.2), Crash("m1", 24.0, 5.0)]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=30.0, sigma=0.1)), MEMBERS, faults)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
         swarm.submit("m2", independent_submit(swarm.blob("m2"), 12))
         await swarm.until(20)
@@ -55,14 +55,14 @@ def test_work_of_a_removed_machine_continues_elsewhere(seed: int) -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_admins_remove_each_other_on_both_sides_of_a_split(seed: int) -> None:
     swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Cut(ONE_SIDE, OTHER_SIDE, 20.0, 90.0)])
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(30)
         await remove(swarm, "founder", "ben")
         await remove(swarm, "ben", "m0")
@@ -74,4 +74,4 @@ def test_admins_remove_each_other_on_both_sides_of_a_split(seed: int) -> None:
         members = swarm.machines["m3"].replica.state.members
         assert members.keys() == {machine.peer_id for machine in swarm.machines.values()}
 
-    swarm.run(scene)
+    swarm.run(scenario)

@@ -38,7 +38,7 @@ def test_reused_jobs_are_not_executed_again(seed: int, may_work: bool) -> None:
     faults = [Lose(0.3), Duplicate(0.2), Crash("m1", 122.0, 5.0), Crash("m2", 126.0, 30.0)]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(fail_share=0.3)), [*MEMBERS, author], faults)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
         for _ in range(RUNS):
             op = independent_submit(swarm.blob("founder"), JOBS)
@@ -52,4 +52,4 @@ def test_reused_jobs_are_not_executed_again(seed: int, may_work: bool) -> None:
         assert reused, "nothing was run again"
         assert [job for job in reused if swarm.journal.of(*job)] == []
 
-    swarm.run(scene)
+    swarm.run(scenario)

@@ -20,7 +20,7 @@ def measure_stop_s(busy: bool, finish: bool = False) -> float:
     settings = SwarmSettings(seed=1, work=BUSY)
     swarm = Swarm(settings, members, [Restart("m1", 20.0, 30.0, finish)])
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(15)
         if busy:
             swarm.submit("founder", independent_submit(swarm.blob("founder"), 6))
@@ -31,7 +31,7 @@ def measure_stop_s(busy: bool, finish: bool = False) -> float:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return durations[0]
 
 
@@ -48,12 +48,12 @@ def test_idle_cluster_does_little_work() -> None:
     swarm = Swarm(SwarmSettings(seed=1), members)
     steps: list[int] = []
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         for at_s in (60, 120):
             await swarm.until(at_s)
             steps.append(swarm.checkers.steps)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert (steps[1] - steps[0]) / len(members) / 60 < 1.0, "steps per second per machine"
 
 
@@ -64,7 +64,7 @@ def test_observer_does_not_wake_for_queued_work() -> None:
     swarm = Swarm(settings, members)
     steps: list[int] = []
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(10)
         swarm.submit("founder", independent_submit(swarm.blob("founder"), 4))
         await swarm.until(20)
@@ -74,7 +74,7 @@ def test_observer_does_not_wake_for_queued_work() -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert steps[1] - steps[0] < 300
 
 
@@ -84,7 +84,7 @@ def test_machine_stays_online_after_a_restart_with_clock_rollback() -> None:
     members = [Member("founder", slots=0), Member("m1", slots=1), Member("m2", slots=1)]
     swarm = Swarm(SwarmSettings(seed=1, work=BUSY, lease_s=3.0), members, faults)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(40)
         swarm.submit("founder", independent_submit(swarm.blob("founder"), 2))
         await swarm.until(42)
@@ -93,7 +93,7 @@ def test_machine_stays_online_after_a_restart_with_clock_rollback() -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert len(swarm.journal.attempts) == 2, "no task is taken over from a holder that sends heartbeats"
 
 
@@ -103,7 +103,7 @@ def test_max_parallel_matrix_continues_after_an_abandoned_job() -> None:
         SwarmSettings(seed=1, work=Work(median_s=0.1, give_back_share=1.0)), [Member("founder"), Member("m1")]
     )
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(10)
         op = independent_submit(swarm.blob("founder"), 1)
         jobs = tuple(TaskSpec(f"job ({index})", "job", (), (), max_parallel=1) for index in range(2))
@@ -112,4 +112,4 @@ def test_max_parallel_matrix_continues_after_an_abandoned_job() -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)

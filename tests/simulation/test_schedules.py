@@ -31,7 +31,7 @@ def simulate(seed: int, faults: Sequence[Fault], missed: MissedRunPolicy = "all"
     swarm = Swarm(SwarmSettings(seed=seed, work=work), [Member(name) for name in NAMES], faults)
     runs_by_time: dict[float, list[Run]] = {}
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
         plan = swarm.blob("founder")
         swarm.machines["founder"].register(Register("tick", plan, None, ("schedule",), ((CRON, "UTC"),), missed))
@@ -51,7 +51,7 @@ def simulate(seed: int, faults: Sequence[Fault], missed: MissedRunPolicy = "all"
             len(state.runs) == sum(map(len, runs_by_time.values())), "swarm", "runs exist for times that were never due"
         )
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return runs_by_time
 
 

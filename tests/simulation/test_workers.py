@@ -60,7 +60,7 @@ def test_each_task_gets_one_result_despite_flaky_workers(seed: int) -> None:
     for number, machine in enumerate(swarm.machines.values()):
         machine.companions = [make_flaky_worker(Random(f"{seed}/{number}/{tag}"), frozenset({tag})) for tag in TAGS]
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         for _ in range(60):
             await trio.sleep(rng.uniform(0, 2.5))
             name = rng.choice(NAMES)
@@ -69,7 +69,7 @@ def test_each_task_gets_one_result_despite_flaky_workers(seed: int) -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert len(swarm.acknowledged) > 30
     results = [op for event in swarm.checkers.events.values() for op in event.ops if hasattr(op, "outputs")]
     assert {op.run for op in results} >= set(swarm.acknowledged)
@@ -92,14 +92,14 @@ def test_one_worker_promptly_acquires_a_remote_task() -> None:
     for machine in swarm.machines.values():
         machine.companions = [worker(machine)]
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(15)
         swarm.submit("founder", make_worker_op(swarm, "founder"))
         await swarm.until(30)
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     ((_, at_s),) = taken
     assert at_s < 15.1
 
@@ -122,7 +122,7 @@ def test_workers_draining_one_queue_rarely_start_the_same_task() -> None:
     for number, machine in enumerate(swarm.machines.values()):
         machine.companions = [worker(Random(f"{number}/{index}")) for index in range(3 if number < 3 else 0)]
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
         for _ in range(300):
             swarm.submit("founder", make_worker_op(swarm, "founder"))
@@ -130,7 +130,7 @@ def test_workers_draining_one_queue_rarely_start_the_same_task() -> None:
         await swarm.peace()
         check_the_end(swarm)
 
-    swarm.run(scene)
+    swarm.run(scenario)
     assert len(set(started)) == 300
     assert len(started) < 330
 
@@ -168,11 +168,11 @@ def simulate_singleton(*faults: Fault, until_s: float = 80.0) -> HolderRecorder:
     swarm = Swarm(SwarmSettings(seed=1, lease_s=3.0, acquainted=True), [Member(name) for name in NAMES], faults)
     recorder = HolderRecorder(swarm)
 
-    async def scene(swarm: Swarm) -> None:
+    async def scenario(swarm: Swarm) -> None:
         await swarm.until(until_s)
         assert len(recorder.holders) == 1
 
-    swarm.run(scene)
+    swarm.run(scenario)
     return recorder
 
 

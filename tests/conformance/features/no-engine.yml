@@ -2,7 +2,7 @@
 # setting: COTERIE_CONTAINER_ENGINE=none
 # ends: a=cancelled, b=cancelled
 # run: failure
-# shows: this machine has no engine
+# shows: needs a container engine, but none is available
 # hides: ran without
 on: push
 jobs:

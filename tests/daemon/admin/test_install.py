@@ -166,7 +166,7 @@ def test_install_joins_with_a_token_and_rejects_another_coterie(
     assert "accepted the invitation to coterie office" in messages
     install.install(paths, InstallOptions(token), messages.append)
     assert messages[-1] == "already running: "
-    with pytest.raises(UserError, match="this machine already belongs to office"):
+    with pytest.raises(UserError, match="this machine belongs to office"):
         install.install(paths, InstallOptions(make_token(tmp_path / "other", "lab")), messages.append)
 
 

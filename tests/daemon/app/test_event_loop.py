@@ -49,7 +49,7 @@ def test_deadline_that_passed_during_suspend_expires_immediately() -> None:
             nursery.start_soon(trio.sleep, 3600)
             await trio.testing.wait_all_tasks_blocked()  # the task is now sleeping
             suspended_s = 3600.0
-            await trio.lowlevel.checkpoint()  # stands in for the next wakeup, such as a gossip heartbeat
+            await trio.lowlevel.checkpoint()  # simulates the next wakeup, such as a gossip heartbeat
 
     with patch("coterie.app.event_loop.time.clock_gettime", boot_time):
         start = time.monotonic()

@@ -45,13 +45,13 @@ def test_sends_service_states_to_systemd(manager: FakeServiceManager) -> None:
     notify = SystemdNotifier.from_environment({"NOTIFY_SOCKET": manager.address})
     notify.ready("3 peers\nREADY=0")
     notify.status("running 2 tasks")
-    notify.stopping("told to")
+    notify.stopping("on request")
     notify.close()
     notify.status("after the end")
     assert manager.read_messages() == [
         "READY=1\nSTATUS=3 peers READY=0",
         "STATUS=running 2 tasks",
-        "STOPPING=1\nSTATUS=told to",
+        "STOPPING=1\nSTATUS=on request",
     ]
 
 
@@ -80,13 +80,13 @@ def test_reads_the_watchdog_interval_from_the_environment(environ: dict[str, str
 
 def test_missing_socket_is_ignored(tmp_path: Path) -> None:
     notify = SystemdNotifier(str(tmp_path / "gone"))
-    notify.ready("nobody hears this")
+    notify.ready("ignored")
     notify.close()
 
 
 async def test_watchdog_returns_when_disabled() -> None:
     notify = SystemdNotifier.from_environment({})
-    notify.ready("nobody is there")
+    notify.ready("ignored")
     with trio.fail_after(1):
         await notify.watchdog(lambda: True)
 

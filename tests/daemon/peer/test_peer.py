@@ -86,7 +86,7 @@ async def test_a_failing_store_starts_no_task(autojump_clock: MockClock, harness
         nonlocal commits
         commits += 1
         if commits == 2:
-            raise StoreFailed("no room", "make room")
+            raise StoreFailed("no space", "free some space")
 
     harness.store.before_append = fail_second
     with suppress(BaseExceptionGroup):

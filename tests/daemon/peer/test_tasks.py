@@ -89,7 +89,7 @@ async def test_user_error_releases_the_task(autojump_clock: MockClock, harness: 
     async def refuse(task: StartTask, log: LogWriter, report: Callable[[str], None]) -> TaskResult:
         if task.attempt > 1:
             return TaskResult("success")
-        error = TryLater("the disk is full", "make room")
+        error = TryLater("the disk is full", "free some space")
         raise ExceptionGroup("a nursery's", [error]) if grouped else error
 
     harness.runner.work = refuse

@@ -80,7 +80,7 @@ def test_user_config_takes_precedence_over_system_config(tmp_path: Path, monkeyp
     ]
     monkeypatch.setenv("COTERIE_CONFIG", str(_write_config(tmp_path, "name: named\n")))
     assert load_settings().name == "named"
-    assert load_settings(_write_config(tmp_path, "name: told\n")).name == "told"
+    assert load_settings(_write_config(tmp_path, "name: explicit\n")).name == "explicit"
 
 
 def test_offered_labels_include_platform_and_runner_aliases() -> None:
@@ -116,7 +116,7 @@ def test_all_errors_are_reported_with_their_locations(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "expected"),
     [
         (b"- a\n- b\n", ":1: must be a mapping with one `key: value` per line"),
         (b"name: [\n", ":2: invalid YAML"),
@@ -131,11 +131,11 @@ def test_all_errors_are_reported_with_their_locations(tmp_path: Path, monkeypatc
         (b"shutdown: pause\n", ":1: `shutdown`: must be 'release' or 'finish'; got 'pause'"),
     ],
 )
-def test_invalid_file_gives_a_single_line_error(tmp_path: Path, text: bytes, complaint: str) -> None:
+def test_invalid_file_gives_a_single_line_error(tmp_path: Path, text: bytes, expected: str) -> None:
     path = tmp_path / "coterie.yaml"
     path.write_bytes(text)
     message = _get_error(path)
-    assert message.startswith(f"{path}{complaint}")
+    assert message.startswith(f"{path}{expected}")
     assert "\n" not in message
 
 
@@ -169,7 +169,7 @@ def test_rejects_invalid_listen_addresses(address: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("listen", "said", "speaks"),
+    ("listen", "setting", "expected"),
     [
         (["/ip4/127.0.0.1/tcp/0"], None, False),
         (["/ip4/127.0.0.1/tcp/0", "/ip6/::1/tcp/0"], None, False),
@@ -179,9 +179,9 @@ def test_rejects_invalid_listen_addresses(address: str) -> None:
     ],
 )
 def test_loopback_peer_does_not_use_the_public_network_by_default(
-    listen: list[str], said: bool | None, speaks: bool
+    listen: list[str], setting: bool | None, expected: bool
 ) -> None:
-    assert Settings(listen=tuple(listen), public_network=said).uses_public_network() == speaks
+    assert Settings(listen=tuple(listen), public_network=setting).uses_public_network() == expected
 
 
 @pytest.mark.parametrize("address", ["/ip4/192.0.2.7/tcp/7411", "192.0.2.7", "/dnsaddr/example.org", "/p2p/12D3KooW"])
@@ -354,4 +354,4 @@ def test_parses_retention_settings(tmp_path: Path) -> None:
         keep={"disk": "x"}
     )
     assert "`keep.disk`: `101%` exceeds 100%" in _get_error(keep={"disk": "101%"})
-    assert "`keep`: must be a map like {days: 30, disk: 20%}, or the word `all`" in _get_error(keep="some")
+    assert "`keep`: must be a map like {days: 30, disk: 20%}, or `all`" in _get_error(keep="some")

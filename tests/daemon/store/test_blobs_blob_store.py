@@ -166,7 +166,7 @@ def test_files_are_evicted_when_the_database_cannot_be_written(
 
     def refuse(database: BlobDatabase) -> AbstractContextManager[sqlite3.Connection]:
         if blobs.has(plain):
-            raise StoreFailed("no room is left")
+            raise StoreFailed("no space is left")
         return transaction(database)
 
     monkeypatch.setattr(BlobDatabase, "transaction", refuse)
@@ -179,7 +179,7 @@ def test_removal_records_are_bounded(blobs: BlobStore, monkeypatch: pytest.Monke
     monkeypatch.setattr("coterie.store.blobs.blob_store.REMOVALS_MAX", 2)
     cids = [put(blobs, b"%d" % number) for number in range(4)]
     for number, cid in enumerate(cids):
-        blobs.evict([find_blob(blobs, cid)], BlobRemoval(number, "to make room"))
+        blobs.evict([find_blob(blobs, cid)], BlobRemoval(number, "to free disk space"))
     assert [blobs.get_removal(cid) is None for cid in cids] == [True, False, False, False]
 
 

@@ -100,7 +100,7 @@ def test_flipped_bit_is_detected_on_read(tmp_path: Path) -> None:
     path.write_bytes(data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :])
     with (
         closing(SqliteStore(path)) as store,
-        pytest.raises(StoreFailed, match="cannot be decompressed"),
+        pytest.raises(StoreFailed, match="does not match its hash"),
     ):
         store.header(events[2].cid)
 

@@ -53,15 +53,15 @@ def test_other_files_are_not_engine_files(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "told"), [("tests.yml", "did you mean: tests.yaml"), ("publish", "available: tests.yaml, ci.yml")]
+    ("name", "hint"), [("tests.yml", "did you mean: tests.yaml"), ("publish", "available: tests.yaml, ci.yml")]
 )
-def test_missing_workflow_hint_lists_existing_ones(wanted: str, told: str, tmp_path: Path) -> None:
+def test_missing_workflow_hint_lists_existing_ones(name: str, hint: str, tmp_path: Path) -> None:
     (tmp_path / "tests.yaml").touch()
     (directory := tmp_path / ".github" / "workflows").mkdir(parents=True)
     (directory / "ci.yml").touch()
     with pytest.raises(UserError) as caught:
-        read_workflow_bytes(tmp_path / wanted)
-    assert caught.value.hint == told
+        read_workflow_bytes(tmp_path / name)
+    assert caught.value.hint == hint
 
 
 def test_directory_gets_no_spelling_suggestion(tmp_path: Path) -> None:
