@@ -114,12 +114,12 @@ async def test_runs_are_paginated_and_filtered(history: RunHistory) -> None:
 async def test_a_run_is_found_by_its_commit(tmp_path: Path) -> None:
     _, harness = make_two_member_harness(tmp_path)
     async with harness.peer_harness.start():
-        payload = {"head_commit": {"message": "Mend the roof\n\nIt leaked."}}
+        payload = {"head_commit": {"message": "Fix the parser\n\nIt crashed."}}
         run = (await harness.service.submit(replace(REQUEST, payload=payload, git={"sha": "c0ffee" * 6 + "beef"}))).run
         await harness.service.submit(REQUEST)
         overview = OverviewService(harness.service)
-        assert await list_run_ids(overview, text="mend THE") == await list_run_ids(overview, text="c0ffeec0") == [run]
-        assert (await overview.get_row(run)).title == "Mend the roof"
+        assert await list_run_ids(overview, text="fix THE") == await list_run_ids(overview, text="c0ffeec0") == [run]
+        assert (await overview.get_row(run)).title == "Fix the parser"
 
 
 async def test_the_snapshot_omits_failures_that_were_fixed_since(history: RunHistory) -> None:

@@ -16,7 +16,7 @@ from coterie.forge.reporting.senders import RunReport
 from coterie.forge.responses import ApiError
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.step_records import Annotation
-from daemon.forge.test_reporting_reports import JOB, RUN
+from daemon.forge.test_reports import JOB, RUN
 from support.fake_forge.forge import FakeForge
 
 SHA = "a" * 40

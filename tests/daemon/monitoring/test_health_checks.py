@@ -48,7 +48,7 @@ def test_long_member_lists_are_truncated() -> None:
     assert check.value == "0 of 1000 other members connected; offline: m0, m1, m2, m3, m4 and 995 more"
     [draining] = check_draining(make_members(7, draining=True))
     assert draining.value == "other members are draining: m0, m1, m2, m3, m4 and 2 more"
-    assert check_members([ALPHA]).value == "alone; bring others in with `coterie invite`"
+    assert check_members([ALPHA]).value == "no other members; add one with `coterie invite`"
 
 
 @pytest.mark.parametrize(
