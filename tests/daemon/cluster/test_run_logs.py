@@ -88,7 +88,7 @@ async def test_a_job_that_never_ran_has_no_log(tmp_path: Path) -> None:
     (run,) = harness.peer_harness.replica.state.runs
     with pytest.raises(NotFound, match="it has not started"):
         await harness.read_log(run.id, "build")
-    with pytest.raises(NotFound, match="no job 'deploy'"):
+    with pytest.raises(NotFound, match="job 'deploy' not found"):
         await harness.read_log(run.id, "deploy")
 
 

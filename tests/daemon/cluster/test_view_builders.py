@@ -291,7 +291,7 @@ def test_a_single_peer_run_shows_its_reported_jobs() -> None:
     reports = (JobReport("build", "success", 1_000, 2_000), JobReport("test (a)", "skipped", 0, 0))
     scenario.finish(claimed, task="run", jobs=reports)
     view = scenario.build_view()
-    assert [(job.id, job.build_job_view, job.status) for job in view.jobs] == [
+    assert [(job.id, job.job, job.status) for job in view.jobs] == [
         ("build", "build", "success"),
         ("test (a)", "test", "skipped"),
     ]

@@ -162,7 +162,7 @@ async def test_a_missing_permission_is_reported_without_a_retry(autojump_clock, 
         with pytest.raises(ApiError, match="Must have admin rights") as raised:
             await api.send("POST", "/orgs/acme/actions/runners/registration-token")
         assert api.requests == 1
-    assert "GH_TOKEN lacks a right: admin:org" in raised.value.hint
+    assert "GH_TOKEN lacks a permission: admin:org" in raised.value.hint
 
 
 async def test_the_token_is_never_sent_to_another_server(autojump_clock, github):

@@ -47,7 +47,7 @@ async def run_reporter(harness, sender, later_ms=0, singletons=None):
         return sender
 
     runs = harness.peer_harness.replica.runs
-    wall_ms = lambda: max(run.submission.header.time_ms for run in runs.list_workflows) + later_ms  # noqa: E731
+    wall_ms = lambda: max(run.submission.header.time_ms for run in runs.all) + later_ms  # noqa: E731
     reporter = CommitReporter(
         runs,
         harness.service,

@@ -53,7 +53,7 @@ class SyncHarness:
 
     def list_runs(self) -> list[tuple[str, str]]:
         """Return the workflow file and trigger key of each triggered run."""
-        submits = [run.submission.op for run in self.node.peer_harness.replica.state.list_runs if run.submission]
+        submits = [run.submission.op for run in self.node.peer_harness.replica.state.runs if run.submission]
         return [
             (entry.trigger_key.workflow.rpartition("/")[2], entry.trigger_key.key)
             for entry in submits
@@ -61,7 +61,7 @@ class SyncHarness:
         ]
 
     def get_last_submit(self) -> Submit:
-        submission = self.node.peer_harness.replica.state.list_runs[-1].submission
+        submission = self.node.peer_harness.replica.state.runs[-1].submission
         assert submission is not None
         return submission.op
 

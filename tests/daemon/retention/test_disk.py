@@ -30,7 +30,7 @@ class RetentionHarness:
         self.inventory = Inventory(
             replica=peer_harness.replica,
             store=peer_harness.store,
-            blobs=self.node.list_blobs,
+            blobs=self.node.blobs,
             sources=set,
             limits=lambda capacity: self.limits,
             free_bytes=lambda: 10**9,
@@ -38,7 +38,7 @@ class RetentionHarness:
         self.collector = BlobCollector(
             inventory=self.inventory,
             changes=peer_harness.peer.changes,
-            blobs=self.node.list_blobs,
+            blobs=self.node.blobs,
             logs=self.node.logs,
             quotas=peer_harness.blob_fetcher.quotas,
             cache_bytes_max=10**9,
@@ -56,7 +56,7 @@ class RetentionHarness:
 
     async def collect(self, days: float) -> None:
         """Release legacy data on the first call, advance by `days`, and collect."""
-        if self.node.list_blobs.get_legacy_cutoff_ms() is None:
+        if self.node.blobs.get_legacy_cutoff_ms() is None:
             self.inventory.release_legacy_data()
         await self.advance(days)
         await self.collector.collect()
@@ -67,7 +67,7 @@ class RetentionHarness:
         self.collector.clock = ClockJumpDetector()
 
     def list_blobs(self) -> set[Cid]:
-        return {blob.cid for blob in self.node.list_blobs.list_blobs()}
+        return {blob.cid for blob in self.node.blobs.list_blobs()}
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ async def test_the_largest_blob_is_evicted_when_over_quota(
 ) -> None:
     async with harness.node.peer_harness.start():
         await harness.run()
-        large, empty = harness.node.list_blobs.put(os.urandom(200_000)), harness.node.list_blobs.put(bytes(900_000))
+        large, empty = harness.node.blobs.put(os.urandom(200_000)), harness.node.blobs.put(bytes(900_000))
         harness.limits = RetentionLimits(None, 150_000)
         await harness.collect(days=0.5)
         assert large not in harness.list_blobs()
@@ -169,7 +169,7 @@ async def test_legacy_data_is_retained_until_the_owner_frees_it(
 ) -> None:
     async with harness.node.peer_harness.start():
         run = await harness.run()
-        user_blob = harness.node.list_blobs.put(b"a model of mine")
+        user_blob = harness.node.blobs.put(b"a model of mine")
         harness.inventory.started_ms = unix_ms() + 1000
         await harness.inventory.scan()
         await harness.advance(days=400)
@@ -221,7 +221,7 @@ async def test_configured_limits_also_apply_to_legacy_data(
 ) -> None:
     async with harness.node.peer_harness.start():
         await harness.run()
-        user_blob = harness.node.list_blobs.put(b"a model of mine")
+        user_blob = harness.node.blobs.put(b"a model of mine")
         harness.inventory.is_configured = True
         harness.inventory.started_ms = unix_ms() + 1000
         await harness.inventory.scan()
@@ -233,7 +233,7 @@ async def test_configured_limits_also_apply_to_legacy_data(
 async def test_space_can_be_freed_before_files_expire(harness: RetentionHarness, autojump_clock: MockClock) -> None:
     async with harness.node.peer_harness.start():
         await harness.run()
-        large = harness.node.list_blobs.put(bytes(200_000))
+        large = harness.node.blobs.put(bytes(200_000))
         assert (await harness.disk.free(1, dry_run=False)).gone == ()
         harness.days = 2 * GRACE_PERIOD_MS / DAY_MS
         (eviction,) = (await harness.disk.free(1, dry_run=False)).gone
