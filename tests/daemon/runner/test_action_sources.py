@@ -59,7 +59,8 @@ async def test_resolves_tags_branches_and_commits(hub: Path, tmp_path: Path, kin
     assert "one" in await download_action_file(sources, out, "me/hello@v1"), "a tag comes before a branch"
     assert "two" in await download_action_file(sources, out, "me/hello@main")
     assert "one" in await download_action_file(sources, out, f"me/hello@{first}")
-    with pytest.raises(ActionNotFound, match="Shortened commit SHAs are not supported"):
+    message = "shortened version of a commit SHA" if kind == "mirror" else "Shortened commit SHAs are not supported"
+    with pytest.raises(ActionNotFound, match=message):
         await download_action_file(sources, out, f"me/hello@{first[:8]}")
     with pytest.raises(ActionNotFound, match="unable to find version `v9`"):
         await download_action_file(sources, out, "me/hello@v9")
@@ -144,7 +145,7 @@ async def test_job_uses_mirrors_and_overrides(hub: Path, tmp_path: Path) -> None
     settings = RunnerSettings(
         env=filter_environment({}), grace=SHORT_GRACE, actions=ActionSources(overrides=overrides, mirrors=hub)
     )
-    harness = RunnerHarness(tmp_path / "bench", settings)
+    harness = RunnerHarness(tmp_path / "harness", settings)
     steps = """
 - uses: me/hello@v1
 - uses: me/hello/sub@main
@@ -163,7 +164,7 @@ async def test_job_uses_mirrors_and_overrides(hub: Path, tmp_path: Path) -> None
 
 async def test_symlink_from_a_step_cannot_redirect_an_action_download(hub: Path, tmp_path: Path) -> None:
     settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=ActionSources(mirrors=hub))
-    harness = RunnerHarness(tmp_path / "bench", settings)
+    harness = RunnerHarness(tmp_path / "harness", settings)
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
     late = {"late/action.yml": "runs: {using: composite, steps: [{uses: me/hello@v1}]}"}
@@ -198,7 +199,7 @@ async def test_missing_action_fails_the_job_before_any_step_runs(tmp_path: Path)
 async def test_network_failure_only_fails_steps_that_need_the_action(tmp_path: Path) -> None:
     sources = ActionSources(url="http://127.0.0.1:1", cache=tmp_path / "cache")
     harness = RunnerHarness(
-        tmp_path / "bench", RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=sources)
+        tmp_path / "harness", RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=sources)
     )
     result = await harness.run_steps(
         "- uses: me/hello@v1\n  if: false\n- run: echo tested\n- uses: me/coverage@v1\n  continue-on-error: true"

@@ -173,15 +173,15 @@ async def test_token_never_appears_in_a_command_line(harness: CheckoutHarness) -
 - run: |
     mkdir $RUNNER_TEMP/bin && echo $RUNNER_TEMP/bin >>$GITHUB_PATH
     printf '#!/bin/sh\\ntr "\\\\0" " " </proc/$PPID/cmdline >>%s\\necho "$@" >>%s\\nexec %s "$@"\\n' \\
-      $RUNNER_TEMP/told $RUNNER_TEMP/told $(command -v git) >$RUNNER_TEMP/bin/git
+      $RUNNER_TEMP/calls $RUNNER_TEMP/calls $(command -v git) >$RUNNER_TEMP/bin/git
     chmod 755 $RUNNER_TEMP/bin/git
 - uses: actions/checkout@v5
   with: {{token: t0ken-of-mine}}
 - run: |
     test "$(git config --get http.https://example.org/.extraheader)" = "AUTHORIZATION: basic {basic}"
-    grep -q extraheader $RUNNER_TEMP/told
-    grep -q coterie.runner.job_helpers $RUNNER_TEMP/told
-    ! grep -e {basic} -e t0ken -e ssh_user $RUNNER_TEMP/told
+    grep -q extraheader $RUNNER_TEMP/calls
+    grep -q coterie.runner.job_helpers $RUNNER_TEMP/calls
+    ! grep -e {basic} -e t0ken -e ssh_user $RUNNER_TEMP/calls
 """
     )
 
@@ -268,8 +268,8 @@ async def test_repository_without_a_remote_allows_fetch_and_rejects_push(harness
     test "$(git diff --name-only FETCH_HEAD HEAD | tr '\\n' ,)" = file,only-3,
     git fetch --unshallow
     test "$(git rev-list --count HEAD)" = 3
-    ! git push origin HEAD:new 2>../said
-    grep 'the submitted repository has no remote' ../said
+    ! git push origin HEAD:new 2>../stderr
+    grep 'the submitted repository has no remote' ../stderr
 """
     )
 

@@ -202,7 +202,7 @@ runs:
     # The action is resolved before the timeout starts, so its first step is running when the timeout expires.
     sources = ActionSources({"me/it@v1": tmp_path / "it"})
     harness = RunnerHarness(
-        tmp_path / "bench", RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=sources)
+        tmp_path / "harness", RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=sources)
     )
     steps = "- uses: me/it@v1\n  id: it\n- run: echo ${{ steps.it.outcome }}\n  if: cancelled()"
     result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))

@@ -110,8 +110,8 @@ async def test_default_path_is_used_if_the_image_sets_none(tmp_path: Path, monke
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     settings = RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, containers="docker")
-    (tmp_path / "bench").mkdir()
-    harness = RunnerHarness(tmp_path / "bench", settings)
+    (tmp_path / "harness").mkdir()
+    harness = RunnerHarness(tmp_path / "harness", settings)
     result = await run(harness, "- run: 'true'", "container: it")
     assert result.status == "success", harness.log.text
     assert "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" in harness.log.lines
@@ -149,10 +149,12 @@ async def test_service_is_reachable_by_name_from_the_job_container(harness: Runn
 
 async def test_unhealthy_service_fails_the_job_before_any_step_runs(harness: RunnerHarness) -> None:
     options = '--health-cmd "false" --health-interval 1s --health-retries 1'
-    service = f"services: {{db: {{image: {IMAGE}, command: 'sh -c \"echo no room; sleep 60\"', options: '{options}'}}}}"
+    service = (
+        f"services: {{db: {{image: {IMAGE}, command: 'sh -c \"echo disk full; sleep 60\"', options: '{options}'}}}}"
+    )
     result = await run(harness, "- run: echo ran", service)
     assert (result.status, result.reason) == ("failure", f"service db ({IMAGE}) did not become healthy")
-    assert "no room" in harness.log.lines
+    assert "disk full" in harness.log.lines
     assert "ran" not in harness.log.lines
 
 
@@ -224,7 +226,7 @@ async def test_action_image_with_a_custom_user_can_write_job_files(harness: Runn
 
 @pytest.mark.parametrize("in_job", [True, False])
 async def test_cancellation_signals_reach_the_container(harness: RunnerHarness, engine: Engine, in_job: bool) -> None:
-    script = "trap 'echo told; exit 1' INT; echo begun; while :; do sleep 0.1; done"
+    script = "trap 'echo interrupted; exit 1' INT; echo begun; while :; do sleep 0.1; done"
     if in_job:
         steps, job = f"- run: |\n    {script}\n- if: always()\n  run: ps; echo last", f"container: {IMAGE}"
     else:
@@ -236,7 +238,7 @@ async def test_cancellation_signals_reach_the_container(harness: RunnerHarness, 
             while "begun" not in harness.log.lines:  # noqa: ASYNC110
                 await trio.sleep(0.05)
         assert harness.runner.interrupt(task.claim, "enough")
-    assert "told" in harness.log.lines
+    assert "interrupted" in harness.log.lines
     assert ("last" in harness.log.lines) == in_job
     assert not [line for line in harness.log.lines if "sleep 0.1" in line and "root" in line]
     assert not list_leftovers(engine)

@@ -229,7 +229,7 @@ async def test_total_upload_size_is_limited(tmp_path: Path) -> None:
     storage = Storage(tmp_path, "http://x", bytes_max=10_000)
     first, second = storage.create_upload()[0], storage.create_upload()[0]
     await put(storage, first, 6000)
-    with pytest.raises(ToolkitHttpError, match="more than 10000 bytes"):
+    with pytest.raises(ToolkitHttpError, match="exceed the limit of 10000 bytes"):
         await put(storage, second, 6000)
     storage.delete_upload(first)
     storage.delete_upload(second)

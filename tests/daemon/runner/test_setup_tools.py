@@ -173,7 +173,7 @@ async def test_a_version_file_outside_the_workspace_is_not_read(tmp_path: Path, 
 async def test_uv_finds_local_pythons(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     uv = install(tmp_path, "here", "uv", "0.5.11", "uvx")
     monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin")
-    harness = RunnerHarness(tmp_path / "bench")
+    harness = RunnerHarness(tmp_path / "harness")
     steps = f"""
 - id: uv
   uses: astral-sh/setup-uv@v6
@@ -220,7 +220,7 @@ async def test_missing_node_version_is_downloaded_once(tmp_path: Path, monkeypat
     (tmp_path / "npm").write_text(NPM.format(folder=tmp_path))
     (tmp_path / "npm").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    harness = RunnerHarness(tmp_path / "bench")
+    harness = RunnerHarness(tmp_path / "harness")
     steps = """
 - id: node
   uses: actions/setup-node@v4

@@ -111,7 +111,7 @@ async def test_untracked_nested_repository_keeps_its_history(harness: CheckoutHa
     await harness.assert_succeeds(
         CHECKOUT + '- run: test "$(git -C vendored log --format=%s)" = "commit 3" -a ! -e begun'
     )
-    assert harness.excluded == ("begun: a repository without a commit",)
+    assert harness.excluded == ("begun: a repository with no commits",)
 
 
 async def test_unusual_work_tree_state_is_preserved(harness: CheckoutHarness) -> None:
@@ -236,7 +236,7 @@ def test_unreadable_file_is_excluded_and_reported(harness: CheckoutHarness, monk
 def test_oversized_file_is_reported_by_name(harness: CheckoutHarness) -> None:
     with (harness.root / "disk.img").open("wb") as file:
         file.truncate(5 * 1024**3)
-    with pytest.raises(UserError, match=r"disk\.img has 5368709120"):
+    with pytest.raises(UserError, match=r"disk\.img \(5368709120 bytes\)"):
         harness.pack_source_tree("")
 
 

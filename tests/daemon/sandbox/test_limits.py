@@ -69,13 +69,13 @@ PERSISTENT_FILE = f"""head -c 80000000 /dev/zero >/dev/shm/x
 {PYTHON} -c 'x = bytearray(100_000_000); import time; time.sleep(60)'"""
 PRIVATE_SHM_LEVELS = ["bwrap", "landlock"] if os.geteuid() == 0 else ["bwrap"]
 SHARED = {
-    "a mapping": "import mmap; kept = mmap.mmap(-1, SIZE); kept[:] = bytes(SIZE)",
+    "a mapping": "import mmap; handle = mmap.mmap(-1, SIZE); handle[:] = bytes(SIZE)",
     "a memfd": "import os; os.write(os.memfd_create('x'), bytes(SIZE))",
     "an unlinked file": """
-import tempfile; kept = tempfile.TemporaryFile(dir='/dev/shm'); kept.write(bytes(80_000_000))
+import tempfile; handle = tempfile.TemporaryFile(dir='/dev/shm'); handle.write(bytes(80_000_000))
 more = bytearray(SIZE // 2)""",
     "a file": """
-import os; kept = open(f'/dev/shm/coterie-test-{os.getpid()}', 'wb', 0); kept.write(bytes(80_000_000))
+import os; handle = open(f'/dev/shm/coterie-test-{os.getpid()}', 'wb', 0); handle.write(bytes(80_000_000))
 more = bytearray(SIZE // 2)""",
     "a segment": """
 import ctypes; libc = ctypes.CDLL(None); libc.shmat.restype = ctypes.c_void_p
@@ -138,7 +138,7 @@ async def test_host_shared_memory_of_a_job_is_removed_after_it(tmp_path: Path, l
     script = f"""- run: |
     {PYTHON} - <<'END' &
     import ctypes, time
-    kept = open("/dev/shm/{name}", "w")
+    handle = open("/dev/shm/{name}", "w")
     print("segment", ctypes.CDLL(None).shmget(0, 4096, 0o1600), flush=True)
     open("ready", "w").close()
     time.sleep(60)
@@ -172,7 +172,7 @@ def test_foreign_shm_files_are_not_attributed_to_the_job(tmp_path: Path) -> None
 
 
 async def test_host_shared_memory_is_never_removed(tmp_path: Path) -> None:
-    """The private /dev/shm of a job stands in for that of the host."""
+    """The private /dev/shm of a job simulates that of the host."""
     script = f"""{PYTHON} - <<'END'
     import os, sys
     sys.path[:] = {sys.path}
@@ -229,8 +229,8 @@ async def test_disk_limit_covers_many_files(tmp_path: Path, level: str, where: s
 
 @host_and_bwrap
 async def test_unlinked_files_count(tmp_path: Path, level: str) -> None:
-    hog = "import tempfile, time; kept = [tempfile.TemporaryFile(buffering=0) for _ in range(20)]; "
-    hog += "[file.write(bytes(3_000_000)) for file in kept]; time.sleep(60)"
+    hog = "import tempfile, time; files = [tempfile.TemporaryFile(buffering=0) for _ in range(20)]; "
+    hog += "[file.write(bytes(3_000_000)) for file in files]; time.sleep(60)"
     reason = await run_until_failure(make_harness(tmp_path, level), f"{PYTHON} -c {shlex.quote(hog)}")
     assert "exceeded its disk limit of 20 MiB (job_disk)" in reason
 

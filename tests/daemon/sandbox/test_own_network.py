@@ -177,7 +177,7 @@ async def test_a_job_reaches_its_services(tmp_path: Path, monkeypatch: pytest.Mo
     (engine := tmp_path / "podman").write_text(ENGINE.replace("PORT", str(listener.getsockname()[1])))
     engine.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    harness = make_harness(tmp_path / "bench")
+    harness = make_harness(tmp_path / "harness")
     steps = f"- run: {make_client_command('127.0.0.1', 4711)}".replace("4711", "${{ job.services.web.ports['80'] }}")
     with serve_greeting(listener):
         result = await harness.run(
