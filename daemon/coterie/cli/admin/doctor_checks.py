@@ -35,8 +35,8 @@ OPEN_FILES_WARN = 4096
 OPEN_FILES_FAIL = 256
 IMPORT_TIMEOUT_S = 60.0
 LIBP2P_IMPORT_SCRIPT = """
-from coterie.app.name_servers import do_without_name_servers
-do_without_name_servers()
+from coterie.app.name_servers import patch_dns_resolver
+patch_dns_resolver()
 import libp2p, fastecdsa.curve
 """
 
