@@ -124,7 +124,7 @@ def test_rejects_step_settings_outside_of_config() -> None:
 
     with pytest.raises(UserError, match="has no option 'run'"):
         made.build(run="make")
-    with pytest.raises(UserError, match="config is 'make', and no dict"):
+    with pytest.raises(UserError, match="config must be a dict, got 'make'"):
         made.build(config="make")
     assert made.build(config={"run": "make"}).spec().steps[1].needs == ("shell",)
 

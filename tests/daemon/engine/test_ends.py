@@ -317,10 +317,10 @@ def test_closing_the_loop_does_not_fail_steps(tmp_path: Path) -> None:
 
     async def main(*, wait: bool) -> list[dict[str, Any]]:
         engine = WorkflowEngine(store=store)
-        begun = asyncio.Event()
+        started = asyncio.Event()
 
         async def work() -> str:
-            begun.set()
+            started.set()
             await asyncio.sleep(LIMIT_S if wait else 0)
             return "done"
 
@@ -330,7 +330,7 @@ def test_closing_the_loop_does_not_fail_steps(tmp_path: Path) -> None:
             engine.close()
             return results
         running = asyncio.create_task(engine.execute_workflow("w"))  # never awaited before the program exits
-        await begun.wait()
+        await started.wait()
         assert not running.done()
         engines.append(engine)
         return []

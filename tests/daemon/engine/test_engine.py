@@ -201,17 +201,17 @@ def test_cleanup_error_during_cancellation_is_contained(run: Run) -> None:
             raise OSError("it cannot be removed")
 
     async def main() -> None:
-        begun = anyio.Event()
+        started = anyio.Event()
 
         async def work() -> None:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(fail_to_clean_up)
                 await anyio.wait_all_tasks_blocked()
-                begun.set()
+                started.set()
                 await anyio.sleep_forever()
 
         async def cancel() -> None:
-            await begun.wait()
+            await started.wait()
             await engine.cancel_workflow("w", "enough")
 
         engine = WorkflowEngine()

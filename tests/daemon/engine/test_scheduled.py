@@ -16,7 +16,7 @@ SPEC = WorkflowSpec("etl", steps=(StepSpec("tell", "output", config={"values": {
 
 
 def build_text(**changed: Any) -> str:
-    given = {
+    options = {
         "crons": ["0 3 * * *"],
         "timezone": "",
         "labels": ["gpu"],
@@ -25,7 +25,7 @@ def build_text(**changed: Any) -> str:
         "source": False,
         **changed,
     }
-    return build_scheduled_workflow(SPEC, {"day": "monday"}, **given)
+    return build_scheduled_workflow(SPEC, {"day": "monday"}, **options)
 
 
 def get_script(text: str) -> str:

@@ -254,12 +254,12 @@ def test_cancellation_kills_child_processes(backend: str, tmp_path: Path) -> Non
     async def main() -> None:
         pids: list[int] = []
         async with open_executor_harness(ShellExecutor) as harness:
-            begun = time.monotonic()
+            start_s = time.monotonic()
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(start, harness)
                 pids = [await anyio.to_thread.run_sync(wait_for_number, tmp_path / name) for name in ("child", "pid")]
                 tasks.cancel_scope.cancel()
-            assert time.monotonic() - begun < 60
+            assert time.monotonic() - start_s < 60
             assert not any(is_alive(pid) for pid in pids)
         assert "up" in harness.lines
 

@@ -31,7 +31,7 @@ RUN = FakeRun(
 )
 
 
-def known(**changes: Json) -> Mapping[str, Json]:
+def make_contexts(**changes: Json) -> Mapping[str, Json]:
     return build_contexts(make_step_context(RUN, **changes), {"a": RUN.results["a"], "b": "text"})
 
 
@@ -65,7 +65,7 @@ def known(**changes: Json) -> Mapping[str, Json]:
     ],
 )
 def test_a_template_gives_a_value(template: str, value: Json) -> None:
-    contexts_ = known(inputs={"n": 5.0}, variables={"who": "ada"}, item={"x": 1}, index=0)
+    contexts_ = make_contexts(inputs={"n": 5.0}, variables={"who": "ada"}, item={"x": 1}, index=0)
     actual = evaluate(template, contexts_)
     assert actual == value
     assert type(actual) is type(value)
@@ -73,18 +73,18 @@ def test_a_template_gives_a_value(template: str, value: Json) -> None:
 
 def test_templates_are_found_at_any_depth_and_keys_stay() -> None:
     value = {"${{ k }}": ["${{ steps.b.result }}", {"x": "${{ 1 }}"}, 2], "t": ("${{ 3 }}",)}
-    assert evaluate_deep(value, known()) == {"${{ k }}": ["text", {"x": 1}, 2], "t": [3]}
+    assert evaluate_deep(value, make_contexts()) == {"${{ k }}": ["text", {"x": 1}, 2], "t": [3]}
     assert has_template(value)
     assert not has_template({"${{ k }}": [1, None, {"a": "$ {{"}]})
     assert is_fixed([1, "x"])
 
 
 def test_conditions_may_leave_the_braces_out() -> None:
-    assert evaluate_condition("steps.b.result == 'TEXT'", known()) is True
-    assert evaluate_condition("${{ steps.b.result == 'other' }}", known()) is False
-    assert evaluate_condition("", known()) is True
+    assert evaluate_condition("steps.b.result == 'TEXT'", make_contexts()) is True
+    assert evaluate_condition("${{ steps.b.result == 'other' }}", make_contexts()) is False
+    assert evaluate_condition("", make_contexts()) is True
     with pytest.raises(ExpressionError):
-        evaluate_condition("github.ref", known())
+        evaluate_condition("github.ref", make_contexts())
 
 
 def test_step_outside_the_plan_uses_the_given_dependencies() -> None:
@@ -97,7 +97,7 @@ def test_step_outside_the_plan_uses_the_given_dependencies() -> None:
 )
 def test_invalid_template_raises(template: str) -> None:
     with pytest.raises(ExpressionError):
-        evaluate(template, known())
+        evaluate(template, make_contexts())
     assert [problem.path for problem in find_template_problems({"a": [0, template]})] == [("a", 1)]
 
 
@@ -136,7 +136,7 @@ def step(id_: str, needs: tuple[str, ...] = (), value: Json = None, **changes: J
     return replace(plain, **changes)
 
 
-def told(*steps: StepSpec, **head: Json) -> list[str]:
+def find_problems(*steps: StepSpec, **head: Json) -> list[str]:
     return [problem.message for problem in find_reference_problems(replace(WorkflowSpec("w", steps=steps), **head))]
 
 
@@ -162,7 +162,7 @@ B = step("b", ("a",))
     ],
 )
 def test_accepts_references_to_finished_steps(last: StepSpec) -> None:
-    assert told(A, B, last) == []
+    assert find_problems(A, B, last) == []
 
 
 @pytest.mark.parametrize(
@@ -186,21 +186,21 @@ def test_accepts_references_to_finished_steps(last: StepSpec) -> None:
     ],
 )
 def test_rejects_invalid_references(last: StepSpec, message: str) -> None:
-    assert told(A, B, last, variables={"size": 1}) == [message]
+    assert find_problems(A, B, last, variables={"size": 1}) == [message]
 
 
 def test_inputs_must_be_declared_where_any_is() -> None:
     named = step("c", (), "${{ inputs.URL }} ${{ inputs.ulr }}")
-    assert told(named) == []
+    assert find_problems(named) == []
     declared = (InputSpec("url"),)
-    assert told(named, inputs=declared) == [
+    assert find_problems(named, inputs=declared) == [
         "step 'c' references the input 'ulr', which does not exist; did you mean 'url'?"
     ]
 
 
 def test_outputs_may_reference_any_step() -> None:
     outputs = {"good": "${{ steps.a.result }}", "bad": "${{ steps.z.result }}", "odd": "${{ needs.a.result }}"}
-    assert told(A, B, outputs=outputs) == [
+    assert find_problems(A, B, outputs=outputs) == [
         "the output 'bad' references step 'z' in a template, which does not exist",
         "the output 'odd' references needs.a, but outputs have no needs: write steps.a",
     ]
@@ -219,8 +219,8 @@ def test_skips_workflows_without_templates() -> None:
 
 def test_handles_a_long_chain() -> None:
     steps = [step("s0"), *(step(f"s{n}", (f"s{n - 1}",)) for n in range(1, 3000))]
-    assert told(*steps, step("last", ("s2999",), "${{ steps.s0.result }}")) == []
+    assert find_problems(*steps, step("last", ("s2999",), "${{ steps.s0.result }}")) == []
 
 
 def test_terminates_on_cycles() -> None:
-    assert told(step("a", ("b",)), step("b", ("a",)), step("c", ("a",), "${{ steps.b.result }}")) == []
+    assert find_problems(step("a", ("b",)), step("b", ("a",)), step("c", ("a",), "${{ steps.b.result }}")) == []
