@@ -1,4 +1,4 @@
-"""`coterie mcp --http`: agents with the token are served, and nobody else who reaches the port."""
+"""Tests for `coterie mcp --http`, which serves only clients that present the token."""
 
 import subprocess
 import sys
@@ -17,76 +17,78 @@ from support.cli_runner import run_command
 from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
 
 TOKEN = "0123456789abcdef0123456789abcdef"
-ANSWER_S_MAX = 30.0
+RESPONSE_S_MAX = 30.0
 PING = {"jsonrpc": "2.0", "id": 1, "method": "ping"}
-TAKEN = {"Content-Type": "application/json", "Accept": "application/json, text/event-stream"}
+CONTENT_HEADERS = {"Content-Type": "application/json", "Accept": "application/json, text/event-stream"}
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class RunningServer:
     url: str
-    said: str
+    banner: str
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
-    """The command, which speaks to a daemon that is made of lists."""
-    folder = tmp_path_factory.mktemp("http")
-    (folder / "token").write_text(f"{TOKEN}\n")
-    with serve_fake_daemon(FakeDaemon(), folder) as path:
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
+    """Run the command against a fake daemon."""
+    directory = tmp_path_factory.mktemp("http")
+    (directory / "token").write_text(f"{TOKEN}\n")
+    with serve_fake_daemon(FakeDaemon(), directory) as path:
         command = [sys.executable, "-m", "coterie.cli", "--socket", str(path), "mcp", "--http", "0"]
-        command += ["--token-file", str(folder / "token")]
+        command += ["--token-file", str(directory / "token")]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
             assert process.stderr is not None
             first, second = process.stderr.readline(), process.stderr.readline()
-            yield Served(first.split()[-1], first + second)
+            yield RunningServer(first.split()[-1], first + second)
             process.terminate()
 
 
-def post(server: Served, **headers: str) -> httpx.Response:
-    """A request as any program of the machine could make it."""
-    with httpx.Client(trust_env=False, timeout=ANSWER_S_MAX) as client:
-        return client.post(server.url, json=PING, headers={**TAKEN, **headers})
+def post(server: RunningServer, **headers: str) -> httpx.Response:
+    """Send a ping, as any local program could."""
+    with httpx.Client(trust_env=False, timeout=RESPONSE_S_MAX) as client:
+        return client.post(server.url, json=PING, headers={**CONTENT_HEADERS, **headers})
 
 
-async def shown(server: Served, protocol: str) -> str:
-    """Asks for a run as an agent does, and returns the text."""
+async def fetch_run_text(server: RunningServer, protocol: str) -> str:
+    """Call the `get_run` tool as an agent would, and return the text."""
     headers = {"Authorization": f"Bearer {TOKEN}"}
-    async with httpx2.AsyncClient(headers=headers, trust_env=False, timeout=ANSWER_S_MAX) as http:
+    async with httpx2.AsyncClient(headers=headers, trust_env=False, timeout=RESPONSE_S_MAX) as http:
         async with Client(streamable_http_client(server.url, http_client=http), mode=protocol) as client:
-            answer = await client.call_tool("get_run", {"run": RUN})
-    return str(answer.content[0].text)
+            response = await client.call_tool("get_run", {"run": RUN})
+    return str(response.content[0].text)
 
 
 @pytest.mark.parametrize("protocol", ["legacy", "2026-07-28"])
-def test_an_agent_with_the_token_is_served(server: Served, protocol: str):
-    """It runs by asyncio: under trio the client of the library leaves generators behind, and trio warns of them."""
-    answer = anyio.run(shown, server, protocol, backend="asyncio")
-    assert answer.startswith("run abcdefghijkl: success")
+def test_serves_a_client_with_the_token(server: RunningServer, protocol: str):
+    """Uses asyncio because the MCP client leaks async generators, which makes trio emit warnings."""
+    response = anyio.run(fetch_run_text, server, protocol, backend="asyncio")
+    assert response.startswith("run abcdefghijkl: success")
 
 
-@pytest.mark.parametrize("given", ["", "Bearer", f"Bearer {TOKEN}0", f"Basic {TOKEN}", TOKEN])
-def test_nobody_is_served_without_the_token(server: Served, given: str):
-    answer = post(server, **({"Authorization": given} if given else {}))
-    assert answer.status_code == 401
-    assert "Authorization: Bearer TOKEN" in answer.text
+@pytest.mark.parametrize("authorization", ["", "Bearer", f"Bearer {TOKEN}0", f"Basic {TOKEN}", TOKEN])
+def test_rejects_a_request_without_a_valid_token(server: RunningServer, authorization: str):
+    response = post(server, **({"Authorization": authorization} if authorization else {}))
+    assert response.status_code == 401
+    assert "Authorization: Bearer TOKEN" in response.text
 
 
-def test_pages_of_strangers_are_refused_even_with_the_token(server: Served):
-    known = {"Authorization": f"Bearer {TOKEN}"}
-    assert post(server, **known, Host="evil.example").status_code == 421
-    assert post(server, **known, Origin="http://evil.example").status_code == 403
+def test_rejects_a_foreign_host_or_origin_even_with_the_token(server: RunningServer):
+    credentials = {"Authorization": f"Bearer {TOKEN}"}
+    assert post(server, **credentials, Host="evil.example").status_code == 421
+    assert post(server, **credentials, Origin="http://evil.example").status_code == 403
 
 
-def test_a_chosen_token_is_not_shown(server: Served):
-    assert "/token)" in server.said
-    assert TOKEN not in server.said
+def test_does_not_print_a_token_read_from_a_file(server: RunningServer):
+    assert "/token)" in server.banner
+    assert TOKEN not in server.banner
 
 
-def test_what_cannot_be_served_is_told(server: Served, tmp_path: Path, capsys: pytest.CaptureFixture[str]):
+def test_reports_a_port_in_use_and_a_weak_token(
+    server: RunningServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+):
     port = server.url.split(":")[2].partition("/")[0]
-    taken = run_command(capsys, "mcp", "--http", port)
-    assert (taken.code, f"port {port} cannot be used" in taken.err) == (2, True)
+    port_in_use = run_command(capsys, "mcp", "--http", port)
+    assert (port_in_use.code, f"cannot listen on port {port}" in port_in_use.err) == (2, True)
     (tmp_path / "weak").write_text("1234\n")
     weak = run_command(capsys, "mcp", "--http", "0", "--token-file", str(tmp_path / "weak"))
     assert (weak.code, "openssl rand -hex 32" in weak.err) == (2, True)

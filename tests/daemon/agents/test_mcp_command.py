@@ -1,4 +1,4 @@
-"""`coterie mcp` without its library, and what it costs those who do not use it."""
+"""Tests for `coterie mcp`: the optional dependency, lazy imports and the standard streams."""
 
 import subprocess
 import sys
@@ -10,14 +10,16 @@ from support.cli_runner import run_command
 SERVER = "coterie.agents.server"
 
 
-def test_without_the_library_it_names_the_extra(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]):
+def test_names_the_extra_when_the_library_is_missing(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+):
     monkeypatch.delitem(sys.modules, SERVER, raising=False)
     for name in [name for name in sys.modules if name.partition(".")[0] in ("mcp", "mcp_types")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "mcp", None)
     result = run_command(capsys, "mcp")
     assert result.code == 2
-    assert "the library for the Model Context Protocol is missing" in result.err
+    assert "the Model Context Protocol library is not installed" in result.err
     assert "pip install 'coterie[mcp]'" in result.err
 
 
@@ -25,19 +27,19 @@ def test_other_commands_do_not_load_the_library():
     code = (
         "import sys, coterie.cli.main as main, click\n"
         "context = click.Context(main.coterie)\n"
-        "assert all(main.coterie.get_command(context, name) for name in main.coterie.where)\n"
+        "assert all(main.coterie.get_command(context, name) for name in main.coterie.entries)\n"
         "sys.exit('mcp' in sys.modules)"
     )
     assert subprocess.run([sys.executable, "-c", code], timeout=60, check=False).returncode == 0
 
 
-def test_nothing_of_the_server_goes_to_the_agent_but_the_protocol():
-    """An agent that closes our input has left."""
-    ended = subprocess.run(
+def test_writes_only_protocol_messages():
+    """The server exits silently when the client closes its standard input."""
+    process = subprocess.run(
         [sys.executable, "-m", "coterie.cli", "mcp"],
         stdin=subprocess.DEVNULL,
         capture_output=True,
         timeout=60,
         check=False,
     )
-    assert (ended.returncode, ended.stdout, ended.stderr) == (0, b"", b"")
+    assert (process.returncode, process.stdout, process.stderr) == (0, b"", b"")

@@ -1,4 +1,4 @@
-"""`coterie act`: act's command line, read and obeyed as act does."""
+"""Tests for `coterie act`, which must parse and follow act's command line."""
 
 import json
 from pathlib import Path
@@ -39,7 +39,7 @@ env: {ALL: "[${{ inputs.who }}] [${{ inputs.what }}] ${{ github.event.inputs.oth
 
 @pytest.fixture
 def act(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Cli:
-    """The command in a source tree with two workflows, for a user without settings."""
+    """Return a runner for the command, in a source tree with two workflows and no user settings."""
     for name in ("home", "tree/.github/workflows", "bin"):
         (tmp_path / name).mkdir(parents=True)
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
@@ -51,7 +51,7 @@ def act(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
     return lambda *arguments: run_command(capsys, "act", *arguments)
 
 
-def test_the_table_of_jobs_is_that_of_act(act: Cli) -> None:
+def test_job_table_matches_act(act: Cli) -> None:
     assert act("-l").out.splitlines() == [
         "Stage  Job ID  Job name    Workflow name  Workflow file  Events           ",
         "0      lint    lint        CI             ci.yml         push,pull_request",
@@ -59,61 +59,63 @@ def test_the_table_of_jobs_is_that_of_act(act: Cli) -> None:
         "1      test    Unit tests  CI             ci.yml         push,pull_request",
         "2      last    last        CI             ci.yml         push,pull_request",
         "",
-        "Several workflows have a job of the same name: choose one of them with -W FILE.",
+        "Several workflows have a job with the same name; select one with -W FILE.",
     ]
     assert [line.split()[1] for line in act("-lj", "last", "push").lines[1:]] == ["lint", "test", "last"]
     assert len(act("pull_request", "--list").lines) == 4
     assert len(act("schedule", "--list").lines) == 1
 
 
-def test_a_push_runs_what_listens_to_it_whatever_the_filters(act: Cli) -> None:
+def test_push_runs_its_workflows_regardless_of_filters(act: Cli) -> None:
     Path(".env").write_text("NAME=you\r\nGREETING=hello $NAME\r\nGITHUB_REPOSITORY=me/app\r\n")
     Path(".secrets").write_text("GITHUB_KEY: x\ntoken='abc$'\n")
     Path(".vars").write_text("region=eu\n")
-    ran = act()
-    assert ran.code == 0, ran.err
-    lines = [line.partition("|")[2].strip() for line in ran.lines]
-    assert {"0", "hello you, nektos/act of me/app", "$cba", "eu"} <= set(lines), "no source tree without a checkout"
-    assert "-P windows-latest=-self-hosted" in ran.out
-    assert "last" not in lines, "no label of the job is served"
+    result = act()
+    assert result.code == 0, result.err
+    lines = [line.partition("|")[2].strip() for line in result.lines]
+    assert {"0", "hello you, nektos/act of me/app", "$cba", "eu"} <= set(lines), (
+        "the workspace is empty without a checkout"
+    )
+    assert "-P windows-latest=-self-hosted" in result.out
+    assert "last" not in lines, "none of the job's labels is available"
     assert "last" in act("-P", "gpu=nvidia/cuda", "-s", "TOKEN=x", "--quiet").out
 
 
-def test_a_job_is_found_by_its_name_whatever_starts_its_workflow(act: Cli) -> None:
+def test_selects_a_job_by_name_regardless_of_its_triggers(act: Cli) -> None:
     failed = act("-j=test", "--input", "who=me", "--input=other=x", "--matrix", "os:macos", "-W", ".github/workflows")
-    assert failed.code == 1, "act knows no other code"
-    assert "[me] [] x" in failed.out, "inputs that are missing are empty, and others are in the event alone"
-    assert "release.yml does not listen to push: it runs for workflow_dispatch" in failed.err
+    assert failed.code == 1, "act exits with 1 for every failure"
+    assert "[me] [] x" in failed.out, "missing inputs are empty, and undeclared inputs appear only in the event"
+    assert "release.yml is not triggered by push; running it for workflow_dispatch" in failed.err
 
 
-def test_the_log_as_json(act: Cli) -> None:
-    ran = act("workflow_dispatch", "--json")
-    lines = [json.loads(line) for line in ran.lines]
-    assert (ran.code, lines[-1]["jobResult"], lines[-1]["jobID"]) == (1, "failure", "test")
+def test_json_log(act: Cli) -> None:
+    result = act("workflow_dispatch", "--json")
+    lines = [json.loads(line) for line in result.lines]
+    assert (result.code, lines[-1]["jobResult"], lines[-1]["jobID"]) == (1, "failure", "test")
     assert next(line["msg"] for line in lines if line.get("raw_output")) == "[] []\n"
     assert [line["stepResult"] for line in lines if "stepResult" in line] == ["failure"]
 
 
 @pytest.mark.parametrize(
-    ("arguments", "told"),
+    ("arguments", "message"),
     [
         (["--nonsense"], "--nonsense"),
         (["push", "again"], "again"),
         (["--bind=maybe"], "--bind"),
         (["-j"], "--job"),
-        (["schedule"], "no workflow listens to schedule"),
+        (["schedule"], "no workflow is triggered by schedule"),
         (["-j", "nobody"], "no workflow has a job 'nobody'"),
-        (["-C", "/nowhere"], "there is no /nowhere"),
+        (["-C", "/nowhere"], "/nowhere/.github/workflows does not exist"),
         (["-n", "-s", "ASKED"], "ASKED has no value"),
-        (["-n", "-e", "event.json"], "event.json: cannot be read"),
+        (["-n", "-e", "event.json"], "event.json: No such file"),
     ],
 )
-def test_whatever_is_wrong_ends_with_1(act: Cli, arguments: list[str], told: str) -> None:
-    refused = act(*arguments)
-    assert (refused.code, told in refused.err) == (1, True), refused.err
+def test_every_error_exits_with_1(act: Cli, arguments: list[str], message: str) -> None:
+    result = act(*arguments)
+    assert (result.code, message in result.err) == (1, True), result.err
 
 
-def test_a_failed_run_can_go_on(act: Cli, capsys: pytest.CaptureFixture[str]) -> None:
+def test_failed_run_can_be_resumed(act: Cli, capsys: pytest.CaptureFixture[str]) -> None:
     Path(".secrets").write_text("GITHUB_KEY=abc\n")
     step = "{run: 'echo ${{ secrets.GITHUB_KEY }} | rev; [ -e go ]'}"
     checkout = "{uses: actions/checkout@v4}"
@@ -124,22 +126,22 @@ def test_a_failed_run_can_go_on(act: Cli, capsys: pytest.CaptureFixture[str]) ->
     assert (resumed.code, "cba" in resumed.out) == (0, True), resumed.err
 
 
-def test_an_invalid_workflow_does_not_keep_others_from_running(act: Cli) -> None:
+def test_invalid_workflow_does_not_block_the_others(act: Cli) -> None:
     Path(".github/workflows/bad.yml").write_text("on: push\njobs: {}\n")
     planned = act("-n")
     assert (planned.code, planned.err.count("bad.yml:2"), "lint" in planned.out) == (1, 1, True)
     assert (act("--validate").code, act("--validate", "-W", ".github/workflows/ci.yml").code) == (1, 0)
 
 
-def test_options_without_effect_are_named_once(act: Cli) -> None:
+def test_ignored_options_are_reported_once(act: Cli) -> None:
     Path(".actrc").write_text("# images\n-P ubuntu-latest=node:20\n--container-architecture linux/amd64\n--rm\n")
     planned = act("-n", "--pull=false")
-    named = [line for line in planned.err.splitlines() if "without effect" in line]
-    assert named == ["without effect here: --container-architecture, --pull, --rm, images (-P)"]
-    assert "without effect" not in act("-l").err
+    named = [line for line in planned.err.splitlines() if "have no effect" in line]
+    assert named == ["ignoring options that have no effect: --container-architecture, --pull, --rm, images (-P)"]
+    assert "have no effect" not in act("-l").err
 
 
-def test_the_token_of_githubs_program_is_taken_along(act: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uses_the_token_of_the_github_cli(act: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gh = tmp_path / "bin" / "gh"
     gh.write_text("#!/bin/sh\n[ \"$*\" = 'auth token' ] && echo gho_123\n")
     gh.chmod(0o755)
@@ -151,7 +153,7 @@ def test_the_token_of_githubs_program_is_taken_along(act: Cli, tmp_path: Path, m
 
 
 @pytest.mark.parametrize(
-    ("typed", "read"),
+    ("command_line", "expected"),
     [
         ("-vnj test", "--verbose=true --dryrun=true --job=test"),
         ("-jtest -j=test --job test --job=test", "--job=test --job=test --job=test --job=test"),
@@ -161,51 +163,51 @@ def test_the_token_of_githubs_program_is_taken_along(act: Cli, tmp_path: Path, m
         ("-vx --unknown=1 -j", "--verbose=true -x --unknown=1 --job"),
     ],
 )
-def test_options_are_written_in_many_ways(typed: str, read: str) -> None:
-    assert list(normalize_arguments(typed.split())) == read.split()
+def test_normalizes_option_syntax(command_line: str, expected: str) -> None:
+    assert list(normalize_arguments(command_line.split())) == expected.split()
 
 
-def test_options_are_kept_in_three_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_options_from_three_rc_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    places = list_rc_files({"XDG_CONFIG_HOME": "/settings", "HOME": "/me"})
-    assert places == (Path("/settings/act/actrc"), Path("/me/.actrc"), tmp_path / ".actrc")
-    assert len(list_rc_files({"HOME": str(tmp_path)})) == 2, "the home directory counts once"
+    paths = list_rc_files({"XDG_CONFIG_HOME": "/settings", "HOME": "/me"})
+    assert paths == (Path("/settings/act/actrc"), Path("/me/.actrc"), tmp_path / ".actrc")
+    assert len(list_rc_files({"HOME": str(tmp_path)})) == 2, "the home directory is listed only once"
     (tmp_path / ".actrc").write_bytes(b"\xef\xbb\xbf-j  $JOB \r\n\r\nno option\r\n--env A=${B}$C$\r\n-l\r\n")
     assert read_rc_options(tmp_path / ".actrc", {"JOB": "test", "B": "b c"}) == ["-j", "test", "--env", "A=b c$", "-l"]
 
 
-def test_the_usual_event_is_push_or_the_only_one(act: Cli) -> None:
-    found, _ = find_workflows(Path(".github"), recurse=True)
-    assert [each.name for each in found] == ["CI", "release.yml"]
-    assert (choose_default_event(found, detect=False), choose_default_event(found, detect=True)) == (
+def test_default_event_is_push_or_the_only_trigger(act: Cli) -> None:
+    workflows, _ = find_workflows(Path(".github"), recurse=True)
+    assert [workflow.name for workflow in workflows] == ["CI", "release.yml"]
+    assert (choose_default_event(workflows, detect=False), choose_default_event(workflows, detect=True)) == (
         "push",
         "pull_request",
     )
-    assert choose_default_event(found[1:], detect=False) == "workflow_dispatch"
+    assert choose_default_event(workflows[1:], detect=False) == "workflow_dispatch"
     assert choose_default_event([], detect=True) == "push"
     assert find_workflows(Path(".github"), recurse=False) == ([], True)
 
 
-def test_a_change_of_the_source_tree_is_noticed(tmp_path: Path) -> None:
+def test_detects_a_change_in_the_source_tree(tmp_path: Path) -> None:
     (tmp_path / "a").write_text("1")
-    watched = watch_changes(tmp_path, tmp_path / "out")
-    next(watched)
+    changes = watch_changes(tmp_path, tmp_path / "out")
+    next(changes)
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "b").write_text("what the run gave")
     (tmp_path / "a").write_text("23")
-    next(watched)
+    next(changes)
 
 
-def test_what_editors_ask_for(act: Cli) -> None:
+def test_options_used_by_editor_integrations(act: Cli) -> None:
     assert json.loads(act("--list-options").out) == build_options_document()
-    assert len({each["name"] for each in build_options_document()}) == len(FLAGS) + 1
+    assert len({option["name"] for option in build_options_document()}) == len(FLAGS) + 1
     assert act("--version").out.startswith("act version 0.2.")
     assert act("--man-page").out.startswith(".TH ACT 1\n")
     assert "CI" in act("-g").out
 
 
 @pytest.mark.parametrize(
-    ("typed", "begun", "offered"),
+    ("arguments", "prefix", "expected"),
     [
         (["act"], "pu", ["pull_request", "push"]),
         (["act", "-j"], "", ["last", "lint", "test"]),
@@ -214,9 +216,9 @@ def test_what_editors_ask_for(act: Cli) -> None:
         (["config"], "isolation_", ["isolation_shows"]),
     ],
 )
-def test_what_can_be_typed_is_completed(act: Cli, typed: list[str], begun: str, offered: list[str]) -> None:
+def test_shell_completion(act: Cli, arguments: list[str], prefix: str, expected: list[str]) -> None:
     completion = ShellComplete(coterie, {}, "coterie", "_COTERIE_COMPLETE")
-    assert [item.value for item in completion.get_completions(typed, begun)] == offered
+    assert [item.value for item in completion.get_completions(arguments, prefix)] == expected
 
 
 def test_every_option_is_in_the_manual() -> None:

@@ -1,4 +1,4 @@
-"""`coterie workflow run` with GitHub Actions files: whole runs in this process."""
+"""Tests for `coterie workflow run` with GitHub Actions files, executed in this process."""
 
 import errno
 import json
@@ -39,36 +39,36 @@ jobs:
 """
 
 
-class Here:
-    """A folder with a workflow, and the command."""
+class Project:
+    """A source tree with a workflow file, and a runner for the command."""
 
-    def __init__(self, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
-        self.tree = folder / "tree"
+    def __init__(self, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+        self.tree = directory / "tree"
         self.tree.mkdir()
         self.file = self.tree / "ci.yml"
         self.file.write_text(CI)
-        self.log = folder / "log"
+        self.log = directory / "log"
         self._capsys = capsys
 
     def run(self, *arguments: str) -> CliResult:
         return run_command(self._capsys, "workflow", "run", *arguments)
 
     def start(self, *arguments: str) -> CliResult:
-        """Runs the file on the host itself, so that its steps can tell us what they do."""
-        given = ("--isolation", "host", "--env", f"LOG={self.log}", "--secret", "KEY=hush-hush")
-        return self.run(str(self.file), *given, *arguments)
+        """Run the workflow without a sandbox, so that its steps can write to the log file."""
+        options = ("--isolation", "host", "--env", f"LOG={self.log}", "--secret", "KEY=hush-hush")
+        return self.run(str(self.file), *options, *arguments)
 
-    def done(self) -> list[str]:
-        """Returns the words that steps wrote since the last call."""
+    def take_log(self) -> list[str]:
+        """Return the words that steps have logged since the last call, sorted."""
         lines = sorted(self.log.read_text().split()) if self.log.exists() else []
         self.log.unlink(missing_ok=True)
         return lines
 
 
 @pytest.fixture
-def here(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Here:
+def project(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    return Here(tmp_path, capsys)
+    return Project(tmp_path, capsys)
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def here(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest
         ("windows-11-arm", False, False),
     ],
 )
-def test_a_label_that_names_a_processor_needs_it(
+def test_label_with_an_architecture_requires_that_cpu(
     monkeypatch: pytest.MonkeyPatch, label: str, on_x86: bool, on_arm: bool
 ) -> None:
     for machine, served in (("x86_64", on_x86), ("aarch64", on_arm)):
@@ -90,93 +90,95 @@ def test_a_label_that_names_a_processor_needs_it(
         assert LocalLabels((label,), "none").explain_match(label) == "--label" or served
 
 
-def test_a_run_and_what_is_left_of_it(here: Here) -> None:
-    failed = here.start("--env", "WHO=me")
+def test_failed_run_can_be_resumed_until_it_succeeds(project: Project) -> None:
+    failed = project.start("--env", "WHO=me")
     assert failed.code == 1, failed.err
-    assert here.done() == ["1", "2", "prepared"]
+    assert project.take_log() == ["1", "2", "prepared"]
     assert "build (1)   |   me built 1 with ***" in failed.lines
     assert "hush" not in failed.out + failed.err
-    assert directories.get_runs_dir().parent.stat().st_mode & 0o777 == 0o700, "the daemon's data will be there too"
-    assert any("elsewhere" in line and "does not serve windows-latest" in line for line in failed.lines)
+    assert directories.get_runs_dir().parent.stat().st_mode & 0o777 == 0o700, "the daemon stores its data there too"
+    assert any("elsewhere" in line and "does not match windows-latest" in line for line in failed.lines)
     assert any(line.split()[:4] == ["✗", "failure", "build", "(2)"] and "judge" in line for line in failed.lines)
     assert "resume" in failed.err
-    refused = here.run("--resume", "last")
-    assert (refused.code, "--secret KEY" in refused.err) == (2, True)
-    (here.tree / "go").touch()
-    resumed = here.run("--resume", "last", "--secret", "KEY=hush-hush")
-    assert resumed.code == 1, "a job that no machine takes leaves the run unfinished"
-    assert here.done() == ["2", "last"]
-    complete = here.run("--resume", "last", "--secret", "KEY=hush-hush", "--label", "windows-latest")
-    assert (complete.code, here.done()) == (0, ["elsewhere"]), complete.err
-    again = here.run("--resume", "last", "--secret", "KEY=hush-hush")
-    assert (again.code, "succeeded already" in again.err, here.done()) == (0, True, [])
+    rejected = project.run("--resume", "last")
+    assert (rejected.code, "--secret KEY" in rejected.err) == (2, True)
+    (project.tree / "go").touch()
+    resumed = project.run("--resume", "last", "--secret", "KEY=hush-hush")
+    assert resumed.code == 1, "a job without a matching machine leaves the run incomplete"
+    assert project.take_log() == ["2", "last"]
+    complete = project.run("--resume", "last", "--secret", "KEY=hush-hush", "--label", "windows-latest")
+    assert (complete.code, project.take_log()) == (0, ["elsewhere"]), complete.err
+    again = project.run("--resume", "last", "--secret", "KEY=hush-hush")
+    assert (again.code, "has already succeeded" in again.err, project.take_log()) == (0, True, [])
 
 
-def test_parts_of_a_run(here: Here) -> None:
-    assert here.start("--job", "build", "--matrix", "n:1").code == 0
-    assert here.done() == ["1", "prepared"]
-    assert here.start("--job", "nobody").code == 2
+def test_selects_jobs_and_matrix_combinations(project: Project) -> None:
+    assert project.start("--job", "build", "--matrix", "n:1").code == 0
+    assert project.take_log() == ["1", "prepared"]
+    assert project.start("--job", "nobody").code == 2
 
 
-def test_a_run_without_machines_for_its_jobs_is_no_success(here: Here) -> None:
-    shown = here.start("--job", "elsewhere")
-    assert (shown.code, here.done()) == (1, [])
-    assert any("elsewhere" in line and "run it all the same by --label windows-latest" in line for line in shown.lines)
-    refused = here.run("--resume", "last", "--job", "last")
-    assert (refused.code, "--job is for a new run" in refused.err) == (2, True)
+def test_run_fails_if_no_machine_matches_its_jobs(project: Project) -> None:
+    result = project.start("--job", "elsewhere")
+    assert (result.code, project.take_log()) == (1, [])
+    assert any(
+        "elsewhere" in line and "run the job anyway with --label windows-latest" in line for line in result.lines
+    )
+    rejected = project.run("--resume", "last", "--job", "last")
+    assert (rejected.code, "--job applies only to a new run" in rejected.err) == (2, True)
 
 
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
         (["--matrix", "n:3"], "no matrix has n: 3"),
-        (["--matrix", "m:1"], "no matrix has a key 'm'"),
+        (["--matrix", "m:1"], "no matrix has the key 'm'"),
         (["--matrix", "n=1"], "not of the form KEY:VALUE"),
     ],
 )
-def test_cells_that_are_not_there(here: Here, arguments: list[str], words: str) -> None:
-    cells = "{runs-on: ubuntu-latest, strategy: {matrix: {n: [1, 2]}}, steps: [{run: 'true'}]}"
-    here.file.write_text(f"on: push\njobs: {{a: {cells}}}")
-    refused = here.run(str(here.file), *arguments)
-    assert (refused.code, words in refused.err) == (2, True), refused.err
+def test_rejects_unknown_matrix_combinations(project: Project, arguments: list[str], words: str) -> None:
+    job = "{runs-on: ubuntu-latest, strategy: {matrix: {n: [1, 2]}}, steps: [{run: 'true'}]}"
+    project.file.write_text(f"on: push\njobs: {{a: {job}}}")
+    rejected = project.run(str(project.file), *arguments)
+    assert (rejected.code, words in rejected.err) == (2, True), rejected.err
 
 
-def test_a_secret_that_nobody_gave_is_told(here: Here) -> None:
-    assert "reads the secret KEY, which is not set" in here.run(str(here.file), "--dry-run").err
-    assert here.run(str(here.file), "--dry-run", "--secret", "KEY=1").err == ""
+def test_warns_about_a_missing_secret(project: Project) -> None:
+    assert "secret KEY is used by the workflow but not set" in project.run(str(project.file), "--dry-run").err
+    assert project.run(str(project.file), "--dry-run", "--secret", "KEY=1").err == ""
 
 
-def test_a_reader_that_leaves_ends_the_run_quietly(here: Here, tmp_path: Path) -> None:
-    here.file.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: seq 100000}]}}")
-    command = f"{sys.executable} -m coterie.cli workflow run {here.file} | head -1"
+def test_exits_quietly_on_a_closed_pipe(project: Project, tmp_path: Path) -> None:
+    project.file.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: seq 100000}]}}")
+    command = f"{sys.executable} -m coterie.cli workflow run {project.file} | head -1"
     environment = {**os.environ, "XDG_STATE_HOME": str(tmp_path / "state")}
-    done = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False, env=environment)
-    assert (done.stdout, done.stderr) == ("a | ▸ Run seq 100000\n", "")
+    process = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False, env=environment)
+    assert (process.stdout, process.stderr) == ("a | ▸ Run seq 100000\n", "")
 
 
-def test_a_state_directory_that_cannot_be_written(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reports_an_unwritable_state_directory(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
     def deny(*_: object, **__: object) -> None:
         raise PermissionError(errno.EACCES, "Permission denied")
 
     monkeypatch.setattr(Path, "mkdir", deny)
-    refused = here.start()
-    assert (refused.code, "permission is denied" in refused.err) == (74, True), refused.err
+    rejected = project.start()
+    assert (rejected.code, "permission denied" in rejected.err) == (74, True), rejected.err
 
 
-def test_one_json_document(here: Here) -> None:
-    document = here.start("--json", "--job", "prepare").json()
+def test_prints_one_json_document(project: Project) -> None:
+    document = project.start("--json", "--job", "prepare").json()
     assert (document["schema"], document["status"]) == ("coterie.local-run/1", "success")
     [job] = document["jobs"]
     assert (job["id"], job["outputs"]) == ("prepare", {"list": "[1, 2]"})
     assert [(step["path"], step["conclusion"]) for step in job["steps"]] == [(["s"], "success")]
 
 
-def test_a_dry_run_runs_nothing_and_says_why(here: Here) -> None:
-    shown = here.start("--dry-run")
-    assert (shown.code, here.done()) == (0, [])
-    assert any("build" in line and "known when prepare ended" in line for line in shown.lines)
-    assert any("elsewhere" in line and "does not serve windows-latest" in line for line in shown.lines)
-    document = here.start("--dry-run", "--json").json()
+def test_dry_run_explains_the_plan_and_runs_nothing(project: Project) -> None:
+    result = project.start("--dry-run")
+    assert (result.code, project.take_log()) == (0, [])
+    assert any("build" in line and "evaluated after prepare" in line for line in result.lines)
+    assert any("elsewhere" in line and "does not match windows-latest" in line for line in result.lines)
+    document = project.start("--dry-run", "--json").json()
     assert {job["id"].partition(" ")[0]: job["runs"] for job in document["jobs"]} == {
         "prepare": True,
         "elsewhere": False,
@@ -186,23 +188,23 @@ def test_a_dry_run_runs_nothing_and_says_why(here: Here) -> None:
     assert not directories.get_runs_dir().exists()
 
 
-def test_the_source_tree_is_in_place_if_asked_for(here: Here) -> None:
-    here.file.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: test -e ci.yml}]}}")
-    assert here.run(str(here.file)).code == 1
-    assert here.run(str(here.file), "--checked-out").code == 0
+def test_checked_out_option_provides_the_source_tree(project: Project) -> None:
+    project.file.write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: test -e ci.yml}]}}")
+    assert project.run(str(project.file)).code == 1
+    assert project.run(str(project.file), "--checked-out").code == 0
 
 
-def test_all_workflows_of_a_folder(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
-    folder = here.tree / ".github" / "workflows"
-    folder.mkdir(parents=True)
+def test_runs_all_workflows_in_a_directory(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = project.tree / ".github" / "workflows"
+    directory.mkdir(parents=True)
     for name, event in (("a", "push"), ("b", "release"), ("c", "push")):
         text = f"on: {event}\njobs: {{{name}: {{runs-on: ubuntu-latest, steps: [{{run: echo I am {name}}}]}}}}"
-        (folder / f"{name}.yml").write_text(text)
-    monkeypatch.chdir(here.tree)
-    shown = here.run("--event", "push")
-    assert shown.code == 0, shown.err
-    assert [line for line in shown.lines if "  I am" in line] == ["a |   I am a", "c |   I am c"]
-    assert "b.yml does not run: it does not listen to push" in shown.err
+        (directory / f"{name}.yml").write_text(text)
+    monkeypatch.chdir(project.tree)
+    result = project.run("--event", "push")
+    assert result.code == 0, result.err
+    assert [line for line in result.lines if "  I am" in line] == ["a |   I am a", "c |   I am c"]
+    assert "b.yml: not triggered by push" in result.err
 
 
 SLOW = """
@@ -247,85 +249,89 @@ def test_ctrl_c_once_cancels_and_twice_kills(tmp_path: Path, times: int) -> None
     assert not is_alive(pid)
     assert "resume" in err
     assert not any((tmp_path / "state").glob("coterie/local/*/work/*"))
-    kept = next((tmp_path / "state").glob("coterie/local/*/run.jsonl")).read_text().splitlines()
-    assert json.loads(kept[-1]) == {"status": "cancelled"}
+    records = next((tmp_path / "state").glob("coterie/local/*/run.jsonl")).read_text().splitlines()
+    assert json.loads(records[-1]) == {"status": "cancelled"}
 
 
-def test_a_killed_run_goes_on_where_it_was(tmp_path: Path, here: Here) -> None:
-    here.file.write_text(
+def test_killed_run_can_be_resumed(tmp_path: Path, project: Project) -> None:
+    project.file.write_text(
         f"""
 on: push
 jobs:
-  first: {{runs-on: ubuntu-latest, steps: [{{run: "echo first >>{here.log}"}}]}}
+  first: {{runs-on: ubuntu-latest, steps: [{{run: "echo first >>{project.log}"}}]}}
   then:
     needs: first
     runs-on: ubuntu-latest
-    steps: [{{run: "echo then >>{here.log}; echo asleep; [ -e {tmp_path}/go ] || sleep 1000"}}]
+    steps: [{{run: "echo then >>{project.log}; echo asleep; [ -e {tmp_path}/go ] || sleep 1000"}}]
 """
     )
-    command = [sys.executable, "-m", "coterie.cli", "workflow", "run", str(here.file), "--isolation", "host"]
+    command = [sys.executable, "-m", "coterie.cli", "workflow", "run", str(project.file), "--isolation", "host"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         while process.stdout.readline() != "then  |   asleep\n":
             assert process.poll() is None
-        busy = here.run("--resume", "last")
+        busy = project.run("--resume", "last")
         assert (busy.code, "is still running" in busy.err) == (2, True)
         process.kill()
     (tmp_path / "go").touch()
-    assert here.run("--resume", "last").code == 0
-    assert here.done() == ["first", "then", "then"]
+    assert project.run("--resume", "last").code == 0
+    assert project.take_log() == ["first", "then", "then"]
 
 
 @pytest.mark.parametrize(
     ("trigger", "event", "payload", "note"),
     [
-        ("{push: {branches: [release]}}", "push", {"ref": "refs/heads/main"}, "the branch main is not among release"),
+        ("{push: {branches: [release]}}", "push", {"ref": "refs/heads/main"}, "the branch main does not match release"),
         ("{push: {branches: [release]}}", "push", {"ref": "refs/heads/release"}, ""),
         ("pull_request", "pull_request", {"pull_request": {"base": {"ref": "main"}}}, ""),
         ("{pull_request: {branches: [main]}}", "pull_request", {}, ""),
         ("{schedule: [{cron: '5 5 * * *'}]}", "schedule", {}, ""),
     ],
 )
-def test_it_runs_what_github_would_not_start_and_says_so(
-    here: Here, trigger: str, event: str, payload: dict[str, object], note: str
+def test_warns_if_github_would_not_trigger_the_workflow(
+    project: Project, trigger: str, event: str, payload: dict[str, object], note: str
 ) -> None:
-    here.file.write_text(f"on: {trigger}\njobs: {{a: {{runs-on: ubuntu-latest, steps: [{{run: 'true'}}]}}}}")
-    (here.tree / "event.json").write_text(json.dumps(payload))
-    shown = here.run(str(here.file), "--event", event, "--payload", str(here.tree / "event.json"), "--dry-run")
-    assert shown.code == 0, shown.err
-    assert ("would not start it" in shown.err, note in shown.err) == (bool(note), True)
+    project.file.write_text(f"on: {trigger}\njobs: {{a: {{runs-on: ubuntu-latest, steps: [{{run: 'true'}}]}}}}")
+    (project.tree / "event.json").write_text(json.dumps(payload))
+    result = project.run(
+        str(project.file), "--event", event, "--payload", str(project.tree / "event.json"), "--dry-run"
+    )
+    assert result.code == 0, result.err
+    assert ("would not trigger this workflow" in result.err, note in result.err) == (bool(note), True)
 
 
-def test_the_event_is_a_push_of_the_newest_commit(here: Here) -> None:
-    here.file.write_text(
+def test_default_event_is_a_push_of_the_latest_commit(project: Project) -> None:
+    project.file.write_text(
         "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: "
         "\"echo '${{ github.event.head_commit.message }}' ${{ github.event.before }} >>$LOG\"}]}}\n"
     )
     for command in ("init -q", "add .", "commit -q -m one", "commit -q --allow-empty -m two"):
         subprocess.run(
             ["git", "-c", "user.name=me", "-c", "user.email=me@example.org", *command.split()],
-            cwd=here.tree,
+            cwd=project.tree,
             check=True,
         )
-    first = subprocess.check_output(["git", "rev-parse", "HEAD^"], cwd=here.tree, text=True).strip()
-    assert here.start().code == 0
-    assert here.done() == sorted([first, "two"])
+    first = subprocess.check_output(["git", "rev-parse", "HEAD^"], cwd=project.tree, text=True).strip()
+    assert project.start().code == 0
+    assert project.take_log() == sorted([first, "two"])
 
 
-def test_a_workflow_that_cannot_be_fetched_fails_its_own_job_alone(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_reusable_workflow_fails_only_its_own_job(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("COTERIE_ACTION_URL", "http://127.0.0.1:1")
-    here.file.write_text(
+    project.file.write_text(
         "on: push\njobs:\n"
         "  far: {uses: a/b/.github/workflows/c.yml@v1, with: {one: true, two: 2}, secrets: {S: s-s-s}}\n"
         "  near: {runs-on: ubuntu-latest, steps: [{run: 'echo near >>$LOG'}]}\n"
     )
-    shown = here.start()
-    assert (shown.code, here.done()) == (1, ["near"])
-    assert "Unable to resolve action `a/b/.github/workflows/c.yml@v1`: unable to access" in shown.out
+    result = project.start()
+    assert (result.code, project.take_log()) == (1, ["near"])
+    assert "Unable to resolve action `a/b/.github/workflows/c.yml@v1`: unable to access" in result.out
 
 
-def test_a_workflow_calls_no_file_outside_of_its_repository(tmp_path: Path) -> None:
-    """Its text would go along with the run, to all members."""
+def test_cannot_call_a_workflow_outside_the_repository(tmp_path: Path) -> None:
+    """The file's content would be sent to all members with the run."""
     (tmp_path / "tree" / "sub").mkdir(parents=True)
     for path in (tmp_path / "mine.yml", tmp_path / "tree" / "called.yml"):
         path.write_text("on: workflow_call")

@@ -1,4 +1,4 @@
-"""`coterie blob`, and what stands behind it: this machine, the members, and IPFS nodes."""
+"""Tests for `coterie blob` and its sources: the local store, members and IPFS nodes."""
 
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Generator
@@ -25,120 +25,120 @@ NODE_ADDRESS = "/ip4/127.0.0.1/tcp/4001/p2p/node"
 LARGE = bytes(range(256)) * 4096
 
 
-class World:
-    """Serves what a member and an IPFS node have."""
+class BlobSources:
+    """A local blob store, a fake member and a fake IPFS node."""
 
-    def __init__(self, folder: Path) -> None:
-        self.blobs = BlobStore(folder / "blobs", 2_000_000)
+    def __init__(self, directory: Path) -> None:
+        self.blobs = BlobStore(directory / "blobs", 2_000_000)
         self.network = FakeNetwork(ME)
         self.network.connected_peers = {MEMBER}
-        self.network.responder = self._of_member
-        self.of_member: dict[Cid, bytes] = {}
-        self.of_node: dict[Cid, bytes] = {}
-        self.breaks_off = False
+        self.network.responder = self._serve_member_blob
+        self.member_blobs: dict[Cid, bytes] = {}
+        self.node_blobs: dict[Cid, bytes] = {}
+        self.disconnects = False
         self.shared = SharedBlobs(self.blobs, self.network, lambda: (ME, MEMBER), self, lambda: [NODE])
 
     @asynccontextmanager
-    async def _of_member(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-        held = {encode_request(BlobRequest(cid)): data for cid, data in self.of_member.items()}
-        if request not in held:
+    async def _serve_member_blob(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
+        blobs_by_request = {encode_request(BlobRequest(cid)): data for cid, data in self.member_blobs.items()}
+        if request not in blobs_by_request:
             raise Unreachable("no such blob here")
-        async with aclosing(self._chunks(held[request])) as chunks:
+        async with aclosing(self._iter_chunks(blobs_by_request[request])) as chunks:
             yield chunks
 
     @asynccontextmanager
     async def download(self, cid: Cid, source: str) -> AsyncGenerator[Download]:
-        """Downloads a blob from the node."""
-        if cid not in self.of_node or source not in (NODE, NODE_ADDRESS):
+        """Download a blob from the IPFS node."""
+        if cid not in self.node_blobs or source not in (NODE, NODE_ADDRESS):
             raise Unreachable(f"{source} does not have it")
-        data = self.of_node[cid]
+        data = self.node_blobs[cid]
         if data == b"unsound":
             raise BadMessage("a part of the file has 3 bytes where 4 were announced")
-        async with aclosing(self._chunks(data)) as chunks:
+        async with aclosing(self._iter_chunks(data)) as chunks:
             yield Download(len(data), chunks)
 
-    async def _chunks(self, data: bytes) -> AsyncGenerator[bytes]:
-        for at in range(0, len(data), 100_000):
-            yield data[at : at + 100_000]
-            if self.breaks_off:
-                raise Unreachable("the node fell silent")
+    async def _iter_chunks(self, data: bytes) -> AsyncGenerator[bytes]:
+        for offset in range(0, len(data), 100_000):
+            yield data[offset : offset + 100_000]
+            if self.disconnects:
+                raise Unreachable("the node stopped responding")
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
+def sources(tmp_path: Path) -> BlobSources:
+    return BlobSources(tmp_path)
 
 
 @pytest.fixture
 def cli(
-    world: World, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    sources: BlobSources, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, blobs=world.shared), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, blobs=sources.shared), capsys, monkeypatch) as call:
         monkeypatch.chdir(tmp_path)
         yield call
 
 
-def test_what_is_put_can_be_had_again(cli: Cli, tmp_path: Path) -> None:
+def test_put_and_get_round_trip(cli: Cli, tmp_path: Path) -> None:
     (tmp_path / "large").write_bytes(LARGE)
     put = cli("blob", "put", "large")
     assert (put.code, put.out) == (0, f"{compute_file_cid(LARGE)}\n")
-    got = cli("blob", "get", put.out.strip(), "-o", "got")
-    assert (got.code, got.err) == (0, f"got: {len(LARGE):,} bytes\n")
+    fetched = cli("blob", "get", put.out.strip(), "-o", "got")
+    assert (fetched.code, fetched.err) == (0, f"got: {len(LARGE):,} bytes\n")
     assert (tmp_path / "got").read_bytes() == LARGE
     assert cli("blob", "put", "large", "--json").json()["size_bytes"] == len(LARGE)
 
 
-def test_a_member_or_a_node_of_ours_may_have_it(cli: Cli, world: World, tmp_path: Path) -> None:
-    for held, data in ((world.of_member, b"of a member"), (world.of_node, b"of our node")):
+def test_fetches_from_a_member_or_a_configured_node(cli: Cli, sources: BlobSources, tmp_path: Path) -> None:
+    for blobs, data in ((sources.member_blobs, b"of a member"), (sources.node_blobs, b"of our node")):
         cid = compute_file_cid(data)
-        held[cid] = data
+        blobs[cid] = data
         assert cli("blob", "get", f"ipfs://{cid}", "-o", "got").code == 0
         assert (tmp_path / "got").read_bytes() == data
-        assert not world.blobs.has(cid)
+        assert not sources.blobs.has(cid)
 
 
-def test_a_named_node_is_asked_alone(cli: Cli, world: World, tmp_path: Path) -> None:
+def test_from_option_queries_only_that_node(cli: Cli, sources: BlobSources, tmp_path: Path) -> None:
     cid = compute_file_cid(b"data")
-    world.of_node[cid] = b"data"
+    sources.node_blobs[cid] = b"data"
     document = cli("blob", "get", cid, "--from", NODE_ADDRESS, "-o", "got", "--json").json()
     assert (document["size_bytes"], document["file"]) == (4, str(tmp_path / "got"))
-    assert not world.network.fetches
+    assert not sources.network.fetches
     result = cli("blob", "get", cid, "--from", "/ip4/127.0.0.1/tcp/1/p2p/other", "-o", "got")
     assert (result.code, "does not have it" in result.err) == (75, True)
 
 
-def test_whole_or_not_at_all(cli: Cli, world: World, tmp_path: Path) -> None:
+def test_failed_download_writes_nothing(cli: Cli, sources: BlobSources, tmp_path: Path) -> None:
     cid = compute_file_cid(LARGE)
-    for member, node, breaks_off in (({}, {cid: LARGE}, True), ({cid: LARGE}, {}, True), ({cid: b"other"}, {}, False)):
-        world.of_member, world.of_node, world.breaks_off = member, node, breaks_off
+    for member, node, disconnects in (({}, {cid: LARGE}, True), ({cid: LARGE}, {}, True), ({cid: b"other"}, {}, False)):
+        sources.member_blobs, sources.node_blobs, sources.disconnects = member, node, disconnects
         result = cli("blob", "get", cid, "-o", "got")
         assert result.code != 0
         assert "nothing was written" in result.err
         assert not [path for path in tmp_path.iterdir() if "got" in path.name]
 
 
-def test_nobody_has_it(cli: Cli, tmp_path: Path) -> None:
+def test_reports_a_blob_that_is_not_found(cli: Cli, tmp_path: Path) -> None:
     result = cli("blob", "get", compute_file_cid(b"nowhere"), "-o", "got")
-    assert (result.code, "nobody in reach has the blob" in result.err, "--from" in result.err) == (5, True, True)
+    assert (result.code, "no reachable peer has the blob" in result.err, "--from" in result.err) == (5, True, True)
     assert not (tmp_path / "got").exists()
 
 
-def test_a_file_that_is_not_sound(cli: Cli, world: World) -> None:
-    world.of_node[compute_file_cid(b"x")] = b"unsound"
+def test_rejects_a_malformed_file(cli: Cli, sources: BlobSources) -> None:
+    sources.node_blobs[compute_file_cid(b"x")] = b"unsound"
     result = cli("blob", "get", compute_file_cid(b"x"), "--from", NODE, "-o", "got")
-    assert (result.code, "is no file that could be read" in result.err) == (2, True)
+    assert (result.code, "is not a readable file" in result.err) == (2, True)
 
 
-def test_too_large_and_nowhere_to_write(cli: Cli, world: World, tmp_path: Path) -> None:
+def test_reports_an_oversized_file_and_an_unwritable_path(cli: Cli, sources: BlobSources, tmp_path: Path) -> None:
     (tmp_path / "huge").write_bytes(bytes(2_000_001))
     result = cli("blob", "put", "huge")
     assert (result.code, "larger than 2000000 bytes" in result.err) == (2, True)
-    cid = world.blobs.put(b"x")
+    cid = sources.blobs.put(b"x")
     result = cli("blob", "get", cid, "-o", "no/such/folder")
-    assert (result.code, "can't write no/such/folder" in result.err) == (2, True)
+    assert (result.code, "cannot write no/such/folder" in result.err) == (2, True)
 
 
-def test_every_way_to_write_a_cid() -> None:
+def test_parses_every_cid_notation() -> None:
     cid = compute_file_cid(LARGE)
     raw = encode_link(cid)
     for text in (cid, cid.upper(), f"/ipfs/{cid}", f"ipfs://{cid}", libipld.encode_cid(raw[2:])):
@@ -146,26 +146,26 @@ def test_every_way_to_write_a_cid() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "message"),
     [
-        ("nonsense", "is no CID"),
-        ("", "is no CID"),
-        (compute_event_cid(b""), "names an event"),
-        (libipld.encode_cid(b"\x01\x72\x12\x20" + hashlib.sha256(b"").digest()), "names no file"),
-        (f"{compute_file_cid(b'')}/a/path", "is no CID"),
+        ("nonsense", "is not a valid CID"),
+        ("", "is not a valid CID"),
+        (compute_event_cid(b""), "identifies an event"),
+        (libipld.encode_cid(b"\x01\x72\x12\x20" + hashlib.sha256(b"").digest()), "only file CIDs"),
+        (f"{compute_file_cid(b'')}/a/path", "is not a valid CID"),
     ],
 )
-def test_what_is_no_files_cid(text: str, said: str) -> None:
-    with pytest.raises(UserError, match=said):
+def test_rejects_text_that_is_not_a_file_cid(text: str, message: str) -> None:
+    with pytest.raises(UserError, match=message):
         parse_user_cid(text)
 
 
-def test_what_was_put_here_stays_until_it_is_removed(cli: Cli, world: World, tmp_path: Path) -> None:
+def test_blob_stays_pinned_until_it_is_removed(cli: Cli, sources: BlobSources, tmp_path: Path) -> None:
     (tmp_path / "model").write_bytes(b"a model")
     cid = cli("blob", "put", str(tmp_path / "model")).out.strip()
-    assert world.blobs.get_pinned() == {cid}
+    assert sources.blobs.get_pinned() == {cid}
     assert "removed 7 bytes" in cli("blob", "remove", cid).err
-    assert not world.blobs.has(Cid(cid))
+    assert not sources.blobs.has(Cid(cid))
     again = cli("blob", "remove", cid)
     assert again.code == 5
-    assert "was not put here" in again.err
+    assert "was not added to this machine" in again.err

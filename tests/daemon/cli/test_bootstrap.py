@@ -1,4 +1,4 @@
-"""`coterie bootstrap`, against a real control socket."""
+"""Tests for `coterie bootstrap`, against a real control socket."""
 
 import json
 from collections.abc import Generator, Sequence
@@ -18,43 +18,41 @@ REFUSED = BootstrapAttempt(
 REACHED = BootstrapAttempt(AT_MS + 7, "ipfs", "QmNnooDu7bfjPF", "/ip4/192.0.2.2/tcp/1", "connected", "", 0.2)
 
 
-class Searcher:
-    """Has tried some peers before, and finds these now."""
+class FakeSearcher:
+    """A peer searcher with preset past attempts (`before`) and results for the next search (`now`)."""
 
     def __init__(self) -> None:
         self.before: Sequence[BootstrapAttempt] = ()
         self.now: Sequence[BootstrapAttempt] = ()
 
     def tries(self) -> Sequence[BootstrapAttempt]:
-        """The attempts before the search."""
         return self.before
 
     async def look_for_peers(self) -> Sequence[BootstrapAttempt]:
-        """The attempts of the search."""
         return self.now
 
 
 @pytest.fixture
-def searcher() -> Searcher:
-    return Searcher()
+def searcher() -> FakeSearcher:
+    return FakeSearcher()
 
 
 @pytest.fixture
 def cli(
-    searcher: Searcher, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    searcher: FakeSearcher, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
     with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, searcher=searcher), capsys, monkeypatch) as call:
         yield call
 
 
-def test_the_history_tells_who_was_tried_and_why_it_failed(cli: Cli, searcher: Searcher) -> None:
-    assert "nothing was tried yet" in cli("bootstrap", "history").err
+def test_history_lists_attempts_and_failure_reasons(cli: Cli, searcher: FakeSearcher) -> None:
+    assert "no attempts yet" in cli("bootstrap", "history").err
     searcher.before = [REFUSED, REACHED]
-    said = cli("bootstrap", "history")
-    assert said.code == 0
-    heading, refused, reached = said.out.splitlines()
-    assert heading.split() == ["WHEN", "METHOD", "PEER", "TOOK", "OUTCOME", "ADDRESS"]
-    assert refused.endswith("custom  …abcdefgh  0.1 s  failed     /ip4/192.0.2.1/tcp/1: Connection refused")
+    result = cli("bootstrap", "history")
+    assert result.code == 0
+    heading, refused, reached = result.out.splitlines()
+    assert heading.split() == ["WHEN", "METHOD", "PEER", "DURATION", "OUTCOME", "ADDRESS"]
+    assert refused.endswith("custom  …abcdefgh  0.1 s     failed     /ip4/192.0.2.1/tcp/1: Connection refused")
     assert reached.split()[-2:] == ["connected", "/ip4/192.0.2.2/tcp/1"]
     searcher.before = [replace(REFUSED, address="/dnsaddr/ci.example.com", reason="nobody knows ci.example.com")]
     assert cli("bootstrap", "history").out.endswith("  nobody knows ci.example.com\n")
@@ -63,12 +61,12 @@ def test_the_history_tells_who_was_tried_and_why_it_failed(cli: Cli, searcher: S
     assert document["tries"][0]["at"] == "2026-12-17T09:12:44.983Z"
 
 
-def test_a_search_succeeds_if_anybody_was_reached(cli: Cli, searcher: Searcher) -> None:
+def test_run_succeeds_if_any_peer_was_reached(cli: Cli, searcher: FakeSearcher) -> None:
     searcher.now = [REFUSED]
     assert cli("bootstrap", "run").code == 1
     searcher.now = [REFUSED, REACHED]
-    said = cli("bootstrap", "run")
-    assert said.code == 0
-    assert said.err.endswith("reached 1 peer\n")
+    result = cli("bootstrap", "run")
+    assert result.code == 0
+    assert result.err.endswith("reached 1 peer\n")
     searcher.now = []
     assert cli("bootstrap", "run").code == 0

@@ -1,4 +1,4 @@
-"""The commands, against a real control socket with a daemon of lists behind it."""
+"""Tests for the commands, against a real control socket backed by a fake daemon."""
 
 import json
 import subprocess
@@ -40,46 +40,44 @@ def workflow(tmp_path: Path) -> Path:
         ("workflow logs abc build", "log"),
     ],
 )
-def test_json_is_one_document_on_stdout_and_nothing_else(cli: Cli, command: str, schema: str) -> None:
+def test_json_output_is_a_single_document_on_stdout(cli: Cli, command: str, schema: str) -> None:
     result = cli(*command.split(), "--json")
     assert (result.code, result.err) == (0, "")
     assert result.json()["schema"] == f"coterie.{schema}/1"
 
 
-def test_status_on_one_screen(cli: Cli) -> None:
+def test_status_shows_a_summary(cli: Cli) -> None:
     result = cli("status")
     assert result.code == 0
-    assert "alpha is up: 1 of 1 others connected, 1 of 2 slots free" in result.out
+    assert "alpha is up: 1 of 1 other members connected, 1 of 2 slots free" in result.out
     assert PEER in result.out
     assert "1,204 events" in result.out
     assert "up 1 h 2 min" in result.out
     assert "\x1b" not in result.out
 
 
-def test_last_is_never_an_older_run_than_the_one_that_this_machine_ran_alone(
-    cli: Cli, workflow: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_last_refers_to_a_newer_local_run(cli: Cli, workflow: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(workflow.parent / "state"))
     assert cli("cancel", "last").out == f"{RUN}\n"
     workflow.write_text(WORKFLOW.replace("make", "exit 3"))
     assert cli("run", str(workflow), "-q").code == 1
-    refused = cli("rerun", "last", "--failed")
-    assert (refused.code, "ran on this machine alone" in refused.err) == (2, True)
+    rejected = cli("rerun", "last", "--failed")
+    assert (rejected.code, "is a local run" in rejected.err) == (2, True)
 
 
-def test_peers_as_a_table(cli: Cli) -> None:
+def test_peer_list_prints_a_table(cli: Cli) -> None:
     lines = cli("peer", "list").out.splitlines()
     assert lines[0].split()[:3] == ["NAME", "PEER", "STATE"]
-    assert lines[2].split()[:3] == ["beta", f"…{OTHER[-8:]}", "alive"]
-    assert lines[3:] == ["an invitation for 1 machine let in 2, while the network was split: alpha, beta"]
+    assert lines[2].split()[:3] == ["beta", f"…{OTHER[-8:]}", "online"]
+    assert lines[3:] == ["an invitation for 1 machine admitted 2 during a network partition: alpha, beta"]
 
 
-def test_the_token_is_the_data_and_the_rest_is_talk(cli: Cli, double: FakeDaemon) -> None:
+def test_invite_prints_only_the_token_on_stdout(cli: Cli, double: FakeDaemon) -> None:
     result = cli("invite", "--role", "work", "--label", "gpu", "--valid", "1h30m")
     assert result.out == "coterie-token\n"
     assert "coterie join" in result.err
     assert double.invitations == [(("work",), ("gpu",), 1, 5400.0)]
-    assert cli("invite", "--long").out == "coterie-token\n"  # of a daemon that knows no other
+    assert cli("invite", "--long").out == "coterie-token\n"  # the fake daemon has only one token format
 
 
 @pytest.mark.parametrize(
@@ -89,25 +87,23 @@ def test_the_token_is_the_data_and_the_rest_is_talk(cli: Cli, double: FakeDaemon
         (["workflow"], 2, ""),
         (["workflow", "list", "--limit", "0"], 2, "--limit"),
         (["status", "--nope"], 2, "--nope"),
-        (["invite", "--valid", "soon"], 2, "no duration"),
-        (["invite", "--valid", "9999d"], 2, "a year at most"),
+        (["invite", "--valid", "soon"], 2, "invalid duration"),
+        (["invite", "--valid", "9999d"], 2, "between one second and one year"),
         (["invite", "--uses", "9999999"], 2, "--uses"),
         (["workflow", "status", "zz"], 5, "no run begins with 'zz'"),
         (["workflow", "status", "abc"], 5, f"{RUN}, {RUN_2}"),
         (["workflow", "logs", RUN, "nope"], 5, "has no job 'nope'"),
         (["workflow", "logs", RUN, "--attempt", "2"], 2, "needs a JOB"),
-        (["workflow", "plan", "/nowhere.yml"], 2, "/nowhere.yml: cannot be read"),
-        (["workflow", "submit", "/nowhere.yml"], 2, "/nowhere.yml: cannot be read"),
-        (["--socket", "/nowhere.sock", "status"], 69, "no daemon answers on /nowhere.sock"),
-        (["status", "--socket", "/nowhere.sock"], 69, "no daemon answers on /nowhere.sock"),
+        (["workflow", "plan", "/nowhere.yml"], 2, "cannot read /nowhere.yml"),
+        (["workflow", "submit", "/nowhere.yml"], 2, "cannot read /nowhere.yml"),
+        (["--socket", "/nowhere.sock", "status"], 69, "no daemon is listening on /nowhere.sock"),
+        (["status", "--socket", "/nowhere.sock"], 69, "no daemon is listening on /nowhere.sock"),
         (["testnet", "status", "--dir", "/nowhere"], 5, "no testnet in /nowhere"),
         (["testnet", "down", "--dir", "/nowhere"], 5, "no testnet in /nowhere"),
         (["join", "rubbish", "--data-dir", "/nowhere/data"], 2, "invitation"),
     ],
 )
-def test_exit_codes_of_what_goes_wrong(
-    cli: Cli, double: FakeDaemon, arguments: list[str], code: int, words: str
-) -> None:
+def test_error_exit_codes(cli: Cli, double: FakeDaemon, arguments: list[str], code: int, words: str) -> None:
     double.run_views[RUN_2] = make_run_view(RUN_2)
     plain = cli(*arguments)
     assert (plain.code, plain.out) == (code, "")
@@ -124,7 +120,7 @@ def test_exit_codes_of_what_goes_wrong(
         (["workflow", "list", "--limit", "x"], "usage", 2),
     ],
 )
-def test_with_json_an_error_is_json_too(cli: Cli, arguments: list[str], code: str, exit_code: int) -> None:
+def test_errors_are_json_with_the_json_option(cli: Cli, arguments: list[str], code: str, exit_code: int) -> None:
     result = cli(*arguments, "--json")
     error = json.loads(result.err)
     assert error["schema"] == "coterie.error/1"
@@ -133,14 +129,14 @@ def test_with_json_an_error_is_json_too(cli: Cli, arguments: list[str], code: st
     assert result.out == ""
 
 
-def test_not_allowed_is_4(cli: Cli, double: FakeDaemon) -> None:
+def test_permission_error_exits_with_4(cli: Cli, double: FakeDaemon) -> None:
     double.admin = False
     result = cli("invite")
     assert result.code == 4
     assert result.err == "error: only an admin can invite\nhint: ask an admin\n"
 
 
-def test_our_own_bug_in_the_daemon_is_70(cli: Cli, double: FakeDaemon, caplog: pytest.LogCaptureFixture) -> None:
+def test_internal_daemon_error_exits_with_70(cli: Cli, double: FakeDaemon, caplog: pytest.LogCaptureFixture) -> None:
     from structlog.testing import capture_logs
 
     double.broken = True
@@ -148,7 +144,7 @@ def test_our_own_bug_in_the_daemon_is_70(cli: Cli, double: FakeDaemon, caplog: p
         assert cli("status").code == 70
 
 
-def test_a_damaged_store_is_1(cli: Cli, double: FakeDaemon) -> None:
+def test_corrupt_store_exits_with_1(cli: Cli, double: FakeDaemon) -> None:
     double.problems = ("event 7: bad signature",)
     result = cli("store", "verify")
     assert result.code == 1
@@ -158,23 +154,23 @@ def test_a_damaged_store_is_1(cli: Cli, double: FakeDaemon) -> None:
 def test_plan_needs_no_daemon(cli: Cli, workflow: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COTERIE_SOCKET", "/nowhere.sock")
     assert cli("workflow", "plan", str(workflow), "--json").json()["stages"] == [["build"]]
-    shown = cli("workflow", "plan", str(workflow)).out
-    assert "1 job in 1 stage" in shown
-    assert "ubuntu-latest" in shown
+    output = cli("workflow", "plan", str(workflow)).out
+    assert "1 job in 1 stage" in output
+    assert "ubuntu-latest" in output
 
 
-def test_an_invalid_workflow_is_65_with_every_problem_and_its_place(cli: Cli, workflow: Path) -> None:
+def test_invalid_workflow_exits_with_65_and_lists_every_problem(cli: Cli, workflow: Path) -> None:
     workflow.write_text(CYCLE)
     for command in ("plan", "submit"):
         plain = cli("workflow", command, str(workflow))
         assert plain.code == 65
         assert f"error: {workflow}:3:" in plain.err
-        told = json.loads(cli("workflow", command, str(workflow), "--json").err)["error"]
-        assert told["code"] == "invalid-workflow"
-        assert {(problem["line"], problem["column"]) for problem in told["problems"]} >= {(3, 14), (4, 14)}
+        error = json.loads(cli("workflow", command, str(workflow), "--json").err)["error"]
+        assert error["code"] == "invalid-workflow"
+        assert {(problem["line"], problem["column"]) for problem in error["problems"]} >= {(3, 14), (4, 14)}
 
 
-def test_submit_sends_what_was_asked_for(cli: Cli, double: FakeDaemon, workflow: Path, tmp_path: Path) -> None:
+def test_submit_sends_the_given_options(cli: Cli, double: FakeDaemon, workflow: Path, tmp_path: Path) -> None:
     payload = tmp_path / "payload.json"
     payload.write_text('{"number": 7}')
     result = cli(
@@ -188,7 +184,7 @@ def test_submit_sends_what_was_asked_for(cli: Cli, double: FakeDaemon, workflow:
     assert double.sources == []
 
 
-def test_submit_sends_the_tree_only_where_a_step_checks_it_out(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_sends_the_source_tree_only_for_a_checkout(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     workflow.write_text(CHECKOUT)
     assert cli("workflow", "submit", str(workflow), "--no-source", "--json").json()["run"] == RUN
     assert double.sources == []
@@ -196,29 +192,27 @@ def test_submit_sends_the_tree_only_where_a_step_checks_it_out(cli: Cli, double:
     assert b"ci.yml" in double.sources[0]
 
 
-def test_submit_takes_all_workflows_of_a_folder_that_the_event_starts(
-    cli: Cli, double: FakeDaemon, workflow: Path
-) -> None:
+def test_submit_selects_the_workflows_in_a_directory_by_event(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     (workflow.parent / "broken.yml").write_text("on: push\njobs: 1\n")
     (workflow.parent / "hourly.yml").write_text(WORKFLOW.replace("push", "workflow_call"))
     result = cli("workflow", "submit", str(workflow.parent))
     assert (result.code, result.out) == (65, f"{RUN}\n")
     assert [(sent.file, sent.event) for sent in double.submitted] == [("ci.yml", "push")]
-    assert "hourly.yml does not run: it does not listen to push" in result.err
+    assert "hourly.yml: it is not triggered by push" in result.err
 
 
 def test_submit_warns_of_a_workflow_that_is_tagged_for_github(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     workflow.write_text(f"# P2P: unit-test, p2p-eligible\n{WORKFLOW}")
-    told = cli("workflow", "submit", str(workflow))
-    assert f"warning: {workflow}:1: it is tagged `unit-test`, which belongs on GitHub" in told.err
-    assert "p2p-eligible" not in told.err
-    assert (told.code, len(double.submitted)) == (0, 1)
+    result = cli("workflow", "submit", str(workflow))
+    assert f"warning: {workflow}:1: the tag `unit-test` marks it as GitHub-only" in result.err
+    assert "p2p-eligible" not in result.err
+    assert (result.code, len(double.submitted)) == (0, 1)
 
 
-def test_submit_tells_what_git_knows(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_includes_git_metadata(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     def git(*arguments: str) -> str:
-        done = subprocess.run(["git", *arguments], cwd=workflow.parent, capture_output=True, text=True, check=True)
-        return done.stdout.strip()
+        process = subprocess.run(["git", *arguments], cwd=workflow.parent, capture_output=True, text=True, check=True)
+        return process.stdout.strip()
 
     git("init", "-q", "-b", "trunk")
     git("config", "user.name", "Ada")
@@ -244,12 +238,12 @@ def test_submit_tells_what_git_knows(cli: Cli, double: FakeDaemon, workflow: Pat
     [
         (["--input", "novalue"], "NAME=VALUE"),
         (["--input", "a=b"], "a"),
-        (["--event", "release"], "does not listen to release"),
-        (["--payload", "/nowhere.json"], "cannot be read"),
+        (["--event", "release"], "is not triggered by release"),
+        (["--payload", "/nowhere.json"], "cannot read"),
         (["--priority", "-3"], "--priority"),
     ],
 )
-def test_submit_refuses_what_cannot_be(
+def test_submit_rejects_invalid_options(
     cli: Cli, double: FakeDaemon, workflow: Path, arguments: list[str], words: str
 ) -> None:
     result = cli("workflow", "submit", str(workflow), *arguments)
@@ -258,7 +252,7 @@ def test_submit_refuses_what_cannot_be(
     assert double.submitted == []
 
 
-def test_a_run_with_its_jobs(cli: Cli, double: FakeDaemon) -> None:
+def test_status_lists_the_jobs_of_a_run(cli: Cli, double: FakeDaemon) -> None:
     double.run_views[RUN] = make_run_view(
         status="failure",
         jobs=(make_job_view("build", peer=OTHER, attempt=2), make_job_view("test", "failure", reason="exit code 3")),
@@ -269,7 +263,7 @@ def test_a_run_with_its_jobs(cli: Cli, double: FakeDaemon) -> None:
     assert lines[5].endswith("exit code 3")
 
 
-def test_watch_ends_with_the_result_of_the_run(cli: Cli, double: FakeDaemon) -> None:
+def test_watch_exits_with_the_result_of_the_run(cli: Cli, double: FakeDaemon) -> None:
     assert cli("workflow", "watch", "abc").code == 0
     double.run_views[RUN] = make_run_view(
         status="failure", jobs=(make_job_view("build", "failure", reason="exit code 3"),)
@@ -283,7 +277,7 @@ def test_watch_ends_with_the_result_of_the_run(cli: Cli, double: FakeDaemon) -> 
     assert "coterie workflow logs" in result.err
 
 
-def test_submit_and_watch_answers_one_document(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_with_watch_prints_one_json_document(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
     result = cli("workflow", "submit", str(workflow), "--watch", "--json")
     assert (result.code, result.json()["status"]) == (0, "success")
     double.run_views[RUN] = make_run_view(status="cancelled")
@@ -303,8 +297,8 @@ def test_logs_of_one_job_and_of_all(cli: Cli, double: FakeDaemon) -> None:
         "test (3.12) | ▸ Run x",
         "test (3.12) | error: no",
     ]
-    told = [json.loads(line) for line in cli("workflow", "logs", "abc", "--json").out.splitlines()]
-    assert [(each["job"], each["line"], each["time"]) for each in told][:2] == [
+    records = [json.loads(line) for line in cli("workflow", "logs", "abc", "--json").out.splitlines()]
+    assert [(record["job"], record["line"], record["time"]) for record in records][:2] == [
         ("build", "hello", stamp),
         ("test (3.12)", "##[group]Run x", stamp),
     ]
@@ -341,18 +335,16 @@ def test_doctor_fails_on_a_key_that_others_can_read(cli: Cli, tmp_path: Path) ->
     assert f"chmod 600 {data / 'identity.key'}" in result.out
 
 
-def test_init_founds_and_does_not_found_twice(cli: Cli, tmp_path: Path) -> None:
-    made = cli("init", "--data-dir", str(tmp_path / "data"), "--name", "office", "--json").json()
-    assert (made["schema"], made["coterie_name"]) == ("coterie.founding/1", "office")
-    assert "admin" in made["roles"]
+def test_init_creates_a_coterie_only_once(cli: Cli, tmp_path: Path) -> None:
+    document = cli("init", "--data-dir", str(tmp_path / "data"), "--name", "office", "--json").json()
+    assert (document["schema"], document["coterie_name"]) == ("coterie.founding/1", "office")
+    assert "admin" in document["roles"]
     again = cli("init", "--data-dir", str(tmp_path / "data"))
     assert (again.code, again.out) == (2, "")
-    assert "belongs to a coterie already" in again.err
+    assert "already belongs to a coterie" in again.err
 
 
-def test_the_heads_of_the_clock_stand_below_each_other(
-    cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_clock_heads_are_aligned(cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     view = replace(double.get_clock(), heads=("bafyhead1", "bafyhead2"))
     monkeypatch.setattr(double, "get_clock", lambda: view)
     lines = cli("clock").lines

@@ -1,4 +1,4 @@
-"""`coterie config`: the settings with their defaults, and those in force."""
+"""Tests for `coterie config`, which shows default and effective settings."""
 
 from pathlib import Path
 
@@ -21,19 +21,21 @@ def test_the_output_is_a_settings_file(tmp_path: Path, capsys: pytest.CaptureFix
     printed.write_text(run_command(capsys, "config").out)
     assert load_settings(printed) == Settings()
     document = run_command(capsys, "config", "--json").json()
-    assert {each["name"]: each["default"] for each in document["settings"]} == yaml.safe_load(printed.read_text())
-    assert [each["name"] for each in document["settings"] if len(each["comment"]) < 10] == []
+    assert {setting["name"]: setting["default"] for setting in document["settings"]} == yaml.safe_load(
+        printed.read_text()
+    )
+    assert [setting["name"] for setting in document["settings"] if len(setting["comment"]) < 10] == []
 
 
-def test_one_setting_with_its_comment(capsys: pytest.CaptureFixture[str]) -> None:
-    shown = run_command(capsys, "config", "log_level", "listen").out
-    assert shown.splitlines()[:2] == ["# debug, info, warning or error", "log_level: info"]
-    assert shown.endswith("listen:\n  - /ip4/0.0.0.0/tcp/7411\n")
+def test_shows_one_setting_with_its_comment(capsys: pytest.CaptureFixture[str]) -> None:
+    output = run_command(capsys, "config", "log_level", "listen").out
+    assert output.splitlines()[:2] == ["# debug, info, warning or error", "log_level: info"]
+    assert output.endswith("listen:\n  - /ip4/0.0.0.0/tcp/7411\n")
     unknown = run_command(capsys, "config", "isolaton")
     assert (unknown.code, "coterie config isolation" in unknown.err) == (5, True)
 
 
-def test_the_values_in_force_and_where_they_come_from(
+def test_shows_effective_values_and_their_sources(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "coterie").mkdir()

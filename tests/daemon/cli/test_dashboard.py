@@ -1,4 +1,4 @@
-"""`coterie dashboard`: a browser is led to the page, and nobody else."""
+"""Tests for `coterie dashboard`, which opens the dashboard without exposing its token."""
 
 import re
 import webbrowser
@@ -19,29 +19,29 @@ from support.fake_daemon import FakeDaemon, serve_fake_daemon
 ADDRESS = re.compile(r"http://127\.0\.0\.1:\d+/#[\w-]{43}")
 
 
-def port_in(printed: str) -> int | None:
-    """Finds the port of the page; the daemon of these tests logs to the same output."""
+def parse_port(printed: str) -> int | None:
+    """Return the dashboard's port. The output also contains the fake daemon's log."""
     [address] = ADDRESS.findall(printed)
     return urlsplit(address).port
 
 
 @pytest.fixture(autouse=True)
-def at_a_desk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def desktop_session(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("DISPLAY", ":0")
     monkeypatch.delenv("SSH_CONNECTION", raising=False)
 
 
-def test_no_command_line_of_a_browser_holds_the_token(
+def test_token_is_not_on_the_browser_command_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened: list[str] = []
 
     def open_browser(url: str) -> bool:
         opened.append(url)
-        way = Path(url2pathname(urlsplit(url).path))
-        assert way.stat().st_mode & 0o077 == 0
-        [address] = ADDRESS.findall(way.read_text())
+        redirect_file = Path(url2pathname(urlsplit(url).path))
+        assert redirect_file.stat().st_mode & 0o077 == 0
+        [address] = ADDRESS.findall(redirect_file.read_text())
         DashboardClient(address).log_in()
         return True
 
@@ -57,21 +57,21 @@ def test_no_command_line_of_a_browser_holds_the_token(
     assert list(tmp_path.glob("*.html")) == []
 
 
-def test_over_ssh_the_tunnel_is_told(
+def test_prints_the_tunnel_command_over_ssh(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(webbrowser, "open", lambda _: pytest.fail("nobody sees it"))
+    monkeypatch.setattr(webbrowser, "open", lambda _: pytest.fail("no browser should be opened over SSH"))
     monkeypatch.setenv("SSH_CONNECTION", "192.0.2.1 50000 192.0.2.7 2222")
     monkeypatch.setenv("USER", "mia")
     with open_cli(
         serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=Dashboard("127.0.0.1:0", False)), capsys, monkeypatch
     ) as cli:
         result = cli("dashboard")
-    port = port_in(result.out)
+    port = parse_port(result.out)
     assert result.err.strip().endswith(f"ssh -N -L {port}:127.0.0.1:{port} -p 2222 mia@192.0.2.7")
 
 
-def test_a_port_that_is_taken_is_replaced(
+def test_falls_back_if_the_port_is_in_use(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ports: list[int | None] = []
@@ -79,15 +79,15 @@ def test_a_port_that_is_taken_is_replaced(
         (tmp_path / name).mkdir()
     with serve_fake_daemon(FakeDaemon(), tmp_path / "one", dashboard=Dashboard("127.0.0.1:0", False)) as first:
         with open_cli(nullcontext(first), capsys, monkeypatch) as cli:
-            ports.append(port_in(cli("dashboard", "--no-browser").out))
-        page = Dashboard(f"127.0.0.1:{ports[0]}", False)
-        with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path / "two", dashboard=page), capsys, monkeypatch) as cli:
-            ports.append(port_in(cli("dashboard", "--no-browser").out))
+            ports.append(parse_port(cli("dashboard", "--no-browser").out))
+        server = Dashboard(f"127.0.0.1:{ports[0]}", False)
+        with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path / "two", dashboard=server), capsys, monkeypatch) as cli:
+            ports.append(parse_port(cli("dashboard", "--no-browser").out))
     assert None not in ports
     assert ports[0] != ports[1]
 
 
-def test_the_usual_port_of_ssh_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tunnel_command_omits_the_default_ssh_port(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SSH_CONNECTION", "192.0.2.1 50000 192.0.2.7 22")
     monkeypatch.setenv("USER", "mia")
     assert format_ssh_tunnel("http://127.0.0.1:7412/") == "ssh -N -L 7412:127.0.0.1:7412 mia@192.0.2.7"
@@ -100,16 +100,16 @@ def test_without_a_display_no_browser_is_opened(monkeypatch: pytest.MonkeyPatch)
     assert not has_display()
 
 
-def test_an_older_daemon_has_no_page(
+def test_older_daemon_has_no_dashboard(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path), capsys, monkeypatch) as cli:
         result = cli("dashboard")
-    assert "the daemon is of an earlier version" in result.err
+    assert "the running daemon is too old" in result.err
     assert "restart it" in result.err
 
 
-def test_without_a_browser_the_address_is_left(
+def test_prints_the_url_if_no_browser_opens(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(webbrowser, "open", lambda _: False)
@@ -118,15 +118,15 @@ def test_without_a_browser_the_address_is_left(
     ) as cli:
         result = cli("dashboard")
     assert len(ADDRESS.findall(result.out)) == 1
-    assert "do so yourself" in result.err
+    assert "open the URL manually" in result.err
 
 
-def test_after_an_upgrade_the_page_stays_that_of_the_daemon(
+def test_dashboard_matches_the_running_daemon_after_an_upgrade(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pages = [Dashboard("127.0.0.1:0", False) for _ in range(2)]
-    for page, was_open in zip(pages, (True, False), strict=True):
-        with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=page), capsys, monkeypatch) as cli:
+    servers = [Dashboard("127.0.0.1:0", False) for _ in range(2)]
+    for server, was_open in zip(servers, (True, False), strict=True):
+        with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, dashboard=server), capsys, monkeypatch) as cli:
             if was_open:
                 assert cli("dashboard", "--no-browser").code == 0
             with monkeypatch.context() as upgraded:

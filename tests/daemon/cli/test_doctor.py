@@ -1,4 +1,4 @@
-"""A machine says what is wrong with it, wherever its owner looks."""
+"""Tests for how `doctor`, `status` and `submit` report problems with the machine."""
 
 from pathlib import Path
 
@@ -12,70 +12,72 @@ from support.cli_runner import Cli
 from support.fake_daemon import FakeDaemon
 from support.fake_forge.runner_program import install_fake_runner
 
-LOST = IsolationView("host", "nothing else", {"bwrap": "denied", "landlock": "denied"}, "not isolated", "turn it on")
-NO_JOBS = IsolationView("none", "no job runs here", LOST.refused, "takes no jobs", "turn it on")
-SECOND_BEST = IsolationView("landlock", "out of reach", {"bwrap": "denied"}, "", "turn it on")
-FLOW = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n"
+UNSANDBOXED = IsolationView(
+    "host", "nothing else", {"bwrap": "denied", "landlock": "denied"}, "not isolated", "turn it on"
+)
+NO_JOBS = IsolationView("none", "no job runs here", UNSANDBOXED.refused, "takes no jobs", "turn it on")
+FALLBACK = IsolationView("landlock", "out of reach", {"bwrap": "denied"}, "", "turn it on")
+WORKFLOW = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n"
 
 
-def lines_with(text: str, *words: str) -> list[str]:
+def find_lines(text: str, *words: str) -> list[str]:
     return [line.strip() for line in text.splitlines() if all(word in line for word in words)]
 
 
-@pytest.mark.parametrize("isolation", [LOST, NO_JOBS])
+@pytest.mark.parametrize("isolation", [UNSANDBOXED, NO_JOBS])
 def test_status_and_submit_name_the_problem_and_the_fix(
     cli: Cli, double: FakeDaemon, tmp_path: Path, isolation: IsolationView
 ) -> None:
     double.isolation = isolation
-    (tmp_path / "ci.yml").write_text(FLOW)
-    for said in (cli("status").out, cli("workflow", "submit", str(tmp_path / "ci.yml")).err):
-        assert lines_with(said, isolation.problem)
-        assert lines_with(said, "fix", isolation.remedy)
+    (tmp_path / "ci.yml").write_text(WORKFLOW)
+    for output in (cli("status").out, cli("workflow", "submit", str(tmp_path / "ci.yml")).err):
+        assert find_lines(output, isolation.problem)
+        assert find_lines(output, "fix", isolation.remedy)
 
 
-def test_second_best_walls_are_no_reason_to_warn_at_each_run(cli: Cli, double: FakeDaemon, tmp_path: Path) -> None:
-    double.isolation = SECOND_BEST
-    (tmp_path / "ci.yml").write_text(FLOW)
-    assert lines_with(cli("status").out, "isolation", "landlock")
+def test_fallback_sandbox_does_not_warn_on_submit(cli: Cli, double: FakeDaemon, tmp_path: Path) -> None:
+    double.isolation = FALLBACK
+    (tmp_path / "ci.yml").write_text(WORKFLOW)
+    assert find_lines(cli("status").out, "isolation", "landlock")
     assert "turn it on" not in cli("workflow", "submit", str(tmp_path / "ci.yml")).err
 
 
-def test_the_socket_of_a_daemon_that_refuses_to_answer_is_not_left_over(cli: Cli, double: FakeDaemon) -> None:
+def test_socket_of_a_failing_daemon_is_not_reported_as_stale(cli: Cli, double: FakeDaemon) -> None:
     double.broken = True
-    told = cli("doctor").out
-    assert lines_with(told, "✗", "daemon")
-    assert lines_with(told, "✓", "socket")
-    assert "left over" not in told
+    output = cli("doctor").out
+    assert find_lines(output, "✗", "daemon")
+    assert find_lines(output, "✓", "socket")
+    assert "is stale" not in output
 
 
-@pytest.mark.parametrize(("isolation", "sign"), [(LOST, "!"), (NO_JOBS, "✗"), (SECOND_BEST, "!")])
-def test_doctor_judges_what_the_running_daemon_tells(
+@pytest.mark.parametrize(("isolation", "sign"), [(UNSANDBOXED, "!"), (NO_JOBS, "✗"), (FALLBACK, "!")])
+def test_doctor_checks_the_isolation_reported_by_the_daemon(
     cli: Cli, double: FakeDaemon, isolation: IsolationView, sign: str
 ) -> None:
     double.isolation = isolation
-    told = cli("doctor").out
-    assert lines_with(told, sign, "isolation", isolation.level)
-    assert lines_with(told, "fix:", "turn it on")
+    output = cli("doctor").out
+    assert find_lines(output, sign, "isolation", isolation.level)
+    assert find_lines(output, "fix:", "turn it on")
 
 
-def test_doctor_lists_the_toolchains_that_jobs_have(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_lists_the_toolchains_available_to_jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    for folder in (".sdkman", ".elan", ".aws"):
-        (tmp_path / folder).mkdir()
-    told = check_toolchains().value
-    assert f"sdkman ({tmp_path}/.sdkman), elan ({tmp_path}/.elan)" in told
-    assert ".aws" not in told
+    for directory in (".sdkman", ".elan", ".aws"):
+        (tmp_path / directory).mkdir()
+    output = check_toolchains().value
+    assert f"sdkman ({tmp_path}/.sdkman), elan ({tmp_path}/.elan)" in output
+    assert ".aws" not in output
 
 
-def test_the_program_for_runners_is_looked_at(tmp_path: Path) -> None:
-    def check(folder: Path) -> Check:
-        [found] = check_runner_programs(Settings(github=GitHubConfig(runner_dir=folder)))
-        return found
+def test_doctor_checks_the_runner_installation(tmp_path: Path) -> None:
+    def check(directory: Path) -> Check:
+        [runner_check] = check_runner_programs(Settings(github=GitHubConfig(runner_dir=directory)))
+        return runner_check
 
     assert check(tmp_path).level == "warn"
     install_fake_runner(tmp_path / "program")
     assert "can read its credentials" in check(tmp_path / "program").value
     (tmp_path / "program" / ".credentials").unlink()
-    told = check(tmp_path / "program")
-    assert (told.level, told.value) == ("ok", f"{tmp_path}/program has that of github")
+    result = check(tmp_path / "program")
+    assert (result.level, result.value) == ("ok", f"{tmp_path}/program has runners for github")
     assert not list(check_runner_programs(Settings()))

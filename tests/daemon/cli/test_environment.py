@@ -1,4 +1,4 @@
-"""`coterie environment` and `coterie workflow approve`, and what other commands tell of them."""
+"""Tests for `coterie environment`, `coterie workflow approve`, and how other commands show approvals."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -8,15 +8,17 @@ from support.cli_runner import Cli
 from support.fake_daemon import OTHER, PEER, RUN, FakeDaemon, make_job_view, make_run_view
 from support.git_repository import WorkTree
 
-ASKS = make_job_view("deploy (...)", "waiting", approvers=(PEER,), reason="needs approval by alpha: coterie approve x")
+AWAITING_APPROVAL = make_job_view(
+    "deploy (...)", "waiting", approvers=(PEER,), reason="needs approval by alpha: coterie approve x"
+)
 
 
 def test_rules_are_set_shown_and_removed(cli: Cli, double: FakeDaemon) -> None:
     assert "no environment has rules" in cli("environment", "list").err
-    said = cli("environment", "set", "prod", "--branch", "main", "--branch", "v*", "--approver", OTHER)
-    assert (said.code, double.environments.entries["", "prod"].branches) == (0, ("main", "v*"))
-    assert "open to the branches main, v*" in said.err
-    assert "wait for an approval by beta" in said.err
+    result = cli("environment", "set", "prod", "--branch", "main", "--branch", "v*", "--approver", OTHER)
+    assert (result.code, double.environments.entries["", "prod"].branches) == (0, ("main", "v*"))
+    assert "allows the branches main, v*" in result.err
+    assert "require approval from beta" in result.err
     assert cli("environment", "list").lines[1].split() == ["prod", "main,", "v*", "(none)", "beta", "(all)"]
     assert cli("environment", "list", "--json").json()["environments"][0]["approvers"] == [OTHER]
     assert cli("environment", "remove", "prod").code == 0
@@ -24,9 +26,7 @@ def test_rules_are_set_shown_and_removed(cli: Cli, double: FakeDaemon) -> None:
     assert cli("environment", "set", "prod", "main").code == 2
 
 
-def test_a_submission_names_its_repository_where_rules_are_bound_to_one(
-    cli: Cli, double: FakeDaemon, tmp_path: Path
-) -> None:
+def test_submit_sends_the_repository_if_rules_are_scoped_to_one(cli: Cli, double: FakeDaemon, tmp_path: Path) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.write({"ci.yml": "on: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n"})
     for repository in ("", "github.com/acme/app"):
@@ -41,9 +41,9 @@ def test_an_approval_reaches_the_daemon(cli: Cli, double: FakeDaemon) -> None:
     assert double.decisions == [(RUN, None, False, "fine"), (RUN, "deploy", True, "")]
 
 
-def test_without_a_run_the_one_that_waits_for_this_machine_is_approved(cli: Cli, double: FakeDaemon) -> None:
+def test_approve_defaults_to_the_only_pending_run(cli: Cli, double: FakeDaemon) -> None:
     none = cli("approve")
-    assert (none.code, "no run waits" in none.err) == (5, True)
+    assert (none.code, "no run is waiting" in none.err) == (5, True)
     double.pending_approvals = (RUN,)
     assert cli("approve").out == f"{RUN}\n"
     assert double.decisions == [(RUN, None, False, "")]
@@ -54,27 +54,27 @@ def test_without_a_run_the_one_that_waits_for_this_machine_is_approved(cli: Cli,
     assert len(double.decisions) == 1
 
 
-def test_a_run_that_waits_for_people_says_so(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("test"), ASKS))
-    assert "? asks" in cli("list").out
+def test_shows_that_a_run_is_waiting_for_approval(cli: Cli, double: FakeDaemon) -> None:
+    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("test"), AWAITING_APPROVAL))
+    assert "? waiting for approval" in cli("list").out
     assert "needs approval by alpha" in cli("status", RUN).out
     assert "needs approval by alpha" in cli("explain", RUN).out
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("test", "running"), ASKS))
+    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("test", "running"), AWAITING_APPROVAL))
     assert "● running" in cli("list").out
     double.run_views[RUN] = make_run_view(jobs=(replace(make_job_view("deploy"), approval="beta approved: fine"),))
     assert "beta approved: fine" in cli("status", RUN).out
 
 
-def test_watching_a_repository_tells_secrets_behind_rules_apart(cli: Cli, double: FakeDaemon) -> None:
+def test_repository_watch_lists_protected_secrets_separately(cli: Cli, double: FakeDaemon) -> None:
     double.secrets.set("KEY", "prod", "x")
     double.secrets.set("OPEN", "", "x")
     double.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
-    told = cli("repository", "watch", "/srv/app").err
-    assert "open to all repositories: OPEN;" in told
-    assert "by the rules of their environments: KEY;" in told
+    stderr = cli("repository", "watch", "/srv/app").err
+    assert "all repositories: OPEN;" in stderr
+    assert "subject to environment rules: KEY;" in stderr
 
 
-def test_a_secret_of_an_environment_says_how_to_keep_it_for_some_branches(cli: Cli, double: FakeDaemon) -> None:
+def test_secret_set_suggests_a_branch_rule(cli: Cli, double: FakeDaemon) -> None:
     value = Path(__file__)
     assert (
         "coterie environment set prod --branch main"

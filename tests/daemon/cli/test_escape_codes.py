@@ -1,4 +1,4 @@
-"""Whatever a daemon tells, no command passes on what would command the terminal."""
+"""Tests that no command forwards terminal control sequences from a daemon or a workflow."""
 
 import io
 import json
@@ -48,19 +48,19 @@ from support.fake_tasks import RESIZE, FakeTasks
 from support.fake_triggers import FakeTriggers
 
 CODES = "\x1b]0;mine\x07\x1b[2J\x1b[35m\x9b5n"
-COMMANDS = re.compile("\x1b(?!\\[[0-9;]*m)|[\x07\x9b]")
-"""Escape codes but for colours, which do no harm."""
-WORDS = frozenset(
+CONTROL_SEQUENCES = re.compile("\x1b(?!\\[[0-9;]*m)|[\x07\x9b]")
+"""Matches every escape sequence except colors, which are harmless."""
+ENUM_KEYS = frozenset(
     (
         *("schema", "status", "state", "outcome", "conclusion", "level", "type", "code", "placement", "token"),
         *("source", "reach", "required"),
     )
 )
-"""Keys whose values are words of the protocol."""
+"""Keys whose values are protocol constants."""
 TIME = re.compile(r"\d{4}-\d\d-\d\dT.*Z")
 
 RUNNING = "47qrdlgfe6putx4solk72pycww"
-ASKED = {
+DAEMON_COMMANDS = {
     "secret list": "",
     "secret set": "TOKEN --file value",
     "secret remove": "TOKEN --environment prod",
@@ -130,7 +130,7 @@ ASKED = {
     "p2p peer list": "",
     "p2p stats": "",
 }
-OF_EXECUTIONS = {
+EXECUTION_COMMANDS = {
     "workflow list": "",
     "workflow status": EX,
     "workflow watch": EX,
@@ -147,26 +147,29 @@ OF_EXECUTIONS = {
     "workflow timeline": EX,
     "workflow metrics": EX,
 }
-TAKEN = {"step": "fetch", "queue_wait_s": 1.0, "duration_s": 2.0, "items": 1, "retries": 0}
+STEP_TIMING = {"step": "fetch", "queue_wait_s": 1.0, "duration_s": 2.0, "items": 1, "retries": 0}
 METRICS = {
     **dict.fromkeys(("wall_s", "work_s", "queue_wait_s", "queue_wait_max_s", "critical_path_s"), 1.0),
     "parallel_efficiency": None,
     "steps": 2,
     "lost": 0,
     "retries": 0,
-    "critical_path": [TAKEN, TAKEN],
+    "critical_path": [STEP_TIMING, STEP_TIMING],
     "by_step": [
-        {**TAKEN, **dict.fromkeys(("duration_p50_s", "duration_max_s", "queue_wait_p50_s", "queue_wait_max_s"), 1.0)}
+        {
+            **STEP_TIMING,
+            **dict.fromkeys(("duration_p50_s", "duration_max_s", "queue_wait_p50_s", "queue_wait_max_s"), 1.0),
+        }
     ],
 }
-OF_FILES = {
+FILE_COMMANDS = {
     "workflow run": "ci.yml",
     "workflow plan": "ci.yml",
     "workflow tags": "",
     "policy check": "ci.yml",
     "act": "push --list",
 }
-SPEAK_OF_THIS_MACHINE = frozenset(
+LOCAL_COMMANDS = frozenset(
     (
         *("backup", "restore", "completion", "config", "doctor", "init", "join", "up", "down", "workflow schema"),
         *(
@@ -181,7 +184,7 @@ SPEAK_OF_THIS_MACHINE = frozenset(
         *("p2p peer remove", "p2p-workflow status", "p2p-workflow submit", "p2p-workflow next"),
         *("p2p-workflow complete", "p2p-workflow check-tags", "p2p-workflow clock"),
         *("github p2p-discover once", "github p2p-discover monitor", "github autoscaler"),
-        *("github discover", "github runners", "mcp"),  # have such tests of their own
+        *("github discover", "github runners", "mcp"),  # covered by their own tests
         *("bootstrap history", "bootstrap run", "testnet up", "testnet down", "testnet run", "testnet status"),
     )
 )
@@ -205,156 +208,157 @@ jobs:
 """
 
 
-def leaves(group: click.Group, above: str = "") -> Iterator[str]:
+def iter_commands(group: click.Group, prefix: str = "") -> Iterator[str]:
     context = click.Context(group)
     for name in group.list_commands(context):
         command = group.get_command(context, name)
         if isinstance(command, click.Group) and command.invoke_without_command:
-            yield above + name
+            yield prefix + name
         if isinstance(command, click.Group) and command.list_commands(context):
-            yield from leaves(command, f"{above}{name} ")
+            yield from iter_commands(command, f"{prefix}{name} ")
         else:
-            yield above + name
+            yield prefix + name
 
 
-def zipped(name: str) -> bytes:
+def make_zip(name: str) -> bytes:
     data = io.BytesIO()
     with zipfile.ZipFile(data, "w") as archive:
         archive.writestr(name, "x")
     return data.getvalue()
 
 
-def with_codes(told: Any, key: str = "") -> Any:
-    """A document whose every text commands a terminal."""
-    if isinstance(told, str):
-        return told if key in WORDS or TIME.fullmatch(told) else told + CODES
-    if isinstance(told, dict):
+def inject_codes(document: Any, key: str = "") -> Any:
+    """Return a copy of a document with control sequences appended to every string."""
+    if isinstance(document, str):
+        return document if key in ENUM_KEYS or TIME.fullmatch(document) else document + CODES
+    if isinstance(document, dict):
         open_ended = key in ("outputs", "inputs", "refused")
         return {
-            name + CODES * open_ended: with_codes(value, "" if open_ended else name) for name, value in told.items()
+            name + CODES * open_ended: inject_codes(value, "" if open_ended else name)
+            for name, value in document.items()
         }
-    return [with_codes(each, key) for each in told] if isinstance(told, list) else told
+    return [inject_codes(item, key) for item in document] if isinstance(document, list) else document
 
 
 @pytest.fixture
 def terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A terminal with colours, and a daemon whose answers have codes in all texts."""
+    """Simulate a color terminal, and inject control sequences into every string in the daemon's responses."""
     document, events, exchange = connection._read_document, connection._iter_server_sent_events, connection._exchange
 
-    def asked(channel: Any, method: str, target: str, *rest: Any) -> Any:
+    def send_request(channel: Any, method: str, target: str, *rest: Any) -> Any:
         return exchange(
             channel, method, target.replace(quote(CODES, safe=""), "").replace(quote_plus(CODES), ""), *rest
         )
 
-    monkeypatch.setattr(connection, "_exchange", asked)
-    monkeypatch.setattr(connection, "_read_document", lambda response: with_codes(document(response)))
+    monkeypatch.setattr(connection, "_exchange", send_request)
+    monkeypatch.setattr(connection, "_read_document", lambda response: inject_codes(document(response)))
     monkeypatch.setattr(
         connection,
         "_iter_server_sent_events",
-        lambda *given: ((name, with_codes(told)) for name, told in events(*given)),
+        lambda *args: ((name, inject_codes(data)) for name, data in events(*args)),
     )
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("CLICOLOR_FORCE", "1")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setenv("TERM", "dumb")  # no live pictures, which have a test of their own
+    monkeypatch.setenv("TERM", "dumb")  # disables the live view, which has its own test
     monkeypatch.chdir(tmp_path)
     (tmp_path / "ci.yml").write_text(FILE)
     (tmp_path / "value").write_text("x")
 
 
-def no_codes(result: CliResult) -> None:
+def assert_no_codes(result: CliResult) -> None:
     assert result.code in (0, 1), result.err  # 1: the run failed
-    assert COMMANDS.findall(result.out + result.err) == [], ascii(result.out + result.err)
+    assert CONTROL_SEQUENCES.findall(result.out + result.err) == [], ascii(result.out + result.err)
 
 
-def test_every_command_is_asked() -> None:
-    assert {*ASKED, *OF_EXECUTIONS, *OF_FILES, *SPEAK_OF_THIS_MACHINE} == set(leaves(coterie))
+def test_every_command_is_covered() -> None:
+    assert {*DAEMON_COMMANDS, *EXECUTION_COMMANDS, *FILE_COMMANDS, *LOCAL_COMMANDS} == set(iter_commands(coterie))
 
 
 @pytest.mark.usefixtures("terminal")
-@pytest.mark.parametrize("command", ASKED)
-def test_what_a_daemon_tells_has_no_say_over_a_terminal(
+@pytest.mark.parametrize("command", DAEMON_COMMANDS)
+def test_daemon_responses_cannot_control_the_terminal(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double = FakeDaemon()
-    note = Annotation("warning", "too long", "title", "src/a.py", 7, None, None, None)
-    failed = StepView(1, "Test", "failure", "failure", T0, T1, "exit code 1", (note,), "# Summary\n")
+    daemon = FakeDaemon()
+    annotation = Annotation("warning", "too long", "title", "src/a.py", 7, None, None, None)
+    failed = StepView(1, "Test", "failure", "failure", T0, T1, "exit code 1", (annotation,), "# Summary\n")
     jobs = (
         make_job_view("build", "failure", reason="exit code 1", outputs={"a": "b"}),
         make_job_view("lint", "skipped", reason="if"),
     )
-    double.run_views = {RUN: make_run_view(RUN, "failure", jobs)}
-    double.job_steps = (JobStepsView("build", (failed,), ""), JobStepsView("lint", (), "nobody has it"))
-    double.job_logs = {name: f"{T0} {CODES}\n{T0} ##[error]{CODES}\n".encode() for name in ("build", "lint")}
-    double.artifact_contents = {"built": zipped("a")}
-    double.former_member_views = (FormerMemberView(PEER, "laptop", OTHER, T0, "stolen"),)
-    double.problems = ("an event is missing",)
-    double.environments.set(EnvironmentView("prod", "", ("main",), (), (PEER,)))
-    double.secrets.entries = double.variables.entries = {("prod", "TOKEN"): "x", ("", "REGION"): "y"}
+    daemon.run_views = {RUN: make_run_view(RUN, "failure", jobs)}
+    daemon.job_steps = (JobStepsView("build", (failed,), ""), JobStepsView("lint", (), "nobody has it"))
+    daemon.job_logs = {name: f"{T0} {CODES}\n{T0} ##[error]{CODES}\n".encode() for name in ("build", "lint")}
+    daemon.artifact_contents = {"built": make_zip("a")}
+    daemon.former_member_views = (FormerMemberView(PEER, "laptop", OTHER, T0, "stolen"),)
+    daemon.problems = ("an event is missing",)
+    daemon.environments.set(EnvironmentView("prod", "", ("main",), (), (PEER,)))
+    daemon.secrets.entries = daemon.variables.entries = {("prod", "TOKEN"): "x", ("", "REGION"): "y"}
     tasks = FakeTasks()
     tasks.tasks[RUNNING] = replace(RESIZE, task=RUNNING, status="running", worker=PEER, worker_name="here")
-    ran = ServedJob(T0, RUN, "build", 1, (PEER,), "CI", "push", "github.com/a/b", "refs/x", ("TOKEN",))
-    monkeypatch.setattr(JobAuditLog, "list_recent", lambda *_: (ran,))
-    jobs_here = JobAuditLog(tmp_path / "jobs", lambda: 0)
+    served_job = ServedJob(T0, RUN, "build", 1, (PEER,), "CI", "push", "github.com/a/b", "refs/x", ("TOKEN",))
+    monkeypatch.setattr(JobAuditLog, "list_recent", lambda *_: (served_job,))
+    audit_log = JobAuditLog(tmp_path / "jobs", lambda: 0)
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    page = Dashboard("127.0.0.1:0", enabled=False)
+    dashboard = Dashboard("127.0.0.1:0", enabled=False)
     serving = serve_fake_daemon(
-        double,
+        daemon,
         tmp_path,
         FakeTriggers(),
-        audit_log=jobs_here,
+        audit_log=audit_log,
         tasks=tasks,
-        dashboard=page,
+        dashboard=dashboard,
         notifier=FakeNotifier(),
         membership=FakeMembership(),
         disk=FakeDisk(),
     )
     with open_cli(serving, capsys, monkeypatch) as cli:
-        no_codes(cli(*command.split(), *ASKED[command].split()))
+        assert_no_codes(cli(*command.split(), *DAEMON_COMMANDS[command].split()))
 
 
 @pytest.mark.usefixtures("terminal")
-@pytest.mark.parametrize("command", OF_EXECUTIONS)
-def test_what_a_daemon_tells_of_executions_has_no_say_over_a_terminal(
+@pytest.mark.parametrize("command", EXECUTION_COMMANDS)
+def test_execution_responses_cannot_control_the_terminal(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double = FakeExecutionApi()
-    ask = {"step": "approve", "form": FORM, "deadline_at": None}
-    double.executions[EX] = make_execution_document(
-        "failed", reason="no such table", asks=[ask], outputs={"a": "b"}, inputs={"c": 1}
+    api = FakeExecutionApi()
+    input_request = {"step": "approve", "form": FORM, "deadline_at": None}
+    api.executions[EX] = make_execution_document(
+        "failed", reason="no such table", asks=[input_request], outputs={"a": "b"}, inputs={"c": 1}
     )
-    double.steps = [
+    api.steps = [
         make_step_document("fetch", 0),
         make_step_document("process", 1, "failed", reason="no such table", needs=["fetch"]),
     ]
-    double.explanations = [{"step": "fetch", "state": "failed", "attempt": 1, "why": "it failed", "history": []}]
-    double.metrics = METRICS
-    double.logs = {"fetch": f"{T0} {CODES}\n".encode(), "process": b""}
+    api.explanations = [{"step": "fetch", "state": "failed", "attempt": 1, "why": "it failed", "history": []}]
+    api.metrics = METRICS
+    api.logs = {"fetch": f"{T0} {CODES}\n".encode(), "process": b""}
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as cli:
-        no_codes(cli(*command.split(), *OF_EXECUTIONS[command].split()))
+    with open_cli(serve_fake_execution_api(api, tmp_path), capsys, monkeypatch) as cli:
+        assert_no_codes(cli(*command.split(), *EXECUTION_COMMANDS[command].split()))
 
 
 @pytest.mark.usefixtures("terminal")
-@pytest.mark.parametrize("command", [*OF_FILES, "workflow run --dry-run", "act --dryrun", "act"])
-def test_names_in_a_workflow_have_no_say_over_a_terminal(
+@pytest.mark.parametrize("command", [*FILE_COMMANDS, "workflow run --dry-run", "act --dryrun", "act"])
+def test_workflow_names_cannot_control_the_terminal(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     (tmp_path / ".github" / "workflows").mkdir(parents=True)
     (tmp_path / ".github" / "workflows" / "ci.yml").write_text(FILE)
-    arguments = OF_FILES.get(command, "ci.yml" if "run" in command.split() else "push")
-    no_codes(run_command(capsys, *command.split(), *arguments.split()))
+    arguments = FILE_COMMANDS.get(command, "ci.yml" if "run" in command.split() else "push")
+    assert_no_codes(run_command(capsys, *command.split(), *arguments.split()))
 
 
-def test_the_form_of_a_step_has_no_say_over_the_terminal_where_it_is_asked(
+def test_form_prompts_cannot_control_the_terminal(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO("yes\n\n\n\n"))
     note = {"title": "note", "type": "string", "default": "fine"}
-    answer = prompt_form(with_codes({**FORM, "properties": {**FORM["properties"], "note": note}}), "approve")
+    answer = prompt_form(inject_codes({**FORM, "properties": {**FORM["properties"], "note": note}}), "approve")
     assert answer == {"ok": True, "count": 2, "note": f"fine{CODES}"}
-    asked = capsys.readouterr()
-    assert "  note5n (text) [fine5n]: " in asked.err
-    assert COMMANDS.findall(asked.out + asked.err) == []
+    captured = capsys.readouterr()
+    assert "  note5n (text) [fine5n]: " in captured.err
+    assert CONTROL_SEQUENCES.findall(captured.out + captured.err) == []

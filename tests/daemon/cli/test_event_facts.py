@@ -1,4 +1,4 @@
-"""`workflow run` and `workflow submit` tell a workflow of its event what git knows, and say the same of it."""
+"""Tests for the event data that `workflow run` and `workflow submit` derive from git."""
 
 import subprocess
 from pathlib import Path
@@ -8,21 +8,23 @@ import pytest
 from support.cli_runner import Cli
 from support.fake_daemon import FakeDaemon
 
-SHOWN = "github.base_ref github.head_ref github.event.pull_request.base.repo.full_name github.event.number github.ref"
+ECHOED_CONTEXTS = (
+    "github.base_ref github.head_ref github.event.pull_request.base.repo.full_name github.event.number github.ref"
+)
 PULL_REQUEST = f"""
 on: {{pull_request: {{branches: [main]}}}}
 jobs:
   show:
     if: github.event.pull_request.head.repo.full_name == github.repository
     runs-on: ubuntu-latest
-    steps: [{{run: "echo {" ".join(f"${{{{ {name} }}}}" for name in SHOWN.split())}"}}]
+    steps: [{{run: "echo {" ".join(f"${{{{ {name} }}}}" for name in ECHOED_CONTEXTS.split())}"}}]
   release: {{if: github.ref == 'refs/heads/main', runs-on: ubuntu-latest, steps: [{{run: echo released}}]}}
 """
 
 
 @pytest.fixture
 def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A repository on the branch `topic`, which changed `docs/new` alone."""
+    """Create a repository whose current branch, `topic`, changes only `docs/new`."""
     tree = tmp_path / "shop"
     (tree / "docs").mkdir(parents=True)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
@@ -44,15 +46,15 @@ def commit(tree: Path, message: str) -> None:
     git(tree, "commit", "-qm", message)
 
 
-def test_a_pull_request_is_of_the_branch_that_is_checked_out(tree: Path, cli: Cli) -> None:
-    ran = cli("workflow", "run", str(tree / "pr.yml"), "--isolation", "host")
-    assert ran.code == 0, ran.err
-    [shown] = [line.split()[-5:] for line in ran.lines if "main topic shop" in line and "echo" not in line]
-    assert shown == ["main", "topic", "shop", shown[3], f"refs/pull/{shown[3]}/merge"]
-    assert "released" not in ran.out, "a pull request of the default branch's own ref could release"
+def test_pull_request_uses_the_current_branch(tree: Path, cli: Cli) -> None:
+    result = cli("workflow", "run", str(tree / "pr.yml"), "--isolation", "host")
+    assert result.code == 0, result.err
+    [values] = [line.split()[-5:] for line in result.lines if "main topic shop" in line and "echo" not in line]
+    assert values == ["main", "topic", "shop", values[3], f"refs/pull/{values[3]}/merge"]
+    assert "released" not in result.out, "a pull request must not have the ref of the default branch"
 
 
-def test_the_merge_of_a_pull_request_is_the_tree_as_it_lies(tree: Path, cli: Cli) -> None:
+def test_pull_request_merge_ref_is_the_working_tree(tree: Path, cli: Cli) -> None:
     (tree / "merged.yml").write_text("""
 on: pull_request
 jobs:
@@ -64,34 +66,34 @@ jobs:
       - {uses: actions/checkout@v4, with: {ref: "${{ github.event.pull_request.base.sha }}"}}
       - run: "! ls docs"
 """)
-    ran = cli("workflow", "run", str(tree / "merged.yml"), "--isolation", "host")
-    assert ran.code == 0, ran.out
+    result = cli("workflow", "run", str(tree / "merged.yml"), "--isolation", "host")
+    assert result.code == 0, result.out
 
 
 @pytest.mark.parametrize(
     ("filters", "touched", "note"),
     [
-        ("paths: ['src/**']", "", "GitHub would not start it: no changed path is among src/**"),
+        ("paths: ['src/**']", "", "GitHub would not trigger this workflow: no changed path matches src/**"),
         ("paths: ['docs/**']", "", ""),
         ("paths: ['src/**']", "src", ""),
-        ("paths-ignore: ['docs/**']", "", "GitHub would not start it: every changed path is ignored by docs/**"),
+        ("paths-ignore: ['docs/**']", "", "would not trigger this workflow: every changed path is ignored by docs/**"),
     ],
 )
 @pytest.mark.parametrize("event", ["push", "pull_request"])
-def test_it_is_told_where_no_changed_path_would_start_the_workflow(
+def test_warns_if_no_changed_path_matches_the_filters(
     tree: Path, cli: Cli, event: str, filters: str, touched: str, note: str
 ) -> None:
-    file = tree / ".git" / "filtered.yml"  # so that it is no change itself
+    file = tree / ".git" / "filtered.yml"  # inside .git, so that the file itself is not a change
     file.write_text(
         f"on: {{{event}: {{{filters}}}}}\njobs: {{a: {{runs-on: ubuntu-latest, steps: [{{run: 'true'}}]}}}}"
     )
     if touched:
         (tree / touched).mkdir()
         (tree / touched / "not-committed").touch()
-    shown = cli("workflow", "run", str(file), "--source", str(tree), "--dry-run")
-    assert shown.code == 0, shown.err
-    assert note in shown.err
-    assert ("GitHub would not" in shown.err) == bool(note)
+    result = cli("workflow", "run", str(file), "--source", str(tree), "--dry-run")
+    assert result.code == 0, result.err
+    assert note in result.err
+    assert ("GitHub would not" in result.err) == bool(note)
 
 
 @pytest.mark.parametrize(
@@ -103,7 +105,7 @@ def test_it_is_told_where_no_changed_path_would_start_the_workflow(
         ("[pull_request, release]", (), "pull_request"),
     ],
 )
-def test_a_file_runs_for_the_same_event_here_and_in_a_coterie(
+def test_run_and_submit_choose_the_same_default_event(
     tree: Path,
     cli: Cli,
     double: FakeDaemon,
@@ -113,8 +115,8 @@ def test_a_file_runs_for_the_same_event_here_and_in_a_coterie(
 ) -> None:
     step = "{run: 'echo for ${{ github.event_name }}'}"
     (tree / "ci.yml").write_text(f"on: {listens}\njobs: {{a: {{runs-on: ubuntu-latest, steps: [{step}]}}}}\n")
-    ran = cli("workflow", "run", str(tree / "ci.yml"), *options, "--isolation", "host")
-    assert f"for {event}" in ran.out
+    result = cli("workflow", "run", str(tree / "ci.yml"), *options, "--isolation", "host")
+    assert f"for {event}" in result.out
     cli("workflow", "submit", str(tree / "ci.yml"), *options)
     assert double.submitted[0].event == event
 
@@ -126,18 +128,18 @@ def test_a_submitted_pull_request_has_its_own_ref(tree: Path, cli: Cli, double: 
     assert request.git["ref"] == f"refs/pull/{request.payload['number']}/merge"
 
 
-def test_runs_count_up_by_workflow(tree: Path, cli: Cli) -> None:
+def test_run_numbers_increase_per_workflow(tree: Path, cli: Cli) -> None:
     file = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'echo number $GITHUB_RUN_NUMBER; test -e go'}]}}"
     for name in ("one.yml", "two.yml"):
         (tree / name).write_text(file)
 
     def number(*arguments: str) -> str:
-        ran = cli("workflow", "run", *arguments, "--isolation", "host")
-        return next(line for line in ran.lines if "  number" in line).split()[-1]
+        result = cli("workflow", "run", *arguments, "--isolation", "host")
+        return next(line for line in result.lines if "  number" in line).split()[-1]
 
     one, two = str(tree / "one.yml"), str(tree / "two.yml")
     assert [number(one), number(one), number(two)] == ["1", "2", "1"]
     cli("workflow", "run", one, "--dry-run")
     assert number(one) == "3"
-    assert "number 3" in cli("workflow", "run", "--resume", "last").out, "it is the same run"
+    assert "number 3" in cli("workflow", "run", "--resume", "last").out, "a resumed run keeps its number"
     assert number(one) == "4"

@@ -1,4 +1,4 @@
-"""A word too many is answered with the place where it belongs."""
+"""Tests that an extra argument produces a hint about the intended option."""
 
 import pytest
 
@@ -17,6 +17,6 @@ from support.cli_runner import run_command
         ("variable set GREETING good morning", "'good morning'"),
     ],
 )
-def test_a_word_too_many_is_told_its_option(capsys: pytest.CaptureFixture[str], typed: str, option: str) -> None:
-    refused = run_command(capsys, *typed.split())
-    assert (refused.code, option in refused.err) == (2, True), refused.err
+def test_extra_argument_suggests_the_option(capsys: pytest.CaptureFixture[str], typed: str, option: str) -> None:
+    result = run_command(capsys, *typed.split())
+    assert (result.code, option in result.err) == (2, True), result.err

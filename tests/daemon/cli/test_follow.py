@@ -1,4 +1,4 @@
-"""Following runs and logs, and what the live tree shows."""
+"""Tests for following runs and logs, and for the live view of a run."""
 
 import io
 import os
@@ -30,23 +30,23 @@ def client(double: FakeDaemon, tmp_path: Path) -> Generator[Client]:
         yield Client(path)
 
 
-def document(view: RunView) -> Document:
-    answered: Document = from_json(to_json(view))
-    return answered
+def to_document(view: RunView) -> Document:
+    response: Document = from_json(to_json(view))
+    return response
 
 
-def test_a_follower_tells_every_last_state(client: Client, double: FakeDaemon) -> None:
+def test_follower_reports_the_latest_state(client: Client, double: FakeDaemon) -> None:
     double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
     follower = RunFollower(client, "abc")
     assert follower.run["status"] == "running"
     double.update_run(make_run_view(status="success"))
-    seen, now = 0, follower.run
-    while now["status"] == "running":
-        seen, now = follower.wait_for_change(seen, WAIT_S)
-    assert now["status"] == "success"
+    seen, run = 0, follower.run
+    while run["status"] == "running":
+        seen, run = follower.wait_for_change(seen, WAIT_S)
+    assert run["status"] == "success"
 
 
-def test_a_follower_tells_when_the_daemon_stops(double: FakeDaemon, tmp_path: Path) -> None:
+def test_follower_raises_when_the_daemon_stops(double: FakeDaemon, tmp_path: Path) -> None:
     double.run_views[RUN] = make_run_view(status="running")
     with serve_fake_daemon(double, tmp_path) as path:
         follower = RunFollower(Client(path), "abc")
@@ -55,7 +55,7 @@ def test_a_follower_tells_when_the_daemon_stops(double: FakeDaemon, tmp_path: Pa
         follower.wait_for_change(seen, WAIT_S)
 
 
-def test_the_lines_of_a_job_are_followed_over_its_attempts(client: Client, double: FakeDaemon) -> None:
+def test_follows_a_job_log_across_attempts(client: Client, double: FakeDaemon) -> None:
     double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
     follower = RunFollower(client, "abc")
     lines = follow_lines(JobLogSource(client, follower.run, follower), "build")
@@ -72,7 +72,7 @@ def test_the_lines_of_a_job_are_followed_over_its_attempts(client: Client, doubl
 
 
 @pytest.mark.parametrize("sent_before", [0, 1])
-def test_a_followed_log_goes_on_where_its_peer_was_lost(client: Client, double: FakeDaemon, sent_before: int) -> None:
+def test_followed_log_resumes_after_its_peer_is_lost(client: Client, double: FakeDaemon, sent_before: int) -> None:
     double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
     double.logs_fail_after = sent_before
     lines = follow_lines(JobLogSource(client, client.run("abc")), "build")
@@ -92,14 +92,14 @@ def test_a_followed_log_goes_on_where_its_peer_was_lost(client: Client, double: 
         ("", ""),
     ],
 )
-def test_times_are_taken_off(line: str, text: str) -> None:
+def test_strips_timestamps(line: str, text: str) -> None:
     assert strip_timestamp(line) == text
 
 
-def picture(view: RunView, rows: int | None = None, last: dict[str, str] | None = None) -> list[str]:
+def render_lines(view: RunView, rows: int | None = None, last: dict[str, str] | None = None) -> list[str]:
     out = io.StringIO()
     names = {PEER: "alpha", OTHER: "beta"}
-    Console(file=out, width=100).print(render_run(document(view), names, last or {}, rows))
+    Console(file=out, width=100).print(render_run(to_document(view), names, last or {}, rows))
     return [line.rstrip() for line in out.getvalue().splitlines()]
 
 
@@ -112,29 +112,29 @@ def test_the_live_tree_shows_jobs_peers_durations_and_last_lines() -> None:
             make_job_view("deploy", "waiting", peer=None),
         ),
     )
-    lines = picture(view)
+    lines = render_lines(view)
     assert lines[0].startswith("✗ ci.yml  failure  3.2 s")
     assert lines[1:] == [
         "├── ✓ build   success    beta      3.2 s",
-        "├── ✗ test    failure    alpha     3.2 s  try 2  exit code 3",
+        "├── ✗ test    failure    alpha     3.2 s  attempt 2  exit code 3",
         "└── · deploy  waiting",
     ]
     running = make_run_view(status="running", jobs=(make_job_view("build", "running", step="Compile"),))
-    assert picture(running, last={"build": "cc main.c"})[-1] == "    └── cc main.c"
+    assert render_lines(running, last={"build": "cc main.c"})[-1] == "    └── cc main.c"
 
 
-def test_a_large_run_shows_what_matters_and_counts_the_rest() -> None:
-    many = [make_job_view(f"test ({number})") for number in range(500)]
-    many[300] = make_job_view("test (300)", "failure", reason="exit code 1")
-    many[400] = make_job_view("test (400)", "running")
-    lines = picture(make_run_view(status="running", jobs=tuple(many)), rows=10)
+def test_large_run_shows_active_and_failed_jobs_and_counts_the_rest() -> None:
+    jobs = [make_job_view(f"test ({number})") for number in range(500)]
+    jobs[300] = make_job_view("test (300)", "failure", reason="exit code 1")
+    jobs[400] = make_job_view("test (400)", "running")
+    lines = render_lines(make_run_view(status="running", jobs=tuple(jobs)), rows=10)
     assert len(lines) <= 11
     assert any("test (300)" in line for line in lines)
     assert any("test (400)" in line for line in lines)
     assert lines[-1].endswith("more")
 
 
-def test_ctrl_c_leaves_the_run_alone_and_says_how_to_come_back(double: FakeDaemon, tmp_path: Path) -> None:
+def test_ctrl_c_detaches_without_cancelling_the_run(double: FakeDaemon, tmp_path: Path) -> None:
     double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
     with serve_fake_daemon(double, tmp_path) as path:
         with subprocess.Popen(
@@ -148,11 +148,11 @@ def test_ctrl_c_leaves_the_run_alone_and_says_how_to_come_back(double: FakeDaemo
             try:
                 first = process.stdout.readline()
                 process.send_signal(signal.SIGINT)
-                _, talk = process.communicate(timeout=WAIT_S)
+                _, stderr = process.communicate(timeout=WAIT_S)
             finally:
                 process.kill()
     assert first == "build: running on alpha\n"
-    assert process.returncode == 130, talk
-    assert "coterie workflow watch abc" in talk
-    assert "coterie workflow cancel abc" in talk
+    assert process.returncode == 130, stderr
+    assert "coterie workflow watch abc" in stderr
+    assert "coterie workflow cancel abc" in stderr
     assert double.cancelled == []

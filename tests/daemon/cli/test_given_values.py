@@ -1,4 +1,4 @@
-"""Values for one run come from options and files, and secrets of the workflow that are not set are named."""
+"""Tests for reading the secrets and variables of a run from options and files."""
 
 from pathlib import Path
 
@@ -8,35 +8,35 @@ from coterie.cli.workflow.secret_options import read_dotenv, read_value_options
 from coterie_protocols.errors import UserError
 
 
-def test_single_values_come_before_those_of_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_options_override_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FROM_HERE", "outside")
     first, second = tmp_path / "1", tmp_path / "2"
     first.write_text("a=1\nb=1\nc=1")
     second.write_text("b=2\nc=2")
-    given = read_value_options(["c=3", "FROM_HERE"], [first, second], ["x=y=z"], [])
-    assert given.secrets == {"A": "1", "B": "2", "C": "3", "FROM_HERE": "outside"}
-    assert given.variables == {"X": "y=z"}
-    assert "outside" not in repr(given)
+    values = read_value_options(["c=3", "FROM_HERE"], [first, second], ["x=y=z"], [])
+    assert values.secrets == {"A": "1", "B": "2", "C": "3", "FROM_HERE": "outside"}
+    assert values.variables == {"X": "y=z"}
+    assert "outside" not in repr(values)
 
 
 @pytest.mark.parametrize(
-    ("secret", "told"),
+    ("secret", "message"),
     [
         ("GITHUB_X=hunter2", "GITHUB_"),
-        ("1A=hunter2", "is no name"),
-        ("A-B=hunter2", "is no name"),
+        ("1A=hunter2", "is not a valid secret or variable name"),
+        ("A-B=hunter2", "is not a valid secret or variable name"),
         ("A=" + "hunter2" * 10_000, "the limit is 49152"),
-        ("NOT_SET_ANYWHERE", "no terminal to ask at"),
+        ("NOT_SET_ANYWHERE", "no terminal to prompt in"),
     ],
 )
-def test_what_cannot_be_a_secret(secret: str, told: str) -> None:
+def test_rejects_an_invalid_secret(secret: str, message: str) -> None:
     with pytest.raises(UserError) as raised:
         read_value_options([secret], [], [], [])
-    assert told in raised.value.message
+    assert message in raised.value.message
     assert "hunter2" not in raised.value.message
 
 
-def test_the_token_for_github_is_the_users_to_give() -> None:
+def test_github_token_may_be_set_by_the_user() -> None:
     assert read_value_options(["github_token=x"], [], [], []).secrets == {"GITHUB_TOKEN": "x"}
 
 
@@ -57,7 +57,7 @@ EQUALS=a=b==
 """
 
 
-def test_what_people_write(tmp_path: Path) -> None:
+def test_reads_common_dotenv_syntax(tmp_path: Path) -> None:
     path = tmp_path / ".secrets"
     path.write_text("\ufeff" + TEXT, encoding="utf-8")
     assert read_dotenv(path) == {
@@ -73,7 +73,7 @@ def test_what_people_write(tmp_path: Path) -> None:
     }
 
 
-def test_values_may_refer_to_those_above_them(tmp_path: Path) -> None:
+def test_values_may_refer_to_earlier_values(tmp_path: Path) -> None:
     path = tmp_path / ".env"
     path.write_text("HOST=db\nPORT: 5432\nURL=\"pg://$HOST:${PORT}/$NOBODY\"\nKEPT='$HOST'\nPRICE=5\\$ $x $$\n")
     assert read_dotenv(path, expand=True) == {
@@ -93,25 +93,25 @@ def test_yaml(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "told"),
+    ("name", "text", "message"),
     [
-        (".env", "A=1\n\nhunter2\n", ":3: is not of the form"),
-        (".env", "A=1\nB='hunter2\n", ":2: is not of the form"),
-        ("x.yaml", "A: 1\nB: [hunter2\n", "is not YAML"),
-        ("x.yaml", "A: [hunter2]\n", "is not a YAML map"),
-        ("x.yaml", "- hunter2\n", "is not a YAML map"),
-        (".env", b"A=hunter2\xff", "is not text"),
+        (".env", "A=1\n\nhunter2\n", ":3: expected NAME=value"),
+        (".env", "A=1\nB='hunter2\n", ":2: expected NAME=value"),
+        ("x.yaml", "A: 1\nB: [hunter2\n", "invalid YAML"),
+        ("x.yaml", "A: [hunter2]\n", "expected a YAML map"),
+        ("x.yaml", "- hunter2\n", "expected a YAML map"),
+        (".env", b"A=hunter2\xff", "is not valid UTF-8"),
     ],
 )
-def test_errors_say_where_and_not_what(tmp_path: Path, name: str, text: str | bytes, told: str) -> None:
+def test_errors_give_the_location_but_not_the_value(tmp_path: Path, name: str, text: str | bytes, message: str) -> None:
     path = tmp_path / name
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
     with pytest.raises(UserError) as raised:
         read_dotenv(path)
-    assert told in raised.value.message
+    assert message in raised.value.message
     assert "hunter2" not in raised.value.message + raised.value.hint
 
 
 def test_no_such_file(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="cannot be read: No such file"):
+    with pytest.raises(UserError, match=r"cannot read .*: No such file"):
         read_dotenv(tmp_path / "none")

@@ -1,4 +1,4 @@
-"""The live picture of an execution, and what feeds it."""
+"""Tests for the live view of an execution and for its follower."""
 
 import io
 from collections.abc import Iterator
@@ -14,11 +14,11 @@ from coterie_protocols.errors import TryLater
 from support.fake_execution_api import EX, FORM, Document, make_execution_document, make_step_document
 
 WAIT_S = 10.0
-ASK = {"step": "approve", "form": FORM, "deadline_at": None}
+INPUT_REQUEST = {"step": "approve", "form": FORM, "deadline_at": None}
 
 
-class Source:
-    """Tells what the test gave it."""
+class FakeSource:
+    """An execution source that replays the given events and steps."""
 
     def __init__(self, events: list[tuple[str, Document]], steps: list[Document] | None = None) -> None:
         self._events = events
@@ -37,15 +37,15 @@ class Source:
         return iter([f"2026-11-21T12:00:01.000Z last of {step}"])
 
 
-def picture(view: Document, steps: list[Document], rows: int = 40, **more: Any) -> list[str]:
+def render_lines(view: Document, steps: list[Document], rows: int = 40, **options: Any) -> list[str]:
     out = io.StringIO()
-    Console(file=out, width=100).print(render_execution(view, steps, more.pop("last", {}), rows, **more))
+    Console(file=out, width=100).print(render_execution(view, steps, options.pop("last", {}), rows, **options))
     return [line.rstrip() for line in out.getvalue().splitlines()]
 
 
-def test_steps_what_they_say_and_what_they_ask() -> None:
+def test_shows_steps_with_their_output_and_input_requests() -> None:
     view = make_execution_document(
-        "running", asks=[ASK], counts={"completed": 1, "running": 2, "failed": 1, "pending": 4}
+        "running", asks=[INPUT_REQUEST], counts={"completed": 1, "running": 2, "failed": 1, "pending": 4}
     )
     steps = [
         make_step_document("fetch", 0),
@@ -53,29 +53,29 @@ def test_steps_what_they_say_and_what_they_ask() -> None:
         make_step_document("approve", 2, "running"),
         make_step_document("check", 3, "failed", reason="bad\nmore"),
     ]
-    lines = picture(view, steps, last={"load": "row 7"})
+    lines = render_lines(view, steps, last={"load": "row 7"})
     assert lines[0].startswith("● ETL pipeline  running")
     assert "2 of 8 steps" in lines[0]
     assert lines[1] == "├── ✓ fetch    completed     3.2 s"
     assert lines[2].startswith("├── ● load     running")
-    assert lines[2].endswith("try 2")
+    assert lines[2].endswith("attempt 2")
     assert lines[3] == "│   └── row 7"
     assert lines[4].endswith("Release? (ok, count, where)")
     assert lines[5] == f"│   └── coterie workflow answer {EX[:16]} approve"
     assert lines[6].endswith("failed        3.2 s  bad")
     assert lines[7] == "└── … 4 more"
-    assert not any("workflow answer" in line for line in picture(view, steps, tell_answer=False))
+    assert not any("workflow answer" in line for line in render_lines(view, steps, tell_answer=False))
 
 
-def test_the_reason_of_the_end_is_the_last_line() -> None:
-    assert picture(make_execution_document("failed", reason="check: bad\nmore"), [])[-1] == "└── check: bad"
+def test_failure_reason_is_the_last_line() -> None:
+    assert render_lines(make_execution_document("failed", reason="check: bad\nmore"), [])[-1] == "└── check: bad"
 
 
-def test_what_maps_made_gives_way_to_the_steps_of_the_plan() -> None:
+def test_planned_steps_take_priority_over_map_children() -> None:
     children = [make_step_document(f"resize[{number}]", number + 2) for number in range(100)]
     children[50] = make_step_document("resize[50]", 52, "failed", reason="bad")
     view = make_execution_document("running", counts={"completed": 100, "failed": 1, "pending": 1})
-    lines = picture(
+    lines = render_lines(
         view,
         [make_step_document("resize", 0, "running"), *children, make_step_document("total", 1, "pending")],
         rows=10,
@@ -85,7 +85,7 @@ def test_what_maps_made_gives_way_to_the_steps_of_the_plan() -> None:
     assert len(lines) <= 11
 
 
-def test_children_stand_behind_their_map() -> None:
+def test_children_follow_their_map_step() -> None:
     steps = [
         make_step_document("a", 0),
         make_step_document("b", 1),
@@ -94,12 +94,12 @@ def test_children_stand_behind_their_map() -> None:
         make_step_document("a[0][0]", 4),
         make_step_document("gone[3]", 9),
     ]
-    follower = ExecutionFollower(Source([("execution", make_execution_document())], steps))
-    assert [each["id"] for each in told(follower)] == ["a", "a[0]", "a[1]", "a[0][0]", "b", "gone[3]"]
+    follower = ExecutionFollower(FakeSource([("execution", make_execution_document())], steps))
+    assert [step["id"] for step in wait_for_steps(follower)] == ["a", "a[0]", "a[1]", "a[0][0]", "b", "gone[3]"]
 
 
-def told(follower: ExecutionFollower) -> list[Document]:
-    """The steps once it has ended."""
+def wait_for_steps(follower: ExecutionFollower) -> list[Document]:
+    """Wait for the execution to complete, and return its steps."""
     seen = 0
     while True:
         seen, view, steps = follower.wait_for_change(seen, WAIT_S)
@@ -107,42 +107,46 @@ def told(follower: ExecutionFollower) -> list[Document]:
             return steps
 
 
-def test_of_very_many_steps_those_that_ended_first_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_evicts_the_earliest_finished_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "TRACKED_STEPS_MAX", 3)
     first = [make_step_document(f"s{number}", number, "pending" if number < 2 else "running") for number in range(4)]
     events = [
         ("execution", make_execution_document("running")),
         *(("step", make_step_document(f"s{number}", number)) for number in (3, 2)),
     ]
-    follower = ExecutionFollower(Source([*events, ("execution", make_execution_document())], first))
-    assert [each["id"] for each in told(follower)] == ["s0", "s1", "s2"]
+    follower = ExecutionFollower(FakeSource([*events, ("execution", make_execution_document())], first))
+    assert [step["id"] for step in wait_for_steps(follower)] == ["s0", "s1", "s2"]
 
 
-def test_the_end_of_the_news_is_an_error_unless_it_has_ended() -> None:
+def test_broken_stream_is_an_error_unless_the_execution_finished() -> None:
     with pytest.raises(TryLater):
-        told(ExecutionFollower(Source([("execution", make_execution_document("running")), ("error", {})])))
-    assert told(ExecutionFollower(Source([("execution", make_execution_document()), ("error", {})]))) == []
+        wait_for_steps(
+            ExecutionFollower(FakeSource([("execution", make_execution_document("running")), ("error", {})]))
+        )
+    assert (
+        wait_for_steps(ExecutionFollower(FakeSource([("execution", make_execution_document()), ("error", {})]))) == []
+    )
 
 
-def test_it_is_drawn_to_its_end_and_questions_are_asked_between(capsys: pytest.CaptureFixture[str]) -> None:
-    asked: list[str] = []
-    going = make_execution_document("running", asks=[ASK])
+def test_prompts_for_input_while_rendering_to_completion(capsys: pytest.CaptureFixture[str]) -> None:
+    prompted: list[str] = []
+    running = make_execution_document("running", asks=[INPUT_REQUEST])
     events = [
-        ("execution", going),
+        ("execution", running),
         ("line", {"step": "approve", "text": "well?"}),
         ("step", make_step_document("approve", 0, "running")),
-        ("execution", going),
+        ("execution", running),
     ]
     released: list[tuple[str, Document]] = []
 
-    class Waiting(Source):
+    class Waiting(FakeSource):
         def events(self) -> Iterator[tuple[str, Document]]:
             yield from super().events()
-            while not asked:
+            while not prompted:
                 yield "other", {}
             yield from released
 
     released.append(("execution", make_execution_document("completed")))
-    ended = watch_execution_live(Waiting(events), lambda ask: asked.append(ask["step"]))
-    assert (ended["status"], asked) == ("completed", ["approve"])
+    final = watch_execution_live(Waiting(events), lambda ask: prompted.append(ask["step"]))
+    assert (final["status"], prompted) == ("completed", ["approve"])
     assert "✓ ETL pipeline  completed" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""The frame around the commands: help, completion, lazy imports, pipes."""
+"""Tests for the root command: help, completion, lazy imports and pipes."""
 
 import json
 import os
@@ -16,18 +16,18 @@ from coterie.cli.workflow.group import workflow
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 
 
-def test_our_own_bug_is_told_with_its_traceback(capsys: pytest.CaptureFixture[str]) -> None:
+def test_internal_error_prints_a_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     def broken() -> None:
         raise ZeroDivisionError("on purpose")
 
     assert run_command(broken, as_json=False) == 70
-    told = capsys.readouterr().err
-    assert "ZeroDivisionError: on purpose" in told
-    assert "this is a bug in Coterie" in told
+    output = capsys.readouterr().err
+    assert "ZeroDivisionError: on purpose" in output
+    assert "this is a bug in Coterie" in output
 
 
 @pytest.mark.parametrize(("typed", "meant"), [("verify", "store verify"), ("stauts", "status"), ("cancle", "cancel")])
-def test_the_command_that_was_meant(typed: str, meant: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_suggests_the_intended_command(typed: str, meant: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main([typed])
     assert f"did you mean '{meant}'?" in capsys.readouterr().err
@@ -45,17 +45,15 @@ def test_the_command_that_was_meant(typed: str, meant: str, capsys: pytest.Captu
         (["help", "cancel"], "coterie cancel [OPTIONS] RUN"),
     ],
 )
-def test_a_command_is_called_by_the_words_that_were_typed(
-    typed: list[str], usage: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_usage_shows_the_alias_that_was_typed(typed: list[str], usage: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main([*typed, "--help"])
-    told = capsys.readouterr().out
-    assert told.startswith(f"Usage: {usage}\n")
-    assert "coterie workflow" not in told.partition("Example")[2].partition("\n")[0]
+    output = capsys.readouterr().out
+    assert output.startswith(f"Usage: {usage}\n")
+    assert "coterie workflow" not in output.partition("Example")[2].partition("\n")[0]
 
 
-def test_short_words_take_every_option_of_the_long_form() -> None:
+def test_aliases_accept_every_option_of_the_full_command() -> None:
     context = click.Context(coterie, info_name="coterie")
     for word in " ".join(coterie.shortcuts).replace(",", "").split():
         name, short, _ = coterie.resolve_command(context, [word])
@@ -79,7 +77,7 @@ def test_short_words_take_every_option_of_the_long_form() -> None:
         (["start", "ci.yml"], "coterie run FILE"),
     ],
 )
-def test_words_without_a_command_are_answered_with_what_to_type(
+def test_unsupported_commands_suggest_an_alternative(
     typed: list[str], advice: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as exit_:
@@ -88,7 +86,7 @@ def test_words_without_a_command_are_answered_with_what_to_type(
     assert advice in capsys.readouterr().err
 
 
-def test_a_folder_called_list_can_be_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directory_named_list_can_be_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     assert resolve_alias(["run", "list"]).typed == "run list"
     (tmp_path / "list").mkdir()
@@ -99,23 +97,23 @@ def test_a_folder_called_list_can_be_run(tmp_path: Path, monkeypatch: pytest.Mon
     ("typed", "begun", "offered"),
     [("", "ca", ["cancel"]), ("", "lo", ["logs"]), ("logs ", "--fo", ["--follow"]), ("nonsense ", "x", [])],
 )
-def test_short_words_are_completed(typed: str, begun: str, offered: list[str]) -> None:
+def test_aliases_are_completed(typed: str, begun: str, offered: list[str]) -> None:
     words = f"coterie {typed}{begun}"
     environment = {"COMP_WORDS": words, "COMP_CWORD": str(len(words.split()) - 1), "_COTERIE_COMPLETE": "bash_complete"}
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-c", "from coterie.cli.main import coterie; coterie(prog_name='coterie')"],
         capture_output=True, text=True, env={**os.environ, **environment}, check=False,
     )  # fmt: skip
-    assert (done.stderr, [line.split(",")[1] for line in done.stdout.split()]) == ("", offered)
+    assert (process.stderr, [line.split(",")[1] for line in process.stdout.split()]) == ("", offered)
 
 
 @pytest.mark.parametrize("typed", [[], ["peer"], ["workflow"]])
 def test_a_group_alone_shows_its_commands(typed: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
         main(typed)
-    told = capsys.readouterr().err
-    assert told.startswith("Usage: coterie")
-    assert "error:" not in told
+    output = capsys.readouterr().err
+    assert output.startswith("Usage: coterie")
+    assert "error:" not in output
     assert exit_.value.code == 2
 
 
@@ -126,29 +124,29 @@ def test_completion_scripts(shell: str, capsys: pytest.CaptureFixture[str]) -> N
     assert "_COTERIE_COMPLETE" in capsys.readouterr().out
 
 
-def every_command(command: click.Command = coterie, path: tuple[str, ...] = ()) -> list[tuple[str, ...]]:
+def list_command_paths(command: click.Command = coterie, path: tuple[str, ...] = ()) -> list[tuple[str, ...]]:
     if not isinstance(command, click.Group):
         return [path]
     context = click.Context(command)
     children = [(name, command.get_command(context, name)) for name in command.list_commands(context)]
-    return [found for name, child in children if child for found in every_command(child, (*path, name))]
+    return [child_path for name, child in children if child for child_path in list_command_paths(child, (*path, name))]
 
 
-@pytest.mark.parametrize("path", every_command(), ids=" ".join)
+@pytest.mark.parametrize("path", list_command_paths(), ids=" ".join)
 def test_every_command_has_help_with_an_example(path: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
         main([*path, "--help"])
-    shown = capsys.readouterr().out
+    output = capsys.readouterr().out
     assert exit_.value.code == 0
-    assert "Example:" in shown
-    assert "--json" in shown or path in (("up",), ("completion",), ("mcp",))
+    assert "Example:" in output
+    assert "--json" in output or path in (("up",), ("completion",), ("mcp",))
 
 
 @pytest.mark.parametrize("group", [coterie, workflow])
-def test_a_list_of_commands_says_what_the_commands_say(group: LazyGroup) -> None:
+def test_command_summaries_match_their_help(group: LazyGroup) -> None:
     context = click.Context(group)
-    said = {name: str(getattr(group.get_command(context, name), "help", "")) for name in group.entries}
-    assert {name: line for name, (_, line) in group.entries.items() if not said[name].startswith(line[:-1])} == {}
+    help_texts = {name: str(getattr(group.get_command(context, name), "help", "")) for name in group.entries}
+    assert {name: line for name, (_, line) in group.entries.items() if not help_texts[name].startswith(line[:-1])} == {}
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["--version"], ["status"], ["workflow", "--help"]])
@@ -161,10 +159,10 @@ def test_nothing_heavy_is_imported(double: FakeDaemon, tmp_path: Path, arguments
     )
     with serve_fake_daemon(double, tmp_path) as path:
         environment = {**os.environ, "COTERIE_SOCKET": str(path)}
-        done = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False
         )
-    assert (done.returncode, done.stderr.strip()) == (0, "[]")
+    assert (process.returncode, process.stderr.strip()) == (0, "[]")
 
 
 def test_a_run_of_one_echo_imports_nothing_of_the_daemon(tmp_path: Path) -> None:
@@ -178,19 +176,19 @@ def test_a_run_of_one_echo_imports_nothing_of_the_daemon(tmp_path: Path) -> None
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
     environment |= {"XDG_STATE_HOME": str(tmp_path / "state"), "XDG_CONFIG_HOME": str(tmp_path)}
     command = [sys.executable, "-c", code]
-    done = subprocess.run(command, capture_output=True, text=True, env=environment, cwd=tmp_path, check=False)
-    assert (done.returncode, done.stderr.strip()) == (0, "[]")
+    process = subprocess.run(command, capture_output=True, text=True, env=environment, cwd=tmp_path, check=False)
+    assert (process.returncode, process.stderr.strip()) == (0, "[]")
 
 
-def test_a_reader_that_leaves_is_no_error(double: FakeDaemon, tmp_path: Path) -> None:
+def test_closed_pipe_is_not_an_error(double: FakeDaemon, tmp_path: Path) -> None:
     double.job_logs["build"] = b"line\n" * 100_000
     with serve_fake_daemon(double, tmp_path) as path:
         command = f"{sys.executable} -m coterie.cli --socket {path} workflow logs abc build | head -1"
-        done = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False)
-    assert (done.stdout, done.stderr) == ("line\n", "")
+        process = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False)
+    assert (process.stdout, process.stderr) == ("line\n", "")
 
 
-def test_hints_have_no_word_more_than_what_was_typed(
+def test_hints_repeat_the_command_as_typed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -203,25 +201,25 @@ def test_hints_have_no_word_more_than_what_was_typed(
 LATIN = {**os.environ, "PYTHONIOENCODING": "latin-1", "PYTHONUTF8": "0"}
 
 
-def test_a_terminal_in_latin_1_shows_signs_alike(tmp_path: Path) -> None:
+def test_latin_1_terminal_gets_fallback_symbols(tmp_path: Path) -> None:
     text = "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: echo é 日}]}}"
     (tmp_path / "ci.yml").write_text(text, "utf-8")
     command = [sys.executable, "-m", "coterie.cli", "workflow", "run", "ci.yml"]
     env = {**LATIN, "XDG_STATE_HOME": str(tmp_path / "state")}
-    done = subprocess.run(command, capture_output=True, env=env, cwd=tmp_path, check=False)
-    assert done.returncode == 0, done.stderr
-    shown = done.stdout.decode("latin-1").splitlines()
-    assert shown[:2] == ["a | > Run echo é ?", "a |   é ?"]
-    assert shown[-1].startswith("+ success after ")
+    process = subprocess.run(command, capture_output=True, env=env, cwd=tmp_path, check=False)
+    assert process.returncode == 0, process.stderr
+    output = process.stdout.decode("latin-1").splitlines()
+    assert output[:2] == ["a | > Run echo é ?", "a |   é ?"]
+    assert output[-1].startswith("+ success after ")
 
 
-def test_json_keeps_every_letter_where_the_terminal_has_not_all(tmp_path: Path) -> None:
+def test_json_preserves_unicode_on_a_latin_1_terminal(tmp_path: Path) -> None:
     file = tmp_path / "ci.yml"
     file.write_text("on: push\njobs: {a: {name: é 日, runs-on: ubuntu-latest, steps: [{run: 'true'}]}}", "utf-8")
     command = [sys.executable, "-m", "coterie.cli", "workflow", "plan", str(file), "--json"]
-    done = subprocess.run(command, capture_output=True, env=LATIN, check=False)
-    assert done.returncode == 0, done.stderr
-    assert json.loads(done.stdout.decode("ascii"))["jobs"][0]["name"] == "é 日"
+    process = subprocess.run(command, capture_output=True, env=LATIN, check=False)
+    assert process.returncode == 0, process.stderr
+    assert json.loads(process.stdout.decode("ascii"))["jobs"][0]["name"] == "é 日"
 
 
 @pytest.mark.parametrize(
@@ -235,10 +233,8 @@ def test_json_keeps_every_letter_where_the_terminal_has_not_all(tmp_path: Path) 
         ("run --resume", "--resume"),
     ],
 )
-def test_the_empty_text_of_an_unset_variable_names_nothing(
-    typed: str, named: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_rejects_an_empty_argument(typed: str, named: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as exit_:
         main([*typed.split(), ""])
-    told = capsys.readouterr().err
-    assert (exit_.value.code, told.splitlines()[0]) == (2, f"error: {named} is empty")
+    output = capsys.readouterr().err
+    assert (exit_.value.code, output.splitlines()[0]) == (2, f"error: {named} is empty")

@@ -31,25 +31,25 @@ def cli(
         yield call
 
 
-def test_a_removal_ends_with_what_to_change(cli: Cli, membership: FakeMembership) -> None:
+def test_remove_lists_the_secrets_to_rotate(cli: Cli, membership: FakeMembership) -> None:
     result = cli("peer", "remove", "laptop", "--since", "abc", "--reason", "stolen", "--yes")
     assert result.code == 0, result.err
     assert membership.calls == [("remove", "laptop", "abc", "stolen")]
     assert result.out.splitlines() == ["DEPLOY_KEY (environment prod), set on alpha", "TOKEN, set on alpha, beta"]
-    assert "laptop is no member any more" in result.err
-    assert "change these" in result.err
-    assert "older releases run on attic" in result.err
-    assert "those of 2 runs that this machine cannot open" in result.err
+    assert "removed laptop" in result.err
+    assert "rotate them" in result.err
+    assert "attic: running an older release" in result.err
+    assert "the secrets of 2 runs that this machine cannot decrypt" in result.err
 
 
-def test_a_replacement_prints_a_token_and_what_to_change(cli: Cli, membership: FakeMembership) -> None:
+def test_replace_prints_a_token_and_the_secrets_to_rotate(cli: Cli, membership: FakeMembership) -> None:
     result = cli("peer", "replace", "laptop", "--yes")
     assert result.out == "coterie2Word\n"
     assert ("coterie join TOKEN" in result.err, "DEPLOY_KEY (environment prod)" in result.err) == (True, True)
     assert membership.calls == [("remove", "laptop", "", "")]
 
 
-def test_nobody_is_removed_unasked(cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removal_requires_confirmation(cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO(""))
     for command in (("peer", "remove", "laptop"), ("leave",)):
         result = cli(*command)
@@ -57,16 +57,16 @@ def test_nobody_is_removed_unasked(cli: Cli, membership: FakeMembership, monkeyp
     assert membership.calls == []
 
 
-def test_roles_and_heirs(cli: Cli, membership: FakeMembership) -> None:
+def test_sets_roles_and_a_successor(cli: Cli, membership: FakeMembership) -> None:
     result = cli("peer", "role", "laptop", "admin", "work")
-    assert "laptop has the roles admin, work now" in result.err
-    assert "could not let it invite others" in result.err
-    assert "comes right behind this machine" in cli("peer", "heir", "laptop").err
+    assert "laptop now has the roles admin, work" in result.err
+    assert "cannot grant the right to invite" in result.err
+    assert "is now the next-ranking admin after this machine" in cli("peer", "heir", "laptop").err
     assert cli("peer", "role", "laptop", "king").code == 2
-    assert [each[0] for each in membership.calls] == ["role", "heir"]
+    assert [call[0] for call in membership.calls] == ["role", "heir"]
 
 
-def test_the_daemon_goes_once_the_answer_is_out(cli: Cli, membership: FakeMembership) -> None:
+def test_daemon_stops_after_responding_to_leave(cli: Cli, membership: FakeMembership) -> None:
     result = cli("leave", "--reason", "sold", "--yes")
     assert "this machine has left home; its data is still in /var/lib/coterie" in result.err
     assert membership.calls == [("leave", "sold")]
@@ -87,24 +87,24 @@ def test_json(cli: Cli, command: str, schema: str) -> None:
     assert cli(*command.split(), "--json").json()["schema"] == f"coterie.{schema}/1"
 
 
-def test_a_drain_shows_what_still_runs_and_ends_with_the_last_of_it(
+def test_drain_lists_running_tasks_and_waits_for_them(
     cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(drain, "POLL_INTERVAL_S", 0.0)
     membership.held_tasks = [HeldTaskView("47qrdlgfe6putx4solk72pycww", "ci.yml", "test")]
     result = cli("peer", "drain", "--keep")
     assert result.err.splitlines() == [
-        "laptop takes nothing new",
-        "laptop still runs:",
+        "laptop is draining",
+        "laptop is still running:",
         "  ci.yml  test  47qrdlgfe6pu",
-        "nothing runs on laptop any more",
+        "laptop has no running tasks",
     ]
-    assert "takes work again" in cli("peer", "drain", "desk", "--end").err
+    assert "is accepting work again" in cli("peer", "drain", "desk", "--end").err
     assert membership.calls == [("drain", "", True, True), ("drain", "desk", False, False)]
     assert cli("peer", "drain", "--end", "--keep").code == 2
 
 
-def test_every_command_passes_on_what_the_daemon_warns_of(cli: Cli, membership: FakeMembership) -> None:
+def test_commands_print_daemon_warnings(cli: Cli, membership: FakeMembership) -> None:
     membership.warning_text = "another machine has the key of this one: kopie \x1b[2J im Büro"
     options._warn.cache_clear()
     result = cli("peer", "role", "laptop", "work")
@@ -122,7 +122,7 @@ def test_a_drain_need_not_wait(cli: Cli, membership: FakeMembership) -> None:
 
 def test_a_recovery_key_goes_to_standard_output_alone(cli: Cli) -> None:
     result = cli("recovery", "new")
-    assert (result.out, "on paper" in result.err) == ("coterie2Word\n", True)
+    assert (result.out, "write it down" in result.err) == ("coterie2Word\n", True)
 
 
 def test_an_unknown_member(cli: Cli) -> None:

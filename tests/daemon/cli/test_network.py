@@ -62,49 +62,49 @@ def cli(
         yield call
 
 
-def test_a_peer_that_all_can_reach(cli: Cli, network: FakeNetworkReporter) -> None:
+def test_publicly_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = GOOD
     lines = cli("network", "status").out.splitlines()
-    assert lines[0] == "● Reachable from anywhere: the router forwards a port to it"
+    assert lines[0] == "● Reachable from anywhere: the router forwards a port to this machine"
     assert lines[1].split() == ["addresses", "9.9.9.9:7411", "forwarded", "by", "the", "router,", "by", "PCP"]
-    assert [line.split()[0] for line in lines[2:5]] == ["192.168.7.2:7411", "[fd00::2]:7411", "through"]
+    assert [line.split()[0] for line in lines[2:5]] == ["192.168.7.2:7411", "[fd00::2]:7411", "via"]
     text = "\n".join(lines)
-    assert "192.168.7.1 forwards 9.9.9.9:7411, 9 min more unless renewed" in text
-    assert "1 of 1 connected: beta (through a relay)" in text
+    assert "192.168.7.1 forwards 9.9.9.9:7411, for 9 min unless renewed" in text
+    assert "1 of 1 connected: beta (relayed)" in text
     assert "fix:" not in text
 
 
-def test_an_invitation_that_is_of_no_use_elsewhere_says_so(cli: Cli, network: FakeNetworkReporter) -> None:
+def test_invite_warns_if_the_peer_is_only_locally_reachable(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = GOOD
     assert "network status" not in cli("invite").err
     network.current_report = BAD
     result = cli("invite")
     assert (result.code, result.out) == (0, "coterie-token\n")
-    assert "only machines near this one can find it now" in result.err
+    assert "currently reachable only from the local network" in result.err
 
 
-def test_a_peer_that_nobody_outside_can_reach(cli: Cli, network: FakeNetworkReporter) -> None:
+def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = BAD
     lines = cli("network", "status").out.splitlines()
-    assert lines[0] == "● Reachable from its own network alone"
+    assert lines[0] == "● Reachable only from the local network"
     assert lines[-4:] == [
-        "! The router 192.168.7.1 lets nobody in, and opens no port when asked.",
-        "  fix: forward TCP port 7411 there to 192.168.7.2, or switch on UPnP",
+        "! The router 192.168.7.1 blocks inbound connections, and port mapping failed.",
+        "  fix: forward TCP port 7411 on the router to 192.168.7.2, or enable UPnP",
         "! No other member is connected.",
-        "  fix: see whom it tried, and why that failed: coterie bootstrap history",
+        "  fix: run `coterie bootstrap history` to see the failed attempts",
     ]
-    assert "  search     reached nobody, too few members; again in 21 s" in lines
+    assert "  search     reached nobody, too few members; next attempt in 21 s" in lines
 
 
-def test_one_screen_of_eighty_columns(cli: Cli, network: FakeNetworkReporter) -> None:
-    for told in (GOOD, BAD):
-        network.current_report = told
+def test_output_fits_on_one_screen(cli: Cli, network: FakeNetworkReporter) -> None:
+    for report in (GOOD, BAD):
+        network.current_report = report
         lines = cli("network", "status").out.splitlines()
         assert len(lines) <= 24
-        assert max(map(len, lines)) <= 85  # the longest are folded where there is a terminal
+        assert max(map(len, lines)) <= 85  # the longest lines wrap on a terminal
 
 
-def test_machines_read_the_same(cli: Cli, network: FakeNetworkReporter) -> None:
+def test_json_output(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = GOOD
     document = json.loads(cli("network", "status", "--json").out)
     assert (document["schema"], document["verdict"]["reach"]) == ("coterie.network/1", "anywhere")
@@ -112,6 +112,6 @@ def test_machines_read_the_same(cli: Cli, network: FakeNetworkReporter) -> None:
     assert document["report"]["addresses"][0]["address"] == "/ip4/9.9.9.9/tcp/7411"
 
 
-def test_other_commands_refer_to_it(cli: Cli, network: FakeNetworkReporter) -> None:
+def test_status_shows_reachability(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = GOOD
     assert "reachable from anywhere" in cli("status").out

@@ -1,4 +1,4 @@
-"""`coterie policy`, and what `doctor` says of the setting."""
+"""Tests for `coterie policy`, and for the policy check of `doctor`."""
 
 from collections.abc import Generator
 from datetime import UTC, datetime
@@ -12,7 +12,7 @@ from coterie.settings.policy_setting import PolicyConfig
 from support.cli_runner import Cli, open_cli, run_command
 from support.fake_daemon import OTHER, PEER, FakeDaemon, serve_fake_daemon
 
-FLOW = """on: [push, workflow_dispatch]
+WORKFLOW = """on: [push, workflow_dispatch]
 jobs:
   test: {name: test (web-scraping), runs-on: [self-hosted, gpu], steps: [{uses: actions/checkout@v4}]}
   deploy: {needs: test, runs-on: ubuntu-latest, steps: [{uses: acme/deploy@v1}]}
@@ -32,15 +32,15 @@ JOB = ServedJob(
 
 
 @pytest.fixture
-def flow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def workflow_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
-    (tmp_path / "ci.yml").write_text(FLOW)
+    (tmp_path / "ci.yml").write_text(WORKFLOW)
     return tmp_path / "ci.yml"
 
 
-def _settings(folder: Path, policy: str) -> str:
-    (folder / "settings.yaml").write_text(f"name: here\npolicy: {policy}\n")
-    return str(folder / "settings.yaml")
+def _write_settings(directory: Path, policy: str) -> str:
+    (directory / "settings.yaml").write_text(f"name: here\npolicy: {policy}\n")
+    return str(directory / "settings.yaml")
 
 
 @pytest.mark.parametrize(
@@ -51,9 +51,9 @@ def _settings(folder: Path, policy: str) -> str:
             "{actions: [actions/*]}",
             (),
             1,
-            ["✓ test: allowed", "✗ deploy: the action acme/deploy@v1 is not among `actions`"],
+            ["✓ test: allowed", "✗ deploy: the action acme/deploy@v1 is not allowed by `actions`"],
         ),
-        ("{labels: [GPU]}", (), 1, ["✓ test: allowed", "✗ deploy: it asks for none of `labels`: gpu"]),
+        ("{labels: [GPU]}", (), 1, ["✓ test: allowed", "✗ deploy: it requests none of the allowed `labels`: gpu"]),
         ("{submitters: [here], events: [push]}", (), 0, ["✓ test: allowed", "✓ deploy: allowed"]),
         ("{refs: [refs/heads/main]}", ("--ref", "main"), 0, ["✓ test: allowed", "✓ deploy: allowed"]),
         ("{repositories: [github.com/a/*]}", ("--repository", "git@github.com:A/B.git"), 0, ["✓ test: allowed"]),
@@ -63,34 +63,46 @@ def _settings(folder: Path, policy: str) -> str:
             0,
             ["✓ test: allowed"],
         ),
-        ("{tags: [web-scraping]}", (), 1, ["✓ test: allowed", "✗ deploy: it has none of `tags`: web-scraping"]),
-        ("{submitters: [here]}", ("--submitter", "bob"), 1, ["✗ test: its submitter is not among `submitters`"]),
+        (
+            "{tags: [web-scraping]}",
+            (),
+            1,
+            ["✓ test: allowed", "✗ deploy: it has none of the allowed `tags`: web-scraping"],
+        ),
+        ("{submitters: [here]}", ("--submitter", "bob"), 1, ["✗ test: its submitter is not allowed by `submitters`"]),
     ],
 )
-def test_check_says_what_is_allowed_here_and_why_not(
-    flow: Path,
+def test_check_explains_which_jobs_are_allowed(
+    workflow_file: Path,
     capsys: pytest.CaptureFixture[str],
     policy: str,
     options: tuple[str, ...],
     code: int,
     lines: list[str],
 ) -> None:
-    config = _settings(flow.parent, policy)
-    result = run_command(capsys, "policy", "check", str(flow), "--config", config, *options)
+    config = _write_settings(workflow_file.parent, policy)
+    result = run_command(capsys, "policy", "check", str(workflow_file), "--config", config, *options)
     assert (result.code, result.lines[: len(lines)]) == (code, lines), result.err
 
 
 @pytest.mark.parametrize(
-    ("allow", "told"),
-    [("[]", "left alone: `allow` does not name it"), ("[a/b]", "left alone"), ("[A/*@next]", "registered here")],
+    ("allow", "message"),
+    [("[]", "ignored, because `allow` does not list it"), ("[a/b]", "ignored"), ("[A/*@next]", "registered")],
 )
-def test_check_says_whether_a_tagged_file_is_registered_where_it_is_found(
-    flow: Path, capsys: pytest.CaptureFixture[str], allow: str, told: str
+def test_check_shows_whether_a_tagged_file_would_be_registered(
+    workflow_file: Path, capsys: pytest.CaptureFixture[str], allow: str, message: str
 ) -> None:
-    flow.write_text(f"# P2P: p2p-eligible\n{FLOW}")
+    workflow_file.write_text(f"# P2P: p2p-eligible\n{WORKFLOW}")
     options = ("--repository", "github.com/a/b", "--ref", "next", "--config")
-    shown = run_command(capsys, "policy", "check", str(flow), *options, _settings(flow.parent, f"{{allow: {allow}}}"))
-    assert f"at github.com/a/b@next, it is {told}" in shown.lines[-1]
+    result = run_command(
+        capsys,
+        "policy",
+        "check",
+        str(workflow_file),
+        *options,
+        _write_settings(workflow_file.parent, f"{{allow: {allow}}}"),
+    )
+    assert f"at github.com/a/b@next, it will be {message}" in result.lines[-1]
 
 
 @pytest.fixture
@@ -101,31 +113,31 @@ def cli(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.
         yield call
 
 
-def test_log_shows_whose_jobs_ran_here_and_how_far_back_it_goes(cli: Cli) -> None:
-    shown = cli("policy", "log")
-    assert shown.lines[0].split() == ["BEGAN", "SUBMITTER", "REPOSITORY", "JOB", "RUN", "SECRETS"]
-    assert "  beta for alpha  " in shown.lines[1]
-    assert shown.lines[1].split()[5:] == ["github.com/a/b", "refs/x", "test", "abcdefghijkl", "TOKEN"]
+def test_log_shows_submitters_and_the_start_of_the_audit_log(cli: Cli) -> None:
+    result = cli("policy", "log")
+    assert result.lines[0].split() == ["STARTED", "SUBMITTER", "REPOSITORY", "JOB", "RUN", "SECRETS"]
+    assert "  beta for alpha  " in result.lines[1]
+    assert result.lines[1].split()[5:] == ["github.com/a/b", "refs/x", "test", "abcdefghijkl", "TOKEN"]
     since = datetime(2025, 11, 21, 11, tzinfo=UTC).astimezone()
-    assert f"jobs are noted since {since:%Y-%m-%d %H:%M:%S}; what ran before is not known" in shown.err
+    assert f"the audit log starts at {since:%Y-%m-%d %H:%M:%S}; earlier jobs are not recorded" in result.err
     assert cli("policy", "log", "--json").json()["jobs"][0]["secrets"] == ["TOKEN"]
-    assert cli("policy", "log", "--since", "2026-12-01").err == "no job ran here\n"
+    assert cli("policy", "log", "--since", "2026-12-01").err == "no jobs have run on this machine\n"
     assert cli("policy", "log", "--since", "soon").code == 2
 
 
-def test_check_knows_a_member_by_its_name_and_its_id(cli: Cli, tmp_path: Path) -> None:
-    (tmp_path / "ci.yml").write_text(FLOW)
-    config = _settings(tmp_path, f"{{submitters: [alpha, {OTHER}]}}")
+def test_check_accepts_a_member_name_or_id(cli: Cli, tmp_path: Path) -> None:
+    (tmp_path / "ci.yml").write_text(WORKFLOW)
+    config = _write_settings(tmp_path, f"{{submitters: [alpha, {OTHER}]}}")
     for submitter, code in ((PEER, 0), ("beta", 0), ("gamma", 1)):
         file = str(tmp_path / "ci.yml")
         assert cli("policy", "check", file, "--config", config, "--submitter", submitter).code == code
 
 
-def test_doctor_names_submitters_that_are_no_members() -> None:
+def test_doctor_reports_submitters_that_are_not_members() -> None:
     members = [{"name": "a", "peer": "12D1"}, {"name": "b", "peer": "12D2"}, {"name": "b", "peer": "12D3"}]
     assert list(check_policy(PolicyConfig(), members)) == []
     (check,) = check_policy(PolicyConfig(submitters=("a", "12D2"), pinned=True), members)
-    assert (check.level, check.value) == ("ok", "the owner set submitters, pinned")
+    assert (check.level, check.value) == ("ok", "configured: submitters, pinned")
     (check,) = check_policy(PolicyConfig(submitters=("a", "b", "c")), members)
-    assert (check.level, check.value) == ("warn", "several members are called b; no member is called c")
-    assert [each.level for each in check_policy(PolicyConfig(submitters=("c",)), [])] == ["ok"]
+    assert (check.level, check.value) == ("warn", "several members are named b; no member is named c")
+    assert [finding.level for finding in check_policy(PolicyConfig(submitters=("c",)), [])] == ["ok"]

@@ -1,4 +1,4 @@
-"""Tests that `coterie workflow run` loads and starts little around a short job: people wait for that."""
+"""Tests that `coterie workflow run` imports few modules and starts few processes, which keeps its startup fast."""
 
 import os
 import subprocess
@@ -12,7 +12,7 @@ on: push
 jobs:
   greet: {runs-on: ubuntu-latest, steps: [{run: echo hello}]}
 """
-NOT_FOR_SCRIPTS = (
+UNNEEDED_MODULES = (
     "coterie.app.app",
     "coterie.runner.actions.action_step",
     "coterie.runner.containers.factory",
@@ -26,14 +26,14 @@ NOT_FOR_SCRIPTS = (
     "coterie_protocols.workflow.environments",
     *("asyncio", "httpx", "jsonschema", "libipld", "libp2p", "nacl", "pydantic", "rich", "sqlite3", "structlog"),
 )
-"""A run on this machine has no clock and no members, and a job of scripts has neither actions nor containers."""
+"""A local run needs no clock or membership, and a script-only job needs no actions or containers."""
 PROGRAM = """
 import atexit, sys
 atexit.register(lambda: print(*sys.modules, file=open("modules", "w")))
 from coterie.cli.main import main
 main(["workflow", "run"])
 """
-GITS_MAX = 5
+GIT_CALLS_MAX = 5
 
 
 @pytest.fixture
@@ -51,18 +51,18 @@ def run(tree: Path, path: str = os.environ["PATH"]) -> None:
     subprocess.run([sys.executable, "-c", PROGRAM], cwd=tree, env=environment, check=True, stdout=subprocess.DEVNULL)
 
 
-def test_a_job_of_scripts_loads_nothing_that_it_has_no_use_for(tree: Path) -> None:
+def test_script_job_imports_no_unneeded_modules(tree: Path) -> None:
     run(tree)
     loaded = set((tree / "modules").read_text().split())
     assert "coterie.runner.steps.script_step" in loaded
-    assert loaded.isdisjoint(NOT_FOR_SCRIPTS), loaded.intersection(NOT_FOR_SCRIPTS)
+    assert loaded.isdisjoint(UNNEEDED_MODULES), loaded.intersection(UNNEEDED_MODULES)
 
 
-def test_git_is_asked_few_questions(tree: Path) -> None:
-    counting = tree.parent / "bin" / "git"
-    counting.parent.mkdir()
-    counting.write_text('#!/bin/sh\necho "$@" >>"${0%/*}/asked"\nPATH=${PATH#*:} exec git "$@"\n')
-    counting.chmod(0o755)
-    run(tree, f"{counting.parent}:{os.environ['PATH']}")
-    asked = (counting.parent / "asked").read_text().splitlines()
-    assert len(asked) <= GITS_MAX, asked
+def test_git_is_called_few_times(tree: Path) -> None:
+    wrapper = tree.parent / "bin" / "git"
+    wrapper.parent.mkdir()
+    wrapper.write_text('#!/bin/sh\necho "$@" >>"${0%/*}/asked"\nPATH=${PATH#*:} exec git "$@"\n')
+    wrapper.chmod(0o755)
+    run(tree, f"{wrapper.parent}:{os.environ['PATH']}")
+    calls = (wrapper.parent / "asked").read_text().splitlines()
+    assert len(calls) <= GIT_CALLS_MAX, calls

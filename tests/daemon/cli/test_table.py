@@ -1,4 +1,4 @@
-"""Tables: whole where they are piped, and fitted to the terminal that shows them."""
+"""Tests for tables, which are complete in a pipe and fitted to the width of a terminal."""
 
 import sys
 from collections.abc import Callable
@@ -25,15 +25,15 @@ Screen = Callable[[int], None]
 
 @pytest.fixture
 def screen(monkeypatch: pytest.MonkeyPatch) -> Screen:
-    """Makes stdout a terminal of so many columns."""
+    """Return a function that makes stdout a terminal with the given number of columns."""
 
-    def of_width(columns: int) -> None:
+    def set_width(columns: int) -> None:
         monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
         monkeypatch.setenv("TERM", "xterm")
         monkeypatch.delenv("NO_COLOR", raising=False)
         monkeypatch.setenv("COLUMNS", str(columns))
 
-    return of_width
+    return set_width
 
 
 @pytest.mark.parametrize("columns", [40, 60, 80, 100, 200])
@@ -42,25 +42,23 @@ def test_no_line_is_wider_than_the_terminal(screen: Screen, capsys: pytest.Captu
     print_table(HEADINGS, ROWS, spare=["done"])
     lines = capsys.readouterr().out.splitlines()
     assert max(map(visible_width, lines)) <= columns
-    assert any("abcdefghijkl" in line.split() for line in lines)  # ids can be copied
+    assert any("abcdefghijkl" in line.split() for line in lines)  # IDs stay intact so that they can be copied
 
 
-def test_columns_are_left_out_before_any_is_cut(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
+def test_drops_optional_columns_before_truncating(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
     screen(40)
     row = ["abcdefghijkl", "ci.yml", "workflow_dispatch", "2 jobs", "1 s"]
     print_table(HEADINGS, [row], spare=["done", "event"])
     assert capsys.readouterr().out.splitlines()[1] == "abcdefghijkl  ci.yml    1 s"
 
 
-def test_a_row_goes_on_below_itself_where_nothing_more_can_be_cut(
-    screen: Screen, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_row_wraps_when_nothing_more_can_be_truncated(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
     screen(29)
     print_table(["run", "name", "took"], [["abcdefghijkl", "a name of 16 ch.", "1 min 2 s"]])
     assert capsys.readouterr().out.splitlines()[3:] == ["abcdefghijkl", "    a name of 16 ch.", "    1 min 2 s"]
 
 
-def test_what_is_piped_stays_whole(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_piped_output_is_not_truncated(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     print_table(HEADINGS, ROWS, spare=["done"])
     out = capsys.readouterr().out
@@ -69,9 +67,7 @@ def test_what_is_piped_stays_whole(capsys: pytest.CaptureFixture[str], monkeypat
     assert "\x1b" not in out
 
 
-def test_a_long_reason_is_folded_below_itself(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_long_reason_wraps(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     monkeypatch.setenv("NO_COLOR", "1")
     rows = [["a", "one two three four five six seven eight"]]
@@ -81,18 +77,18 @@ def test_a_long_reason_is_folded_below_itself(
     print_table(["job", "why"], rows)
     assert capsys.readouterr().out == "JOB  WHY\na    one two three four five six seven\n     eight\n"
     print_table(["a job with a name", "why"], rows)
-    told = capsys.readouterr().out.splitlines()
-    assert [line.rstrip() for line in told[1:]] == ["a", "    one two three four five six seven", "    eight"]
+    lines = capsys.readouterr().out.splitlines()
+    assert [line.rstrip() for line in lines[1:]] == ["a", "    one two three four five six seven", "    eight"]
 
 
-def test_an_id_that_fits_below_is_not_broken_beside(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
+def test_long_id_moves_to_its_own_line(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
     screen(80)
     cid = "bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
     print_table(["author", "seq", "last event"], [["a-machine-with-a-name", "7", cid]])
     assert capsys.readouterr().out.splitlines()[1:] == ["a-machine-with-a-name  7", f"    {cid}"]
 
 
-def test_a_row_without_a_reason_has_no_line_for_it(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_reason_adds_no_line(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
     screen(40)
     long = "a name that leaves no room to speak of"
     print_table(["job", "status", "why"], [[long, "success", ""], [long, "failure", "it broke in the middle of it"]])
@@ -103,7 +99,7 @@ def test_a_row_without_a_reason_has_no_line_for_it(screen: Screen, capsys: pytes
     ]
 
 
-def test_names_are_text_and_nothing_else(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
+def test_control_sequences_in_names_are_removed(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
     screen(80)
     name = "\x1b[2J\x1b[31mred\x1b]0;mine\x07\r\nnext\tline\u202e!\x9b"
     print_table(["name", "status"], [[name, colorize(name, "green")]])
@@ -127,7 +123,7 @@ def test_a_long_name_keeps_both_ends(text: str, width: int, shown: str) -> None:
     assert visible_width(shown) <= width
 
 
-def test_lines_break_between_words_and_between_signs_that_have_no_words() -> None:
+def test_wraps_between_words_and_between_cjk_characters() -> None:
     assert wrap_words("one  two three", 8) == ["one  two", "three"]
     assert wrap_words("see bafybeigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", 20)[1].endswith("fbzdi")
     assert wrap_words("夜間ビルド", 6) == ["夜間ビ", "ルド"]
@@ -138,7 +134,7 @@ def test_a_plain_name_is_not_changed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("variables", "coloured"),
+    ("variables", "colored"),
     [
         ({}, True),
         ({"CLICOLOR": "0"}, False),
@@ -147,12 +143,12 @@ def test_a_plain_name_is_not_changed() -> None:
         ({"NO_COLOR": "1", "CLICOLOR_FORCE": "1"}, False),
     ],
 )
-def test_variables_say_whether_there_is_colour(
-    screen: Screen, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], coloured: bool
+def test_environment_variables_control_color(
+    screen: Screen, monkeypatch: pytest.MonkeyPatch, variables: dict[str, str], colored: bool
 ) -> None:
     screen(80)
     for name in ("CLICOLOR", "CLICOLOR_FORCE"):
         monkeypatch.delenv(name, raising=False)
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    assert colorize("word", "red").startswith("\x1b") == coloured
+    assert colorize("word", "red").startswith("\x1b") == colored

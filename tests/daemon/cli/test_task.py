@@ -1,4 +1,4 @@
-"""`coterie task`: what scripts read from it, and its exit codes."""
+"""Tests for the output and exit codes of `coterie task`, which scripts rely on."""
 
 import io
 import sys
@@ -27,13 +27,13 @@ def cli(
         yield call
 
 
-def test_submit_prints_the_id_alone(cli: Cli, tasks: FakeTasks) -> None:
+def test_submit_prints_only_the_id(cli: Cli, tasks: FakeTasks) -> None:
     words = ("--name", "resize", "--tag", "a", "--tag", "b", "--priority", "1", "--retries", "2", "--key", "k")
     assert cli("task", "submit", *words, "--input", '{"x": [1]}').out == f"{TASK}\n"
     assert tasks.requests == [TaskRequest("resize", {"x": [1]}, ("a", "b"), 1.0, 2, key="k")]
 
 
-def test_who_waits_gets_the_output_or_a_failure(cli: Cli, tasks: FakeTasks) -> None:
+def test_submit_with_wait_prints_the_output_or_fails(cli: Cli, tasks: FakeTasks) -> None:
     assert cli("task", "submit", "--name", "n", "--wait").out == '[1,"ä"]\n'
     tasks.outcome = replace(tasks.outcome, status="failure", reason="no such file")
     failed = cli("task", "submit", "--name", "n", "--wait")
@@ -47,10 +47,10 @@ def test_input_may_come_from_stdin(cli: Cli, tasks: FakeTasks, monkeypatch: pyte
     assert tasks.tasks[TASK].input == [1, 2]
 
 
-def test_what_is_no_json_is_refused_with_a_hint(cli: Cli, tasks: FakeTasks) -> None:
-    refused = cli("task", "submit", "--name", "n", "--input", "text")
-    assert (refused.code, tasks.requests) == (2, [])
-    assert """--input '"text"'""" in refused.err
+def test_rejects_invalid_json_with_a_hint(cli: Cli, tasks: FakeTasks) -> None:
+    result = cli("task", "submit", "--name", "n", "--input", "text")
+    assert (result.code, tasks.requests) == (2, [])
+    assert """--input '"text"'""" in result.err
 
 
 def test_next_prints_id_and_input_for_a_shell_to_read(cli: Cli, tasks: FakeTasks) -> None:
@@ -61,14 +61,14 @@ def test_next_prints_id_and_input_for_a_shell_to_read(cli: Cli, tasks: FakeTasks
     assert cli("task", "next", "--json").json()["task"] is None
 
 
-def test_a_wait_without_a_number_has_no_end(cli: Cli, tasks: FakeTasks) -> None:
+def test_wait_without_a_value_is_unbounded(cli: Cli, tasks: FakeTasks) -> None:
     assert cli("task", "next", "--wait", "--tag", "images").code == 0
     (request,) = tasks.requests
     assert isinstance(request, NextRequest)
     assert request.wait_s == 86_400.0
 
 
-def test_a_worker_ends_its_task_and_is_told_when_it_is_no_longer_its_own(cli: Cli, tasks: FakeTasks) -> None:
+def test_worker_cannot_update_a_task_after_completing_it(cli: Cli, tasks: FakeTasks) -> None:
     cli("task", "next", "--tag", "images")
     assert cli("task", "heartbeat", TASK).code == 0
     assert cli("task", "complete", TASK, "--output", "7").code == 0

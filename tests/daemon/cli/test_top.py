@@ -1,4 +1,4 @@
-"""`coterie top`: what stands on its screen, and that it follows the coterie."""
+"""Tests for the content and live updates of `coterie top`."""
 
 import io
 import os
@@ -28,8 +28,8 @@ from support.fake_daemon import OTHER, PEER, RUN, RUN_2, FakeDaemon, make_job_vi
 WAIT_S = 20.0
 
 
-def busy(double: FakeDaemon) -> None:
-    """Puts a run that goes on, and one that has ended."""
+def add_runs(double: FakeDaemon) -> None:
+    """Add one running and one finished run."""
     jobs = (
         make_job_view("build", "running", peer=OTHER),
         make_job_view("here", "running", step="Run make"),
@@ -41,17 +41,22 @@ def busy(double: FakeDaemon) -> None:
 
 
 def test_json_has_machines_running_jobs_and_the_queue(cli: Cli, double: FakeDaemon) -> None:
-    busy(double)
-    told = cli("top", "--json").json()
-    assert (told["schema"], told["coterie"], told["slots"], told["free"]) == ("coterie.top/1", "office", 4, 2)
-    assert [(each["name"], each["running"]) for each in told["machines"]] == [("alpha", 1), ("beta", 1)]
-    running = [(each["job"], each["machine"], each["step"]) for each in told["running"]]
+    add_runs(double)
+    document = cli("top", "--json").json()
+    assert (document["schema"], document["coterie"], document["slots"], document["free"]) == (
+        "coterie.top/1",
+        "office",
+        4,
+        2,
+    )
+    assert [(row["name"], row["running"]) for row in document["machines"]] == [("alpha", 1), ("beta", 1)]
+    running = [(row["job"], row["machine"], row["step"]) for row in document["running"]]
     assert running == [("build", "beta", None), ("here", "alpha", "Run make")]
-    assert [(each["job"], each["asks"]) for each in told["queue"]] == [("lint", False), ("ship", True)]
-    assert told["waiting"] == 1
+    assert [(row["job"], row["asks"]) for row in document["queue"]] == [("lint", False), ("ship", True)]
+    assert document["waiting"] == 1
 
 
-def test_a_pipe_gets_it_once_and_whole(cli: Cli, double: FakeDaemon) -> None:
+def test_pipe_gets_one_complete_snapshot(cli: Cli, double: FakeDaemon) -> None:
     double.run_views = {
         f"{number:026}": make_run_view(f"{number:026}", "queued", (make_job_view("a", "queued", peer=None),))
         for number in range(300)
@@ -63,28 +68,28 @@ def test_a_pipe_gets_it_once_and_whole(cli: Cli, double: FakeDaemon) -> None:
 
 
 @given(st.lists(st.integers(0, 50), max_size=5), st.integers(0, 100))
-def test_shares_use_the_whole_room_and_no_more(wanted: list[int], room: int) -> None:
-    given_ = allocate_lines(wanted, room)
-    assert sum(given_) == min(sum(wanted), room)
-    assert all(part <= want for part, want in zip(given_, wanted, strict=True))
+def test_allocates_exactly_the_available_lines(requested: list[int], available: int) -> None:
+    allocated = allocate_lines(requested, available)
+    assert sum(allocated) == min(sum(requested), available)
+    assert all(part <= limit for part, limit in zip(allocated, requested, strict=True))
 
 
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (200, 50), (40, 10), (20, 3)])
 def test_sixty_machines_and_a_thousand_runs_fit_every_terminal(width: int, height: int, tmp_path: Path) -> None:
-    double = FakeDaemon()
-    double.run_views = {
+    daemon = FakeDaemon()
+    daemon.run_views = {
         f"{number:026}": make_run_view(
             f"{number:026}", "running", (make_job_view("test (a long matrix)", "running" if number < 90 else "queued"),)
         )
         for number in range(1000)
     }
-    alpha, beta = double.list_members()
+    alpha, beta = daemon.list_members()
     others = tuple(replace(beta, peer=f"{OTHER[:-2]}{number:02}", name=f"worker-{number}") for number in range(59))
-    double.list_members = lambda: (alpha, *others)  # type: ignore[method-assign]
-    with serve_fake_daemon(double, tmp_path) as socket:
+    daemon.list_members = lambda: (alpha, *others)  # type: ignore[method-assign]
+    with serve_fake_daemon(daemon, tmp_path) as socket:
         client = Client(socket)
-        picture = build_overview(client, client.runs(1000)["runs"])
-    lines = drawn(picture, width, height)
+        overview = build_overview(client, client.runs(1000)["runs"])
+    lines = render_lines(overview, width, height)
     assert len(lines) <= height
     assert all(len(line) <= width for line in lines)
     assert lines[0].startswith("office  60 mach")
@@ -93,55 +98,55 @@ def test_sixty_machines_and_a_thousand_runs_fit_every_terminal(width: int, heigh
         assert any(line.startswith("QUEUE  ") and " of 910 jobs" in line for line in lines)
 
 
-def test_machines_stay_in_their_places_and_busy_ones_come_first_where_room_is_short() -> None:
+def test_machines_keep_their_order_and_busy_ones_take_priority() -> None:
     def machine(number: int, running: int = 0, state: str = "alive") -> dict[str, Any]:
         return {"peer": str(number), "name": f"m{number}", "state": state, "free": 1, "slots": 2, "running": running}
 
     machines = [machine(1), machine(2, 1), machine(3), machine(4, 2), machine(5, state="gone")]
-    picture = {"coterie": "c", "machines": machines, "slots": 8, "free": 5, "waiting": 0}
-    picture |= {"running": [], "queue": [], "executions": []}
-    assert drawn(picture, 20, 24)[3:] == [
+    overview = {"coterie": "c", "machines": machines, "slots": 8, "free": 5, "waiting": 0}
+    overview |= {"running": [], "queue": [], "executions": []}
+    assert render_lines(overview, 20, 24)[3:] == [
         "○ m1  1/2 free",
         "● m2  1/2 free",
         "○ m3  1/2 free",
         "● m4  1/2 free",
-        "✗ m5  gone",
+        "✗ m5  offline",
     ]
-    assert drawn(picture, 20, 5)[2:] == ["MACHINES  2 of 5 ma…", "● m2  1/2 free", "● m4  1/2 free"]
+    assert render_lines(overview, 20, 5)[2:] == ["MACHINES  2 of 5 ma…", "● m2  1/2 free", "● m4  1/2 free"]
 
 
-def drawn(picture: dict[str, Any], width: int, height: int) -> list[str]:
+def render_lines(overview: dict[str, Any], width: int, height: int) -> list[str]:
     text = io.StringIO()
-    Console(file=text, width=width, height=height).print(render_screen(picture, width, height))
+    Console(file=text, width=width, height=height).print(render_screen(overview, width, height))
     return [line.rstrip() for line in text.getvalue().splitlines()]
 
 
-def test_the_live_screen_shows_what_changes_and_ends_with_q(tmp_path: Path) -> None:
-    double = FakeDaemon()
-    with serve_fake_daemon(double, tmp_path) as socket:
-        ours, theirs = pty.openpty()
-        ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 100, 0, 0))
-        before = termios.tcgetattr(theirs)
+def test_live_screen_updates_and_quits_on_q(tmp_path: Path) -> None:
+    daemon = FakeDaemon()
+    with serve_fake_daemon(daemon, tmp_path) as socket:
+        primary, secondary = pty.openpty()
+        ioctl(secondary, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 100, 0, 0))
+        before = termios.tcgetattr(secondary)
         command = [sys.executable, "-m", "coterie.cli", "--socket", str(socket), "top"]
         environment = {**os.environ, "TERM": "xterm"}
-        with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, env=environment) as process:
+        with subprocess.Popen(command, stdin=secondary, stdout=secondary, stderr=secondary, env=environment) as process:
             try:
-                read_until(ours, lambda text: "0 running" in text)
-                busy(double)
-                double.notify(RUN)
-                read_until(ours, lambda text: "Run make" in text and "needs approval by alpha" in text)
-                os.write(ours, b"q")
-                read_until(ours, lambda text: "\x1b[?1049l" in text)  # the terminal has its old screen again
+                read_until(primary, lambda text: "0 running" in text)
+                add_runs(daemon)
+                daemon.notify(RUN)
+                read_until(primary, lambda text: "Run make" in text and "needs approval by alpha" in text)
+                os.write(primary, b"q")
+                read_until(primary, lambda text: "\x1b[?1049l" in text)  # the original screen is restored
                 assert process.wait(WAIT_S) == 0
             finally:
                 process.kill()
-        assert termios.tcgetattr(theirs) == before
-        os.close(ours)
-        os.close(theirs)
+        assert termios.tcgetattr(secondary) == before
+        os.close(primary)
+        os.close(secondary)
 
 
-def read_until(terminal: int, holds: Callable[[str], bool]) -> None:
+def read_until(terminal: int, predicate: Callable[[str], bool]) -> None:
     text = ""
-    while not holds(text):
+    while not predicate(text):
         assert select.select([terminal], [], [], WAIT_S)[0], text
         text += os.read(terminal, 65_536).decode(errors="replace")

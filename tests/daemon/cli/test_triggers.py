@@ -1,4 +1,4 @@
-"""The commands for what starts by itself, against a real control socket."""
+"""Tests for the commands that manage triggers, against a real control socket."""
 
 import json
 from collections.abc import Generator
@@ -43,16 +43,18 @@ def work(tmp_path: Path) -> WorkTree:
 
 def test_a_workflow_is_registered_with_its_rules(cli: Cli, triggers: FakeTriggers, work: WorkTree) -> None:
     file = str(work.directory / ".github/workflows/ci.yml")
-    said = cli("workflow", "register", file, "--name", "mine", "--missed", "all", "--overlap", "skip", "--retries", "2")
-    assert (said.code, said.out) == (0, "mine\n")
-    assert "starts next 2099-11-21" in said.err
+    result = cli(
+        "workflow", "register", file, "--name", "mine", "--missed", "all", "--overlap", "skip", "--retries", "2"
+    )
+    assert (result.code, result.out) == (0, "mine\n")
+    assert "next run at 2099-11-21" in result.err
     (request,) = triggers.requests
     assert (request.name, request.missed, request.overlap) == ("mine", "all", "skip")
     assert (request.submit.file, request.submit.text, request.submit.retries) == (".github/workflows/ci.yml", CI, 2)
     assert request.submit.git["repository"] == "app"
 
 
-def test_a_file_of_the_engine_is_registered_with_times(cli: Cli, triggers: FakeTriggers, tmp_path: Path) -> None:
+def test_engine_file_is_registered_with_cron_schedules(cli: Cli, triggers: FakeTriggers, tmp_path: Path) -> None:
     file = tmp_path / "words.yml"
     file.write_text("coterie: 1\nid: words\ninputs: {day: {}}\nsteps:\n  say: {type: output, values: {a: 1}}\n")
     missing = cli("workflow", "register", str(file), "--input", "day=monday")
@@ -63,37 +65,40 @@ def test_a_file_of_the_engine_is_registered_with_times(cli: Cli, triggers: FakeT
     assert (request.name, request.overlap) == ("words", "skip")
     assert json.loads(request.submit.text)["on"]["schedule"] == [{"cron": "0 3 * * *"}, {"cron": "0 4 * * *"}]
     assert (
-        "--retries is for GitHub Actions files" in cli("workflow", "register", str(file), *times, "--retries", "2").err
+        "--retries applies only to GitHub Actions workflows"
+        in cli("workflow", "register", str(file), *times, "--retries", "2").err
     )
     actions = tmp_path / "ci.yml"
     actions.write_text("on: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n")
-    assert "--cron is for `coterie: 1` files" in cli("workflow", "register", str(actions), *times).err
+    assert "--cron applies only to `coterie: 1` files" in cli("workflow", "register", str(actions), *times).err
 
 
-def test_an_input_that_is_required_by_hand_keeps_no_schedule_from_being_registered(cli: Cli, tmp_path: Path) -> None:
+def test_required_dispatch_input_does_not_block_registering_a_schedule(cli: Cli, tmp_path: Path) -> None:
     file = tmp_path / "both.yml"
     file.write_text(
         "on: {schedule: [{cron: '0 5 * * *'}], workflow_dispatch: {inputs: {who: {required: true}}}}\n"
         "jobs: {a: {runs-on: x, steps: [{run: make}]}}\n"
     )
     assert cli("workflow", "register", str(file)).code == 0
-    assert "The input 'who' is required" in cli("workflow", "submit", str(file)).err
+    assert "the input 'who' is required" in cli("workflow", "submit", str(file)).err
 
 
-def test_registered_workflows_are_listed_and_taken_off(cli: Cli) -> None:
+def test_lists_and_unregisters_workflows(cli: Cli) -> None:
     assert "0 5 * * * Europe/Berlin" in cli("workflow", "registered").out
-    assert [each["name"] for each in cli("workflow", "registered", "--json").json()["registrations"]] == ["nightly"]
+    assert [
+        registration["name"] for registration in cli("workflow", "registered", "--json").json()["registrations"]
+    ] == ["nightly"]
     assert cli("workflow", "unregister", "nightly").code == 0
     again = cli("workflow", "unregister", "nightly")
     assert (again.code, "no workflow 'nightly' is registered" in again.err) == (5, True)
-    assert "no workflow is registered yet" in cli("workflow", "registered").err
+    assert "no workflows are registered" in cli("workflow", "registered").err
 
 
-def test_an_event_is_told_to_the_registered_workflows(cli: Cli, triggers: FakeTriggers, tmp_path: Path) -> None:
+def test_trigger_sends_an_event_to_registered_workflows(cli: Cli, triggers: FakeTriggers, tmp_path: Path) -> None:
     payload = tmp_path / "event.json"
     payload.write_text(json.dumps({"after": "1" * 40}))
-    said = cli("workflow", "trigger", "push", "--ref", "main", "--payload", str(payload))
-    assert said.lines == ["✓ nightly: run abcdefghijkl, since it listens to push", "– other: not started, it is deaf"]
+    result = cli("workflow", "trigger", "push", "--ref", "main", "--payload", str(payload))
+    assert result.lines == ["✓ nightly: run abcdefghijkl (it listens to push)", "– other: not started: it is deaf"]
     assert triggers.events[0].payload == {"after": "1" * 40, "ref": "refs/heads/main"}
     cli("workflow", "trigger", "repository_dispatch", "--type", "deploy")
     assert triggers.events[1].payload == {"action": "deploy"}
@@ -104,25 +109,23 @@ def test_an_event_is_told_to_the_registered_workflows(cli: Cli, triggers: FakeTr
     assert cli("workflow", "trigger", "no event!").code != 0
 
 
-def test_a_directory_is_looked_at_as_if_its_last_commit_was_pushed(
-    cli: Cli, double: FakeDaemon, work: WorkTree
-) -> None:
-    folder = str(work.directory)
-    first = cli("workflow", "trigger", "push", "--directory", folder)
+def test_trigger_treats_the_last_commit_of_a_directory_as_a_push(cli: Cli, double: FakeDaemon, work: WorkTree) -> None:
+    directory = str(work.directory)
+    first = cli("workflow", "trigger", "push", "--directory", directory)
     assert first.lines == [
-        "– ci.yml: not started, no changed path is among src/**",
-        "– issues.yml: not started, it does not listen to push but to issues",
+        "– ci.yml: not started: no changed path matches src/**",
+        "– issues.yml: not started: it is not triggered by push; its triggers are issues",
     ]
     after = work.commit({"src/a": "2"})
-    second = cli("workflow", "trigger", "push", "--directory", folder, "--json").json()["outcomes"]
+    second = cli("workflow", "trigger", "push", "--directory", directory, "--json").json()["outcomes"]
     assert [outcome["run"] for outcome in second] == [RUN, None]
     (request,) = double.submitted
     assert (request.event, request.payload) == ("push", {"ref": "refs/heads/main", "after": after})
 
 
-def test_a_git_directory_is_watched_and_forgotten(cli: Cli, triggers: FakeTriggers) -> None:
-    said = cli("repository", "watch", "/srv/hub.git", "--branch", "main", "--branch", "v*", "--name", "acme/hub")
-    assert (said.code, said.out) == (0, "acme/hub\n")
+def test_watches_and_unwatches_a_git_directory(cli: Cli, triggers: FakeTriggers) -> None:
+    result = cli("repository", "watch", "/srv/hub.git", "--branch", "main", "--branch", "v*", "--name", "acme/hub")
+    assert (result.code, result.out) == (0, "acme/hub\n")
     assert triggers.directories["/srv/hub.git"].branches == ("main", "v*")
     assert "/srv/hub.git" in cli("repository", "list").out
     assert cli("repository", "unwatch", "/srv/hub.git").code == 0
@@ -130,18 +133,18 @@ def test_a_git_directory_is_watched_and_forgotten(cli: Cli, triggers: FakeTrigge
 
 
 @pytest.mark.parametrize(
-    ("occasion", "words"),
+    ("trigger_key", "words"),
     [
         (f"push/refs/heads/a/b/{'1' * 40}", "push of 1111111111 to refs/heads/a/b"),
-        ("workflow_run/abcdefghijklmnop/completed", "workflow_run, since abcdefghijkl was completed"),
+        ("workflow_run/abcdefghijklmnop/completed", "workflow_run, because abcdefghijkl was completed"),
         ("push/0f0f", ""),
         (None, ""),
     ],
 )
-def test_what_a_run_was_started_for(occasion: str | None, words: str) -> None:
-    assert format_trigger(occasion) == words
+def test_formats_a_trigger_key(trigger_key: str | None, words: str) -> None:
+    assert format_trigger(trigger_key) == words
 
 
-def test_a_schedule_has_slashes_of_its_own() -> None:
+def test_formats_a_schedule_that_contains_slashes() -> None:
     due = format_local_time("2026-12-18T05:10:00+00:00")
     assert format_trigger("schedule/*/10 5 * * */1797570600000") == f"schedule */10 5 * * *, due {due}"

@@ -1,4 +1,4 @@
-"""Runs are named by short ids and words, and times, ids and counts are written as people read them."""
+"""Tests for selecting runs by prefix or keyword, and for formatting times, IDs and counts."""
 
 import threading
 from dataclasses import replace
@@ -58,7 +58,7 @@ def test_counts_and_ids() -> None:
     assert (shorten_peer_id(None), shorten_digest("abc"), shorten_digest("a" * 64)) == ("", "abc", "a" * 12 + "…")
 
 
-def test_peers_that_share_a_name_are_told_apart() -> None:
+def test_disambiguates_peers_with_the_same_name() -> None:
     members = [{"peer": "xx11111111", "name": "box"}, {"peer": "xx22222222", "name": "box"}, {"peer": "c", "name": "d"}]
     names = map_peer_names({"members": members})
     assert names == {"xx11111111": "box …11111111", "xx22222222": "box …22222222", "c": "d"}
@@ -73,18 +73,18 @@ def test_peers_that_share_a_name_are_told_apart() -> None:
         ("ssh://git@example.org:2222/office/tools.git", "office/tools"),
     ],
 )
-def test_the_repository_of_an_origin(url: str, repository: str) -> None:
+def test_derives_the_repository_from_an_origin_url(url: str, repository: str) -> None:
     assert derive_repository_name(url, "/") == repository
 
 
-def test_colours_take_no_room() -> None:
+def test_colors_have_no_width() -> None:
     assert visible_width("\x1b[31mred\x1b[0m ✓") == 5
 
 
 RUNNING = (make_job_view("build", "running"),)
 
 
-def test_last_is_the_newest_run_that_this_machine_began(cli: Cli, double: FakeDaemon) -> None:
+def test_last_is_the_newest_run_submitted_by_this_machine(cli: Cli, double: FakeDaemon) -> None:
     double.run_views = {
         RUN: make_run_view(RUN, "running", RUNNING),
         RUN_2: replace(make_run_view(RUN_2), submitter=OTHER, submitted_at=T1),
@@ -96,29 +96,29 @@ def test_last_is_the_newest_run_that_this_machine_began(cli: Cli, double: FakeDa
     assert cli("cancel", "last").code == 5
 
 
-def test_watch_takes_the_one_that_runs(cli: Cli, double: FakeDaemon) -> None:
+def test_watch_defaults_to_the_only_active_run(cli: Cli, double: FakeDaemon) -> None:
     double.run_views[RUN_2] = make_run_view(RUN_2, "running", RUNNING)
 
-    def end_it_when_somebody_watches() -> None:
+    def finish_run_once_watched() -> None:
         while not double.listener_count:
             sleep(0.01)
         double.update_run(make_run_view(RUN_2, "failure"))
 
-    ending = threading.Thread(target=end_it_when_somebody_watches, daemon=True)
-    ending.start()
+    thread = threading.Thread(target=finish_run_once_watched, daemon=True)
+    thread.start()
     result = cli("watch")
     assert (result.code, f"{RUN_2}: failure" in result.out) == (1, True)
 
 
-def test_watch_names_what_runs_where_nobody_can_be_asked(cli: Cli, double: FakeDaemon) -> None:
+def test_watch_lists_the_active_runs_without_a_terminal(cli: Cli, double: FakeDaemon) -> None:
     assert cli("watch").code == 5
     double.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
     result = cli("watch")
     assert result.code == 2
-    assert f"2 runs are under way: {RUN_2[:12]} (ci.yml), {RUN[:12]} (ci.yml)" in result.err
+    assert f"2 runs are in progress: {RUN_2[:12]} (ci.yml), {RUN[:12]} (ci.yml)" in result.err
 
 
-def test_watch_asks_a_person_which_one(cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_prompts_for_a_run_on_a_terminal(cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     double.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
 
     def choose(*_: object, **__: object) -> int:

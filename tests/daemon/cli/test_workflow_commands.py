@@ -1,4 +1,4 @@
-"""Commands that change executions: what they send, what they say, and what they refuse."""
+"""Tests for the commands that control executions: their requests, output and errors."""
 
 import json
 from collections.abc import Generator
@@ -23,19 +23,19 @@ from support.fake_execution_api import (
 )
 
 SHORT = EX[:16]
-ASK = {"step": "approve", "form": FORM, "deadline_at": None}
+INPUT_REQUEST = {"step": "approve", "form": FORM, "deadline_at": None}
 
 
 @pytest.fixture
-def double() -> FakeExecutionApi:
+def api() -> FakeExecutionApi:
     return FakeExecutionApi()
 
 
 @pytest.fixture
 def cli(
-    double: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    api: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(api, tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
@@ -54,109 +54,114 @@ def cli(
         (["signal", EX, "go", "--data", '{"by": "ada"}'], "signal", {"name": "go", "data": {"by": "ada"}}),
     ],
 )
-def test_each_command_sends_itself(
-    cli: Cli, double: FakeExecutionApi, arguments: list[str], verb: str, body: object
+def test_each_command_sends_its_request(
+    cli: Cli, api: FakeExecutionApi, arguments: list[str], verb: str, body: object
 ) -> None:
     result = cli("workflow", *arguments)
     assert (result.code, result.out) == (0, f"{EX_2 if verb == 'rerun' else EX}\n")
-    assert double.commands == [(f"/v1/executions/{EX}/{verb}", body)]
+    assert api.commands == [(f"/v1/executions/{EX}/{verb}", body)]
     assert "coterie workflow" in result.err
     assert cli("workflow", *arguments, "--json").json()["schema"] == "coterie.execution/1"
 
 
 @pytest.mark.parametrize("verb", ["retry", "resume", "pause", "timeline", "metrics"])
-def test_what_is_for_executions_says_so_of_runs(cli: Cli, double: FakeExecutionApi, verb: str) -> None:
-    double.runs = [make_run_document([make_job_document("build")])]
+def test_execution_commands_reject_runs(cli: Cli, api: FakeExecutionApi, verb: str) -> None:
+    api.runs = [make_run_document([make_job_document("build")])]
     result = cli("workflow", verb, RUN)
     assert result.code == 2
-    assert f"{verb} is for executions" in result.err
+    assert f"{verb} applies only to executions" in result.err
     assert f"cancel {RUN[:12]}" in result.err
-    assert double.commands == []
+    assert api.commands == []
 
 
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
-        (["rerun", EX, "process", "--failed"], 2, "two different things"),
-        (["rerun", EX, "process", "--job", "process"], 2, "are the same"),
-        (["rerun", EX, "--secret", "A=b"], 2, "no secrets"),
-        (["signal", EX, "go", "--data", "{by"], 2, "not JSON"),
-        (["answer", EX, "approve"], 2, "approve asks nothing now"),
+        (["rerun", EX, "process", "--failed"], 2, "--failed cannot be combined with a job or step"),
+        (["rerun", EX, "process", "--job", "process"], 2, "cannot be used together"),
+        (["rerun", EX, "--secret", "A=b"], 2, "executions do not use secrets"),
+        (["signal", EX, "go", "--data", "{by"], 2, "not valid JSON"),
+        (["answer", EX, "approve"], 2, "approve is not waiting for input"),
         (["retry", "zzzz"], 5, "no run begins with 'zzzz'"),
         (["retry", "ex-zzzz"], 5, "there is no execution"),
     ],
 )
-def test_what_cannot_be(cli: Cli, double: FakeExecutionApi, arguments: list[str], code: int, words: str) -> None:
+def test_rejects_invalid_arguments(
+    cli: Cli, api: FakeExecutionApi, arguments: list[str], code: int, words: str
+) -> None:
     result = cli("workflow", *arguments)
     assert (result.code, words in result.err) == (code, True)
-    assert double.commands == []
+    assert api.commands == []
 
 
 # --- answers ---
 
 
-def test_an_answer_is_typed_by_its_form(cli: Cli, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document("running", asks=[ASK])
+def test_answer_is_converted_to_the_types_of_the_form(cli: Cli, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("running", asks=[INPUT_REQUEST])
     result = cli("workflow", "answer", EX, "approve", "ok=yes", "count=3", "where=prod")
     assert result.code == 0
-    assert double.commands[0][1] == {"step": "approve", "value": {"ok": True, "count": 3, "where": "prod"}}
+    assert api.commands[0][1] == {"step": "approve", "value": {"ok": True, "count": 3, "where": "prod"}}
 
 
 @pytest.mark.parametrize(
     ("values", "code", "words"),
     [
         (["ok=perhaps"], 65, "ok must be true or false"),
-        (["ok=yes", "count=many"], 65, "count must be a whole number"),
+        (["ok=yes", "count=many"], 65, "count must be an integer"),
         (["ok=yes", "where=mars"], 65, "where must be one of test, prod"),
         (["ok=yes", "who=ada"], 2, "no field 'who'"),
-        (["count=1"], 2, "ok must be given"),
+        (["count=1"], 2, "missing required fields: ok"),
         (["ok"], 2, "NAME=VALUE"),
-        (["ok=yes", "ok=no"], 2, "ok is given twice"),
-        ([], 2, "no terminal to ask at"),
-        (["ok=yes", "--json-file", "x.json"], 2, "given twice"),
-        (["--json-file", "/nowhere.json"], 2, "cannot be read"),
+        (["ok=yes", "ok=no"], 2, "ok is specified twice"),
+        ([], 2, "no terminal to prompt in"),
+        (["ok=yes", "--json-file", "x.json"], 2, "cannot be used together"),
+        (["--json-file", "/nowhere.json"], 2, "cannot read"),
     ],
 )
-def test_answers_that_do_not_fit(
-    cli: Cli, double: FakeExecutionApi, values: list[str], code: int, words: str, monkeypatch: pytest.MonkeyPatch
+def test_rejects_invalid_answers(
+    cli: Cli, api: FakeExecutionApi, values: list[str], code: int, words: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    double.executions[EX] = make_execution_document("running", asks=[ASK])
+    api.executions[EX] = make_execution_document("running", asks=[INPUT_REQUEST])
     monkeypatch.setattr("sys.stdin.isatty", lambda: False, raising=False)
     result = cli("workflow", "answer", EX, "approve", *values)
     assert (result.code, words in result.err) == (code, True)
-    assert double.commands == []
+    assert api.commands == []
 
 
-def test_another_step_is_asked(cli: Cli, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document("running", asks=[ASK])
+def test_answering_the_wrong_step_names_the_waiting_step(cli: Cli, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("running", asks=[INPUT_REQUEST])
     assert f"coterie workflow answer {SHORT} approve" in cli("workflow", "answer", EX, "fetch").err
 
 
-def test_an_answer_from_a_file(cli: Cli, double: FakeExecutionApi, tmp_path: Path) -> None:
-    double.executions[EX] = make_execution_document("running", asks=[ASK])
+def test_an_answer_from_a_file(cli: Cli, api: FakeExecutionApi, tmp_path: Path) -> None:
+    api.executions[EX] = make_execution_document("running", asks=[INPUT_REQUEST])
     (tmp_path / "answer.json").write_text(json.dumps({"ok": False}))
     assert cli("workflow", "answer", EX, "approve", "--json-file", str(tmp_path / "answer.json")).code == 0
-    assert double.commands[0][1]["value"] == {"ok": False}
+    assert api.commands[0][1]["value"] == {"ok": False}
     (tmp_path / "answer.json").write_text("{")
-    assert "is not JSON" in cli("workflow", "answer", EX, "approve", "--json-file", str(tmp_path / "answer.json")).err
+    assert (
+        "is not valid JSON"
+        in cli("workflow", "answer", EX, "approve", "--json-file", str(tmp_path / "answer.json")).err
+    )
 
 
-def test_a_person_is_asked_until_it_fits(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    typed = iter(["perhaps", "yes", "0", "7", "mars", ""])
+def test_prompts_until_the_answer_is_valid(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    inputs = iter(["perhaps", "yes", "0", "7", "mars", ""])
     labels: list[str] = []
 
     def prompt(label: str, *, default: str | None, **_: Any) -> str:
         labels.append(label)
-        return next(typed)
+        return next(inputs)
 
     monkeypatch.setattr(click, "prompt", prompt)
     assert prompt_form(FORM, "approve") == {"ok": True, "count": 7}
     assert labels[0] == "  Go ahead (yes | no)"
     assert labels[-1] == "  where (test | prod)"
-    said = capsys.readouterr().err
-    assert said.startswith("Release?\n")
+    stderr = capsys.readouterr().err
+    assert stderr.startswith("Release?\n")
     for words in ("ok must be true or false", "count must be at least 1", "where must be one of"):
-        assert words in said
+        assert words in stderr
 
 
 @pytest.mark.parametrize(
@@ -172,14 +177,14 @@ def test_a_person_is_asked_until_it_fits(monkeypatch: pytest.MonkeyPatch, capsys
         ({"enum": [1, True, "x"]}, "true", True),
     ],
 )
-def test_texts_become_values(schema: dict[str, Any], text: str, value: object) -> None:
+def test_parses_typed_values(schema: dict[str, Any], text: str, value: object) -> None:
     assert parse_form_answers({"properties": {"a": schema}}, {"a": text}) == {"a": value}
 
 
 @pytest.mark.parametrize(
     ("type_", "text"), [("number", "nan"), ("number", "x"), ("integer", "2.5"), ("array", "{}"), ("object", "{")]
 )
-def test_texts_that_are_no_such_value(type_: str, text: str) -> None:
+def test_rejects_text_of_the_wrong_type(type_: str, text: str) -> None:
     from coterie.cli.workflow.typed_values import WrongType
 
     with pytest.raises(WrongType, match="a must be"):

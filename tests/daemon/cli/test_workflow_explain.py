@@ -1,4 +1,4 @@
-"""Tests the commands `explain`, `timeline` and `metrics`."""
+"""Tests for the `explain`, `timeline` and `metrics` commands."""
 
 from collections.abc import Generator
 from pathlib import Path
@@ -24,47 +24,49 @@ from support.fake_execution_api import (
 
 
 @pytest.fixture
-def double() -> FakeExecutionApi:
+def api() -> FakeExecutionApi:
     return FakeExecutionApi()
 
 
 @pytest.fixture
 def cli(
-    double: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    api: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(api, tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
-def explained(step: str, state: str, why: str, attempt: int = 1, history: list[dict[str, Any]] | None = None) -> Any:
+def make_explanation(
+    step: str, state: str, why: str, attempt: int = 1, history: list[dict[str, Any]] | None = None
+) -> Any:
     return {"step": step, "state": state, "attempt": attempt, "why": why, "history": history or []}
 
 
-def test_an_execution_is_explained_step_by_step(cli: Cli, double: FakeExecutionApi) -> None:
+def test_an_execution_is_explained_step_by_step(cli: Cli, api: FakeExecutionApi) -> None:
     history: list[dict[str, Any]] = [
         {"kind": "failed", "at": T0, "attempt": 1, "class": "connection", "message": "refused\nmore", "retry_at": T1},
         {"kind": "failed", "at": T1, "attempt": 2, "class": "failure", "message": "bad", "detail": "line 1\nline 2"},
         {"kind": "reset", "at": T1},
         {"kind": "something-new", "at": T1},
     ]
-    double.explanations = [
-        explained("fetch", "failed", "the last of 2 tries failed", 2, history),
-        explained("process", "skipped", "fetch failed"),
+    api.explanations = [
+        make_explanation("fetch", "failed", "the last of 2 tries failed", 2, history),
+        make_explanation("process", "skipped", "fetch failed"),
     ]
     lines = cli("workflow", "explain", EX).lines
-    assert lines[:2] == ["✗ failed  fetch  try 2", "    the last of 2 tries failed"]
-    assert "try 1 failed (connection): refused; the next try from " in lines[2]
-    assert lines[3].endswith("try 2 failed (failure): bad")
+    assert lines[:2] == ["✗ failed  fetch  attempt 2", "    the last of 2 tries failed"]
+    assert "attempt 1 failed (connection): refused; retrying at " in lines[2]
+    assert lines[3].endswith("attempt 2 failed (failure): bad")
     assert [line.strip() for line in lines[4:6]] == ["line 1", "line 2"]
-    assert lines[6].endswith("tried again by a person")
+    assert lines[6].endswith("retried manually")
     assert lines[7].endswith("something-new")
     assert lines[8:] == ["– skipped  process", "    fetch failed"]
     assert cli("workflow", "explain", EX, "process").lines == lines[8:]
-    assert cli("workflow", "explain", EX, "--json").json()["steps"] == double.explanations
+    assert cli("workflow", "explain", EX, "--json").json()["steps"] == api.explanations
 
 
 def test_nothing_to_explain(cli: Cli) -> None:
-    assert cli("workflow", "explain", EX).out == "every step completed at its first try\n"
+    assert cli("workflow", "explain", EX).out == "every step completed on its first attempt\n"
 
 
 NO_GPU = {"why": "does not offer gpu", "peers": [PEER, OTHER, "x", "y", "z"], "count": 1000}
@@ -73,13 +75,16 @@ NO_GPU = {"why": "does not offer gpu", "peers": [PEER, OTHER, "x", "y", "z"], "c
 @pytest.mark.parametrize(
     ("jobs", "why"),
     [
-        ([make_job_document("a", "running"), make_job_document("b", "waiting", needs=["a"])], "waits for a (running)"),
+        (
+            [make_job_document("a", "running"), make_job_document("b", "waiting", needs=["a"])],
+            "waiting for a (running)",
+        ),
         ([make_job_document("a (1)", job="a"), make_job_document("b", "waiting", needs=["a"], reason="soon")], "soon"),
         (
             [make_job_document("a", "failure"), make_job_document("b", "skipped", needs=["a"])],
-            "its needs did not succeed: a (failure)",
+            "its dependencies did not succeed: a (failure)",
         ),
-        ([make_job_document("b", "skipped")], "its `if` was false"),
+        ([make_job_document("b", "skipped")], "its `if` condition was false"),
         (
             [
                 make_job_document(
@@ -88,40 +93,40 @@ NO_GPU = {"why": "does not offer gpu", "peers": [PEER, OTHER, "x", "y", "z"], "c
             ],
             "no member may run it:\nalpha: policy: no\nalpha, beta, x, y, z and 995 more: does not offer gpu",
         ),
-        ([make_job_document("b", "queued")], "is about to be claimed"),
+        ([make_job_document("b", "queued")], "about to be claimed"),
         ([make_job_document("b", "queued", reason="no company")], "no company"),
-        ([make_job_document("b", "failure", reason="exit code 3")], "ended on alpha: exit code 3"),
+        ([make_job_document("b", "failure", reason="exit code 3")], "finished on alpha: exit code 3"),
     ],
 )
-def test_why_a_job_of_a_run_stands_where_it_does(jobs: list[Any], why: str) -> None:
+def test_explains_the_state_of_a_job(jobs: list[Any], why: str) -> None:
     members = {"members": [make_member_document("alpha", PEER), make_member_document("beta", OTHER)]}
     document = explain_run(make_run_document(jobs), members, jobs[-1]["id"])
     assert [step["why"] for step in document["steps"]] == [why]
 
 
-def test_a_waiting_job_tells_how_its_priority_has_risen() -> None:
+def test_queued_job_shows_its_priority_aging() -> None:
     waiting = make_run_document(
         [make_job_document("a", "queued", labels=[], priority_now=2.0), make_job_document("b", "queued", labels=[])]
     )
     document = explain_run({**waiting, "priority": 3.0}, {"members": [make_member_document("alpha", PEER)]}, None)
     assert [step["why"] for step in document["steps"]] == [
-        "is about to be claimed\nits priority has risen from 3 to 2 by waiting",
-        "is about to be claimed",
+        "about to be claimed\npriority raised from 3 to 2 while waiting",
+        "about to be claimed",
     ]
 
 
-def test_a_run_is_explained_with_the_same_words(cli: Cli, double: FakeExecutionApi) -> None:
+def test_run_is_explained_in_the_same_format(cli: Cli, api: FakeExecutionApi) -> None:
     jobs = [
         make_job_document("a"),
         make_job_document("b", "running", step="Compile", attempt=2),
         make_job_document("c", "waiting", needs=["b"]),
     ]
-    double.runs = [make_run_document(jobs)]
+    api.runs = [make_run_document(jobs)]
     lines = cli("workflow", "explain", RUN).lines
-    assert lines[0] == "● running  b  try 2"
-    assert lines[1].startswith("    runs on alpha since ")
-    assert lines[1].endswith("at step 'Compile', try 2: an earlier one failed or its peer was lost")
-    assert lines[2:] == ["· waiting  c", "    waits for b (running)"]
+    assert lines[0] == "● running  b  attempt 2"
+    assert lines[1].startswith("    running on alpha since ")
+    assert lines[1].endswith("at step 'Compile', attempt 2 (an earlier one failed or its peer was lost)")
+    assert lines[2:] == ["· waiting  c", "    waiting for b (running)"]
     assert cli("workflow", "explain", RUN, "--json").json()["schema"] == "coterie.run-explanation/1"
     assert cli("workflow", "explain", RUN, "nope").code == 5
 
@@ -135,8 +140,8 @@ def test_a_timeline_as_text_svg_and_json(cli: Cli, tmp_path: Path) -> None:
     assert cli("workflow", "timeline", EX, "-o", str(tmp_path / "none" / "run.svg")).code == 2
 
 
-def test_metrics_as_a_table(cli: Cli, double: FakeExecutionApi) -> None:
-    double.metrics = {
+def test_metrics_as_a_table(cli: Cli, api: FakeExecutionApi) -> None:
+    api.metrics = {
         "schema": "coterie.execution-metrics/1",
         "execution": EX,
         "status": "completed",
@@ -162,12 +167,12 @@ def test_metrics_as_a_table(cli: Cli, double: FakeExecutionApi) -> None:
         "next": None,
     }  # fmt: skip
     text = cli("workflow", "metrics", EX).out
-    assert "3.00, the work divided by what it took" in text
-    assert "2, 1 try lost with the daemon" in text
+    assert "3.00 (work / duration)" in text
+    assert "2, 1 attempt lost when the daemon stopped" in text
     assert "  s1  1.0 s, waited 0.2 s\n" in text
     assert "  ... and 5 more\n" in text
     rows = [line.split() for line in text.splitlines()]
     assert ["load", "3", "2.0", "s", "2.0", "s", "2"] in rows
     assert rows.index(["load", "3", "2.0", "s", "2.0", "s", "2"]) < rows.index(["fetch", "1.0", "s", "1.0", "s"])
-    assert text.endswith("... and 38 more; all of them: --json\n")
-    assert cli("workflow", "metrics", EX, "--json").json() == double.metrics
+    assert text.endswith("... and 38 more; use --json to see all\n")
+    assert cli("workflow", "metrics", EX, "--json").json() == api.metrics

@@ -1,4 +1,4 @@
-"""`coterie workflow plan`: tables, JSON and drawings of both kinds of files. No daemon is there."""
+"""Tests for `coterie workflow plan`: tables, JSON and graphs for both file formats, without a daemon."""
 
 import json
 from collections.abc import Callable
@@ -59,9 +59,9 @@ def engine(tmp_path: Path) -> str:
 
 
 def test_an_engine_file_is_shown_in_batches_with_its_critical_path(plan: Plan, engine: str) -> None:
-    shown = plan(engine)
-    assert (shown.code, shown.err) == (0, "")
-    lines = shown.out.splitlines()
+    result = plan(engine)
+    assert (result.code, result.err) == (0, "")
+    lines = result.out.splitlines()
     assert lines[:2] == ["Nightly ETL", "4 steps in 3 batches"]
     assert "2      2     left, right" in lines
     assert any("critical path  fetch -> left -> join" in line for line in lines)
@@ -84,9 +84,9 @@ def test_many_steps_of_a_batch_are_shortened(plan: Plan, tmp_path: Path) -> None
 
 
 def test_graph_as_text(plan: Plan, engine: str, actions: str) -> None:
-    drawn = plan(engine, "--graph", "text")
-    assert drawn.code == 0
-    assert [line.split()[-2:] for line in drawn.out.splitlines() if "shell" in line] == [
+    result = plan(engine, "--graph", "text")
+    assert result.code == 0
+    assert [line.split()[-2:] for line in result.out.splitlines() if "shell" in line] == [
         ["fetch", "shell"],
         ["left", "shell"],
         ["right", "shell"],
@@ -103,28 +103,28 @@ def test_graph_as_dot(plan: Plan, engine: str, actions: str) -> None:
 def test_graph_as_svg_goes_into_a_file(plan: Plan, engine: str, actions: str, tmp_path: Path) -> None:
     for file in (engine, actions):
         target = tmp_path / "plan.svg"
-        drawn = plan(file, "--graph", "svg", "-o", str(target))
-        assert (drawn.code, drawn.out, drawn.err) == (0, "", f"wrote {target}\n")
+        result = plan(file, "--graph", "svg", "-o", str(target))
+        assert (result.code, result.out, result.err) == (0, "", f"wrote {target}\n")
         assert ElementTree.parse(target).getroot().tag == "{http://www.w3.org/2000/svg}svg"
 
 
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--graph", "svg", "--json"], "--graph and --json are both given"),
-        (["-o", "x.svg"], "-o is given without --graph"),
-        (["--graph", "dot", "-o", "/nowhere/x.dot"], "/nowhere/x.dot: cannot be written"),
-        (["--event", "push"], "knows no events"),
+        (["--graph", "svg", "--json"], "--graph and --json cannot be used together"),
+        (["-o", "x.svg"], "-o requires --graph"),
+        (["--graph", "dot", "-o", "/nowhere/x.dot"], "cannot write /nowhere/x.dot"),
+        (["--event", "push"], "has no events"),
         (["--graph", "png"], "Invalid value for '--graph'"),
     ],
 )
-def test_what_cannot_be_meant_is_told(plan: Plan, engine: str, arguments: list[str], message: str) -> None:
+def test_rejects_invalid_options(plan: Plan, engine: str, arguments: list[str], message: str) -> None:
     result = plan(engine, *arguments)
     assert (result.code, result.out) == (2, "")
     assert message in result.err
 
 
-def test_problems_of_an_engine_file_have_their_place_and_exit_code_65(plan: Plan, tmp_path: Path) -> None:
+def test_invalid_engine_file_exits_with_65_and_reports_locations(plan: Plan, tmp_path: Path) -> None:
     path = tmp_path / "bad.yaml"
     path.write_text(ENGINE.replace("needs: [fetch], run: echo 2", "needs: [fetsh, join], run: echo 2"))
     result = plan(str(path))
@@ -132,8 +132,8 @@ def test_problems_of_an_engine_file_have_their_place_and_exit_code_65(plan: Plan
     assert f"error: {path}:6:" in result.err
     assert "did you mean 'fetch'?" in result.err
     assert "left -> join -> left" in result.err
-    told = json.loads(plan(str(path), "--json").err)["error"]
-    assert {problem["line"] for problem in told["problems"]} == {6}
+    error = json.loads(plan(str(path), "--json").err)["error"]
+    assert {problem["line"] for problem in error["problems"]} == {6}
 
 
 def test_a_terminal_without_unicode_gets_ascii(plan: Plan, engine: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""`workflow rerun` and `cancel` of runs of the coterie: what they send, and what they say."""
+"""Tests for the requests and output of `workflow rerun` and `workflow cancel` with cluster runs."""
 
 from dataclasses import replace
 
@@ -19,36 +19,36 @@ from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_
         (["--secret", "token=new"], RerunRequest(secrets={"TOKEN": "new"})),
     ],
 )
-def test_a_run_is_run_again(cli: Cli, double: FakeDaemon, options: list[str], request_: RerunRequest) -> None:
+def test_rerun_sends_the_request(cli: Cli, double: FakeDaemon, options: list[str], request_: RerunRequest) -> None:
     result = cli("workflow", "rerun", "abc", *options)
     assert (result.code, result.out) == (0, f"{RUN_2}\n")
-    assert f"attempt 2; follow it with: coterie workflow watch {RUN_2[:12]}" in result.err
+    assert f"attempt 2; to watch it: coterie workflow watch {RUN_2[:12]}" in result.err
     assert double.reruns == [(RUN, request_)]
 
 
-def test_the_new_run_is_followed_or_given_as_json(cli: Cli, double: FakeDaemon) -> None:
+def test_rerun_supports_watch_and_json(cli: Cli, double: FakeDaemon) -> None:
     assert cli("workflow", "rerun", RUN, "--json").json()["rerun_of"] == RUN
     result = cli("workflow", "rerun", RUN, "--watch")
     assert (result.code, f"{RUN_2}: success" in result.out) == (0, True)
 
 
-def test_what_a_rerun_keeps_is_told(cli: Cli, double: FakeDaemon) -> None:
+def test_status_shows_jobs_reused_by_a_rerun(cli: Cli, double: FakeDaemon) -> None:
     double.run_views[RUN_2] = replace(
         make_run_view(RUN_2, jobs=(make_job_view("build", kept_from=RUN),)), rerun_of=RUN, run_attempt=3
     )
-    shown = cli("workflow", "status", RUN_2).out
-    assert f"attempt 3: runs {RUN[:12]} again" in shown
-    assert f"kept from {RUN[:12]}" in shown
+    output = cli("workflow", "status", RUN_2).out
+    assert f"attempt 3: rerun of {RUN[:12]}" in output
+    assert f"reused from {RUN[:12]}" in output
     assert "ci.yml (attempt 3)" in cli("workflow", "list").out
 
 
 @pytest.mark.parametrize("status", ["success", "failure", "cancelled"])
-def test_cancel_says_that_a_run_has_ended_and_how(cli: Cli, double: FakeDaemon, status: str) -> None:
+def test_cancel_reports_a_run_that_already_finished(cli: Cli, double: FakeDaemon, status: str) -> None:
     double.run_views[RUN] = make_run_view(status=status)
     result = cli("workflow", "cancel", "abc")
     assert (result.code, result.out, double.cancelled) == (0, f"{RUN}\n", [])
-    assert "nothing to cancel: it ended" in result.err
-    assert f"({status}); run it again: coterie workflow rerun {RUN[:12]}" in result.err
+    assert "nothing to cancel: it finished" in result.err
+    assert f"({status}); to rerun: coterie workflow rerun {RUN[:12]}" in result.err
     double.run_views[RUN] = make_run_view(status="running")
-    assert "cancelled; follow its end" in cli("workflow", "cancel", "abc").err
+    assert "cancelled; to watch it stop" in cli("workflow", "cancel", "abc").err
     assert double.cancelled == [(RUN, "")]

@@ -1,4 +1,4 @@
-"""Submitting `coterie: 1` files, and what such commands do not import."""
+"""Tests for submitting `coterie: 1` files, and for the lazy imports of the related commands."""
 
 import os
 import subprocess
@@ -35,15 +35,15 @@ steps:
 
 
 @pytest.fixture
-def double() -> FakeExecutionApi:
+def api() -> FakeExecutionApi:
     return FakeExecutionApi()
 
 
 @pytest.fixture
 def cli(
-    double: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    api: FakeExecutionApi, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> Generator[Cli]:
-    with open_cli(serve_fake_execution_api(double, tmp_path), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_execution_api(api, tmp_path), capsys, monkeypatch) as call:
         yield call
 
 
@@ -55,54 +55,54 @@ def etl(tmp_path: Path) -> Path:
     return path
 
 
-def sent(double: FakeExecutionApi) -> Any:
-    """The one submission."""
-    [(target, body)] = double.commands
+def get_submission(api: FakeExecutionApi) -> Any:
+    """Return the body of the only submission."""
+    [(target, body)] = api.commands
     assert target == "/v1/executions"
     return body
 
 
-def test_inputs_are_typed_by_the_file_and_the_tree_goes_along(cli: Cli, double: FakeExecutionApi, etl: Path) -> None:
-    given = ["day=2026-11-21", "count=2", "fast=yes", 'tags=["a"]']
-    options = [word for text in given for word in ("--input", text)]
+def test_converts_inputs_and_uploads_the_source_tree(cli: Cli, api: FakeExecutionApi, etl: Path) -> None:
+    inputs = ["day=2026-11-21", "count=2", "fast=yes", 'tags=["a"]']
+    options = [word for text in inputs for word in ("--input", text)]
     result = cli("workflow", "submit", str(etl), *options, "--key", "nightly", "--priority", "high")
     assert (result.code, result.out) == (0, f"{EX}\n")
     assert f"coterie workflow watch {EX[:16]}" in result.err
-    body = sent(double)
+    body = get_submission(api)
     assert body["inputs"] == {"day": "2026-11-21", "count": 2, "fast": True, "tags": ["a"]}
     assert (body["key"], body["priority"], body["source"]) == ("nightly", 2.0, "tree-1")
     assert body["document"]["schema"] == "coterie.workflow/1"
-    with tarfile.open(fileobj=BytesIO(double.uploads[0])) as tar:
+    with tarfile.open(fileobj=BytesIO(api.uploads[0])) as tar:
         assert tar.getnames() == ["etl.yaml"]
 
 
-def test_a_key_that_came_to_a_failure_is_told_with_the_way_on(cli: Cli, double: FakeExecutionApi, etl: Path) -> None:
-    double.executions[EX] = make_execution_document("failed")
-    told = cli("workflow", "submit", str(etl), "--input", "day=x", "--key", "nightly").err
-    assert "the execution of this key has failed, and nothing has run now" in told
-    assert "add --retry" in told
-    double.requests.clear()
+def test_key_of_a_failed_execution_suggests_retry(cli: Cli, api: FakeExecutionApi, etl: Path) -> None:
+    api.executions[EX] = make_execution_document("failed")
+    stderr = cli("workflow", "submit", str(etl), "--input", "day=x", "--key", "nightly").err
+    assert "the execution with this key has failed; nothing was started" in stderr
+    assert "add --retry" in stderr
+    api.requests.clear()
     assert cli("workflow", "submit", str(etl), "--input", "day=x", "--key", "nightly", "--retry").code == 0
-    assert sent(double)["retry"] is True
+    assert get_submission(api)["retry"] is True
 
 
-def test_the_files_own_priority_holds_where_none_is_said(cli: Cli, double: FakeExecutionApi, tmp_path: Path) -> None:
+def test_priority_of_the_file_applies_by_default(cli: Cli, api: FakeExecutionApi, tmp_path: Path) -> None:
     (tmp_path / "pause.yaml").write_text(NO_FILES)
     assert cli("workflow", "submit", str(tmp_path / "pause.yaml")).code == 0
-    assert set(sent(double)) == {"document", "inputs"}
+    assert set(get_submission(api)) == {"document", "inputs"}
 
 
-def test_no_source_means_none(cli: Cli, double: FakeExecutionApi, etl: Path) -> None:
+def test_no_source_option_skips_the_upload(cli: Cli, api: FakeExecutionApi, etl: Path) -> None:
     assert cli("workflow", "submit", str(etl), "--input", "day=x", "--no-source", "--json").json()["id"] == EX
-    assert "source" not in sent(double)
-    assert double.uploads == []
+    assert "source" not in get_submission(api)
+    assert api.uploads == []
 
 
 @pytest.mark.parametrize(("status", "code"), [("completed", 0), ("failed", 1), ("cancelled", 1)])
 def test_submit_and_watch_end_with_the_result(
-    cli: Cli, double: FakeExecutionApi, etl: Path, status: str, code: int
+    cli: Cli, api: FakeExecutionApi, etl: Path, status: str, code: int
 ) -> None:
-    double.executions[EX] = make_execution_document(status)
+    api.executions[EX] = make_execution_document(status)
     result = cli("workflow", "submit", str(etl), "--input", "day=x", "--watch", "--json")
     assert (result.code, result.json()["status"]) == (code, status)
     assert cli("workflow", "submit", str(etl), "--input", "day=x", "--watch").code == code
@@ -112,27 +112,27 @@ def test_submit_and_watch_end_with_the_result(
     ("options", "code", "words"),
     [
         ([], 65, "'day' is required"),
-        (["--input", "day=x", "--input", "nope=1"], 65, "'nope' is no input of etl"),
+        (["--input", "day=x", "--input", "nope=1"], 65, "'nope' is not an input of etl"),
         (["--input", "day=x", "--input", "count=3"], 65, "input count must be one of 1, 2"),
         (["--input", "day=x", "--input", "fast=perhaps"], 65, "input fast must be true or false"),
-        (["--input", "day=x", "--event", "push"], 2, "--event is for GitHub Actions files"),
-        (["--input", "day=x", "--retries", "2"], 2, "--retries is for GitHub Actions files"),
+        (["--input", "day=x", "--event", "push"], 2, "--event applies only to GitHub Actions workflows"),
+        (["--input", "day=x", "--retries", "2"], 2, "--retries applies only to GitHub Actions workflows"),
     ],
 )
-def test_what_does_not_fit(
-    cli: Cli, double: FakeExecutionApi, etl: Path, options: list[str], code: int, words: str
+def test_rejects_invalid_inputs_and_options(
+    cli: Cli, api: FakeExecutionApi, etl: Path, options: list[str], code: int, words: str
 ) -> None:
     result = cli("workflow", "submit", str(etl), *options)
     assert (result.code, words in result.err) == (code, True)
-    assert double.commands == []
+    assert api.commands == []
 
 
-def test_a_key_is_for_files_of_the_engine(cli: Cli, tmp_path: Path) -> None:
+def test_key_option_requires_an_engine_file(cli: Cli, tmp_path: Path) -> None:
     (tmp_path / "ci.yml").write_text("on: push\njobs: {}\n")
-    assert "--key is for" in cli("workflow", "submit", str(tmp_path / "ci.yml"), "--key", "x").err
+    assert "--key applies only to" in cli("workflow", "submit", str(tmp_path / "ci.yml"), "--key", "x").err
 
 
-def test_problems_of_a_file_have_their_places(cli: Cli, etl: Path) -> None:
+def test_problems_include_their_location(cli: Cli, etl: Path) -> None:
     etl.write_text(FILE.replace("type: process", "type: proces"))
     result = cli("workflow", "submit", str(etl), "--input", "day=x", "--json")
     assert result.code == 65
@@ -140,7 +140,7 @@ def test_problems_of_a_file_have_their_places(cli: Cli, etl: Path) -> None:
     assert '"line": 10' in result.err
 
 
-def test_the_schema_of_files(cli: Cli) -> None:
+def test_prints_the_workflow_schema(cli: Cli) -> None:
     document = cli("workflow", "schema", "--json").json()
     assert document["$schema"].endswith("2020-12/schema")
     assert cli("workflow", "schema").json() == document
@@ -169,14 +169,14 @@ def test_commands_for_the_daemon_import_no_engine(tmp_path: Path, arguments: str
     )
     with serve_fake_execution_api(FakeExecutionApi(), tmp_path) as path:
         environment = {**os.environ, "COTERIE_SOCKET": str(path)}
-        done = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False
         )
-    assert (done.returncode, done.stderr.splitlines()[-1]) == (0, "[]")
+    assert (process.returncode, process.stderr.splitlines()[-1]) == (0, "[]")
 
 
-def test_names_are_completed(double: FakeExecutionApi, tmp_path: Path) -> None:
-    with serve_fake_execution_api(double, tmp_path) as path:
+def test_names_are_completed(api: FakeExecutionApi, tmp_path: Path) -> None:
+    with serve_fake_execution_api(api, tmp_path) as path:
         environment = {
             **os.environ,
             "COTERIE_SOCKET": str(path),
@@ -185,5 +185,5 @@ def test_names_are_completed(double: FakeExecutionApi, tmp_path: Path) -> None:
             "COMP_CWORD": "3",
         }
         code = "from coterie.cli.main import coterie; coterie(prog_name='coterie')"
-        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment)
-    assert EX in done.stdout
+        process = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, env=environment)
+    assert EX in process.stdout

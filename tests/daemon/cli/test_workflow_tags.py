@@ -1,4 +1,4 @@
-"""`coterie workflow tags`: files as people save them, each with its route. No daemon is there."""
+"""Tests for `coterie workflow tags`, which shows the route of each file, without a daemon."""
 
 from collections.abc import Callable
 from functools import partial
@@ -18,13 +18,13 @@ def tags(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tm
     return partial(run_command, capsys, "workflow", "tags")
 
 
-def write(folder: Path, **files: str) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
+def write(directory: Path, **files: str) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
     for name, text in files.items():
-        (folder / f"{name}.yml").write_text(text, newline="")
+        (directory / f"{name}.yml").write_text(text, newline="")
 
 
-def test_the_workflows_of_a_repository_are_told_with_their_routes(tags: Tags, tmp_path: Path) -> None:
+def test_lists_workflows_with_their_routes(tags: Tags, tmp_path: Path) -> None:
     write(
         tmp_path / "app" / ".github" / "workflows",
         scrape="\ufeff# P2P: p2p-only\r\n" + JOBS.replace("\n", "\r\n"),
@@ -32,9 +32,9 @@ def test_the_workflows_of_a_repository_are_told_with_their_routes(tags: Tags, tm
         broken="jobs:\n\ta: b\n",
         typed="# P2P: p2p-onyl\n" + JOBS,
     )
-    told = tags("app", "--json")
-    assert told.code == 65
-    files = {Path(file["file"]).stem: file for file in told.json()["files"]}
+    result = tags("app", "--json")
+    assert result.code == 65
+    files = {Path(file["file"]).stem: file for file in result.json()["files"]}
     assert {name: file["route"] for name, file in files.items() if not file["problems"]} == {
         "scrape": "p2p",
         "test": "github",
@@ -42,23 +42,23 @@ def test_the_workflows_of_a_repository_are_told_with_their_routes(tags: Tags, tm
     }
     assert files["scrape"]["tags"] == [{"name": "p2p-only", "line": 1, "place": "comment", "job": ""}]
     assert files["broken"]["problems"][0]["line"] == 2
-    shown = tags("app")
-    assert "p2p-only (line 1)" in shown.out
-    assert "did you mean 'p2p-only'?" in shown.err
-    assert "a tab" in shown.err
+    table = tags("app")
+    assert "p2p-only (line 1)" in table.out
+    assert "did you mean 'p2p-only'?" in table.err
+    assert "a tab" in table.err
 
 
 def test_a_file_that_cannot_be_read_does_not_hide_the_others(tags: Tags, tmp_path: Path) -> None:
     write(tmp_path, good="# P2P: p2p-eligible\n" + JOBS)
     (tmp_path / "folder.yml").mkdir()
-    told = tags("--json").json()["files"]
-    assert [(file["file"], file["route"], len(file["problems"])) for file in told] == [
+    files = tags("--json").json()["files"]
+    assert [(file["file"], file["route"], len(file["problems"])) for file in files] == [
         ("folder.yml", "github", 1),
         ("good.yml", "either", 0),
     ]
 
 
-def test_a_folder_without_workflows_is_an_error(tags: Tags) -> None:
-    told = tags()
-    assert told.code == 2
-    assert "no workflow files" in told.err
+def test_directory_without_workflows_is_an_error(tags: Tags) -> None:
+    result = tags()
+    assert result.code == 2
+    assert "no workflow files" in result.err

@@ -1,4 +1,4 @@
-"""`coterie.Client`: what it sends, and what its handles tell."""
+"""Tests for the requests that `coterie.Client` sends, and for the handles that it returns."""
 
 import importlib
 import json
@@ -49,42 +49,42 @@ steps:
 
 
 @pytest.fixture
-def double() -> FakeExecutionApi:
+def api() -> FakeExecutionApi:
     return FakeExecutionApi()
 
 
 @pytest.fixture
-def client(double: FakeExecutionApi, tmp_path: Path) -> Generator[Client]:
-    with serve_fake_execution_api(double, tmp_path) as path:
+def client(api: FakeExecutionApi, tmp_path: Path) -> Generator[Client]:
+    with serve_fake_execution_api(api, tmp_path) as path:
         yield Client(path)
 
 
 @pytest.fixture
 def jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Generator[ModuleType]:
-    """A module of functions in a source tree of its own."""
-    folder = tmp_path / "tree"
-    folder.mkdir()
-    (folder / "jobs_of_a_test.py").write_text(MODULE)
-    monkeypatch.setattr(sys, "path", [str(folder), *sys.path])
+    """Import a module of task functions from a separate source tree."""
+    directory = tmp_path / "tree"
+    directory.mkdir()
+    (directory / "jobs_of_a_test.py").write_text(MODULE)
+    monkeypatch.setattr(sys, "path", [str(directory), *sys.path])
     yield importlib.import_module("jobs_of_a_test")
     del sys.modules["jobs_of_a_test"]
 
 
-def built(jobs: ModuleType) -> Workflow:
+def build_workflow(jobs: ModuleType) -> Workflow:
     etl = Workflow("etl")
     etl.add_task(Task("fetch", jobs.fetch, args=[1], compensate=jobs.total))
     etl.add_task(Task("total", jobs.total, dependencies=["fetch"]))
     return etl
 
 
-def sent(double: FakeExecutionApi) -> Any:
-    """The one submission."""
-    [(target, body)] = double.commands
+def get_submission(api: FakeExecutionApi) -> Any:
+    """Return the body of the only submission."""
+    [(target, body)] = api.commands
     assert target == "/v1/executions"
     return body
 
 
-def names_in(tar: bytes) -> list[str]:
+def list_tar_names(tar: bytes) -> list[str]:
     with tarfile.open(fileobj=BytesIO(tar)) as file:
         return sorted(file.getnames())
 
@@ -93,22 +93,22 @@ def names_in(tar: bytes) -> list[str]:
 
 
 def test_a_workflow_is_sent_with_import_paths_and_its_tree(
-    client: Client, double: FakeExecutionApi, jobs: ModuleType
+    client: Client, api: FakeExecutionApi, jobs: ModuleType
 ) -> None:
-    run = client.submit(built(jobs), {"day": 1}, key="nightly", priority=2.0)
+    run = client.submit(build_workflow(jobs), {"day": 1}, key="nightly", priority=2.0)
     assert isinstance(run, Execution)
     assert (run.id, run.workflow, run.status, run.done) == (EX, "etl", "completed", True)
-    body = sent(double)
+    body = get_submission(api)
     assert (body["inputs"], body["key"], body["priority"], body["source"]) == ({"day": 1}, "nightly", 2.0, "tree-1")
     steps = body["document"]["steps"]
     assert steps[0]["config"] == {"function": "jobs_of_a_test:fetch", "args": [1]}
     assert steps[0]["compensate"]["config"]["function"] == "jobs_of_a_test:total"
     assert steps[1]["config"] == {"function": "jobs_of_a_test:total"}
-    assert "jobs_of_a_test.py" in names_in(double.uploads[0])
+    assert "jobs_of_a_test.py" in list_tar_names(api.uploads[0])
 
 
-def test_a_decorated_workflow_is_sent_with_what_its_maps_run(
-    client: Client, double: FakeExecutionApi, jobs: ModuleType
+def test_decorated_workflow_includes_its_mapped_functions(
+    client: Client, api: FakeExecutionApi, jobs: ModuleType
 ) -> None:
     fetch, total = task(jobs.fetch), task(name="sum-up")(jobs.total)
 
@@ -117,18 +117,18 @@ def test_a_decorated_workflow_is_sent_with_what_its_maps_run(
         return total(fetch.map(days))
 
     client.submit(etl.build([1, 2]), source=False)
-    body = sent(double)
+    body = get_submission(api)
     assert "source" not in body
     mapped = body["document"]["steps"][0]
     assert mapped["config"]["step"]["config"]["function"] == "jobs_of_a_test:fetch"
-    assert double.uploads == []
+    assert api.uploads == []
     with pytest.raises(UserError, match="with its arguments") as error:
         client.submit(etl)
     assert "etl.build(...)" in error.value.hint
 
 
 def test_a_workflow_is_registered_for_this_machine_and_this_interpreter(
-    client: Client, double: FakeExecutionApi, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
+    client: Client, api: FakeExecutionApi, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COTERIE_SOCKET", str(client.calls.path))
 
@@ -138,17 +138,17 @@ def test_a_workflow_is_registered_for_this_machine_and_this_interpreter(
 
     assert nightly.register("every-night", cron="0 3 * * *", missed="skip")["name"] == "every-night"
     client.register("on-gpus", nightly.build("friday"), cron=["0 4 * * *"], runs_on="gpu", source=False)
-    here, there = [body for target, body in double.commands if target == "/v1/registrations"]
-    assert (here["name"], here["missed"], here["overlap"]) == ("every-night", "skip", "allow")
-    assert (here["submit"]["source"], "source" in there["submit"]) == ("tree-1", False)
-    files = [json.loads(body["submit"]["text"]) for body in (here, there)]
+    local, remote = [body for target, body in api.commands if target == "/v1/registrations"]
+    assert (local["name"], local["missed"], local["overlap"]) == ("every-night", "skip", "allow")
+    assert (local["submit"]["source"], "source" in remote["submit"]) == ("tree-1", False)
+    files = [json.loads(body["submit"]["text"]) for body in (local, remote)]
     assert [file["jobs"]["workflow"]["runs-on"][1] for file in files] == [PEER, "gpu"]
     scripts = [file["jobs"]["workflow"]["steps"][-1]["run"] for file in files]
     assert [f'"python":"{sys.executable}"' in script for script in scripts] == [True, False]
     assert ["monday" in scripts[0], "friday" in scripts[1]] == [True, True]
 
 
-def test_what_the_daemon_refuses_is_told_without_the_file_that_was_made_of_it(
+def test_registration_error_does_not_mention_the_generated_file(
     client: Client, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(request: dict[str, Any]) -> None:
@@ -158,12 +158,12 @@ def test_what_the_daemon_refuses_is_told_without_the_file_that_was_made_of_it(
 
     monkeypatch.setattr(client.calls, "register", refuse)
     with pytest.raises(RequestRejected) as caught:
-        client.register("nightly", built(jobs), cron="0 3 * * *", env={"PASSWORD": "${{ secret.X }}"})
+        client.register("nightly", build_workflow(jobs), cron="0 3 * * *", env={"PASSWORD": "${{ secret.X }}"})
     assert caught.value.message == """register: "PASSWORD": "${{ secret.X }}": Unrecognized named-value: 'secret'"""
     assert caught.value.exit_code == 65
 
 
-def test_a_workflow_that_needs_arguments_does_not_start_by_itself() -> None:
+def test_registering_requires_the_workflow_arguments() -> None:
     @workflow
     def etl(day: str) -> None:
         pass
@@ -173,38 +173,38 @@ def test_a_workflow_that_needs_arguments_does_not_start_by_itself() -> None:
     assert "etl.build(...), cron=" in caught.value.hint
 
 
-def test_a_spec_without_files_needs_no_tree(client: Client, double: FakeExecutionApi) -> None:
+def test_a_spec_without_files_needs_no_tree(client: Client, api: FakeExecutionApi) -> None:
     client.submit(WorkflowSpec("pause", steps=(StepSpec("nap", "wait", config={"seconds": 1}),)))
-    assert "source" not in sent(double)
+    assert "source" not in get_submission(api)
 
 
-def test_a_file_is_sent_with_the_tree_around_it(client: Client, double: FakeExecutionApi, tmp_path: Path) -> None:
+def test_a_file_is_sent_with_the_tree_around_it(client: Client, api: FakeExecutionApi, tmp_path: Path) -> None:
     file = tmp_path / "flow" / "nightly.yaml"
     file.parent.mkdir()
     file.write_text(FILE)
     (file.parent / "jobs.py").write_text(MODULE)
     client.submit(str(file))
-    assert sent(double)["document"]["id"] == "nightly"
-    assert names_in(double.uploads[0]) == ["jobs.py", "nightly.yaml"]
+    assert get_submission(api)["document"]["id"] == "nightly"
+    assert list_tar_names(api.uploads[0]) == ["jobs.py", "nightly.yaml"]
 
 
-def test_a_tree_can_be_named(client: Client, double: FakeExecutionApi, jobs: ModuleType, tmp_path: Path) -> None:
+def test_source_option_selects_the_tree(
+    client: Client, api: FakeExecutionApi, jobs: ModuleType, tmp_path: Path
+) -> None:
     other = tmp_path / "other"
     other.mkdir()
     (other / "data.txt").write_text("x")
-    client.submit(built(jobs), source=other)
-    assert names_in(double.uploads[0]) == ["data.txt"]
+    client.submit(build_workflow(jobs), source=other)
+    assert list_tar_names(api.uploads[0]) == ["data.txt"]
 
 
-def test_what_is_left_out_of_the_tree_is_told(client: Client, jobs: ModuleType, tmp_path: Path) -> None:
+def test_warns_about_files_omitted_from_the_tree(client: Client, jobs: ModuleType, tmp_path: Path) -> None:
     (tmp_path / "tree" / "away").symlink_to("/etc/hostname")
-    with pytest.warns(UserWarning, match="left out of the source tree: away"):
-        client.submit(built(jobs))
+    with pytest.warns(UserWarning, match="excluded from the source tree: away"):
+        client.submit(build_workflow(jobs))
 
 
-def test_modules_in_src_and_in_packages_belong_to_the_work_tree(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_import_root_of_a_src_layout_is_the_work_tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     package = tmp_path / "src" / "shop_of_a_test"
     package.mkdir(parents=True)
     (package / "__init__.py").write_text("def here(): ...\n")
@@ -218,20 +218,20 @@ def test_modules_in_src_and_in_packages_belong_to_the_work_tree(
         del sys.modules[name]
 
 
-def test_a_file_in_a_folder_of_a_work_tree_finds_its_modules(tmp_path: Path) -> None:
-    folder = tmp_path / "flows"
-    folder.mkdir()
-    (folder / "nightly.yaml").write_text(FILE)
+def test_file_in_a_subdirectory_finds_its_modules(tmp_path: Path) -> None:
+    directory = tmp_path / "flows"
+    directory.mkdir()
+    (directory / "nightly.yaml").write_text(FILE)
     subprocess.run(["git", "init", "-q", str(tmp_path)], check=True)
-    assert prepare(folder / "nightly.yaml").root == tmp_path
-    (folder / "jobs.py").write_text(MODULE)
-    assert prepare(folder / "nightly.yaml").root == folder
+    assert prepare(directory / "nightly.yaml").root == tmp_path
+    (directory / "jobs.py").write_text(MODULE)
+    assert prepare(directory / "nightly.yaml").root == directory
     (tmp_path / "src" / "jobs").mkdir(parents=True)
-    assert prepare(folder / "nightly.yaml").root == tmp_path
-    assert prepare(folder / "nightly.yaml", folder).root == folder
+    assert prepare(directory / "nightly.yaml").root == tmp_path
+    assert prepare(directory / "nightly.yaml", directory).root == directory
 
 
-def nested() -> Any:
+def make_nested_function() -> Any:
     def inner() -> None: ...
 
     return inner
@@ -241,11 +241,11 @@ def nested() -> Any:
     ("function", "words"),
     [
         (lambda: 1, "it is a lambda"),
-        (nested(), "defined within another function"),
-        ("fetch", "the daemon knows no function 'fetch'"),
+        (make_nested_function(), "it is a nested function"),
+        ("fetch", "unknown function 'fetch'"),
     ],
 )
-def test_functions_that_no_other_process_finds(client: Client, function: Any, words: str) -> None:
+def test_rejects_functions_that_cannot_be_imported(client: Client, function: Any, words: str) -> None:
     etl = Workflow("etl")
     etl.add_task(Task("fetch", function))
     with pytest.raises(UserError, match=words) as error:
@@ -253,22 +253,22 @@ def test_functions_that_no_other_process_finds(client: Client, function: Any, wo
     assert error.value.hint
 
 
-def test_functions_from_two_trees(client: Client, jobs: ModuleType) -> None:
-    etl = built(jobs)
-    etl.add_task(Task("mine", sent))
-    with pytest.raises(UserError, match="one source tree goes along"):
+def test_rejects_functions_from_two_source_trees(client: Client, jobs: ModuleType) -> None:
+    etl = build_workflow(jobs)
+    etl.add_task(Task("mine", get_submission))
+    with pytest.raises(UserError, match="only one source tree can be uploaded"):
         client.submit(etl)
 
 
-def test_what_the_coterie_cannot_do(client: Client, jobs: ModuleType) -> None:
+def test_rejects_features_that_distributed_runs_lack(client: Client, jobs: ModuleType) -> None:
     with pytest.raises(UserError, match="has a compensation"):
-        client.submit(built(jobs), placement="job")
-    with pytest.raises(UserError, match="has no key"):
-        client.submit(built(jobs), key="once", placement="job")
+        client.submit(build_workflow(jobs), placement="job")
+    with pytest.raises(UserError, match="`key` is only supported with local placement"):
+        client.submit(build_workflow(jobs), key="once", placement="job")
 
 
-def test_what_is_no_workflow(client: Client, tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="a int can't be submitted"):
+def test_rejects_an_object_that_is_not_a_workflow(client: Client, tmp_path: Path) -> None:
+    with pytest.raises(UserError, match="cannot submit an object of type int"):
         client.submit(7)
     with pytest.raises(UserError, match="cannot be read"):
         client.submit(tmp_path / "none.yaml")
@@ -277,9 +277,9 @@ def test_what_is_no_workflow(client: Client, tmp_path: Path) -> None:
         client.submit(tmp_path / "ci.yml")
 
 
-def test_no_daemon_is_told_before_a_tree_is_packed(tmp_path: Path, jobs: ModuleType) -> None:
+def test_missing_daemon_is_reported_before_packing_the_tree(tmp_path: Path, jobs: ModuleType) -> None:
     with pytest.raises(DaemonNotRunning):
-        Client(tmp_path / "none.sock").submit(built(jobs))
+        Client(tmp_path / "none.sock").submit(build_workflow(jobs))
 
 
 @pytest.mark.parametrize(
@@ -298,11 +298,11 @@ def test_no_daemon_is_told_before_a_tree_is_packed(tmp_path: Path, jobs: ModuleT
         ("workflow", {"id": "w"}, False),
     ],
 )
-def test_which_steps_look_at_the_source_tree(type_: str, config: dict[str, Any], needed: bool) -> None:
+def test_which_steps_need_the_source_tree(type_: str, config: dict[str, Any], needed: bool) -> None:
     assert needs_source({"steps": [{"id": "s", "type": type_, "config": config}]}) is needed
 
 
-def test_results_and_plain_values_stay_what_they_are(jobs: ModuleType) -> None:
+def test_results_and_plain_values_are_encoded_distinctly(jobs: ModuleType) -> None:
     etl = Workflow("etl")
     etl.add_task(Task("a", jobs.fetch, args=[{"function": "x"}]))
     etl.add_task(Task("b", jobs.total, dependencies=["a"], kwargs={"numbers": Result("a")}))
@@ -314,25 +314,23 @@ def test_results_and_plain_values_stay_what_they_are(jobs: ModuleType) -> None:
 # --- handles ---
 
 
-def test_a_handle_tells_what_was_known_and_asks_again(client: Client, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document(
-        "running", counts={"running": 1}, asks=[{"step": "a", "form": FORM}]
-    )
+def test_handle_caches_its_state_until_refreshed(client: Client, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("running", counts={"running": 1}, asks=[{"step": "a", "form": FORM}])
     run = client.execution("@last")
     assert (run.status, run.done, run.counts, run.reason) == ("running", False, {"running": 1}, "")
     assert [ask["step"] for ask in run.asks] == ["a"]
     assert repr(run) == f"<Execution {EX} of etl: running>"
-    double.executions[EX] = make_execution_document("completed", outputs={"total": 3})
+    api.executions[EX] = make_execution_document("completed", outputs={"total": 3})
     assert run.status == "running"
     assert run.refresh().status == "completed"
     assert run.outputs == {"total": 3}
-    assert [each.id for each in client.executions()] == [EX]
+    assert [item.id for item in client.executions()] == [EX]
 
 
-def test_waiting_for_the_end(client: Client, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document("running")
+def test_wait_returns_the_result(client: Client, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("running")
     run = client.execution(EX)
-    double.events = [
+    api.events = [
         ("execution", make_execution_document("running")),
         ("execution", make_execution_document(outputs={"total": 3})),
     ]
@@ -342,13 +340,13 @@ def test_waiting_for_the_end(client: Client, double: FakeExecutionApi) -> None:
     assert len(result.results) == 2
     with pytest.raises(KeyError):
         result.results["nope"]
-    asked = len(double.requests)
+    request_count = len(api.requests)
     assert run.wait(0).ok
-    assert len(double.requests) == asked
+    assert len(api.requests) == request_count
 
 
-def test_what_a_workflow_function_returned(
-    client: Client, double: FakeExecutionApi, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
+def test_result_is_the_return_value_of_the_workflow_function(
+    client: Client, api: FakeExecutionApi, jobs: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fetch, process = task(jobs.fetch), task(name="process")(jobs.total)
 
@@ -359,55 +357,55 @@ def test_what_a_workflow_function_returned(
     monkeypatch.setattr("coterie.client.client.find_client", lambda _: client.calls)
     run = etl.submit(7)
     assert run.result() == {"day": 7, "sum": {"sum": 3}}
-    with pytest.raises(UserError, match="knows what its function returned"):
+    with pytest.raises(UserError, match="the return value is only available for"):
         client.execution(EX).result()
 
 
-def test_what_did_not_complete_is_raised(client: Client, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document("failed", counts={"completed": 1, "failed": 1})
-    double.steps[1] = make_step_document("process", 1, "failed", reason="no such table")
+def test_wait_raises_for_a_failed_execution(client: Client, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("failed", counts={"completed": 1, "failed": 1})
+    api.steps[1] = make_step_document("process", 1, "failed", reason="no such table")
     failed = {"kind": "failed", "detail": 'File "etl.py", line 3, in process'}
-    double.explanations = [{"step": "process", "state": "failed", "why": "", "history": [failed]}]
+    api.explanations = [{"step": "process", "state": "failed", "why": "", "history": [failed]}]
     with pytest.raises(WorkflowFailed, match="process: no such table") as error:
         client.execution(EX).wait()
     assert "line 3, in process" in error.value.__notes__[0]
     assert error.value.result.errors == {"process": "no such table"}
 
 
-def test_waiting_has_an_end(client: Client, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document("running")
-    double.stream_released.clear()
+def test_wait_times_out(client: Client, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("running")
+    api.stream_released.clear()
     with pytest.raises(TimeoutError, match=r"is running after 0\.05 s"):
         client.execution(EX).wait(0.05)
     with pytest.raises(TimeoutError):
         client.execution(EX).wait(0)
 
 
-def test_a_daemon_that_goes_away_while_one_waits(client: Client, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document("running")
+def test_wait_raises_if_the_daemon_disconnects(client: Client, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("running")
     with pytest.raises(StreamEnded):
         client.execution(EX).wait(5)
 
 
-def test_steps_results_and_logs(client: Client, double: FakeExecutionApi) -> None:
-    double.page_size = 1
-    double.logs["fetch"] = b"one\ntwo"
+def test_steps_results_and_logs(client: Client, api: FakeExecutionApi) -> None:
+    api.page_size = 1
+    api.logs["fetch"] = b"one\ntwo"
     run = client.execution(EX)
-    assert [each["id"] for each in run.steps()] == ["fetch", "process"]
+    assert [item["id"] for item in run.steps()] == ["fetch", "process"]
     assert run.result("process") == {"sum": 3}
     with pytest.raises(RequestRejected):
         run.result("nope")
     assert list(run.logs("fetch", follow=True)) == ["one", "two"]
-    double.explanations = [{"step": "fetch", "state": "failed", "why": "x", "attempt": 1, "history": []}]
+    api.explanations = [{"step": "fetch", "state": "failed", "why": "x", "attempt": 1, "history": []}]
     assert run.explain("fetch")[0]["why"] == "x"
     assert run.explain("process") == []
-    double.metrics = {"steps": 2}
+    api.metrics = {"steps": 2}
     assert run.metrics() == {"steps": 2}
     assert [event for event, _ in run.events()] == ["execution"]
 
 
-def test_every_command_is_sent(client: Client, double: FakeExecutionApi) -> None:
-    double.executions[EX] = make_execution_document("running")
+def test_every_command_is_sent(client: Client, api: FakeExecutionApi) -> None:
+    api.executions[EX] = make_execution_document("running")
     run = client.execution(EX)
     assert run.pause().status == "paused"
     assert run.status == "paused"
@@ -417,7 +415,7 @@ def test_every_command_is_sent(client: Client, double: FakeExecutionApi) -> None
     assert (again.id, again.document["origin"]) == (EX_2, EX)
     run.rerun(failed=True)
     assert run.cancel("wrong").status == "cancelled"
-    assert [(target.removeprefix(f"/v1/executions/{EX}/"), body) for target, body in double.commands] == [
+    assert [(target.removeprefix(f"/v1/executions/{EX}/"), body) for target, body in api.commands] == [
         ("pause", {}),
         ("resume", {}),
         ("retry", {}),
@@ -431,13 +429,13 @@ def test_every_command_is_sent(client: Client, double: FakeExecutionApi) -> None
     ]
 
 
-def test_a_run_of_the_coterie_is_run_again(client: Client, double: FakeExecutionApi) -> None:
-    double.runs = [coterie_run([make_job_document("build") | {"outputs": {"made": "app"}}], "failure")]
+def test_reruns_a_cluster_run(client: Client, api: FakeExecutionApi) -> None:
+    api.runs = [coterie_run([make_job_document("build") | {"outputs": {"made": "app"}}], "failure")]
     again = client.rerun(RUN[:5], failed=True, secrets={"A": "b"})
     assert (again.id, again.outputs) == (RUN, {"build": {"made": "app"}})
     assert repr(again) == f"<Run {RUN} of ci.yml: failure>"
     again.rerun(job="build")
-    assert double.commands == [
+    assert api.commands == [
         (f"/v1/workflows/{RUN}/rerun", {"failed": True, "job": None, "secrets": {"A": "b"}}),
         (f"/v1/workflows/{RUN}/rerun", {"failed": False, "job": "build", "secrets": {}}),
     ]

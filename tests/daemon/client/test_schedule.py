@@ -1,4 +1,4 @@
-"""The arguments of `register`: what is wrong with them is told by name, with what to write."""
+"""Tests for validating the arguments of `register`. Each error names the argument and suggests a fix."""
 
 from pathlib import Path
 from typing import Any
@@ -12,7 +12,7 @@ from coterie_protocols.errors import UserError
 NIGHTLY = "0 3 * * *"
 
 
-def test_texts_and_lists_are_taken() -> None:
+def test_accepts_strings_and_lists() -> None:
     schedule = parse_schedule({"cron": [NIGHTLY, "30 12 * * MON-FRI"], "timezone": "Europe/Berlin", "runs_on": "gpu"})
     assert schedule.crons == (NIGHTLY, "30 12 * * MON-FRI")
     assert (schedule.timezone, schedule.labels) == ("Europe/Berlin", ("gpu",))
@@ -21,36 +21,36 @@ def test_texts_and_lists_are_taken() -> None:
 
 
 @pytest.mark.parametrize("typed", [" 0 3 * * *", "0 3 * * * ", "0  3 * * *", "0\t3 * * *\n"])
-def test_blanks_around_the_fields_of_a_schedule(typed: str) -> None:
+def test_normalizes_whitespace_in_a_cron_expression(typed: str) -> None:
     assert parse_schedule({"cron": typed}).crons == ("0 3 * * *",)
 
 
 @pytest.mark.parametrize(
     ("wrong", "message", "remedy"),
     [
-        ({"timezone": "Berlin"}, "timezone='Berlin' is no time zone", "timezone='Europe/Berlin'"),
+        ({"timezone": "Berlin"}, "timezone='Berlin' is not a valid time zone", "timezone='Europe/Berlin'"),
         ({"timezone": "new york"}, "timezone='new york'", "timezone='America/New_York'"),
         ({"timezone": "europe/berln"}, "timezone='europe/berln'", "timezone='Europe/Berlin'"),
-        ({"timezone": ZoneInfo("Asia/Tokyo")}, "is no time zone", "timezone='Asia/Tokyo'"),
-        ({"timezone": "CEST"}, "timezone='CEST' is no time zone", "the name of a place"),
-        ({"cron": "0 25 * * *"}, "cron='0 25 * * *': '25' is no hour", NIGHTLY),
-        ({"cron": "0 3 * * MOON"}, "'MOON' is no day of the week", NIGHTLY),
-        ({"cron": "@daily"}, "cron='@daily' is no schedule", "five fields"),
-        ({"cron": []}, "cron= is missing", f"cron='{NIGHTLY}'"),
+        ({"timezone": ZoneInfo("Asia/Tokyo")}, "is not a valid time zone", "timezone='Asia/Tokyo'"),
+        ({"timezone": "CEST"}, "timezone='CEST' is not a valid time zone", "an IANA time zone name"),
+        ({"cron": "0 25 * * *"}, "cron='0 25 * * *': invalid hour '25'", NIGHTLY),
+        ({"cron": "0 3 * * MOON"}, "invalid day of week 'MOON'", NIGHTLY),
+        ({"cron": "@daily"}, "invalid cron='@daily'", "five fields"),
+        ({"cron": []}, "cron= is required", f"cron='{NIGHTLY}'"),
         ({"cron": None}, "cron cannot be None", NIGHTLY),
         ({"cron": [NIGHTLY, 5]}, "cron cannot be 5", NIGHTLY),
         ({"runs_on": [""]}, "runs_on cannot be ''", "'gpu'"),
-        ({"env": ["A=1"]}, "is no dict", "env={'NAME': 'value'}"),
-        ({"env": {"A=B": "1"}}, "env={'A=B': ...} names no variable", "env={'NAME': 'value'}"),
-        ({"env": {"HERE": Path("/x")}}, "is no text", "env={'HERE': '/x'}"),
-        ({"python": 3}, "python=3 is no program", "/bin/python"),
-        ({"python": "/no/such/python"}, "is not on this machine", "leave it out"),
-        ({"missed": "never"}, "missed='never' is unknown", "'skip', 'latest', 'all'"),
-        ({"overlap": "forbid"}, "overlap='forbid' is unknown", "'allow', 'skip', 'cancel'"),
-        ({"tz": "UTC"}, "there is no tz=", "timezone"),
+        ({"env": ["A=1"]}, "is not a mapping", "env={'NAME': 'value'}"),
+        ({"env": {"A=B": "1"}}, "env={'A=B': ...} has an invalid variable name", "env={'NAME': 'value'}"),
+        ({"env": {"HERE": Path("/x")}}, "is not a string", "env={'HERE': '/x'}"),
+        ({"python": 3}, "python=3 is not a path", "/bin/python"),
+        ({"python": "/no/such/python"}, "does not exist on this machine", "omit it"),
+        ({"missed": "never"}, "missed='never' is invalid", "'skip', 'latest', 'all'"),
+        ({"overlap": "forbid"}, "overlap='forbid' is invalid", "'allow', 'skip', 'cancel'"),
+        ({"tz": "UTC"}, "unknown argument tz=", "timezone"),
     ],
 )
-def test_what_is_wrong_is_told_with_what_to_write(wrong: Any, message: str, remedy: str) -> None:
+def test_invalid_argument_is_reported_with_a_hint(wrong: Any, message: str, remedy: str) -> None:
     with pytest.raises(UserError) as caught:
         parse_schedule({"cron": NIGHTLY, **wrong})
     assert caught.value.message.startswith("register: ")
@@ -58,5 +58,5 @@ def test_what_is_wrong_is_told_with_what_to_write(wrong: Any, message: str, reme
     assert remedy in caught.value.hint
 
 
-def test_an_interpreter_of_another_machine_is_not_looked_for_here() -> None:
+def test_remote_interpreter_is_not_checked_locally() -> None:
     assert parse_schedule({"cron": NIGHTLY, "runs_on": "gpu", "python": "/no/such/python"}).python == "/no/such/python"

@@ -1,4 +1,4 @@
-"""Workers in Python: what ends a task, and what they survive."""
+"""Tests for Python workers: how a task ends, and how a worker handles errors."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -12,91 +12,91 @@ from coterie.client.worker_task import RECONNECT_TIMEOUT_S, TASK_LOST_CODE, Task
 LOST = RequestRejected({"detail": "another worker has the task, on box", "code": TASK_LOST_CODE, "exit_code": 4})
 
 
-class Calls:
-    """Answers as it is told; an exception is raised."""
+class FakeCalls:
+    """A fake client that returns the given responses in order, and raises those that are exceptions."""
 
-    def __init__(self, *answers: Any) -> None:
-        self.answers: Iterator[Any] = iter(answers)
-        self.said: list[Any] = []
+    def __init__(self, *responses: Any) -> None:
+        self.responses: Iterator[Any] = iter(responses)
+        self.requests: list[Any] = []
 
-    def _answer(self, *said: Any) -> Any:
-        self.said.append(said)
-        answer = next(self.answers)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+    def _respond(self, *request: Any) -> Any:
+        self.requests.append(request)
+        response = next(self.responses)
+        if isinstance(response, Exception):
+            raise response
+        return response
 
     def next_task(self, request: Any, wait_s: float) -> Any:
-        return self._answer("next", wait_s)
+        return self._respond("next", wait_s)
 
     def task(self, name: str, wait_s: float = 0.0) -> Any:
-        return self._answer("task", name)
+        return self._respond("task", name)
 
     def complete_task(self, name: str, output: Any) -> Any:
-        return self._answer("complete", output)
+        return self._respond("complete", output)
 
     def fail_task(self, name: str, reason: str, retry: bool) -> Any:
-        return self._answer("fail", reason)
+        return self._respond("fail", reason)
 
 
-def document(status: str = "running", **more: Any) -> dict[str, Any]:
-    return {"task": "t", "name": "n", "status": status, "input": 2, "output": None, "reason": "", **more}
+def make_task_document(status: str = "running", **overrides: Any) -> dict[str, Any]:
+    return {"task": "t", "name": "n", "status": status, "input": 2, "output": None, "reason": "", **overrides}
 
 
-def working(*answers: Any) -> tuple[WorkerTask, Calls]:
-    calls = Calls(*answers)
-    return WorkerTask(calls, document()), calls  # type: ignore[arg-type]
+def make_worker_task(*responses: Any) -> tuple[WorkerTask, FakeCalls]:
+    calls = FakeCalls(*responses)
+    return WorkerTask(calls, make_task_document()), calls  # type: ignore[arg-type]
 
 
-def test_a_block_that_says_nothing_completes_its_task() -> None:
-    task, calls = working(document("success"))
+def test_block_without_a_result_completes_the_task() -> None:
+    task, calls = make_worker_task(make_task_document("success"))
     with task:
         pass
-    assert calls.said == [("complete", None)]
+    assert calls.requests == [("complete", None)]
     assert task.done
 
 
 def test_a_result_is_sent_once() -> None:
-    task, calls = working(document("success"))
+    task, calls = make_worker_task(make_task_document("success"))
     with task:
         task.complete(task.input * 2)
-    assert calls.said == [("complete", 4)]
+    assert calls.requests == [("complete", 4)]
     assert task.output == 4
 
 
 def test_an_exception_fails_the_task_and_leaves_the_worker_running(capsys: pytest.CaptureFixture[str]) -> None:
-    task, calls = working(document("failure"))
+    task, calls = make_worker_task(make_task_document("failure"))
     with task:
         raise ValueError("no such page")
-    assert calls.said == [("fail", "ValueError: no such page")]
+    assert calls.requests == [("fail", "ValueError: no such page")]
     assert "Traceback" in capsys.readouterr().err
 
 
-def test_what_ends_the_process_leaves_the_task_to_others() -> None:
-    task, calls = working()
+def test_keyboard_interrupt_leaves_the_task_to_other_workers() -> None:
+    task, calls = make_worker_task()
     with pytest.raises(KeyboardInterrupt), task:
         raise KeyboardInterrupt
-    assert calls.said == []
+    assert calls.requests == []
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_task_that_moved_on_just_ends_the_block(fails: bool) -> None:
-    task, _ = working(LOST)
+def test_lost_task_exits_the_block_without_an_error(fails: bool) -> None:
+    task, _ = make_worker_task(LOST)
     with task:
         if fails:
             raise ValueError
         task.complete(1)
 
 
-def test_who_waits_goes_on_when_the_daemon_is_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_resumes_when_the_daemon_is_back(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_task, "sleep", lambda _: None)
-    calls = Calls(StreamEnded("it stopped"), DaemonNotRunning("away"), document())
+    calls = FakeCalls(StreamEnded("it stopped"), DaemonNotRunning("away"), make_task_document())
     assert next_task(calls, ["gpu"], None, None) is not None  # type: ignore[arg-type]
 
 
-def test_who_finds_no_daemon_is_told_at_once_and_who_lost_it_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_daemon_fails_at_once_and_lost_daemon_after_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(DaemonNotRunning):
-        next_task(Calls(DaemonNotRunning("away")), [], None, None)  # type: ignore[arg-type]
+        next_task(FakeCalls(DaemonNotRunning("away")), [], None, None)  # type: ignore[arg-type]
     now = 0.0
 
     def sleep(_: float) -> None:
@@ -105,16 +105,16 @@ def test_who_finds_no_daemon_is_told_at_once_and_who_lost_it_after_a_while(monke
 
     monkeypatch.setattr(worker_task, "monotonic", lambda: now)
     monkeypatch.setattr(worker_task, "sleep", sleep)
-    calls = Calls(StreamEnded("it stopped"), *[DaemonNotRunning("away")] * 5)
+    calls = FakeCalls(StreamEnded("it stopped"), *[DaemonNotRunning("away")] * 5)
     with pytest.raises(DaemonNotRunning):
         next_task(calls, [], None, None)  # type: ignore[arg-type]
-    assert len(calls.said) == 4
+    assert len(calls.requests) == 4
 
 
-def test_waiting_for_the_end_has_one_of_its_own() -> None:
-    task, _ = working(document(), document("failure", reason="no such page"))
+def test_wait_raises_on_failure_or_timeout() -> None:
+    task, _ = make_worker_task(make_task_document(), make_task_document("failure", reason="no such page"))
     with pytest.raises(TaskFailed, match="no such page"):
         task.wait()
-    task, _ = working()
+    task, _ = make_worker_task()
     with pytest.raises(TimeoutError):
         task.wait(0)

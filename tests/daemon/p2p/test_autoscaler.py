@@ -1,4 +1,4 @@
-"""`coterie github autoscaler` beside a double of GitHub's queue: its jobs and tasks for workers share one machine."""
+"""Tests for `coterie github autoscaler`, which divides one machine between GitHub jobs and worker tasks."""
 
 import json
 import os
@@ -19,18 +19,26 @@ from support.real_daemon import make_isolated_env
 TASKS = {"pending_tasks": 3, "assigned_tasks": 2}
 
 
-def report(**changes: object) -> AutoscalerStatus:
-    """A queue with four jobs, on a machine with eight runners."""
-    found = {"listening": True, "silent_s": 0.0, "demand": 4, "capacity": 5, "waiting": 1, "running": 3, "problem": ""}
-    return AutoscalerStatus(**{**found, **changes})  # type: ignore[arg-type]
+def make_status(**changes: object) -> AutoscalerStatus:
+    """Return the status of a queue with four jobs, on a machine with eight runners."""
+    defaults = {
+        "listening": True,
+        "silent_s": 0.0,
+        "demand": 4,
+        "capacity": 5,
+        "waiting": 1,
+        "running": 3,
+        "problem": "",
+    }
+    return AutoscalerStatus(**{**defaults, **changes})  # type: ignore[arg-type]
 
 
-def test_a_round_tells_both_sides() -> None:
-    assert format_report(report(), TASKS, 8, no_p2p=False) == (
+def test_report_covers_github_and_p2p() -> None:
+    assert format_report(make_status(), TASKS, 8, no_p2p=False) == (
         "GitHub: 4 jobs, 3 running, 5 runners; peer to peer: 3 pending, 2 assigned, 3 runners"
     )
-    assert format_report(report(), TASKS, 8, no_p2p=True) == "GitHub: 4 jobs, 3 running, 5 runners"
-    assert format_report(report(problem="no token"), TASKS, 8, no_p2p=False) == "GitHub: no token"
+    assert format_report(make_status(), TASKS, 8, no_p2p=True) == "GitHub: 4 jobs, 3 running, 5 runners"
+    assert format_report(make_status(problem="no token"), TASKS, 8, no_p2p=False) == "GitHub: no token"
 
 
 @pytest.mark.daemons
@@ -40,31 +48,31 @@ def test_waiting_tasks_keep_half_of_the_runners(options: tuple[str, ...], capaci
     for number in range(5):
         scheduler.submit_task(P2PTask(str(number)))
     install_fake_runner(tmp_path / "actions-runner")
-    with serve_fake_scale_set(poll_s=0.5) as double:
-        seen = {
+    with serve_fake_scale_set(poll_s=0.5) as scale_set:
+        environment = {
             **make_isolated_env(tmp_path),
             "COTERIE_SOCKET": str(tmp_path / "none"),
             "P2P_DATA_DIR": str(tmp_path / "state"),
-            "GITHUB_API_URL": double.url,
+            "GITHUB_API_URL": scale_set.url,
             "GH_TOKEN": "secret-token",
             "PATH": os.defpath,
         }
         command = [sys.executable, "-m", "coterie.cli", "github", "autoscaler", "--owner", "acme", "--max-runners", "4"]
         process = subprocess.Popen(
-            [*command, *options], env=seen, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            [*command, *options], env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
         try:
-            double.wait_until(lambda: double.capacity == capacity, 60.0)
-            double.queue_jobs(1)
-            double.wait_until(double.are_all_jobs_completed, 60.0)
+            scale_set.wait_until(lambda: scale_set.capacity == capacity, 60.0)
+            scale_set.queue_jobs(1)
+            scale_set.wait_until(scale_set.are_all_jobs_completed, 60.0)
         finally:
             process.send_signal(signal.SIGINT)
-        printed, told = process.communicate(timeout=60)
-    assert process.returncode == 0, told
-    assert "Traceback" not in told
+        stdout, stderr = process.communicate(timeout=60)
+    assert process.returncode == 0, stderr
+    assert "Traceback" not in stderr
     if "--json" not in options:
-        assert f"{capacity} runners" in told
+        assert f"{capacity} runners" in stderr
         return
-    rounds = [document for document in map(json.loads, printed.splitlines()) if "tasks" in document]
-    assert capacity in {each["queue"]["capacity"] for each in rounds}
-    assert {each["tasks"]["pending_tasks"] for each in rounds} == {5}
+    rounds = [document for document in map(json.loads, stdout.splitlines()) if "tasks" in document]
+    assert capacity in {document_["queue"]["capacity"] for document_ in rounds}
+    assert {document_["tasks"]["pending_tasks"] for document_ in rounds} == {5}

@@ -1,4 +1,4 @@
-"""`MerkleClock` of earlier libraries, on signed events."""
+"""Tests for the compatibility class `MerkleClock`, which is backed by signed events."""
 
 import json
 import threading
@@ -10,8 +10,8 @@ from coterie.p2p import MerkleClock
 from coterie.p2p.ledger import Ledger
 
 
-def kept(folder: Path, name: str = "a") -> MerkleClock:
-    return MerkleClock(name, ledger=Ledger(name, folder / f"{name}.db"))
+def open_stored_clock(directory: Path, name: str = "a") -> MerkleClock:
+    return MerkleClock(name, ledger=Ledger(name, directory / f"{name}.db"))
 
 
 def test_each_entry_names_the_one_before_it() -> None:
@@ -24,20 +24,20 @@ def test_each_entry_names_the_one_before_it() -> None:
     assert (second.peer_id, second.data, len(second.hash)) == ("a", {"event": 2}, 64)
 
 
-def test_a_merged_clock_is_valid_and_goes_on_over_both() -> None:
+def test_merged_clock_is_valid_and_extends_both_histories() -> None:
     one, other = MerkleClock("one"), MerkleClock("other")
-    mine, theirs = one.append("mine"), other.append("theirs")
+    own_node, other_node = one.append("mine"), other.append("theirs")
     assert one.merge(other) == 1
     assert one.merge(other) == 0
     assert one.verify_chain()
-    assert {node.hash for node in one.nodes} == {mine.hash, theirs.hash}
+    assert {node.hash for node in one.nodes} == {own_node.hash, other_node.hash}
     assert one.append("next").logical_clock == 2
     assert one.vector == {"one": 2, "other": 1}
     assert other.merge(one) == 2
     assert other.merkle_root == one.merkle_root
 
 
-def test_clocks_are_compared_by_what_they_have() -> None:
+def test_clocks_are_compared_by_their_entries() -> None:
     one, other = MerkleClock(node_id="one"), MerkleClock(node_id="other")
     assert one.compare(other) == 0
     one.tick()
@@ -49,7 +49,7 @@ def test_clocks_are_compared_by_what_they_have() -> None:
     assert one.get_hash() != other.get_hash()
 
 
-def test_a_clock_comes_back_from_json_and_goes_on() -> None:
+def test_clock_round_trips_through_json() -> None:
     clock = MerkleClock("a")
     clock.append({"b": 1, "a": [None, 1.5]})
     clock.append("ü\ud800")
@@ -61,23 +61,23 @@ def test_a_clock_comes_back_from_json_and_goes_on() -> None:
 
 
 @pytest.mark.parametrize("change", ["data", "events", "node"])
-def test_a_clock_that_somebody_changed_does_not_verify(change: str) -> None:
+def test_tampered_clock_fails_verification(change: str) -> None:
     clock = MerkleClock("a")
     clock.append({"paid": 1})
     if change == "node":
         clock.nodes[0].data = {"paid": 2}
         assert not clock.verify_chain()
         return
-    told = clock.to_dict()
+    document = clock.to_dict()
     if change == "data":
-        told["nodes"][0]["data"] = {"paid": 2}
+        document["nodes"][0]["data"] = {"paid": 2}
     else:
-        last = told["events"][-1]
-        told["events"][-1] = last[:-1] + ("0" if last[-1] != "0" else "1")
-    assert not MerkleClock.from_dict(told).verify_chain()
+        last = document["events"][-1]
+        document["events"][-1] = last[:-1] + ("0" if last[-1] != "0" else "1")
+    assert not MerkleClock.from_dict(document).verify_chain()
 
 
-def test_what_is_no_json_is_kept_as_text() -> None:
+def test_non_json_data_is_stored_as_text() -> None:
     clock = MerkleClock("a")
     assert clock.append({"at": Path("/x")}).data == {"at": "/x"}
     assert clock.append({(1, 2): 3}).data == "{(1, 2): 3}"
@@ -90,21 +90,21 @@ def _write_three(clock: MerkleClock) -> None:
         clock.append(number)
 
 
-def test_a_kept_clock_is_one_history_whoever_writes_it(tmp_path: Path) -> None:
-    clock, same = kept(tmp_path), kept(tmp_path)
-    writers = [threading.Thread(target=_write_three, args=(each,)) for each in (clock, same, clock)]
+def test_concurrent_writers_share_one_stored_history(tmp_path: Path) -> None:
+    clock, same = open_stored_clock(tmp_path), open_stored_clock(tmp_path)
+    writers = [threading.Thread(target=_write_three, args=(writer_clock,)) for writer_clock in (clock, same, clock)]
     for writer in writers:
         writer.start()
     for writer in writers:
         writer.join()
-    assert clock.logical_clock == same.logical_clock == kept(tmp_path).logical_clock == 9
+    assert clock.logical_clock == same.logical_clock == open_stored_clock(tmp_path).logical_clock == 9
     assert clock.verify_chain()
 
 
-def test_a_kept_clock_survives_that_its_folder_is_removed(tmp_path: Path) -> None:
-    clock = kept(tmp_path / "state")
+def test_stored_clock_survives_removal_of_its_directory(tmp_path: Path) -> None:
+    clock = open_stored_clock(tmp_path / "state")
     clock.append("before")
     (tmp_path / "state").rename(tmp_path / "moved")
     clock.append("after")
-    assert [node.data for node in kept(tmp_path / "state").nodes] == ["before", "after"]
-    assert [node.data for node in kept(tmp_path / "moved").nodes] == ["before"]
+    assert [node.data for node in open_stored_clock(tmp_path / "state").nodes] == ["before", "after"]
+    assert [node.data for node in open_stored_clock(tmp_path / "moved").nodes] == ["before"]

@@ -1,4 +1,4 @@
-"""Scripts written for earlier libraries run with a changed import line: on a daemon's coterie, and without a daemon."""
+"""Tests that scripts for earlier libraries need only a new import line, with or without a daemon."""
 
 from pathlib import Path
 
@@ -26,7 +26,7 @@ jobs:
 coordinator = P2PWorkflowCoordinator(peer_id="my-peer", data_dir="state")
 
 def ended(workflow):
-    """Carries out what is for programs, and waits for the coterie."""
+    """Complete the workflows assigned to this program, and wait for the given one to finish."""
     for _ in range(600):
         for task in coordinator.get_my_workflows():
             if task.status == WorkflowStatus.ASSIGNED:
@@ -52,13 +52,13 @@ assert (found["inputs"], found["priority"], found["tags"]) == ({"url": "x"}, 3.0
 assert found["assigned_peer"] == "my-peer"
 assert found["created_at"] <= found["started_at"] <= found["completed_at"] <= time.time() + 1
 """,
-    "the text of a workflow, a path as Path, and no options do as well": """
+    "workflow text and Path objects are accepted": """
 text = Path("scrape.yml").read_text()
 for workflow in (text, Path("scrape.yml")):
     found = ended(coordinator.submit_workflow(workflow_file=workflow))
     assert (found["status"], found["name"], found["priority"]) == ("completed", "P2P-Workflow Scrape", 5.0)
 """,
-    "assigned workflows are told once": """
+    "assigned workflows are reported once": """
 ids = [coordinator.submit_workflow("scrape.yml") for _ in range(2)]
 told = []
 while len(told) < 2:
@@ -74,12 +74,12 @@ assert id in [each["workflow_id"] for each in coordinator.list_workflows(status=
 assert id in [each["workflow_id"] for each in coordinator.list_workflows("COMPLETED", peer_id="my-peer")]
 assert coordinator.list_workflows(status="failed") == coordinator.list_workflows(peer_id="nobody") == []
 """,
-    "a program carries out what the coterie can't": """
+    "a program executes workflows that the coterie cannot run": """
 import warnings
 with warnings.catch_warnings(record=True) as told:
     warnings.simplefilter("always")
     id = coordinator.submit_workflow("train the model", name="Train", inputs={"epochs": 3})
-assert "waits for a program" in str(told[0].message)
+assert "is queued for a client program" in str(told[0].message)
 assert coordinator.get_workflow_status(id)["status"] == "pending"
 assert id in coordinator.assign_workflows()
 (mine,) = [each for each in coordinator.get_my_workflows() if each.status == WorkflowStatus.ASSIGNED]
@@ -91,7 +91,7 @@ found = coordinator.get_workflow_status(id)
 assert (found["status"], found["error"]) == ("failed", "out of memory")
 assert not coordinator.update_workflow_status(id, WorkflowStatus.COMPLETED)
 """,
-    "a result that a program gives is kept": """
+    "a result set by a program is stored": """
 id = coordinator.submit_workflow("scrape.yml")
 ended(id)
 coordinator.update_workflow_status(id, WorkflowStatus.COMPLETED, result={"items": 1000})
@@ -116,7 +116,7 @@ assert (stats["peer_id"], stats["total_workflows"]) == ("my-peer", before["total
 assert stats["merkle_clock_height"] > before["merkle_clock_height"]
 assert stats["status_counts"]["completed"] == before["status_counts"]["completed"] + 1
 """,
-    "a file says what it is": """
+    "metadata is parsed from a file": """
 metadata = coordinator.parse_workflow_file("scrape.yml")
 assert metadata == {
     "name": "P2P-Workflow Scrape", "tags": ["p2p-workflow"], "jobs": ["scrape"], "triggers": ["workflow_dispatch"]
@@ -124,7 +124,7 @@ assert metadata == {
 assert coordinator.is_p2p_workflow(metadata)
 assert not coordinator.is_p2p_workflow({"tags": ["unit-test"]})
 """,
-    "the same name and directory find their state again": """
+    "the same name and directory restore the state": """
 id = coordinator.submit_workflow("scrape.yml", name="Kept")
 coordinator.add_peer("peer-2")
 again = P2PWorkflowCoordinator("my-peer", data_dir="state")
@@ -134,13 +134,13 @@ assert again.data_dir == Path("state")
 other = P2PWorkflowCoordinator("other", data_dir="state")
 assert "peer-2" not in other.peer_list
 """,
-    "its clock and queue can be looked at": """
+    "the clock and the queue can be inspected": """
 ended(coordinator.submit_workflow("scrape.yml"))
 assert coordinator.merkle_clock.verify_chain()
 assert coordinator.merkle_clock.logical_clock == len(coordinator.merkle_clock.nodes) > 0
 assert coordinator.workflow_queue.size() == coordinator.get_stats()["queue_size"] == 0
 """,
-    "what is no id, status or number has an answer too": """
+    "invalid IDs, statuses and priorities are tolerated": """
 assert coordinator.get_workflow_status("nope") is coordinator.get_workflow_status(None) is None
 assert coordinator.update_workflow_status("nope", WorkflowStatus.COMPLETED) is False
 assert coordinator.update_workflow_status(None, "completed") is False
@@ -153,31 +153,31 @@ assert ended(coordinator.submit_workflow("scrape.yml", inputs=None, priority=flo
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("alone")
-    return run_scripts({name: HEAD + text for name, text in SCRIPTS.items()}, folder / "scripts", folder / "none")
+def errors_without_daemon(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("alone")
+    return run_scripts({name: HEAD + text for name, text in SCRIPTS.items()}, directory / "scripts", directory / "none")
 
 
 @pytest.fixture(scope="module")
-def beside_daemon(tmp_path_factory):
+def errors_with_daemon(tmp_path_factory):
     scripts = {name: HEAD + text for name, text in SCRIPTS.items()}
     return run_scripts_with_daemon(scripts, tmp_path_factory.mktemp("beside"))
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_a_script_runs_without_a_daemon(name, alone) -> None:
-    assert not alone[name], alone[name]
+def test_a_script_runs_without_a_daemon(name, errors_without_daemon) -> None:
+    assert not errors_without_daemon[name], errors_without_daemon[name]
 
 
 @pytest.mark.daemons
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_a_script_runs_on_the_coterie_of_a_daemon(name, beside_daemon) -> None:
-    assert not beside_daemon[name], beside_daemon[name]
+def test_a_script_runs_with_a_daemon(name, errors_with_daemon) -> None:
+    assert not errors_with_daemon[name], errors_with_daemon[name]
 
 
 @pytest.mark.daemons
 def test_a_script_outlives_its_daemon(tmp_path, monkeypatch) -> None:
-    """While it is away its runs are as they were last seen, and new workflows are not lost without a word."""
+    """While the daemon is down, runs keep their last known state, and submitting a workflow emits a warning."""
     monkeypatch.chdir(tmp_path)
     Path("ci.yml").write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n")
     with run_offline_daemon(tmp_path) as daemon:
@@ -185,9 +185,9 @@ def test_a_script_outlives_its_daemon(tmp_path, monkeypatch) -> None:
         id = coordinator.submit_workflow("ci.yml", name="Mine")
         until(lambda: coordinator.get_workflow_status(id), lambda it: it["status"] == "completed", 30)
     assert coordinator.get_workflow_status(id)["status"] == "completed"
-    assert [each["name"] for each in coordinator.list_workflows()] == ["Mine"]
-    with pytest.warns(UserWarning, match="no daemon answers, though one did before"):
-        waits = coordinator.submit_workflow("ci.yml")
-    assert waits in coordinator.assign_workflows()
+    assert [item["name"] for item in coordinator.list_workflows()] == ["Mine"]
+    with pytest.warns(UserWarning, match="the daemon is no longer responding"):
+        pending = coordinator.submit_workflow("ci.yml")
+    assert pending in coordinator.assign_workflows()
     again = P2PWorkflowCoordinator("me", "state", socket=daemon.socket)
-    assert {each["workflow_id"] for each in again.list_workflows()} == {id, waits}
+    assert {item["workflow_id"] for item in again.list_workflows()} == {id, pending}

@@ -1,4 +1,4 @@
-"""Tagged workflows of repositories become tasks for workers, beside a double of GitHub."""
+"""Tests that tagged workflows in repositories become worker tasks, using a fake GitHub."""
 
 import threading
 from functools import partial
@@ -19,19 +19,19 @@ CODES = "\x1b[2J\x07"
 @pytest.fixture
 def github(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setenv("PATH", "/nonexistent")  # no `gh` with the tester's token
+    monkeypatch.setenv("PATH", "/nonexistent")  # hides `gh`, which could supply the developer's token
     monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
     monkeypatch.setenv("P2P_DATA_DIR", str(tmp_path / "state"))
-    with serve_forge(FakeForge()) as double:
-        double.state.push("acme/prices", {FILE: SCRAPE})
-        double.state.push("acme/site", {FILE: SCRAPE.replace("p2p-only", "unit-test")})
-        double.state.push("acme/news", {FILE: "# P2P: p2p-eligible\non: push\n"})
-        for name, value in double.get_environment().items():
+    with serve_forge(FakeForge()) as forge:
+        forge.state.push("acme/prices", {FILE: SCRAPE})
+        forge.state.push("acme/site", {FILE: SCRAPE.replace("p2p-only", "unit-test")})
+        forge.state.push("acme/news", {FILE: "# P2P: p2p-eligible\non: push\n"})
+        for name, value in forge.get_environment().items():
             monkeypatch.setenv(name, value)
-        yield double
+        yield forge
 
 
-def test_what_may_run_peer_to_peer_is_submitted_once(github):
+def test_eligible_workflows_are_submitted_once(github):
     scheduler = P2PWorkflowScheduler("worker")
     service = P2PWorkflowDiscoveryService(owner="acme", poll_interval=300, scheduler=scheduler)
     first = service.run_discovery_cycle()
@@ -43,46 +43,51 @@ def test_what_may_run_peer_to_peer_is_submitted_once(github):
     assert service.run_discovery_cycle()["submitted"] == 1
 
 
-def test_discoveries_say_what_they_are(github):
+def test_discovered_workflow_has_its_metadata(github):
     service = P2PWorkflowDiscoveryService(owner="acme", scheduler=P2PWorkflowScheduler("worker"))
-    (found,) = service.discover_workflows_in_repo("acme", "prices")
-    assert (found.owner, found.repo, found.workflow_name, found.workflow_path) == ("acme", "prices", "Scrape", FILE)
-    assert found.tags == ["p2p-only", "web-scraping"]
-    assert service.submit_workflow_to_scheduler(found)
-    assert not service.submit_workflow_to_scheduler(found)
+    (workflow,) = service.discover_workflows_in_repo("acme", "prices")
+    assert (workflow.owner, workflow.repo, workflow.workflow_name, workflow.workflow_path) == (
+        "acme",
+        "prices",
+        "Scrape",
+        FILE,
+    )
+    assert workflow.tags == ["p2p-only", "web-scraping"]
+    assert service.submit_workflow_to_scheduler(workflow)
+    assert not service.submit_workflow_to_scheduler(workflow)
 
 
-def test_an_unknown_owner_is_told(github):
+def test_unknown_owner_raises(github):
     with pytest.raises(UserError):
         P2PWorkflowDiscoveryService("nobody", scheduler=P2PWorkflowScheduler("worker")).run_discovery_cycle()
 
 
-def test_the_service_looks_until_it_is_stopped(github):
+def test_service_polls_until_it_is_stopped(github):
     service = P2PWorkflowDiscoveryService("acme", poll_interval=0.01, scheduler=P2PWorkflowScheduler("worker"))
-    told = []
+    reports = []
 
-    def tell(stats):
-        told.append(stats)
-        if len(told) == 1:
+    def record(stats):
+        reports.append(stats)
+        if len(reports) == 1:
             github.state.push("acme/more", {FILE: SCRAPE})
-        if len(told) == 3:
+        if len(reports) == 3:
             service.stop()
 
-    running = threading.Thread(target=service.start, args=(tell,))
-    running.start()
-    running.join(60)
-    assert not running.is_alive()
-    assert [stats["submitted"] for stats in told] == [2, 1, 0]
+    thread = threading.Thread(target=service.start, args=(record,))
+    thread.start()
+    thread.join(60)
+    assert not thread.is_alive()
+    assert [stats["submitted"] for stats in reports] == [2, 1, 0]
 
 
-def test_the_commands_hand_workflows_to_workers(github, capsys):
+def test_commands_submit_workflows_to_workers(github, capsys):
     cli = partial(run_command, capsys)
     github.state.push("acme/odd", {FILE: SCRAPE.replace("name: Scrape", f"name: {CODES!a}".replace("'", '"'))})
     once = cli("github", "p2p-discover", "once", "--owner", "acme")
-    assert (once.code, once.err) == (0, "3 workflows found, 3 of them new; tasks: 3 pending, 0 assigned\n")
-    told = cli("github", "p2p-discover", "once", "--owner", "acme", "--output-json").json()
-    assert (told["discovered"], told["submitted"]) == (3, 0)
+    assert (once.code, once.err) == (0, "3 workflows found, 3 new; tasks: 3 pending, 0 assigned\n")
+    document = cli("github", "p2p-discover", "once", "--owner", "acme", "--output-json").json()
+    assert (document["discovered"], document["submitted"]) == (3, 0)
     assert cli("p2p-workflow", "next").out.endswith("\n")
-    refused = cli("github", "p2p-discover", "once", "--owner", "nobody")
-    assert refused.code != 0
-    assert "Traceback" not in refused.err
+    rejected = cli("github", "p2p-discover", "once", "--owner", "nobody")
+    assert rejected.code != 0
+    assert "Traceback" not in rejected.err

@@ -1,4 +1,4 @@
-"""Scripts for the engine, the steps and the bootstrap of earlier libraries run with a changed import line."""
+"""Tests that scripts for the engine, step and bootstrap APIs of earlier libraries need only a new import line."""
 
 import pytest
 
@@ -38,7 +38,7 @@ async def main():
 asyncio.run(main())
 asyncio.run(main())
 """,
-    "a failed task is tried again, and tells how often": """
+    "a failed task is retried and reports its retry count": """
 async def main():
     engine = WorkflowEngine(max_concurrent_tasks=2)
     tries = []
@@ -76,29 +76,29 @@ async def main():
 
 asyncio.run(main())
 """,
-    "what can't be executed is told, not raised": """
+    "invalid workflows return a failure instead of raising": """
 async def main():
     engine = WorkflowEngine()
     assert engine.get_workflow_status("none") is None
     assert await engine.cancel_workflow("none") is False
     assert (await engine.execute_workflow("none"))["status"] == "failed"
-    circle = engine.create_workflow("circle")
-    circle.add_task(Task("a", function="none", dependencies=["b"]))
-    circle.add_task(Task("b", function="none", dependencies=["a"]))
+    cycle = engine.create_workflow("cycle")
+    cycle.add_task(Task("a", function="none", dependencies=["b"]))
+    cycle.add_task(Task("b", function="none", dependencies=["a"]))
     try:
-        circle.validate_dag()
+        cycle.validate_dag()
     except ValueError as error:
-        assert "circle" in str(error)
+        assert "dependency cycle" in str(error)
     else:
         raise AssertionError
-    assert (await engine.execute_workflow("circle"))["status"] == "failed"
+    assert (await engine.execute_workflow("cycle"))["status"] == "failed"
     unknown = engine.create_workflow("unknown")
     unknown.add_task(Task("a", function="nobody registered it"))
     assert "nobody registered it" in (await engine.execute_workflow("unknown"))["error"]
 
 asyncio.run(main())
 """,
-    "an order is planned, and circles are named": """
+    "the execution order is planned and cycles are reported": """
 plan = TopologicalExecutor().create_execution_plan({"a": [], "b": ["a"], "c": ["a"], "d": ["b", "c"]})
 assert plan == ExecutionPlan([["a"], ["b", "c"], ["d"]], {"a": [], "b": ["a"], "c": ["a"], "d": ["b", "c"]}, False, [])
 steps = [{"id": id, "depends_on": needs} for id, needs in (("a", ["b"]), ("b", ["a"]), ("c", []), ("d", ["a"]))]
@@ -112,7 +112,7 @@ except ValueError as error:
 else:
     raise AssertionError
 """,
-    "steps of one's own are made by their type and tried again": """
+    "custom steps are created by type and retried": """
 class Flaky(BaseStepExecutor):
     calls = []
 
@@ -166,7 +166,7 @@ assert 'workflow_step_seconds_count{step="fetch",workflow="etl"} 3.0' in told, t
 assert 'workflow_step_retries_total{step="fetch",workflow="etl"} 1.0' in told
 assert 'workflow_parallel_efficiency{workflow="etl"} 0.5' in told
 """,
-    "named nodes are tried, and what came of it is kept": """
+    "configured nodes are tried and the attempts are recorded": """
 async def main():
     server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
@@ -191,11 +191,11 @@ asyncio.run(main())
 
 
 @pytest.fixture(scope="module")
-def ended(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("engine")
-    return run_scripts({name: HEAD + text for name, text in SCRIPTS.items()}, folder / "scripts", folder / "none")
+def errors(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("engine")
+    return run_scripts({name: HEAD + text for name, text in SCRIPTS.items()}, directory / "scripts", directory / "none")
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_a_script_runs(name, ended) -> None:
-    assert not ended[name], ended[name]
+def test_a_script_runs(name, errors) -> None:
+    assert not errors[name], errors[name]

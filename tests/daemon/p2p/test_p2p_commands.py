@@ -1,4 +1,4 @@
-"""`coterie p2p` and `coterie p2p-workflow`, without a daemon and beside one."""
+"""Tests for `coterie p2p` and `coterie p2p-workflow`, with and without a daemon."""
 
 from functools import partial
 from pathlib import Path
@@ -14,8 +14,8 @@ FILE = "name: Scrape\non: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n"
 
 
 @pytest.fixture
-def alone(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Cli:
-    """Commands on a machine without a daemon."""
+def local_cli(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Cli:
+    """Return a command runner with no daemon available."""
     monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
     monkeypatch.setenv("P2P_DATA_DIR", str(tmp_path / "state"))
     monkeypatch.chdir(tmp_path)
@@ -23,84 +23,84 @@ def alone(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytes
     return partial(run_command, capsys)
 
 
-def test_a_workflow_goes_its_way_by_commands(alone: Cli) -> None:
-    submitted = alone("p2p", "workflow", "submit", "scrape.yml", "--priority", "2", "--inputs", '{"a": 1}')
+def test_workflow_lifecycle(local_cli: Cli) -> None:
+    submitted = local_cli("p2p", "workflow", "submit", "scrape.yml", "--priority", "2", "--inputs", '{"a": 1}')
     (id,) = submitted.lines
-    assert "no daemon answers" in submitted.err
-    assert alone("p2p", "workflow", "assign").lines == [id]
-    assert alone("p2p", "workflow", "assign", "--json").json()["assigned"] == []
-    updated = alone("p2p", "workflow", "update", id, "completed", "--result", '{"items": 3}')
+    assert "no daemon is listening" in submitted.err
+    assert local_cli("p2p", "workflow", "assign").lines == [id]
+    assert local_cli("p2p", "workflow", "assign", "--json").json()["assigned"] == []
+    updated = local_cli("p2p", "workflow", "update", id, "completed", "--result", '{"items": 3}')
     assert (updated.code, updated.err) == (0, f"{id} is completed\n")
-    found = alone("p2p", "workflow", "status", id, "--json").json()
-    assert (found["status"], found["result"], found["priority"], found["inputs"]) == (
+    status = local_cli("p2p", "workflow", "status", id, "--json").json()
+    assert (status["status"], status["result"], status["priority"], status["inputs"]) == (
         "completed",
         {"items": 3},
         2.0,
         {"a": 1},
     )
-    assert "Scrape" in alone("p2p", "workflow", "status", id).out
-    assert alone("p2p", "workflow", "list", "--status", "completed", "--json").json()["count"] == 1
-    assert alone("p2p", "workflow", "list", "--peer-id", "nobody", "--json").json()["count"] == 0
-    assert alone("p2p", "stats", "--json").json()["status_counts"]["completed"] == 1
+    assert "Scrape" in local_cli("p2p", "workflow", "status", id).out
+    assert local_cli("p2p", "workflow", "list", "--status", "completed", "--json").json()["count"] == 1
+    assert local_cli("p2p", "workflow", "list", "--peer-id", "nobody", "--json").json()["count"] == 0
+    assert local_cli("p2p", "stats", "--json").json()["status_counts"]["completed"] == 1
 
 
 @pytest.mark.parametrize(
-    ("command", "code", "told"),
+    ("command", "code", "message"),
     [
-        ("p2p workflow status none", 5, "no workflow 'none'"),
-        ("p2p workflow update none failed", 5, "no workflow 'none'"),
+        ("p2p workflow status none", 5, "workflow 'none' not found"),
+        ("p2p workflow update none failed", 5, "workflow 'none' not found"),
         ("p2p workflow update none sleeping", 2, "'sleeping' is not one of"),
         ("p2p workflow submit none.yml", 2, "No such file"),
         ("p2p workflow submit scrape.yml --inputs [1]", 2, "--inputs must be a JSON object"),
-        ("p2p workflow submit scrape.yml --inputs {", 2, "is no JSON"),
-        ("p2p peer remove none", 5, "no peer 'none'"),
-        ("p2p peer remove cli-peer", 2, "cli-peer is a member"),
-        ("p2p-workflow complete --task-id none", 5, "has no task 'none'"),
+        ("p2p workflow submit scrape.yml --inputs {", 2, "is not valid JSON"),
+        ("p2p peer remove none", 5, "peer 'none' not found"),
+        ("p2p peer remove cli-peer", 2, "cannot remove cli-peer: it is a member"),
+        ("p2p-workflow complete --task-id none", 5, "task 'none' is not held by this worker"),
         ("p2p-workflow submit --task-id a --priority 11", 2, "11 is not in the range"),
     ],
 )
-def test_what_cannot_be_is_told(command: str, code: int, told: str, alone: Cli) -> None:
-    refused = alone(*command.split())
-    assert (refused.code, refused.out) == (code, "")
-    assert told in refused.err
+def test_reports_invalid_arguments(command: str, code: int, message: str, local_cli: Cli) -> None:
+    result = local_cli(*command.split())
+    assert (result.code, result.out) == (code, "")
+    assert message in result.err
 
 
-def test_a_worker_is_a_loop_of_commands(alone: Cli) -> None:
+def test_worker_loop(local_cli: Cli) -> None:
     for id, priority in (("low", "2"), ("high", "9")):
-        submitted = alone(
+        submitted = local_cli(
             "p2p-workflow", "submit", "--task-id", id, "--tags", "p2p-only", "web-scraping", "--priority", priority
         )
         assert submitted.lines == [id]
-    assert alone("p2p-workflow", "submit", "--task-id", "low").code == 2
-    assert alone("p2p-workflow", "next").lines == ["high"]
-    assert alone("p2p-workflow", "complete", "--task-id", "high").code == 0
-    assert alone("p2p-workflow", "next", "--json").json()["task"]["tags"] == ["p2p-only", "web-scraping"]
-    assert alone("p2p-workflow", "next", "--json").json()["task"] is None
-    status = alone("p2p-workflow", "status", "--json").json()
+    assert local_cli("p2p-workflow", "submit", "--task-id", "low").code == 2
+    assert local_cli("p2p-workflow", "next").lines == ["high"]
+    assert local_cli("p2p-workflow", "complete", "--task-id", "high").code == 0
+    assert local_cli("p2p-workflow", "next", "--json").json()["task"]["tags"] == ["p2p-only", "web-scraping"]
+    assert local_cli("p2p-workflow", "next", "--json").json()["task"] is None
+    status = local_cli("p2p-workflow", "status", "--json").json()
     assert (status["assigned_tasks"], status["completed_tasks"]) == (1, 1)
-    assert alone("p2p-workflow", "clock", "--json").json()["logical_clock"] == 5
+    assert local_cli("p2p-workflow", "clock", "--json").json()["logical_clock"] == 5
 
 
-def test_tags_say_where_a_workflow_runs(alone: Cli) -> None:
-    assert alone("p2p-workflow", "check-tags", "--tags", "p2p-only", "unit-test").out.startswith("peer to peer: ")
-    told = alone("p2p-workflow", "check-tags", "--json", "--tags", "unit-test").json()
-    assert (told["should_bypass_github"], told["is_p2p_only"]) == (False, False)
+def test_tags_say_where_a_workflow_runs(local_cli: Cli) -> None:
+    assert local_cli("p2p-workflow", "check-tags", "--tags", "p2p-only", "unit-test").out.startswith("peer to peer: ")
+    document = local_cli("p2p-workflow", "check-tags", "--json", "--tags", "unit-test").json()
+    assert (document["should_bypass_github"], document["is_p2p_only"]) == (False, False)
 
 
-def test_peers_are_names_until_they_join(alone: Cli) -> None:
-    assert "`coterie join TOKEN` there" in alone("p2p", "peer", "add", "laptop").err
-    assert alone("p2p", "peer", "list").lines == ["cli-peer", "laptop"]
-    assert alone("p2p", "peer", "remove", "laptop").code == 0
-    assert alone("p2p", "peer", "list", "--json").json()["peers"] == ["cli-peer"]
+def test_added_peers_are_only_names_until_they_join(local_cli: Cli) -> None:
+    assert "`coterie join TOKEN` on laptop" in local_cli("p2p", "peer", "add", "laptop").err
+    assert local_cli("p2p", "peer", "list").lines == ["cli-peer", "laptop"]
+    assert local_cli("p2p", "peer", "remove", "laptop").code == 0
+    assert local_cli("p2p", "peer", "list", "--json").json()["peers"] == ["cli-peer"]
 
 
-def test_what_the_coterie_cannot_run_is_refused_with_the_options_of_this_command(cli: Cli, tmp_path: Path) -> None:
+def test_rejection_hints_use_the_options_of_this_command(cli: Cli, tmp_path: Path) -> None:
     file = tmp_path / "asks.yml"
     file.write_text(FILE.replace("on: push", "on: {workflow_dispatch: {inputs: {url: {required: true}}}}"))
-    refused = cli("p2p", "workflow", "submit", str(file))
-    assert (refused.code, refused.out) == (2, "")
-    assert "'url' is required" in refused.err
-    assert "--inputs '{" in refused.err
+    result = cli("p2p", "workflow", "submit", str(file))
+    assert (result.code, result.out) == (2, "")
+    assert "'url' is required" in result.err
+    assert "--inputs '{" in result.err
     file.write_text("jobs: 3")
     assert cli("p2p", "workflow", "submit", str(file)).code == 65
     file.write_text(FILE)
@@ -109,12 +109,12 @@ def test_what_the_coterie_cannot_run_is_refused_with_the_options_of_this_command
 
 
 def test_a_daemon_of_an_earlier_version_runs_workflows_too(tmp_path: Path) -> None:
-    """It has no tasks for workers: those are this program's own."""
-    double = FakeDaemon()
-    double.run_views = {RUN: make_run_view(RUN, "success", (make_job_view("build", "success"),))}
-    with serve_fake_daemon(double, tmp_path, FakeTriggers()) as socket:
+    """Such a daemon has no worker tasks, so the scheduler stores them locally."""
+    daemon = FakeDaemon()
+    daemon.run_views = {RUN: make_run_view(RUN, "success", (make_job_view("build", "success"),))}
+    with serve_fake_daemon(daemon, tmp_path, FakeTriggers()) as socket:
         coordinator = P2PWorkflowCoordinator("me", tmp_path / "state", socket=socket)
-        assert [each["workflow_id"] for each in coordinator.list_workflows()] == [RUN]
+        assert [workflow["workflow_id"] for workflow in coordinator.list_workflows()] == [RUN]
         scheduler = P2PWorkflowScheduler("me", socket=socket)
         assert scheduler.submit_task(P2PTask("a"))
         assert scheduler.get_next_task() == P2PTask("a", created_at=scheduler.assigned_tasks["a"].created_at)

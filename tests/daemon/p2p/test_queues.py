@@ -1,4 +1,4 @@
-"""Heap, queue and hashes of earlier libraries."""
+"""Tests for the heap, queue and hash helpers that are compatible with earlier libraries."""
 
 import pytest
 
@@ -13,7 +13,7 @@ from coterie.p2p import (
 from coterie.p2p.queues import normalize_priority, urgency_to_priority
 
 
-def test_a_heap_gives_values_by_their_keys() -> None:
+def test_heap_returns_values_in_key_order() -> None:
     heap = FibonacciHeap()
     assert heap.find_min() is heap.get_min() is heap.extract_min() is None
     nodes = {key: heap.insert(key, f"task-{key}") for key in (5.0, 1.0, 3.0)}
@@ -57,7 +57,7 @@ def test_distances_count_characters_or_bits() -> None:
     assert calculate_hamming_distance("0", "1") == 1
 
 
-def test_the_owner_of_a_task_is_the_same_whoever_asks() -> None:
+def test_task_owner_is_deterministic() -> None:
     peers = ["peer-1", "peer-2", "peer-3"]
     task = create_task_hash({"b": 1, "a": 2})
     assert task == create_task_hash({"a": 2, "b": 1})
@@ -72,11 +72,11 @@ def test_the_owner_of_a_task_is_the_same_whoever_asks() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "priority"),
+    ("value", "priority"),
     [(1, 1.0), ("2.5", 2.5), (None, 5.0), ("x", 5.0), (float("nan"), 5.0), (-1, 0.0), (1e9, 1000.0)],
 )
-def test_any_priority_becomes_one_that_the_coterie_takes(given: object, priority: float) -> None:
-    assert normalize_priority(given) == priority
+def test_normalizes_any_priority(value: object, priority: float) -> None:
+    assert normalize_priority(value) == priority
 
 
 def test_a_high_urgency_is_a_low_priority() -> None:

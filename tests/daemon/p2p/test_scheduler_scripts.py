@@ -1,4 +1,4 @@
-"""Workers and agents written for earlier libraries run with a changed import line."""
+"""Tests that workers and agents written for earlier libraries need only a new import line."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def task(id, priority=5, tags=(WorkflowTag.P2P_ELIGIBLE,)):
 """
 
 SCRIPTS = {
-    "a worker takes the most urgent task, does it and says so": """
+    "a worker takes the most urgent task and completes it": """
 for id, priority in (("low", 2), ("high", 9), ("middle", 5)):
     assert scheduler.submit_task(task(id, priority)) is True
 assert scheduler.submit_task(task("high")) is False
@@ -47,7 +47,7 @@ for tags, bypass, only in (
 ):
     assert (scheduler.should_bypass_github(tags), scheduler.is_p2p_only(tags)) == (bypass, only), tags
 """,
-    "peers share tasks by their clocks, and are missed when they are silent": """
+    "peers share tasks through their clocks, and failed peers are detected": """
 other = P2PWorkflowScheduler("worker-2")
 other.submit_task(task("theirs"))
 scheduler.update_peer_state("worker-2", other.merkle_clock)
@@ -73,7 +73,7 @@ counts = [status[name] for name in "pending_tasks assigned_tasks completed_tasks
 assert counts == [1, 1, 0, 1, 1]
 assert json.dumps(status)
 """,
-    "odd tasks have an answer": """
+    "malformed tasks are tolerated": """
 assert scheduler.submit_task(None) is False
 assert scheduler.submit_task(P2PTask(7, None, None, None, "urgent", None)) is True
 found = scheduler.get_next_task()
@@ -177,23 +177,23 @@ assert one.get_workflow_status(ids[1])["status"] == "cancelled"
 
 
 @pytest.fixture(scope="module")
-def alone(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("alone")
-    return run_scripts({name: HEAD + text for name, text in SCRIPTS.items()}, folder / "scripts", folder / "none")
+def errors_without_daemon(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("alone")
+    return run_scripts({name: HEAD + text for name, text in SCRIPTS.items()}, directory / "scripts", directory / "none")
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_a_script_runs_without_a_daemon(name, alone) -> None:
-    assert not alone[name], alone[name]
+def test_a_script_runs_without_a_daemon(name, errors_without_daemon) -> None:
+    assert not errors_without_daemon[name], errors_without_daemon[name]
 
 
 @pytest.fixture(scope="module")
-def beside_daemon(tmp_path_factory):
+def errors_with_daemon(tmp_path_factory):
     scripts = {name: HEAD + text for name, text in SHARED.items()}
     return run_scripts_with_daemon(scripts, tmp_path_factory.mktemp("beside"))
 
 
 @pytest.mark.daemons
 @pytest.mark.parametrize("name", SHARED)
-def test_a_script_shares_what_a_coterie_has(name, beside_daemon) -> None:
-    assert not beside_daemon[name], beside_daemon[name]
+def test_scripts_share_tasks_through_a_daemon(name, errors_with_daemon) -> None:
+    assert not errors_with_daemon[name], errors_with_daemon[name]
