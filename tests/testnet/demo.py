@@ -26,7 +26,7 @@ from coterie_protocols.errors import UserError
 PEERS = 3
 WORKFLOW = Path(__file__).resolve().parents[2] / "config" / "examples" / "demo.yml"
 VICTIM_JOB = "simulate"
-LAST_WORDS = "simulated 3 of 10"
+KILL_AFTER_LINE = "simulated 3 of 10"
 DEMO_S_MAX = 180.0
 COMMAND_S_MAX = 90.0
 AGREE_S_MAX = 60.0
@@ -34,7 +34,7 @@ POLL_S = 0.2
 ENDED = frozenset({"success", "failure", "cancelled"})
 
 Run = Mapping[str, Any]
-COLOURS = {"success": "32", "failure": "31", "cancelled": "33", "running": "36"}
+COLORS = {"success": "32", "failure": "31", "cancelled": "33", "running": "36"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,24 +58,24 @@ class Line:
 
 @dataclass(slots=True)
 class Demo:
-    """The demo's state. Background threads only write to the `news` queue."""
+    """The demo's state. Background threads only write to the `updates` queue."""
 
     peers: list[Peer]
     run_id: str = ""
-    began: float = field(default_factory=time.monotonic)
+    started: float = field(default_factory=time.monotonic)
     killed: Peer | None = None
-    news: queue.Queue["Run | Line"] = field(default_factory=queue.Queue["Run | Line"])
+    updates: queue.Queue["Run | Line"] = field(default_factory=queue.Queue["Run | Line"])
     seen: dict[str, tuple[str, str | None, int]] = field(default_factory=dict[str, tuple[str, str | None, int]])
     holders: set[str] = field(default_factory=set[str])
 
-    def living(self) -> list[Peer]:
+    def get_survivors(self) -> list[Peer]:
         return [peer for peer in self.peers if peer is not self.killed]
 
-    def name_of(self, peer_id: str | None) -> str:
+    def get_peer_name(self, peer_id: str | None) -> str:
         return next((peer.name for peer in self.peers if peer.id == peer_id), peer_id or "")
 
-    def say(self, text: str, color: str = "") -> None:
-        timestamp = f"{time.monotonic() - self.began:6.1f} s  "
+    def log(self, text: str, color: str = "") -> None:
+        timestamp = f"{time.monotonic() - self.started:6.1f} s  "
         print(timestamp + (f"\x1b[{color}m{text}\x1b[0m" if color and sys.stdout.isatty() else text), flush=True)
 
 
@@ -92,17 +92,17 @@ def main() -> int:
     try:
         try:
             print(coterie("testnet", "up", "--peers", str(PEERS), "--dir", str(directory)), end="", flush=True)
-            return show(directory)
+            return run_demo(directory)
         finally:
             print(coterie("testnet", "down", "--dir", str(directory)), end="", flush=True)
     finally:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def show(directory: Path) -> int:
+def run_demo(directory: Path) -> int:
     """Submit the workflow, kill a peer, verify the result, and return the exit code."""
     status = json.loads(coterie("testnet", "status", "--dir", str(directory), "--json"))
-    demo = Demo([_peer(candidate) for candidate in status["peers"]])
+    demo = Demo([_connect_peer(candidate) for candidate in status["peers"]])
     for peer in demo.peers:
         print(f"{peer.name}  pid {peer.pid}  {peer.id}")
     first = demo.peers[0].client.path
@@ -115,10 +115,10 @@ def show(directory: Path) -> int:
         print(f"the run did not finish within {DEMO_S_MAX:.0f} s")
         return 1
     print_table(demo, final)
-    return judge(demo, final)
+    return check_result(demo, final)
 
 
-def _peer(document: Mapping[str, Any]) -> Peer:
+def _connect_peer(document: Mapping[str, Any]) -> Peer:
     client = Client(Path(document["socket"]))
     return Peer(document["peer"], client.status()["name"], int(document["pid"]), client)
 
@@ -126,11 +126,11 @@ def _peer(document: Mapping[str, Any]) -> Peer:
 def follow_run(demo: Demo) -> None:
     """Queue each new state of the run, as reported by any surviving peer."""
     while True:
-        for peer in demo.living():
+        for peer in demo.get_survivors():
             try:
                 for event, document in peer.client.events(demo.run_id):
                     if event == "run":
-                        demo.news.put(document)
+                        demo.updates.put(document)
             except (UserError, OSError):
                 continue  # this peer is offline; try the next one
         time.sleep(POLL_S)
@@ -140,20 +140,20 @@ def follow_log(demo: Demo, job: str, attempt: int, holder: str | None) -> None:
     """Queue the log lines of one attempt as its peer writes them."""
     peer = next((candidate for candidate in demo.peers if candidate.id == holder), demo.peers[0])
     try:
-        for text in _unfolded(_lines(peer.client.log(demo.run_id, job, attempt, follow=True))):
-            demo.news.put(Line(job, attempt, text))
+        for text in _collapse_groups(_split_lines(peer.client.log(demo.run_id, job, attempt, follow=True))):
+            demo.updates.put(Line(job, attempt, text))
     except UserError:
         return  # the peer was killed while streaming the log
 
 
-def _lines(chunks: Iterator[bytes]) -> Iterator[str]:
+def _split_lines(chunks: Iterator[bytes]) -> Iterator[str]:
     remainder = b""
     for chunk in chunks:
         *complete_lines, remainder = (remainder + chunk).split(b"\n")
         yield from (line.decode(errors="replace") for line in complete_lines)
 
 
-def _unfolded(lines: Iterator[str]) -> Iterator[str]:
+def _collapse_groups(lines: Iterator[str]) -> Iterator[str]:
     """Strip timestamps and collapse each group to its title, as GitHub does."""
     folded = False
     for line in lines:
@@ -170,10 +170,10 @@ def _unfolded(lines: Iterator[str]) -> Iterator[str]:
 def watch(demo: Demo) -> Run:
     """Print progress until the run finishes, killing a peer midway. Raise queue.Empty after DEMO_S_MAX."""
     while True:
-        update = demo.news.get(timeout=max(0.0, demo.began + DEMO_S_MAX - time.monotonic()))
+        update = demo.updates.get(timeout=max(0.0, demo.started + DEMO_S_MAX - time.monotonic()))
         if isinstance(update, Line):
-            demo.say(f"  {update.job}: {update.text}", "2")
-            if (update.job, update.attempt) == (VICTIM_JOB, 1) and update.text == LAST_WORDS:
+            demo.log(f"  {update.job}: {update.text}", "2")
+            if (update.job, update.attempt) == (VICTIM_JOB, 1) and update.text == KILL_AFTER_LINE:
                 kill_holder(demo)
             continue
         show_changes(demo, update)
@@ -191,11 +191,13 @@ def show_changes(demo: Demo, run: Run) -> None:
         if job["peer"]:
             demo.holders.add(job["peer"])
         if job["status"] == "running":
-            demo.say(f"{job['id']}: attempt {job['attempt']} runs on {demo.name_of(job['peer'])}", COLOURS["running"])
+            demo.log(
+                f"{job['id']}: attempt {job['attempt']} runs on {demo.get_peer_name(job['peer'])}", COLORS["running"]
+            )
             arguments = (demo, job["id"], job["attempt"], job["peer"])
             threading.Thread(target=follow_log, args=arguments, daemon=True).start()
         elif job["status"] in ENDED:
-            demo.say(f"{job['id']}: {job['status']} {job['reason']}".rstrip(), COLOURS[job["status"]])
+            demo.log(f"{job['id']}: {job['status']} {job['reason']}".rstrip(), COLORS[job["status"]])
 
 
 def kill_holder(demo: Demo) -> None:
@@ -203,8 +205,8 @@ def kill_holder(demo: Demo) -> None:
     holder = demo.seen[VICTIM_JOB][1]
     if demo.killed is None and holder is not None:
         demo.killed = next(peer for peer in demo.peers if peer.id == holder)
-        demo.say(f"$ kill -9 {demo.killed.pid}   # {demo.killed.name}, in the middle of {VICTIM_JOB}", "1;31")
-        demo.say("its lease is no longer renewed; when it expires, another peer restarts the job", "1;31")
+        demo.log(f"$ kill -9 {demo.killed.pid}   # {demo.killed.name}, in the middle of {VICTIM_JOB}", "1;31")
+        demo.log("its lease is no longer renewed; when it expires, another peer restarts the job", "1;31")
         os.kill(demo.killed.pid, signal.SIGKILL)
 
 
@@ -212,21 +214,21 @@ def print_table(demo: Demo, run: Run) -> None:
     """Print each job's result, peer and attempt."""
     rows = [("JOB", "STATUS", "PEER", "ATTEMPT", "TOOK")]
     for job in run["jobs"]:
-        duration = _seconds(job["started_at"], job["ended_at"])
-        rows.append((job["id"], job["status"], demo.name_of(job["peer"]), str(job["attempt"]), duration))
+        duration = _format_duration(job["started_at"], job["ended_at"])
+        rows.append((job["id"], job["status"], demo.get_peer_name(job["peer"]), str(job["attempt"]), duration))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     print(f"\nrun {run['run']}: {run['status']}")
     for row in rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
 
-def _seconds(began: str | None, ended: str | None) -> str:
-    if not began or not ended:
+def _format_duration(started: str | None, ended: str | None) -> str:
+    if not started or not ended:
         return ""
-    return f"{(datetime.fromisoformat(ended) - datetime.fromisoformat(began)).total_seconds():.1f} s"
+    return f"{(datetime.fromisoformat(ended) - datetime.fromisoformat(started)).total_seconds():.1f} s"
 
 
-def judge(demo: Demo, run: Run) -> int:
+def check_result(demo: Demo, run: Run) -> int:
     """Print the result of each check and return the exit code."""
     attempts = {job["id"]: job["attempt"] for job in run["jobs"]}
     checks = {
@@ -234,7 +236,7 @@ def judge(demo: Demo, run: Run) -> int:
         f"its jobs ran on {len(demo.holders)} peers": len(demo.holders) >= 2,
         f"{demo.killed.name if demo.killed else 'no peer'} was killed": demo.killed is not None,
         f"{VICTIM_JOB} took {attempts[VICTIM_JOB]} attempts": attempts[VICTIM_JOB] >= 2,
-        "the surviving peers agree on the clock and the result": agree(demo.living(), run),
+        "the surviving peers agree on the clock and the result": wait_for_agreement(demo.get_survivors(), run),
     }
     print()
     for text, passed in checks.items():
@@ -242,7 +244,7 @@ def judge(demo: Demo, run: Run) -> int:
     return 0 if all(checks.values()) else 1
 
 
-def agree(peers: Sequence[Peer], run: Run) -> bool:
+def wait_for_agreement(peers: Sequence[Peer], run: Run) -> bool:
     """Wait for the peers to converge on the same clock and run status. Return False on timeout."""
     deadline = time.monotonic() + AGREE_S_MAX
     while time.monotonic() < deadline:

@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-latest
     environment: production
     steps: [{run: 'echo "the key has ${#KEY} characters"', env: {KEY: "${{ secrets.KEY }}"}}]
-  tell: {needs: deploy, if: always(), runs-on: ubuntu-latest, steps: [{run: 'echo "${{ needs.deploy.result }}"'}]}
+  report: {needs: deploy, if: always(), runs-on: ubuntu-latest, steps: [{run: 'echo "${{ needs.deploy.result }}"'}]}
 """
 
 
@@ -69,7 +69,7 @@ def test_production_requires_main_and_an_approval(tmp_path: Path) -> None:
         side = shop.wait_until_finished(wait_for_push_run(shop, work.commit({"a": "1"}, "on the side")), RUN_S_MAX)
         status, reason = get_job_results(side)["deploy"]
         assert (status, "restricted to the branch main" in reason) == ("failure", True), reason
-        assert shop.run_command("workflow", "logs", side["run"], "tell").stdout.rstrip().endswith("failure")
+        assert shop.run_command("workflow", "logs", side["run"], "report").stdout.rstrip().endswith("failure")
         assert "the key has" not in shop.run_command("workflow", "logs", side["run"], "deploy").stdout
 
         work.git("checkout", "--quiet", "main")
@@ -88,7 +88,7 @@ def test_production_requires_main_and_an_approval(tmp_path: Path) -> None:
         assert anna.run_command("workflow", "approve", run, "--reject", "--comment", "not today").code == 0
         rejected = shop.wait_until_finished(run, RUN_S_MAX)
         assert get_job_results(rejected)["deploy"] == ("failure", "rejected: not today")
-        assert get_job_results(rejected)["tell"][0] == "success"
+        assert get_job_results(rejected)["report"][0] == "success"
         logs = shop.run_command("workflow", "logs", run, "deploy")
         assert (logs.code, "never ran: rejected: not today" in logs.stderr) == (5, True), logs.stderr
         shop.assert_store_valid()

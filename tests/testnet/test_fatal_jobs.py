@@ -46,7 +46,7 @@ def test_job_is_not_retried_after_crashing_two_daemons(cluster: ThreeDaemonClust
     survivors = list(cluster.daemons)
     for attempt in (1, 2):
         running = {"status": "running", "attempt": attempt}.items()
-        until(lambda: get_agreed_job(cluster, run), lambda job, wanted=running: wanted <= job.items(), RUN_S_MAX)
+        until(lambda: get_agreed_job(cluster, run), lambda job, expected=running: expected <= job.items(), RUN_S_MAX)
         victim = cluster.find_job_daemon(cluster.founder.client.run(run), "deadly")
         until(  # a job that is only claimed is not blamed for a crash
             lambda holder=victim: holder.run_command("workflow", "logs", run, "deadly").stdout,

@@ -27,7 +27,7 @@ jobs:
     strategy: {fail-fast: false, matrix: {name: "${{ fromJSON(needs.make.outputs.names) }}"}}
     steps:
       - run: echo ${{ matrix.name }} ${{ github.run_attempt }} >> HERE/ran
-      - run: test ${{ matrix.name }} = x || test -e HERE/mended
+      - run: test ${{ matrix.name }} = x || test -e HERE/fixed
       - run: until test ${{ github.run_attempt }} = 1 || test -e HERE/go; do sleep 0.1; done
   ship:
     needs: test
@@ -61,7 +61,7 @@ def test_rerun_skips_successful_jobs_when_a_daemon_is_killed(cluster: ThreeDaemo
     until(lambda: sum(path.exists() for path in blob_paths), lambda copies: copies > 1, RUN_S_MAX)
 
     ran.unlink()
-    (tmp_path / "mended").touch()
+    (tmp_path / "fixed").touch()
     assert second.wait_until_finished(run, RUN_S_MAX)["status"] == "failure"
     result = second.run_command("workflow", "rerun", run, "--failed")
     assert result.code == 0, result.stderr

@@ -148,8 +148,8 @@ def test_reusable_workflow_jobs_replace_their_caller(results: list[Any]) -> None
     ]
 
 
-def make_finished_job(name: str, began: str, ended: str, *needs: str) -> dict[str, object]:
-    return make_job(name, *needs, started_at=f"2026-11-{began}Z", ended_at=f"2026-11-{ended}Z", kept_from=None)
+def make_finished_job(name: str, started: str, ended: str, *needs: str) -> dict[str, object]:
+    return make_job(name, *needs, started_at=f"2026-11-{started}Z", ended_at=f"2026-11-{ended}Z", kept_from=None)
 
 
 CHART = """
