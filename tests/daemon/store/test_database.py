@@ -92,7 +92,7 @@ def test_newer_file_is_rejected_and_untouched(tmp_path: Path) -> None:
     open_database(path, [*load_migrations(), ADD_TABLE_MIGRATION]).close()
     before = path.read_bytes()
     with pytest.raises(
-        StoreFailed, match=f"a newer coterie in format {NEXT_VERSION}, .* supports up to format {NEXT_VERSION - 1}"
+        StoreFailed, match=f"a newer coterie in format {NEXT_VERSION}; .* supports up to format {NEXT_VERSION - 1}"
     ) as caught:
         SqliteStore(path)
     assert "reinstall a newer coterie" in caught.value.hint
