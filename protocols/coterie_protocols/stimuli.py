@@ -246,9 +246,7 @@ class WorkerLeft:
 
 @dataclass(frozen=True, slots=True)
 class DiskQuotaChanged:
-    """The set of members that have reached their disk quota on this machine has changed. `reached` lists all of
-    them.
-    """
+    """A member reached or fell below its disk quota on this machine. `reached` lists all members at their quota."""
 
     reached: tuple[MemberUsage, ...]
 
@@ -262,12 +260,14 @@ class ShutdownStarted:
 
 @dataclass(frozen=True, slots=True)
 class RetentionUpdated:
-    """The `seq` of each author's last event that this machine had at two times in the past (Unix milliseconds).
+    """The horizons that limit pruning have changed.
 
-    `safe_horizon` is from `safe_ms`, a week ago. Events received after that are never pruned, whatever a checkpoint
-    says. `retention_horizon` is from `retention_ms`, the start of the retention period, and `retention_lamport` is its
-    greatest Lamport time. It is empty if the machine retains everything. `forked_authors` are the authors that have
-    extended a shorter branch of their log.
+    A horizon maps each author to the `seq` of its last event that this machine had at a given time (Unix milliseconds).
+
+    `safe_horizon` is the horizon at `safe_ms`, a week ago. Events received since then are never pruned, even if a
+    checkpoint covers them. `retention_horizon` is the horizon at `retention_ms`, the start of the retention period, and
+    is empty if the machine retains everything. `retention_lamport` is the greatest Lamport time in that horizon.
+    `forked_authors` are the authors that have extended a shorter branch of their log.
     """
 
     safe_horizon: Mapping[PeerId, int]

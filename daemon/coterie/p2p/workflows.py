@@ -1,4 +1,4 @@
-"""The earlier libraries' workflow model (`WorkflowStatus`, `WorkflowTask`) and workflow file metadata."""
+"""The workflow model of the compatibility API (`WorkflowStatus`, `WorkflowTask`), and workflow file metadata."""
 
 import tempfile
 from collections.abc import Generator, Iterable, Mapping

@@ -1,7 +1,7 @@
 """The metrics of one daemon, in the Prometheus text format.
 
-The number of time series is bounded: no label value comes from a peer, and those from workflows are limited. All metric
-names start with `coterie_`.
+The number of time series is bounded: no label value comes from a peer, and the number of label values from workflows is
+capped. All metric names start with `coterie_`.
 """
 
 from collections.abc import Callable, Generator, Iterable, Mapping
@@ -158,7 +158,7 @@ class _NetworkCollector(Collector):
 
 
 class ReachabilityMetrics(Collector):
-    """Metrics on whether other peers can reach this one. Alerts on them are the only sign of a router change."""
+    """Metrics on whether other peers can reach this one. Only an alert on them reveals a change at the router."""
 
     def __init__(self, report: Callable[[], NetworkReport]) -> None:
         self._report = report

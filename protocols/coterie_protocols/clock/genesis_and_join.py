@@ -94,7 +94,7 @@ def build_join_op(
     labels: tuple[str, ...],
     slots: int,
 ) -> Join:
-    """Return the `join` op for `joining_peer`. Its proof of possession of the invitation key is tied to that id."""
+    """Return the `join` op for `joining_peer`. It proves that this specific peer holds the invitation key."""
     proof = invite_key.sign(_build_proof_message(certificate.coterie, joining_peer))
     return Join(certificate, proof, name, labels, slots)
 

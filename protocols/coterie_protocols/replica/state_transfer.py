@@ -1,8 +1,8 @@
 """State transfer: receives a clock or a partial snapshot from another member.
 
-In response to a `want`, a member may send its whole clock if it has pruned events that this peer lacks, or a partial
-snapshot if this peer is joining. A peer with a partial snapshot starts working and downloads the full clock in chunks
-in the background.
+In response to a `SyncRequest`, a member may send its whole clock if it has pruned events that this peer lacks, or a
+partial snapshot if this peer is joining. A peer with a partial snapshot starts working and downloads the full clock in
+chunks in the background.
 """
 
 from typing import Final
@@ -61,7 +61,7 @@ class StateTransfer:
         self._started_at = float("inf")
 
     def is_in_progress(self, peer: PeerId) -> bool:
-        """Return whether the peer's response to a `want` is part of a state transfer."""
+        """Return whether the peer's response to a `SyncRequest` is part of a state transfer."""
         return self._sync.is_replacing_log and self._sync.has_open_request(peer)
 
     def start(self, peer: PeerId, message: EventsPruned | PartialSnapshot, reaction: Reaction) -> None:
@@ -83,7 +83,7 @@ class StateTransfer:
     def on_response(self, peer: PeerId, message: Events | SyncDone, reaction: Reaction) -> None:
         """Handle a frame of a sync response. Raise BadMessage if it is invalid.
 
-        Responses from other members are ignored during a transfer, because they contain less.
+        Responses from other members are ignored during a transfer, because they are less complete than the transfer.
         """
         if peer != self._log_replacement.source:
             if isinstance(message, SyncDone):
@@ -129,7 +129,7 @@ class StateTransfer:
             reaction.effects.append(Send(peer, encode_message(ClockChunkRequest(0))))
 
     def _choose_source(self) -> PeerId | None:
-        """Choose a member, alternating between the snapshot's sender, which is known to support this, and another."""
+        """Choose a member, alternating between the snapshot's sender (known to serve chunks) and any other member."""
         members = self._presence.list_connected(self._state.members)
         self._attempts += 1
         candidates = [

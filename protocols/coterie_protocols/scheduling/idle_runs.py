@@ -1,6 +1,6 @@
-"""Cancels runs that have had no activity for 35 days, as GitHub does, typically because no member can execute them.
+"""Cancels runs that have had no activity for 35 days, as GitHub does.
 
-Otherwise they would wait forever and prevent newer events from being pruned.
+Typically, no member can execute such a run. It would otherwise wait forever and prevent newer events from being pruned.
 """
 
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ class IdleRunCanceller:
     _check_at: float | None = None
 
     def build_cancels(self, now: Instant) -> list[Cancel]:
-        """Return the cancels that this peer should write now."""
+        """Return the `Cancel` ops that this peer should write now."""
         is_due = self._check_at is not None and now.monotonic >= self._check_at
         if is_due or self._check_at is None:
             self._check_at = now.monotonic + CHECK_INTERVAL_S
@@ -51,7 +51,7 @@ class IdleRunCanceller:
         yield from (lease.claim.op.run for lease in self.scheduler.leases.get_active())
 
     def _choose_author(self, run: Run) -> PeerId | None:
-        """Choose who writes the cancel: the submitter or, if it is offline, the online admin with the least peer id."""
+        """Choose who cancels the run: the submitter or, if it is offline, the online admin with the lowest peer ID."""
         authority, me = self.scheduler.state.authority, self.scheduler.me
         online = [peer for peer in authority.members if peer == me or self.scheduler.presence.is_alive(peer)]
         if run.origin is not None and run.origin.submitter in online:

@@ -87,7 +87,7 @@ def _choose_default_event(content: bytes, has_inputs: bool) -> str:
 def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
     """Return whether any step needs the source tree, for a checkout or a local action.
 
-    `called` holds the texts of reusable workflows. Any `uses:` in them counts.
+    `called` holds the texts of reusable workflows. Any `uses:` in them is assumed to need the source tree.
     """
     uses = (step.uses or "" for job in plan.jobs for step in job.steps)
     return any(name.startswith(("actions/checkout@", *LOCAL_PREFIXES)) for name in uses) or any(
@@ -96,7 +96,7 @@ def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
 
 
 def read_called_workflows(root: Path, text: str) -> dict[str, str]:
-    """Return the texts of the local reusable workflows that a workflow calls, transitively, by reference.
+    """Map the `uses` reference of each local reusable workflow that is called, directly or indirectly, to its text.
 
     Missing files are omitted; the daemon reports them with their position.
     """

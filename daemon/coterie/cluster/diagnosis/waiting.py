@@ -1,6 +1,6 @@
 """Determines why a job is waiting or was skipped.
 
-Functions that the CLI shares with the daemon take JSON documents, because the views are slow to import.
+Functions that the CLI shares with the daemon take JSON documents, because `cluster.views` is slow to import.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -14,7 +14,7 @@ from coterie_protocols.workflow.secret_validation import VALUE_BYTES_MAX
 
 ValueKind = Literal["secret", "variable"]
 VALUES_MAX: Final = 100
-"""The maximum number of values per environment, and of values that are available to all jobs."""
+"""The maximum number of values per environment. The same limit applies to values that have no environment."""
 ENVIRONMENTS_MAX: Final = 100
 """The maximum number of environments per repository, and of environments shared by all repositories."""
 REPOSITORIES_MAX: Final = 256

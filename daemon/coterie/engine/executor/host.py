@@ -153,9 +153,10 @@ class ExecutionHost:
             return None
 
     async def run_function(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call a function with the execution context set: async ones in this loop, others in a bounded thread pool.
+        """Call a function with the execution context set.
 
-        A thread cannot be stopped. If its step is cancelled, it keeps running and its result is discarded.
+        Async functions run in this event loop, and others in a bounded thread pool. A thread cannot be stopped: if its
+        step is cancelled, the thread keeps running and its result is discarded.
         """
         if iscoroutinefunction(function):
             value = materialize_iterators(await function(*args, **kwargs))

@@ -14,7 +14,9 @@ DEFAULT_CHILD_SETTINGS: Final = ChildSettings()
 
 
 class ActiveGroup:
-    """The runtime state of a group. Ready and running members hold `used_slots`, and `queue` waits for a slot.
+    """The runtime state of a group.
+
+    `used_slots` counts the ready and running members. `queue` holds the members that are waiting for a slot.
 
     For the children of a map step, `owner` is the map step and `unfinished` counts the children that have not finished.
     """
@@ -98,7 +100,7 @@ class StepGroups:
         return self.graph.ids[position] + indices
 
     def add_children(self, owner: int, count: int) -> ActiveGroup:
-        """Append `count` children for map step `owner`. They do not start until offered."""
+        """Append `count` children for map step `owner`. Each starts only after it is passed to `offer`."""
         rule = (
             self.graph.children.get(owner, DEFAULT_CHILD_SETTINGS)
             if owner < self.size

@@ -62,9 +62,7 @@ def build_plan_diagram(
 
 
 def build_actions_diagram(plan: Plan, states: Mapping[str, str] | None = None) -> Diagram:
-    """Build the diagram of a GitHub Actions plan's jobs and matrix jobs, or of a run if `states` (by task ID) is
-    given.
-    """
+    """Build the diagram of a GitHub Actions plan, or of a run if `states` (by task ID) is given."""
     state_by_id = states or {}
     index_by_id = {job.id: index for index, job in enumerate(plan.jobs)}
     nodes = [
@@ -162,7 +160,7 @@ def _format_attributes(node: DiagramNode) -> str:
 
 
 def _quote_id(name: str) -> str:
-    # Only quotes need escaping in an ID, but a trailing backslash would escape the closing quote, so double them all.
+    # Backslashes in an ID are doubled, because a trailing one would escape the closing quote.
     return '"' + name.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
 
 

@@ -44,7 +44,8 @@ class PingElection:
     def is_elected(self, fingerprint: str, ran_by: PeerId | None = None) -> bool:
         """Return whether this member should send the ping.
 
-        Among the online members with this URL, `ran_by` is preferred, and otherwise the one with the lowest peer ID.
+        The candidates are the online members with this URL. `ran_by` wins if it is a candidate; otherwise the lowest
+        peer ID wins.
         """
         replica = self.peer.replica
         keys = (key.partition("/") for key in replica.coterie.get_notes(TOPIC))

@@ -21,7 +21,7 @@ from coterie_protocols.errors import UserError
 
 MINUTE_S: Final = 60.0
 COTERIE: Final = ""
-"""The key of the coterie's own ping, alongside the names of schedules."""
+"""The key of the coterie's own ping. The other keys are schedule names."""
 ALL_OTHERS: Final = "*"
 """The key that matches every schedule without its own URL."""
 
@@ -29,7 +29,7 @@ log = structlog.get_logger(__name__)
 
 
 class PingService:
-    """The service that pings `coterie`, if set, and the target in `schedules` for each scheduled workflow that runs."""
+    """Pings the `coterie` target, if any, every minute, and a target from `schedules` for each scheduled run."""
 
     def __init__(
         self,

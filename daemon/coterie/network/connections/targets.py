@@ -77,7 +77,7 @@ class DialTargets:
 
 
 def select_ring_peers(local_peer: PeerId, others: Iterable[PeerId], count: int) -> frozenset[PeerId]:
-    """Return the `count` peers among `others` that `local_peer` dials, or all of them if there are no more."""
+    """Return the peers among `others` that `local_peer` dials, at most `count` of them."""
     ring = sorted({(_get_ring_position(peer), peer) for peer in others if peer != local_peer})
     if len(ring) <= count:
         return frozenset(peer for _, peer in ring)

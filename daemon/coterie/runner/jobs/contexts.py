@@ -152,7 +152,10 @@ def _is_debug_enabled(values: Mapping[str, str]) -> bool:
 
 
 def build_job_context(config: JobConfig, status: str) -> dict[str, Json]:
-    """Return the `job` context. Unlike `github`, it describes the workflow that defines the job, even a called one."""
+    """Return the `job` context.
+
+    It describes the workflow that defines the job. For a reusable workflow, `github` describes the caller instead.
+    """
     ref, git = format_workflow_ref(config.submission), config.submission.git
     run_repository = git.get("repository", "")
     repository = run_repository if ref.startswith(f"{run_repository}/") else "/".join(ref.split("/")[:2])

@@ -114,7 +114,8 @@ _STATUS_PHRASES: Final[Mapping[Status, str]] = {
 class JobRunner:
     """Runs jobs under `work_dir`.
 
-    `leaves_large` is passed on to the workspace cleanup. `probe_cache` stores the result of the isolation probe.
+    With `leaves_large`, large workspaces are left for a later process to remove. `probe_cache` stores the result of the
+    isolation probe.
     """
 
     def __init__(
@@ -140,7 +141,7 @@ class JobRunner:
 
     @asynccontextmanager
     async def prepare(self) -> AsyncGenerator[Isolation]:
-        """Detect the isolation level and keep supervisors ready, which saves each job a Python startup.
+        """Detect the isolation level and keep the fork server running, so that jobs need not wait for Python to start.
 
         Raise IsolationFailed if the required isolation is unavailable.
         """
@@ -168,7 +169,7 @@ class JobRunner:
         return self._isolation
 
     def build_config(self, task: JobAttempt, submission: Submission) -> JobConfig:
-        """Return the configuration of the attempt `task`. `run` adds the workspace."""
+        """Return the configuration for an attempt. Its workspace is a placeholder until `run` allocates one."""
         return JobConfig(
             task=task,
             submission=submission,

@@ -17,11 +17,11 @@ from coterie.sandbox.processes.connection import (
 from coterie.sandbox.processes.tracking import kill_tracked, new_spawner_id
 
 EXIT_S_MAX: Final = 8.0
-"""How long a supervisor has to exit after its socket is closed. It is then killed and given half as long again."""
+"""The grace period for a supervisor to exit after its socket is closed. The wait after a kill is half as long."""
 
 
 class Supervisors:
-    """A factory for supervisors. They are forked from one fork server, so Python starts only once while it is held."""
+    """A factory for supervisors. They are forked from a shared fork server, so Python starts only once."""
 
     def __init__(self, prefix: str, niceness: int = 0) -> None:
         self._prefix = prefix
