@@ -1,4 +1,4 @@
-"""Small histories in which members are removed or have other roles, and what comes of it."""
+"""Small histories with removals and role changes, and their results."""
 
 from collections.abc import Iterator, Sequence
 from typing import get_args
@@ -13,7 +13,7 @@ PAPER, THIEF = 800, 7
 
 
 def removals() -> dict[str, object]:
-    """The vectors of SPEC.md section 6."""
+    """Build the vectors for SPEC.md section 6."""
     return {
         "about": "SPEC.md section 6: the members and their roles now, and by event those that its author had then",
         "histories": [_vector(about, pen) for about, pen in histories()],
@@ -38,7 +38,7 @@ def _vector(about: str, pen: Pen) -> dict[str, object]:
 
 
 def coterie(recovery: int | None = None) -> Pen:
-    """The founder invited the admins Anna and Ben, in this order, and the worker Carl."""
+    """Build a coterie in which the founder invited the admins Anna and Ben, in that order, and the worker Carl."""
     pen = Pen(recovery=recovery)
     invited: tuple[tuple[int, Role], ...] = ((ANNA, "admin"), (BEN, "admin"), (CARL, "work"))
     for at, (number, role) in enumerate(invited):
@@ -47,13 +47,13 @@ def coterie(recovery: int | None = None) -> Pen:
     return pen
 
 
-def leave(pen: Pen, member: int, keep: Sequence[int] = (), over: Sequence[Event] | None = None) -> Event:
-    """A member goes by itself."""
-    return pen.write(member, Remove(key(member).peer_id, 0, None, retained_entries=pen.kept(keep)), parents=over)
+def leave(pen: Pen, member: int, keep: Sequence[int] = (), parents: Sequence[Event] | None = None) -> Event:
+    """Write a member's voluntary removal."""
+    return pen.write(member, Remove(key(member).peer_id, 0, None, retained_entries=pen.kept(keep)), parents=parents)
 
 
 def histories() -> Iterator[tuple[str, Pen]]:
-    """Each with what it is about."""
+    """Yield (description, history) pairs."""
     yield "what was finished stays, what was claimed is open, and what came later is void", worked()
 
     pen = coterie()
@@ -79,17 +79,17 @@ def histories() -> Iterator[tuple[str, Pen]]:
     yield "a removed machine comes back from a backup that is older than its removal", pen
 
     pen = coterie()
-    over = [pen.events[-1]]
+    parents = [pen.events[-1]]
     for one, other in ((ANNA, BEN), (BEN, FOUNDER), (FOUNDER, ANNA), (BEN, ANNA)):
-        pen.remove(one, other, pen.entries[other], parents=over)
+        pen.remove(one, other, pen.entries[other], parents=parents)
     yield "admins remove each other in a ring", pen
 
     yield "invitations end with their issuer", invited()
 
     pen = coterie()
-    over = [pen.events[-1]]
-    both = [pen.set_roles(ANNA, CARL, "work", "submit", parents=over)]
-    both.append(pen.set_roles(BEN, CARL, "work", "observe", last=pen.entries[CARL], parents=over))
+    parents = [pen.events[-1]]
+    both = [pen.set_roles(ANNA, CARL, "work", "submit", parents=parents)]
+    both.append(pen.set_roles(BEN, CARL, "work", "observe", last=pen.entries[CARL], parents=parents))
     pen.write(CARL)
     pen.set_roles(BEN, CARL, "submit", after=both)
     pen.set_roles(CARL, CARL, "admin")
@@ -113,23 +113,23 @@ def histories() -> Iterator[tuple[str, Pen]]:
     yield "an heir comes right behind the admin that named it", pen
 
     pen = coterie()
-    over = [pen.events[-1]]
+    parents = [pen.events[-1]]
     for admin in (FOUNDER, BEN, ANNA):
-        leave(pen, admin, [ANNA, BEN, CARL], over)
+        leave(pen, admin, [ANNA, BEN, CARL], parents)
     yield "somebody remains", pen
 
     yield "who comes by the founder's recovery key comes before the founder, and before a thief of its key", recovered()
 
 
 def recover(pen: Pen, newcomer: int, paper: int = PAPER, issuer: int = FOUNDER) -> Event:
-    """A machine joins by a recovery key."""
+    """Join a machine with a recovery key."""
     return pen.join_with(
         newcomer, pen.certificate(paper, ("admin", "work"), issuer=issuer), paper, parents=[pen.entries[issuer]]
     )
 
 
 def recovered() -> Pen:
-    """A thief with the founder's key makes a recovery key too, and leaves; then Dora comes by the one on paper."""
+    """Build a history in which a thief adds a recovery key with the founder's key, and Dora then uses the original."""
     pen = coterie(PAPER)
     pen.write(FOUNDER, RecoveryKey(key(THIEF + 800).peer_id))
     recover(pen, THIEF, THIEF + 800)
@@ -144,7 +144,7 @@ def recovered() -> Pen:
 
 
 def promoted() -> Pen:
-    """Anna makes Carl an admin, and Ben, who comes later, wants to make Dora one, who comes before him."""
+    """Build a history in which Anna promotes Carl, and Ben tries to promote Dora, who outranks him."""
     pen, second = coterie(), 20
     pen.join_with(DORA, pen.certificate(930, ("work",), expires_ms=9_000), 930)
     for admin, member in ((ANNA, CARL), (BEN, DORA)):
@@ -160,21 +160,21 @@ def promoted() -> Pen:
 
 
 def worked() -> Pen:
-    """Carl has one result, one claim, and another result that comes too late."""
+    """Build a history in which Carl has a result, a claim, and a result written after his removal."""
     pen = coterie()
     runs = [pen.write(FOUNDER, submit()) for _ in range(3)]
     once = pen.write(FOUNDER, submit(care="at-most-once"))
     pen.write(CARL, claim(run_of(once)))
     pen.write(CARL, done(run_of(runs[0]), pen.write(CARL, claim(run_of(runs[0])))))
-    held = pen.write(CARL, claim(run_of(runs[1])))
+    claim_event = pen.write(CARL, claim(run_of(runs[1])))
     late = pen.write(CARL, claim(run_of(runs[2])))
-    pen.remove(ANNA, CARL, held)
+    pen.remove(ANNA, CARL, claim_event)
     pen.write(CARL, done(run_of(runs[2]), late))
     return pen
 
 
 def invited() -> Pen:
-    """Ben invited Dora, who stays, and others, who came too late."""
+    """Build a history in which Ben's invitee Dora is retained and later invitees are not."""
     pen = coterie()
     run = pen.write(FOUNDER, submit())
     pen.join(DORA, issuer=BEN)

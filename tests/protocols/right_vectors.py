@@ -1,4 +1,4 @@
-"""Small histories in which members change what others began, and what comes of it under the rules of version 2."""
+"""Small histories in which members change each other's runs and workflows, under the version 2 rules."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -13,7 +13,7 @@ BREAKING = ConcurrencyGroup("deploy", cancel_in_progress=True)
 
 
 def rights() -> dict[str, object]:
-    """The vectors of SPEC.md section 6."""
+    """Build the vectors for SPEC.md section 6."""
     return {
         "about": "SPEC.md section 6: by run and task the status, and by name the event that registered what stands",
         "histories": [_vector(about, pen) for about, pen in histories()],
@@ -31,13 +31,13 @@ def _vector(about: str, pen: Pen) -> dict[str, object]:
         "runs": {
             run.id: {task: run.get_view(task, state.authority).status for task in run.specs} for run in state.runs
         },
-        "registered": {name: each.header.cid for name, each in state.registrations.items()},
+        "registered": {name: registration.header.cid for name, registration in state.registrations.items()},
         "digest": state.digest(),
     }
 
 
 def coterie(*, rules: bool = True) -> Pen:
-    """A founder, who is admin, and two members that submit."""
+    """Build a coterie with a founding admin and two submitters."""
     pen = Pen(rules=rules)
     pen.join(ANNA, "submit")
     pen.join(BEN, "submit")
@@ -45,7 +45,7 @@ def coterie(*, rules: bool = True) -> Pen:
 
 
 def histories() -> Iterator[tuple[str, Pen]]:
-    """Each with what it is about."""
+    """Yield (description, history) pairs."""
     pen = coterie()
     runs = [run_of(pen.write(ANNA, submit())) for _ in range(3)]
     for author, run in zip((ANNA, BEN, FOUNDER), runs, strict=True):
@@ -90,7 +90,7 @@ def histories() -> Iterator[tuple[str, Pen]]:
 
 
 def _grouped(pen: Pen) -> None:
-    """A run gives way to a newer one, though a third member says so; a newer one does not give way to it."""
+    """Write cancellations by a third member. A newer run can supersede an older one, but not the reverse."""
     old, new = (pen.write(ANNA, submit(group=BREAKING)) for _ in range(2))
     pen.write(BEN, cancel(run_of(old)), cancel(run_of(new)))
     tasks = submit(spec("build"), spec("deploy", "build", group=ConcurrencyGroup("pages")))

@@ -1,4 +1,4 @@
-"""Puts one replica on a stage: its clock is moved by hand, and the other peers are played by the test."""
+"""A harness for one replica, with a manual clock and other peers simulated by the test."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -39,39 +39,39 @@ O = TypeVar("O", bound=Op)  # noqa: E741
 Timed = list[tuple[float, Effect]]
 SCHEDULING = SchedulerSettings(labels=frozenset(), slots=2)
 STEPS_MAX = 2_000
-ADDRESSES = tuple(f"/ip4/127.0.0.1/tcp/{port}" for port in range(1, 41))  # more than others take in
+ADDRESSES = tuple(f"/ip4/127.0.0.1/tcp/{port}" for port in range(1, 41))  # more than other peers accept
 
 
 def digests_of(events: Iterable[Event], author: PeerId, after: int, until: int) -> Iterable[bytes]:
-    """The hashes of an author's events with numbers in between."""
+    """Return the digests of an author's events with `after < seq <= until`."""
     headers = (event.header for event in events)
-    return (get_event_digest(each.cid) for each in headers if each.author == author and after < each.seq <= until)
+    return (
+        get_event_digest(header.cid) for header in headers if header.author == author and after < header.seq <= until
+    )
 
 
 class Shelf:
-    """Events that are stored aside."""
+    """An in-memory store for staged events."""
 
     def __init__(self) -> None:
         self.events: dict[Cid, Event] = {}
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of one of them."""
         event = self.events.get(cid)
         return None if event is None else event.header
 
     def event(self, cid: Cid) -> Event | None:
-        """The whole of it."""
         return self.events.get(cid)
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """The hashes of an author's events with numbers in between."""
         return digests_of(self.events.values(), author, after, until)
 
 
 class Stage:
-    """A replica that knows the pen's events, has started, and is past its recovery.
+    """A started replica that has the pen's events and, by default, has finished startup recovery.
 
-    What it writes is added to the pen, so that others can write over it. Times are seconds since the start.
+    Its own events are appended to the pen, so that other peers can use them as parents. Times are seconds since the
+    start.
     """
 
     def __init__(
@@ -106,28 +106,26 @@ class Stage:
             self.wait(5.0)
 
     def header(self, cid: Cid) -> Header | None:
-        """The header of an event in the store, which was told by Save alone."""
+        """Return a stored event's header. After loading, only Save effects add to the store."""
         event = self.saved.get(cid)
         return None if event is None else event.header
 
     def event(self, cid: Cid) -> Event | None:
-        """An event in the store."""
         return self.saved.get(cid)
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterable[bytes]:
-        """The hashes of an author's events with numbers in between."""
         return digests_of(self.saved.values(), author, after, until)
 
     def instant(self) -> Instant:
-        """Now, in both senses."""
+        """Return the current monotonic and wall-clock time."""
         return Instant(self.now, self._wall_ms + int(1_000 * self.now))
 
     def handle(self, stimulus: Stimulus) -> list[Effect]:
-        """Lets something happen; checks what must hold of every answer."""
+        """Deliver a stimulus, check the invariants, and return the effects."""
         effects = self._take(self.replica.handle(stimulus, self.instant()))
         if any(isinstance(effect, ReplaceLog) for effect in effects):
             effects += self._take(self.replica.handle(DeadlineReached(), self.instant()))
-        assert self.replica.deadline(self.instant()) > self.now, "a deadline that has passed keeps the peer spinning"
+        assert self.replica.deadline(self.instant()) > self.now, "a deadline in the past would cause a busy loop"
         return effects
 
     def _take(self, effects: list[Effect]) -> list[Effect]:
@@ -145,11 +143,11 @@ class Stage:
                 self.saved, self.aside.events = self.aside.events, {}
         for message in [*broadcasts(effects), *(message for _, message in sends(effects))]:
             if isinstance(message, Announcement):
-                assert set(message.heads) <= self.saved.keys(), "what is shown was saved"
+                assert set(message.heads) <= self.saved.keys(), "announced heads must be saved first"
         return effects
 
     def wait(self, seconds: float) -> Timed:
-        """Lets time pass, as the shell does: from deadline to deadline."""
+        """Advance time from deadline to deadline, as the shell does."""
         until = self.now + seconds
         happened: Timed = []
         for _ in range(STEPS_MAX):
@@ -159,10 +157,10 @@ class Stage:
                 return happened
             self.now = due
             happened += [(self.now, effect) for effect in self.handle(DeadlineReached())]
-        raise AssertionError("it never comes to rest")
+        raise AssertionError("the replica never becomes idle")
 
     def wait_for(self, kind: type[T], seconds: float = 60.0) -> tuple[float, T]:
-        """The first effect of a kind, and how long it took."""
+        """Return the delay until the first effect of a kind, and that effect."""
         start = self.now
         for at, effect in self.wait(seconds):
             if isinstance(effect, kind):
@@ -173,7 +171,7 @@ class Stage:
     # -- the other peers ------------------------------------------------------------------------------------------
 
     def connect(self, *peers: int, slots: int = 2, labels: tuple[str, ...] = ()) -> list[Effect]:
-        """Peers come into reach and say who they are."""
+        """Connect peers and deliver an announcement from each."""
         effects: list[Effect] = []
         for peer in peers:
             effects += self.handle(PeerConnected(key(peer).peer_id))
@@ -181,7 +179,7 @@ class Stage:
         return effects
 
     def disconnect(self, *peers: int) -> list[Effect]:
-        """Peers are lost."""
+        """Disconnect peers."""
         return [effect for peer in peers for effect in self.handle(PeerDisconnected(key(peer).peer_id))]
 
     def announce(
@@ -200,7 +198,7 @@ class Stage:
         busy_workers: tuple[tuple[str, ...], ...] = (),
         version: int = 1,
     ) -> list[Effect]:
-        """A peer announces something by gossip."""
+        """Deliver a peer's announcement by gossip."""
         number = self._announced[peer] = self._announced.get(peer, 0) + 1
         announcement = Announcement(
             boot_ms=1,
@@ -223,64 +221,64 @@ class Stage:
         return self.handle(GossipReceived(key(peer).peer_id, encode_message(announcement)))
 
     def hear(self, *events: Event, by: int = 1) -> list[Effect]:
-        """A peer sends events."""
+        """Deliver events from a peer."""
         return self.frame(by, encode_events([event.data for event in events]))
 
     def learn(self, *events: Event, by: int = 1) -> list[Effect]:
-        """A peer sends events, and says that this was all."""
+        """Deliver events from a peer, followed by SyncDone."""
         effects = self.hear(*events, by=by)
         return effects + self.tell(by, SyncDone((), self.replica.clock.fingerprint, reply_requested=False))
 
     def tell(self, peer: int, message: Message) -> list[Effect]:
-        """A peer sends a frame."""
+        """Deliver a message from a peer."""
         return self.frame(peer, encode_message(message))
 
     def frame(self, peer: int, data: bytes) -> list[Effect]:
-        """A peer sends bytes."""
+        """Deliver raw frame bytes from a peer."""
         return self.handle(FrameReceived(key(peer).peer_id, data))
 
     def handle_submission(self, op: Submit) -> tuple[RunId, list[Effect]]:
-        """The peer's own user submits a run."""
+        """Submit a run as the local user."""
         effects = self.handle(RunSubmitted(1, op))
-        (answer,) = of(effects, Reply)
-        assert answer.run is not None, answer.error
-        return answer.run, effects
+        (reply,) = of(effects, Reply)
+        assert reply.run is not None, reply.error
+        return reply.run, effects
 
     # -- what it wrote ----------------------------------------------------------------------------------------------
 
     def written(self, effects: Iterable[Effect], kind: type[O]) -> list[tuple[Event, O]]:
-        """The ops of a kind that the replica itself saved."""
+        """Return the ops of one kind that the replica wrote."""
         events = [e.event for e in effects if isinstance(e, Save) and e.event.header.author == self.peer]
         return [(event, op) for event in events for op in event.ops if isinstance(op, kind)]
 
 
 def of(effects: Iterable[Effect], kind: type[T]) -> list[T]:
-    """The effects of a kind."""
+    """Return the effects of one kind."""
     return [effect for effect in effects if isinstance(effect, kind)]
 
 
 def untimed(happened: Timed) -> list[Effect]:
-    """The effects alone."""
+    """Return the effects without their times."""
     return [effect for _, effect in happened]
 
 
 def broadcasts(effects: Iterable[Effect]) -> list[Announcement]:
-    """Lists the announcements by gossip."""
+    """Return the broadcast announcements."""
     return [decode_announcement_untrusted(effect.data) for effect in of(effects, Broadcast)]
 
 
 def sends(effects: Iterable[Effect]) -> list[tuple[PeerId, Message]]:
-    """Lists the messages that are sent, each with its receiver."""
+    """Return the sent messages as (recipient, message) pairs."""
     return [(effect.peer, decode_frame_untrusted(effect.data)) for effect in of(effects, Send)]
 
 
 def ranking(pen: Pen, submission: Event, workers: Sequence[int], task: str = "t", attempt: int = 1) -> list[int]:
-    """The workers, nearest to a task first."""
+    """Return the workers, nearest to the task first."""
     model = Naive([*pen.events, submission])
     run = model.run(next(id for id, (event, _) in model.runs().items() if event.cid == submission.cid))
     return sorted(workers, key=lambda worker: run.order(task, attempt, key(worker).peer_id))
 
 
 def scheduling(**changes: object) -> SchedulerSettings:
-    """The usual settings, but for what is given."""
+    """Return the default scheduler settings with the given overrides."""
     return replace(SCHEDULING, **changes)

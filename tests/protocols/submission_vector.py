@@ -1,4 +1,4 @@
-"""A workflow, its plan blob, and the tasks that it is submitted with."""
+"""The test vector of a workflow, its plan blob and its submitted tasks."""
 
 import json
 from typing import Final
@@ -45,7 +45,7 @@ jobs:
 
 
 def submission_vector() -> dict[str, object]:
-    """Makes a submission with every field, as JSON."""
+    """Build a submission with every field, as JSON."""
     git = {"sha": "0" * 40, "ref": "refs/heads/main", "ref_name": "main", "ref_type": "branch"}
     payload: dict[str, Json] = {"ref": "refs/heads/main"}
     plan = plan_workflow(FILE, WORKFLOW, event="push", github=build_static_github_context("push", payload, git))

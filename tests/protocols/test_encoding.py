@@ -1,4 +1,4 @@
-"""Canonical bytes, against a slow and independent implementation; and what is refused."""
+"""Tests for canonical encoding, compared with an independent implementation, and for rejected input."""
 
 import base64
 import hashlib
@@ -31,26 +31,26 @@ from protocols.mangling import cut, event_links, flipped, scalars, values
 LIMIT = 1 << 20
 
 
-def for_the_oracle(value: Value) -> IPLDKind:
-    """Turns a value into that which the oracle takes, with its links."""
+def to_oracle_value(value: Value) -> IPLDKind:
+    """Convert a value to the oracle's representation, in which links are CID objects."""
     match value:
         case bytes():
             return CID.decode(value)
         case Mapping():
-            return {key: for_the_oracle(item) for key, item in value.items()}
+            return {key: to_oracle_value(item) for key, item in value.items()}
         case str() | None | bool() | int() | float():
             return value
         case _:
-            return [for_the_oracle(item) for item in value]
+            return [to_oracle_value(item) for item in value]
 
 
 @given(values)
-def test_the_bytes_are_those_of_the_oracle(value: Value) -> None:
+def test_encoding_matches_the_oracle(value: Value) -> None:
     data = encode(value)
-    assert data == dag_cbor.encode(for_the_oracle(value))
-    again = decode_value_untrusted(data, LIMIT)
-    assert again == value
-    assert encode(again) == data
+    assert data == dag_cbor.encode(to_oracle_value(value))
+    decoded = decode_value_untrusted(data, LIMIT)
+    assert decoded == value
+    assert encode(decoded) == data
 
 
 @settings(max_examples=300)
@@ -64,17 +64,17 @@ def test_garbage_is_bad_or_canonical(data: bytes) -> None:
 
 
 @given(values)
-def test_what_was_cut_or_changed_is_bad_or_another_value(value: Value) -> None:
+def test_corrupted_bytes_are_rejected_or_canonical(value: Value) -> None:
     data = encode(value)
-    for worse in [*cut(data), *flipped(data)]:
+    for corrupted in [*cut(data), *flipped(data)]:
         try:
-            assert encode(decode_value_untrusted(worse, LIMIT)) == worse
+            assert encode(decode_value_untrusted(corrupted, LIMIT)) == corrupted
         except BadMessage:
             continue
 
 
 @given(scalars)
-def test_more_than_one_value_is_bad(value: Value) -> None:
+def test_rejects_trailing_data(value: Value) -> None:
     with pytest.raises(BadMessage):
         decode_value_untrusted(encode(value) * 2, LIMIT)
 
@@ -113,7 +113,7 @@ NOT_CANONICAL = {
 
 
 @pytest.mark.parametrize("data", NOT_CANONICAL.values(), ids=NOT_CANONICAL)
-def test_what_is_not_canonical_is_bad(data: bytes) -> None:
+def test_rejects_non_canonical_encodings(data: bytes) -> None:
     with pytest.raises(BadMessage):
         decode_value_untrusted(data, LIMIT)
     with pytest.raises(BadMessage):
@@ -121,14 +121,14 @@ def test_what_is_not_canonical_is_bad(data: bytes) -> None:
 
 
 def nested(depth: int, *, maps: bool = False) -> bytes:
-    """Lists or maps in each other, the innermost empty."""
+    """Return encoded nested lists or maps, with the innermost empty."""
     return b"\xa1\x61k" * (depth - 1) + b"\xa0" if maps else b"\x81" * (depth - 1) + b"\x80"
 
 
 @pytest.mark.parametrize("maps", [False, True])
-def test_depth_is_bounded_alike_for_everybody(maps: bool) -> None:
+def test_depth_limit_is_fixed(maps: bool) -> None:
     decode_value_untrusted(nested(DEPTH_MAX, maps=maps), LIMIT)
-    # Not by the interpreter's recursion limit, which is the codec's: that is a setting, and peers must not differ.
+    # The codec relies on the interpreter's recursion limit, which is configurable. All peers need the same limit.
     for depth in (DEPTH_MAX + 1, 500, 950, 1_000, 100_000):
         with pytest.raises(BadMessage):
             decode_value_untrusted(nested(depth, maps=maps), LIMIT)
@@ -141,7 +141,7 @@ def test_size_is_bounded() -> None:
 
 
 def independent_cid(codec: int, digest: bytes) -> str:
-    """CIDv1 by its specification: version, codec, multihash; base32 without padding, with its prefix."""
+    """Build a CIDv1 from its specification: version, codec and multihash, in unpadded base32 with a prefix."""
     return "b" + base64.b32encode(bytes((1, codec, 0x12, 32)) + digest).decode().lower().rstrip("=")
 
 
@@ -153,9 +153,9 @@ def test_cids(data: bytes) -> None:
     assert CID.decode(event).digest == b"\x12\x20" + digest
     assert event_cid_from_link_untrusted(encode_link(event)) == event_cid_from_text_untrusted(event) == event
     assert blob_cid_from_text_untrusted(blob) == blob
-    for refused in (blob, event.upper(), event[:-1], event + "a", "z" + event[1:], None, 7, event.encode()):
+    for invalid in (blob, event.upper(), event[:-1], event + "a", "z" + event[1:], None, 7, event.encode()):
         with pytest.raises(BadMessage):
-            event_cid_from_text_untrusted(refused)
+            event_cid_from_text_untrusted(invalid)
     for no_blob in (event, "", "b" + "1" * 58, [blob], "é" * 59):
         with pytest.raises(BadMessage):
             blob_cid_from_text_untrusted(no_blob)
@@ -164,9 +164,9 @@ def test_cids(data: bytes) -> None:
 @given(event_links)
 def test_links(raw: bytes) -> None:
     assert encode_link(event_cid_from_link_untrusted(raw)) == raw
-    for refused in (raw[:-1], raw + b"\x00", b"\x01\x55" + raw[2:], b"", raw.hex(), None, Cid("bafy")):
+    for invalid in (raw[:-1], raw + b"\x00", b"\x01\x55" + raw[2:], b"", raw.hex(), None, Cid("bafy")):
         with pytest.raises(BadMessage):
-            event_cid_from_link_untrusted(refused)
+            event_cid_from_link_untrusted(invalid)
 
 
 def test_the_last_characters_of_a_cid_hold_no_spare_bits() -> None:

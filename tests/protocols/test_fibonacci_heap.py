@@ -1,4 +1,4 @@
-"""The heap gives what a sorted list would, keeps its shape, and does no more work than the textbook allows."""
+"""Tests that the heap agrees with a sorted list, keeps its invariants and meets the textbook cost bounds."""
 
 import gc
 import math
@@ -27,7 +27,7 @@ Handle = Node[int, int]
 
 
 class CountingHeap(FibonacciHeap[int, int]):
-    """Counts the steps that the analysis counts, and knows its roots for the checker."""
+    """A heap that counts the steps used in the cost analysis and exposes its roots."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,7 +44,7 @@ class CountingHeap(FibonacciHeap[int, int]):
 
 
 def siblings(start: Handle) -> list[Handle]:
-    """The circle that a node is in, checked in both directions."""
+    """Return a node's circular sibling list, checking the links in both directions."""
     circle, node = [start], start.right
     while node is not start:
         assert node.left.right is node
@@ -55,7 +55,7 @@ def siblings(start: Handle) -> list[Handle]:
 
 
 def check_shape(heap: Heap) -> int:
-    """Asserts heap order, degrees and their bound, marks and circles; returns how many nodes there are."""
+    """Assert heap order, degree bounds, marks and sibling links, and return the number of nodes."""
     if not len(heap):
         return 0
     minimum = heap.minimum()
@@ -76,12 +76,12 @@ def check_shape(heap: Heap) -> int:
 
 
 def drain(heap: Heap) -> list[int]:
-    """Takes out all keys, in the order of extraction."""
+    """Extract all keys and return them in order."""
     return [heap.extract_min().key for _ in range(len(heap))]
 
 
 class HeapAgainstSortedList(RuleBasedStateMachine):
-    """Two heaps that are merged now and then; the model is a plain map of what is in each."""
+    """Two heaps that are occasionally merged, each modeled by a plain map."""
 
     handles: Bundle[Handle] = Bundle("handles")
 
@@ -165,7 +165,7 @@ def test_heap_against_sorted_list() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 50, 20_000])
-def test_equal_keys_by_the_thousand_need_no_stack(count: int) -> None:
+def test_many_equal_keys_do_not_recurse(count: int) -> None:
     heap = CountingHeap()
     for value in range(count):
         heap.insert(7, value)
@@ -180,16 +180,16 @@ def test_a_chain_of_marked_nodes_is_cut_without_recursion() -> None:
     bottom = chain_of_marked_nodes(heap, 3000)
     before = heap.cuts
     heap.decrease_key(bottom, -(10**9))
-    assert heap.cuts - before == 3000 + 1  # all that are marked, and the lowest
+    assert heap.cuts - before == 3000 + 1  # all marked nodes, plus the lowest
     heap.extract_min()
     check_shape(heap)
 
 
 def chain_of_marked_nodes(heap: CountingHeap, depth: int) -> Handle:
-    """Makes one deep tree, the worst case of a cascade (after CLRS, exercise 19.4-1); returns its lowest node.
+    """Build one deep tree, the worst case for a cascading cut (CLRS, exercise 19.4-1), and return its lowest node.
 
-    Each round makes a tree of four, which becomes the parent of the tree so far, as both have degree 2. Then the new
-    root gives up its other large child, and the old root its last other child, which marks it.
+    Each round builds a tree of four nodes, which becomes the parent of the existing tree because both have degree 2.
+    The new root then loses its other large child, and the old root loses its last other child, which marks it.
     """
     spare: Handle | None = None
     bottom: Handle | None = None
@@ -214,7 +214,7 @@ def chain_of_marked_nodes(heap: CountingHeap, depth: int) -> Handle:
     return bottom
 
 
-def test_cost_of_a_random_run_is_what_the_analysis_allows() -> None:
+def test_random_operations_stay_within_the_amortized_bound() -> None:
     random = Random(1)
     heap = CountingHeap()
     handles: list[Handle] = []
@@ -268,7 +268,7 @@ def test_merge_touches_no_node() -> None:
     assert other.insert(5, 5) is other.minimum()
 
 
-def test_long_rows_of_merges_keep_handles_valid() -> None:
+def test_repeated_merges_keep_handles_valid() -> None:
     heap: Heap = FibonacciHeap()
     first = heap.insert(0, 0)
     for key in range(1, 3000):
@@ -281,7 +281,7 @@ def test_long_rows_of_merges_keep_handles_valid() -> None:
     assert len(heap) == 2999
 
 
-def test_what_cannot_be_done_says_so() -> None:
+def test_invalid_operations_raise() -> None:
     heap: Heap = FibonacciHeap()
     with pytest.raises(IndexError, match="empty"):
         heap.minimum()
@@ -295,7 +295,7 @@ def test_what_cannot_be_done_says_so() -> None:
 
 
 class Item:
-    """A value that can be watched."""
+    """A value whose lifetime the test can observe."""
 
 
 def test_a_removed_item_is_freed_at_once() -> None:

@@ -1,4 +1,4 @@
-"""Every complaint about a field is a BadMessage that names it."""
+"""Tests that every field error is a BadMessage that names the field."""
 
 import math
 from collections.abc import Callable
@@ -25,11 +25,11 @@ MAP: dict[str, object] = {
 
 
 def f() -> Fields:
-    """The map under test."""
+    """Return the map under test."""
     return Fields(MAP, "thing")
 
 
-def test_what_is_read() -> None:
+def test_reads_valid_fields() -> None:
     assert f().raw("absent") is None
     assert f().text("text", 3) == f().optional_text("text") == f().choice("text", frozenset({"abc"})) == "abc"
     assert f().optional_text("null") is f().optional_text("absent") is None
@@ -78,6 +78,6 @@ BAD: dict[str, Callable[[], object]] = {
 
 
 @pytest.mark.parametrize("read", BAD.values(), ids=BAD)
-def test_what_is_refused(read: Callable[[], object]) -> None:
+def test_rejects_invalid_fields(read: Callable[[], object]) -> None:
     with pytest.raises(BadMessage, match=r"^thing: "):
         read()

@@ -1,4 +1,4 @@
-"""Peer ids and signatures: libp2p's form, one verifier, and no key of small order."""
+"""Tests for peer IDs in libp2p's format, strict signature verification, and rejection of small-order keys."""
 
 import base58
 import pytest
@@ -21,7 +21,7 @@ Point = tuple[int, int]
 
 
 def add(one: Point, other: Point) -> Point:
-    """Addition on the Edwards curve of Ed25519 (RFC 8032, section 5.1)."""
+    """Add two points on the Edwards curve of Ed25519 (RFC 8032, section 5.1)."""
     (x1, y1), (x2, y2) = one, other
     product = D * x1 * x2 * y1 * y2 % P
     x = (x1 * y2 + x2 * y1) * pow(1 + product, -1, P) % P
@@ -29,7 +29,7 @@ def add(one: Point, other: Point) -> Point:
 
 
 def small_order_encodings() -> set[bytes]:
-    """Finds all 32-byte spellings of the eight points whose order divides 8, by arithmetic, not from a list."""
+    """Compute all 32-byte encodings of the eight points whose order divides 8."""
     # A point of order 8 doubles to one with y = 0, so x^2 = -y^2, and then d y^4 + 2 y^2 - 1 = 0 on the curve.
     points = {(0, 1), (0, P - 1)}
     root = pow(2, (P - 1) // 4, P)  # a square root of -1
@@ -62,7 +62,7 @@ def _times_eight(point: Point) -> Point:
     return point
 
 
-def test_all_points_of_small_order_are_refused() -> None:
+def test_rejects_all_small_order_points() -> None:
     spellings = small_order_encodings()
     assert len(spellings) >= 12
     for spelling in spellings:
@@ -73,7 +73,7 @@ def test_all_points_of_small_order_are_refused() -> None:
             verify_untrusted(peer, b"anything", bytes(64))
 
 
-def test_peer_ids_have_libp2ps_form() -> None:
+def test_peer_ids_use_the_libp2p_format() -> None:
     peer = key(1).peer_id
     assert peer.startswith("12D3KooW")
     raw = base58.b58decode(peer)
@@ -100,13 +100,13 @@ def test_peer_ids_have_libp2ps_form() -> None:
         key(1).peer_id[:-1],
     ],
 )
-def test_what_is_no_peer_id(value: object) -> None:
+def test_rejects_invalid_peer_ids(value: object) -> None:
     with pytest.raises(BadMessage):
         decode_peer_id_untrusted(value)
 
 
 @given(st.text(min_size=38, max_size=62))
-def test_any_text_is_a_peer_id_or_bad(text: str) -> None:
+def test_any_text_is_a_peer_id_or_a_bad_message(text: str) -> None:
     with pytest.raises(BadMessage):
         decode_peer_id_untrusted(text)
 
@@ -130,8 +130,8 @@ def test_signatures(seed: bytes, message: bytes) -> None:
             verify_untrusted(peer, said, by)
 
 
-def test_a_signature_has_one_spelling() -> None:
-    """S + L verifies under the group equation; who accepted it would give one event two ids."""
+def test_signatures_are_not_malleable() -> None:
+    """S + L satisfies the group equation. Accepting it would give one event two IDs."""
     order = 2**252 + 27742317777372353535851937790883648493
     signature = key(1).sign(b"message")
     s = int.from_bytes(signature[32:], "little") + order

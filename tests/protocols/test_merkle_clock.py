@@ -1,4 +1,4 @@
-"""The clock as a library: append, merge, verify, and a form to keep it in."""
+"""Tests for the MerkleClock library class: appending, merging, verification and serialization."""
 
 import json
 from random import Random
@@ -17,8 +17,8 @@ from protocols.histories import History, Move, moves
 some = settings(max_examples=30)
 
 
-def part(pen: Pen, seed: int) -> MerkleClock:
-    """Makes the clock of a peer that heard of some of the events: with each event, its past."""
+def make_partial_clock(pen: Pen, seed: int) -> MerkleClock:
+    """Build a clock with a random subset of the events and their ancestors."""
     chance = Random(seed)
     clock = MerkleClock(pen.coterie)
     clock.insert(pen.genesis)
@@ -29,17 +29,17 @@ def part(pen: Pen, seed: int) -> MerkleClock:
 
 
 def copy(clock: MerkleClock) -> MerkleClock:
-    """Copies the clock by way of its document."""
+    """Copy a clock by serializing it."""
     return MerkleClock.from_dict(clock.to_dict())
 
 
-def look(clock: MerkleClock) -> tuple[object, ...]:
-    """The parts of a clock that can be compared."""
+def summarize(clock: MerkleClock) -> tuple[object, ...]:
+    """Return the comparable parts of a clock."""
     return clock.fingerprint, clock.heads, clock.frontier, {event.cid for event in clock.events}
 
 
 def union(*clocks: MerkleClock) -> MerkleClock:
-    """The merge of several, the first one first."""
+    """Merge the clocks in order."""
     result = copy(clocks[0])
     for other in clocks[1:]:
         result.merge(other)
@@ -50,17 +50,17 @@ def union(*clocks: MerkleClock) -> MerkleClock:
 @given(moves, st.tuples(*[st.integers(0, 2**16)] * 3))
 def test_merge_is_commutative_associative_and_idempotent(moves: list[Move], seeds: tuple[int, int, int]) -> None:
     pen = History(moves).pen
-    a, b, c = (part(pen, seed) for seed in seeds)
-    assert look(union(a, b)) == look(union(b, a))
-    assert look(union(union(a, b), c)) == look(union(a, union(b, c)))
-    assert look(union(a, a)) == look(a)
+    a, b, c = (make_partial_clock(pen, seed) for seed in seeds)
+    assert summarize(union(a, b)) == summarize(union(b, a))
+    assert summarize(union(union(a, b), c)) == summarize(union(a, union(b, c)))
+    assert summarize(union(a, a)) == summarize(a)
     both = union(a, b)
     assert both.merge(a) == both.merge(b) == 0
     assert {event.cid for event in both.events} == {event.cid for event in (*a.events, *b.events)}
 
 
-def founded() -> tuple[MerkleClock, Event]:
-    """A clock of three events."""
+def make_small_clock() -> tuple[MerkleClock, Event]:
+    """Return a clock with three events."""
     clock = MerkleClock.found(key(1), "home", bytes(16), 0)
     event = clock.append(key(1), [submit()], 1)
     clock.append(key(1), [cancel(run_of(event))], 2)
@@ -68,13 +68,13 @@ def founded() -> tuple[MerkleClock, Event]:
 
 
 def texts(form: dict[str, object]) -> list[str]:
-    """The events of the form."""
+    """Return the events of a serialized clock."""
     return cast(list[str], form["events"])
 
 
 def test_append() -> None:
-    clock, event = founded()
-    assert [each.header.seq for each in clock.events] == [1, 2, 3]
+    clock, event = make_small_clock()
+    assert [item.header.seq for item in clock.events] == [1, 2, 3]
     assert clock.heads == (clock.events[-1].cid,)
     assert clock.header(event.cid) == event.header
     assert clock.header(clock.coterie) == clock.events[0].header
@@ -84,15 +84,15 @@ def test_append() -> None:
     clock.verify()
 
 
-def test_the_form_is_json() -> None:
-    clock, _ = founded()
+def test_serialized_form_is_json() -> None:
+    clock, _ = make_small_clock()
     again = MerkleClock.from_dict(json.loads(json.dumps(clock.to_dict())))
-    assert look(again) == look(clock)
+    assert summarize(again) == summarize(clock)
     assert again.to_dict() == clock.to_dict()
 
 
-def test_any_byte_that_was_changed_is_found() -> None:
-    clock, event = founded()
+def test_detects_any_changed_byte() -> None:
+    clock, event = make_small_clock()
     for index in range(len(event.data)):
         worse = bytearray(event.data)
         worse[index] ^= 1 << index % 8
@@ -101,14 +101,14 @@ def test_any_byte_that_was_changed_is_found() -> None:
         with pytest.raises(BadMessage):
             MerkleClock.from_dict({**form, "events": [events[0], bytes(worse).hex(), events[2]]}).verify()
         spoilt = MerkleClock(clock.coterie)
-        spoilt._events = {each.cid: each for each in clock.events}
+        spoilt._events = {item.cid: item for item in clock.events}
         spoilt._events[event.cid] = Event(event.header, event.ops, bytes(worse))
         with pytest.raises(BadMessage):
             spoilt.verify()
 
 
-def test_what_is_missing_or_out_of_order_is_found() -> None:
-    clock, event = founded()
+def test_detects_missing_or_reordered_events() -> None:
+    clock, event = make_small_clock()
     form = clock.to_dict()
     events = texts(form)
     for kept in ([events[0], events[2]], [events[1]], [events[0], events[2], events[1]]):
@@ -131,12 +131,12 @@ def test_what_is_missing_or_out_of_order_is_found() -> None:
         {"coterie": "bafy", "events": ["00"]},
     ],
 )
-def test_what_is_no_clock(value: dict[str, object]) -> None:
+def test_rejects_invalid_documents(value: dict[str, object]) -> None:
     with pytest.raises(BadMessage):
         MerkleClock.from_dict(value)
 
 
 def test_merging_another_coterie() -> None:
-    clock, _ = founded()
+    clock, _ = make_small_clock()
     with pytest.raises(BadMessage):
         clock.merge(MerkleClock.found(key(2), "home", bytes(16), 0))

@@ -1,4 +1,4 @@
-"""Tests policies: each key alone, facts that are not known, and the policy on its way to others."""
+"""Tests for policies: each key on its own, unknown facts, and encoding."""
 
 import re
 from dataclasses import fields, replace
@@ -60,9 +60,9 @@ UNKNOWN = TaskFacts((ALICE,), "push", frozenset())
         (Policy(tags=("unit-test", "p2p-only")), "it has none of the allowed `tags`: unit-test, p2p-only"),
     ],
 )
-def test_a_key_that_is_set_allows_what_it_names_alone(policy: Policy, reason: str) -> None:
-    told = find_policy_violation(policy, FACTS)
-    assert told.startswith(reason) if reason else told == ""
+def test_each_key_allows_only_its_listed_values(policy: Policy, reason: str) -> None:
+    violation = find_policy_violation(policy, FACTS)
+    assert violation.startswith(reason) if reason else violation == ""
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_key_that_is_set_allows_what_it_names_alone(policy: Policy, reason: st
         ("docker://alpine@sha256:" + "ab" * 32, True),
     ],
 )
-def test_pinned_is_what_names_a_full_commit_or_digest(action: str, pinned: bool) -> None:
+def test_pinned_requires_a_full_commit_or_digest(action: str, pinned: bool) -> None:
     assert (find_policy_violation(Policy(pinned=True), replace(FACTS, actions=(action,))) == "") is pinned
 
 
@@ -90,7 +90,7 @@ def test_pinned_is_what_names_a_full_commit_or_digest(action: str, pinned: bool)
         (Policy(pinned=True), "pinned"),
     ],
 )
-def test_what_is_not_known_does_not_pass_a_key_that_is_set(policy: Policy, what: str) -> None:
+def test_unknown_facts_fail_a_configured_key(policy: Policy, what: str) -> None:
     assert "unknown" in find_policy_violation(policy, UNKNOWN)
     assert what in find_policy_violation(policy, UNKNOWN)
     assert find_policy_violation(policy, replace(UNKNOWN, repository="x", ref="x", actions=())) == ""
@@ -123,9 +123,9 @@ facts = st.builds(
 
 
 @given(policies, facts)
-def test_a_task_runs_exactly_where_every_key_alone_allows_it(policy: Policy, task: TaskFacts) -> None:
+def test_task_is_allowed_only_if_every_key_allows_it(policy: Policy, task: TaskFacts) -> None:
     alone = [replace(ALLOW_ALL, **{key.name: getattr(policy, key.name)}) for key in fields(Policy)]
-    assert (find_policy_violation(policy, task) == "") == all(find_policy_violation(each, task) == "" for each in alone)
+    assert (find_policy_violation(policy, task) == "") == all(find_policy_violation(item, task) == "" for item in alone)
     assert find_policy_violation(ALLOW_ALL, task) == ""
 
 
@@ -143,24 +143,22 @@ def test_a_task_runs_exactly_where_every_key_alone_allows_it(policy: Policy, tas
         ("github.com/acme/ap@*", "refs/heads/main", False),
     ],
 )
-def test_what_is_found_runs_only_where_its_repository_and_ref_are_allowed(
-    pattern: str, ref: str, allowed: bool
-) -> None:
+def test_discovered_workflow_requires_an_allowed_repository_and_ref(pattern: str, ref: str, allowed: bool) -> None:
     assert allows_discovered_workflows(("github.com/x/y@*", pattern), "github.com/acme/app", ref, "main") is allowed
     assert not allows_discovered_workflows((), "github.com/acme/app", ref, "main")
 
 
 @given(st.text("ab*", max_size=8), st.text("ab", max_size=12))
-def test_a_star_stands_for_any_text(pattern: str, text: str) -> None:
+def test_star_matches_any_text(pattern: str, text: str) -> None:
     assert matches_pattern(pattern, text) == (re.fullmatch(pattern.replace("*", ".*"), text) is not None)
 
 
 @given(policies)
-def test_others_read_the_policy_that_was_told(policy: Policy) -> None:
+def test_policy_round_trips(policy: Policy) -> None:
     assert parse_policy_untrusted(decode_value_untrusted(encode(policy_to_value(policy)), POLICY_BYTES_MAX)) == policy
 
 
-def test_keys_of_later_versions_are_passed_over_and_spoilt_ones_refused() -> None:
+def test_unknown_keys_are_ignored_and_invalid_ones_rejected() -> None:
     assert policy_to_value(ALLOW_ALL) == {}
     assert parse_policy_untrusted({"moon": "full", "refs": ["a"]}) == Policy(refs=("a",))
     for spoilt in ({"refs": "a"}, {"refs": ["a"] * 65}, {"pinned": 1}, {"network": "some"}, []):

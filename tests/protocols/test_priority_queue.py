@@ -1,4 +1,4 @@
-"""The most urgent task first, ageing by its formula, and nothing that depends on chance or on how often one asks."""
+"""Tests that the queue orders by priority and ages deterministically, however often aging runs."""
 
 from collections.abc import Callable
 from random import Random
@@ -30,7 +30,7 @@ def test_lower_priority_then_older_submission_then_id() -> None:
     assert drain(queue) == ["b", "a", "c", "d"]
 
 
-def test_what_is_in_the_queue() -> None:
+def test_queue_membership() -> None:
     queue = queue_of(("a", 3.0, 1, 0.0), ("b", 3.0, 2, 0.0))
     assert (len(queue), "a" in queue, "x" in queue) == (2, True, False)
     queue.remove("a")
@@ -47,7 +47,7 @@ def test_what_is_in_the_queue() -> None:
             empty()
 
 
-def test_reprioritise_both_ways() -> None:
+def test_reprioritize_both_ways() -> None:
     queue = queue_of(("a", 3.0, 1, 0.0), ("b", 3.0, 2, 0.0), ("c", 3.0, 3, 0.0))
     queue.reprioritise("c", 1.0)
     queue.reprioritise("a", 6.0)
@@ -56,7 +56,7 @@ def test_reprioritise_both_ways() -> None:
     assert drain(queue) == ["c", "b", "a"]
 
 
-def test_a_full_queue_says_so_and_keeps_what_it_has() -> None:
+def test_full_queue_rejects_and_keeps_its_tasks() -> None:
     queue: WorkflowPriorityQueue[int] = WorkflowPriorityQueue(AGEING_S, queue_max=2)
     queue.push(1, 3.0, 1, 0.0)
     queue.push(2, 3.0, 1, 0.0)
@@ -68,12 +68,12 @@ def test_a_full_queue_says_so_and_keeps_what_it_has() -> None:
 
 
 @pytest.mark.parametrize("make", [lambda: WorkflowPriorityQueue[str](0.0), lambda: WorkflowPriorityQueue[str](1.0, 0)])
-def test_limits_make_sense(make: Callable[[], object]) -> None:
+def test_rejects_invalid_limits(make: Callable[[], object]) -> None:
     with pytest.raises(ValueError):
         make()
 
 
-def test_waiting_makes_urgent_in_whole_steps_but_never_more_than_critical() -> None:
+def test_aging_raises_priority_in_steps_up_to_critical() -> None:
     queue = queue_of(("late", 3.5, 1, 0.0), ("critical", 1.0, 2, 0.0), ("above", 0.5, 3, 0.0))
     seen: list[tuple[float, float]] = []
     for now in (9.9, 10.0, 19.0, 20.0, 30.0, 1000.0):
@@ -87,7 +87,7 @@ def test_waiting_makes_urgent_in_whole_steps_but_never_more_than_critical() -> N
     ]
 
 
-def test_a_background_task_overtakes_newer_urgent_ones_in_the_end() -> None:
+def test_background_task_eventually_overtakes_newer_urgent_ones() -> None:
     queue = queue_of(("background", 6.0, 1, 0.0))
     served: list[str] = []
     for second in range(100):
@@ -97,7 +97,7 @@ def test_a_background_task_overtakes_newer_urgent_ones_in_the_end() -> None:
     assert served.index("background") == 50
 
 
-def test_ageing_is_told_when_it_has_work() -> None:
+def test_reports_when_aging_is_due() -> None:
     queue = queue_of(("a", 3.0, 1, 5.0), ("b", 1.0, 1, 0.0))
     assert queue.ages_at() == 15.0
     assert queue.age(14.9) == 0
@@ -118,7 +118,7 @@ def test_a_changed_priority_does_not_age_twice() -> None:
     assert queue.peek().aged == 3.0
 
 
-def test_waiting_counts_on_when_the_priority_is_changed() -> None:
+def test_priority_change_keeps_the_waiting_time() -> None:
     queue = queue_of(("a", 3.0, 1, 0.0))
     queue.age(20.0)
     queue.reprioritise("a", 6.0)
@@ -130,9 +130,7 @@ PUSHES = st.lists(st.tuples(st.floats(0.0, 8.0), st.integers(1, 5), st.floats(0.
 
 
 @given(PUSHES, st.lists(st.floats(0.0, 300.0), max_size=10))
-def test_the_order_follows_from_the_formula_however_often_one_ages(
-    pushes: list[tuple[float, int, float]], times: list[float]
-) -> None:
+def test_order_is_independent_of_aging_frequency(pushes: list[tuple[float, int, float]], times: list[float]) -> None:
     often: WorkflowPriorityQueue[int] = WorkflowPriorityQueue(AGEING_S)
     once: WorkflowPriorityQueue[int] = WorkflowPriorityQueue(AGEING_S)
     for task, (priority, lamport, since) in enumerate(pushes):

@@ -1,4 +1,4 @@
-"""The vectors are what their script makes, and the product says of each what SPEC.md says."""
+"""Tests that the vectors match their generator and that the implementation treats them as SPEC.md specifies."""
 
 import hashlib
 import json
@@ -36,7 +36,7 @@ from protocols.naive import Naive
 
 
 def load(name: str) -> Any:
-    """Reads a file."""
+    """Load a vector file."""
     return json.loads((DIRECTORY / f"{name}.json").read_text(encoding="utf-8"))
 
 
@@ -46,12 +46,12 @@ EVENTS, MESSAGES, INVITES, DIGESTS, SEALED, RENDEZVOUS, PEER_RECORDS = map(
 )
 
 
-def test_every_file_has_its_place_in_the_script() -> None:
+def test_generator_covers_every_file() -> None:
     assert {path.name for path in DIRECTORY.iterdir()} == set(files())
 
 
 @pytest.mark.parametrize(("name", "text"), files().items())
-def test_the_files_are_what_their_script_makes(name: str, text: str) -> None:
+def test_files_match_the_generator(name: str, text: str) -> None:
     assert (DIRECTORY / name).read_text(encoding="utf-8") == text
 
 
@@ -63,7 +63,7 @@ def test_good_events(vector: dict[str, Any]) -> None:
     assert (event.cid, header.author, header.seq) == (vector["cid"], vector["author"], vector["seq"])
     assert (header.prev, list(header.parents), header.lamport) == (vector["prev"], vector["parents"], vector["lamport"])
     assert [type(op).__name__.lower() for op in event.ops] == vector["ops"]
-    # and once more by the words of SPEC.md, with another codec and signer
+    # Verify again as SPEC.md describes, with an independent codec and signer.
     body = dag_cbor.decode(data)
     assert isinstance(body, dict)
     signature = body.pop("signature")
@@ -135,13 +135,13 @@ def test_invites() -> None:
 
 def test_short_tokens() -> None:
     for vector in INVITES["short tokens"]:
-        said = invitation_from_text_untrusted(vector["token"])
-        assert invitation_to_text(said) == vector["token"]
-        assert certificate_to_value(said.certificate) == vector["certificate"]
-        assert derive_invite_key(said.secret).seed.hex() == vector["seed"]
-        assert {"cid": said.entry.cid, "lamport": said.entry.lamport} == vector["entry"]
-        assert [f"{contact.address}/p2p/{contact.peer}" for contact in said.contacts] == vector["addresses"]
-        assert said.name == vector["name"]
+        decoded = invitation_from_text_untrusted(vector["token"])
+        assert invitation_to_text(decoded) == vector["token"]
+        assert certificate_to_value(decoded.certificate) == vector["certificate"]
+        assert derive_invite_key(decoded.secret).seed.hex() == vector["seed"]
+        assert {"cid": decoded.entry.cid, "lamport": decoded.entry.lamport} == vector["entry"]
+        assert [f"{contact.address}/p2p/{contact.peer}" for contact in decoded.contacts] == vector["addresses"]
+        assert decoded.name == vector["name"]
 
 
 def test_digests() -> None:
@@ -156,11 +156,16 @@ def test_digests() -> None:
     assert [head.cid for head in observer.clock.heads] == DIGESTS["heads"]
     assert set(model.runs()) == set(DIGESTS["runs"])
     for name, tasks in DIGESTS["runs"].items():
-        for task, said in tasks.items():
+        for task, decoded in tasks.items():
             run = model.run(name)
             phase, attempt, claim, result, _, _ = run.verdict(task)
-            assert (phase, attempt, claim, result) == (said["phase"], said["attempt"], said["claim"], said["result"])
-            assert model.fate(name, task) == (said["status"], said["ready"])
+            assert (phase, attempt, claim, result) == (
+                decoded["phase"],
+                decoded["attempt"],
+                decoded["claim"],
+                decoded["result"],
+            )
+            assert model.fate(name, task) == (decoded["status"], decoded["ready"])
 
 
 def test_checkpoints() -> None:
@@ -168,16 +173,16 @@ def test_checkpoints() -> None:
     observer = Observer(Cid(vector["coterie"]))
     events = [decode_event_untrusted(bytes.fromhex(data)) for data in vector["events"]]
     observer.receive_all(events)
-    for said, heeds in ((vector["before"], False), (vector["after"], True)):
+    for decoded, heeds in ((vector["before"], False), (vector["after"], True)):
         if heeds:
             observer.state.prune(next(op for op in events[-1].ops if isinstance(op, Checkpoint)))
         state = observer.state
-        assert (observer.clock.fingerprint.hex(), state.digest()) == (said["set"], said["digest"])
-        assert {run.id: run.get_status(state.authority) for run in state.runs} == said["runs"]
+        assert (observer.clock.fingerprint.hex(), state.digest()) == (decoded["set"], decoded["digest"])
+        assert {run.id: run.get_status(state.authority) for run in state.runs} == decoded["runs"]
     assert len(vector["after"]["runs"]) < len(vector["before"]["runs"])
 
 
-def test_sealed_secrets_open_by_the_words_of_the_specification() -> None:
+def test_sealed_secrets_decrypt_as_specified() -> None:
     document = json.loads(SEALED["sealed"])
     for peer, seed in SEALED["seeds"].items():
         private = NaclKey(bytes.fromhex(seed)).to_curve25519_private_key()

@@ -1,4 +1,4 @@
-"""Announcements stay within the budget, with news inline and four signs of life to a lease."""
+"""Tests that announcements respect the rate and size limits, inline new events, and send four heartbeats per lease."""
 
 from collections import Counter
 from dataclasses import replace
@@ -26,131 +26,143 @@ from coterie_protocols.sync.messages import (
 from protocols.building import Pen, key
 
 
-class Middling(Random):
-    """The mean of what chance may bring."""
+class MeanRandom(Random):
+    """A fake random source that always returns the mean."""
 
     def uniform(self, a: float, b: float) -> float:
         return (a + b) / 2
 
 
-def announcer(chance: Random | None = None) -> Announcer:
-    """Makes an announcer with round numbers."""
-    return Announcer("one", ("linux",), 2, interval_s=0.1, presence_interval_s=10.0, rng=chance or Middling())
+def make_announcer(rng: Random | None = None) -> Announcer:
+    """Create an announcer with round-numbered settings."""
+    return Announcer("one", ("linux",), 2, interval_s=0.1, presence_interval_s=10.0, rng=rng or MeanRandom())
 
 
-def clock_of(pen: Pen) -> Clock:
-    """A clock that knows all of it."""
+def make_clock(pen: Pen) -> Clock:
+    """Return a clock that contains all of the events."""
     clock = Clock(pen.coterie, EmptyEventReader())
     for event in pen.events:
         clock.insert(event)
     return clock
 
 
-def test_the_first_is_due_at_once_and_the_next_by_need() -> None:
-    one, clock = announcer(), clock_of(Pen())
-    assert one.get_due_time(12.0, claims=0) == float("-inf")
-    one.publish(clock, (), 5.0)
-    assert one.get_due_time(12.0, claims=0) == 15.0
-    assert one.get_due_time(12.0, claims=1) == 8.0
-    assert one.get_due_time(400.0, claims=1) == 15.0
-    one.request_announcement()
-    assert one.get_due_time(12.0, claims=0) == 5.1
-    one.publish(clock, (), 5.1)
-    one.add_event(b"\xaa")
-    assert one.get_due_time(12.0, claims=0) == pytest.approx(5.2)
+def test_first_announcement_is_due_immediately_and_later_ones_on_demand() -> None:
+    subject, clock = make_announcer(), make_clock(Pen())
+    assert subject.get_due_time(12.0, claims=0) == float("-inf")
+    subject.publish(clock, (), 5.0)
+    assert subject.get_due_time(12.0, claims=0) == 15.0
+    assert subject.get_due_time(12.0, claims=1) == 8.0
+    assert subject.get_due_time(400.0, claims=1) == 15.0
+    subject.request_announcement()
+    assert subject.get_due_time(12.0, claims=0) == 5.1
+    subject.publish(clock, (), 5.1)
+    subject.add_event(b"\xaa")
+    assert subject.get_due_time(12.0, claims=0) == pytest.approx(5.2)
 
 
-def test_what_is_said() -> None:
+def test_announcement_contents() -> None:
     pen = Pen()
     for number in range(2, 14):
         pen.join(number)
-    clock = clock_of(pen)
-    one = announcer()
-    one.start(77)
-    one.addresses = ("/ip4/127.0.0.1/tcp/1",) * 20
+    clock = make_clock(pen)
+    subject = make_announcer()
+    subject.start(77)
+    subject.addresses = ("/ip4/127.0.0.1/tcp/1",) * 20
     claims = [head.cid for head in clock.heads] * 10
-    said = one.publish(clock, claims, 0.0)
-    assert (said.boot_ms, said.number, said.name, said.labels, said.slots) == (77, 1, "one", ("linux",), 2)
-    assert said.claims == tuple(claims[:ANNOUNCED_CLAIMS_MAX])
-    assert said.heads == tuple(head.cid for head in clock.heads[:ANNOUNCED_HEADS_MAX])
-    assert (len(said.addresses), said.fingerprint, said.leaving) == (16, clock.fingerprint, False)
-    one.leaving = True
-    assert one.compose(clock, ()).number == 2
-    assert one.compose(clock, ()).leaving
+    announcement = subject.publish(clock, claims, 0.0)
+    assert (announcement.boot_ms, announcement.number, announcement.name, announcement.labels, announcement.slots) == (
+        77,
+        1,
+        "one",
+        ("linux",),
+        2,
+    )
+    assert announcement.claims == tuple(claims[:ANNOUNCED_CLAIMS_MAX])
+    assert announcement.heads == tuple(head.cid for head in clock.heads[:ANNOUNCED_HEADS_MAX])
+    assert (len(announcement.addresses), announcement.fingerprint, announcement.leaving) == (
+        16,
+        clock.fingerprint,
+        False,
+    )
+    subject.leaving = True
+    assert subject.compose(clock, ()).number == 2
+    assert subject.compose(clock, ()).leaving
 
 
-def test_news_are_told_once_and_while_they_are_small() -> None:
-    one, clock = announcer(), clock_of(Pen())
+def test_small_events_are_inlined_once() -> None:
+    subject, clock = make_announcer(), make_clock(Pen())
     small, large = b"\xaa" * 100, b"\xaa" * INLINE_BYTES_MAX
-    one.add_event(small)
-    one.add_event(large)
-    one.add_event(small)
-    assert one.publish(clock, (), 0.0).events == (small, small)
-    assert one.publish(clock, (), 1.0).events == ()
+    subject.add_event(small)
+    subject.add_event(large)
+    subject.add_event(small)
+    assert subject.publish(clock, (), 0.0).events == (small, small)
+    assert subject.publish(clock, (), 1.0).events == ()
 
 
-def test_labels_have_room_or_are_refused() -> None:
-    Announcer("one", ("x" * LABELS_BYTES_MAX,), 1, 0.1, 10.0, Middling())
+def test_rejects_oversized_labels() -> None:
+    Announcer("one", ("x" * LABELS_BYTES_MAX,), 1, 0.1, 10.0, MeanRandom())
     with pytest.raises(ValueError, match="labels"):
-        Announcer("one", ("x" * LABELS_BYTES_MAX, "y"), 1, 0.1, 10.0, Middling())
+        Announcer("one", ("x" * LABELS_BYTES_MAX, "y"), 1, 0.1, 10.0, MeanRandom())
 
 
-def test_a_new_address_is_told_at_once() -> None:
-    one, clock = announcer(), clock_of(Pen())
-    one.publish(clock, (), 5.0)
-    one.set_addresses(("/ip4/192.0.2.7/tcp/1",))
-    assert one.get_due_time(12.0, claims=0) == 5.1
-    assert one.publish(clock, (), 5.1).addresses == ("/ip4/192.0.2.7/tcp/1",)
+def test_new_address_is_announced_immediately() -> None:
+    subject, clock = make_announcer(), make_clock(Pen())
+    subject.publish(clock, (), 5.0)
+    subject.set_addresses(("/ip4/192.0.2.7/tcp/1",))
+    assert subject.get_due_time(12.0, claims=0) == 5.1
+    assert subject.publish(clock, (), 5.1).addresses == ("/ip4/192.0.2.7/tcp/1",)
 
 
-def test_an_announcement_has_room_for_all_that_a_peer_can_say() -> None:
+def test_largest_announcement_fits_into_a_gossip_message() -> None:
     pen = Pen()
     for number in range(2, 14):
         pen.join(number, parents=[pen.genesis])
     policy = Policy(repositories=tuple("r" * 250 for _ in range(12)))
     assert POLICY_BYTES_MAX - 100 < len(encode(policy_to_value(policy))) <= POLICY_BYTES_MAX
     labels = ["l" * (LABELS_BYTES_MAX // LABELS_MAX)] * LABELS_MAX
-    full = Announcer("n" * 64, labels, 64, interval_s=0.1, presence_interval_s=10.0, rng=Middling(), policy=policy)
+    full = Announcer("n" * 64, labels, 64, interval_s=0.1, presence_interval_s=10.0, rng=MeanRandom(), policy=policy)
     full.addresses = ("a" * 256,) * ADDRESSES_MAX
-    told = full.publish(clock_of(pen), [pen.genesis.cid] * ANNOUNCED_CLAIMS_MAX, 0.0)
-    most = MemberUsage(key(1).peer_id, "queued", 2_000, 2_000)
+    announcement = full.publish(make_clock(pen), [pen.genesis.cid] * ANNOUNCED_CLAIMS_MAX, 0.0)
+    usage = MemberUsage(key(1).peer_id, "queued", 2_000, 2_000)
     free, busy = select_announced_tags(frozenset({f"{number:03}", "t" * 20}) for number in range(100))
-    told = replace(told, reached_quotas=(most,) * ANNOUNCED_QUOTAS_MAX, workers=free, busy_workers=busy)
-    assert len(encode_message(told)) <= GOSSIP_BYTES_MAX
+    announcement = replace(
+        announcement, reached_quotas=(usage,) * ANNOUNCED_QUOTAS_MAX, workers=free, busy_workers=busy
+    )
+    assert len(encode_message(announcement)) <= GOSSIP_BYTES_MAX
 
 
-def test_more_claims_than_there_is_room_for_are_named_in_turn_and_each_four_times_in_a_lease() -> None:
+def test_excess_claims_rotate_and_each_gets_four_heartbeats_per_lease() -> None:
     pen = Pen()
     for number in range(2, 152):
         pen.join(number, parents=[pen.genesis])
     claims = [event.cid for event in pen.events][:150]
-    one, clock, now, named = announcer(), clock_of(Pen()), 0.0, Counter[str]()
+    subject, clock, now, named = make_announcer(), make_clock(Pen()), 0.0, Counter[str]()
     while now <= 12.0:
-        named.update(one.publish(clock, claims, now).claims)
-        now = one.get_due_time(12.0, len(claims))
+        named.update(subject.publish(clock, claims, now).claims)
+        now = subject.get_due_time(12.0, len(claims))
     assert set(named) == set(claims)
     assert min(named.values()) >= HEARTBEATS_PER_LEASE
 
 
-def test_in_a_crowd_the_next_one_is_due_later_and_says_so() -> None:
-    one, clock = announcer(), clock_of(Pen())
-    assert one.publish(clock, (), 0.0).every_s == 0
-    one.get_interval_factor = lambda: 2.25
-    assert one.get_due_time(12.0, claims=0) == 10.0
-    assert one.publish(clock, (), 10.0).every_s == 23
-    assert (one.get_due_time(12.0, claims=0), one.get_due_time(12.0, claims=1)) == (
+def test_large_coterie_announces_a_longer_interval() -> None:
+    subject, clock = make_announcer(), make_clock(Pen())
+    assert subject.publish(clock, (), 0.0).every_s == 0
+    subject.get_interval_factor = lambda: 2.25
+    assert subject.get_due_time(12.0, claims=0) == 10.0
+    assert subject.publish(clock, (), 10.0).every_s == 23
+    assert (subject.get_due_time(12.0, claims=0), subject.get_due_time(12.0, claims=1)) == (
         32.5,
         13.0,
-    )  # leases are renewed as ever
-    one.schedule_greeting(11.0)
-    assert one.get_due_time(12.0, claims=0) == 16.75
+    )  # lease renewal is unaffected
+    subject.schedule_greeting(11.0)
+    assert subject.get_due_time(12.0, claims=0) == 16.75
 
 
-def test_two_long_waits_are_no_silence() -> None:
-    one, clock, times = announcer(Random(1)), clock_of(Pen()), [0.0]
+def test_two_consecutive_intervals_stay_below_the_heartbeat_timeout() -> None:
+    subject, clock, times = make_announcer(Random(1)), make_clock(Pen()), [0.0]
     for _ in range(1_000):
-        one.publish(clock, (), times[-1])
-        times.append(one.get_due_time(12.0, claims=0))
+        subject.publish(clock, (), times[-1])
+        times.append(subject.get_due_time(12.0, claims=0))
     assert 9.0 < times[-1] / 1_000 < 11.0
     assert (
         max(after - before for before, after in zip(times, times[2:], strict=False))
@@ -158,13 +170,13 @@ def test_two_long_waits_are_no_silence() -> None:
     )
 
 
-def test_a_crowd_greets_a_newcomer_one_after_the_other() -> None:
-    clock, greetings = clock_of(Pen()), list[float]()
+def test_greetings_are_staggered_in_a_large_coterie() -> None:
+    clock, greetings = make_clock(Pen()), list[float]()
     for seed in range(100):
-        one = announcer(Random(seed))
-        one.get_interval_factor = lambda: 11.0
-        one.publish(clock, (), 0.0)
-        one.schedule_greeting(50.0)
-        greetings.append(one.get_due_time(12.0, claims=0))
+        subject = make_announcer(Random(seed))
+        subject.get_interval_factor = lambda: 11.0
+        subject.publish(clock, (), 0.0)
+        subject.schedule_greeting(50.0)
+        greetings.append(subject.get_due_time(12.0, claims=0))
     assert 50.0 <= min(greetings) < 55.0
     assert 75.0 < max(greetings) <= 80.0

@@ -1,4 +1,4 @@
-"""Members are believed to be there, by announcements and connections, until the goodbye or the end of a suspicion."""
+"""Tests that announcements and connections keep a member online until it shuts down or a suspicion expires."""
 
 from dataclasses import replace
 
@@ -19,13 +19,13 @@ WITNESSES = tuple(key(number).peer_id for number in range(2, 5))
 HELLO = Announcement(10, 1, "one", (), 1, False, (), (), (), bytes(32), ())
 
 
-def watching() -> Presence:
-    """Makes a presence with round numbers. Nobody else is ever asked, so that a suspicion lasts a second."""
+def make_presence() -> Presence:
+    """Create a Presence with round-numbered settings. No peers are probed, so a suspicion lasts one second."""
     return Presence(25.0, SuspicionTracker(shortest_s=1.0, longest_s=6.0))
 
 
-def test_nobody_is_there_at_first() -> None:
-    presence = watching()
+def test_peers_are_initially_unknown() -> None:
+    presence = make_presence()
     assert not presence.is_alive(PEER)
     assert presence.get_liveness(PEER) == "unknown"
     presence.get_status(PEER)
@@ -33,32 +33,32 @@ def test_nobody_is_there_at_first() -> None:
     assert presence.changed_at == float("-inf")
 
 
-def test_who_was_heard_of_is_alive_for_a_while() -> None:
-    presence = watching()
+def test_announced_peer_is_alive_until_the_timeout() -> None:
+    presence = make_presence()
     assert presence.record_announcement(PEER, HELLO, 100.0)
     assert presence.changed_at == 100.0
     assert presence.refresh([PEER], 124.9) == []
     assert presence.get_liveness(PEER) == "alive"
     assert presence.refresh([PEER], 125.0) == [PEER]
-    assert presence.refresh([PEER], 125.5) == []  # others are asked once
+    assert presence.refresh([PEER], 125.5) == []  # other peers are probed only once
     assert (presence.is_alive(PEER), presence.get_liveness(PEER)) == (True, "suspect")
-    assert presence.changed_at == 100.0  # some announce at a slower pace, and prove each time that they are there
+    assert presence.changed_at == 100.0  # some peers announce less often and answer a probe each time
     presence.refresh([PEER], 126.0)
     assert (presence.is_alive(PEER), presence.get_liveness(PEER)) == (False, "gone")
     assert presence.changed_at == 126.0
     assert presence.refresh([PEER], 200.0) == []
 
 
-def test_who_is_connected_is_alive() -> None:
-    presence = watching()
+def test_connected_peer_is_alive() -> None:
+    presence = make_presence()
     presence.connect(PEER, 0.0)
     presence.connect(OTHER, 0.0, is_member=False)
     assert (presence.is_alive(PEER), presence.get_liveness(PEER)) == (True, "alive")
     assert presence.list_connected({PEER, OTHER}) == sorted([PEER, OTHER])
 
 
-def test_who_is_connected_and_silent_may_be_frozen() -> None:
-    presence = watching()
+def test_connected_peer_without_heartbeats_is_suspected() -> None:
+    presence = make_presence()
     presence.connect(PEER, 0.0)
     assert presence.refresh([PEER], 25.0) == [PEER]
     presence.refresh([PEER], 26.0)
@@ -67,9 +67,9 @@ def test_who_is_connected_and_silent_may_be_frozen() -> None:
     assert presence.get_liveness(PEER) == "alive"
 
 
-def test_who_was_lost_is_suspected_at_once() -> None:
-    presence = watching()
-    assert not presence.disconnect(OTHER, 0.0)  # it was never here
+def test_disconnected_peer_is_suspected_immediately() -> None:
+    presence = make_presence()
+    assert not presence.disconnect(OTHER, 0.0)  # it never connected
     presence.connect(PEER, 0.0)
     presence.record_announcement(PEER, HELLO, 40.0)
     assert presence.disconnect(PEER, 50.0)
@@ -83,8 +83,8 @@ def test_who_was_lost_is_suspected_at_once() -> None:
     assert (presence.get_liveness(PEER), presence.changed_at) == ("alive", 77.0)
 
 
-def test_who_said_goodbye_is_gone_until_it_comes_back() -> None:
-    presence = watching()
+def test_peer_that_announced_shutdown_is_offline_until_it_restarts() -> None:
+    presence = make_presence()
     presence.connect(PEER, 0.0)
     presence.record_announcement(PEER, replace(HELLO, leaving=True), 1.0)
     assert (presence.is_alive(PEER), presence.get_liveness(PEER)) == (False, "gone")
@@ -93,8 +93,8 @@ def test_who_said_goodbye_is_gone_until_it_comes_back() -> None:
     assert presence.is_alive(PEER)
 
 
-def test_old_announcements_are_passed_over() -> None:
-    presence = watching()
+def test_stale_announcements_are_ignored() -> None:
+    presence = make_presence()
     second = replace(HELLO, number=2, slots=9)
     assert presence.record_announcement(PEER, second, 0.0)
     for old in (HELLO, second, replace(HELLO, boot_ms=9, number=99)):
@@ -104,8 +104,8 @@ def test_old_announcements_are_passed_over() -> None:
     assert presence.record_announcement(PEER, replace(HELLO, boot_ms=11), 50.0)
 
 
-def test_strangers_are_forgotten() -> None:
-    presence = watching()
+def test_non_members_are_removed() -> None:
+    presence = make_presence()
     presence.connect(PEER, 0.0, is_member=False)
     presence.remove(PEER)
     presence.remove(OTHER)
@@ -114,43 +114,43 @@ def test_strangers_are_forgotten() -> None:
 
 
 def suspicions(asked: int = 3) -> SuspicionTracker:
-    """Makes suspicions with a peer that is suspected since 100."""
+    """Create a tracker that has suspected PEER since time 100."""
     suspicions = SuspicionTracker(shortest_s=1.0, longest_s=6.0)
     assert suspicions.start(PEER, 100.0)
     suspicions.record_probes(PEER, asked)
     return suspicions
 
 
-def test_each_witness_that_lost_it_too_shortens_a_suspicion() -> None:
-    mine = suspicions()
-    ends = [mine.get_deadline(100.0)]
+def test_each_confirmation_shortens_a_suspicion() -> None:
+    tracker = suspicions()
+    ends = [tracker.get_deadline(100.0)]
     for witness in (WITNESSES[0], *WITNESSES, key(9).peer_id):
-        mine.confirm(PEER, witness)
-        ends.append(mine.get_deadline(100.0))
+        tracker.confirm(PEER, witness)
+        ends.append(tracker.get_deadline(100.0))
     assert ends == [106.0, 103.5, 103.5, pytest.approx(102.04, abs=0.01), 101.0, 101.0]
-    assert (list(mine.find_expired(100.9)), list(mine.find_expired(101.0))) == ([], [PEER])
+    assert (list(tracker.find_expired(100.9)), list(tracker.find_expired(101.0))) == ([], [PEER])
 
 
-def test_with_nobody_to_ask_there_is_nobody_to_wait_for() -> None:
+def test_suspicion_is_shortest_without_witnesses() -> None:
     assert suspicions(asked=0).get_deadline(100.0) == 101.0
 
 
-def test_who_gives_a_sign_of_life_is_no_suspect() -> None:
-    mine = suspicions()
-    assert not mine.start(PEER, 105.0)
-    mine.clear(PEER)
-    mine.confirm(PEER, WITNESSES[0])
-    assert (PEER in mine, mine.get_deadline(106.0), list(mine.find_expired(1e9))) == (False, float("inf"), [])
+def test_clearing_ends_a_suspicion() -> None:
+    tracker = suspicions()
+    assert not tracker.start(PEER, 105.0)
+    tracker.clear(PEER)
+    tracker.confirm(PEER, WITNESSES[0])
+    assert (PEER in tracker, tracker.get_deadline(106.0), list(tracker.find_expired(1e9))) == (False, float("inf"), [])
 
 
-def test_who_was_late_itself_is_as_patient_with_others() -> None:
-    mine = suspicions(asked=0)
-    mine.health.record_wakeup(due=100.0, now=103.0)
-    assert mine.get_deadline(103.0) == 104.0
-    assert mine.get_deadline(103.0 + LATENESS_WINDOW_S) == 101.0
+def test_local_lateness_extends_suspicions() -> None:
+    tracker = suspicions(asked=0)
+    tracker.health.record_wakeup(due=100.0, now=103.0)
+    assert tracker.get_deadline(103.0) == 104.0
+    assert tracker.get_deadline(103.0 + LATENESS_WINDOW_S) == 101.0
 
 
-def test_the_worst_lateness_of_the_last_seconds_counts() -> None:
+def test_lateness_is_the_recent_maximum() -> None:
     health = LocalHealth()
     health.record_wakeup(float("-inf"), 0.0)
     health.record_wakeup(10.0, 10.1)
@@ -162,35 +162,35 @@ def test_the_worst_lateness_of_the_last_seconds_counts() -> None:
     assert health.get_lateness_s(99.0) == LATENESS_S_MAX
 
 
-def test_who_says_that_it_speaks_seldom_may_be_silent_for_longer() -> None:
-    presence = watching()
+def test_announced_interval_extends_the_timeout() -> None:
+    presence = make_presence()
     presence.record_announcement(PEER, replace(HELLO, every_s=100), 0.0)
     presence.record_announcement(OTHER, HELLO, 0.0)
     assert presence.refresh([PEER, OTHER], 249.0) == [OTHER]
     assert presence.refresh([PEER, OTHER], 250.0) == [PEER]
 
 
-def test_in_a_crowd_all_speak_less_often_unless_one_would_not_understand() -> None:
-    presence = watching()
-    crowd = [key(number).peer_id for number in range(1, 128)]
-    for peer in crowd:
+def test_interval_grows_with_coterie_size_unless_a_peer_is_too_old() -> None:
+    presence = make_presence()
+    peers = [key(number).peer_id for number in range(1, 128)]
+    for peer in peers:
         presence.record_announcement(peer, replace(HELLO, version=2), 0.0)
-    assert (presence.compute_interval_factor(crowd[:63]), presence.compute_interval_factor(crowd)) == (1.0, 2.0)
+    assert (presence.compute_interval_factor(peers[:63]), presence.compute_interval_factor(peers)) == (1.0, 2.0)
     presence.record_announcement(
-        crowd[5], replace(HELLO, number=2, leaving=True), 1.0
-    )  # of an older release, but it has left
-    assert presence.compute_interval_factor(crowd) == 127 / 64
-    presence.record_announcement(crowd[6], replace(HELLO, number=2), 1.0)
-    assert presence.compute_interval_factor(crowd) == 1.0
+        peers[5], replace(HELLO, number=2, leaving=True), 1.0
+    )  # runs an older release, but has shut down
+    assert presence.compute_interval_factor(peers) == 127 / 64
+    presence.record_announcement(peers[6], replace(HELLO, number=2), 1.0)
+    assert presence.compute_interval_factor(peers) == 1.0
 
 
-def test_a_daemon_goes_on_beside_a_later_one_with_its_key_and_old_words_count_for_nothing() -> None:
-    presence = watching()
+def test_detects_an_older_daemon_with_the_same_key_and_ignores_replays() -> None:
+    presence = make_presence()
     presence.record_announcement(PEER, replace(HELLO, number=5), 0.0)
     presence.record_announcement(PEER, replace(HELLO, boot_ms=20), 1.0)
-    heard = [presence.record_older_daemon(PEER, replace(HELLO, number=number), 2.0) for number in (5, 6, 6, 4, 7)]
-    assert heard == [False, True, False, False, True]
+    accepted = [presence.record_older_daemon(PEER, replace(HELLO, number=number), 2.0) for number in (5, 6, 6, 4, 7)]
+    assert accepted == [False, True, False, False, True]
     assert not presence.record_older_daemon(PEER, replace(HELLO, boot_ms=20, number=2), 2.0)
-    fresh = watching()
+    fresh = make_presence()
     fresh.record_announcement(PEER, replace(HELLO, boot_ms=20), 1.0)
     assert [fresh.record_older_daemon(PEER, replace(HELLO, number=number), 2.0) for number in (5, 6)] == [False, True]

@@ -1,4 +1,4 @@
-"""Half of an answer misleads: what it brings is judged when the rest has come, or enough of it."""
+"""Tests that scheduling decisions wait until a sync response is complete, or enough of it has arrived."""
 
 from random import Random
 
@@ -15,82 +15,82 @@ from protocols.building import Pen, claim, done, key, run_of, submit
 from protocols.stage import SCHEDULING, Stage, of, untimed
 
 
-def long_ago(pen: Pen) -> tuple[list[Event], list[Event]]:
-    """A run of another peer's that was over long ago, cut where it still looks open."""
+def write_finished_run(pen: Pen) -> tuple[list[Event], list[Event]]:
+    """Write another peer's finished run, split at a point where the task still looks open."""
     run = run_of(pen.write(2, submit()))
     submitted = pen.events[-1]
-    at = pen.write(2, claim(run))
-    return [submitted], [at, pen.write(2, done(run, at))]
+    claim_event = pen.write(2, claim(run))
+    return [submitted], [claim_event, pen.write(2, done(run, claim_event))]
 
 
-def asking() -> tuple[Stage, list[Event], list[Event]]:
-    """A peer that has seen that it lacks what is long over, and what comes first and last of it."""
+def make_syncing_peer() -> tuple[Stage, list[Event], list[Event]]:
+    """Return a peer that is syncing a finished run, and both parts of the run's events."""
     pen = Pen()
     pen.join(2)
     before = list(pen.events)
-    first, rest = long_ago(pen)
+    first, remaining = write_finished_run(pen)
     stage = Stage(pen, 1, known=before)
     stage.connect(2, slots=0)  # so that this peer would claim at once
-    stage.announce(2, slots=0, heads=rest[-1:])
-    return stage, first, rest
+    stage.announce(2, slots=0, heads=remaining[-1:])
+    return stage, first, remaining
 
 
-def test_no_task_is_claimed_whose_result_is_a_frame_away() -> None:
-    stage, first, rest = asking()
+def test_task_is_not_claimed_while_its_result_is_in_transit() -> None:
+    stage, first, remaining = make_syncing_peer()
     effects = stage.hear(*first, by=2) + untimed(stage.wait(1.0))
     assert not stage.written(effects, Claim)
     assert not of(effects, FetchBlobs)
-    effects = stage.learn(*rest, by=2) + untimed(stage.wait(10.0))
+    effects = stage.learn(*remaining, by=2) + untimed(stage.wait(10.0))
     assert not stage.written(effects, Claim)
     assert not of(effects, FetchBlobs)
 
 
-def test_what_concerns_a_task_that_is_watched_is_judged_at_once() -> None:
+def test_events_for_a_leased_task_are_handled_immediately() -> None:
     pen = Pen()
     pen.join(2)
     before = list(pen.events)
     run = run_of(pen.write(2, submit()))
-    submitted, at = pen.events[-1], pen.write(2, claim(run))
+    submitted, claim_event = pen.events[-1], pen.write(2, claim(run))
     stage = Stage(pen, 1, known=before)
     stage.connect(2)
-    stage.learn(submitted, at, by=2)
+    stage.learn(submitted, claim_event, by=2)
     assert [key[0] for key in stage.replica.scheduler.leases] == [run]
-    ended = pen.write(2, done(run, at))
-    stage.announce(2, heads=(pen.write(2),))  # so that it is asked
+    ended = pen.write(2, done(run, claim_event))
+    stage.announce(2, heads=(pen.write(2),))  # triggers a sync request
     stage.hear(ended, by=2)
     assert stage.replica.sync.is_receiving_response
     assert not stage.replica.scheduler.leases
 
 
-def test_a_task_that_stayed_open_is_claimed_once_the_answer_is_complete() -> None:
-    stage, first, _ = asking()
+def test_open_task_is_claimed_once_the_response_is_complete() -> None:
+    stage, first, _ = make_syncing_peer()
     stage.hear(*first, by=2)
     effects = stage.tell(2, SyncDone((), stage.replica.clock.fingerprint, reply_requested=False))
     assert of(effects, StartTask) or stage.wait_for(StartTask, 1.0)
 
 
-def test_an_answer_that_breaks_off_is_judged_as_far_as_it_came() -> None:
-    stage, first, _ = asking()
+def test_interrupted_response_is_handled_as_far_as_it_arrived() -> None:
+    stage, first, _ = make_syncing_peer()
     stage.hear(*first, by=2)
     assert stage.written(stage.disconnect(2) + untimed(stage.wait(5.0)), Claim)
 
 
-def test_a_long_answer_is_judged_bit_by_bit() -> None:
+def test_long_response_is_released_in_batches() -> None:
     pen = Pen()
     event = pen.events[0]
-    answers = SyncResponseBuffer()
+    buffer = SyncResponseBuffer()
     for number in range(3):
-        ripe = answers.add([event] * BUFFERED_EVENTS_MIN, {(RunId(str(number)), None)})
-        assert ripe.touched == ({(RunId(str(number - 1)), None)} if number else set())
-    assert answers.release().touched == {(RunId("2"), None)}
-    assert answers.release().touched == set()
+        released = buffer.add([event] * BUFFERED_EVENTS_MIN, {(RunId(str(number)), None)})
+        assert released.touched == ({(RunId(str(number - 1)), None)} if number else set())
+    assert buffer.release().touched == {(RunId("2"), None)}
+    assert buffer.release().touched == set()
 
 
-def test_a_peer_does_not_write_before_the_tail_of_its_own_log_may_have_come() -> None:
+def test_peer_does_not_write_while_its_own_log_may_be_incomplete() -> None:
     pen = Pen()
     pen.join(2)
     before = list(pen.events)
-    first, _ = long_ago(pen)
+    first, _ = write_finished_run(pen)
     stage = Stage(pen, 1, known=before, settled=False, recover_timeout_s=3.0)
     stage.connect(2, slots=0)
     for _ in range(5):
@@ -100,7 +100,7 @@ def test_a_peer_does_not_write_before_the_tail_of_its_own_log_may_have_come() ->
     assert stage.written(untimed(stage.wait(20.0)), Claim)
 
 
-def test_a_long_history_is_looked_at_bit_by_bit() -> None:
+def test_long_history_is_scheduled_in_batches() -> None:
     pen = Pen()
     for _ in range(2 * BACKLOG_BATCH_MAX):
         pen.write(1, submit())

@@ -1,4 +1,4 @@
-"""Tests which peer ties many heads together, and when."""
+"""Tests for which peer merges excess heads, and when."""
 
 from coterie_protocols.clock.clock import Clock, EmptyEventReader
 from coterie_protocols.presence.presence import Presence, SuspicionTracker
@@ -7,8 +7,8 @@ from coterie_protocols.scheduling.state import State
 from protocols.building import Pen, key
 
 
-def crowd(me: int) -> tuple[HeadMerger, Presence]:
-    """Makes a coterie with one head too many, of whose members nobody is there."""
+def make_merger(me: int) -> tuple[HeadMerger, Presence]:
+    """Create a coterie with one head too many and no members online."""
     pen = Pen()
     for number in range(2, HEADS_MAX + 3):
         pen.join(number, parents=[pen.genesis])
@@ -22,13 +22,13 @@ def crowd(me: int) -> tuple[HeadMerger, Presence]:
     return HeadMerger(key(me).peer_id, clock, state, presence), presence
 
 
-def test_after_a_while_the_least_of_those_who_are_there_does_it_once() -> None:
-    less, more = sorted((1, 2), key=lambda number: key(number).peer_id)
-    for me, other, ties in ((less, more, True), (more, less, False)):
-        heads, presence = crowd(me)
+def test_lowest_online_peer_merges_heads_once_after_a_delay() -> None:
+    lower, higher = sorted((1, 2), key=lambda number: key(number).peer_id)
+    for me, other, merges in ((lower, higher, True), (higher, lower, False)):
+        heads, presence = make_merger(me)
         presence.connect(key(other).peer_id, 0.0)
         assert not heads.is_due(0.0, may_write=True)
         assert heads.deadline() == HEAD_MERGE_DELAY_S
         assert not heads.is_due(HEAD_MERGE_DELAY_S, may_write=False)
-        assert heads.is_due(HEAD_MERGE_DELAY_S, may_write=True) == ties
+        assert heads.is_due(HEAD_MERGE_DELAY_S, may_write=True) == merges
         assert not heads.is_due(HEAD_MERGE_DELAY_S + 0.1, may_write=True)

@@ -1,4 +1,4 @@
-"""A run of ten times as many jobs costs a peer ten times the work."""
+"""Tests that a peer's work grows linearly with the number of jobs in a run."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -15,7 +15,7 @@ from support.growth import has_linear_line_count
 FEW: Final = 25
 
 
-def apart(count: int) -> list[TaskSpec]:
+def independent_jobs(count: int) -> list[TaskSpec]:
     return [spec(f"t{number}") for number in range(count)]
 
 
@@ -24,7 +24,7 @@ def matrix(count: int) -> list[TaskSpec]:
 
 
 def run_all(tasks: Sequence[TaskSpec]) -> Callable[[], object]:
-    """Lets one peer alone run all of them."""
+    """Return a function that runs all tasks on a single peer."""
     stage = Stage(Pen(), 1)
 
     def run() -> None:
@@ -38,6 +38,6 @@ def run_all(tasks: Sequence[TaskSpec]) -> Callable[[], object]:
     return run
 
 
-@pytest.mark.parametrize("shape", [apart, matrix])
-def test_the_jobs_of_a_large_run_cost_no_more(shape: Callable[[int], list[TaskSpec]]) -> None:
+@pytest.mark.parametrize("shape", [independent_jobs, matrix])
+def test_cost_per_job_does_not_grow_with_run_size(shape: Callable[[int], list[TaskSpec]]) -> None:
     assert has_linear_line_count(lambda count: run_all(shape(count)), FEW)

@@ -1,4 +1,4 @@
-"""Tests the peers that one asks about a peer that it lost, and what their answers count for."""
+"""Tests for indirect probes of a suspected peer and the handling of their acknowledgements."""
 
 from random import Random
 
@@ -20,7 +20,7 @@ EVERYBODY = frozenset(key(number).peer_id for number in range(1, 10))
 
 
 class Peer:
-    """The prober and the sightings of a peer."""
+    """A peer's prober and presence state."""
 
     def __init__(self, number: int, *reached: int) -> None:
         self.id = key(number).peer_id
@@ -30,53 +30,53 @@ class Peer:
         self.prober = Prober(key(number), compute_event_cid(b"x"), self.presence, Random(1))
 
     def lose(self, peer: int) -> list[Effect]:
-        """The connection to a peer ends."""
+        """Disconnect from a peer and probe it."""
         suspect = key(peer).peer_id
         assert self.presence.disconnect(suspect, NOW.monotonic)
         return self.prober.probe(suspect, self.presence.list_connected(EVERYBODY), NOW)
 
     def hear(self, sender: "Peer", effects: list[Effect]) -> list[Effect]:
-        """Takes the frames that are for this peer; what it does about them."""
-        answers: list[Effect] = []
+        """Handle the frames addressed to this peer and return the resulting effects."""
+        responses: list[Effect] = []
         for message in (message for to, message in frames(effects) if to == self.id):
             if isinstance(message, Probe):
-                answers += self.prober.on_probe(sender.id, message)
+                responses += self.prober.on_probe(sender.id, message)
             elif isinstance(message, ProbeAck):
-                answers += self.prober.on_acknowledgement(sender.id, message, NOW)
-        return answers
+                responses += self.prober.on_acknowledgement(sender.id, message, NOW)
+        return responses
 
 
 def frames(effects: list[Effect]) -> list[tuple[PeerId, Message]]:
-    """Lists the messages that are sent, each with its receiver."""
+    """Return the sent messages as (recipient, message) pairs."""
     return [(effect.peer, decode_frame_untrusted(effect.data)) for effect in effects if isinstance(effect, Send)]
 
 
-def test_a_suspect_that_others_reach_proves_that_it_is_there() -> None:
+def test_indirect_probe_clears_a_suspicion() -> None:
     me, witness, suspect = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME, SUSPECT), Peer(SUSPECT, WITNESS)
-    asked = me.lose(SUSPECT)
-    assert [to for to, _ in frames(asked)] == [witness.id]
-    handed_on = witness.hear(me, asked)
-    proof = suspect.hear(witness, handed_on)
+    probes = me.lose(SUSPECT)
+    assert [to for to, _ in frames(probes)] == [witness.id]
+    forwarded = witness.hear(me, probes)
+    proof = suspect.hear(witness, forwarded)
     back = witness.hear(suspect, proof)
     assert me.presence.get_liveness(suspect.id) == "suspect"
     assert me.hear(witness, back) == []
     assert me.presence.get_liveness(suspect.id) == "alive"
 
 
-def test_who_is_only_silent_is_asked_itself() -> None:
+def test_connected_suspect_is_probed_directly() -> None:
     me, suspect = Peer(ME, SUSPECT), Peer(SUSPECT, ME)
     assert me.presence.refresh([suspect.id], NOW.monotonic) == [suspect.id]
     me.hear(suspect, suspect.hear(me, me.prober.probe(suspect.id, me.presence.list_connected(EVERYBODY), NOW)))
     assert me.presence.get_liveness(suspect.id) == "alive"
 
 
-def test_who_lost_it_too_says_so() -> None:
+def test_witness_confirms_a_suspicion() -> None:
     me, witness = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME)
     me.hear(witness, witness.hear(me, me.lose(SUSPECT)))
     assert me.presence.suspicions.get_deadline(NOW.monotonic) == 101.0
 
 
-def test_who_asks_about_our_suspect_has_lost_it_too() -> None:
+def test_probe_for_the_same_suspect_counts_as_confirmation() -> None:
     me, witness = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME, SUSPECT)
     me.lose(SUSPECT)
     me.hear(witness, witness.lose(SUSPECT))
@@ -84,14 +84,14 @@ def test_who_asks_about_our_suspect_has_lost_it_too() -> None:
 
 
 @pytest.mark.parametrize("members", [6, 500])
-def test_a_few_are_asked_however_many_there_are(members: int) -> None:
+def test_probe_fanout_is_constant(members: int) -> None:
     me = Peer(ME, *range(2, members))
-    asked = frames(me.lose(SUSPECT))
-    assert len({to for to, _ in asked}) == len(asked) == PROBE_FANOUT
-    assert key(SUSPECT).peer_id not in {to for to, _ in asked}
+    probes = frames(me.lose(SUSPECT))
+    assert len({to for to, _ in probes}) == len(probes) == PROBE_FANOUT
+    assert key(SUSPECT).peer_id not in {to for to, _ in probes}
 
 
-def test_a_liar_cannot_keep_the_dead_alive() -> None:
+def test_forged_acknowledgements_are_ignored() -> None:
     me, liar = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME)
     suspect = key(SUSPECT).peer_id
     ((_, probe),) = frames(me.lose(SUSPECT))
@@ -104,7 +104,7 @@ def test_a_liar_cannot_keep_the_dead_alive() -> None:
     assert me.presence.get_liveness(suspect) == "suspect"
 
 
-def test_questions_about_strangers_leave_nothing_behind() -> None:
+def test_probes_for_non_members_leave_no_state_behind() -> None:
     witness = Peer(WITNESS, ME)
     for number in range(50, 60):
         witness.prober.on_probe(key(ME).peer_id, Probe(key(number).peer_id, key(ME).peer_id, 1))
@@ -112,9 +112,9 @@ def test_questions_about_strangers_leave_nothing_behind() -> None:
     assert len(vars(witness.presence)["_statuses"]) == 1
 
 
-def test_nobody_is_made_to_ask_in_a_circle() -> None:
+def test_relayed_probes_are_not_forwarded_again() -> None:
     witness = Peer(WITNESS, ME, SUSPECT)
     probe = Probe(key(SUSPECT).peer_id, key(9).peer_id, 1)
     assert witness.prober.on_probe(key(ME).peer_id, probe) == []
-    vouch = ProbeAck(key(SUSPECT).peer_id, key(9).peer_id, 1, None)
-    assert witness.prober.on_acknowledgement(key(ME).peer_id, vouch, NOW) == []
+    acknowledgement = ProbeAck(key(SUSPECT).peer_id, key(9).peer_id, 1, None)
+    assert witness.prober.on_acknowledgement(key(ME).peer_id, acknowledgement, NOW) == []

@@ -1,4 +1,4 @@
-"""A replica removes members, parts with them, and hears that it was removed itself."""
+"""Tests that a replica removes members, sends removal notices, and handles its own removal."""
 
 from coterie_protocols.clock.genesis_and_join import issue_certificate
 from coterie_protocols.clock.ops import Claim, RecoveryKey, Remove, SetRoles, SetSuccessor
@@ -22,40 +22,40 @@ from protocols.stage import Stage, of, sends
 
 
 def answer(effects: list[Effect]) -> Exception | None:
-    """The error that the user is told; None if all is well."""
-    (said,) = of(effects, Reply)
-    return said.error
+    """Return the error in the reply, or None on success."""
+    (response,) = of(effects, Reply)
+    return response.error
 
 
 def remove(stage: Stage, member: int, since: Cid | None = None) -> list[Effect]:
-    """The user of the stage removes a member."""
+    """Request a member's removal as the user."""
     return stage.handle(RemovalRequested(1, key(member).peer_id, since, "lost"))
 
 
-def farewells(effects: list[Effect]) -> list[tuple[str, str]]:
-    """Lists the peers that were parted with, each with the reason in words."""
-    found = list[tuple[str, str]]()
+def get_removal_notices(effects: list[Effect]) -> list[tuple[str, str]]:
+    """Return (peer, reason) for each removal notice."""
+    notices = list[tuple[str, str]]()
     for effect in of(effects, SendRemovalNotice):
-        event, refusal = map(decode_frame_untrusted, effect.frames)
+        event, rejection = map(decode_frame_untrusted, effect.frames)
         assert isinstance(event, Events)
-        assert isinstance(refusal, JoinRejected)
-        found.append((effect.peer, refusal.reason))
-    return found
+        assert isinstance(rejection, JoinRejected)
+        notices.append((effect.peer, rejection.reason))
+    return notices
 
 
-def test_a_removed_member_is_told_and_parted_with_at_once() -> None:
+def test_removed_member_gets_a_removal_notice_immediately() -> None:
     stage = Stage(coterie(), ANNA)
     stage.connect(CARL)
     effects = remove(stage, CARL)
     assert answer(effects) is None
-    ((peer, reason),) = farewells(effects)
+    ((peer, reason),) = get_removal_notices(effects)
     assert peer == key(CARL).peer_id
     assert "peer 2 removed this machine from the coterie at 1970-01-01 00:16 UTC: lost" in reason
     stage.disconnect(CARL)
-    assert farewells(stage.handle(PeerConnected(key(CARL).peer_id)))  # whenever it comes back
+    assert get_removal_notices(stage.handle(PeerConnected(key(CARL).peer_id)))  # and again whenever it reconnects
 
 
-def test_the_claim_of_a_removed_member_is_taken_over_without_waiting_for_its_lease() -> None:
+def test_claim_of_a_removed_member_is_taken_over_before_its_lease_expires() -> None:
     pen = coterie()
     run = pen.write(FOUNDER, submit())
     pen.write(CARL, claim(run_of(run)))
@@ -69,7 +69,7 @@ def test_the_claim_of_a_removed_member_is_taken_over_without_waiting_for_its_lea
     assert at < 2.0 < stage.settings.scheduler.lease_s + before
 
 
-def test_since_an_event_nothing_counts() -> None:
+def test_removal_invalidates_events_from_a_given_event_on() -> None:
     pen = coterie()
     pen.write(CARL)
     first = pen.write(CARL, submit())
@@ -77,11 +77,11 @@ def test_since_an_event_nothing_counts() -> None:
     assert len(stage.replica.state.runs) == 1
     assert answer(remove(stage, CARL, first.cid)) is None
     assert not stage.replica.state.runs
-    assert answer(remove(stage, CARL, pen.entries[CARL].cid)) is None  # and later once more, from earlier on
+    assert answer(remove(stage, CARL, pen.entries[CARL].cid)) is None  # a second removal can move the cutoff earlier
     assert isinstance(answer(remove(stage, BEN, first.cid)), NotFound)
 
 
-def test_what_would_change_nothing_is_refused() -> None:
+def test_ineffective_removals_are_rejected() -> None:
     pen = coterie()
     stage = Stage(pen, BEN)
     stage.connect(FOUNDER)
@@ -96,14 +96,14 @@ def test_what_would_change_nothing_is_refused() -> None:
     assert isinstance(answer(remove(stage, 99)), NotFound)
 
 
-def test_a_worker_removes_nobody_but_may_leave() -> None:
+def test_worker_can_leave_but_cannot_remove_others() -> None:
     stage = Stage(coterie(), CARL)
     assert isinstance(answer(remove(stage, BEN)), NotAllowed)
-    assert isinstance(answer(remove(stage, CARL)), TryLater)  # nobody would hear of it
+    assert isinstance(answer(remove(stage, CARL)), TryLater)  # no member is connected to receive it
     stage.connect(BEN)
     effects = remove(stage, CARL)
     assert answer(effects) is None
-    assert [each.is_voluntary for each in of(effects, LocalPeerRemoved)] == [True]
+    assert [item.is_voluntary for item in of(effects, LocalPeerRemoved)] == [True]
 
 
 def test_the_only_admin_cannot_leave() -> None:
@@ -116,7 +116,7 @@ def test_the_only_admin_cannot_leave() -> None:
     assert "only admin" in error.message
 
 
-def test_an_admin_leaves_and_its_guests_stay() -> None:
+def test_invitees_stay_when_an_admin_leaves() -> None:
     pen = coterie()
     pen.join(DORA, issuer=BEN)
     stage = Stage(pen, BEN)
@@ -125,33 +125,33 @@ def test_an_admin_leaves_and_its_guests_stay() -> None:
     assert {key(number).peer_id for number in (FOUNDER, ANNA, CARL, DORA)} == set(stage.replica.state.members)
 
 
-def test_roles_and_the_heir() -> None:
+def test_role_changes_and_successor() -> None:
     pen = coterie()
     stage = Stage(pen, ANNA)
     assert answer(stage.handle(RoleChangeRequested(1, key(CARL).peer_id, frozenset(("work",))))) is None
     assert answer(stage.handle(RoleChangeRequested(2, key(CARL).peer_id, frozenset(("submit",))))) is None
     assert stage.replica.state.members[key(CARL).peer_id].roles == {"submit"}
     assert answer(stage.handle(SuccessorChosen(3, key(BEN).peer_id))) is None
-    refusal = answer(stage.handle(SuccessorChosen(4, key(CARL).peer_id)))
-    assert isinstance(refusal, UserError)
-    assert refusal.hint.endswith("coterie peer role 'peer 4' admin submit")
+    rejection = answer(stage.handle(SuccessorChosen(4, key(CARL).peer_id)))
+    assert isinstance(rejection, UserError)
+    assert rejection.hint.endswith("coterie peer role 'peer 4' admin submit")
     assert isinstance(answer(stage.handle(RoleChangeRequested(5, key(ANNA).peer_id, frozenset(("work",))))), UserError)
     assert [type(op) for event in pen.events[-3:] for op in event.ops] == [SetRoles, SetRoles, SetSuccessor]
 
 
-def test_a_removed_machine_hears_of_it_though_it_lacks_what_came_before() -> None:
+def test_removal_is_recognized_despite_missing_ancestors() -> None:
     pen = coterie()
     known = list(pen.events)
     pen.write(BEN)
     removal = pen.remove(ANNA, CARL)
     stage = Stage(pen, CARL, known=known)
     stage.connect(ANNA)
-    (told,) = of(stage.hear(removal, by=ANNA), LocalPeerRemoved)
-    assert "peer 2 removed this machine" in told.message
-    assert not told.is_voluntary
+    (notice,) = of(stage.hear(removal, by=ANNA), LocalPeerRemoved)
+    assert "peer 2 removed this machine" in notice.message
+    assert not notice.is_voluntary
 
 
-def test_nobody_is_put_off_by_who_may_not_remove_it() -> None:
+def test_unauthorized_removal_is_ignored() -> None:
     pen = coterie()
     known = list(pen.events)
     pen.write(FOUNDER)
@@ -160,7 +160,7 @@ def test_nobody_is_put_off_by_who_may_not_remove_it() -> None:
     assert not of(stage.hear(pen.remove(BEN, ANNA), by=BEN), LocalPeerRemoved)
 
 
-def test_a_removed_machine_stops_what_it_runs_and_heeds_nobody() -> None:
+def test_removed_machine_stops_working_and_ignores_messages() -> None:
     pen = coterie()
     stage = Stage(pen, CARL)
     stage.connect(ANNA)
@@ -174,7 +174,7 @@ def test_a_removed_machine_stops_what_it_runs_and_heeds_nobody() -> None:
     assert not [effect for _, effect in stage.wait(30.0) if isinstance(effect, StartTask)]
 
 
-def test_an_admins_machine_removes_latecomers_and_keeps_what_they_finished() -> None:
+def test_admin_removes_peers_with_revoked_invitations_and_keeps_their_results() -> None:
     pen = coterie()
     pen.remove(ANNA, BEN)
     late = pen.join(DORA, issuer=BEN)
@@ -186,7 +186,7 @@ def test_an_admins_machine_removes_latecomers_and_keeps_what_they_finished() -> 
     assert late.cid not in {member.entry for member in stage.replica.state.members.values()}
 
 
-def test_a_latecomer_after_a_long_time_has_done_nothing_that_counts() -> None:
+def test_work_is_invalid_after_the_good_faith_period() -> None:
     pen = coterie()
     pen.remove(ANNA, BEN)
     pen.join(DORA, issuer=BEN)
@@ -196,7 +196,7 @@ def test_a_latecomer_after_a_long_time_has_done_nothing_that_counts() -> None:
     assert op.last is None
 
 
-def test_another_admin_does_it_where_the_first_one_does_not() -> None:
+def test_another_admin_removes_revoked_peers_as_a_fallback() -> None:
     pen = coterie()
     admins = sorted((FOUNDER, ANNA), key=lambda number: key(number).peer_id)
     pen.remove(ANNA, BEN)
@@ -209,32 +209,32 @@ def test_another_admin_does_it_where_the_first_one_does_not() -> None:
     assert not stage.replica.state.authority.revoked_joins
 
 
-def test_the_door_refuses_invitations_of_a_removed_admin_and_a_removed_key() -> None:
+def test_rejects_revoked_invitations_and_removed_keys() -> None:
     pen = coterie()
     pen.remove(ANNA, BEN)
     known = list(pen.events)
     late = pen.join(DORA, issuer=BEN)
     stage = Stage(pen, ANNA, known=known)
-    refusals = [decode_frame_untrusted(effect.data) for effect in stage.hear(late, by=DORA) if hasattr(effect, "data")]
-    (said,) = [each for each in refusals if isinstance(each, JoinRejected)]
-    assert "the invitation was revoked when its issuer peer 3 was removed" in said.reason
+    messages = [decode_frame_untrusted(effect.data) for effect in stage.hear(late, by=DORA) if hasattr(effect, "data")]
+    (response,) = [item for item in messages if isinstance(item, JoinRejected)]
+    assert "the invitation was revoked when its issuer peer 3 was removed" in response.reason
     again = pen.join_with(BEN, pen.certificate(950), 950)
-    refusals = [decode_frame_untrusted(effect.data) for effect in stage.hear(again, by=BEN) if hasattr(effect, "data")]
-    assert any("cannot rejoin with the same key" in each.reason for each in refusals if isinstance(each, JoinRejected))
+    messages = [decode_frame_untrusted(effect.data) for effect in stage.hear(again, by=BEN) if hasattr(effect, "data")]
+    assert any("cannot rejoin with the same key" in item.reason for item in messages if isinstance(item, JoinRejected))
 
 
-def test_nothing_is_written_over_what_a_former_member_wrote() -> None:
+def test_invalid_events_of_a_former_member_are_not_used_as_parents() -> None:
     pen = coterie()
     pen.remove(ANNA, CARL)
-    void = pen.write(CARL, parents=[pen.entries[CARL]])
+    invalid = pen.write(CARL, parents=[pen.entries[CARL]])
     stage = Stage(pen, ANNA)
-    assert void.cid in {head.cid for head in stage.replica.clock.heads}
+    assert invalid.cid in {head.cid for head in stage.replica.clock.heads}
     stage.handle_submission(submit())
-    assert void.cid not in pen.events[-1].header.parents
+    assert invalid.cid not in pen.events[-1].header.parents
 
 
 def promoted(by: int) -> tuple[Pen, Stage]:
-    """Carl, on the stage, was let in as a worker and hears that an admin made it one."""
+    """Return Carl's harness after he has joined as a worker and been promoted to admin."""
     pen = coterie()
     carl = Stage(pen, CARL)
     carl.connect(by)
@@ -264,15 +264,15 @@ def test_a_member_that_becomes_an_admin_invites_by_a_second_key() -> None:
 
     founder = Stage(pen, FOUNDER)
     remove(founder, CARL)
-    assert key(DORA).peer_id in founder.replica.state.members  # as a guest of the machine, which the removal names
+    assert key(DORA).peer_id in founder.replica.state.members  # the removal retains this invitee
     late = pen.join_with(8, certificate, 950, parents=[entry])
     founder.learn(late)
     assert key(8).peer_id not in founder.replica.state.members
     assert guest.header.author in founder.replica.state.members
 
 
-def test_whom_a_junior_admin_promotes_cannot_let_anybody_in() -> None:
-    """Carl needs as many invitations as Ben, but comes after it; Dora, whom Ben let in late, comes after Carl."""
+def test_junior_admin_cannot_promote_a_senior_member() -> None:
+    """Dora joined after Carl, so she ranks below him."""
     pen = coterie()
     pen.join_with(DORA, pen.certificate(990, ("admin",), expires_ms=20_000), 990)
     stage = Stage(pen, DORA)
@@ -281,12 +281,12 @@ def test_whom_a_junior_admin_promotes_cannot_let_anybody_in() -> None:
     )
 
 
-def test_the_work_of_a_latecomer_does_not_run_again_while_admins_look_at_it() -> None:
+def test_work_of_a_revoked_peer_is_not_rerun_while_admins_decide() -> None:
     pen = coterie()
     run = pen.write(FOUNDER, submit())
     pen.join(DORA, issuer=BEN)
-    held = pen.write(DORA, claim(run_of(run)))
-    finished = pen.write(DORA, done(run_of(run), held))
+    claim_event = pen.write(DORA, claim(run_of(run)))
+    finished = pen.write(DORA, done(run_of(run), claim_event))
     stage = Stage(pen, CARL)
     stage.connect(ANNA)
     removal = pen.remove(ANNA, BEN, parents=[pen.entries[ANNA]])
@@ -296,7 +296,7 @@ def test_the_work_of_a_latecomer_does_not_run_again_while_admins_look_at_it() ->
     assert not [effect for _, effect in stage.wait(60.0) if isinstance(effect, StartTask)]
 
 
-def test_a_recovery_key_is_told_at_once_since_its_maker_may_be_gone_soon() -> None:
+def test_recovery_key_is_sent_to_members_immediately() -> None:
     pen = Pen()
     pen.join(2)
     stage = Stage(pen, 1)

@@ -1,4 +1,4 @@
-"""Tests which events a peer writes, announces and holds back, as transcripts."""
+"""Tests for which events a peer writes, announces and defers."""
 
 from itertools import pairwise
 
@@ -35,7 +35,7 @@ from protocols.stage import Stage, broadcasts, of, scheduling, sends, untimed
 
 
 def peers(count: int, *, me: int = 1) -> Stage:
-    """A coterie of so many members that all may work and submit; nobody is connected."""
+    """Return a harness for a coterie of `count` members that can work and submit, with none connected."""
     pen = Pen()
     for number in range(2, count + 1):
         pen.join(number)
@@ -43,12 +43,12 @@ def peers(count: int, *, me: int = 1) -> Stage:
 
 
 def by_id(*numbers: int) -> list[int]:
-    """The numbers in the order of their peer ids."""
+    """Sort key numbers by peer ID."""
     return sorted(numbers, key=lambda number: key(number).peer_id)
 
 
 def saved(effects: list[Effect]) -> list[Event]:
-    """Lists the events that were taken in or written."""
+    """Return the events that were saved."""
     return [effect.event for effect in of(effects, Save)]
 
 
@@ -56,13 +56,13 @@ def saved(effects: list[Effect]) -> list[Event]:
 
 
 def recovering() -> Stage:
-    """A member that was just started."""
+    """Return a member that has just started."""
     pen = Pen()
     pen.join(2)
     return Stage(pen, 1, settled=False)
 
 
-def test_a_started_peer_holds_requests_until_it_was_told_the_tail_of_its_log() -> None:
+def test_requests_are_queued_until_the_own_log_is_synced() -> None:
     stage = recovering()
     stage.connect(2)
     assert not of(stage.handle(RunSubmitted(1, submit())), Reply)
@@ -77,14 +77,14 @@ def test_a_started_peer_holds_requests_until_it_was_told_the_tail_of_its_log() -
     assert not clock.forks
 
 
-def test_it_waits_for_nobody_too_long() -> None:
+def test_recovery_times_out() -> None:
     stage = recovering()
     stage.handle(RunSubmitted(1, submit()))
-    at, answer = stage.wait_for(Reply)
-    assert (at, answer.error) == (3.0, None)
+    at, reply = stage.wait_for(Reply)
+    assert (at, reply.error) == (3.0, None)
 
 
-def test_a_question_from_one_who_has_the_same_is_as_good_as_an_answer() -> None:
+def test_matching_sync_request_ends_recovery() -> None:
     stage = recovering()
     stage.connect(2)
     stage.handle(RunSubmitted(1, submit()))
@@ -93,16 +93,16 @@ def test_a_question_from_one_who_has_the_same_is_as_good_as_an_answer() -> None:
     assert of(effects + untimed(stage.wait(DUPLICATE_DETECTION_S)), Reply)
 
 
-def test_a_lone_peer_recovers_nothing() -> None:
+def test_single_member_skips_recovery() -> None:
     assert of(Stage(Pen(), 1, settled=False).handle(RunSubmitted(1, submit())), Reply)
 
 
-def test_requests_that_wait_are_bounded() -> None:
+def test_queued_requests_are_bounded() -> None:
     stage = recovering()
     for number in range(QUEUED_REQUESTS_MAX):
         assert not of(stage.handle(RunSubmitted(number, submit())), Reply)
-    (answer,) = of(stage.handle(RunSubmitted(9_999, submit())), Reply)
-    assert isinstance(answer.error, TryLater)
+    (reply,) = of(stage.handle(RunSubmitted(9_999, submit())), Reply)
+    assert isinstance(reply.error, TryLater)
     assert len(of(untimed(stage.wait(4.0)), Reply)) == QUEUED_REQUESTS_MAX
 
 
@@ -119,7 +119,7 @@ def test_nothing_is_claimed_while_recovering() -> None:
 # -- the user's requests ----------------------------------------------------------------------------------------------
 
 
-def test_who_may_not_submit_is_told_so() -> None:
+def test_submitting_requires_the_submit_role() -> None:
     pen = Pen()
     pen.join(2, "work")
     stage = Stage(pen, 2)
@@ -129,9 +129,9 @@ def test_who_may_not_submit_is_told_so() -> None:
         assert not saved(effects)
 
 
-def test_a_run_that_is_not_there_cannot_be_cancelled() -> None:
-    (answer,) = of(peers(1).handle(RunCancelled(1, RunId("nowhere"), "why")), Reply)
-    assert isinstance(answer.error, NotFound)
+def test_cancelling_an_unknown_run_fails() -> None:
+    (reply,) = of(peers(1).handle(RunCancelled(1, RunId("nowhere"), "why")), Reply)
+    assert isinstance(reply.error, NotFound)
 
 
 @pytest.mark.parametrize(
@@ -149,8 +149,8 @@ def test_a_run_that_is_not_there_cannot_be_cancelled() -> None:
     ],
     ids=["too large", "name", "priority", "twice", "id", "labels", "surrogate", "order", "retries"],
 )
-def test_what_others_would_refuse_is_never_written(op: Submit) -> None:
-    """An event that others refuse would end this peer's log for ever."""
+def test_invalid_submission_is_never_written(op: Submit) -> None:
+    """An event that other peers reject would block this peer's log permanently."""
     stage = peers(1)
     effects = stage.handle(RunSubmitted(1, op))
     assert isinstance(of(effects, Reply)[0].error, UserError)
@@ -169,7 +169,7 @@ def test_what_others_would_refuse_is_never_written(op: Submit) -> None:
     ],
     ids=["large", "long value", "many", "surrogate", "time", "reason"],
 )
-def test_a_result_that_others_would_refuse_becomes_a_failure_that_says_so(result: TaskResult) -> None:
+def test_invalid_result_becomes_a_failure_with_a_reason(result: TaskResult) -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, result))
@@ -179,14 +179,14 @@ def test_a_result_that_others_would_refuse_becomes_a_failure_that_says_so(result
     assert decode_event_untrusted(event.data) == event
 
 
-def test_a_release_for_any_reason_is_readable_to_others() -> None:
+def test_release_with_any_reason_is_decodable() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     for event in saved(stage.handle(TaskEnded(start.run, "t", start.claim, None, "\udcff" * 700))):
         assert decode_event_untrusted(event.data) == event
 
 
-def test_a_cancel_for_any_reason_is_readable_to_others() -> None:
+def test_cancel_with_any_reason_is_decodable() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     for event in saved(stage.handle(RunCancelled(2, start.run, "\udcff" * 700))):
@@ -196,7 +196,7 @@ def test_a_cancel_for_any_reason_is_readable_to_others() -> None:
 # -- announcing -----------------------------------------------------------------------------------------------------
 
 
-def test_news_are_announced_at_once_and_inline() -> None:
+def test_new_events_are_announced_inline_immediately() -> None:
     stage = peers(1)
     effects = stage.handle(RunSubmitted(1, submit()))
     (announcement,) = broadcasts(effects)
@@ -206,7 +206,7 @@ def test_news_are_announced_at_once_and_inline() -> None:
     assert effects.index(of(effects, Save)[0]) < effects.index(of(effects, Broadcast)[0])
 
 
-def test_never_two_announcements_within_the_budget() -> None:
+def test_announcements_are_rate_limited() -> None:
     stage = peers(1)
     times: list[float] = []
     shown: list[bytes] = []
@@ -226,7 +226,7 @@ def test_idle_peers_are_quiet() -> None:
     assert 9 <= len(broadcasts(untimed(stage.wait(100.0)))) <= 11
 
 
-def test_an_announcement_takes_no_more_than_gossip_carries() -> None:
+def test_announcement_fits_into_a_gossip_message() -> None:
     labels = frozenset(f"{i:02d}-" + "ü" * 60 for i in range(32))
     stage = Stage(Pen(), 1, scheduling(slots=64, labels=labels))
     happened = stage.handle(RunSubmitted(1, submit(*(spec(str(i)) for i in range(64)))))
@@ -237,33 +237,35 @@ def test_an_announcement_takes_no_more_than_gossip_carries() -> None:
         Stage(Pen(), 1, scheduling(labels=frozenset(f"{i:02d}-" + "ü" * 253 for i in range(32))))
 
 
-def test_members_are_remembered_where_they_say_they_are() -> None:
+def test_announced_addresses_are_stored() -> None:
     stage = peers(2)
     (remember,) = of(stage.connect(2), RememberAddresses)
     assert remember == RememberAddresses(key(2).peer_id, ("/ip4/127.0.0.1/tcp/2",))
     assert not of(stage.announce(2), RememberAddresses)
 
 
-def test_what_others_announce_is_taken_in() -> None:
+def test_announced_events_are_saved() -> None:
     stage = peers(2)
-    news = stage.pen.write(2, submit())
-    effects = stage.announce(2, events=[news], heads=[news])
-    assert saved(effects) == [news]
-    assert ViewChanged(run_of(news)) in effects
+    new_event = stage.pen.write(2, submit())
+    effects = stage.announce(2, events=[new_event], heads=[new_event])
+    assert saved(effects) == [new_event]
+    assert ViewChanged(run_of(new_event)) in effects
     assert of(effects, FetchBlobs) == [FetchBlobs((PLAN,), (key(2).peer_id,), key(2).peer_id)]
 
 
-def test_logs_of_ones_own_runs_are_fetched() -> None:
+def test_logs_of_own_runs_are_fetched() -> None:
     stage = peers(2)
-    (answer,) = of(stage.handle(RunSubmitted(1, submit())), Reply)
-    assert answer.run is not None
-    held = stage.pen.write(2, claim(answer.run))
+    (reply,) = of(stage.handle(RunSubmitted(1, submit())), Reply)
+    assert reply.run is not None
+    claim_event = stage.pen.write(2, claim(reply.run))
     log = blob_cid_from_digest(b"\x07" * 32)
-    ended = stage.pen.write(2, Done(answer.run, "t", 1, held.cid, "success", {}, log, 1, 2, ""))
-    assert of(stage.hear(held, ended, by=2), FetchBlobs) == [FetchBlobs((log,), (key(2).peer_id,), key(2).peer_id)]
+    ended = stage.pen.write(2, Done(reply.run, "t", 1, claim_event.cid, "success", {}, log, 1, 2, ""))
+    assert of(stage.hear(claim_event, ended, by=2), FetchBlobs) == [
+        FetchBlobs((log,), (key(2).peer_id,), key(2).peer_id)
+    ]
 
 
-def test_goodbye() -> None:
+def test_shutdown_is_announced() -> None:
     stage = peers(2)
     stage.connect(2)
     effects = stage.replica.announce_shutdown(stage.instant())
@@ -276,10 +278,10 @@ def test_goodbye() -> None:
 
 
 @pytest.mark.parametrize("chosen", [True, False])
-def test_too_many_heads_are_tied_by_one_chosen_peer(chosen: bool) -> None:
-    less, more = by_id(1, 2)
-    stage = peers(2, me=less if chosen else more)
-    other = more if chosen else less
+def test_one_chosen_peer_merges_excess_heads(chosen: bool) -> None:
+    lower, higher = by_id(1, 2)
+    stage = peers(2, me=lower if chosen else higher)
+    other = higher if chosen else lower
     stage.connect(other)
     for number in range(100, 100 + HEADS_MAX + 1):
         stage.hear(stage.pen.join(number, parents=[stage.pen.genesis]), by=other)
@@ -293,7 +295,7 @@ def test_too_many_heads_are_tied_by_one_chosen_peer(chosen: bool) -> None:
         assert len(stage.replica.clock.heads) <= HEADS_MAX
 
 
-def test_heads_that_are_tied_in_time_need_nobody() -> None:
+def test_no_merge_is_needed_if_an_event_merges_the_heads_in_time() -> None:
     stage = peers(1)
     for number in range(100, 100 + HEADS_MAX + 1):
         stage.hear(stage.pen.join(number, parents=[stage.pen.genesis]), by=number)
@@ -302,25 +304,27 @@ def test_heads_that_are_tied_in_time_need_nobody() -> None:
     assert not [e for e in of(untimed(stage.wait(10.0)), Save) if not e.event.ops]
 
 
-# -- small things -----------------------------------------------------------------------------------------------------
+# -- other cases -----------------------------------------------------------------------------------------------------
 
 
-def test_nothing_to_do_does_nothing() -> None:
+def test_idle_stimuli_have_no_effects() -> None:
     stage = peers(1)
     assert stage.handle(DeadlineReached()) == []
     assert stage.handle(ShutdownStarted()) == []
 
 
-def test_a_result_that_nobody_asked_for_is_nothing() -> None:
+def test_unexpected_result_is_ignored() -> None:
     stage = peers(1)
     assert not saved(stage.handle(TaskEnded(RunId("r"), "t", stage.pen.coterie, TaskResult("success"))))
 
 
-def test_what_was_stored_is_loaded_without_being_verified_again() -> None:
+def test_stored_events_are_loaded_without_verification() -> None:
     pen = Pen()
     pen.join(2)
     last = pen.write(2, submit())
-    spoilt = last.data[:-1] + bytes([last.data[-1] ^ 1])
-    stage = Stage(pen, 1, scheduling(slots=0), known=[*pen.events[:-1], decode_event_untrusted(spoilt, verify=False)])
+    corrupted = last.data[:-1] + bytes([last.data[-1] ^ 1])
+    stage = Stage(
+        pen, 1, scheduling(slots=0), known=[*pen.events[:-1], decode_event_untrusted(corrupted, verify=False)]
+    )
     assert stage.replica.clock.count == 3
     assert encode_link(last.cid) != encode_link(stage.replica.clock.heads[0].cid)

@@ -1,4 +1,4 @@
-"""Jobs that wait for an approval: who claims their gates, and what that comes to."""
+"""Tests for jobs that wait for approval: who claims their gates, and with what result."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from protocols.building import Pen, claim, done, expand, key, run_of, spec, subm
 from protocols.stage import Stage, of, scheduling
 
 GATE = Gate(("production",), (key(2).peer_id,))
-CELL = spec("deploy")
+MATRIX_TASK = spec("deploy")
 
 
 def gate(*needs: str, conditional: bool = False, to: Gate = GATE) -> TaskSpec:
@@ -23,7 +23,7 @@ def submitted(pen: Pen, *tasks: TaskSpec, by: int = 1, retries: int = 0) -> RunI
     return run_of(pen.write(by, submit(*tasks, retries=retries)))
 
 
-def pen_of(count: int) -> Pen:
+def make_coterie(count: int) -> Pen:
     pen = Pen()
     for number in range(2, count + 1):
         pen.join(number)
@@ -33,19 +33,19 @@ def pen_of(count: int) -> Pen:
 def decide(
     stage: Stage, run: RunId, *, reject: bool = False, task: str = "deploy (...)"
 ) -> tuple[UserError | None, list[Effect]]:
-    """The answer, and all that happens."""
+    """Approve or reject a job, and return the error and the effects."""
     effects = stage.handle(ApprovalDecided(7, run, task, reject, "why not"))
-    (answer,) = of(effects, Reply)
-    return answer.error, effects
+    (reply,) = of(effects, Reply)
+    return reply.error, effects
 
 
-def the_run(stage: Stage, run: RunId) -> Run:
-    found = stage.replica.state.run(run)
-    assert found is not None
-    return found
+def get_run(stage: Stage, run: RunId) -> Run:
+    run_state = stage.replica.state.run(run)
+    assert run_state is not None
+    return run_state
 
 
-def test_a_gate_is_known_by_its_labels() -> None:
+def test_gate_is_identified_by_its_labels() -> None:
     assert get_gate(gate()) == GATE
     assert get_gate(spec("deploy", labels=GATE.to_labels())) is None
     assert get_gate(spec("deploy (...)", deferred=True)) is None
@@ -53,43 +53,43 @@ def test_a_gate_is_known_by_its_labels() -> None:
 
 
 @pytest.mark.parametrize("me", [1, 2])
-def test_nobody_claims_a_gate_by_itself(me: int) -> None:
-    pen = pen_of(2)
+def test_gate_is_not_claimed_automatically(me: int) -> None:
+    pen = make_coterie(2)
     submitted(pen, gate())
     stage = Stage(pen, me)
     assert not stage.written([effect for _, effect in stage.wait(60.0)], Claim)
 
 
-def test_who_is_named_lets_the_job_go_on() -> None:
-    pen = pen_of(2)
+def test_approver_releases_the_job() -> None:
+    pen = make_coterie(2)
     run = submitted(pen, gate(), spec("after", "deploy"))
     stage = Stage(pen, 2, scheduling(slots=0))
     error, effects = decide(stage, run)
     assert error is None
     start = (of(effects, StartTask) or [stage.wait_for(StartTask)[1]])[0]
     assert (start.task, start.job, start.approved) == ("deploy (...)", "deploy", ())
-    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", combinations=(CELL,))))
-    ((_, cells),) = stage.written(effects, Expand)
-    ((_, said),) = stage.written(effects, Done)
-    assert (cells.tasks, said.reason) == ((CELL,), "approved: why not")
-    assert list(the_run(stage, run).specs) == ["deploy", "after"]
-    assert get_approval(the_run(stage, run), "deploy", stage.replica.state.authority) is not None
+    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", combinations=(MATRIX_TASK,))))
+    ((_, expansion),) = stage.written(effects, Expand)
+    ((_, result),) = stage.written(effects, Done)
+    assert (expansion.tasks, result.reason) == ((MATRIX_TASK,), "approved: why not")
+    assert list(get_run(stage, run).specs) == ["deploy", "after"]
+    assert get_approval(get_run(stage, run), "deploy", stage.replica.state.authority) is not None
 
 
-def test_a_rejected_job_fails_whatever_its_condition_and_the_retries_of_the_run() -> None:
-    pen = pen_of(2)
+def test_rejected_job_fails_despite_its_condition_and_retries() -> None:
+    pen = make_coterie(2)
     run = submitted(pen, gate(conditional=True), spec("after", "deploy"), by=1, retries=2)
     stage = Stage(pen, 2)
     error, _ = decide(stage, run, reject=True)
     authority = stage.replica.state.authority
-    view = the_run(stage, run).get_view("deploy (...)", authority)
+    view = get_run(stage, run).get_view("deploy (...)", authority)
     assert (error, view.status, view.reason) == (None, "failure", "rejected: why not")
-    assert the_run(stage, run).get_status(authority) == "failure"
+    assert get_run(stage, run).get_status(authority) == "failure"
     assert "has already finished" in str(decide(stage, run)[0])
 
 
-def test_others_decide_nothing() -> None:
-    pen = pen_of(3)
+def test_invalid_approvals_are_rejected() -> None:
+    pen = make_coterie(3)
     run = submitted(pen, gate(), spec("plain", labels=("gpu",)))
     stage = Stage(pen, 3)
     assert isinstance(decide(stage, run)[0], NotAllowed)
@@ -97,41 +97,43 @@ def test_others_decide_nothing() -> None:
     assert "no such task" in str(decide(stage, run, task="lost")[0])
 
 
-def test_nobody_is_asked_before_the_needs_have_ended() -> None:
-    pen = pen_of(2)
+def test_approval_waits_for_dependencies() -> None:
+    pen = make_coterie(2)
     run = submitted(pen, spec("build", labels=("gpu",)), gate("build"))
     assert isinstance(decide(Stage(pen, 2), run)[0], TryLater)
 
 
-def test_who_submitted_the_run_first_looks_whether_the_job_runs_at_all() -> None:
-    pen = pen_of(2)
+def test_submitter_evaluates_the_condition_before_approval() -> None:
+    pen = make_coterie(2)
     submitted(pen, gate(conditional=True), by=2)
     elsewhere = [effect for _, effect in Stage(pen, 1).wait(60.0)]
-    assert not of(elsewhere, StartTask), "another submitted it"
+    assert not of(elsewhere, StartTask), "another peer submitted it"
 
     run = submitted(pen, gate(conditional=True))
     stage = Stage(pen, 1, scheduling(slots=0), settled=False)
     _, start = stage.wait_for(StartTask)
-    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", combinations=(CELL,))))
+    effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", combinations=(MATRIX_TASK,))))
     assert stage.written(effects, Release)
-    assert not stage.written([*effects, *(effect for _, effect in stage.wait(60.0))], Claim), "now people are asked"
-    assert the_run(stage, run).get_view("deploy (...)", stage.replica.state.authority).ready
+    assert not stage.written([*effects, *(effect for _, effect in stage.wait(60.0))], Claim), "it waits for approval"
+    assert get_run(stage, run).get_view("deploy (...)", stage.replica.state.authority).ready
 
 
-def test_a_job_that_does_not_run_needs_no_approval() -> None:
-    pen = pen_of(2)
+def test_skipped_job_needs_no_approval() -> None:
+    pen = make_coterie(2)
     run = submitted(pen, gate(conditional=True))
     stage = Stage(pen, 1, settled=False)
     _, start = stage.wait_for(StartTask)
     stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("skipped", reason="the condition is false")))
-    assert the_run(stage, run).get_status(stage.replica.state.authority) == "success"
+    assert get_run(stage, run).get_status(stage.replica.state.authority) == "success"
 
 
 @pytest.mark.parametrize(("worker", "approved"), [(2, ("production",)), (3, ())])
-def test_only_the_word_of_who_is_named_opens_an_environment(worker: int, approved: tuple[str, ...]) -> None:
-    pen = pen_of(3)
+def test_only_an_approver_unlocks_an_environment(worker: int, approved: tuple[str, ...]) -> None:
+    pen = make_coterie(3)
     run = submitted(pen, gate())
-    at = pen.write(worker, claim(run, "deploy (...)"))
-    pen.write(worker, expand(run, at, CELL, task="deploy (...)"), done(run, at, task="deploy (...)"))
+    claim_event = pen.write(worker, claim(run, "deploy (...)"))
+    pen.write(
+        worker, expand(run, claim_event, MATRIX_TASK, task="deploy (...)"), done(run, claim_event, task="deploy (...)")
+    )
     _, start = Stage(pen, 1, settled=False).wait_for(StartTask)
     assert (start.task, start.approved) == ("deploy", approved)

@@ -1,4 +1,4 @@
-"""The order of peers is the design's, to the bit, and does not depend on what order things come in."""
+"""Tests that the peer ranking matches the specification exactly and does not depend on input order."""
 
 import hashlib
 from collections import Counter
@@ -30,35 +30,35 @@ PEERS = [SigningKey(number.to_bytes(32, "big")).peer_id for number in range(1, 1
 def test_vectors(vector: dict[str, Any]) -> None:
     head = compute_head(Cid(parent) for parent in vector["parents"])
     hashed = hash_task(vector["task"])
-    both = combine_hashes(head, hashed, vector["attempt"])
-    assert (head.hex(), hashed.hex(), both.hex()) == (vector["head"], vector["task_hash"], vector["combined"])
-    peers = [PeerId(each["peer"]) for each in vector["ranked"]]
-    assert rank(both, sorted(peers)) == rank(both, reversed(peers)) == peers
-    for peer, each in zip(peers, vector["ranked"], strict=True):
-        assert compute_claim_order(both, peer) == (each["distance"], bytes.fromhex(each["tie"]))
+    combined = combine_hashes(head, hashed, vector["attempt"])
+    assert (head.hex(), hashed.hex(), combined.hex()) == (vector["head"], vector["task_hash"], vector["combined"])
+    peers = [PeerId(entry["peer"]) for entry in vector["ranked"]]
+    assert rank(combined, sorted(peers)) == rank(combined, reversed(peers)) == peers
+    for peer, entry in zip(peers, vector["ranked"], strict=True):
+        assert compute_claim_order(combined, peer) == (entry["distance"], bytes.fromhex(entry["tie"]))
 
 
 def test_some_vector_is_decided_by_the_tie() -> None:
-    assert any(len({each["distance"] for each in vector["ranked"]}) < len(vector["ranked"]) for vector in VECTORS)
+    assert any(len({entry["distance"] for entry in vector["ranked"]}) < len(vector["ranked"]) for vector in VECTORS)
 
 
 @given(st.binary(min_size=32, max_size=32), st.permutations(PEERS))
-def test_every_peer_ranks_alike(seed: bytes, peers: list[PeerId]) -> None:
+def test_ranking_is_independent_of_input_order(seed: bytes, peers: list[PeerId]) -> None:
     ranking = rank(seed, peers)
     assert sorted(ranking) == sorted(PEERS)
     assert ranking == rank(seed, PEERS)
     orders = [compute_claim_order(seed, peer) for peer in ranking]
     assert orders == sorted(orders)
-    assert all(0 <= each[0] <= HASH_BITS for each in orders)
+    assert all(0 <= entry[0] <= HASH_BITS for entry in orders)
 
 
-def test_the_first_attempt_is_named_by_no_number() -> None:
+def test_first_attempt_adds_no_number_to_the_hash() -> None:
     head, hashed = bytes(32), bytes(range(32))
     assert combine_hashes(head, hashed) == combine_hashes(head, hashed, 1)
     assert len({combine_hashes(head, hashed, attempt) for attempt in range(1, 300)}) == 299
 
 
-def test_distance_is_that_of_the_hash_of_the_id() -> None:
+def test_distance_uses_the_hash_of_the_peer_id() -> None:
     hashed = hashlib.sha256(PEERS[0].encode()).digest()
     assert compute_distance(hashed, PEERS[0]) == 0
     assert compute_distance(bytes(byte ^ 0xFF for byte in hashed), PEERS[0]) == HASH_BITS

@@ -1,4 +1,4 @@
-"""Caches of all jobs: the newest under a key counts, the oldest make room, in any order of arrival."""
+"""Tests that the newest cache for a key wins and the oldest are evicted, in any arrival order."""
 
 from dataclasses import replace
 from random import Random
@@ -11,27 +11,27 @@ from protocols.histories import Observer
 from protocols.scheduling.test_state import observe
 
 
-def saved(pen: Pen, key: str, size: int = 1, author: int = 1) -> None:
-    """A job saves a cache."""
+def save_cache(pen: Pen, key: str, size: int = 1, author: int = 1) -> None:
+    """Write a job result that saves a cache."""
     run = run_of(pen.write(1, submit()))
     at = pen.write(author, claim(run))
     pen.write(author, replace(done(run, at, "failure"), caches=(Cache(key, "v", "refs/heads/main", PLAN, size),)))
 
 
-def test_the_newest_come_first_and_one_of_each_key() -> None:
+def test_caches_are_listed_newest_first_with_one_per_key() -> None:
     pen = Pen()
     pen.join(4, "observe")
-    saved(pen, "a", size=1)
-    saved(pen, "b", size=2)
-    saved(pen, "a", size=3)
-    saved(pen, "c", size=4, author=4)
+    save_cache(pen, "a", size=1)
+    save_cache(pen, "b", size=2)
+    save_cache(pen, "a", size=3)
+    save_cache(pen, "c", size=4, author=4)
     assert [(cache.key, cache.size_bytes) for cache in observe(pen).state.caches] == [("a", 3), ("b", 2)]
 
 
-def test_the_oldest_make_room_and_can_be_saved_anew() -> None:
+def test_oldest_caches_are_evicted_and_can_be_saved_again() -> None:
     pen = Pen()
     for size, key in enumerate("abcab"):
-        saved(pen, key, size)
+        save_cache(pen, key, size)
     for seed in range(5):
         observer = Observer(pen.coterie)
         observer.state._caches = CacheIndex(caches_max=2)
@@ -39,7 +39,7 @@ def test_the_oldest_make_room_and_can_be_saved_anew() -> None:
         assert [(cache.key, cache.size_bytes) for cache in observer.state.caches] == [("b", 4), ("a", 3)]
 
 
-def test_what_something_else_names_does_not_go_with_a_cache() -> None:
+def test_blob_referenced_elsewhere_is_not_removable_with_a_cache() -> None:
     pen = Pen()
     run = run_of(pen.write(1, submit()))
     at = pen.write(1, claim(run))

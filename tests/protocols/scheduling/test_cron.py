@@ -15,7 +15,7 @@ def ms(text: str, zone: str = "UTC") -> int:
 
 
 def following(cron: str, zone: str, after: str, count: int) -> list[str]:
-    """The next moments, as the clocks of the zone show them, with their offset from UTC."""
+    """Return the next due times in the time zone, with their UTC offsets."""
     times: list[str] = []
     at: int | None = ms(after, zone)
     for _ in range(count):
@@ -26,7 +26,7 @@ def following(cron: str, zone: str, after: str, count: int) -> list[str]:
     return times
 
 
-def test_what_falls_into_an_hour_that_is_left_out_is_due_when_the_clocks_are_put_forward() -> None:
+def test_time_skipped_by_dst_is_due_at_the_transition() -> None:
     assert following("30 2 * * *", BERLIN, "2026-03-28T12:00", 2) == [
         "2026-03-29T03:00+02:00",
         "2026-03-30T02:30+02:00",
@@ -37,14 +37,14 @@ def test_what_falls_into_an_hour_that_is_left_out_is_due_when_the_clocks_are_put
     ]
 
 
-def test_what_falls_into_a_repeated_hour_is_due_once() -> None:
+def test_time_repeated_by_dst_is_due_once() -> None:
     assert following("30 2 * * *", BERLIN, "2026-10-24T12:00", 2) == [
         "2026-10-25T02:30+02:00",
         "2026-10-26T02:30+01:00",
     ]
 
 
-def test_a_schedule_without_a_fixed_hour_goes_on_through_both() -> None:
+def test_schedule_without_a_fixed_hour_runs_through_both_transitions() -> None:
     assert following("*/30 * * * *", BERLIN, "2026-10-25T02:00", 3) == [
         "2026-10-25T02:30+02:00",
         "2026-10-25T02:00+01:00",
@@ -54,17 +54,20 @@ def test_a_schedule_without_a_fixed_hour_goes_on_through_both() -> None:
 
 
 def test_days_of_the_week_end_with_saturday() -> None:
-    days = [datetime.fromisoformat(each).strftime("%a") for each in following("0 0 * * 1/3", "UTC", "2026-01-01", 4)]
+    days = [
+        datetime.fromisoformat(time_text).strftime("%a")
+        for time_text in following("0 0 * * 1/3", "UTC", "2026-01-01", 4)
+    ]
     assert days == ["Mon", "Thu", "Mon", "Thu"]
 
 
-def test_a_day_that_never_comes_is_never_due() -> None:
+def test_impossible_date_is_never_due() -> None:
     assert check_schedule("0 0 30 2 *") is None
     assert find_next_time("0 0 30 2 *", "UTC", 0) is None
     assert find_last_times("0 0 30 2 *", "UTC", 0, ms("2026-01-01"), 5) == ()
 
 
-def test_the_newest_of_the_times_that_have_passed_are_told_in_order() -> None:
+def test_last_times_are_returned_in_order() -> None:
     assert find_last_times("0 * * * *", "UTC", ms("2026-01-01T00:00"), ms("2026-01-01T05:00"), 3) == (
         ms("2026-01-01T03:00"),
         ms("2026-01-01T04:00"),
@@ -73,13 +76,13 @@ def test_the_newest_of_the_times_that_have_passed_are_told_in_order() -> None:
     assert find_last_times("0 * * * *", "UTC", ms("2026-01-01T04:00"), ms("2026-01-01T05:30"), 3) == (
         ms("2026-01-01T05:00"),
     )
-    # In the second of the two hours from 2 to 3 the last time was in the first.
+    # During the repeated hour from 2 to 3, the last due time is in its first occurrence.
     at = int(datetime(2026, 10, 25, 1, 10, tzinfo=UTC).timestamp() * 1000)
     assert find_last_times("50 2 * * *", BERLIN, 0, at, 1) == (ms("2026-10-25T02:50", BERLIN),)
 
 
 @pytest.mark.parametrize("zone", ["Europe/Nowhere", "../etc/passwd", "Europe", "a\0b"])
-def test_a_time_zone_that_is_none_is_refused(zone: str) -> None:
+def test_rejects_an_invalid_time_zone(zone: str) -> None:
     problem = check_schedule("0 0 * * *", zone)
     assert problem == f"Invalid time zone '{zone}'. Expected an IANA name such as 'Europe/London'"
 
@@ -90,7 +93,7 @@ DAYS = st.integers(0, 366 * 24 * 60)
 
 
 @given(CRONS, ZONES, DAYS)
-def test_forwards_and_backwards_name_the_same_moments(cron: str, zone: str, minutes: int) -> None:
+def test_forward_and_backward_searches_agree(cron: str, zone: str, minutes: int) -> None:
     start = int((datetime(2026, 1, 1, tzinfo=UTC) + timedelta(minutes=minutes)).timestamp() * 1000)
     forwards: list[int] = []
     at: int | None = start

@@ -1,4 +1,4 @@
-"""Tests concurrency groups: of all runs and tasks in one, one goes on, and the newest wait for it."""
+"""Tests for concurrency groups: one run or task proceeds at a time, and the newest ones wait for it."""
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, Done, Release
@@ -10,19 +10,19 @@ from protocols.scheduling.test_state import observe
 from protocols.stage import SCHEDULING, Stage, of, untimed
 
 DEPLOY = ConcurrencyGroup("deploy")
-BREAKING = ConcurrencyGroup("deploy", cancel_in_progress=True)
+PREEMPTING = ConcurrencyGroup("deploy", cancel_in_progress=True)
 LEASE_S = SCHEDULING.lease_s
 
 
-def waits(state: State, submission: Event, task: str = "t") -> str:
-    """The reason for which a task has to wait."""
+def get_wait_reason(state: State, submission: Event, task: str = "t") -> str:
+    """Return the reason why a task is waiting."""
     run = state.run(run_of(submission))
     assert run is not None
     return state.groups.get_wait_reason(run, run.specs[task], state.authority)
 
 
-def run_through(pen: Pen, submission: Event, task: str = "t") -> None:
-    """Somebody runs a task to its end."""
+def complete_task(pen: Pen, submission: Event, task: str = "t") -> None:
+    """Claim and finish a task."""
     run = run_of(submission)
     pen.write(1, done(run, pen.write(1, claim(run, task)), task=task))
 
@@ -31,39 +31,39 @@ def test_runs_take_turns() -> None:
     pen = Pen()
     first, second, other = (pen.write(1, submit(group=group)) for group in (DEPLOY, DEPLOY, ConcurrencyGroup("test")))
     state = observe(pen).state
-    assert (waits(state, first), waits(state, other)) == ("", "")
-    assert waits(state, second) == f"waiting for run {run_of(first)} in concurrency group deploy"
-    run_through(pen, first)
-    assert not waits(observe(pen).state, second)
+    assert (get_wait_reason(state, first), get_wait_reason(state, other)) == ("", "")
+    assert get_wait_reason(state, second) == f"waiting for run {run_of(first)} in concurrency group deploy"
+    complete_task(pen, first)
+    assert not get_wait_reason(observe(pen).state, second)
 
 
 def test_runs_and_tasks_share_names() -> None:
     pen = Pen()
     tasks = pen.write(1, submit(spec("build"), spec("deploy", "build", group=DEPLOY)))
     run = pen.write(1, submit(group=DEPLOY))
-    assert not waits(observe(pen).state, run), "a task that is not ready keeps nobody waiting"
-    run_through(pen, tasks, "build")
-    at = pen.write(1, claim(run_of(tasks), "deploy"))
+    assert not get_wait_reason(observe(pen).state, run), "a task that is not ready must not block the group"
+    complete_task(pen, tasks, "build")
+    claim_event = pen.write(1, claim(run_of(tasks), "deploy"))
     state = observe(pen).state
-    assert waits(state, run) == f"waiting for deploy of run {run_of(tasks)} in concurrency group deploy"
-    pen.write(1, release(run_of(tasks), at, task="deploy"))
+    assert get_wait_reason(state, run) == f"waiting for deploy of run {run_of(tasks)} in concurrency group deploy"
+    pen.write(1, release(run_of(tasks), claim_event, task="deploy"))
     state = observe(pen).state
-    assert not waits(state, run)
-    assert waits(state, tasks, "deploy")
+    assert not get_wait_reason(state, run)
+    assert get_wait_reason(state, tasks, "deploy")
 
 
-def test_a_task_whose_run_waits_keeps_nobody_from_another_group() -> None:
+def test_task_of_a_waiting_run_does_not_block_another_group() -> None:
     pen = Pen()
     one = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b")), group=ConcurrencyGroup("a")))
     two = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b")), group=ConcurrencyGroup("a")))
     three = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b"))))
-    run_through(pen, one)
+    complete_task(pen, one)
     state = observe(pen).state
-    assert not waits(state, two)
-    assert waits(state, three)
+    assert not get_wait_reason(state, two)
+    assert get_wait_reason(state, three)
 
 
-def test_what_began_first_goes_on_whoever_came_first() -> None:
+def test_started_run_holds_the_group_regardless_of_submission_order() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3)
@@ -73,15 +73,15 @@ def test_what_began_first_goes_on_whoever_came_first() -> None:
     assert late.header.lamport < first.header.lamport
     pen.write(3, claim(run_of(first)), parents=[first])
     state = observe(pen).state
-    assert waits(state, late)
-    assert not waits(state, first, "u")
+    assert get_wait_reason(state, late)
+    assert not get_wait_reason(state, first, "u")
 
 
-def test_the_submitter_of_the_newest_has_the_older_that_wait_give_way() -> None:
+def test_newest_submitter_cancels_older_queued_runs() -> None:
     pen = Pen()
     stage = Stage(pen, 1, SCHEDULING)
     runs = [stage.handle_submission(submit(group=DEPLOY)) for _ in range(3)]
-    effects = [effect for _, each in runs for effect in each]
+    effects = [effect for _, item in runs for effect in item]
     ((_, cancel),) = stage.written(effects, Cancel)
     assert (cancel.run, cancel.waiting) == (runs[1][0], True)
     assert cancel.reason == f"superseded by run {runs[2][0]} in concurrency group deploy"
@@ -89,10 +89,10 @@ def test_the_submitter_of_the_newest_has_the_older_that_wait_give_way() -> None:
     assert [run.get_status(state.authority) for run in state.runs] == ["running", "cancelled", "queued"]
     (start,) = of(effects, StartTask)
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, TaskResult("success")))
-    assert [each.run for each in of(effects, StartTask)] == [runs[2][0]]
+    assert [item.run for item in of(effects, StartTask)] == [runs[2][0]]
 
 
-def test_more_may_wait_if_the_newest_says_so() -> None:
+def test_newest_run_sets_the_queue_limit() -> None:
     stage = Stage(Pen(), 1)
     many = ConcurrencyGroup("deploy", pending_max=3)
     runs = [stage.handle_submission(submit(group=many))[0] for _ in range(6)]
@@ -101,31 +101,31 @@ def test_more_may_wait_if_the_newest_says_so() -> None:
     assert cancelled == runs[1:3]
 
 
-def test_a_newer_one_cancels_what_goes_on_and_starts_once_that_has_ended() -> None:
+def test_cancel_in_progress_waits_for_the_older_run_to_stop() -> None:
     stage = Stage(Pen(), 1)
     _, effects = stage.handle_submission(submit(spec("t"), spec("u", "t"), group=DEPLOY))
     (start,) = of(effects, StartTask)
-    newer, effects = stage.handle_submission(submit(group=BREAKING))
-    assert [each.claim for each in of(effects, StopTask)] == [start.claim]
+    newer, effects = stage.handle_submission(submit(group=PREEMPTING))
+    assert [item.claim for item in of(effects, StopTask)] == [start.claim]
     assert not of(effects, StartTask)
-    assert not of(untimed(stage.wait(5)), StartTask), "the older one is not dead yet"
+    assert not of(untimed(stage.wait(5)), StartTask), "the older run has not stopped yet"
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, TaskResult("cancelled")))
     assert [op.status for _, op in stage.written(effects, Done)] == ["cancelled"]
-    assert [each.run for each in of(effects, StartTask)] == [newer]
+    assert [item.run for item in of(effects, StartTask)] == [newer]
 
 
-def test_what_began_unnoticed_is_not_cancelled_as_if_it_waited() -> None:
+def test_concurrently_started_run_is_not_cancelled_as_queued() -> None:
     pen = Pen()
     pen.join(2)
     one, two = pen.write(1, submit(group=DEPLOY)), pen.write(1, submit(group=DEPLOY))
     pen.write(1, Cancel(run_of(two), "a newer one waits", waiting=True))
     state = observe(pen).state
     assert [run.get_status(state.authority) for run in state.runs] == ["queued", "cancelled"]
-    at = pen.write(2, claim(run_of(two)), parents=[two])
+    claim_event = pen.write(2, claim(run_of(two)), parents=[two])
     state = observe(pen).state
     assert [run.get_status(state.authority) for run in state.runs] == ["queued", "running"]
-    assert waits(state, one)
-    pen.write(2, release(run_of(two), at), parents=[at])
+    assert get_wait_reason(state, one)
+    pen.write(2, release(run_of(two), claim_event), parents=[claim_event])
     state = observe(pen).state
     assert [run.get_status(state.authority) for run in state.runs] == ["queued", "cancelled"]
 
@@ -140,7 +140,7 @@ def test_one_task_can_be_cancelled() -> None:
     assert [(view.status, view.reason) for view in views] == [(None, ""), ("cancelled", "not this one")]
 
 
-def test_a_claim_gives_way_before_it_starts_if_another_of_the_group_was_claimed_first() -> None:
+def test_unstarted_claim_is_released_if_the_group_was_claimed_first() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3)
@@ -148,17 +148,20 @@ def test_a_claim_gives_way_before_it_starts_if_another_of_the_group_was_claimed_
     stage = Stage(pen, 2)
     stage.connect(1, 3, slots=0)
     stage.wait(5)
-    here, there = pen.write(1, submit(group=DEPLOY)), pen.write(3, submit(group=DEPLOY), parents=[pen.entries[3]])
-    taken = pen.write(3, claim(run_of(there)), parents=[there])
-    assert not of(stage.hear(here), StartTask), "others may not have heard of it"
+    local_run, remote_run = (
+        pen.write(1, submit(group=DEPLOY)),
+        pen.write(3, submit(group=DEPLOY), parents=[pen.entries[3]]),
+    )
+    taken = pen.write(3, claim(run_of(remote_run)), parents=[remote_run])
+    assert not of(stage.hear(local_run), StartTask), "the claim has not settled yet"
     effects = untimed(stage.wait(0.2))
-    effects += stage.hear(there, taken)
+    effects += stage.hear(remote_run, taken)
     ((_, op),) = stage.written(effects, Release)
-    assert op.run == run_of(here)
+    assert op.run == run_of(local_run)
     assert not of([*effects, *untimed(stage.wait(5))], StartTask)
 
 
-def test_somebody_says_for_the_dead_that_a_cancelled_run_is_over() -> None:
+def test_cancelled_run_of_an_offline_worker_frees_the_group() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3)
@@ -166,10 +169,10 @@ def test_somebody_says_for_the_dead_that_a_cancelled_run_is_over() -> None:
     stage.connect(1, 3)
     stage.wait(5)
     first = pen.write(1, submit(spec("t", labels=("gpu",)), group=DEPLOY))
-    at = pen.write(3, claim(run_of(first)))
-    newer = pen.write(1, submit(group=BREAKING))
+    claim_event = pen.write(3, claim(run_of(first)))
+    newer = pen.write(1, submit(group=PREEMPTING))
     cancel = pen.write(1, Cancel(run_of(first), "newer"))
-    assert not of(stage.hear(first, at, newer, cancel), StartTask)
+    assert not of(stage.hear(first, claim_event, newer, cancel), StartTask)
     stage.disconnect(3)
     after, start = stage.wait_for(StartTask, 60)
     assert start.run == run_of(newer)

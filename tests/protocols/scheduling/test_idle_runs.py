@@ -1,4 +1,4 @@
-"""Tests that a run which nobody can run ends after 35 days, counted from the end of its machine's isolation."""
+"""Tests that an unrunnable run is cancelled after 35 days, counted from the end of its machine's isolation."""
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Cancel, RunId
@@ -8,11 +8,11 @@ from protocols.stage import Stage
 
 DAY_MS = 86_400_000
 DAY_S = 86_400.0
-WAITS = submit(spec("t", labels=("mainframe",)))
+UNRUNNABLE = submit(spec("t", labels=("mainframe",)))
 
 
 def coterie(*others: int) -> Pen:
-    """Founded on the first day."""
+    """Create a coterie on the first day."""
     pen = Pen()
     for other in others:
         pen.join(other)
@@ -20,7 +20,7 @@ def coterie(*others: int) -> Pen:
 
 
 def cancelled(stage: Stage, days: float = 0.1) -> dict[RunId, str]:
-    """The runs that the peer cancels until that many days have passed, and why."""
+    """Advance time by `days`, and return the reason for each run that the peer has cancelled."""
     stage.now += days * DAY_S
     stage.handle(DeadlineReached())
     own = [event for event in stage.saved.values() if event.header.author == stage.peer]
@@ -28,19 +28,19 @@ def cancelled(stage: Stage, days: float = 0.1) -> dict[RunId, str]:
 
 
 def status(stage: Stage, run: RunId) -> str:
-    """The status of a run as the peer sees it."""
+    """Return a run's status as the peer sees it."""
     state = stage.replica.state
     return state.run(run).get_status(state.authority)
 
 
 def waiting(pen: Pen, known_by: int) -> Event:
-    """A run of the founder that needs what nobody has; another member hears of it on the second day."""
-    submission = pen.write(1, WAITS, time_ms=DAY_MS)
+    """Write an unrunnable run by the founder, which another member receives on the second day."""
+    submission = pen.write(1, UNRUNNABLE, time_ms=DAY_MS)
     pen.write(known_by, time_ms=2 * DAY_MS)
     return submission
 
 
-def test_a_run_that_nobody_can_run_ends_after_35_days() -> None:
+def test_unrunnable_run_is_cancelled_after_35_days() -> None:
     pen = coterie(2)
     run = run_of(waiting(pen, known_by=2))
     stage = Stage(pen, 1, wall_ms=36 * DAY_MS)
@@ -49,15 +49,15 @@ def test_a_run_that_nobody_can_run_ends_after_35_days() -> None:
     assert status(stage, run) == "cancelled"
 
 
-def test_so_it_does_where_there_is_but_one_machine() -> None:
+def test_idle_run_is_cancelled_in_a_single_member_coterie() -> None:
     pen = coterie()
-    run = run_of(pen.write(1, WAITS, time_ms=DAY_MS))
+    run = run_of(pen.write(1, UNRUNNABLE, time_ms=DAY_MS))
     assert cancelled(Stage(pen, 1, wall_ms=37 * DAY_MS)).keys() == {run}
 
 
-def test_an_admin_ends_the_runs_of_who_is_away() -> None:
+def test_admin_cancels_idle_runs_of_an_offline_member() -> None:
     pen = coterie(2, 3)
-    run = run_of(pen.write(2, WAITS, time_ms=DAY_MS))
+    run = run_of(pen.write(2, UNRUNNABLE, time_ms=DAY_MS))
     pen.write(3, time_ms=DAY_MS)
     assert cancelled(Stage(pen, 3, wall_ms=40 * DAY_MS)) == {}
     stage = Stage(pen, 1, wall_ms=40 * DAY_MS)
@@ -70,7 +70,7 @@ def test_an_admin_ends_the_runs_of_who_is_away() -> None:
     assert cancelled(stage).keys() == {run}
 
 
-def test_a_run_that_others_have_not_heard_of_is_not_given_up() -> None:
+def test_unsynced_run_is_not_cancelled() -> None:
     pen = coterie(2)
     run = run_of(pen.write(1, submit(spec("t", labels=("gpu",))), time_ms=DAY_MS))
     stage = Stage(pen, 1, wall_ms=400 * DAY_MS)
@@ -81,17 +81,17 @@ def test_a_run_that_others_have_not_heard_of_is_not_given_up() -> None:
     assert cancelled(stage, days=2).keys() == {run}
 
 
-def test_what_runs_is_not_given_up() -> None:
+def test_running_run_is_not_cancelled() -> None:
     stage = Stage(coterie(), 1, wall_ms=DAY_MS)
     run, _ = stage.handle_submission(submit())
     assert cancelled(stage, days=60) == {}
     assert status(stage, run) == "running"
 
 
-def test_a_claim_of_a_machine_that_is_gone_does_not_keep_a_run_alive() -> None:
+def test_expired_claim_does_not_keep_a_run_alive() -> None:
     pen = coterie(2)
     submission = pen.write(1, submit(spec("t", labels=("gpu",))), time_ms=DAY_MS)
     pen.write(2, claim(run_of(submission)), time_ms=2 * DAY_MS)
     stage = Stage(pen, 1, wall_ms=40 * DAY_MS)
-    stage.wait(60)  # the lease ends
+    stage.wait(60)  # the lease expires
     assert cancelled(stage).keys() == {run_of(submission)}

@@ -1,4 +1,4 @@
-"""Ended runs leave memory, and nobody can tell: their records are read again when somebody asks for them."""
+"""Tests that finished runs are evicted from memory and reloaded transparently on access."""
 
 from random import Random
 
@@ -12,7 +12,7 @@ from protocols.histories import History, Move, Observer, moves, random_moves
 
 
 def ended_runs(count: int, *ops: Submit) -> Pen:
-    """Makes that many runs by member 1, done by member 2."""
+    """Write `count` runs that member 1 submits and member 2 completes."""
     pen = Pen()
     pen.join(2)
     for number in range(count):
@@ -22,19 +22,19 @@ def ended_runs(count: int, *ops: Submit) -> Pen:
 
 
 def observed(pen: Pen, loaded_max: int) -> Observer:
-    """A peer that has heard of everything."""
+    """Return an observer that has received all events."""
     observer = Observer(pen.coterie, loaded_max=loaded_max)
     observer.receive_all(pen.events)
     return observer
 
 
 def loaded(observer: Observer) -> int:
-    """The number of runs whose records are in memory."""
+    """Return the number of runs whose records are in memory."""
     return sum(run.is_loaded for run in observer.state.runs)
 
 
 @given(moves, st.integers(0, 2**32))
-def test_nobody_can_tell_which_runs_are_in_memory(moves: list[Move], seed: int) -> None:
+def test_eviction_is_transparent(moves: list[Move], seed: int) -> None:
     history = History(moves)
     all_loaded, few_loaded = (Observer(history.pen.coterie, loaded_max=count) for count in (10_000, 0))
     for observer in (all_loaded, few_loaded):
@@ -42,7 +42,7 @@ def test_nobody_can_tell_which_runs_are_in_memory(moves: list[Move], seed: int) 
     assert few_loaded.look() == all_loaded.look()
 
 
-def test_nor_in_a_long_history() -> None:
+def test_eviction_is_transparent_in_a_long_history() -> None:
     history = History(random_moves(3, 600))
     all_loaded, few_loaded = (Observer(history.pen.coterie, loaded_max=count) for count in (10_000, 0))
     for observer in (all_loaded, few_loaded):
@@ -50,7 +50,7 @@ def test_nor_in_a_long_history() -> None:
     assert few_loaded.look() == all_loaded.look()
 
 
-def test_ended_runs_leave_memory_and_what_is_asked_of_all_brings_none_back() -> None:
+def test_summaries_do_not_reload_evicted_runs() -> None:
     observer = observed(ended_runs(20, submit(), submit(spec("t"), workflow="other.yml")), loaded_max=5)
     authority = observer.state.authority
     assert loaded(observer) <= 6
@@ -61,13 +61,13 @@ def test_ended_runs_leave_memory_and_what_is_asked_of_all_brings_none_back() -> 
     assert loaded(observer) <= 6
 
 
-def test_a_look_at_all_runs_keeps_few_in_memory() -> None:
+def test_scanning_all_runs_keeps_memory_bounded() -> None:
     observer = observed(ended_runs(RELOADED_MAX + 20), loaded_max=0)
     assert all(run.submission.op.workflow == "ci.yml" for run in observer.state.runs)
     assert RELOADED_MAX <= loaded(observer) <= RELOADED_MAX + 1
 
 
-def test_runs_that_go_on_stay_in_memory() -> None:
+def test_active_runs_stay_in_memory() -> None:
     pen = ended_runs(3)
     for _ in range(10):
         pen.write(1, submit())
@@ -79,8 +79,8 @@ def test_a_run_stays_in_memory_until_its_events_are_saved() -> None:
     pen = ended_runs(3)
     observer = Observer(pen.coterie, loaded_max=0)
     for event in pen.events:
-        for each in observer.clock.insert(event):
-            observer.state.apply(each)
+        for inserted in observer.clock.insert(event):
+            observer.state.apply(inserted)
             observer.state.unload_ended()
     assert loaded(observer) == 3
     observer.stored.update((event.cid, event) for event in pen.events)
@@ -88,7 +88,7 @@ def test_a_run_stays_in_memory_until_its_events_are_saved() -> None:
     assert loaded(observer) == 0
 
 
-def test_late_events_find_the_records_again() -> None:
+def test_late_events_reload_the_records() -> None:
     pen = ended_runs(3)
     run = run_of(pen.events[2])
     observer = observed(pen, loaded_max=0)
@@ -97,14 +97,14 @@ def test_late_events_find_the_records_again() -> None:
     assert observer.state.digest() == observed(pen, loaded_max=100).state.digest()
 
 
-def test_who_joins_brings_no_run_back() -> None:
+def test_join_does_not_reload_runs() -> None:
     pen = ended_runs(10)
     observer = observed(pen, loaded_max=0)
     assert observer.state.apply(pen.join(3)) == set()
     assert loaded(observer) == 0
 
 
-def test_other_rules_are_asked_about_every_run() -> None:
+def test_enabling_rules_touches_evicted_runs() -> None:
     pen = Pen(rules=False)
     pen.join(2)
     submission = pen.write(1, submit())

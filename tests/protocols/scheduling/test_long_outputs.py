@@ -1,4 +1,4 @@
-"""Outputs that are too long for the clock reach the jobs that need them."""
+"""Tests that outputs too long for the clock still reach dependent jobs."""
 
 from dataclasses import replace
 
@@ -19,7 +19,7 @@ SIZES = st.lists(st.sampled_from([0, 1, 300, 5_000, OUTPUT_CHARS_MAX, OUTPUT_CHA
 
 
 @given(SIZES, st.sampled_from("xä日"))
-def test_whatever_the_outputs_are_the_clock_has_room(sizes: list[int], letter: str) -> None:
+def test_inline_outputs_always_fit_into_an_op(sizes: list[int], letter: str) -> None:
     outputs = {f"output-{number}": letter * size for number, size in enumerate(sizes)}
     short, long = split_outputs(outputs)
     case = Case(spec("a"))
@@ -30,7 +30,7 @@ def test_whatever_the_outputs_are_the_clock_has_room(sizes: list[int], letter: s
         assert long == {}
 
 
-def test_a_job_finds_the_long_outputs_of_one_that_it_needs() -> None:
+def test_dependent_job_resolves_long_outputs() -> None:
     case = Case(spec("a"), spec("b", "a"))
     short, long = split_outputs({"big": LONG, "small": "s"})
     blob = encode_steps([JobSteps("a", (), long)])
@@ -43,13 +43,13 @@ def test_a_job_finds_the_long_outputs_of_one_that_it_needs() -> None:
     assert resolve_long_outputs(need, lambda _: ()).outputs == short
 
 
-def test_what_only_looks_like_a_long_output_stays_as_it_is() -> None:
+def test_output_that_resembles_a_reference_is_unchanged() -> None:
     case = Case(spec("a"), spec("b", "a"))
-    looks = split_outputs({"big": LONG})[0]
+    lookalike = split_outputs({"big": LONG})[0]
     blob = encode_steps([JobSteps("a", ())])
     case.pen.write(
-        2, replace(done(case.id, case.claim("a"), task="a"), outputs=looks, steps=blob_cid_from_digest(blob))
+        2, replace(done(case.id, case.claim("a"), task="a"), outputs=lookalike, steps=blob_cid_from_digest(blob))
     )
     case.catch_up()
     need = case.run.get_need_results(case.run.specs["b"], case.observer.state.authority)["a"]
-    assert resolve_long_outputs(need, lambda _: decode_steps_untrusted(blob)).outputs == looks
+    assert resolve_long_outputs(need, lambda _: decode_steps_untrusted(blob)).outputs == lookalike

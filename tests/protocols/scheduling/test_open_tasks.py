@@ -1,4 +1,4 @@
-"""Tests the order in which open tasks are claimed: first a turn by rank, then a queue for a free slot."""
+"""Tests for the order in which open tasks are claimed: first a delay by rank, then a queue for a free slot."""
 
 from collections import Counter
 from dataclasses import replace
@@ -18,34 +18,34 @@ ME, BEA, CHRIS = (key(number).peer_id for number in (1, 2, 3))
 def open_task(
     task: str, *, opens_at: float = 0.0, priority: float = 3.0, lamport: int = 1, nearest: bool = True, by: PeerId = ME
 ) -> OpenTask:
-    """An open_task of a first attempt."""
+    """Build an open task for a first attempt."""
     return OpenTask(
         (RUN, task), by, 1, None, opens_at, priority, lamport, bytes(32), frozenset(), False, is_nearest=nearest
     )
 
 
-def open_tasks(*each: OpenTask, limits: MemberLimits | None = None) -> OpenTasks:
-    """Makes a queue with all of these."""
+def open_tasks(*entry: OpenTask, limits: MemberLimits | None = None) -> OpenTasks:
+    """Build a queue that contains the given tasks."""
     result = OpenTasks(limits or MemberLimits(ME))
-    for one in each:
-        result.add(one)
+    for task in entry:
+        result.add(task)
     return result
 
 
 def waits(**seconds: float | None) -> dict[TaskKey, float | None]:
-    """The waits by task."""
+    """Return the delays by task key."""
     return {(RUN, task): wait for task, wait in seconds.items()}
 
 
 def order(queue: OpenTasks, now: float, **seconds: float | None) -> list[str]:
-    """Takes out all tasks that are due, and lists them in order."""
+    """Pop all due tasks and return their IDs in order."""
     taken: list[str] = []
-    while (each := queue.pop_due(now, waits(**seconds))) is not None:
-        taken.append(each.key[1])
+    while (entry := queue.pop_due(now, waits(**seconds))) is not None:
+        taken.append(entry.key[1])
     return taken
 
 
-def test_each_has_its_turn() -> None:
+def test_each_task_is_due_after_its_delay() -> None:
     queue = open_tasks(open_task("a", opens_at=10.0), open_task("b"), open_task("c"))
     seconds: dict[str, float | None] = {"a": 0.0, "b": 1.0, "c": None}
     assert queue.get_next_due(waits(**seconds)) == 1.0
@@ -53,11 +53,11 @@ def test_each_has_its_turn() -> None:
     assert order(queue, 1.0, **seconds) == ["b"]
     assert queue.get_next_due(waits(**seconds)) == 10.0
     assert order(queue, 99.0, **seconds) == ["a"]
-    assert queue.get_next_due(waits(**seconds)) == float("inf")  # what does not fit is never due
-    assert [each.key for each in queue] == [(RUN, "c")]
+    assert queue.get_next_due(waits(**seconds)) == float("inf")  # a task that does not fit is never due
+    assert [entry.key for entry in queue] == [(RUN, "c")]
 
 
-def test_the_most_urgent_then_the_nearest_then_the_oldest() -> None:
+def test_orders_by_priority_then_distance_then_age() -> None:
     queue = open_tasks(
         open_task("far", lamport=1, nearest=False),
         open_task("late", lamport=3),
@@ -68,7 +68,7 @@ def test_the_most_urgent_then_the_nearest_then_the_oldest() -> None:
     assert order(queue, 1.0, **seconds) == ["urgent and far", "early", "late", "far"]
 
 
-def test_what_is_due_stays_due() -> None:
+def test_due_task_stays_due() -> None:
     queue = open_tasks(open_task("a"), open_task("b"))
     first = queue.pop_due(5.0, waits(a=0.0, b=0.0))
     assert first is not None
@@ -78,12 +78,12 @@ def test_what_is_due_stays_due() -> None:
     assert order(queue, 5.0) == ["b"]
 
 
-def test_waiting_makes_urgent() -> None:
+def test_aging_raises_priority() -> None:
     queue = open_tasks(open_task("old", priority=5.0), open_task("new", priority=3.5, opens_at=2 * AGING_S))
     assert order(queue, 2 * AGING_S, old=0.0, new=0.0) == ["old", "new"]
 
 
-def test_an_opening_is_replaced_and_removed_wherever_it_stands() -> None:
+def test_open_task_can_be_replaced_or_removed_in_any_state() -> None:
     queue = open_tasks(open_task("a"), open_task("b"), open_task("c"))
     assert order(queue, 0.0, a=0.0) == ["a"]
     queue.add(open_task("b", opens_at=7.0))
@@ -94,30 +94,30 @@ def test_an_opening_is_replaced_and_removed_wherever_it_stands() -> None:
     assert (len(queue), queue.get_next_due({}), queue.get((RUN, "c"))) == (0, float("inf"), None)
 
 
-def test_who_has_fewer_tasks_running_goes_first_however_urgent_the_others_call_theirs() -> None:
+def test_member_with_fewer_running_tasks_precedes_priority() -> None:
     flood = [open_task(str(number), by=BEA, priority=0.0) for number in range(3)]
     queue = open_tasks(*flood, open_task("of chris", by=CHRIS, lamport=9))
     due = waits(**dict.fromkeys(("0", "1", "2", "of chris"), 0.0))
     running = Counter({BEA: 1})
     taken = []
-    while (each := queue.pop_due(0.0, due, running)) is not None:
-        taken.append(each.key[1])
-        running[each.member] += 1
+    while (entry := queue.pop_due(0.0, due, running)) is not None:
+        taken.append(entry.key[1])
+        running[entry.member] += 1
     assert taken == ["of chris", "0", "1", "2"]
 
 
-def test_a_member_runs_no_more_than_its_limit_and_this_machines_own_user_has_none() -> None:
+def test_running_limit_applies_to_other_members_only() -> None:
     both = [open_task(f"{name}{number}", by=by) for name, by in (("b", BEA), ("m", ME)) for number in range(3)]
     queue = open_tasks(*both, limits=MemberLimits(ME, running_max=1))
-    due = waits(**{each.key[1]: 0.0 for each in both})
+    due = waits(**{entry.key[1]: 0.0 for entry in both})
     assert queue.pop_due(0.0, due, {BEA: 1, ME: 5}) == both[3]
     assert [queue.pop_due(0.0, due, {BEA: 1}) for _ in range(3)] == [both[4], both[5], None]
-    assert queue.get_next_due(due, {BEA: 1}) == float("inf")  # until one of them ends
+    assert queue.get_next_due(due, {BEA: 1}) == float("inf")  # until one of the running tasks ends
     assert queue.get_next_due(due) == float("-inf")
     assert queue.pop_due(0.0, due) == both[0]
 
 
-def test_nothing_begins_for_a_member_whose_room_is_used_up() -> None:
+def test_no_task_starts_for_a_member_over_its_disk_quota() -> None:
     limits = MemberLimits(ME, over_disk_quota={BEA: MemberUsage(BEA, "disk", 9, 9)})
     queue = open_tasks(open_task("b", by=BEA), open_task("c", by=CHRIS), limits=limits)
     assert order(queue, 0.0, b=0.0, c=0.0) == ["c"]
@@ -125,28 +125,28 @@ def test_nothing_begins_for_a_member_whose_room_is_used_up() -> None:
     assert order(queue, 0.0) == ["b"]
 
 
-def test_what_this_peer_leaves_to_others_takes_up_no_place_in_its_queue() -> None:
+def test_tasks_left_to_others_do_not_count_toward_the_queue_limit() -> None:
     others = [replace(open_task(name, by=BEA), counts_toward_limit=False) for name in "xyz"]
     queue = open_tasks(*others, open_task("a", by=BEA), open_task("b", by=BEA), limits=MemberLimits(ME, queued_max=1))
-    assert [each.key[1] for each in queue.waiting] == ["x", "y", "z", "a"]
+    assert [entry.key[1] for entry in queue.waiting] == ["x", "y", "z", "a"]
     for name in "xyza":
         queue.remove((RUN, name))
     queue.admit(0.0)
-    assert [each.key[1] for each in queue.waiting] == ["b"]
+    assert [entry.key[1] for entry in queue.waiting] == ["b"]
 
 
-def test_beyond_its_limit_a_members_tasks_come_later_and_in_order() -> None:
+def test_tasks_over_the_queue_limit_are_admitted_later_in_order() -> None:
     queue = open_tasks(*(open_task(name, by=BEA) for name in "abcd"), limits=MemberLimits(ME, queued_max=2))
     due = waits(**dict.fromkeys("abcd", 0.0))
-    assert [each.key[1] for each in queue.waiting] == ["a", "b"]
+    assert [entry.key[1] for entry in queue.waiting] == ["a", "b"]
     assert len(queue) == 4
     assert order(queue, 0.0, **dict.fromkeys("abcd", 0.0)) == ["a", "b"]
     queue.admit(5.0)
-    assert [(each.key[1], each.opens_at) for each in queue.waiting] == [("c", 5.0), ("d", 5.0)]
+    assert [(entry.key[1], entry.opens_at) for entry in queue.waiting] == [("c", 5.0), ("d", 5.0)]
     queue.add(open_task("e", by=BEA))
     queue.add(open_task("mine"))
     queue.remove((RUN, "e"))
     queue.remove((RUN, "c"))
     assert queue.get((RUN, "e")) is None
-    assert [each.key[1] for each in queue.waiting] == ["d", "mine"]
+    assert [entry.key[1] for entry in queue.waiting] == ["d", "mine"]
     assert queue.pop_due(5.0, due, {}) == open_task("d", by=BEA, opens_at=5.0)

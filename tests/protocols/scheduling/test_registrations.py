@@ -1,4 +1,4 @@
-"""Workflows that start by themselves: the newest word on a name counts, if its author may submit."""
+"""Tests for workflow registrations: the newest op for a name wins if its author may submit."""
 
 from dataclasses import replace
 
@@ -14,7 +14,7 @@ from protocols.stage import Stage, of, scheduling, untimed
 NIGHTLY = register("nightly", ("0 5 * * *", "UTC"))
 
 
-def test_a_newer_one_takes_the_place() -> None:
+def test_newer_registration_replaces_the_older() -> None:
     pen = Pen()
     pen.join(2, "work")
     pen.write(1, register("nightly"), register("other"))
@@ -26,7 +26,7 @@ def test_a_newer_one_takes_the_place() -> None:
     assert list(registrations) == ["nightly", "other"]
 
 
-def test_the_user_registers_and_takes_off() -> None:
+def test_register_and_unregister() -> None:
     stage = Stage(Pen(), 1)
     effects = stage.handle(RegistrationChanged(1, NIGHTLY))
     assert of(effects, Reply) == [Reply(1, None)]
@@ -34,17 +34,17 @@ def test_the_user_registers_and_takes_off() -> None:
     assert stage.replica.state.registrations["nightly"].op == NIGHTLY
     assert of(stage.handle(RegistrationChanged(2, Unregister("nightly"))), Reply) == [Reply(2, None)]
     assert not stage.replica.state.registrations
-    (answer,) = of(stage.handle(RegistrationChanged(3, Unregister("nightly"))), Reply)
-    assert isinstance(answer.error, NotFound)
+    (reply,) = of(stage.handle(RegistrationChanged(3, Unregister("nightly"))), Reply)
+    assert isinstance(reply.error, NotFound)
 
 
-def test_who_registered_a_workflow_answers_for_its_runs_beside_whoever_started_them() -> None:
+def test_triggered_run_is_owned_by_its_submitter_and_its_registrant() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3)
     pen.join(4, "work")
     pen.write(3, NIGHTLY)
-    pen.write(4, NIGHTLY)  # void: it may not submit
+    pen.write(4, NIGHTLY)  # invalid, because the author may not submit
     run = run_of(pen.write(1, submit(occasion=TriggerKey("nightly", "schedule/0 5 * * */1"))))
     pen.write(3, Unregister("nightly"))
     pen.write(1, NIGHTLY)
@@ -55,7 +55,7 @@ def test_who_registered_a_workflow_answers_for_its_runs_beside_whoever_started_t
         assert started == [(one, three)] * starts
 
 
-def test_a_shared_workflow_belongs_to_whoever_said_the_last_word() -> None:
+def test_latest_shared_registration_wins() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3, "work")
@@ -63,10 +63,10 @@ def test_a_shared_workflow_belongs_to_whoever_said_the_last_word() -> None:
     pen.write(1, shared, replace(shared, name="own"), replace(shared, name="gone"))
     own = pen.write(1, replace(NIGHTLY, name="own"))
     newest = pen.write(2, shared, Unregister("gone", shared=True))
-    pen.write(3, Unregister("nightly", shared=True))  # void: it may not submit
+    pen.write(3, Unregister("nightly", shared=True))  # invalid, because the author may not submit
     pen.write(2, replace(shared, name="own"))
     state = observe(pen).state
-    assert {name: each.header.cid for name, each in state.registrations.items()} == {
+    assert {name: registration.header.cid for name, registration in state.registrations.items()} == {
         "nightly": newest.cid,
         "own": own.cid,
     }
@@ -74,7 +74,7 @@ def test_a_shared_workflow_belongs_to_whoever_said_the_last_word() -> None:
     assert observe(pen).state.registrations["own"].op.shared
 
 
-def test_the_digest_is_that_of_members_that_know_no_shared_workflows() -> None:
+def test_shared_workflows_do_not_affect_the_digest() -> None:
     pen = Pen()
     before = observe(pen).state.digest()
     pen.write(1, replace(NIGHTLY, shared=True))

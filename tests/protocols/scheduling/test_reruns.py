@@ -1,4 +1,4 @@
-"""A run again: what runs, what is kept, and that nobody ever sees kept tasks open."""
+"""Tests for reruns: which tasks run again, which results are reused, and that reused tasks never appear open."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -34,7 +34,7 @@ ENDS: dict[str, Status] = {
 
 
 def ended_run(pen: Pen, *tasks: TaskSpec, ends: dict[str, Status] = ENDS, worker: int = 2, retries: int = 0) -> RunId:
-    """A run that one worker brought to its end."""
+    """Write a run that one worker has finished."""
     run = run_of(pen.write(1, submit(*(tasks or TASKS), retries=retries)))
     for task, status in ends.items():
         before = None
@@ -45,7 +45,7 @@ def ended_run(pen: Pen, *tasks: TaskSpec, ends: dict[str, Status] = ENDS, worker
 
 
 def rerun_of(stage: Stage, run: RunId, **which: object) -> tuple[Run, Submit]:
-    """The run as the stage knows it, and the submission that repeats it."""
+    """Return the original run and the submission that reruns it."""
     before = stage.replica.state.run(run)
     assert before is not None
     assert before.submission is not None
@@ -55,22 +55,22 @@ def rerun_of(stage: Stage, run: RunId, **which: object) -> tuple[Run, Submit]:
 
 
 def coterie(*roles: tuple[Role, ...]) -> Pen:
-    """A founder, and a member with each of the roles."""
+    """Build a coterie with a founder and one member for each role set."""
     pen = Pen()
-    for number, each in enumerate(roles, 2):
-        pen.join(number, *each)
+    for number, item in enumerate(roles, 2):
+        pen.join(number, *item)
     return pen
 
 
 def started(effects: Sequence[object]) -> set[str]:
-    """The tasks that began to run."""
+    """Return the tasks that started."""
     return {effect.task for effect in effects if isinstance(effect, StartTask)}
 
 
-def test_all_that_depends_on_a_thing_runs_with_it() -> None:
+def test_dependents_are_included_transitively() -> None:
     dependents = {"a": ("b",), "b": ("c", "d"), "d": ("b",)}
-    assert expand_with_dependents(["a"], lambda each: dependents.get(each, ())) == {"a", "b", "c", "d"}
-    assert expand_with_dependents([], lambda each: ()) == set()
+    assert expand_with_dependents(["a"], lambda item: dependents.get(item, ())) == {"a", "b", "c", "d"}
+    assert expand_with_dependents([], lambda item: ()) == set()
 
 
 @pytest.mark.parametrize(
@@ -83,7 +83,7 @@ def test_all_that_depends_on_a_thing_runs_with_it() -> None:
         ({"job": "lint"}, {"lint", "ship"}),
     ],
 )
-def test_what_runs_again(which: dict[str, object], expected: set[str]) -> None:
+def test_selects_tasks_to_rerun(which: dict[str, object], expected: set[str]) -> None:
     pen = coterie(("submit", "work"))
     stage = Stage(pen, 1, scheduling(slots=0), known=None)
     run = ended_run(pen)
@@ -93,15 +93,15 @@ def test_what_runs_again(which: dict[str, object], expected: set[str]) -> None:
     assert select_tasks_to_rerun(before, op.rerun, stage.replica.state.authority) == expected
 
 
-def test_only_what_failed_runs_again_and_the_rest_keeps_its_results() -> None:
+def test_failed_tasks_rerun_and_others_keep_their_results() -> None:
     pen = coterie(("submit", "work"))
     run = ended_run(pen)
     stage = Stage(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, failed=True)[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (a)"}
-    found = stage.replica.state.run(again)
-    assert found is not None
-    views = {task: found.get_view(task, stage.replica.state.authority) for task in found.specs}
+    run_state = stage.replica.state.run(again)
+    assert run_state is not None
+    views = {task: run_state.get_view(task, stage.replica.state.authority) for task in run_state.specs}
     assert {task: view.status for task, view in views.items()} == {
         **dict.fromkeys(("build", "lint", "test (b)"), "success"),
         **dict.fromkeys(("test (a)", "report", "ship")),
@@ -110,52 +110,56 @@ def test_only_what_failed_runs_again_and_the_rest_keeps_its_results() -> None:
     assert views["build"].done.op.outputs == {"made": "success"}
 
 
-def test_one_cell_runs_again_though_its_sibling_stays_failed() -> None:
+def test_one_matrix_job_reruns_while_its_sibling_stays_failed() -> None:
     pen = coterie(("submit", "work"))
     run = ended_run(pen, retries=2)
     stage = Stage(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, job="test (b)")[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (b)"}
-    found = stage.replica.state.run(again)
-    assert found is not None
-    assert found.get_view("test (a)", stage.replica.state.authority).status == "failure"
+    run_state = stage.replica.state.run(again)
+    assert run_state is not None
+    assert run_state.get_view("test (a)", stage.replica.state.authority).status == "failure"
 
 
-def test_a_matrix_that_came_from_needs_keeps_its_cells() -> None:
+def test_dynamic_matrix_keeps_its_combinations() -> None:
     pen = coterie(("submit", "work"))
     run = run_of(pen.write(1, submit(spec("plan"), spec("test (...)", "plan", job="test", deferred=True))))
-    for task, cells in (("plan", ()), ("test (...)", (spec("test (1)"), spec("test (2)")))):
-        held = pen.write(2, claim(run, task))
-        pen.write(2, *([expand(run, held, *cells, task=task)] if cells else []), done(run, held, task=task))
+    for task, combinations in (("plan", ()), ("test (...)", (spec("test (1)"), spec("test (2)")))):
+        claim_event = pen.write(2, claim(run, task))
+        pen.write(
+            2,
+            *([expand(run, claim_event, *combinations, task=task)] if combinations else []),
+            done(run, claim_event, task=task),
+        )
     for task, status in (("test (1)", "failure"), ("test (2)", "success")):
-        held = pen.write(2, claim(run, task))
-        pen.write(2, done(run, held, status, task=task))  # type: ignore[arg-type]
+        claim_event = pen.write(2, claim(run, task))
+        pen.write(2, done(run, claim_event, status, task=task))  # type: ignore[arg-type]
     stage = Stage(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, failed=True)[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (1)"}
-    found = stage.replica.state.run(again)
-    assert found is not None
-    assert list(found.specs) == ["plan", "test (1)", "test (2)"]
+    run_state = stage.replica.state.run(again)
+    assert run_state is not None
+    assert list(run_state.specs) == ["plan", "test (1)", "test (2)"]
     _, effects = stage.handle_submission(rerun_of(stage, run, job="plan")[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"plan"}
 
 
-def test_a_matrix_that_was_refused_stays_so() -> None:
+def test_rejected_matrix_stays_failed() -> None:
     pen = coterie(("submit", "work"))
     run = run_of(pen.write(1, submit(spec("lint"), spec("test (...)", job="test", deferred=True))))
-    held = pen.write(2, claim(run, "test (...)"))
-    pen.write(2, expand(run, held, spec("lint"), task="test (...)"), done(run, held, task="test (...)"))
-    held = pen.write(2, claim(run, "lint"))
-    pen.write(2, done(run, held, task="lint"))
+    claim_event = pen.write(2, claim(run, "test (...)"))
+    pen.write(2, expand(run, claim_event, spec("lint"), task="test (...)"), done(run, claim_event, task="test (...)"))
+    claim_event = pen.write(2, claim(run, "lint"))
+    pen.write(2, done(run, claim_event, task="lint"))
     stage = Stage(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, job="lint")[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"lint"}
-    found = stage.replica.state.run(again)
-    assert found is not None
-    assert found.get_view("test (...)", stage.replica.state.authority).status == "failure"
+    run_state = stage.replica.state.run(again)
+    assert run_state is not None
+    assert run_state.get_view("test (...)", stage.replica.state.authority).status == "failure"
 
 
-def test_where_the_submitter_may_not_work_others_record_what_is_kept() -> None:
+def test_workers_record_reused_results_if_the_submitter_cannot_work() -> None:
     pen = coterie(("submit",), ("submit", "work"))
     run = ended_run(pen, worker=3)
     author = Stage(pen, 2)
@@ -163,14 +167,14 @@ def test_where_the_submitter_may_not_work_others_record_what_is_kept() -> None:
     assert not author.written(effects, Claim)
     worker = Stage(pen, 3, scheduling(slots=2), settled=False)
     assert started(untimed(worker.wait(30.0))) == {"test (a)"}
-    found = worker.replica.state.run(again)
-    assert found is not None
-    kept = {task for task in found.specs if found.get_task_state(task, worker.replica.state.authority).done}
-    assert kept == {"build", "lint", "test (b)"}
+    run_state = worker.replica.state.run(again)
+    assert run_state is not None
+    reused = {task for task in run_state.specs if run_state.get_task_state(task, worker.replica.state.authority).done}
+    assert reused == {"build", "lint", "test (b)"}
 
 
 @pytest.mark.parametrize("count", [3, 60])
-def test_others_hear_of_a_rerun_together_with_all_that_it_keeps_or_not_at_all(count: int) -> None:
+def test_rerun_and_its_reused_results_are_announced_atomically(count: int) -> None:
     pen = coterie(("submit", "work"))
     tasks = {f"t{number}": "success" for number in range(count)}
     run = ended_run(pen, *map(spec, [*tasks, "bad"]), ends={**tasks, "bad": "failure"})  # type: ignore[dict-item]
@@ -180,13 +184,13 @@ def test_others_hear_of_a_rerun_together_with_all_that_it_keeps_or_not_at_all(co
     _, effects = stage.handle_submission(rerun_of(stage, run, failed=True)[1])
     effects += untimed(stage.wait(0.5))
     assert of(effects, Broadcast)
-    shown = {event for each in broadcasts(effects) for event in each.events}
+    shown = {event for item in broadcasts(effects) for event in item.events}
     written = {event.data for kind in (Submit, Claim, Done) for event, _ in stage.written(effects, kind)}  # type: ignore[type-var]
     assert shown in (written, set())
     assert bool(shown) == (count == 3)
 
 
-def test_reruns_of_reruns_count_on() -> None:
+def test_attempt_number_increases_across_reruns() -> None:
     pen = coterie(("submit", "work"))
     run = ended_run(pen)
     stage = Stage(pen, 1, scheduling(slots=0))
@@ -199,7 +203,7 @@ def test_reruns_of_reruns_count_on() -> None:
 
 
 @pytest.mark.parametrize("spoilt", [None, 7, {}, {"run": "r" * 33, "attempt": 2}, {"run": "r", "attempt": 1}])
-def test_what_older_peers_pass_over_makes_no_event_one_to_be_refused(spoilt: object) -> None:
+def test_invalid_rerun_field_is_ignored_as_in_older_releases(spoilt: object) -> None:
     op = replace(submit(), rerun=Rerun(RunId("r"), 2, failed=True))
     value = op_to_value(op)
     assert parse_op_untrusted(value) == op

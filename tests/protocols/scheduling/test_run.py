@@ -1,4 +1,4 @@
-"""A run's tasks together: needs, matrices, cancellation, what the run comes to."""
+"""Tests for the tasks of a run as a whole: needs, matrices, cancellation and the run's status."""
 
 import pytest
 
@@ -12,7 +12,7 @@ from protocols.histories import Observer
 
 
 class Case:
-    """A run, submitted by the founder; member 2 does all work, in the order that a test says."""
+    """A run submitted by the founder, in which member 2 executes tasks in the order that a test chooses."""
 
     def __init__(self, *tasks: TaskSpec, retries: int = 0) -> None:
         self.pen = Pen()
@@ -24,7 +24,7 @@ class Case:
         self.catch_up()
 
     def catch_up(self) -> None:
-        """The observer hears of everything."""
+        """Deliver all events to the observer."""
         for event in self.pen.events:
             if self.observer.receive(event):
                 run = self.observer.state.run(self.id)
@@ -34,25 +34,25 @@ class Case:
 
     @property
     def run(self) -> Run:
-        """The run as observed."""
+        """The observer's view of the run."""
         run = self.observer.state.run(self.id)
         assert run is not None
         return run
 
     def claim(self, task: str) -> Event:
-        """Claims a task for member 2."""
+        """Claim a task as member 2."""
         event = self.pen.write(2, claim(self.id, task))
         self.catch_up()
         return event
 
     def end(self, task: str, status: Status = "success") -> Event:
-        """Claims a task and ends it."""
+        """Claim a task and write its result."""
         event = self.pen.write(2, done(self.id, self.claim(task), status, task=task))
         self.catch_up()
         return event
 
     def lose(self, task: str) -> None:
-        """Gives a task up until nobody tries it any more."""
+        """Claim and release a task until it is abandoned."""
         held: Event | None = None
         for attempt in range(1, ATTEMPTS_LOST_MAX + 1):
             held = self.pen.write(2, claim(self.id, task, attempt, held))
@@ -60,29 +60,27 @@ class Case:
         self.catch_up()
 
     def cancel(self, author: int = 1, task: str = "") -> None:
-        """Asks for a stop, of the run or of one task."""
+        """Cancel the run or one task."""
         self.pen.write(author, cancel(self.id, task=task))
         self.catch_up()
 
     def view(self, task: str) -> TaskView:
-        """A task as everybody sees it."""
         return self.run.get_view(task, self.observer.state.authority)
 
     def ready(self) -> list[str]:
-        """Lists the tasks that may be claimed."""
+        """Return the tasks that can be claimed."""
         return [task for task in self.run.specs if self.view(task).ready]
 
     def statuses(self) -> dict[str, Status | None]:
-        """The statuses of all tasks."""
         return {task: self.view(task).status for task in self.run.specs}
 
     def status(self) -> str:
-        """The run."""
+        """Return the run's status."""
         return self.run.get_status(self.observer.state.authority)
 
 
 def matrix(count: int, *, fail_fast: bool = False, max_parallel: int = 0, coe: bool = False) -> list[TaskSpec]:
-    """The cells `m0`, `m1`, … of one job."""
+    """Build the matrix tasks `m0`, `m1`, ... of one job."""
     return [
         spec(f"m{i}", job="m", fail_fast=fail_fast, max_parallel=max_parallel, continue_on_error=coe)
         for i in range(count)
@@ -103,15 +101,15 @@ def test_needs_come_first() -> None:
 
 
 @pytest.mark.parametrize("status", ["failure", "cancelled", "skipped"])
-def test_what_needs_an_unsuccessful_task_is_skipped_and_so_is_what_needs_that(status: Status) -> None:
+def test_dependents_of_an_unsuccessful_task_are_skipped_transitively(status: Status) -> None:
     case = Case(spec("a"), spec("b", "a"), spec("c", "b"), spec("last", "c", conditional=True))
     case.end("a", status)
     assert case.statuses() == {"a": status, "b": "skipped", "c": "skipped", "last": None}
     assert case.view("b").reason == "needs a, which did not succeed"
-    assert case.ready() == ["last"]  # somebody has to look at its condition
+    assert case.ready() == ["last"]  # a peer must evaluate its condition
 
 
-def test_a_failure_that_may_be_is_a_success_to_others() -> None:
+def test_continue_on_error_is_a_success_for_dependents() -> None:
     case = Case(spec("a", continue_on_error=True), spec("b", "a"))
     case.end("a", "failure")
     assert (case.ready(), case.view("a").status) == (["b"], "failure")
@@ -119,7 +117,7 @@ def test_a_failure_that_may_be_is_a_success_to_others() -> None:
     assert case.status() == "success"
 
 
-def test_a_failed_cell_cancels_the_others_of_its_matrix() -> None:
+def test_fail_fast_cancels_the_rest_of_the_matrix() -> None:
     case = Case(*matrix(3, fail_fast=True), spec("after", "m0", "m1", "m2"))
     running = case.claim("m2")
     case.end("m1", "failure")
@@ -129,22 +127,22 @@ def test_a_failed_cell_cancels_the_others_of_its_matrix() -> None:
     case.pen.write(2, done(case.id, running, task="m2"))
     case.catch_up()
     assert (case.view("after").status, case.status()) == ("skipped", "failure")
-    assert case.view("m2").status == "success"  # it was quicker than the news
+    assert case.view("m2").status == "success"  # it finished before the cancellation arrived
 
 
-def test_a_cell_that_may_fail_cancels_nobody() -> None:
+def test_continue_on_error_does_not_trigger_fail_fast() -> None:
     case = Case(*matrix(2, fail_fast=True, coe=True))
     case.end("m0", "failure")
     assert case.ready() == ["m1"]
 
 
-def test_a_cell_that_was_given_up_failed_like_any_other() -> None:
+def test_abandoned_task_triggers_fail_fast() -> None:
     case = Case(*matrix(2, fail_fast=True))
     case.lose("m0")
     assert case.statuses() == {"m0": "failure", "m1": "cancelled"}
 
 
-def test_no_more_cells_at_once_than_the_matrix_allows() -> None:
+def test_max_parallel_limits_ready_tasks() -> None:
     case = Case(*matrix(4, max_parallel=2))
     assert (case.ready(), case.view("m2").reason) == (["m0", "m1"], "max-parallel is 2")
     case.claim("m0")
@@ -153,13 +151,13 @@ def test_no_more_cells_at_once_than_the_matrix_allows() -> None:
     assert case.ready() == ["m2"]
 
 
-def test_a_cell_that_was_given_up_keeps_no_place() -> None:
+def test_abandoned_task_frees_its_max_parallel_slot() -> None:
     case = Case(*matrix(2, max_parallel=1))
     case.lose("m0")
     assert case.ready() == ["m1"]
 
 
-def test_a_cell_that_was_cancelled_alone_keeps_no_place() -> None:
+def test_cancelled_task_frees_its_max_parallel_slot() -> None:
     case = Case(*matrix(4, max_parallel=2))
     case.cancel(task="m0")
     assert case.ready() == ["m1", "m2"]
@@ -171,7 +169,7 @@ def test_a_cell_that_was_cancelled_alone_keeps_no_place() -> None:
     assert case.ready() == ["m2", "m3"]
 
 
-def test_cancel_ends_what_has_no_result() -> None:
+def test_cancel_ends_tasks_without_a_result() -> None:
     case = Case(spec("a"), spec("b"), spec("c", "b"))
     case.end("a")
     case.claim("b")
@@ -180,7 +178,7 @@ def test_cancel_ends_what_has_no_result() -> None:
     assert (case.status(), case.view("b").reason) == ("cancelled", "enough")
 
 
-def test_a_cancel_by_who_may_not_submit_is_nothing() -> None:
+def test_cancel_without_the_submit_role_is_ignored() -> None:
     case = Case(spec("a"))
     case.cancel(author=3)
     assert case.ready() == ["a"]
@@ -194,7 +192,7 @@ def test_needs_context() -> None:
     authority = case.observer.state.authority
     results = case.run.get_need_results(case.run.specs["after"], authority)
     assert {job: result.result for job, result in results.items()} == {"m": "failure"}
-    assert results["m"].outputs == {"made": "success"}  # of the last one
+    assert results["m"].outputs == {"made": "success"}  # from the last matrix job
     assert case.run.get_ancestor_results(case.run.specs["end"], authority) == {"m": "failure", "after": "success"}
     consumed = case.run.get_consumed(case.run.specs["after"], authority)
     assert consumed == {task: case.view(task).done.header.cid for task in ("m0", "m1", "m2")}
@@ -204,7 +202,7 @@ def test_needs_context() -> None:
     ("ends", "result"),
     [(("success", "cancelled"), "cancelled"), (("skipped", "skipped"), "skipped"), (("skipped", "success"), "success")],
 )
-def test_the_worst_cell_is_the_jobs_result(ends: tuple[Status, Status], result: Status) -> None:
+def test_job_result_is_the_worst_matrix_result(ends: tuple[Status, Status], result: Status) -> None:
     case = Case(*matrix(2), spec("after", "m0", "m1", conditional=True))
     for index, status in enumerate(ends):
         case.end(f"m{index}", status)
@@ -218,7 +216,7 @@ def test_statuses_of_runs() -> None:
     case.end("a", "cancelled")
     assert case.status() == "running"
     case.end("b")
-    assert case.status() == "cancelled"  # its runner was told to stop, though nobody cancelled the run
+    assert case.status() == "cancelled"  # a task was cancelled, although the run was not
 
 
 def test_the_longest_chain_of_needs() -> None:
@@ -230,7 +228,7 @@ def test_the_longest_chain_of_needs() -> None:
     assert case.status() == "failure"
 
 
-def test_the_end_of_the_longest_chain_may_be_asked_for_first() -> None:
+def test_last_task_of_the_longest_chain_can_be_queried_first() -> None:
     pen = Pen()
     event = pen.write(1, submit(spec("0"), *(spec(str(i), str(i - 1)) for i in range(1, TASKS_MAX))))
     observer = Observer(pen.coterie)
@@ -240,7 +238,7 @@ def test_the_end_of_the_longest_chain_may_be_asked_for_first() -> None:
     assert run.get_view(str(TASKS_MAX - 1), observer.state.authority).reason == "waiting for its dependencies"
 
 
-def test_claims_for_a_run_that_is_not_known_yet_are_ranked_when_it_is() -> None:
+def test_early_claims_are_ranked_once_the_run_arrives() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3)
@@ -253,9 +251,9 @@ def test_claims_for_a_run_that_is_not_known_yet_are_ranked_when_it_is() -> None:
     assert last.state.run(run) is None
     last.receive(submission)
     assert last.look() == first.look()
-    standing = last.state.runs[0].get_view("t", last.state.authority).state
-    assert standing.claim is not None
-    assert standing.claim.cid in {event.cid for event in early}
+    task_state = last.state.runs[0].get_view("t", last.state.authority).state
+    assert task_state.claim is not None
+    assert task_state.claim.cid in {event.cid for event in early}
 
 
 def test_two_runs_of_one_event() -> None:
@@ -276,7 +274,7 @@ def test_two_runs_of_one_event() -> None:
     ],
     ids=["matrix", "max-parallel", "chain"],
 )
-def test_a_success_concerns_only_those_that_it_changes(tasks: list[TaskSpec], concerned: list[str]) -> None:
+def test_success_touches_only_affected_tasks(tasks: list[TaskSpec], concerned: list[str]) -> None:
     case = Case(*tasks)
     case.end("m0")
     assert case.observer.touched == {(case.id, task) for task in concerned}

@@ -1,4 +1,4 @@
-"""Runs have the numbers that GitHub's files expect: an id, and a place in the row of their workflow's runs."""
+"""Tests for the numbers that GitHub workflows expect: a numeric run ID and a run number per workflow."""
 
 from dataclasses import replace
 
@@ -9,14 +9,14 @@ from protocols.building import Pen, run_of, submit
 from protocols.histories import Observer
 
 
-def test_an_id_is_a_number_that_expressions_print_as_it_is() -> None:
+def test_numeric_id_prints_exactly_in_expressions() -> None:
     ids = {to_numeric_id(f"{letter}{'a' * 25}") for letter in "abcdefghijklmnopqrstuvwxyz"}
     assert len(ids) == 26
     assert all(to_text(float(id)) == str(id) for id in ids)
-    assert to_numeric_id("1797977076865") == 1797977076865, "as a run of this machine alone is called"
+    assert to_numeric_id("1797977076865") == 1797977076865, "local run IDs are already numeric"
 
 
-def test_a_run_is_found_by_the_beginning_of_its_id_and_by_its_number() -> None:
+def test_run_is_found_by_id_prefix_or_numeric_id() -> None:
     pen = Pen()
     pen.write(1, submit(), submit(), submit())
     observer = Observer(pen.coterie)
@@ -27,7 +27,7 @@ def test_a_run_is_found_by_the_beginning_of_its_id_and_by_its_number() -> None:
     assert [find_runs(name, runs) for name in ("", "1", "none")] == [[]] * 3
 
 
-def test_runs_are_counted_by_workflow_and_repeated_ones_once() -> None:
+def test_run_numbers_are_per_workflow_and_exclude_reruns() -> None:
     ci = replace(submit(), facts=RunFacts("acme/app", workflow="ci.yml"))
     others = (
         replace(ci, facts=RunFacts("acme/app", workflow="docs.yml")),

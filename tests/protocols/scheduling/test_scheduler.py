@@ -1,4 +1,4 @@
-"""Tests the scheduler of one peer by transcripts: something happens, and the peer does this, at that time."""
+"""Tests for one peer's scheduler: which effects each stimulus causes, and when."""
 
 import pytest
 
@@ -16,9 +16,9 @@ def test_a_lone_peer_starts_at_once() -> None:
     stage = Stage(Pen(), 1)
     effects = stage.handle(RunSubmitted(7, submit(spec("t"), spec("after", "t"))))
     (event, _) = stage.written(effects, Claim)[0]
-    (answer,) = of(effects, Reply)
+    (reply,) = of(effects, Reply)
     (start,) = of(effects, StartTask)
-    assert (answer.request, answer.error, answer.run) == (7, None, start.run)
+    assert (reply.request, reply.error, reply.run) == (7, None, start.run)
     assert (start.task, start.attempt, start.claim) == ("t", 1, event.cid)
     assert (start.plan, start.source, start.placement, start.workflow) == (PLAN, None, "job", "ci.yml")
     assert start.submitter == key(1).peer_id
@@ -38,16 +38,18 @@ def test_a_lone_peer_starts_at_once() -> None:
     assert not stage.replica.scheduler.held
 
 
-def test_nothing_is_kept_of_runs_that_are_over() -> None:
+def test_finished_runs_leave_no_claimer_state() -> None:
     stage = Stage(Pen(), 1)
     ran = stage.handle(RunSubmitted(1, submit(spec("a"), spec("b (...)", job="b", deferred=True), spec("c", "b"))))
     for start in (starts := of(ran, StartTask)):
-        cells = (spec("b (1)", job="b"),) if start.task.startswith("b (.") else None
-        ended = TaskEnded(start.run, start.task, start.claim, TaskResult("success", combinations=cells))
+        combinations = (spec("b (1)", job="b"),) if start.task.startswith("b (.") else None
+        ended = TaskEnded(start.run, start.task, start.claim, TaskResult("success", combinations=combinations))
         starts += of(stage.handle(ended), StartTask)
-    (refused,) = of(stage.handle(RunSubmitted(2, submit(spec("sealed")))), StartTask)
-    stage.handle(TaskEnded(refused.run, refused.task, refused.claim, None, "sealed for others", ineligible=True))
-    stage.handle(RunCancelled(3, refused.run, "no longer wanted"))
+    (ineligible,) = of(stage.handle(RunSubmitted(2, submit(spec("sealed")))), StartTask)
+    stage.handle(
+        TaskEnded(ineligible.run, ineligible.task, ineligible.claim, None, "sealed for others", ineligible=True)
+    )
+    stage.handle(RunCancelled(3, ineligible.run, "no longer wanted"))
     assert {start.task for start in starts} == {"a", "b (...)", "b (1)", "c"}
     assert all(run.is_over(stage.replica.state.authority) for run in stage.replica.state.runs)
     claimer = stage.replica.scheduler.claimer
@@ -55,33 +57,33 @@ def test_nothing_is_kept_of_runs_that_are_over() -> None:
 
 
 @pytest.mark.parametrize("rank", [0, 1, 2])
-def test_rank_r_leaves_r_staggers_to_the_nearer_ones(rank: int) -> None:
+def test_claim_is_delayed_by_one_stagger_per_rank(rank: int) -> None:
     assert Play(rank=rank).starts(5.0) == [(rank * SCHEDULING.stagger_s, "t", 1)]
 
 
-def test_the_dead_are_not_waited_for() -> None:
+def test_does_not_wait_for_offline_peers() -> None:
     assert Play(rank=1, present=(1, 2)).starts(5.0) == [(0.0, "t", 1)]
     assert Play(rank=2, present=(0, 2)).starts(5.0) == [(0.5, "t", 1)]
 
 
-def test_a_peer_that_was_cut_off_or_said_goodbye_is_not_waited_for() -> None:
+def test_does_not_wait_for_a_disconnected_or_stopped_peer() -> None:
     for leave in ("cut off", "goodbye"):
         play = Play(rank=1)
         if leave == "cut off":
             play.stage.disconnect(play.ranking[0])
         else:
             play.stage.announce(play.ranking[0], leaving=True)
-        play.stage.wait(9.0)  # nobody answers for it meanwhile
+        play.stage.wait(9.0)  # no probe is acknowledged in the meantime
         assert play.starts(5.0)[0] == (0.0, "t", 1)
 
 
-def test_the_full_are_not_waited_for() -> None:
+def test_does_not_wait_for_peers_without_free_slots() -> None:
     play = Play(rank=1)
     play.stage.announce(play.ranking[0], slots=0)
     assert play.starts(5.0)[0] == (0.0, "t", 1)
 
 
-def test_slots_that_open_claims_take_are_not_free() -> None:
+def test_open_claims_occupy_slots() -> None:
     play = Play(rank=1)
     stage, nearest = play.stage, play.ranking[0]
     stage.announce(nearest, slots=1)
@@ -90,7 +92,7 @@ def test_slots_that_open_claims_take_are_not_free() -> None:
     assert play.starts(5.0)[0] == (0.0, "t", 1)
 
 
-def test_who_does_not_fit_is_not_waited_for() -> None:
+def test_does_not_wait_for_peers_without_the_labels() -> None:
     play = Play(spec("t", labels=("GPU",)), rank=1, settings=scheduling(labels=frozenset({"gpu"})))
     assert play.starts(5.0)[0] == (0.0, "t", 1)  # the others announced no label
     play = Play(spec("t", labels=("gpu",)), rank=1, settings=scheduling(labels=frozenset({"gpu"})))
@@ -98,19 +100,19 @@ def test_who_does_not_fit_is_not_waited_for() -> None:
     assert play.starts(5.0)[0] == (0.5, "t", 1)
 
 
-def test_a_task_that_asks_for_one_machine_by_its_id_runs_there_at_once() -> None:
+def test_task_pinned_to_a_peer_id_starts_immediately() -> None:
     only = key(3).peer_id
     for rank in range(3):
         play = Play(spec("t", labels=(only, "gpu")), rank=rank, settings=scheduling(labels=frozenset({"gpu"})))
         assert play.starts(5.0) == ([(0.0, "t", 1)] if play.ranking[rank] == 3 else [])
 
 
-def test_what_asks_for_labels_that_we_lack_is_left() -> None:
+def test_task_with_missing_labels_is_not_claimed() -> None:
     play = Play(spec("t", labels=("gpu",)), rank=0)
     assert play.starts(60.0) == []
 
 
-def test_who_refuses_by_its_policy_is_not_waited_for() -> None:
+def test_does_not_wait_for_peers_whose_policy_denies_the_task() -> None:
     play = Play(rank=1)
     play.stage.announce(play.ranking[0], policy=Policy(events=("schedule",)))
     assert play.starts(5.0)[0] == (0.0, "t", 1)
@@ -119,16 +121,16 @@ def test_who_refuses_by_its_policy_is_not_waited_for() -> None:
     assert play.starts(5.0)[0] == (0.5, "t", 1)
 
 
-def test_what_our_policy_refuses_is_left_until_the_policy_is_another() -> None:
+def test_denied_task_is_claimed_after_a_policy_change() -> None:
     play = Play(rank=0, settings=scheduling(policy=Policy(submitters=())))
     assert play.starts(60.0) == []
-    ours = Policy(submitters=(key(1).peer_id,))
-    effects = [*play.stage.handle(PolicyChanged(ours)), *untimed(play.stage.wait(5.0))]
-    assert broadcasts(effects)[0].policy == ours
+    policy = Policy(submitters=(key(1).peer_id,))
+    effects = [*play.stage.handle(PolicyChanged(policy)), *untimed(play.stage.wait(5.0))]
+    assert broadcasts(effects)[0].policy == policy
     assert [start.task for start in of(effects, StartTask)] == ["t"]
 
 
-def test_where_a_member_has_reached_a_limit_its_tasks_are_not_left() -> None:
+def test_does_not_wait_for_peers_where_the_submitter_is_over_quota() -> None:
     submitter = key(1).peer_id
     other = key(9).peer_id
     for member, limit, wait_s in ((submitter, DISK, 0.0), (submitter, QUEUED, 0.5), (other, RUNNING, 0.5)):
@@ -137,7 +139,7 @@ def test_where_a_member_has_reached_a_limit_its_tasks_are_not_left() -> None:
         assert play.starts(5.0)[0] == (wait_s, "t", 1)
 
 
-def test_while_a_member_has_no_room_here_its_tasks_do_not_begin_and_all_are_told() -> None:
+def test_disk_quota_blocks_tasks_and_is_announced() -> None:
     full = MemberUsage(key(1).peer_id, "disk", 9, 9)
     play = Play(rank=0)
     effects = [*play.stage.handle(DiskQuotaChanged((full,))), *untimed(play.stage.wait(1.0))]
@@ -148,7 +150,7 @@ def test_while_a_member_has_no_room_here_its_tasks_do_not_begin_and_all_are_told
     assert of(effects, StartTask)[0].account == key(1).peer_id
 
 
-def test_one_member_runs_no_more_here_than_it_may_and_all_are_told() -> None:
+def test_running_limit_is_enforced_and_announced() -> None:
     pen = Pen()
     pen.join(2)
     stage = Stage(pen, 1, scheduling(slots=3, member_running=1))
@@ -161,7 +163,7 @@ def test_one_member_runs_no_more_here_than_it_may_and_all_are_told() -> None:
     assert len(of([*effects, *untimed(stage.wait(5.0))], StartTask)) == 1
 
 
-def test_tasks_that_only_others_can_run_do_not_keep_a_members_other_tasks_waiting() -> None:
+def test_unrunnable_tasks_do_not_block_other_tasks_of_a_member() -> None:
     pen = Pen()
     pen.join(2)
     stage = Stage(pen, 1, scheduling(member_queued=1))
@@ -171,7 +173,7 @@ def test_tasks_that_only_others_can_run_do_not_keep_a_members_other_tasks_waitin
     assert [start.task for start in of([*effects, *untimed(stage.wait(5.0))], StartTask)] == ["t"]
 
 
-def test_what_we_start_for_a_registered_workflow_is_on_the_account_of_who_registered_it() -> None:
+def test_triggered_run_is_charged_to_the_registrant() -> None:
     pen = Pen()
     pen.join(2)
     pen.write(2, register("nightly"))
@@ -183,12 +185,12 @@ def test_what_we_start_for_a_registered_workflow_is_on_the_account_of_who_regist
         ]
 
 
-def test_a_run_of_which_a_release_tells_no_facts_is_judged_by_what_is_known() -> None:
+def test_policy_applies_to_runs_without_facts() -> None:
     assert Play(rank=0, settings=scheduling(policy=Policy(events=("push",)))).starts(5.0) == [(0.0, "t", 1)]
     assert Play(rank=0, settings=scheduling(policy=Policy(refs=("*",)))).starts(60.0) == []
 
 
-def test_a_claim_in_time_is_respected() -> None:
+def test_timely_claim_is_respected() -> None:
     play = Play(rank=1)
     play.begin()
     play.stage.hear(play.claim_of(play.ranking[0]))
@@ -201,7 +203,7 @@ def test_after_a_change_a_claim_settles_before_it_starts() -> None:
     assert play.starts(5.0) == [(SCHEDULING.settle_s, "t", 1)]
 
 
-def test_a_claim_that_loses_while_it_settles_is_forgotten() -> None:
+def test_claim_that_loses_while_settling_is_dropped() -> None:
     play = Play(rank=1, present=(1, 2))
     play.stage.disconnect(play.ranking[2])
     effects = play.stage.hear(play.submission)
@@ -214,7 +216,7 @@ def test_a_claim_that_loses_while_it_settles_is_forgotten() -> None:
     assert not play.stage.replica.scheduler.held
 
 
-def test_the_loser_of_two_concurrent_claims_stops_and_says_nothing() -> None:
+def test_losing_concurrent_claim_stops_without_writing() -> None:
     play = Play(rank=1, present=(1, 2))
     (start,) = of(play.stage.hear(play.submission), StartTask)
     effects = play.stage.hear(play.claim_of(play.ranking[0]))
@@ -225,19 +227,19 @@ def test_the_loser_of_two_concurrent_claims_stops_and_says_nothing() -> None:
     assert not play.stage.written(effects, Release)
 
 
-def test_the_winner_of_two_concurrent_claims_goes_on() -> None:
+def test_winning_concurrent_claim_continues() -> None:
     play = Play(rank=0)
     play.begin()
     assert not of(play.stage.hear(play.claim_of(play.ranking[1])), StopTask)
 
 
-def test_care_takes_its_time() -> None:
+def test_careful_guarantee_uses_longer_delays() -> None:
     assert Play(rank=0, care="careful").starts(9.0) == [(SCHEDULING.careful_settle_s, "t", 1)]
     waits = SCHEDULING.careful_stagger_s * 2 + SCHEDULING.careful_settle_s
     assert Play(rank=2, care="careful").starts(9.0) == [(waits, "t", 1)]
 
 
-def test_no_more_tasks_at_once_than_slots() -> None:
+def test_slots_limit_concurrent_tasks() -> None:
     stage = Stage(Pen(), 1, scheduling(slots=2))
     effects = stage.handle(RunSubmitted(1, submit(*(spec(name) for name in "abcd"))))
     starts = of(effects, StartTask)
@@ -246,7 +248,7 @@ def test_no_more_tasks_at_once_than_slots() -> None:
     assert third.task not in {start.task for start in starts}
 
 
-def test_the_most_urgent_first() -> None:
+def test_tasks_start_in_priority_order() -> None:
     stage = Stage(Pen(), 1, scheduling(slots=1))
     (start,) = of(stage.handle(RunSubmitted(1, submit(spec("busy")))), StartTask)
     for number, priority in enumerate((5.0, 1.0, 3.0)):
@@ -258,7 +260,7 @@ def test_the_most_urgent_first() -> None:
     assert order == ["p1.0", "p3.0", "p5.0"]
 
 
-def test_a_freed_slot_takes_what_is_nearest_then_helps_others() -> None:
+def test_free_slot_takes_the_nearest_tasks_first() -> None:
     tasks = [spec(f"t{i}") for i in range(24)]
     play = Play(*tasks, rank=0, first="t0", settings=scheduling(slots=1), present=(0, 1))
     stage = play.stage
@@ -279,7 +281,7 @@ def test_a_freed_slot_takes_what_is_nearest_then_helps_others() -> None:
     assert len(order) == len(tasks)
 
 
-def test_cancel_stops_what_runs_and_its_end_is_told() -> None:
+def test_cancel_stops_the_task_and_records_its_result() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit(spec("t"), spec("after", "t")))), StartTask)
     effects = stage.handle(RunCancelled(2, start.run, "enough"))
@@ -291,16 +293,16 @@ def test_cancel_stops_what_runs_and_its_end_is_told() -> None:
     assert stage.replica.state.runs[0].get_status(stage.replica.state.authority) == "cancelled"
 
 
-def test_somebody_elses_cancel_stops_what_runs_here() -> None:
+def test_remote_cancel_stops_the_local_task() -> None:
     play = Play(rank=0)
     play.begin()
     assert of(play.stage.hear(play.pen.write(1, cancel(play.run))), StopTask)
 
 
-def test_fail_fast_stops_the_other_cells() -> None:
+def test_fail_fast_stops_the_other_matrix_jobs() -> None:
     stage = Stage(Pen(), 1)
-    cells = [spec(f"m{i}", job="m", fail_fast=True) for i in range(3)]
-    starts = of(stage.handle(RunSubmitted(1, submit(*cells))), StartTask)
+    combinations = [spec(f"m{i}", job="m", fail_fast=True) for i in range(3)]
+    starts = of(stage.handle(RunSubmitted(1, submit(*combinations))), StartTask)
     assert len(starts) == 2
     effects = result(stage, starts[0], "failure")
     (stop,) = of(effects, StopTask)
@@ -308,11 +310,11 @@ def test_fail_fast_stops_the_other_cells() -> None:
     assert not of(effects, StartTask)
 
 
-def test_max_parallel_holds_back_what_slots_would_allow() -> None:
+def test_max_parallel_applies_despite_free_slots() -> None:
     stage = Stage(Pen(), 1, scheduling(slots=4))
-    cells = [spec(f"m{i}", job="m", max_parallel=1) for i in range(3)]
+    combinations = [spec(f"m{i}", job="m", max_parallel=1) for i in range(3)]
     done: list[str] = []
-    (start,) = of(stage.handle(RunSubmitted(1, submit(*cells))), StartTask)
+    (start,) = of(stage.handle(RunSubmitted(1, submit(*combinations))), StartTask)
     while len(done) < 3:
         done.append(start.task)
         following = of(result(stage, start), StartTask)
@@ -321,7 +323,7 @@ def test_max_parallel_holds_back_what_slots_would_allow() -> None:
     assert done == ["m0", "m1", "m2"]
 
 
-def test_who_may_not_work_claims_nothing_and_stays_idle() -> None:
+def test_member_without_the_work_role_claims_nothing() -> None:
     pen = Pen()
     pen.join(2, "submit")
     pen.join(3)
@@ -333,18 +335,18 @@ def test_who_may_not_work_claims_nothing_and_stays_idle() -> None:
     assert not of(happened, FetchBlobs)
 
 
-def test_a_result_from_elsewhere_ends_our_own_attempt() -> None:
+def test_remote_result_stops_the_local_attempt() -> None:
     play = Play(rank=0)
     stage, other = play.stage, play.others[0]
     (start,) = of(stage.hear(play.submission), StartTask)
-    theirs = play.claim_of(other)  # concurrent, and farther; but it is done first
-    effects = stage.hear(theirs, play.pen.write(other, done(play.run, theirs)))
+    other_claim = play.claim_of(other)  # concurrent and farther away, but it finishes first
+    effects = stage.hear(other_claim, play.pen.write(other, done(play.run, other_claim)))
     assert of(effects, StopTask)[0].claim == start.claim
 
 
-def test_what_needs_a_cancelled_task_waits_for_its_end_or_for_that_of_its_holder() -> None:
-    cells = [spec(f"m{at}", job="m", fail_fast=True) for at in range(2)]
-    play = Play(*cells, spec("after", "m0", "m1", conditional=True), first="after", present=(0, 1))
+def test_dependent_of_a_cancelled_task_waits_for_its_end_or_lease_expiry() -> None:
+    combinations = [spec(f"m{at}", job="m", fail_fast=True) for at in range(2)]
+    play = Play(*combinations, spec("after", "m0", "m1", conditional=True), first="after", present=(0, 1))
     holder = play.others[0]
     cleaning, failed = play.claim_of(holder, "m0"), play.claim_of(holder, "m1")
     failure = play.pen.write(holder, done(play.run, failed, "failure", task="m1"))

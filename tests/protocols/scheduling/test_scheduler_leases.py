@@ -1,4 +1,4 @@
-"""Leases, takeovers and endings, as transcripts: who is believed in for how long, and what becomes of a claim."""
+"""Tests for leases and takeovers: how long a claim is honored and how it ends."""
 
 import pytest
 
@@ -12,26 +12,26 @@ from protocols.play import LEASE_S, WORKERS, Play, result
 from protocols.stage import SCHEDULING, Stage, broadcasts, of, scheduling, sends, untimed
 
 
-def test_a_lease_that_ends_is_taken_over_by_the_nearest() -> None:
+def test_expired_lease_is_taken_over_by_the_nearest_peer() -> None:
     play = Play(rank=0, attempt=2)
     stage = play.stage
-    stage.hear(play.submission, theirs := play.claim_of(play.others[0]))
+    stage.hear(play.submission, other_claim := play.claim_of(play.others[0]))
     at, start = stage.wait_for(StartTask)
     assert at == 1.25 * LEASE_S
     assert (start.attempt, start.task) == (2, "t")
     ((_, op),) = [(e, op) for e in stage.saved.values() for op in e.ops if isinstance(op, Claim) and op.attempt == 2]
-    assert op.supersedes == theirs.cid
+    assert op.supersedes == other_claim.cid
 
 
-def test_a_dead_holder_is_overtaken_in_the_order_of_the_new_attempt() -> None:
+def test_takeover_follows_the_ranking_of_the_new_attempt() -> None:
     play = Play(rank=2, attempt=2)
     play.stage.hear(play.submission, play.claim_of(play.ranking[0]))
     at, _ = play.stage.wait_for(StartTask)
     assert at == pytest.approx(1.25 * LEASE_S + SCHEDULING.stagger_s * 2)
 
 
-def test_the_holders_own_lease_ends_before_the_patience_of_others() -> None:
-    """Both at their worst: the sign of life is heard the moment that it is given, and the next ones are lost."""
+def test_holder_stops_before_others_take_over() -> None:
+    """Worst case: the last heartbeat arrives instantly and all later ones are lost."""
     play = Play(rank=0, settings=scheduling(when_isolated="stop"))
     holder = play.stage
     holder.hear(play.submission)
@@ -45,7 +45,7 @@ def test_the_holders_own_lease_ends_before_the_patience_of_others() -> None:
     assert late >= 1.25 * at
 
 
-def test_a_holder_whom_others_answer_keeps_its_lease() -> None:
+def test_holder_that_gets_responses_keeps_its_lease() -> None:
     play = Play(rank=0, settings=scheduling(when_isolated="stop"))
     stage = play.stage
     happened = play.begin()
@@ -59,25 +59,25 @@ def test_a_holder_whom_others_answer_keeps_its_lease() -> None:
         assert not of(happened, StopTask)
 
 
-def test_a_connection_that_nobody_answers_on_is_no_reach() -> None:
+def test_unresponsive_connection_counts_as_isolation() -> None:
     play = Play(rank=0, settings=scheduling(when_isolated="stop"))
     play.begin()
     at, _ = play.stage.wait_for(StopTask)
     assert at <= LEASE_S
 
 
-def test_a_holder_that_was_asleep_knows_when_it_wakes_up_that_others_have_the_task() -> None:
-    """Its clock went on meanwhile, and whatever wakes it comes after the end of the lease."""
+def test_holder_stops_first_after_waking_from_suspend() -> None:
+    """The clock advanced during the suspend, so the lease has expired by the time of the first stimulus."""
     play = Play(rank=0, settings=scheduling(when_isolated="stop"))
     play.begin()
     play.stage.now += 3600.0
     effects = play.stage.announce(play.others[0])
     first = next(effect for effect in effects if isinstance(effect, StopTask | Send | Broadcast))
-    assert isinstance(first, StopTask), "before it says a word"
+    assert isinstance(first, StopTask), "it must stop before sending anything"
 
 
 @pytest.mark.parametrize("care", ["normal", "careful", "at-most-once"])
-def test_whom_nobody_else_could_follow_keeps_its_lease(care: ExecutionGuarantee) -> None:
+def test_sole_worker_keeps_its_lease(care: ExecutionGuarantee) -> None:
     stage = Stage(Pen(), 1, scheduling(when_isolated="stop"))
     stage.handle(RunSubmitted(1, submit(care=care)))
     happened = untimed(stage.wait(10 * LEASE_S))
@@ -85,53 +85,53 @@ def test_whom_nobody_else_could_follow_keeps_its_lease(care: ExecutionGuarantee)
     assert not of(happened, StopTask)
 
 
-def test_when_isolated_a_normal_task_goes_on() -> None:
+def test_normal_task_continues_when_isolated() -> None:
     play = Play(rank=0)
     play.begin()
     play.stage.disconnect(*play.others)
     assert not of(untimed(play.stage.wait(10 * LEASE_S)), StopTask)
 
 
-def test_a_sign_of_life_renews_a_lease() -> None:
+def test_heartbeat_renews_a_lease() -> None:
     play = Play(rank=0, attempt=2)
     stage, holder = play.stage, play.others[0]
-    stage.hear(play.submission, theirs := play.claim_of(holder))
+    stage.hear(play.submission, other_claim := play.claim_of(holder))
     for _ in range(4):
         assert not of(untimed(stage.wait(LEASE_S)), StartTask)
-        stage.announce(holder, claims=[theirs])
-    stage.announce(play.others[1], claims=[theirs])  # by somebody else: nothing
+        stage.announce(holder, claims=[other_claim])
+    stage.announce(play.others[1], claims=[other_claim])  # a heartbeat from another peer has no effect
     assert stage.wait_for(StartTask)[0] == 1.25 * LEASE_S
 
 
-def test_a_late_sign_of_life_closes_what_the_end_of_the_lease_opened() -> None:
+def test_late_heartbeat_closes_a_reopened_task() -> None:
     play = Play(rank=0, settings=scheduling(slots=0))
     stage, holder = play.stage, play.others[0]
-    stage.hear(play.submission, theirs := play.claim_of(holder))
+    stage.hear(play.submission, other_claim := play.claim_of(holder))
     stage.wait(2 * LEASE_S)
     assert stage.replica.scheduler.open_tasks.get((play.run, "t"))
-    stage.announce(holder, claims=[theirs])
+    stage.announce(holder, claims=[other_claim])
     assert not stage.replica.scheduler.open_tasks.get((play.run, "t"))
 
 
-def test_an_overtaken_holder_stops() -> None:
+def test_superseded_holder_stops() -> None:
     play = Play(rank=0)
     (start,) = of(play.stage.hear(play.submission), StartTask)
-    mine = play.stage.saved[start.claim]
-    effects = play.stage.hear(play.claim_of(play.others[0], attempt=2, supersedes=mine))
+    own_claim = play.stage.saved[start.claim]
+    effects = play.stage.hear(play.claim_of(play.others[0], attempt=2, supersedes=own_claim))
     assert of(effects, StopTask)[0].claim == start.claim
 
 
 def test_at_most_once_is_never_taken_over_but_follows_a_release() -> None:
     play = Play(rank=0, care="at-most-once")
     stage, holder = play.stage, play.others[0]
-    stage.hear(play.submission, theirs := play.claim_of(holder))
+    stage.hear(play.submission, other_claim := play.claim_of(holder))
     assert not of(untimed(stage.wait(20 * LEASE_S)), StartTask)
-    effects = stage.hear(play.pen.write(holder, release(play.run, theirs)))
+    effects = stage.hear(play.pen.write(holder, release(play.run, other_claim)))
     started = of(effects, StartTask) + of(untimed(stage.wait(5.0)), StartTask)
     assert [start.attempt for start in started] == [2]
 
 
-def test_only_who_cancels_lets_steps_clean_up() -> None:
+def test_only_cancellation_stops_gracefully() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     (stop,) = of(stage.handle(RunCancelled(2, start.run, "enough")), StopTask)
@@ -141,17 +141,17 @@ def test_only_who_cancels_lets_steps_clean_up() -> None:
     assert [stop.is_graceful for stop in of(stage.handle(ShutdownStarted()), StopTask)] == [False]
 
 
-def test_a_run_that_a_peer_cannot_open_is_left_to_others() -> None:
+def test_run_with_undecryptable_secrets_is_left_to_others() -> None:
     stage = Stage(Pen(), 1, scheduling(slots=1))
     (start,) = of(stage.handle(RunSubmitted(1, submit(spec("t"), spec("u")))), StartTask)
     effects = stage.handle(TaskEnded(start.run, start.task, start.claim, None, "sealed for others", ineligible=True))
     ((_, op),) = stage.written(effects, Release)
     assert op.reason == "sealed for others"
     assert not of(effects + untimed(stage.wait(100.0)), StartTask)
-    assert of(stage.handle(RunSubmitted(2, submit())), StartTask), "it still runs what it can"
+    assert of(stage.handle(RunSubmitted(2, submit())), StartTask), "other runs still start"
 
 
-def test_after_a_restart_old_claims_are_released_and_taken_anew() -> None:
+def test_old_claims_are_released_and_reclaimed_after_a_restart() -> None:
     pen = Pen()
     submission = pen.write(1, submit())
     old = pen.write(1, claim(run_of(submission)))
@@ -162,7 +162,7 @@ def test_after_a_restart_old_claims_are_released_and_taken_anew() -> None:
     assert start.attempt == 2
 
 
-def test_failures_are_retried_at_once_then_ever_more_slowly() -> None:
+def test_failures_are_retried_with_exponential_backoff() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit(retries=9))), StartTask)
     delays: list[float] = []
@@ -173,7 +173,7 @@ def test_failures_are_retried_at_once_then_ever_more_slowly() -> None:
     assert delays == [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 60.0, 60.0]
 
 
-def test_a_task_that_could_not_begin_is_given_back_with_the_reason() -> None:
+def test_task_that_could_not_start_is_released_with_the_reason() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, None, "no plan: " + "x" * 600))
@@ -182,7 +182,7 @@ def test_a_task_that_could_not_begin_is_given_back_with_the_reason() -> None:
     assert [again.attempt for again in of(effects, StartTask)] == [2]
 
 
-def test_stopping_releases_what_runs_and_claims_nothing_more() -> None:
+def test_shutdown_releases_running_tasks_and_stops_claiming() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     assert of(stage.handle(ShutdownStarted()), StopTask)[0].claim == start.claim
@@ -193,7 +193,7 @@ def test_stopping_releases_what_runs_and_claims_nothing_more() -> None:
     assert not stage.written(stage.handle(RunSubmitted(2, submit())), Claim)
 
 
-def test_what_ended_while_it_was_being_stopped_counts() -> None:
+def test_result_during_shutdown_is_recorded() -> None:
     stage = Stage(Pen(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit(care="at-most-once"))), StartTask) or [
         stage.wait_for(StartTask)[1]
@@ -203,7 +203,7 @@ def test_what_ended_while_it_was_being_stopped_counts() -> None:
     assert [op.status for _, op in stage.written(effects, Done)] == ["success"]
 
 
-def test_stopping_with_finish_lets_what_runs_end() -> None:
+def test_shutdown_with_finish_lets_running_tasks_complete() -> None:
     stage = Stage(Pen(), 1, scheduling(slots=1))
     (start,) = of(stage.handle(RunSubmitted(1, submit(spec("a"), spec("b")))), StartTask)
     assert not of(stage.handle(ShutdownStarted(finish=True)), StopTask)
@@ -212,17 +212,18 @@ def test_stopping_with_finish_lets_what_runs_end() -> None:
     assert not of(effects, StartTask)
 
 
-def test_stopping_releases_at_once_what_did_not_start_yet() -> None:
+def test_shutdown_releases_unstarted_claims_immediately() -> None:
     play = Play(rank=0, care="careful")
     play.begin()
     effects = play.stage.handle(ShutdownStarted(finish=True))
     assert [op.reason for _, op in play.stage.written(effects, Release)] == ["the peer is shutting down"]
 
 
-def test_a_run_whose_submitter_loses_its_place_is_over() -> None:
-    """Two newcomers come with a certificate for one; the earlier entry turns up late and voids the other's run.
+def test_run_ends_when_its_submitter_is_displaced() -> None:
+    """Two peers join with a single-use certificate. The earlier entry arrives late and invalidates the other's run.
 
-    This is so where no admin wrote `rules`."""
+    This happens only if no admin has written `rules`.
+    """
     pen = Pen(rules=False)
     pen.join(4)
     certificate = pen.certificate(900, ("submit",), uses=1)
@@ -242,7 +243,7 @@ def test_a_run_whose_submitter_loses_its_place_is_over() -> None:
     assert not stage.replica.scheduler.open_tasks.get((start.run, "b"))
 
 
-def test_a_worker_that_loses_its_place_stops_and_stays_idle() -> None:
+def test_displaced_worker_stops_and_stays_idle() -> None:
     pen = Pen(rules=False)
     certificate = pen.certificate(900, ("submit", "work"), uses=1)
     late = pen.write(1)
@@ -256,7 +257,7 @@ def test_a_worker_that_loses_its_place_stops_and_stays_idle() -> None:
 
 
 def test_a_claim_that_becomes_valid_late_is_respected() -> None:
-    """A claim by somebody whose entry counts only since an earlier one is known to be void."""
+    """The claim's author becomes a member only after the submission has arrived."""
     play = Play(rank=0, settings=scheduling(slots=0))
     stage = play.stage
     stage.hear(play.submission)
@@ -265,7 +266,7 @@ def test_a_claim_that_becomes_valid_late_is_respected() -> None:
     assert stage.replica.scheduler.leases[(play.run, "t")].claim.author == key(9).peer_id
 
 
-def test_holders_give_signs_of_life_four_times_a_lease() -> None:
+def test_holder_sends_four_heartbeats_per_lease() -> None:
     play = Play(rank=0)
     (start,) = of(play.stage.hear(play.submission), StartTask)
     happened = play.stage.wait(LEASE_S)
@@ -274,8 +275,8 @@ def test_holders_give_signs_of_life_four_times_a_lease() -> None:
     assert all(claims == (start.claim,) for claims in shown)
 
 
-def test_no_more_slots_than_claims_can_be_shown() -> None:
-    """A claim that no sign of life names would be taken over."""
+def test_slots_are_limited_to_the_claims_that_fit_an_announcement() -> None:
+    """A claim that no heartbeat lists would be taken over."""
     scheduling(slots=64)
     for slots in (-1, 65):
         with pytest.raises(ValueError, match="slots"):

@@ -1,4 +1,4 @@
-"""Same set of events, same everything: in any order, with any duplication, and as the naive model has it."""
+"""Tests that the state depends only on the set of events and matches the reference implementation."""
 
 from random import Random
 
@@ -18,7 +18,7 @@ hard = settings(max_examples=60)
 
 
 def observe(pen: Pen, events: list[Event] | None = None) -> Observer:
-    """Makes an observer that has received all events in the order of writing."""
+    """Return an observer that has received all events in write order."""
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events if events is None else events)
     return observer
@@ -31,7 +31,7 @@ def test_order_and_duplication_change_nothing(moves: list[Move], seed: int) -> N
     in_order, shuffled = Observer(pen.coterie), Observer(pen.coterie)
     for event in pen.events:
         in_order.receive(event)
-        in_order.look()  # fills every cache, so that one that is not emptied shows
+        in_order.look()  # fills every cache, to expose missing invalidation
     shuffled.receive_all(pen.events, Random(seed), copies=2)
     assert in_order.clock.count == len({event.cid for event in pen.events})
     assert in_order.clock.pending_count == 0
@@ -40,7 +40,7 @@ def test_order_and_duplication_change_nothing(moves: list[Move], seed: int) -> N
 
 @hard
 @given(moves)
-def test_an_event_tells_of_all_that_it_changes(moves: list[Move]) -> None:
+def test_event_reports_every_task_that_it_changes(moves: list[Move]) -> None:
     pen = History(moves).pen
     observer = Observer(pen.coterie)
     for event in pen.events:
@@ -52,19 +52,19 @@ def test_an_event_tells_of_all_that_it_changes(moves: list[Move]) -> None:
 
 
 def views(observer: Observer) -> dict[Touched, TaskView]:
-    """The states of all tasks as this peer sees them now."""
+    """Return the peer's current view of all tasks."""
     state = observer.state
     return {(run.id, task): run.get_view(task, state.authority) for run in state.runs for task in run.specs}
 
 
 @hard
 @given(moves)
-def test_the_state_is_what_the_naive_model_says(moves: list[Move]) -> None:
+def test_state_matches_the_naive_model(moves: list[Move]) -> None:
     compare_with_the_model(History(moves).pen)
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_long_histories_are_what_the_naive_model_says(seed: int) -> None:
+def test_long_histories_match_the_naive_model(seed: int) -> None:
     pen = History(random_moves(seed, 150 + seed % 2)).pen
     compare_with_the_model(pen)
     shuffled = Observer(pen.coterie)
@@ -73,7 +73,7 @@ def test_long_histories_are_what_the_naive_model_says(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_who_may_cancel_what_is_as_the_naive_model_says(seed: int) -> None:
+def test_cancel_permissions_match_the_naive_model(seed: int) -> None:
     pen = History(random_moves(seed, 150 + seed % 2), RIVALS).pen
     compare_with_the_model(pen)
     shuffled = Observer(pen.coterie)
@@ -82,37 +82,39 @@ def test_who_may_cancel_what_is_as_the_naive_model_says(seed: int) -> None:
 
 
 def compare_with_the_model(pen: Pen) -> None:
-    """Members, runs, and every task of them."""
+    """Compare the members, runs and tasks with the reference implementation."""
     observer, model = observe(pen), Naive(pen.events)
     assert observer.state.digest() == model.digest()
     assert {peer: member.roles for peer, member in observer.state.members.items()} == model.roles
     assert {run.id for run in observer.state.runs} == set(model.runs())
-    assert {name: each.header.cid for name, each in observer.state.registrations.items()} == model.registered()
+    assert {
+        name: registration.header.cid for name, registration in observer.state.registrations.items()
+    } == model.registered()
     for run in observer.state.runs:
         naive = model.run(run.id)
         assert bool(run.invalidation) == (run.id in model.void())
         assert list(run.specs.values()) == list(naive.tasks.values())
         for task in run.specs:
             view = run.get_view(task, observer.state.authority)
-            standing = view.state
+            task_state = view.state
             assert (
-                standing.phase,
-                standing.attempt,
-                standing.claim.cid if standing.claim else None,
-                standing.done.header.cid if standing.done else None,
-                standing.failures,
-                standing.lost,
+                task_state.phase,
+                task_state.attempt,
+                task_state.claim.cid if task_state.claim else None,
+                task_state.done.header.cid if task_state.done else None,
+                task_state.failures,
+                task_state.lost,
             ) == naive.verdict(task)
             assert (view.status, view.ready) == model.fate(run.id, task)
 
 
 @hard
 @given(moves, st.integers(0, 2**32))
-def test_few_headers_in_memory_are_enough(moves: list[Move], seed: int) -> None:
+def test_small_header_cache_gives_the_same_state(moves: list[Move], seed: int) -> None:
     pen = History(moves).pen
-    forgetful = Observer(pen.coterie, recent_max=40)
-    forgetful.receive_all(pen.events, Random(seed))
-    assert forgetful.look() == observe(pen).look()
+    small_cache = Observer(pen.coterie, recent_max=40)
+    small_cache.receive_all(pen.events, Random(seed))
+    assert small_cache.look() == observe(pen).look()
 
 
 @hard
@@ -132,7 +134,7 @@ def test_equal_frontiers_without_forks_are_equal_states(moves: list[Move], one: 
 
 @hard
 @given(moves)
-def test_the_library_form_survives_its_own_round_trip(moves: list[Move]) -> None:
+def test_merkle_clock_round_trips_through_a_dict(moves: list[Move]) -> None:
     pen = History(moves).pen
     clock = MerkleClock(pen.coterie)
     for event in pen.events:

@@ -1,4 +1,4 @@
-"""Records of steps: back as they were, and from strangers only what keeps the rules."""
+"""Tests for encoding step records and validating untrusted ones."""
 
 import json
 from typing import Any
@@ -30,7 +30,7 @@ JOBS = st.lists(st.builds(JobSteps, st.text(), st.lists(STEPS, max_size=3).map(t
 
 
 @given(JOBS)
-def test_records_come_back(jobs: tuple[JobSteps, ...]) -> None:
+def test_records_round_trip(jobs: tuple[JobSteps, ...]) -> None:
     assert decode_steps_untrusted(encode_steps(jobs)) == jobs
 
 
@@ -41,7 +41,7 @@ GOOD = StepRecord(1, "a", "success", "success", 1, 2, "", (Annotation("error", "
     ("name", "value"),
     [("number", 0), ("outcome", "fine"), ("summary", "x" * 2**21), ("annotations", [None] * 31), ("started", "1")],
 )
-def test_what_breaks_the_rules_is_a_bad_message(name: str, value: Any) -> None:
+def test_rejects_invalid_fields(name: str, value: Any) -> None:
     document = json.loads(encode_steps([JobSteps("j", (GOOD,))]))
     document["jobs"][0]["steps"][0][name] = value
     with pytest.raises(BadMessage):
@@ -49,6 +49,6 @@ def test_what_breaks_the_rules_is_a_bad_message(name: str, value: Any) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"[]", b"\xff", b"[" * 100_000, b'{"format": "coterie.steps/2"}'])
-def test_garbage(data: bytes) -> None:
+def test_rejects_garbage(data: bytes) -> None:
     with pytest.raises(BadMessage):
         decode_steps_untrusted(data)

@@ -1,4 +1,4 @@
-"""Tests the state of one task case by case; `test_state.py` compares with the naive model at large."""
+"""Tests for the state of a single task, case by case. `test_state.py` compares with the reference implementation."""
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ExecutionGuarantee, Status
@@ -10,7 +10,7 @@ from protocols.naive import Naive
 
 
 class Case:
-    """A run of one task `t`, written by members 2 to 4, all of them workers."""
+    """A run with one task `t` and the workers 2 to 4."""
 
     def __init__(self, retries: int = 0, care: ExecutionGuarantee = "normal") -> None:
         self.pen = Pen()
@@ -22,25 +22,25 @@ class Case:
         self.run = run_of(self.submission)
 
     def add_claim(self, author: int, attempt: int = 1, supersedes: Event | None = None, *, knows: bool = True) -> Event:
-        """A claim; one that does not know of any other is written over the submission alone."""
-        over = None if knows else [self.submission]
-        return self.pen.write(author, claim(self.run, "t", attempt, supersedes), parents=over)
+        """Write a claim. With `knows=False` its only parent is the submission, so it is concurrent with other
+        claims.
+        """
+        parents = None if knows else [self.submission]
+        return self.pen.write(author, claim(self.run, "t", attempt, supersedes), parents=parents)
 
     def add_result(self, author: int, at: Event, status: Status = "success", attempt: int = 1) -> Event:
-        """A result."""
         return self.pen.write(author, done(self.run, at, status, attempt=attempt))
 
     def add_release(self, author: int, at: Event, attempt: int = 1) -> Event:
-        """A claim given up."""
         return self.pen.write(author, release(self.run, at, attempt=attempt))
 
     def by_rank(self, attempt: int = 1) -> list[int]:
-        """The workers, nearest first."""
+        """Return the workers, nearest first."""
         naive = Naive(self.pen.events).run(self.run)
         return sorted(self.workers, key=lambda worker: naive.order("t", attempt, key(worker).peer_id))
 
     def get_view(self) -> TaskView:
-        """The state of the task, after a look at each step."""
+        """Return the task's view after applying the events one by one."""
         observer = Observer(self.pen.coterie)
         for event in self.pen.events:
             observer.receive(event)
@@ -49,25 +49,25 @@ class Case:
         return run.get_view("t", observer.state.authority)
 
     def get_task_state(self) -> TaskAttemptState:
-        """The state of the task by its own records, its run left aside."""
+        """Return the task's state according to its own records, ignoring the run."""
         return self.get_view().state
 
 
-def test_a_task_that_nobody_claimed_is_open() -> None:
+def test_unclaimed_task_is_open() -> None:
     view = Case().get_view()
     assert (view.state.phase, view.state.attempt, view.ready, view.status) == ("open", 1, True, None)
 
 
-def test_of_concurrent_claims_the_nearest_holds() -> None:
+def test_nearest_concurrent_claim_wins() -> None:
     case = Case()
     near, far = case.by_rank()[0], case.by_rank()[2]
     case.add_claim(far, knows=False)
     better = case.add_claim(near, knows=False)
-    standing = case.get_task_state()
-    assert (standing.phase, standing.claim and standing.claim.cid) == ("claimed", better.cid)
+    task_state = case.get_task_state()
+    assert (task_state.phase, task_state.claim and task_state.claim.cid) == ("claimed", better.cid)
 
 
-def test_who_knew_of_a_claim_cannot_take_the_attempt_away() -> None:
+def test_later_claim_cannot_take_over_the_same_attempt() -> None:
     case = Case()
     near, far = case.by_rank()[0], case.by_rank()[2]
     first = case.add_claim(far)
@@ -76,47 +76,51 @@ def test_who_knew_of_a_claim_cannot_take_the_attempt_away() -> None:
     assert case.get_task_state().claim.cid == first.cid
 
 
-def test_a_void_claim_in_the_past_bars_nobody() -> None:
+def test_invalid_earlier_claim_does_not_block_others() -> None:
     case = Case()
     case.add_claim(5)  # an observer
-    mine = case.add_claim(2)
-    assert case.get_task_state().claim.cid == mine.cid
+    valid_claim = case.add_claim(2)
+    assert case.get_task_state().claim.cid == valid_claim.cid
 
 
 def test_a_result_ends_the_task() -> None:
     case = Case()
-    held = case.add_claim(2)
-    result = case.add_result(2, held)
+    claim_event = case.add_claim(2)
+    result = case.add_result(2, claim_event)
     view = case.get_view()
     assert (view.status, view.ready, view.state.phase) == ("success", False, "ended")
     assert view.done is not None
     assert view.done.header.cid == result.cid
 
 
-def test_a_result_by_another_than_the_holder_is_nothing() -> None:
+def test_result_from_a_non_holder_is_ignored() -> None:
     case = Case()
-    held = case.add_claim(2)
-    case.add_result(3, held)
-    case.add_release(3, held)
+    claim_event = case.add_claim(2)
+    case.add_result(3, claim_event)
+    case.add_release(3, claim_event)
     assert case.get_task_state().phase == "claimed"
 
 
-def test_a_result_for_an_attempt_that_the_claim_is_not_of_is_nothing() -> None:
+def test_result_for_the_wrong_attempt_is_ignored() -> None:
     case = Case()
-    held = case.add_claim(2)
-    case.add_result(2, held, attempt=2)
+    claim_event = case.add_claim(2)
+    case.add_result(2, claim_event, attempt=2)
     assert case.get_task_state().phase == "claimed"
 
 
-def test_a_released_attempt_opens_the_next_and_names_the_claim_to_follow() -> None:
+def test_release_opens_the_next_attempt() -> None:
     case = Case()
-    held = case.add_claim(2)
-    case.add_release(2, held)
-    standing = case.get_task_state()
-    assert (standing.phase, standing.attempt, standing.claim and standing.claim.cid) == ("open", 2, held.cid)
+    claim_event = case.add_claim(2)
+    case.add_release(2, claim_event)
+    task_state = case.get_task_state()
+    assert (task_state.phase, task_state.attempt, task_state.claim and task_state.claim.cid) == (
+        "open",
+        2,
+        claim_event.cid,
+    )
 
 
-def test_a_takeover_must_name_a_valid_claim_of_the_attempt_before() -> None:
+def test_takeover_must_supersede_a_valid_claim_of_the_previous_attempt() -> None:
     case = Case()
     first = case.add_claim(2)
     case.add_claim(3, 2, None)
@@ -126,7 +130,7 @@ def test_a_takeover_must_name_a_valid_claim_of_the_attempt_before() -> None:
     assert (case.get_task_state().attempt, case.get_task_state().claim.cid) == (2, second.cid)
 
 
-def test_the_result_of_the_earlier_attempt_counts_even_when_it_comes_later() -> None:
+def test_result_of_the_earlier_attempt_wins_even_if_it_arrives_later() -> None:
     case = Case()
     first = case.add_claim(2)
     second = case.add_claim(3, 2, first)
@@ -136,7 +140,7 @@ def test_the_result_of_the_earlier_attempt_counts_even_when_it_comes_later() -> 
     assert (case.get_view().status, case.get_task_state().attempt) == ("success", 1)
 
 
-def test_of_two_results_of_one_attempt_the_nearer_claims_counts() -> None:
+def test_result_of_the_nearer_claim_wins() -> None:
     case = Case()
     near, far = case.by_rank()[0], case.by_rank()[2]
     worse, better = case.add_claim(far, knows=False), case.add_claim(near, knows=False)
@@ -146,7 +150,7 @@ def test_of_two_results_of_one_attempt_the_nearer_claims_counts() -> None:
     assert case.get_view().status == "success"
 
 
-def test_failures_are_retried_as_often_as_the_submission_says() -> None:
+def test_failures_are_retried_up_to_the_limit() -> None:
     case = Case(retries=1)
     first = case.add_claim(2)
     case.add_result(2, first, "failure")
@@ -167,16 +171,16 @@ def test_a_cancelled_attempt_is_not_retried() -> None:
 
 
 def give_up(case: Case, times: int) -> Event:
-    """Claims and releases that many attempts."""
-    held = None
+    """Claim and release `times` attempts."""
+    claim_event = None
     for attempt in range(1, times + 1):
-        held = case.add_claim(2, attempt, held)
-        case.add_release(2, held, attempt)
-    assert held is not None
-    return held
+        claim_event = case.add_claim(2, attempt, claim_event)
+        case.add_release(2, claim_event, attempt)
+    assert claim_event is not None
+    return claim_event
 
 
-def test_a_task_that_everybody_gives_back_fails_in_the_end() -> None:
+def test_repeatedly_released_task_fails() -> None:
     case = Case()
     give_up(case, ATTEMPTS_LOST_MAX - 1)
     assert case.get_view().status is None
@@ -187,7 +191,7 @@ def test_a_task_that_everybody_gives_back_fails_in_the_end() -> None:
     )
 
 
-def test_what_was_given_up_stays_so_whatever_is_claimed_afterwards() -> None:
+def test_abandoned_task_stays_failed_despite_later_claims() -> None:
     case = Case()
     last = give_up(case, ATTEMPTS_LOST_MAX)
     again = case.add_claim(3, ATTEMPTS_LOST_MAX + 1, last)
@@ -196,5 +200,5 @@ def test_what_was_given_up_stays_so_whatever_is_claimed_afterwards() -> None:
     assert case.get_view().status == "failure"
 
 
-def test_specs_of_the_builder_are_jobs_of_their_own() -> None:
+def test_spec_builder_defaults_the_job_to_the_task_id() -> None:
     assert spec("a").job == "a"

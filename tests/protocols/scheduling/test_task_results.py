@@ -1,4 +1,4 @@
-"""Tasks during which daemons were killed, as transcripts: who says so, and that nobody tries a third time."""
+"""Tests for tasks during which daemons were killed: how that is reported, and that no third attempt starts."""
 
 from dataclasses import replace
 
@@ -13,21 +13,21 @@ from protocols.play import LEASE_S, WORKERS, Play
 from protocols.stage import SCHEDULING, Stage, of, untimed
 
 
-def stopped(play: Play, number: int, theirs: Event, *more: Event) -> Event:
-    """A worker says that its daemon was killed while it ran the task."""
-    op = replace(release(play.run, theirs), stopped=True)
-    return play.pen.write(number, op, parents=[theirs, *more])
+def stopped(play: Play, number: int, other_claim: Event, *more: Event) -> Event:
+    """Write a worker's report that its daemon was killed while running the task."""
+    op = replace(release(play.run, other_claim), stopped=True)
+    return play.pen.write(number, op, parents=[other_claim, *more])
 
 
 def twice_stopped(play: Play, first: int, second: int) -> list[Event]:
-    """Two attempts, each by the worker given, and what became of them."""
+    """Return the events of two attempts, during both of which the worker was killed."""
     one = play.claim_of(first)
     one_stopped = stopped(play, first, one)
     two = play.pen.write(second, claim(play.run, "t", 2, one), parents=[one_stopped])
     return [play.submission, one, one_stopped, two, stopped(play, second, two)]
 
 
-def test_nobody_tries_a_task_that_two_members_stopped_at() -> None:
+def test_task_fails_after_two_members_were_killed_running_it() -> None:
     play = Play(rank=0, attempt=3)
     stage = play.stage
     effects = stage.hear(*twice_stopped(play, *play.others)) + untimed(stage.wait(5.0))
@@ -40,7 +40,7 @@ def test_nobody_tries_a_task_that_two_members_stopped_at() -> None:
     assert done.started_ms == done.ended_ms > 0
 
 
-def test_a_retry_is_no_third_try() -> None:
+def test_retries_do_not_start_a_third_attempt() -> None:
     play = Play(rank=0, attempt=3, retries=9)
     effects = play.stage.hear(*twice_stopped(play, *play.others)) + untimed(play.stage.wait(5.0))
     assert not of(effects, StartTask)
@@ -50,14 +50,14 @@ def test_a_retry_is_no_third_try() -> None:
     assert run.get_status(play.stage.replica.state.authority) == "failure"
 
 
-def test_one_member_that_stopped_twice_is_not_enough() -> None:
+def test_one_member_killed_twice_does_not_fail_the_task() -> None:
     play = Play(rank=0, attempt=3)
     other = play.others[0]
     effects = play.stage.hear(*twice_stopped(play, other, other)) + untimed(play.stage.wait(5.0))
     assert [start.attempt for start in of(effects, StartTask)] == [3]
 
 
-def test_a_second_holder_that_is_lost_has_time_to_come_back_and_say_so() -> None:
+def test_second_holder_has_a_grace_period_to_report_the_kill() -> None:
     play = Play(rank=0, attempt=3)
     stage, (first, second) = play.stage, play.others
     events = twice_stopped(play, first, second)
@@ -67,14 +67,14 @@ def test_a_second_holder_that_is_lost_has_time_to_come_back_and_say_so() -> None
     assert [done.status for _, done in stage.written(effects, Done)] == ["failure"], "at once"
 
 
-def test_one_that_does_not_come_back_is_followed_in_the_end() -> None:
+def test_task_is_taken_over_after_the_grace_period() -> None:
     play = Play(rank=0, attempt=3)
     play.stage.hear(*twice_stopped(play, *play.others)[:-1])
     at, start = play.stage.wait_for(StartTask, 200.0)
     assert (at, start.attempt) == (1.25 * LEASE_S + SCHEDULING.kill_report_timeout_s, 3)
 
 
-def test_the_word_of_others_about_a_claim_is_nothing() -> None:
+def test_kill_report_from_a_non_holder_is_ignored() -> None:
     play = Play(rank=0, attempt=2)
     first, second = play.others
     one = play.claim_of(first)
@@ -84,39 +84,39 @@ def test_the_word_of_others_about_a_claim_is_nothing() -> None:
 
 
 def restarted(pen: Pen, *killed_during: Cid, me: int = 1) -> Stage:
-    """A peer whose last daemon was killed during these claims, after its start."""
+    """Return a restarted peer whose previous daemon was killed while holding these claims."""
     return Stage(pen, me, settled=False, killed_during=killed_during)
 
 
-def test_the_next_life_says_that_the_last_one_was_killed() -> None:
+def test_restarted_daemon_reports_the_kill() -> None:
     pen = Pen()
     submission = pen.write(1, submit())
     old = pen.write(1, claim(run_of(submission)))
     stage = restarted(pen, old.cid)
     ((_, op),) = stage.written(stage.first, Release)
     assert (op.claim, op.stopped, op.reason) == (old.cid, True, "the daemon was killed while running this job")
-    assert [start.attempt for start in of(stage.first, StartTask)] == [2], "alone it tries again"
+    assert [start.attempt for start in of(stage.first, StartTask)] == [2], "a single member retries"
     again = restarted(pen, old.cid)
-    assert not [op for _, op in again.written(again.first, Release) if op.stopped], "it says so once"
+    assert not [op for _, op in again.written(again.first, Release) if op.stopped], "the kill is reported once"
 
 
-def test_it_says_so_too_where_another_goes_on() -> None:
+def test_kill_is_reported_even_after_a_takeover() -> None:
     pen = Pen()
     for worker in WORKERS:
         pen.join(worker)
     submission = pen.write(1, submit())
     run = run_of(submission)
-    mine = pen.write(2, claim(run))
-    theirs = pen.write(3, claim(run, "t", 2, mine))
-    stage = restarted(pen, mine.cid, me=2)
+    own_claim = pen.write(2, claim(run))
+    other_claim = pen.write(3, claim(run, "t", 2, own_claim))
+    stage = restarted(pen, own_claim.cid, me=2)
     effects = stage.first + untimed(stage.wait(5.0))
-    assert [(op.claim, op.stopped) for _, op in stage.written(effects, Release)] == [(mine.cid, True)]
+    assert [(op.claim, op.stopped) for _, op in stage.written(effects, Release)] == [(own_claim.cid, True)]
     assert not stage.written(effects, Claim)
-    standing = stage.replica.state.runs[0].get_task_state("t", stage.replica.state.authority)
-    assert (standing.phase, standing.claim and standing.claim.cid) == ("claimed", theirs.cid)
+    task_state = stage.replica.state.runs[0].get_task_state("t", stage.replica.state.authority)
+    assert (task_state.phase, task_state.claim and task_state.claim.cid) == ("claimed", other_claim.cid)
 
 
-def test_what_has_ended_meanwhile_is_nobodys_fault() -> None:
+def test_kill_is_not_reported_for_a_finished_task() -> None:
     pen = Pen()
     submission = pen.write(1, submit())
     old = pen.write(1, claim(run_of(submission)))
@@ -125,7 +125,7 @@ def test_what_has_ended_meanwhile_is_nobodys_fault() -> None:
     assert not stage.written(stage.first, Release)
 
 
-def test_a_spoilt_word_counts_as_none_for_older_peers_do_not_read_it() -> None:
+def test_invalid_stopped_field_is_ignored_as_in_older_releases() -> None:
     pen = Pen()
     submission = pen.write(1, submit())
     op = replace(release(run_of(submission), submission), stopped=True)

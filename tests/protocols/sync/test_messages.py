@@ -1,4 +1,4 @@
-"""Peers say to each other what they mean: round trips, bounds, and nothing but BadMessage for all else."""
+"""Tests for peer messages: round trips, limits, and BadMessage for all invalid input."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -72,7 +72,7 @@ MESSAGES: dict[str, Message] = {
     "announcement with limits": replace(ANNOUNCEMENT, reached_quotas=(MemberUsage(key(2).peer_id, "disk", 9, 8),)),
     "request": SyncRequest(HAVE, bytes(32)),
     "request of one who has nothing": SyncRequest((), bytes(32)),
-    "request of a newcomer": SyncRequest((), bytes(32), accepts_snapshot=True),
+    "request of a joining peer": SyncRequest((), bytes(32), accepts_snapshot=True),
     "events": Events((pen.genesis.data, two.data)),
     "no events": Events(()),
     "done": SyncDone(HAVE, b"\xff" * 32, True),
@@ -80,15 +80,15 @@ MESSAGES: dict[str, Message] = {
     "peers": PeerRecords((sign_peer_record(key(1), 7, ("/ip4/127.0.0.1/tcp/4001",)).envelope,)),
     "peers on connecting": PeerRecords((), bytes(range(32))),
     "probe": Probe(key(3).peer_id, key(1).peer_id, 5),
-    "vouch": ProbeAck(key(3).peer_id, key(1).peer_id, 5, bytes(64)),
-    "excerpt": PartialSnapshot(
+    "probe acknowledgement": ProbeAck(key(3).peer_id, key(1).peer_id, 5, bytes(64)),
+    "partial snapshot": PartialSnapshot(
         {key(1).peer_id: 7}, 9, 5, bytes(32), (two.cid,), (("r", "ci.yml", 3),), frozenset({RunId("r")})
     ),
-    "bare excerpt": PartialSnapshot({}, 1, 0, bytes(32), ()),
+    "empty partial snapshot": PartialSnapshot({}, 1, 0, bytes(32), ()),
     "request for the whole clock": ClockChunkRequest(7),
     "part of a part": ClockChunk((two.data,), None),
     "end of the whole clock": ClockChunk((), 8),
-    "vouch for nobody": ProbeAck(key(3).peer_id, key(1).peer_id, 5, None),
+    "negative acknowledgement": ProbeAck(key(3).peer_id, key(1).peer_id, 5, None),
 }
 REQUESTS: dict[str, Request] = {
     "blob": BlobRequest(blob_cid_from_digest(bytes(32))),
@@ -120,7 +120,7 @@ def test_only_announcements_come_by_gossip() -> None:
 
 
 Decode = Callable[[bytes], object]
-EVERY: list[tuple[Decode, bytes]] = [
+ENCODED_SAMPLES: list[tuple[Decode, bytes]] = [
     *((decode_frame_untrusted, encode_message(message)) for message in MESSAGES.values()),
     (decode_announcement_untrusted, encode_message(ANNOUNCEMENT)),
     *((decode_request_untrusted, encode_request(request)) for request in REQUESTS.values()),
@@ -128,50 +128,50 @@ EVERY: list[tuple[Decode, bytes]] = [
 
 
 def encoded(value: object) -> bytes:
-    """Whatever was decoded, as bytes again."""
+    """Encode a decoded message or request again."""
     if isinstance(value, BlobRequest | LogRequest):
         return encode_request(value)
     assert isinstance(value, Message)
     return encode_message(value)
 
 
-@pytest.mark.parametrize(("decode", "data"), EVERY)
-def test_cut_anywhere(decode: Decode, data: bytes) -> None:
-    for worse in cut(data):
+@pytest.mark.parametrize(("decode", "data"), ENCODED_SAMPLES)
+def test_rejects_any_truncation(decode: Decode, data: bytes) -> None:
+    for corrupted in cut(data):
         with pytest.raises(BadMessage):
-            decode(worse)
+            decode(corrupted)
 
 
-@pytest.mark.parametrize(("decode", "data"), EVERY)
-def test_flipped_anywhere(decode: Decode, data: bytes) -> None:
-    for worse in flipped(data):
+@pytest.mark.parametrize(("decode", "data"), ENCODED_SAMPLES)
+def test_bit_flips_are_rejected_or_round_trip(decode: Decode, data: bytes) -> None:
+    for corrupted in flipped(data):
         try:
-            again = decode(worse)
+            decoded = decode(corrupted)
         except BadMessage:
             continue
-        assert decode(encoded(again)) == again
+        assert decode(encoded(decoded)) == decoded
 
 
-@pytest.mark.parametrize(("decode", "data"), EVERY)
-def test_spoilt_fields(decode: Decode, data: bytes) -> None:
-    for worse in spoilt(decode_value_untrusted(data, FRAME_BYTES_MAX)):
+@pytest.mark.parametrize(("decode", "data"), ENCODED_SAMPLES)
+def test_corrupted_fields_are_rejected_or_round_trip(decode: Decode, data: bytes) -> None:
+    for corrupted in spoilt(decode_value_untrusted(data, FRAME_BYTES_MAX)):
         try:
-            again = decode(encode(worse))
+            decoded = decode(encode(corrupted))
         except BadMessage:
             continue
-        assert decode(encoded(again)) == again
+        assert decode(encoded(decoded)) == decoded
 
 
 @settings(max_examples=200)
 @given(st.binary(max_size=200))
 def test_garbage(data: bytes) -> None:
     for decode in (decode_frame_untrusted, decode_announcement_untrusted, decode_request_untrusted):
-        for each in (data, b"\xa1\x64kind" + data, b"\xa2\x64kind\x66events\x66events" + data):
+        for candidate in (data, b"\xa1\x64kind" + data, b"\xa2\x64kind\x66events\x66events" + data):
             try:
-                again = decode(each)
+                decoded = decode(candidate)
             except BadMessage:
                 continue
-            assert decode(encoded(again)) == again
+            assert decode(encoded(decoded)) == decoded
 
 
 LINK = EVENT_LINK + bytes(32)
@@ -180,11 +180,11 @@ NOTHING = b"\xaa" + bytes(32)
 
 
 def tip(seq: int) -> bytes:
-    """Makes one author's part of a frontier."""
+    """Encode one author's entry in a frontier."""
     return bytes(8) + seq.to_bytes(8, "big") + bytes(16)
 
 
-EXCERPT: dict[str, Value] = {"kind": "excerpt", "lamport": 1, "time": 0, "lasting": "00" * 32}
+SNAPSHOT: dict[str, Value] = {"kind": "excerpt", "lamport": 1, "time": 0, "lasting": "00" * 32}
 BAD: dict[str, Value] = {
     "no kind": {"have": NOTHING},
     "no map": ["events"],
@@ -202,12 +202,12 @@ BAD: dict[str, Value] = {
     "too many authors": {"kind": "want", "have": NOTHING + tip(1) * (AUTHORS_MAX + 1)},
     "a probe about a name": {"kind": "probe", "about": "me", "by": PEER, "n": 1},
     "half a signature": {"kind": "vouch", "about": PEER, "by": PEER, "n": 1, "signature": "00" * 32},
-    "done without a word on a reply": {"kind": "done", "have": NOTHING},
-    "an excerpt that is wanted by a number": {"kind": "want", "have": NOTHING, "excerpt": 1},
-    "an excerpt up to no event": {**EXCERPT, "cut": {PEER: 0}},
-    "an excerpt of a name": {**EXCERPT, "cut": {"me": 1}},
-    "an excerpt with half a sum": {**EXCERPT, "lasting": "00" * 16},
-    "an excerpt with too many heads": {**EXCERPT, "heads": [LINK] * 65},
+    "done without a reply flag": {"kind": "done", "have": NOTHING},
+    "snapshot flag that is a number": {"kind": "want", "have": NOTHING, "excerpt": 1},
+    "snapshot horizon of 0": {**SNAPSHOT, "cut": {PEER: 0}},
+    "snapshot with an invalid author": {**SNAPSHOT, "cut": {"me": 1}},
+    "snapshot with half a fingerprint": {**SNAPSHOT, "lasting": "00" * 16},
+    "snapshot with too many heads": {**SNAPSHOT, "heads": [LINK] * 65},
     "a part before the beginning": {"kind": "all", "after": -1},
     "a part without a place": {"kind": "part", "events": [], "next": "end"},
 }
@@ -248,19 +248,19 @@ def test_a_frame_of_events_with_one_more_fits() -> None:
     assert len(encode_message(events)) <= FRAME_BYTES_MAX
 
 
-def test_fields_of_a_later_version_are_passed_over() -> None:
+def test_unknown_fields_are_ignored() -> None:
     value = decode_value_untrusted(encode_message(ANNOUNCEMENT), FRAME_BYTES_MAX)
     assert isinstance(value, dict)
     assert decode_frame_untrusted(encode({**value, "later": 1})) == ANNOUNCEMENT
     assert decode_frame_untrusted(encode({**value, "n": 8})) == replace(ANNOUNCEMENT, number=8)
 
 
-def test_frames_of_a_later_version_are_passed_over() -> None:
+def test_unknown_frame_kinds_raise_unknown_kind() -> None:
     with pytest.raises(UnknownKind):
         decode_frame_untrusted(encode({"kind": "hello", "world": [1]}))
 
 
-def test_a_frontier_of_more_authors_than_a_frame_holds_is_cut_not_refused() -> None:
+def test_oversized_frontier_is_truncated() -> None:
     authors = [SigningKey(number.to_bytes(32, "big")).peer_id for number in range(AUTHORS_MAX + 7)]
     have = shorten_frontier({author: Tip(number + 1, pen.genesis.cid) for number, author in enumerate(authors)})
 
@@ -270,7 +270,7 @@ def test_a_frontier_of_more_authors_than_a_frame_holds_is_cut_not_refused() -> N
     assert set(message.have) == set(have[7:])
 
 
-def test_a_release_announces_no_policy_and_serves_everything() -> None:
+def test_missing_policy_allows_everything() -> None:
     data = encode_message(ANNOUNCEMENT)
     assert "policy" not in cast("dict[str, Value]", decode_value_untrusted(data, GOSSIP_BYTES_MAX))
     assert decode_announcement_untrusted(data).policy == ALLOW_ALL

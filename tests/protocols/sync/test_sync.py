@@ -1,4 +1,4 @@
-"""Each peer is asked one question at a time, which has an end; and nobody acts before it has its own log back."""
+"""Tests for sync request scheduling and timeouts, and for startup recovery of a peer's own log."""
 
 from itertools import pairwise
 from random import Random
@@ -12,61 +12,61 @@ A, B = key(1).peer_id, key(2).peer_id
 
 
 def sync() -> SyncScheduler:
-    """Makes a sync with round numbers."""
+    """Create a scheduler with round-numbered settings."""
     return SyncScheduler(timeout_s=10.0, anti_entropy_interval_s=30.0, rng=Random(1))
 
 
-def test_one_question_at_a_time_unless_it_is_meant() -> None:
-    questions = sync()
-    assert questions.start_request(A, 0.0)
-    assert not questions.start_request(A, 1.0, concurrent=True)
-    assert not questions.start_request(B, 1.0)
-    assert questions.start_request(B, 1.0, concurrent=True)
-    questions.finish_request(A)
-    questions.finish_request(B)
-    assert questions.start_request(A, 2.0)
-    questions.cancel_request(B)
-    questions.finish_request(B)
-    assert questions.get_deadline() == 12.0
+def test_one_request_at_a_time_unless_concurrent() -> None:
+    scheduler = sync()
+    assert scheduler.start_request(A, 0.0)
+    assert not scheduler.start_request(A, 1.0, concurrent=True)
+    assert not scheduler.start_request(B, 1.0)
+    assert scheduler.start_request(B, 1.0, concurrent=True)
+    scheduler.finish_request(A)
+    scheduler.finish_request(B)
+    assert scheduler.start_request(A, 2.0)
+    scheduler.cancel_request(B)
+    scheduler.finish_request(B)
+    assert scheduler.get_deadline() == 12.0
 
 
-def test_a_question_lasts_while_its_answer_comes() -> None:
-    questions = sync()
-    questions.start_request(A, 0.0)
-    questions.start_request(B, 0.0, concurrent=True)
-    questions.record_progress(A, 8.0)
-    questions.record_progress(key(3).peer_id, 8.0)
-    assert questions.expire_requests(9.9) == []
-    assert questions.expire_requests(10.0) == [B]
-    assert questions.get_deadline() == 18.0
-    assert questions.expire_requests(18.0) == [A]
+def test_progress_extends_the_request_timeout() -> None:
+    scheduler = sync()
+    scheduler.start_request(A, 0.0)
+    scheduler.start_request(B, 0.0, concurrent=True)
+    scheduler.record_progress(A, 8.0)
+    scheduler.record_progress(key(3).peer_id, 8.0)
+    assert scheduler.expire_requests(9.9) == []
+    assert scheduler.expire_requests(10.0) == [B]
+    assert scheduler.get_deadline() == 18.0
+    assert scheduler.expire_requests(18.0) == [A]
 
 
-def test_rounds_come_at_random_but_within_bounds() -> None:
-    questions = sync()
-    assert not questions.start_round_if_due(1e9)  # not before the start
-    questions.start(0.0)
+def test_round_intervals_are_random_within_bounds() -> None:
+    scheduler = sync()
+    assert not scheduler.start_round_if_due(1e9)  # not before the start
+    scheduler.start(0.0)
     times: list[float] = []
     for _ in range(50):
-        now = questions.get_deadline()
-        assert not questions.start_round_if_due(now - 0.001)
-        assert questions.start_round_if_due(now)
+        now = scheduler.get_deadline()
+        assert not scheduler.start_round_if_due(now - 0.001)
+        assert scheduler.start_round_if_due(now)
         times.append(now)
     gaps = [b - a for a, b in pairwise(times)]
     assert 15.0 <= min(gaps) < 20.0 < 40.0 < max(gaps) <= 45.0
 
 
-def test_who_owes_no_answer_is_asked() -> None:
-    questions = sync()
-    assert questions.choose_peer([]) is None
-    assert {questions.choose_peer([A, B]) for _ in range(50)} == {A, B}
-    questions.start_request(A, 0.0)
-    assert {questions.choose_peer([A, B]) for _ in range(10)} == {B}
-    questions.start_request(B, 0.0, concurrent=True)
-    assert questions.choose_peer([A, B]) is None
+def test_chooses_a_peer_without_an_outstanding_request() -> None:
+    scheduler = sync()
+    assert scheduler.choose_peer([]) is None
+    assert {scheduler.choose_peer([A, B]) for _ in range(50)} == {A, B}
+    scheduler.start_request(A, 0.0)
+    assert {scheduler.choose_peer([A, B]) for _ in range(10)} == {B}
+    scheduler.start_request(B, 0.0, concurrent=True)
+    assert scheduler.choose_peer([A, B]) is None
 
 
-def test_answers_cover_forked_logs_only_where_the_sets_differ() -> None:
+def test_response_covers_forked_logs_only_if_fingerprints_differ() -> None:
     pen = Pen()
     root = pen.join(2)
     pen.write(2, prev=root, time_ms=1)
@@ -81,9 +81,9 @@ def test_answers_cover_forked_logs_only_where_the_sets_differ() -> None:
     ]
 
 
-def test_it_ends_by_itself_or_when_somebody_has_told_all() -> None:
+def test_recovery_ends_on_timeout_or_when_finished() -> None:
     recovery = StartupRecovery(3.0)
-    assert not recovery.is_in_progress(0.0)  # who is alone has nobody to wait for
+    assert not recovery.is_in_progress(0.0)  # a single member has no peer to wait for
     recovery.start(10.0)
     assert recovery.is_in_progress(12.9)
     assert not recovery.is_in_progress(13.0)
@@ -91,7 +91,7 @@ def test_it_ends_by_itself_or_when_somebody_has_told_all() -> None:
     assert not recovery.is_in_progress(11.0)
 
 
-def test_answers_that_come_in_prolong_it_but_not_without_end() -> None:
+def test_responses_extend_recovery_up_to_a_limit() -> None:
     recovery = StartupRecovery(3.0)
     recovery.start(0.0)
     recovery.extend(2.0)
@@ -102,4 +102,4 @@ def test_answers_that_come_in_prolong_it_but_not_without_end() -> None:
         now += 1.0
     assert now == RECOVER_S_MAX
     recovery.extend(now)
-    assert not recovery.is_in_progress(now), "what is over does not begin again"
+    assert not recovery.is_in_progress(now), "finished recovery must not restart"

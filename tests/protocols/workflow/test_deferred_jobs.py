@@ -1,4 +1,4 @@
-"""Deferred jobs, and the workflows that jobs call, are planned while a run goes on."""
+"""Tests for planning deferred jobs and called workflows during a run."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def needs(versions: str) -> dict[str, Json]:
     return {"find": {"result": "success", "outputs": {"versions": versions}}}
 
 
-def test_a_deferred_job_has_its_cells_once_its_needs_are_known() -> None:
+def test_deferred_job_expands_once_its_needs_are_known() -> None:
     submission = submitted()
     assert job(submission, "test").deferred
     first, second = expand_job(submission, "test", needs("[1, 2]"))
@@ -66,7 +66,7 @@ def test_a_deferred_job_has_its_cells_once_its_needs_are_known() -> None:
 
 
 @pytest.mark.parametrize(("versions", "message"), [("[]", "does not contain any values"), ("", "empty input")])
-def test_needs_that_bring_no_matrix_are_told(versions: str, message: str) -> None:
+def test_reports_needs_that_yield_no_matrix(versions: str, message: str) -> None:
     with pytest.raises(UnplannableWorkflow, match=message):
         expand_job(submitted(), "test", needs(versions))
 
@@ -86,7 +86,7 @@ def test_a_called_workflow_is_planned_with_its_typed_inputs() -> None:
     assert deeper.event == "push"
 
 
-def test_who_runs_a_called_workflow_serves_the_labels_of_all_its_jobs() -> None:
+def test_caller_requires_the_labels_of_all_called_jobs() -> None:
     main = MAIN.replace("${{ needs.find.result }}", "Fast-${{ github.actor }}")
     submission = submitted(main)
     assert add_called_labels(submission, job(submission, "ship")).labels == ("fast-ann", "x")
@@ -107,13 +107,13 @@ def test_who_runs_a_called_workflow_serves_the_labels_of_all_its_jobs() -> None:
         ({"target": [1]}, "the input 'target' of the called workflow must be a string"),
     ],
 )
-def test_arguments_that_do_not_fit_are_told(arguments: dict[str, Json], message: str) -> None:
+def test_reports_invalid_arguments(arguments: dict[str, Json], message: str) -> None:
     submission = submitted()
     with pytest.raises(InvalidWorkflow, match=message):
         plan_call(submission, job(submission, "ship"), arguments)
 
 
-def test_a_workflow_tells_what_it_calls() -> None:
+def test_lists_called_workflows() -> None:
     assert find_called_workflows(MAIN) == ("./.github/workflows/ship.yml",)
     assert find_called_workflows("jobs: [") == ()
     elsewhere = "o/r/.github/workflows/ship.yml@v1"
@@ -136,7 +136,7 @@ def caller(uses: str) -> str:
         ({str(number): "" for number in range(60)}, "calls 60 reusable workflows; the limit is 50"),
     ],
 )
-def test_calls_that_cannot_work_are_told_before_the_run(files: dict[str, str], message: str) -> None:
+def test_reports_invalid_calls_before_the_run(files: dict[str, str], message: str) -> None:
     with pytest.raises(UnplannableWorkflow) as caught:
         plan_workflow("ci.yml", caller("./b.yml"), event="push", files=files)
     assert message in caught.value.message

@@ -55,7 +55,7 @@ def submission() -> Submission:
     return Submission(plan_workflow("ci.yml", TEXT), "workflow_dispatch", payload, {"n": 1}, {"sha": "s"})
 
 
-def test_a_planned_submission_comes_back_as_it_was() -> None:
+def test_planned_submission_round_trips() -> None:
     data = encode_submission(submission())
     back = decode_submission_untrusted(data)
     assert back == submission()
@@ -63,13 +63,13 @@ def test_a_planned_submission_comes_back_as_it_was() -> None:
     assert list(back.plan.env) == ["B", "A"]
 
 
-def test_files_variables_and_secrets_go_along() -> None:
+def test_includes_files_variables_and_secrets() -> None:
     more = {"files": {"ci.yml": TEXT}, "variables": {"": {"A": "1"}, "prod": {"A": "2"}}, "secrets": "sealed"}
     original = replace(submission(), **more)
     assert decode_submission_untrusted(encode_submission(original)) == original
 
 
-def test_the_cells_of_a_matrix_share_their_steps() -> None:
+def test_matrix_jobs_share_their_steps() -> None:
     script = "x" * 10_000
     strategy = f"strategy: {{matrix: {{v: {list(range(200))}}}}}"
     text = f"on: push\njobs: {{a: {{runs-on: x, {strategy}, steps: [{{run: {script}}}]}}}}"
@@ -167,7 +167,7 @@ OBJECTS = st.dictionaries(NAMES, JSON, max_size=2)
         secrets=NAMES,
     )
 )
-def test_any_submission_comes_back_as_it_was(original: Submission) -> None:
+def test_any_submission_round_trips(original: Submission) -> None:
     data = encode_submission(original)
     assert decode_submission_untrusted(data) == original
 
@@ -212,7 +212,7 @@ BROKEN: list[tuple[list[Any], Any]] = [
 
 
 @pytest.mark.parametrize(("path", "value"), BROKEN)
-def test_a_document_that_breaks_the_rules_is_a_bad_message(path: list[Any], value: Any) -> None:
+def test_rejects_an_invalid_document(path: list[Any], value: Any) -> None:
     with pytest.raises(BadMessage):
         decode_submission_untrusted(changed(path, value))
 
@@ -231,7 +231,7 @@ def test_a_document_that_breaks_the_rules_is_a_bad_message(path: list[Any], valu
         b" " * (SUBMISSION_BYTES_MAX + 1),
     ],
 )
-def test_bytes_that_are_no_document_are_a_bad_message(data: bytes) -> None:
+def test_rejects_bytes_that_are_not_a_document(data: bytes) -> None:
     with pytest.raises(BadMessage):
         decode_submission_untrusted(data)
 
@@ -243,7 +243,7 @@ def test_garbage_is_a_bad_message(data: bytes) -> None:
 
 
 @pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": "\ud800"}, {"x": "y" * SUBMISSION_BYTES_MAX}])
-def test_what_json_cannot_hold_is_the_users_to_change(payload: Any) -> None:
+def test_value_that_json_cannot_encode_is_a_user_error(payload: Any) -> None:
     with pytest.raises(UserError):
         encode_submission(Submission(submission().plan, "push", payload, {}, {}))
 

@@ -1,4 +1,4 @@
-"""Rules decide which runs may use an environment, and which of their jobs wait for an approval."""
+"""Tests for the rules that decide which runs may use an environment and which jobs need approval."""
 
 import pytest
 
@@ -40,7 +40,7 @@ MAIN = {"ref": "refs/heads/main"}
         (("**",), (), "", False),
     ],
 )
-def test_patterns_let_branches_and_tags_in(
+def test_patterns_allow_branches_and_tags(
     branches: tuple[str, ...], tags: tuple[str, ...], ref: str, admitted: bool
 ) -> None:
     assert EnvironmentRules(branches, tags).allows(ref) == admitted
@@ -63,13 +63,11 @@ OURS, FORK = {"repo": {"full_name": "acme/app"}}, {"repo": {"full_name": "eve/ap
         ("pull_request", {}, False),
     ],
 )
-def test_a_pull_request_of_a_fork_is_known_by_its_payload(
-    event: str, payload: dict[str, object], of_fork: bool
-) -> None:
+def test_fork_pull_request_is_detected_from_its_payload(event: str, payload: dict[str, object], of_fork: bool) -> None:
     assert is_from_fork(event, payload) == of_fork
 
 
-def test_a_run_reads_nothing_of_an_environment_that_is_closed_to_it() -> None:
+def test_run_cannot_read_a_restricted_environment() -> None:
     rules = {"prod": EnvironmentRules(("main",), ("v*", "w*")), "test": EnvironmentRules(approvers=(ANNA,))}
     kept = {"": {"A": "1"}, "prod": {"A": "2"}, "test": {"A": "3"}, "free": {"A": "4"}}
     side = evaluate_access(rules, "push", {}, {"ref": "refs/heads/side"})
@@ -84,7 +82,7 @@ def test_a_run_reads_nothing_of_an_environment_that_is_closed_to_it() -> None:
     assert evaluate_access(rules, "push", {}, MAIN).approvers == {"test": (ANNA,)}
 
 
-def test_the_code_of_a_fork_reads_no_secret_and_nothing_of_environments() -> None:
+def test_fork_cannot_read_secrets_or_environments() -> None:
     payload = {"pull_request": {"head": FORK, "base": OURS}}
     access = evaluate_access({"prod": EnvironmentRules(approvers=(ANNA,))}, "pull_request", payload, MAIN)
     kept = {"": {"A": "1"}, "free": {"A": "4"}}
@@ -123,7 +121,7 @@ ASKING = {"prod": (ANNA, BERT), "test": (BERT,)}
         ),
     ],
 )
-def test_jobs_wait_for_those_who_approve_their_environment(rest: str, gates: dict[str, tuple[str, ...]]) -> None:
+def test_jobs_wait_for_the_approvers_of_their_environment(rest: str, gates: dict[str, tuple[str, ...]]) -> None:
     found = build_gates(submission(job(rest)), ASKING)
     assert {id: gate.environments for id, gate in found.items()} == gates
     for gate in found.values():
@@ -141,20 +139,20 @@ jobs:
     ("with_", "environments"),
     [("prod", ("prod",)), ("free", None), ("${{ needs.a.outputs.to }}", ("prod", "test"))],
 )
-def test_a_job_waits_for_what_the_workflow_uses_that_it_calls(with_: str, environments: tuple[str, ...] | None) -> None:
+def test_caller_waits_for_environments_of_the_called_workflow(with_: str, environments: tuple[str, ...] | None) -> None:
     called = "./.github/workflows/called.yml"
     text = job(f'needs: a, uses: {called}, with: {{to: "{with_}"}}')
     found = build_gates(submission(text, {called: CALLED}), ASKING)
     assert {id: gate.environments for id, gate in found.items()} == ({"b": environments} if environments else {})
 
 
-def test_what_nobody_could_approve_is_refused() -> None:
+def test_rejects_a_job_that_no_single_peer_can_approve() -> None:
     text = job(f'needs: a, environment: "${{{{ needs.a.outputs.e }}}}", {STEPS}')
     with pytest.raises(InvalidWorkflow, match="prod, test, and no single peer can approve all of them"):
         build_gates(submission(text), {"prod": (ANNA,), "test": (BERT,)})
 
 
-def test_a_gate_stands_for_a_job_and_for_each_cell() -> None:
+def test_gate_is_created_per_job_and_per_matrix_combination() -> None:
     rest = f"needs: a, if: always(), concurrency: one, strategy: {{matrix: {{v: [1, 2]}}}}, environment: prod, {STEPS}"
     plan = submission(job(rest)).plan
     gate = Gate(("prod",), (ANNA,))
@@ -165,21 +163,25 @@ def test_a_gate_stands_for_a_job_and_for_each_cell() -> None:
         build_task_specs(plan, "run", {"b (1)": gate})
 
 
-def test_workers_are_told_why_a_job_cannot_run() -> None:
+def test_workers_get_the_denial_reason() -> None:
     access = EnvironmentAccess(denied={"prod": "it is closed"}, approvers={"test": (ANNA,)})
-    rest = f'strategy: {{matrix: {{e: [prod, test, free]}}}}, environment: "${{{{ matrix.e }}}}", {STEPS}'
-    told = decode_submission_untrusted(encode_submission(access.apply_to(submission(job(rest)))))
-    plain, closed, asking, free = told.plan.jobs
-    assert [step.run for step in closed.steps] == ["exit 1"], "workers of release 0.1.0 know no rules"
-    assert [get_denial_reason(told, each, ()) for each in (plain, closed, free)] == ["", "it is closed", ""]
+    job_body = f'strategy: {{matrix: {{e: [prod, test, free]}}}}, environment: "${{{{ matrix.e }}}}", {STEPS}'
+    decoded = decode_submission_untrusted(encode_submission(access.apply_to(submission(job(job_body)))))
+    plain, closed, gated, free = decoded.plan.jobs
+    assert [step.run for step in closed.steps] == ["exit 1"], "workers of release 0.1.0 do not enforce the rules"
+    assert [get_denial_reason(decoded, planned_job, ()) for planned_job in (plain, closed, free)] == [
+        "",
+        "it is closed",
+        "",
+    ]
     assert (
-        "none of its approvers" in get_denial_reason(told, asking, ()),
-        get_denial_reason(told, asking, ("test",)),
+        "none of its approvers" in get_denial_reason(decoded, gated, ()),
+        get_denial_reason(decoded, gated, ("test",)),
     ) == (True, "")
-    assert told.environments == {"prod": "it is closed", "test": ""}
+    assert decoded.environments == {"prod": "it is closed", "test": ""}
 
 
-def test_rules_come_back_and_wrong_ones_are_refused() -> None:
+def test_rules_round_trip_and_invalid_ones_are_rejected() -> None:
     rules = EnvironmentRules(("main",), ("v*",), (ANNA,))
     assert parse_rules_untrusted(serialize_rules({"prod": rules})["prod"]) == rules
     for value in ({"branches": ["[a"]}, {"tags": "v*"}, {"approvers": [7]}, []):

@@ -1,4 +1,4 @@
-"""Expressions: values, laziness, limits and what may not happen. GitHub's own cases are in tests/conformance."""
+"""Tests for expressions: values, lazy evaluation, limits and errors. GitHub's own cases are in tests/conformance."""
 
 from typing import Any
 
@@ -79,11 +79,11 @@ def test_values(source: str, value: object) -> None:
         ({}, "Object"),
     ],
 )
-def test_text_of_values_is_that_of_dotnet(value: Any, text: str) -> None:
+def test_string_conversion_matches_dotnet(value: Any, text: str) -> None:
     assert to_text(value) == text
 
 
-def test_folding_is_one_character_for_one() -> None:
+def test_case_folding_preserves_length() -> None:
     assert fold_case("straße ıſ É é") == "STRAßE ıſ É É"
 
 
@@ -101,7 +101,7 @@ def test_folding_is_one_character_for_one() -> None:
         ("(" * 60 + "1" + ")" * 60, "parsing", 50),
     ],
 )
-def test_errors_tell_phase_and_place(source: str, kind: str, offset: int) -> None:
+def test_errors_report_phase_and_position(source: str, kind: str, offset: int) -> None:
     with pytest.raises(ExpressionError) as caught:
         evaluate(source, CONTEXTS)
     assert (caught.value.kind, caught.value.offset) == (kind, offset)
@@ -122,13 +122,13 @@ def test_errors_tell_phase_and_place(source: str, kind: str, offset: int) -> Non
         "fromJSON('" + "[" * 20_000 + "')",
     ],
 )
-def test_evaluation_errors_are_our_own(source: str) -> None:
+def test_evaluation_errors_are_expression_errors(source: str) -> None:
     with pytest.raises(ExpressionError) as caught:
         evaluate(source, CONTEXTS)
     assert caught.value.kind == "evaluation"
 
 
-def test_a_text_cannot_grow_without_bound() -> None:
+def test_string_length_is_bounded() -> None:
     source = "'0123456789'"
     for _ in range(40):
         source = f"format('{{0}}{{0}}', {source})"
@@ -136,7 +136,7 @@ def test_a_text_cannot_grow_without_bound() -> None:
         evaluate(source, {})
 
 
-def test_a_long_chain_needs_no_stack() -> None:
+def test_long_chain_does_not_recurse() -> None:
     assert evaluate("1" + "==1" * 6_000, {}) is True
     assert evaluate("1" + "||1" * 6_000, {}) == 1
 
@@ -147,12 +147,12 @@ def test_json_is_read_to_a_bounded_depth() -> None:
         evaluate("fromJSON('" + "[" * 101 + "]" * 101 + "')", {})
 
 
-def test_a_long_source_is_refused() -> None:
+def test_rejects_a_long_source() -> None:
     with pytest.raises(ExpressionError, match="Exceeded max expression length 21000"):
         parse_expression("1" * 21_001)
 
 
-def test_a_tree_tells_what_it_uses() -> None:
+def test_tree_lists_what_it_uses() -> None:
     expression = parse_expression("contains(GitHub.ref, needs['a'].x) && !Always() || matrix.*")
     assert find_contexts(expression) == {"github", "needs", "matrix"}
     assert find_functions(expression) == {"contains", "always"}
@@ -178,7 +178,7 @@ def functions(success: bool) -> dict[str, Function]:
         ("contains(github.ref, always()) || failure()", False, True),
     ],
 )
-def test_a_condition_asks_for_success_unless_it_asks_itself(
+def test_condition_implies_success_unless_it_checks_the_status(
     source: str | None, after_success: bool, after_failure: bool
 ) -> None:
     assert evaluate_condition(source, CONTEXTS, functions(True)) is after_success

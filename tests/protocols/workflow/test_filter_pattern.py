@@ -39,7 +39,7 @@ from coterie_protocols.workflow.filter_pattern import (
         ("", "", True),
     ],
 )
-def test_the_meaning_of_each_character(pattern: str, name: str, matching: bool) -> None:
+def test_special_characters(pattern: str, name: str, matching: bool) -> None:
     assert matches(pattern, name) is matching
 
 
@@ -54,13 +54,13 @@ def test_the_meaning_of_each_character(pattern: str, name: str, matching: bool) 
         ("a" * (PATTERN_CHARS_MAX + 1), f"it is longer than {PATTERN_CHARS_MAX} characters"),
     ],
 )
-def test_a_pattern_that_is_none_is_refused_with_the_reason(pattern: str, why: str) -> None:
+def test_invalid_pattern_is_rejected_with_the_reason(pattern: str, why: str) -> None:
     assert validate_pattern(pattern) == f"invalid pattern '{pattern}': {why}"
     with pytest.raises(BadFilterPattern):
         matches(pattern.removeprefix("!"), "a")
 
 
-def test_the_last_pattern_that_matches_counts() -> None:
+def test_last_matching_pattern_wins() -> None:
     patterns = ["releases/**", "!releases/**-alpha", "releases/9-alpha"]
     assert find_including_pattern(patterns, "releases/1") == "releases/**"
     assert find_including_pattern(patterns, "releases/1-alpha") is None
@@ -70,8 +70,8 @@ def test_the_last_pattern_that_matches_counts() -> None:
 
 
 @given(st.text(alphabet="ab/*", max_size=8))
-def test_stars_mean_what_a_regular_expression_says(pattern: str) -> None:
-    # `**/` may stand for nothing where a folder begins, which the expression has to say apart.
+def test_stars_match_like_a_regular_expression(pattern: str) -> None:
+    # `**/` can match nothing at the start of a directory, which the regular expression must handle separately.
     text = re.sub(r"(?<![^/])\*\*/", "<>", pattern).replace("**", "{}").replace("*", "[^/]*")
     expression = re.compile(text.replace("<>", "(.*/)?").replace("{}", ".*"), re.DOTALL)
     for length in range(5):
@@ -80,5 +80,5 @@ def test_stars_mean_what_a_regular_expression_says(pattern: str) -> None:
             assert matches(pattern, name) is bool(expression.fullmatch(name)), name
 
 
-def test_no_pattern_takes_long() -> None:
-    assert not matches("**a" * 300, "a" * 299 + "b" * 4000)  # a regular expression would never end
+def test_matching_time_is_bounded() -> None:
+    assert not matches("**a" * 300, "a" * 299 + "b" * 4000)  # a regular expression would backtrack exponentially

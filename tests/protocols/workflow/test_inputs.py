@@ -20,7 +20,7 @@ def test_values_get_their_types_and_defaults() -> None:
     assert resolve_inputs(SPECS, given) == {"Name": "x", "debug": True, "count": 2.5, "level": "low", "place": ""}
 
 
-def test_a_plan_can_be_looked_at_without_inputs() -> None:
+def test_plan_can_be_inspected_without_inputs() -> None:
     assert resolve_inputs(SPECS, {}, require=False)["Name"] == ""
 
 
@@ -35,7 +35,7 @@ def test_a_plan_can_be_looked_at_without_inputs() -> None:
         ({"name": "x", "level": "High"}, "'level' must be one of low, high, not 'High'"),
     ],
 )
-def test_wrong_inputs_are_told_with_the_way_out(given: dict[str, str], message: str) -> None:
+def test_invalid_inputs_are_reported_with_a_hint(given: dict[str, str], message: str) -> None:
     with pytest.raises(UserError, match=message) as caught:
         resolve_inputs(SPECS, given)
     assert "--input" in caught.value.hint

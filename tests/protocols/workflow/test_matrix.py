@@ -9,17 +9,17 @@ from hypothesis import strategies as st
 from coterie_protocols.workflow.matrix import COMBINATIONS_MAX, MatrixError, expand_matrix
 
 
-def cells(matrix: Any) -> list[Any]:
+def list_combinations(matrix: Any) -> list[Any]:
     return [dict(cell.values) for cell in expand_matrix(matrix)]
 
 
 def test_the_first_key_varies_slowest() -> None:
-    got = cells({"os": ["a", "b"], "n": [1, 2]})
+    got = list_combinations({"os": ["a", "b"], "n": [1, 2]})
     assert got == [{"os": "a", "n": 1}, {"os": "a", "n": 2}, {"os": "b", "n": 1}, {"os": "b", "n": 2}]
 
 
-def test_include_adds_to_what_it_does_not_contradict_and_else_stands_alone() -> None:
-    got = cells(
+def test_include_extends_compatible_combinations_or_adds_a_new_one() -> None:
+    got = list_combinations(
         {
             "fruit": ["apple", "pear"],
             "animal": ["cat", "dog"],
@@ -43,16 +43,16 @@ def test_include_adds_to_what_it_does_not_contradict_and_else_stands_alone() -> 
 
 
 def test_include_alone_is_a_matrix() -> None:
-    assert cells({"include": [{"a": 1}, {"a": 1}]}) == [{"a": 1}, {"a": 1}]
+    assert list_combinations({"include": [{"a": 1}, {"a": 1}]}) == [{"a": 1}, {"a": 1}]
 
 
-def test_exclude_matches_in_part_in_depth_and_loosely() -> None:
+def test_exclude_matches_partially_deeply_and_loosely() -> None:
     matrix = {
         "version": [{"node": 12, "npm": 6}, {"node": 14, "npm": 6}],
         "OS": ["Linux", "mac"],
         "exclude": [{"version": {"node": "12"}, "os": "LINUX"}, {"version": {"node": 14}, "OS": "mac"}],
     }
-    assert cells(matrix) == [
+    assert list_combinations(matrix) == [
         {"version": {"node": 12, "npm": 6}, "OS": "mac"},
         {"version": {"node": 14, "npm": 6}, "OS": "Linux"},
     ]
@@ -80,7 +80,7 @@ BROKEN: list[tuple[Any, str, tuple[object, ...]]] = [
 
 
 @pytest.mark.parametrize(("matrix", "message", "path"), BROKEN)
-def test_problems_name_the_part_to_blame(matrix: Any, message: str, path: tuple[object, ...]) -> None:
+def test_problems_name_the_invalid_part(matrix: Any, message: str, path: tuple[object, ...]) -> None:
     with pytest.raises(MatrixError, match=message) as caught:
         expand_matrix(matrix)
     assert caught.value.path == path

@@ -1,4 +1,4 @@
-"""Every complaint about a file has its line and column, and all come at once."""
+"""Tests that the parser reports all problems at once, each with its line and column."""
 
 import pytest
 from hypothesis import given
@@ -39,7 +39,7 @@ def test_on_takes_three_forms(on: str, events: tuple[str, ...]) -> None:
     assert tuple(trigger.event for trigger in parse(f"on: {on}\n{JOB}").triggers) == events
 
 
-def test_a_trigger_keeps_its_filters_and_takes_an_empty_one_for_none() -> None:
+def test_trigger_keeps_its_filters_and_ignores_empty_ones() -> None:
     push = "{branches: [a, '!b'], tags: , paths-ignore: x}"
     text = f"on: {{push: {push}, schedule: [{{cron: 0 5 * * 1, timezone: Asia/Tokyo}}]}}"
     assert parse(f"{text}\n{JOB}").triggers == (
@@ -48,14 +48,14 @@ def test_a_trigger_keeps_its_filters_and_takes_an_empty_one_for_none() -> None:
     )
 
 
-def test_a_file_in_latin_1_is_read_and_its_lost_character_named() -> None:
+def test_latin_1_file_is_read_with_a_warning() -> None:
     workflow, reading = parse_workflow_untrusted(f"name: Größe\non: push\n{JOB}".encode("latin-1"))
     assert workflow is not None
     assert [(one.severity, one.position) for one in reading.problems] == [("warning", Position(1, 9))]
     assert "save the file as UTF-8" in reading.problems[0].message
 
 
-def test_a_file_in_utf_16_is_named_as_such() -> None:
+def test_utf_16_file_is_reported() -> None:
     _, reading = parse_workflow_untrusted(f"on: push\n{JOB}".encode("utf-16"))
     assert "appears to be UTF-16" in reading.problems[0].message
 
@@ -177,7 +177,8 @@ HEAD = "on: push\njobs:\n  j:\n    runs-on: x\n"
         (HEAD + "    env: {A: '${{ env.B }}'}", ["5:19 Unrecognized named-value: 'env'."]),
         (HEAD + "    Env: {}", ["5:5 Unexpected value 'Env'; did you mean 'env'?"]),
         (HEAD + "    needs: {}", ["5:12 A mapping was not expected"]),
-        (HEAD + "    strategy: {matrix: {v: [3.9, 3.10, '3.10']}}", ["5:34 3.10 is parsed as a number and becomes 3.1"]),
+        (HEAD + "    strategy: {matrix: {v: [3.9, 3.10, '3.10']}}",
+         ["5:34 3.10 is parsed as a number and becomes 3.1"]),
         (HEAD + "    timeout-minutes: '9'", ["5:22 Unexpected value '9': it must be a number, without quotes"]),
         (HEAD + '    continue-on-error: "true"', ["5:24 Unexpected value 'true': it must be true or false, without"]),
         (HEAD + "    timeout-minutes: soon", ["5:22 Unexpected value 'soon': it must be a number"]),
@@ -186,7 +187,7 @@ HEAD = "on: push\njobs:\n  j:\n    runs-on: x\n"
         (HEAD + "    \xa0env: {A: 1}", ["5:5 Unexpected value '\xa0env': the character U+00A0"]),
     ],
 )  # fmt: skip
-def test_what_is_wrong_is_told_with_line_and_column(text: str, told: list[str]) -> None:
+def test_problems_have_a_line_and_column(text: str, told: list[str]) -> None:
     got = [one for one in problems(text) if "has no steps" not in one]
     assert len(got) == len(told), got
     assert all(one.startswith(beginning) for one, beginning in zip(got, sorted(told), strict=True)), got
@@ -205,7 +206,7 @@ def test_what_is_wrong_is_told_with_line_and_column(text: str, told: list[str]) 
         ("{required: 1}", "Unexpected value '1'"),
     ],
 )
-def test_wrong_declarations_of_inputs_are_told(spec: str, told: str) -> None:
+def test_reports_invalid_input_declarations(spec: str, told: str) -> None:
     got = problems(f"on: {{workflow_dispatch: {{inputs: {{i: {spec}}}}}}}\n{JOB}")
     assert any(told in one for one in got)
 
@@ -221,7 +222,7 @@ def test_on_must_name_events(on: str) -> None:
     assert reading.failed or (workflow is not None and not workflow.triggers)
 
 
-def test_problems_beyond_what_a_person_reads_are_counted() -> None:
+def test_excess_problems_are_counted() -> None:
     told = problems("on: push\njobs:\n" + "".join(f"  j{n}: {{steps: []}}\n" for n in range(130)))
     assert len(told) == 101
     assert told[-1].endswith("… and 30 more problems")
@@ -236,14 +237,14 @@ def test_problems_beyond_what_a_person_reads_are_counted() -> None:
         ("{workflow_dispatch: {xyz: 1}}", "Unexpected value 'xyz'"),
     ],
 )
-def test_what_github_may_know_of_events_tomorrow_is_only_warned_of(on: str, told: str) -> None:
+def test_unknown_event_settings_are_only_warnings(on: str, told: str) -> None:
     workflow, reading = parse_workflow_untrusted(f"on: {on}\n{JOB}")
     assert workflow is not None
     assert [one.message[: len(told)] for one in reading.problems] == [told]
     assert reading.problems[0].severity == "warning"
 
 
-def test_text_around_a_condition_is_warned_of() -> None:
+def test_warns_about_text_around_a_condition() -> None:
     _, reading = parse_workflow_untrusted(HEAD + "    if: ${{ github.ref }} == 'x'\n    steps: [{run: a}]")
     assert [(one.severity, one.position.line) for one in reading.problems] == [("warning", 5)]
     assert "always true" in reading.problems[0].message
@@ -255,7 +256,7 @@ def test_maps_may_be_given_by_expressions() -> None:
     assert job("    env: ${{ fromJSON(github.x) }}\n").env == {"${{ insert }}": "${{ fromJSON(github.x) }}"}
 
 
-def test_a_problem_inside_a_script_is_placed_in_its_line() -> None:
+def test_problem_inside_a_script_has_its_line() -> None:
     text = HEAD + "    steps:\n      - run: |\n          echo\n          echo ${{ github.sha }} ${{ nope }}\n"
     _, reading = parse_workflow_untrusted(text)
     (problem,) = [one for one in reading.problems if one.severity == "error"]
@@ -295,7 +296,7 @@ def test_garbage_raises_nothing(source: str | list[tuple[int, str, str, str]]) -
     assert workflow is not None or reading.failed
 
 
-def test_a_pattern_that_github_could_not_read_is_told_where_it_stands() -> None:
+def test_invalid_pattern_is_reported_at_its_position() -> None:
     text = "on:\n  push:\n    branches: [main, 'v[']\njobs: {a: {runs-on: x, steps: [{run: y}]}}\n"
     _, reading = parse_workflow_untrusted(text)
     (problem,) = reading.problems

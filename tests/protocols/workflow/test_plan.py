@@ -1,4 +1,4 @@
-"""The text of a workflow becomes the tasks of a run."""
+"""Tests for turning a workflow's text into the tasks of a run."""
 
 import time
 
@@ -21,14 +21,14 @@ def by_id(planned: Plan) -> dict[str, PlannedJob]:
     return {job.id: job for job in planned.jobs}
 
 
-def told(text: str) -> list[str]:
+def list_problems(text: str) -> list[str]:
     with pytest.raises(UnplannableWorkflow) as caught:
         plan_workflow("ci.yml", text, event="push")
     assert len(caught.value.problems) == len(caught.value.message.splitlines())
     return caught.value.message.splitlines()
 
 
-def test_jobs_come_after_what_they_need_whatever_the_case_and_order_of_the_file() -> None:
+def test_jobs_are_ordered_by_needs_regardless_of_case_and_file_order() -> None:
     jobs = {"C": "needs: [B, a], ", "b": "needs: A, ", "A": ""}
     planned = plan("jobs:\n" + "".join(f"  {key}: {{{needs}runs-on: x, {STEPS}}}\n" for key, needs in jobs.items()))
     assert [(job.id, job.stage, job.needs_jobs) for job in planned.jobs] == [
@@ -55,7 +55,7 @@ jobs:
 """
 
 
-def test_every_cell_of_a_matrix_is_a_task() -> None:
+def test_every_matrix_combination_is_a_task() -> None:
     jobs = by_id(plan(MATRIX.replace("strategy.job-index + 1", "fromJSON('[5, 6, 7, 8]')[strategy.job-index]")))
     cells = ["test (3.1, linux)", "test (3.1, mac)", "test (3.11, linux)", "test (3.11, mac)"]
     assert list(jobs) == [*cells, "after"]
@@ -69,7 +69,7 @@ def test_every_cell_of_a_matrix_is_a_task() -> None:
     assert jobs[cells[0]].continue_on_error is False
 
 
-def test_a_matrix_may_be_computed_from_what_is_known() -> None:
+def test_matrix_can_be_computed_from_known_values() -> None:
     text = """on:
   workflow_dispatch: {inputs: {versions: {default: '["1", "2"]'}, big: {type: boolean}}}
 jobs:
@@ -93,7 +93,7 @@ jobs:
     assert planned.jobs[1].id == "a (3, 7, true)"
 
 
-def test_names_have_the_cell_behind_them_and_ids_stay_unique_and_short() -> None:
+def test_names_include_the_combination_and_ids_stay_unique_and_short() -> None:
     include = f"[{{v: 1}}, {{v: 1}}, {{v: {'y' * 200}}}]"
     text = f"jobs: {{a: {{name: Test, runs-on: x, strategy: {{matrix: {{include: {include}}}}}, {STEPS}}}}}"
     planned = plan(text)
@@ -144,7 +144,7 @@ jobs:
         "runs-on: x, environment: '${{ needs.a.outputs.e }}'",
     ],
 )
-def test_what_else_depends_on_other_jobs_is_deferred(body: str) -> None:
+def test_other_dependencies_on_job_outputs_are_deferred(body: str) -> None:
     planned = plan(
         f"jobs: {{a: {{runs-on: x, {STEPS}}}, b: {{needs: a, {body}, {STEPS}}}, c: {{needs: b, runs-on: x}}}}"
     )
@@ -164,8 +164,8 @@ def test_what_else_depends_on_other_jobs_is_deferred(body: str) -> None:
         ("strategy: {matrix: {v: ['${{ fromJSON(1, 2) }}']}}", "ci.yml:3:36: Too many parameters supplied"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_planned_is_told_with_its_place(body: str, message: str) -> None:
-    lines = told(f"on: push\njobs:\n  a: {{{body}, runs-on: x, {STEPS}}}")
+def test_planning_problems_have_a_position(body: str, message: str) -> None:
+    lines = list_problems(f"on: push\njobs:\n  a: {{{body}, runs-on: x, {STEPS}}}")
     assert any(line.startswith(message) for line in lines), lines
 
 
@@ -185,12 +185,12 @@ def test_what_cannot_be_planned_is_told_with_its_place(body: str, message: str) 
         ),
     ],
 )
-def test_a_job_whose_expressions_come_to_nothing_fails_by_itself(body: str, message: str) -> None:
-    """As on GitHub: its `if` may skip it, and the other jobs go on."""
+def test_job_with_invalid_expression_values_fails_on_its_own(body: str, message: str) -> None:
+    """As on GitHub, its `if` can still skip it, and the other jobs continue."""
     runs_on = "" if "runs-on" in body else ", runs-on: x"
     text = f"on: push\njobs:\n  a: {{{body}{runs_on}, {STEPS}}}\n  b: {{runs-on: x, {STEPS}}}"
     if not message:
-        assert told(text)  # what is no expression at all is an error of the file
+        assert list_problems(text)  # a syntax error in an expression invalidates the whole file
         return
     planned = plan_workflow("ci.yml", text, event="push")
     assert [(job.id, job.deferred) for job in planned.jobs] == [("a (...)", True), ("b", False)]
@@ -199,19 +199,19 @@ def test_a_job_whose_expressions_come_to_nothing_fails_by_itself(body: str, mess
 
 @pytest.mark.parametrize("runs_on", ["''", "[]", "[a, {b: c}]"])
 def test_a_job_needs_labels(runs_on: str) -> None:
-    assert len(told(f"on: push\njobs:\n  a: {{runs-on: {runs_on}, {STEPS}}}")) == 1
+    assert len(list_problems(f"on: push\njobs:\n  a: {{runs-on: {runs_on}, {STEPS}}}")) == 1
 
 
 @pytest.mark.parametrize("jobs", ["{}", "{a: {needs: a, runs-on: x}}"])
 def test_some_job_must_be_able_to_start(jobs: str) -> None:
     message = "ci.yml:2:7: The workflow must contain at least one job with no dependencies."
-    assert message in told(f"on: push\njobs: {jobs}")
+    assert message in list_problems(f"on: push\njobs: {jobs}")
 
 
 def test_a_cycle_names_its_jobs_in_order() -> None:
     needs = {"a": "b", "b": "c", "c": "a"}
     jobs = [f"  {job}: {{runs-on: x, needs: [{need}], {STEPS}}}\n" for job, need in needs.items()]
-    lines = told("on: push\njobs:\n" + "".join(jobs))
+    lines = list_problems("on: push\njobs:\n" + "".join(jobs))
     assert [line for line in lines if line.endswith("(a -> b -> c -> a)")] == [
         f"ci.yml:{line}:27: Job '{job}' depends on job '{need}' which creates a cycle in the dependency graph. "
         "(a -> b -> c -> a)"
@@ -219,7 +219,7 @@ def test_a_cycle_names_its_jobs_in_order() -> None:
     ]
 
 
-def test_the_event_must_be_one_that_the_workflow_listens_to() -> None:
+def test_event_must_be_a_trigger_of_the_workflow() -> None:
     text = f"on: [pull_request, push]\njobs: {{a: {{runs-on: x, {STEPS}}}}}"
     with pytest.raises(
         UserError, match="not triggered by workflow_dispatch; its triggers are pull_request, push"
@@ -231,7 +231,7 @@ def test_the_event_must_be_one_that_the_workflow_listens_to() -> None:
         plan_workflow("ci.yml", text, event="push", inputs={"a": "b"})
 
 
-def test_wrong_inputs_stop_the_plan_but_not_before_the_file_is_told() -> None:
+def test_file_problems_are_reported_before_invalid_inputs() -> None:
     text = f"on: {{workflow_dispatch: {{inputs: {{a: {{required: true}}}}}}}}\njobs: {{a: {{runs-on: x, {STEPS}}}}}"
     with pytest.raises(UserError, match="'a' is required"):
         plan_workflow("ci.yml", text)
@@ -250,22 +250,22 @@ def test_wrong_inputs_stop_the_plan_but_not_before_the_file_is_told() -> None:
     ],
 )
 def test_other_values_that_cannot_be_known_are_problems_too(body: str) -> None:
-    assert told(f"on: push\njobs:\n  a: {{{body}, runs-on: x, {STEPS}}}")
+    assert list_problems(f"on: push\njobs:\n  a: {{{body}, runs-on: x, {STEPS}}}")
 
 
 @pytest.mark.parametrize("minutes", [".inf", "0", "-5", "'${{ NaN }}'"])
-def test_a_timeout_that_is_none_is_not_kept(minutes: str) -> None:
+def test_invalid_timeout_is_dropped(minutes: str) -> None:
     assert plan(f"jobs: {{a: {{runs-on: x, timeout-minutes: {minutes}, {STEPS}}}}}").jobs[0].timeout_minutes is None
 
 
-def test_a_runner_group_chooses_no_machine() -> None:
+def test_runner_groups_are_not_supported() -> None:
     planned = plan(f"jobs: {{a: {{runs-on: {{group: org/g}}, {STEPS}}}}}")
     assert planned.jobs[0].labels == ()
     assert "runner groups are not supported" in planned.warnings[0].message
 
 
-def test_there_is_a_bound_to_labels() -> None:
-    (line,) = told(f"on: push\njobs: {{a: {{runs-on: {[f'l{n}' for n in range(33)]}, {STEPS}}}}}")
+def test_label_count_is_bounded() -> None:
+    (line,) = list_problems(f"on: push\njobs: {{a: {{runs-on: {[f'l{n}' for n in range(33)]}, {STEPS}}}}}")
     assert "32 labels" in line
 
 
@@ -283,8 +283,8 @@ def test_a_run_has_a_name_and_a_group_of_its_own() -> None:
     assert planned.concurrency == Concurrency("g main", True)
 
 
-def test_a_problem_stays_on_its_line_and_commands_no_terminal() -> None:
-    (line,) = told(f'on: push\n"a\\n\\e[2J": 1\njobs: {{a: {{runs-on: x, {STEPS}}}}}')
+def test_problem_is_one_line_without_control_characters() -> None:
+    (line,) = list_problems(f'on: push\n"a\\n\\e[2J": 1\njobs: {{a: {{runs-on: x, {STEPS}}}}}')
     assert line == "ci.yml:2:1: Unexpected value 'a\\n\\x1b[2J'"
 
 
@@ -294,11 +294,11 @@ def test_a_job_whose_matrix_excludes_all_runs_once_without_it() -> None:
     assert "excludes all" in planned.warnings[0].message
 
 
-def test_a_matrix_cannot_keep_the_planner_busy() -> None:
+def test_matrix_expansion_time_is_bounded() -> None:
     items = ", ".join(["{a: 0}"] * 20_000)
     vectors = ", ".join(f"{name}: {list(range(16))}" for name in "abcd")
     strategy = f"strategy: {{matrix: {{{vectors}, exclude: [{items}]}}}}"
-    (line,) = told(f"on: push\njobs: {{j: {{runs-on: x, {strategy}, {STEPS}}}}}")
+    (line,) = list_problems(f"on: push\njobs: {{j: {{runs-on: x, {strategy}, {STEPS}}}}}")
     assert "65536 combinations before 'exclude'" in line
 
 
@@ -308,7 +308,7 @@ def test_warnings_are_kept_and_do_not_stop_the_plan() -> None:
 
 
 @pytest.mark.parametrize("source", ["", b"\x00\x01\x02", "a: [", "- x", "on: push\njobs: 1", "42"])
-def test_a_file_that_is_none_is_an_invalid_workflow(source: str | bytes) -> None:
+def test_rejects_a_file_that_is_not_a_workflow(source: str | bytes) -> None:
     with pytest.raises(InvalidWorkflow) as caught:
         plan_workflow("dir/ci.yml", source)
     assert caught.value.message.startswith("dir/ci.yml:")
@@ -333,7 +333,7 @@ def test_five_hundred_jobs_are_planned_at_once() -> None:
         min_size=1,
     )
 )
-def test_any_graph_is_planned_in_order_or_refused(jobs: dict[str, tuple[list[str], str]]) -> None:
+def test_any_graph_is_planned_in_order_or_rejected(jobs: dict[str, tuple[list[str], str]]) -> None:
     text = "on: push\njobs:\n"
     for key, (needs, vector) in jobs.items():
         matrix = f"strategy: {{matrix: {{v: {vector}}}}}, " if vector else ""
@@ -351,15 +351,15 @@ def test_any_graph_is_planned_in_order_or_refused(jobs: dict[str, tuple[list[str
 
 
 @pytest.mark.parametrize("filter_", ["branches", "tags", "paths"])
-def test_of_filters_that_exclude_each_other_an_event_has_one(filter_: str) -> None:
+def test_event_cannot_have_mutually_exclusive_filters(filter_: str) -> None:
     text = f"on: {{push: {{{filter_}: [a], {filter_}-ignore: [b]}}}}\njobs: {{a: {{runs-on: x, {STEPS}}}}}"
     wording = f"you may only define one of `{filter_}` and `{filter_}-ignore` for a single event"
-    assert [line.endswith(wording) for line in told(text)] == [True]
+    assert [line.endswith(wording) for line in list_problems(text)] == [True]
     with pytest.raises(UnplannableWorkflow):
         parse_triggers("ci.yml", text)
 
 
-def test_a_concurrency_group_without_a_name_is_warned_of() -> None:
+def test_warns_about_a_concurrency_group_without_a_name() -> None:
     jobs = f"jobs:\n  a: {{runs-on: x, concurrency: '${{{{ github.head_ref }}}}', {STEPS}}}"
     planned = plan_workflow("ci.yml", f"on: push\nconcurrency: '${{{{ github.run_id }}}}'\n{jobs}", event="push")
     assert (planned.concurrency, planned.jobs[0].concurrency) == (Concurrency("1"), None)
@@ -382,13 +382,13 @@ def test_a_concurrency_group_without_a_name_is_warned_of() -> None:
         ("needs: a, container: '${{ needs.a.outputs.image }}'", True),
     ],
 )
-def test_a_job_that_needs_a_container_engine_asks_for_it_by_a_label(body: str, asks: bool) -> None:
+def test_container_job_requires_the_engine_label(body: str, asks: bool) -> None:
     planned = by_id(plan(f"jobs:\n  a: {{runs-on: x, {STEPS}}}\n  b: {{runs-on: x, {body}, {STEPS}}}\n"))
     assert planned.pop("a").labels == ("x",)
     assert [job.labels for job in planned.values()] == [("x", "containers") if asks else ("x",)]
 
 
-def test_so_does_a_step_in_a_container() -> None:
+def test_container_step_requires_the_engine_label() -> None:
     [job] = plan("jobs: {a: {runs-on: x, steps: [{uses: 'docker://alpine:3'}]}}").jobs
     assert job.labels == ("x", "containers")
 
@@ -396,4 +396,4 @@ def test_so_does_a_step_in_a_container() -> None:
 def test_a_concurrency_group_has_a_name_of_bounded_length() -> None:
     message = "Concurrency group name must be less than 400 characters"
     for head, job in ((f"concurrency: {'g' * 401}\n", ""), ("", f"concurrency: {'g' * 401}, ")):
-        assert told(f"on: push\n{head}jobs: {{a: {{{job}runs-on: x, {STEPS}}}}}")[0].endswith(message)
+        assert list_problems(f"on: push\n{head}jobs: {{a: {{{job}runs-on: x, {STEPS}}}}}")[0].endswith(message)

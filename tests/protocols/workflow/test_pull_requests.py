@@ -1,4 +1,4 @@
-"""The payload of a pull request that nobody gave is made of what git knows, and git's facts follow the payload."""
+"""Tests for deriving a default pull request payload from git, and git facts from the payload."""
 
 import pytest
 
@@ -26,7 +26,7 @@ def request_in(payload: dict[str, Json]) -> dict[str, Json]:
     return request
 
 
-def test_the_branch_is_to_be_merged_into_the_default_branch() -> None:
+def test_base_defaults_to_the_default_branch() -> None:
     payload = build_pull_request_payload("pull_request", {}, GIT)
     request, facts = request_in(payload), merge_git_metadata("pull_request", payload, GIT)
     assert (request["title"], payload["action"], payload["number"]) == ("Count sheep", "opened", request["number"])
@@ -40,7 +40,7 @@ def test_the_branch_is_to_be_merged_into_the_default_branch() -> None:
     assert build_pull_request_payload("pull_request", payload, facts) == payload, "the daemon may complete it again"
 
 
-def test_a_made_up_number_is_that_of_the_branch_and_of_no_real_pull_request() -> None:
+def test_synthetic_number_depends_on_the_branch_and_avoids_real_numbers() -> None:
     first, again, other = (
         build_pull_request_payload("pull_request", {}, {**GIT, "ref": ref})["number"]
         for ref in ("refs/heads/topic", "refs/heads/topic", "refs/heads/other")
@@ -50,7 +50,7 @@ def test_a_made_up_number_is_that_of_the_branch_and_of_no_real_pull_request() ->
 
 
 @pytest.mark.parametrize("given", [{"number": 7}, {"pull_request": {"number": 7}}])
-def test_what_is_given_counts_more(given: dict[str, Json]) -> None:
+def test_given_payload_takes_precedence(given: dict[str, Json]) -> None:
     told: dict[str, Json] = {**given, "repository": {"full_name": "Acme/App"}}
     payload = build_pull_request_payload("pull_request", told, GIT, [Trigger("pull_request", types=("closed",))])
     assert (payload["number"], request_in(payload)["number"], payload["action"]) == (7, 7, "closed")
@@ -63,6 +63,6 @@ def test_what_is_given_counts_more(given: dict[str, Json]) -> None:
     )
 
 
-def test_other_events_and_folders_have_the_payload_that_is_given() -> None:
+def test_other_events_and_directories_keep_the_given_payload() -> None:
     assert build_pull_request_payload("push", {"ref": "refs/heads/x"}, GIT) == {"ref": "refs/heads/x"}
     assert build_pull_request_payload("pull_request", {"number": 3}, {}) == {"number": 3}

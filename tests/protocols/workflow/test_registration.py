@@ -26,7 +26,7 @@ FULL = RegisteredWorkflow(
 )
 
 
-def test_what_was_registered_comes_back() -> None:
+def test_registration_round_trips() -> None:
     assert decode_registration_untrusted(encode_registration(FULL)) == FULL
 
 
@@ -34,18 +34,18 @@ def test_what_was_registered_comes_back() -> None:
     "change",
     [{"format": "x"}, {"text": 7}, {"retries": -1}, {"retries": True}, {"variables": {"": 1}}, {"placement": "moon"}],
 )
-def test_what_nobody_could_have_registered_is_refused(change: dict[str, object]) -> None:
+def test_rejects_an_invalid_registration(change: dict[str, object]) -> None:
     value = {**json.loads(encode_registration(FULL)), **change}
     with pytest.raises(BadMessage):
         decode_registration_untrusted(json.dumps(value).encode())
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_refused_as_a_bad_message(data: bytes) -> None:
+def test_rejects_arbitrary_bytes(data: bytes) -> None:
     with pytest.raises(BadMessage):
         decode_registration_untrusted(data)
 
 
-def test_a_file_that_is_no_text_is_the_users_to_mend() -> None:
+def test_invalid_unicode_is_a_user_error() -> None:
     with pytest.raises(UserError, match="contains invalid Unicode"):
         encode_registration(RegisteredWorkflow("a.yml", "\ud800"))

@@ -1,4 +1,4 @@
-"""Scripts into which others can write commands."""
+"""Tests for warnings about script injection."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def warned(script):
         ("github.head_ref || github.sha", "github.head_ref"),
     ],
 )
-def test_text_of_others_in_a_script_is_told_once_with_the_remedy(expression, path):
+def test_untrusted_input_in_a_script_is_reported_once_with_a_fix(expression, path):
     [problem] = warned(f'echo "${{{{ {expression} }}}}"')
     assert (problem.severity, problem.position.line) == ("warning", 7)
     assert f"${{{{ {path} }}}}" in problem.message
@@ -41,5 +41,5 @@ def test_text_of_others_in_a_script_is_told_once_with_the_remedy(expression, pat
     "expression",
     ["github.sha", "github.event.number", "github.event.repository.name", "matrix.os", "inputs.title", "env.TITLE"],
 )
-def test_what_others_cannot_choose_is_not_told(expression):
+def test_trusted_input_is_not_reported(expression):
     assert warned(f"echo ${{{{ {expression} }}}}") == ()

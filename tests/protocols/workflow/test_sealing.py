@@ -1,4 +1,4 @@
-"""Sealed secrets open for their recipients, as they were, and for nobody else; what is spoilt is refused."""
+"""Tests that only recipients can decrypt sealed secrets, and that corrupted data is rejected."""
 
 import json
 from contextlib import suppress
@@ -19,33 +19,34 @@ SEALED = seal(VALUES, SUBMITTER.peer_id, RECIPIENTS, RANDOM)
 
 
 @given(st.dictionaries(st.text(), st.dictionaries(st.text(), st.text())), st.binary(min_size=88, max_size=88))
-def test_every_recipient_gets_the_values_back(values: dict[str, dict[str, str]], random: bytes) -> None:
+def test_every_recipient_can_decrypt(values: dict[str, dict[str, str]], random: bytes) -> None:
     sealed = seal(values, SUBMITTER.peer_id, RECIPIENTS, random)
     for recipient in (WORKER, OTHER):
         assert open_sealed_untrusted(sealed, SUBMITTER.peer_id, recipient) == values
 
 
-def test_who_was_not_a_member_then_is_told_so() -> None:
+def test_non_recipient_gets_an_error() -> None:
     with pytest.raises(NotARecipient, match="sealed for other peers"):
         open_sealed_untrusted(SEALED, SUBMITTER.peer_id, STRANGER)
 
 
-def test_a_member_cannot_take_the_secrets_of_another_into_its_own_run() -> None:
+def test_secrets_cannot_be_reused_by_another_submitter() -> None:
     with pytest.raises(BadMessage, match="not sealed by the peer that submitted the run"):
         open_sealed_untrusted(SEALED, STRANGER.peer_id, WORKER)
 
 
-def test_the_length_of_a_short_secret_does_not_show() -> None:
+def test_length_of_a_short_secret_is_hidden() -> None:
     sealed = [seal({"": {"PIN": pin}}, SUBMITTER.peer_id, RECIPIENTS, RANDOM) for pin in ("1", "123456789")]
     assert len(sealed[0]) == len(sealed[1])
     assert "PIN" not in sealed[0]
 
 
 @given(st.data())
-def test_what_is_spoilt_is_a_bad_message(data: st.DataObject) -> None:
+def test_rejects_corrupted_data(data: st.DataObject) -> None:
     at = data.draw(st.integers(0, len(SEALED) - 1))
     spoilt = SEALED[:at] + data.draw(st.characters()) + SEALED[at + 1 :]
-    with suppress(BadMessage, NotARecipient):  # where the entry of another recipient was hit, it opens all the same
+    # Decryption still succeeds if only another recipient's entry was corrupted.
+    with suppress(BadMessage, NotARecipient):
         assert open_sealed_untrusted(spoilt, SUBMITTER.peer_id, WORKER) == VALUES
 
 
@@ -55,7 +56,7 @@ def test_garbage(text: str) -> None:
         open_sealed_untrusted(text, SUBMITTER.peer_id, WORKER)
 
 
-def test_the_key_of_a_recipient_without_the_right_box_opens_nothing() -> None:
+def test_decryption_fails_with_the_wrong_box() -> None:
     value = json.loads(SEALED)
     value["keys"][WORKER.peer_id] = value["keys"][OTHER.peer_id]
     with pytest.raises(BadMessage, match="decryption failed"):

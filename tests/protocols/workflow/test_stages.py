@@ -13,7 +13,7 @@ def test_a_stage_is_the_longest_chain_of_needs() -> None:
     assert compute_stages(needs) == ({"d": 2, "a": 0, "b": 1, "e": 3, "c": 0}, ())
 
 
-def test_a_cycle_is_told_from_its_first_job_on() -> None:
+def test_cycle_is_reported_from_its_first_job() -> None:
     needs = {"x": (), "w": ("b",), "a": ("b",), "b": ("c", "x"), "c": ("a",), "s": ("s",)}
     stage, stuck = compute_stages(needs)
     assert stage == {"x": 0}
@@ -21,7 +21,7 @@ def test_a_cycle_is_told_from_its_first_job_on() -> None:
 
 
 @given(st.dictionaries(st.integers(0, 12), st.lists(st.integers(0, 12), unique=True), max_size=13))
-def test_every_job_has_a_stage_after_its_needs_or_waits_for_a_told_cycle(graph: dict[int, list[int]]) -> None:
+def test_every_job_follows_its_needs_or_depends_on_a_reported_cycle(graph: dict[int, list[int]]) -> None:
     needs = {str(job): tuple(str(one) for one in needed if one in graph) for job, needed in graph.items()}
     stage, stuck = compute_stages(needs)
     assert stage.keys() | set(stuck) == needs.keys()

@@ -1,4 +1,4 @@
-"""A submission tells the tasks of its run, and what the run is about."""
+"""Tests for the task specs and run facts of a submission."""
 
 from dataclasses import replace
 
@@ -67,7 +67,7 @@ def test_one_task_for_the_whole_run() -> None:
     assert build_task_specs(plan, "run") == (TaskSpec("run", "run", (), ("linux", "big", "mac")),)
 
 
-def test_one_peer_cannot_have_any_number_of_labels() -> None:
+def test_label_count_of_a_whole_run_is_bounded() -> None:
     jobs = "".join(f"  j{n}: {{runs-on: l{n}, steps: [{{run: a}}]}}\n" for n in range(33))
     plan = plan_workflow("ci.yml", "on: push\njobs:\n" + jobs, event="push")
     assert len(build_task_specs(plan, "job")) == 33
@@ -75,7 +75,7 @@ def test_one_peer_cannot_have_any_number_of_labels() -> None:
         build_task_specs(plan, "run")
 
 
-def test_the_clock_bounds_how_many_tasks_are_spread() -> None:
+def test_number_of_distributed_tasks_is_bounded() -> None:
     matrix = f"{{runs-on: x, strategy: {{matrix: {{n: {list(range(200))}}}}}, steps: [{{run: a}}]}}"
     text = "on: push\njobs:\n" + "".join(f"  j{n}: {matrix}\n" for n in range(6))
     plan = plan_workflow("ci.yml", text, event="push")
@@ -84,7 +84,7 @@ def test_the_clock_bounds_how_many_tasks_are_spread() -> None:
     assert len(build_task_specs(plan, "run")) == 1
 
 
-def test_groups_and_deferred_jobs_are_told() -> None:
+def test_specs_include_groups_and_deferred_jobs() -> None:
     text = """
 on: push
 jobs:
@@ -106,7 +106,7 @@ def test_a_whole_run_has_the_group_of_its_jobs() -> None:
         build_task_specs(plan, "run")
 
 
-def test_a_job_is_asked_whether_it_runs_before_it_takes_a_group() -> None:
+def test_condition_is_evaluated_before_a_job_takes_its_group() -> None:
     matrix = "{{runs-on: x, strategy: {{matrix: {{n: [1, 2]}}}}, concurrency: d, {}steps: []}}"
     text = f"on: push\njobs: {{a: {matrix.format('if: github.ref, ')}, b: {matrix.format('')}}}"
     tasks = build_task_specs(plan_workflow("ci.yml", text, event="push"), "job")
@@ -114,13 +114,13 @@ def test_a_job_is_asked_whether_it_runs_before_it_takes_a_group() -> None:
     assert tasks[0] == TaskSpec("a (...)", "a", (), (), conditional=True, deferred=True)
 
 
-def test_the_actions_of_each_job_are_told_with_those_of_what_it_calls() -> None:
+def test_actions_of_a_job_include_those_of_called_workflows() -> None:
     assert build_run_facts(SUBMISSION, "job") == RunFacts("acme/app", "refs/heads/main", ACTIONS, workflow="ci.yml")
     whole = build_run_facts(SUBMISSION, "run").actions
     assert whole == {"run": tuple(sorted({action for used in ACTIONS.values() for action in used}))}
 
 
-def test_tags_are_told_by_the_job_that_they_stand_in() -> None:
+def test_tags_are_listed_by_job() -> None:
     text = "# P2P: p2p-only\n" + PLANNED.replace("plain: {", "plain: {name: web-scraping, ")
     tagged = replace(SUBMISSION, files={**FILES, "ci.yml": text})
     assert build_run_facts(tagged, "job").tags == {"": ("p2p-only",), "plain": ("web-scraping",)}
@@ -128,13 +128,13 @@ def test_tags_are_told_by_the_job_that_they_stand_in() -> None:
     assert build_run_facts(SUBMISSION, "job").tags == {}
 
 
-def test_a_repository_is_known_by_its_host_where_there_is_one() -> None:
+def test_repository_name_includes_its_host() -> None:
     known = replace(SUBMISSION, git={**GIT, "origin": "github.com/acme/app"})
     assert build_run_facts(known, "job").repository == "github.com/acme/app"
     assert build_run_facts(replace(SUBMISSION, git={}), "job").repository == ""
 
 
-def test_too_many_actions_are_not_told() -> None:
+def test_too_many_actions_are_omitted() -> None:
     most = {f"a/b@{number}" for number in range(ACTIONS_MAX)}
     assert limit_run_facts(RunFacts("r", "", {"a": tuple(most)})).actions is not None
     assert limit_run_facts(RunFacts("r", "", {"a": tuple(most), "b": ("c/d@1",)})) == RunFacts("r")

@@ -1,4 +1,4 @@
-"""Texts with `${{ }}` in them."""
+"""Tests for strings that contain `${{ }}` expressions."""
 
 import pytest
 from hypothesis import given

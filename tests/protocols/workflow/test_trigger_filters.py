@@ -53,7 +53,7 @@ def test_a_push_passes_the_filters_of_branches_tags_and_paths(
     ("message", "wish"),
     [("Fix [skip ci] it", "[skip ci]"), ("Fix\n\nskip-checks: true\n", "skip-checks: true"), ("skip ci", "")],
 )
-def test_a_commit_can_say_that_it_starts_nothing(message: str, wish: str) -> None:
+def test_commit_message_can_skip_workflows(message: str, wish: str) -> None:
     decision = match_trigger(Trigger("push"), "push", {**MAIN, "head_commit": {"message": message}})
     assert decision.starts is not bool(wish)
     assert decision.reason == (
@@ -67,7 +67,7 @@ def pull(action: str) -> dict[str, Any]:
     return {"action": action, "pull_request": {"base": {"ref": "main"}, "head": {"ref": "topic"}}}
 
 
-def test_a_pull_request_starts_on_what_changes_its_code_and_is_filtered_by_its_base() -> None:
+def test_pull_request_triggers_on_code_changes_and_is_filtered_by_base() -> None:
     trigger = Trigger("pull_request", branches=("main",))
     assert match_trigger(trigger, "pull_request", pull("synchronize"), ["a"]).starts
     closed = match_trigger(trigger, "pull_request", pull("closed"), ["a"])
@@ -88,20 +88,20 @@ def test_the_run_of_a_workflow_is_filtered_by_name_branch_and_type() -> None:
     assert refused == TriggerDecision(False, "it is triggered by runs of Build, Lint, not of Deploy")
 
 
-def test_a_dispatch_from_outside_is_filtered_by_its_type() -> None:
+def test_repository_dispatch_is_filtered_by_type() -> None:
     trigger = Trigger("repository_dispatch", types=("deploy",))
     assert match_trigger(trigger, "repository_dispatch", {"action": "deploy"}).starts
     refused = match_trigger(trigger, "repository_dispatch", {"action": "test"})
     assert refused == TriggerDecision(False, "its activity types are deploy, but the event's type is test")
 
 
-def test_a_schedule_is_told_by_its_text() -> None:
+def test_schedule_is_matched_by_its_cron_text() -> None:
     trigger = Trigger("schedule", schedules=(("0 5 * * *", "UTC"),))
     assert match_trigger(trigger, "schedule", {"schedule": "0 5 * * *"}).starts
     assert not match_trigger(trigger, "schedule", {"schedule": "0 6 * * *"}).starts
 
 
-def test_a_workflow_that_listens_to_others_says_to_which() -> None:
+def test_mismatched_event_lists_the_triggers() -> None:
     triggers = (Trigger("push"), Trigger("schedule"))
     assert decide(triggers, "issues", {}, None) == TriggerDecision(
         False, "it is not triggered by issues; its triggers are push, schedule"

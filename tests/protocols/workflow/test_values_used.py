@@ -1,4 +1,4 @@
-"""Tests that a run takes along the secrets that its workflow can read, and no others."""
+"""Tests that a run includes only the secrets that its workflow can read."""
 
 import pytest
 
@@ -15,7 +15,7 @@ def used(step: str) -> set[str]:
         ("echo secrets.PLAIN", set[str]()),
         ("echo ${{ secrets.Token }} ${{ github.ref }}", {"TOKEN"}),
         ("gh pr list ${{ github.token }}", {"GITHUB_TOKEN"}),
-        ('${{ SECRETS["x"] }}', set[str]()),  # double quotes are no string: it can never be evaluated
+        ('${{ SECRETS["x"] }}', set[str]()),  # double quotes do not form a string, so this can never be evaluated
         ("${{ secrets[''''a''''] }}".replace("''''", "''"), {"A"}),
         ("${{ secrets.A || secrets.b }}", {"A", "B"}),
         ("${{ toJSON(secrets) }}", {ALL}),
@@ -28,7 +28,7 @@ def test_secrets_that_a_step_reads(step: str, names: set[str]) -> None:
     assert used(step) == names
 
 
-def test_a_text_that_yaml_escapes_is_read_as_it_will_be_evaluated() -> None:
+def test_yaml_escapes_are_resolved_before_scanning() -> None:
     assert find_secret_usage(['on: push\nenv: {A: "${{ \\u0073ecrets.T }}"}']).secrets == {"T"}
 
 
@@ -46,14 +46,14 @@ def test_environments() -> None:
     assert ALL in find_secret_usage(["jobs: {a: {environment: '${{ inputs.to }}'}}"]).environments
 
 
-def test_what_is_needed_of_what_is_kept() -> None:
+def test_selects_only_the_needed_stored_values() -> None:
     kept = {"": {"A": "1", "B": "2"}, "prod": {"A": "3"}, "stage": {"A": "4"}}
     uses = find_secret_usage(["jobs: {a: {environment: prod, env: {X: '${{ secrets.a }}', Y: '${{ vars.b }}'}}}"])
     assert uses.select_secrets(kept) == {"": {"A": "1"}, "prod": {"A": "3"}}
     assert uses.select_variables(kept) == {"": {"B": "2"}}
 
 
-def test_who_asks_for_more_in_the_log_gets_it() -> None:
+def test_debug_logging_values_are_included() -> None:
     kept = {"": {"ACTIONS_STEP_DEBUG": "true", "OTHER": "x"}}
     assert find_secret_usage(["jobs: {}"]).select_variables(kept) == {"": {"ACTIONS_STEP_DEBUG": "true"}}
 

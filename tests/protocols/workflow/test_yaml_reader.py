@@ -1,4 +1,4 @@
-"""YAML 1.2 with positions, from strangers."""
+"""Tests for reading untrusted YAML 1.2 with source positions."""
 
 import math
 from typing import Any
@@ -66,11 +66,11 @@ def test_scalars_follow_the_core_schema(text: str, value: object) -> None:
     assert type(got) is type(value)
 
 
-def test_not_a_number_is_one() -> None:
+def test_parses_nan() -> None:
     assert math.isnan(plain(read("x: .nan"))["x"])
 
 
-def test_every_node_knows_where_it_begins() -> None:
+def test_every_node_has_a_position() -> None:
     root = read("a:\n  - b: 'c'\n    d: [1, {e: f}]\n")
     assert descend(root, ["a"]).position == Position(2, 3)
     assert descend(root, ["a", 0, "b"]).position == Position(2, 8)
@@ -123,7 +123,7 @@ def test_an_anchor_may_be_defined_again() -> None:
         ("x" * (FILE_BYTES_MAX + 1), "the limit is 2097152", Position(1, 1)),
     ],
 )
-def test_what_is_wrong_is_told_with_its_place(source: str | bytes, message: str, position: Position) -> None:
+def test_problems_have_a_position(source: str | bytes, message: str, position: Position) -> None:
     _, problems = read_yaml_untrusted(source)
     assert message in problems[0].message
     assert problems[0].position == position
@@ -137,7 +137,7 @@ def test_aliases_cannot_grow_without_bound() -> None:
     assert str(ALIASED_NODES_MAX) in problems[0].message
 
 
-def test_a_deep_or_wide_file_is_answered_at_once() -> None:
+def test_deep_or_wide_file_is_handled_quickly() -> None:
     for text in ("[" * 500_000, "- " * 400_000, "{a: " * 200_000, "&a " * 300_000):
         node, problems = read_yaml_untrusted(text)
         assert node is None

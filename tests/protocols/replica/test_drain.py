@@ -1,4 +1,4 @@
-"""A machine that drains finishes what it runs, claims nothing new, and says so."""
+"""Tests that a draining machine finishes its jobs, claims no new ones, and announces that it is draining."""
 
 import pytest
 
@@ -14,30 +14,30 @@ FOUNDER, ANNA = 1, 2
 
 
 def drain(stage: Stage, member: int, on: bool = True) -> list[Effect]:
-    """The user asks for it."""
+    """Request a drain as the user."""
     return stage.handle(DrainRequested(7, key(member).peer_id, on))
 
 
-def both(me: int) -> Stage:
-    """The founder, and Anna, who is no admin."""
+def make_pair(me: int) -> Stage:
+    """Return the harness for one of two members: the founder, or Anna, who is not an admin."""
     pen = Pen()
     pen.join(ANNA)
     return Stage(pen, me)
 
 
-def test_it_claims_nothing_until_that_is_over() -> None:
+def test_claims_nothing_while_draining() -> None:
     stage = Stage(Pen(), FOUNDER)
-    said = broadcasts(drain(stage, FOUNDER) + untimed(stage.wait(1.0)))[0]
-    assert (said.draining, said.slots) == (True, 0)
+    announcement = broadcasts(drain(stage, FOUNDER) + untimed(stage.wait(1.0)))[0]
+    assert (announcement.draining, announcement.slots) == (True, 0)
     stage.handle(WorkerWaiting(1, 1, frozenset()))
     stage.handle_submission(submit())
     assert not stage.written(untimed(stage.wait(60.0)), Claim)
     effects = drain(stage, FOUNDER, on=False) + untimed(stage.wait(5.0))
     assert stage.written(effects, Claim)
-    assert [each.draining for each in broadcasts(effects)][-1] is False
+    assert [broadcast.draining for broadcast in broadcasts(effects)][-1] is False
 
 
-def test_what_runs_goes_on_and_what_has_not_started_is_given_back() -> None:
+def test_running_tasks_continue_and_unstarted_claims_are_released() -> None:
     stage = Stage(Pen(), FOUNDER)
     _, effects = stage.handle_submission(submit())
     assert of(effects + untimed(stage.wait(5.0)), StartTask)
@@ -53,7 +53,7 @@ def test_what_runs_goes_on_and_what_has_not_started_is_given_back() -> None:
     assert stage.written(drain(stage, FOUNDER), Release)
 
 
-def test_after_a_start_it_drains_only_if_that_is_kept() -> None:
+def test_drain_survives_a_restart_only_if_persistent() -> None:
     for draining in (True, False):
         stage = Stage(Pen(), FOUNDER)
         stage.replica.start(stage.instant(), (), draining=draining)
@@ -61,27 +61,27 @@ def test_after_a_start_it_drains_only_if_that_is_kept() -> None:
         assert bool(stage.written(effects + untimed(stage.wait(5.0)), Claim)) != draining
 
 
-def test_an_admin_is_heeded_and_nobody_else() -> None:
-    stage = both(ANNA)
+def test_only_drain_commands_from_admins_are_applied() -> None:
+    stage = make_pair(ANNA)
     stage.connect(FOUNDER)
-    (heeded,) = of(stage.tell(FOUNDER, DrainCommand(on=True, persistent=True)), Drain)
-    assert heeded == Drain(on=True, persistent=True, by=key(FOUNDER).peer_id)
-    stage = both(FOUNDER)
+    (effect,) = of(stage.tell(FOUNDER, DrainCommand(on=True, persistent=True)), Drain)
+    assert effect == Drain(on=True, persistent=True, by=key(FOUNDER).peer_id)
+    stage = make_pair(FOUNDER)
     stage.connect(ANNA)
     assert not of(stage.tell(ANNA, DrainCommand(on=True, persistent=False)), Drain)
 
 
-def test_an_admin_asks_a_member_that_is_connected() -> None:
-    stage = both(FOUNDER)
-    (answer,) = of(drain(stage, ANNA), Reply)
-    assert isinstance(answer.error, TryLater)
+def test_draining_another_member_requires_a_connection() -> None:
+    stage = make_pair(FOUNDER)
+    (reply,) = of(drain(stage, ANNA), Reply)
+    assert isinstance(reply.error, TryLater)
     stage.connect(ANNA)
     assert (key(ANNA).peer_id, DrainCommand(on=True, persistent=False)) in sends(drain(stage, ANNA))
 
 
 @pytest.mark.parametrize(("member", "error"), [(FOUNDER, NotAllowed), (3, NotFound)])
-def test_others_are_told_why_not(member: int, error: type[Exception]) -> None:
-    stage = both(ANNA)
+def test_invalid_drain_requests_return_errors(member: int, error: type[Exception]) -> None:
+    stage = make_pair(ANNA)
     stage.connect(FOUNDER)
-    (answer,) = of(drain(stage, member), Reply)
-    assert isinstance(answer.error, error)
+    (reply,) = of(drain(stage, member), Reply)
+    assert isinstance(reply.error, error)

@@ -1,4 +1,4 @@
-"""Tests that of several runs for one occasion one counts, the same for every peer."""
+"""Tests that all peers choose the same run among several with one trigger key."""
 
 from coterie_protocols.clock.ops import Done, Release, TriggerKey
 from coterie_protocols.effects import StartTask, StopTask
@@ -8,58 +8,58 @@ from protocols.scheduling.test_state import observe
 from protocols.stage import Stage, of
 
 TICK = TriggerKey("nightly", "0 5 * * */1766466000000")
-AGAIN = submit(occasion=TICK)
+TRIGGERED = submit(occasion=TICK)
 
 
 def statuses(pen: Pen) -> list[str]:
-    """The statuses of the runs in the order of writing."""
+    """Return the statuses of the runs in write order."""
     state = observe(pen).state
     return [run.get_status(state.authority) for run in state.runs]
 
 
-def test_the_earlier_one_counts() -> None:
+def test_earlier_run_wins() -> None:
     pen = Pen()
-    pen.write(1, AGAIN)
-    pen.write(1, AGAIN)
+    pen.write(1, TRIGGERED)
+    pen.write(1, TRIGGERED)
     pen.write(1, submit(occasion=TriggerKey("nightly", "another")))
     pen.write(1, submit())
     assert statuses(pen) == ["queued", "cancelled", "queued", "queued"]
 
 
-def test_what_is_done_is_not_done_again_for_a_latecomer() -> None:
+def test_finished_run_wins_over_an_earlier_one_that_arrives_late() -> None:
     pen = Pen()
     pen.join(2)
     pen.write(1)
-    first = pen.write(1, AGAIN)
+    first = pen.write(1, TRIGGERED)
     pen.write(1, done(run_of(first), pen.write(1, claim(run_of(first)))))
-    late = pen.write(2, AGAIN, parents=[pen.entries[2]])
+    late = pen.write(2, TRIGGERED, parents=[pen.entries[2]])
     assert late.header.lamport < first.header.lamport
     assert statuses(pen) == ["success", "cancelled"]
 
 
-def test_a_run_that_began_and_does_not_count_is_stopped_and_says_no_result() -> None:
+def test_invalidated_run_is_stopped_without_a_result() -> None:
     pen = Pen()
     pen.join(2)
     pen.join(3)
     pen.write(1)
     stage = Stage(pen, 2)
     late = pen.write(1, submit(spec("t"), spec("u", "t"), occasion=TICK))
-    early = pen.write(3, AGAIN, parents=[pen.entries[3]])
+    early = pen.write(3, TRIGGERED, parents=[pen.entries[3]])
     (start,) = of(stage.hear(late), StartTask)
     assert start.run == run_of(late)
     effects = stage.hear(early)
     (stop,) = of(effects, StopTask)
     assert "the same trigger" in stop.reason
-    assert [each.run for each in of(effects, StartTask)] == [run_of(early)]
+    assert [effect.run for effect in of(effects, StartTask)] == [run_of(early)]
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, TaskResult("cancelled")))
     assert not stage.written(effects, Done)
     assert len(stage.written(effects, Release)) == 1
 
 
-def test_who_may_not_submit_can_not_take_the_place_of_a_run() -> None:
+def test_run_without_the_submit_role_cannot_displace_another() -> None:
     pen = Pen()
     pen.join(2, "work")
-    pen.write(2, AGAIN, parents=[pen.entries[2]])
+    pen.write(2, TRIGGERED, parents=[pen.entries[2]])
     pen.write(1)
-    pen.write(1, AGAIN)
+    pen.write(1, TRIGGERED)
     assert statuses(pen) == ["queued"]

@@ -1,4 +1,4 @@
-"""Members are refused what others began; `vectors/rights.json` shows what becomes of those who do it all the same."""
+"""Tests that members cannot change others' runs and workflows. `vectors/rights.json` covers ops written regardless."""
 
 import pytest
 
@@ -11,19 +11,19 @@ from protocols.right_vectors import ANNA, BEN, BREAKING, FOUNDER, coterie
 from protocols.stage import Stage, of, untimed
 
 
-def answer(effects: list[Effect]) -> Reply:
-    """The one answer."""
-    (found,) = of(effects, Reply)
-    return found
+def get_reply(effects: list[Effect]) -> Reply:
+    """Return the only reply."""
+    (result,) = of(effects, Reply)
+    return result
 
 
-def test_who_may_not_cancel_a_run_is_told_who_may_and_nothing_is_written() -> None:
+def test_unauthorized_cancel_names_who_may_cancel_and_writes_nothing() -> None:
     pen = coterie()
     run = run_of(pen.write(ANNA, submit()))
     stage = Stage(pen, BEN)
     stage.connect(ANNA)
     effects = stage.handle(RunCancelled(1, run, "mine is urgent"))
-    error = answer(effects).error
+    error = get_reply(effects).error
     assert isinstance(error, NotAllowed)
     assert error.message == f"run {run} was submitted by peer 2"
     assert error.hint == "run the command on one of these machines: peer 2, the founder of home"
@@ -31,50 +31,50 @@ def test_who_may_not_cancel_a_run_is_told_who_may_and_nothing_is_written() -> No
 
 
 @pytest.mark.parametrize("me", [ANNA, FOUNDER])
-def test_who_submitted_a_run_and_admins_may_cancel_it(me: int) -> None:
+def test_submitter_and_admins_may_cancel_a_run(me: int) -> None:
     pen = coterie()
     run = run_of(pen.write(ANNA, submit()))
     stage = Stage(pen, me)
-    assert answer(stage.handle(RunCancelled(1, run, "enough"))).run == run
-    found = stage.replica.state.run(run)
-    assert found is not None
-    assert found.get_status(stage.replica.state.authority) == "cancelled"
+    assert get_reply(stage.handle(RunCancelled(1, run, "enough"))).run == run
+    result = stage.replica.state.run(run)
+    assert result is not None
+    assert result.get_status(stage.replica.state.authority) == "cancelled"
 
 
-def test_who_registered_a_workflow_may_cancel_the_runs_that_others_started_of_it() -> None:
+def test_registrant_may_cancel_runs_of_its_workflow() -> None:
     pen = coterie()
     pen.write(ANNA, register("nightly"))
     run = run_of(pen.write(BEN, submit(occasion=TriggerKey("nightly", "schedule/1"))))
-    assert answer(Stage(pen, ANNA).handle(RunCancelled(1, run, "enough"))).run == run
+    assert get_reply(Stage(pen, ANNA).handle(RunCancelled(1, run, "enough"))).run == run
 
 
 @pytest.mark.parametrize("op", [register("nightly"), Unregister("nightly")])
-def test_a_name_that_another_registered_is_refused_with_a_way_on(op: Register | Unregister) -> None:
+def test_name_registered_by_another_member_is_rejected_with_a_hint(op: Register | Unregister) -> None:
     pen = coterie()
     pen.write(ANNA, register("nightly"))
     stage = Stage(pen, BEN)
-    error = answer(stage.handle(RegistrationChanged(1, op))).error
+    error = get_reply(stage.handle(RegistrationChanged(1, op))).error
     assert isinstance(error, NotAllowed)
     assert error.message == "the workflow 'nightly' was registered by peer 2"
     assert ("--name NAME" in (error.hint or "")) == isinstance(op, Register)
-    assert answer(stage.handle(RegistrationChanged(2, register("mine")))).error is None
+    assert get_reply(stage.handle(RegistrationChanged(2, register("mine")))).error is None
 
 
-def test_where_the_first_release_founded_the_coterie_all_stays_as_it_was() -> None:
+def test_legacy_coterie_has_no_ownership_checks() -> None:
     pen = coterie(rules=False)
     run = run_of(pen.write(ANNA, submit()))
     pen.write(ANNA, register("nightly"))
     stage = Stage(pen, BEN)
-    assert answer(stage.handle(RunCancelled(1, run, "mine is urgent"))).error is None
-    assert answer(stage.handle(RegistrationChanged(2, Unregister("nightly")))).error is None
+    assert get_reply(stage.handle(RunCancelled(1, run, "mine is urgent"))).error is None
+    assert get_reply(stage.handle(RegistrationChanged(2, Unregister("nightly")))).error is None
 
 
-def test_a_group_has_its_way_though_nobody_who_submitted_anything_is_up() -> None:
+def test_concurrency_group_is_enforced_while_the_submitters_are_offline() -> None:
     pen = coterie()
-    speaker = min((ANNA, BEN), key=lambda number: key(number).peer_id)
-    other = ANNA + BEN - speaker
+    canceller = min((ANNA, BEN), key=lambda number: key(number).peer_id)
+    other = ANNA + BEN - canceller
     old, _ = (pen.write(other, submit(group=BREAKING)) for _ in range(2))
-    stage = Stage(pen, speaker, settled=False)
+    stage = Stage(pen, canceller, settled=False)
     happened = stage.first + untimed(stage.wait(60.0))
     assert [op.run for _, op in stage.written(happened, Cancel)] == [run_of(old)], "once"
     state = stage.replica.state

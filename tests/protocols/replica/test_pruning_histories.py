@@ -1,4 +1,4 @@
-"""Peers that forget at other times, keep all, or come late agree, whatever happened before and after a checkpoint."""
+"""Tests that peers agree around a checkpoint whether they prune early, prune late, never prune or join later."""
 
 from collections.abc import Sequence
 
@@ -26,11 +26,11 @@ NOW = Instant(1.0, 2_000_000)
 
 
 WORDS = ("remove", "remove", "roles")
-"""The ops about members that the founder writes, beside all other moves."""
+"""The membership moves that the founder writes in addition to the other kinds."""
 
 
 class Coterie(History):
-    """A history in which members are removed, too."""
+    """A history that also includes removals and role changes."""
 
     def _play(self, kind: str, who: int, what: int, over: int) -> None:
         others = [author for author in self.authors if author != 1]
@@ -44,7 +44,7 @@ class Coterie(History):
 
 
 class Peer(Observer):
-    """A peer that can forget."""
+    """A peer that can prune."""
 
     def __init__(self, coterie: Cid, me: int, *, keeps_all: bool = False) -> None:
         super().__init__(coterie)
@@ -55,16 +55,16 @@ class Peer(Observer):
         self.forgetting = Pruner(self.me, self.clock, self.state, presence, self.credentials)
 
     def hear(self, events: Sequence[Event]) -> None:
-        """Takes in a complete answer of another peer."""
+        """Apply a complete sync response from another peer."""
         for event in events:
-            for each in self.clock.insert(event, in_response=True):
-                self.stored[each.cid] = each
-                self.credentials.add_event(each)
-                self.state.apply(each)
+            for inserted in self.clock.insert(event, in_response=True):
+                self.stored[inserted.cid] = inserted
+                self.credentials.add_event(inserted)
+                self.state.apply(inserted)
                 self.state.unload_ended()
 
     def heed(self) -> None:
-        """Heeds all checkpoints, and drops what may go."""
+        """Apply all checkpoints and drop the prunable events."""
         self.forgetting.on_history_aged(
             RetentionUpdated(dict.fromkeys(self.clock.frontier, 2**50), NOW.wall_ms, {}, 0, 0), Reaction(NOW)
         )
@@ -72,19 +72,19 @@ class Peer(Observer):
         self.drop()
 
     def drop(self) -> None:
-        """Drops what lies below the cut."""
+        """Drop the events below the pruning horizon."""
         if not self.state.keeps_pruned_runs:
-            gone = [
+            pruned = [
                 e
                 for e in self.stored.values()
                 if self.clock.horizon.covers(e.header) and not self.forgetting.must_retain(e)
             ]
-            for event in gone:
+            for event in pruned:
                 del self.stored[event.cid]
-            self.clock.record_pruning(len(self.stored), gone)
+            self.clock.record_pruning(len(self.stored), pruned)
 
     def look(self) -> dict[str, object]:
-        """Lists all on which peers must agree."""
+        """Return everything that peers must agree on."""
         state = self.state
         live = [run for run in state.runs if not state.is_archived(run)]
         return {
@@ -97,7 +97,7 @@ class Peer(Observer):
 
 
 def write_checkpoint(admin: Peer, history: History, first: int) -> Checkpoint | None:
-    """The admin finds the first events old, and writes what it must."""
+    """Mark the first events as old for the admin, and write the resulting ops."""
     below = history.pen.events[:first]
     seqs: dict[str, int] = {}
     for header in (event.header for event in below):
@@ -116,17 +116,20 @@ def write_checkpoint(admin: Peer, history: History, first: int) -> Checkpoint | 
     return next(op for op in reaction.ops if isinstance(op, Checkpoint))
 
 
-def newcomer(giver: Peer, knows: Sequence[Event], *, like: Peer) -> Peer:
-    """A peer that takes over the clock of another one."""
-    peer, aside = Peer(giver.clock.coterie, 9, keeps_all=like.state.keeps_pruned_runs), Observer(giver.clock.coterie)
+def newcomer(sender: Peer, knows: Sequence[Event], *, like: Peer) -> Peer:
+    """Return a peer that replaces its log with that of another peer."""
+    peer, staging = (
+        Peer(sender.clock.coterie, 9, keeps_all=like.state.keeps_pruned_runs),
+        Observer(sender.clock.coterie),
+    )
     peer.hear(knows)
-    takeover = LogReplacement(key(9), peer.clock, peer.state, peer.credentials, aside)
+    replacement = LogReplacement(key(9), peer.clock, peer.state, peer.credentials, staging)
     reaction = Reaction(NOW)
-    checkpoints = [event for cid in giver.state.applied_checkpoints if (event := giver.event(cid)) is not None]
-    takeover.start(giver.me, checkpoints, reaction)
-    takeover.ingest(giver.stored.values(), reaction)
-    aside.stored = {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, StageEvent)}
-    takeover.complete(reaction)
+    checkpoints = [event for cid in sender.state.applied_checkpoints if (event := sender.event(cid)) is not None]
+    replacement.start(sender.me, checkpoints, reaction)
+    replacement.ingest(sender.stored.values(), reaction)
+    staging.stored = {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, StageEvent)}
+    replacement.complete(reaction)
     assert isinstance(reaction.effects[-1], ReplaceLog)
     peer.stored = {effect.event.cid: effect.event for effect in reaction.effects if isinstance(effect, StageEvent)}
     return peer
@@ -135,29 +138,29 @@ def newcomer(giver: Peer, knows: Sequence[Event], *, like: Peer) -> Peer:
 moves = st.lists(st.tuples(st.sampled_from((*KINDS, *WORDS)), small, small, small), min_size=4, max_size=20)
 later = st.lists(st.tuples(st.sampled_from((*KINDS, *WORDS)), small, small, small), max_size=12)
 histories = given(moves, later, st.integers(2, 30), st.sampled_from([1, 2, 600]))
-"""What happens before a checkpoint and after it, how many events are old, and how many authors fit into an event."""
+"""Moves before and after a checkpoint, the number of old events, and the number of authors per event."""
 
 
 @settings(max_examples=300)
 @histories
-def test_all_agree_whenever_they_forget(before: list[Move], after: list[Move], first: int, room: int) -> None:
+def test_peers_agree_regardless_of_when_they_prune(
+    before: list[Move], after: list[Move], first: int, room: int
+) -> None:
     _play(before, after, first, room)
 
 
 @pytest.mark.nightly
 @settings(max_examples=10_000, derandomize=False)
 @histories
-def test_all_agree_in_histories_that_nobody_played(
-    before: list[Move], after: list[Move], first: int, room: int
-) -> None:
-    """Others each night."""
+def test_peers_agree_in_random_histories(before: list[Move], after: list[Move], first: int, room: int) -> None:
+    """Uses new random examples on every run."""
     _play(before, after, first, room)
 
 
-def _play(before: list[Move], after: list[Move], first: int, room: int) -> None:
+def _play(before: list[Move], after: list[Move], first: int, authors_max: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(pruning, "PRUNED_EVENTS_MIN", 1)
-        patch.setattr(horizon_parts, "PART_AUTHORS_MAX", room)
+        patch.setattr(horizon_parts, "PART_AUTHORS_MAX", authors_max)
         _compare(before, after, first)
 
 
@@ -173,9 +176,11 @@ def _compare(before: list[Move], after: list[Move], first: int) -> None:
     for peer in (at_once, archive):
         peer.hear(events)
         peer.heed()
-        told = {run.id: run.get_status(peer.state.authority) for run in peer.state.runs}
-        assert told.items() >= {id: ended[id] for id in told.keys() & ended.keys()}.items(), "what had ended goes on"
-    assert told.keys() >= ended.keys(), "it shows them all"
+        statuses = {run.id: run.get_status(peer.state.authority) for run in peer.state.runs}
+        assert statuses.items() >= {id: ended[id] for id in statuses.keys() & ended.keys()}.items(), (
+            "finished runs must keep their status"
+        )
+    assert statuses.keys() >= ended.keys(), "an archiving peer must show all runs"
     for move in after:
         history._play(*move)
     slow = Peer(events[0].cid, 4)
@@ -184,7 +189,7 @@ def _compare(before: list[Move], after: list[Move], first: int) -> None:
         peer.heed()
     expected = at_once.look()
     assert archive.look() == expected
-    if not slow.clock.horizon:  # it knows a late branch: it gives way to what all others agree on
+    if not slow.clock.horizon:  # it has a late fork, so it adopts the log that the others agree on
         slow = newcomer(at_once, [*slow.stored.values()], like=slow)
     assert slow.look() == expected
     assert newcomer(at_once, events[:1], like=slow).look() == expected

@@ -1,4 +1,4 @@
-"""A machine notes its name where others cannot read it from its entry, and those that come later know it by that."""
+"""Tests that a machine publishes its name in a note when its entry does not contain that name."""
 
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.effects import Save
@@ -11,20 +11,20 @@ FOUNDER, ANNA, BEN = 1, 2, 3
 
 
 def notes(happened: Timed) -> list[Note]:
-    """The notes that were written."""
-    return [op for _, each in happened if isinstance(each, Save) for op in each.event.ops if isinstance(op, Note)]
+    """Return the notes that were written."""
+    return [op for _, effect in happened if isinstance(effect, Save) for op in effect.event.ops if isinstance(op, Note)]
 
 
 def name(stage: Stage, member: int) -> str:
-    """The name of a member, as this peer knows it."""
+    """Return a member's name as this peer knows it."""
     return stage.replica.scheduler.get_name(key(member).peer_id)
 
 
-def test_a_founder_notes_its_name_once_and_later_members_know_it() -> None:
+def test_founder_publishes_its_name_once() -> None:
     pen = Pen()
     pen.join(ANNA)
     founder = Stage(pen, FOUNDER)
-    assert notes(founder.wait(60.0)) == []  # nobody would hear it
+    assert notes(founder.wait(60.0)) == []  # no member is connected
     founder.connect(ANNA)
     assert notes(founder.wait(PUBLISH_DELAY_S + 1.0)) == [Note(NAMES_TOPIC, {key(FOUNDER).peer_id: "peer 1"})]
     pen.join(BEN)
@@ -34,7 +34,7 @@ def test_a_founder_notes_its_name_once_and_later_members_know_it() -> None:
     assert notes(again.wait(60.0)) == []
 
 
-def test_whose_entry_has_its_name_notes_nothing() -> None:
+def test_name_is_not_published_if_the_entry_has_it() -> None:
     pen = Pen()
     pen.join(ANNA)
     stage = Stage(pen, ANNA)
@@ -42,7 +42,7 @@ def test_whose_entry_has_its_name_notes_nothing() -> None:
     assert notes(stage.wait(60.0)) == []
 
 
-def test_a_renamed_machine_that_may_only_read_is_known_by_its_new_name() -> None:
+def test_observer_can_publish_a_new_name() -> None:
     pen = Pen()
     pen.join(ANNA, "observe")
     pen.write(ANNA, Note(NAMES_TOPIC, {key(ANNA).peer_id: "desk"}))
@@ -52,7 +52,7 @@ def test_a_renamed_machine_that_may_only_read_is_known_by_its_new_name() -> None
     assert name(stage, ANNA) == "desk"
 
 
-def test_nobody_names_others_or_goes_on_after_its_removal() -> None:
+def test_ignores_names_set_by_others_or_after_removal() -> None:
     pen = Pen()
     pen.join(ANNA)
     pen.join(BEN)

@@ -1,4 +1,4 @@
-"""What a restored machine writes again of what it did alone, and what it leaves out."""
+"""Tests for which of its unsynced events a restored machine replays."""
 
 from dataclasses import replace
 
@@ -9,19 +9,19 @@ from protocols.building import Pen, cancel, claim, done, register, run_of, submi
 from protocols.histories import Observer
 
 
-def written_again(pen: Pen, lost: list[Event], registered: tuple[str, ...] = ()) -> tuple[Observer, RestoreReplay]:
-    """The founder's new clock, in which nothing of that happened."""
+def replay_lost_events(pen: Pen, lost: list[Event], registered: tuple[str, ...] = ()) -> tuple[Observer, RestoreReplay]:
+    """Replay the lost events into a new clock of the founder that lacks them."""
     new = Pen()
     new.join(2)
 
     def write(ops: tuple[Op, ...], ms: int) -> Event:
         return new.write(1, *ops, time_ms=ms)
 
-    writing = RestoreReplay(write, {event.cid for event in lost}, registered)
-    writing.replay(pen.events)
+    replay = RestoreReplay(write, {event.cid for event in lost}, registered)
+    replay.replay(pen.events)
     observer = Observer(new.coterie)
     observer.receive_all(new.events)
-    return observer, writing
+    return observer, replay
 
 
 def coterie() -> Pen:
@@ -30,51 +30,51 @@ def coterie() -> Pen:
     return pen
 
 
-def test_runs_keep_their_results_whoever_worked_on_them() -> None:
+def test_runs_keep_their_results_regardless_of_worker() -> None:
     pen = coterie()
     submission = pen.write(1, submit(), time_ms=5_000)
     pen.write(2, done(run_of(submission), pen.write(2, claim(run_of(submission)))))
-    observer, writing = written_again(pen, [submission])
-    run = observer.state.run(writing.runs[run_of(submission)])
+    observer, replay = replay_lost_events(pen, [submission])
+    run = observer.state.run(replay.runs[run_of(submission)])
     assert run is not None
     assert run.get_status(observer.state.authority) == "success"
     assert run.submission is not None
     assert run.submission.header.time_ms == 5_000
 
 
-def test_what_was_begun_is_open_again_and_what_was_cancelled_stays_so() -> None:
+def test_started_runs_reopen_and_cancelled_runs_stay_cancelled() -> None:
     pen = coterie()
     begun, cancelled = pen.write(1, submit()), pen.write(1, submit())
     pen.write(1, claim(run_of(begun)))
     pen.write(1, cancel(run_of(cancelled)))
-    observer, writing = written_again(pen, [begun, cancelled])
-    runs = [observer.state.run(writing.runs[run_of(event)]) for event in (begun, cancelled)]
+    observer, replay = replay_lost_events(pen, [begun, cancelled])
+    runs = [observer.state.run(replay.runs[run_of(event)]) for event in (begun, cancelled)]
     assert [run and run.get_status(observer.state.authority) for run in runs] == ["queued", "cancelled"]
 
 
-def test_a_run_that_repeats_another_one_repeats_its_new_form() -> None:
+def test_rerun_refers_to_the_replayed_run() -> None:
     pen = coterie()
     first = pen.write(1, submit())
-    again = pen.write(1, replace(submit(), rerun=Rerun(run_of(first), 2)))
-    observer, writing = written_again(pen, [first, again])
-    run = observer.state.run(writing.runs[run_of(again)])
+    rerun_event = pen.write(1, replace(submit(), rerun=Rerun(run_of(first), 2)))
+    observer, replay = replay_lost_events(pen, [first, rerun_event])
+    run = observer.state.run(replay.runs[run_of(rerun_event)])
     assert run is not None
     assert run.submission is not None
-    assert run.submission.op.rerun == Rerun(writing.runs[run_of(first)], 2)
+    assert run.submission.op.rerun == Rerun(replay.runs[run_of(first)], 2)
 
 
-def test_others_have_the_runs_for_occasions_and_newer_workflows_of_their_own() -> None:
+def test_triggered_runs_and_existing_registrations_are_not_replayed() -> None:
     pen = coterie()
     lost = [
         pen.write(1, submit(occasion=TriggerKey("nightly", "1"))),
         pen.write(1, register("nightly")),
         pen.write(1, register("weekly")),
     ]
-    kept = pen.write(1, submit())
-    observer, writing = written_again(pen, lost, registered=("nightly",))
-    assert not writing.runs
+    synced = pen.write(1, submit())
+    observer, replay = replay_lost_events(pen, lost, registered=("nightly",))
+    assert not replay.runs
     assert observer.state.runs == ()
-    assert run_of(kept) not in writing.runs
+    assert run_of(synced) not in replay.runs
     assert set(observer.state.registrations) == {"weekly"}
-    assert isinstance(kept.ops[0], Submit)
+    assert isinstance(synced.ops[0], Submit)
     assert isinstance(lost[2].ops[0], Register)

@@ -1,0 +1,83 @@
+"""Tests that two daemons with the same key detect each other through a third member and do not interfere."""
+
+from coterie_protocols.clock.ops import Claim, Release
+from coterie_protocols.effects import DuplicateIdentityChanged, Effect, SendOnAllConnections
+from coterie_protocols.replica.duplicate_identity import DETECTION_TTL_S, PROBE_INTERVAL_S
+from coterie_protocols.sync.message_encoding import decode_frame_untrusted
+from coterie_protocols.sync.messages import Announcement, Probe, ProbeAck
+from protocols.building import Pen, claim, key, run_of, submit
+from protocols.stage import Stage, of, sends, untimed
+
+FOUNDER, ANNA = 1, 2
+ME = key(ANNA).peer_id
+
+
+def connect_to_founder() -> tuple[Stage, list[Effect]]:
+    """Connect Anna's daemon to the founder."""
+    stage = Stage(coterie(), ANNA)
+    return stage, stage.connect(FOUNDER)
+
+
+def coterie() -> Pen:
+    """Build a coterie in which Anna is not an admin."""
+    pen = Pen()
+    pen.join(ANNA)
+    return pen
+
+
+def find_probe(effects: list[Effect]) -> Probe:
+    """Return the probe with which a daemon looks for a duplicate identity."""
+    return [
+        message for _, message in sends(effects) if isinstance(message, Probe) and message.about == message.by == ME
+    ][-1]
+
+
+def find_acknowledgement(effects: list[Effect]) -> ProbeAck:
+    """Return a daemon's acknowledgement of a duplicate's probe."""
+    (acknowledgement,) = [message for _, message in sends(effects) if isinstance(message, ProbeAck)]
+    return acknowledgement
+
+
+def make_duplicate() -> tuple[Stage, ProbeAck]:
+    """Return one of two daemons that share a key, and the acknowledgement from the other."""
+    daemon, greeting = connect_to_founder()
+    other = Stage(coterie(), ANNA)  # it must not send a probe itself, because both use the same random seed
+    return daemon, find_acknowledgement(other.tell(FOUNDER, find_probe(greeting)))
+
+
+def test_duplicate_is_reported_and_claiming_pauses() -> None:
+    daemon, acknowledgement = make_duplicate()
+    (change,) = of(daemon.tell(FOUNDER, acknowledgement) + untimed(daemon.wait(0.1)), DuplicateIdentityChanged)
+    assert change.machine == "peer 2 at /ip4/127.0.0.1/tcp/1"
+    daemon.hear(daemon.pen.write(FOUNDER, submit()))
+    assert not daemon.written(untimed(daemon.wait(5.0)), Claim)
+    effects = untimed(daemon.wait(DETECTION_TTL_S + PROBE_INTERVAL_S))
+    assert DuplicateIdentityChanged("") in effects
+    boots = [message.boot_ms for _, message in sends(effects) if isinstance(message, Announcement)]
+    assert boots[-1] > 1_000_000, "peers follow the newest daemon"
+    assert daemon.written(effects, Claim)
+
+
+def test_claims_of_the_duplicate_are_not_released() -> None:
+    daemon, acknowledgement = make_duplicate()
+    daemon.tell(FOUNDER, acknowledgement)
+    run = daemon.pen.write(FOUNDER, submit())
+    claim_event = daemon.pen.write(ANNA, claim(run_of(run)))
+    assert not daemon.written(daemon.hear(run, claim_event) + untimed(daemon.wait(3.0)), Release)
+
+
+def test_other_peers_cannot_fake_a_duplicate() -> None:
+    daemon, greeting = connect_to_founder()
+    own = find_probe(greeting)
+    assert not sends(daemon.tell(FOUNDER, own)), "it must ignore its own probe"
+    daemon.tell(FOUNDER, ProbeAck(ME, ME, own.number, key(FOUNDER).sign(b"something"), "nowhere"))
+    daemon.tell(FOUNDER, find_acknowledgement(daemon.tell(FOUNDER, Probe(ME, ME, own.number + 1))))
+    assert not of(untimed(daemon.wait(1.0)), DuplicateIdentityChanged)
+
+
+def test_member_relays_duplicate_probes_on_all_connections() -> None:
+    founder = Stage(coterie(), FOUNDER)
+    founder.connect(ANNA)
+    for message in (Probe(ME, ME, 7), ProbeAck(ME, ME, 7, bytes(64), "attic")):
+        (sent,) = of(founder.tell(ANNA, message), SendOnAllConnections)
+        assert (sent.peer, decode_frame_untrusted(sent.data)) == (ME, message)
