@@ -77,7 +77,7 @@ def build_isolation_view(isolation: Isolation, slots: int) -> IsolationView:
     level = isolation.level if isolation.accepts_jobs else "none"
     meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"
     problem = isolation.problem if slots else ""
-    return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.suggest_remedy)
+    return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.remedy)
 
 
 def list_local_toolchains() -> list[str]:

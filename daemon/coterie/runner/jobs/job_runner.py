@@ -220,7 +220,7 @@ class JobRunner:
         if isolation.problem:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: "
-                f"{isolation.suggest_remedy}"
+                f"{isolation.remedy}"
             )
         repository = request.config.submission.git.get("repository", "")
         env = prepare_job_environment(request.config.workspace, request.config.base_env, isolation.confinement)

@@ -177,7 +177,7 @@ class Isolation:
         return ""
 
     @property
-    def suggest_remedy(self) -> str:
+    def remedy(self) -> str:
         """A hint that explains how to fix `problem` or enable a stronger level."""
         if not self.rejected:
             return ""
@@ -185,7 +185,7 @@ class Isolation:
         if self.confinement.gateway is not None:
             fallback = "share the host's network: `job_network: true`"
         alternative = f". Or accept that jobs {fallback}" if self.problem else ""
-        return f"{remedy(self.confinement.gateway)}; then restart the daemon{alternative}"
+        return f"{_format_slirp_hint(self.confinement.gateway)}; then restart the daemon{alternative}"
 
     @property
     def labels(self) -> tuple[str, ...]:
@@ -195,7 +195,7 @@ class Isolation:
     def build_job_confinement(self, workspace: Workspace, limits: ResourceLimits, network: bool) -> Confinement:
         """Return the confinement for the job that uses `workspace`. Raise IsolationFailed if no jobs are accepted."""
         if not self.accepts_jobs:
-            raise IsolationFailed(self.problem, self.suggest_remedy)
+            raise IsolationFailed(self.problem, self.remedy)
         base, job_dir = self.confinement, os.path.realpath(workspace.root)
         tmp = os.path.join(job_dir, workspace.system_temp.name)
         hidden = tuple(path for path in base.hidden if os.path.isdir(path))  # may have been created since startup
@@ -272,7 +272,7 @@ def _is_below(path: str, directories: Iterable[str]) -> bool:
     return any(path.startswith(directory + "/") for directory in directories)
 
 
-def remedy(slirp_program: str | None) -> str:
+def _format_slirp_hint(slirp_program: str | None) -> str:
     """Return a hint for enabling the sandbox, such as the sysctls to change. For `slirp_program`, see `Confinement`."""
     if slirp_program == "":
         return "apt install slirp4netns"
