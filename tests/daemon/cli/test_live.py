@@ -54,7 +54,7 @@ def test_shows_steps_with_their_output_and_input_requests() -> None:
         make_step_document("check", 3, "failed", reason="bad\nmore"),
     ]
     lines = render_lines(view, steps, last={"load": "row 7"})
-    assert lines[0].startswith("● ETL pipeline  running")
+    assert lines[0].startswith("? ETL pipeline  waiting for input")
     assert "2 of 8 steps" in lines[0]
     assert lines[1] == "├── ✓ fetch    completed     3.2 s"
     assert lines[2].startswith("├── ● load     running")
@@ -64,7 +64,7 @@ def test_shows_steps_with_their_output_and_input_requests() -> None:
     assert lines[5] == f"│   └── coterie workflow answer {EX[:16]} approve"
     assert lines[6].endswith("failed        3.2 s  bad")
     assert lines[7] == "└── … 4 more"
-    assert not any("workflow answer" in line for line in render_lines(view, steps, tell_answer=False))
+    assert not any("workflow answer" in line for line in render_lines(view, steps, show_answer_command=False))
 
 
 def test_failure_reason_is_the_last_line() -> None:

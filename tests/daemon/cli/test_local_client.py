@@ -72,7 +72,7 @@ def test_inspects_a_stored_run_without_a_daemon(local_cli: Cli, tmp_path: Path) 
     name = listed.lines[1].split()[0]
     result = local_cli("status", name)
     assert (result.code, "Process completed with exit code 3" in result.out) == (0, True)
-    assert result.lines[-1] == f"again: coterie workflow run --resume {name}"
+    assert result.lines[-1] == f"rerun: coterie workflow run --resume {name}"
     assert "hello" in local_cli("logs", "last", "build").lines
     assert local_cli("summary", "last").out == "# build\n\n# Built\n\n"
     assert local_cli("watch", "last").code == 1

@@ -270,7 +270,7 @@ def test_rejects_features_that_distributed_runs_lack(client: Client, jobs: Modul
 def test_rejects_an_object_that_is_not_a_workflow(client: Client, tmp_path: Path) -> None:
     with pytest.raises(UserError, match="cannot submit an object of type int"):
         client.submit(7)
-    with pytest.raises(UserError, match="cannot be read"):
+    with pytest.raises(UserError, match="cannot read"):
         client.submit(tmp_path / "none.yaml")
     (tmp_path / "ci.yml").write_text("on: push\njobs: {}\n")
     with pytest.raises(UserError):
