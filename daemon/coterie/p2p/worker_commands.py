@@ -61,7 +61,7 @@ def status(socket: Path | None, as_json: bool) -> None:
     type=click.IntRange(1, 10),
     default=5,
     show_default=True,
-    help="Higher runs first; 10 is critical. Other coterie commands run lower values first.",
+    help="Tasks with a higher priority run first; 10 is critical. Other coterie commands run lower values first.",
 )
 def submit(
     socket: Path | None,

@@ -185,7 +185,7 @@ class Isolation:
         if self.confinement.gateway is not None:
             fallback = "share the host's network: `job_network: true`"
         alternative = f". Or accept that jobs {fallback}" if self.problem else ""
-        return f"{_format_slirp_hint(self.confinement.gateway)}; then restart the daemon{alternative}"
+        return f"{format_slirp_hint(self.confinement.gateway)}; then restart the daemon{alternative}"
 
     @property
     def labels(self) -> tuple[str, ...]:
@@ -272,7 +272,7 @@ def _is_below(path: str, directories: Iterable[str]) -> bool:
     return any(path.startswith(directory + "/") for directory in directories)
 
 
-def _format_slirp_hint(slirp_program: str | None) -> str:
+def format_slirp_hint(slirp_program: str | None) -> str:
     """Return a hint for enabling the sandbox, such as the sysctls to change. For `slirp_program`, see `Confinement`."""
     if slirp_program == "":
         return "apt install slirp4netns"

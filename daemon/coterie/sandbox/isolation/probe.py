@@ -17,8 +17,8 @@ from coterie.sandbox.isolation.isolation import (
     NotConfined,
     RequestedLevel,
     ResourceLimits,
+    format_slirp_hint,
     list_candidate_levels,
-    remedy,
 )
 from coterie.sandbox.isolation.job_processes import CannotStart, Exit, Grace, JobCommand, SupervisorLost, job_processes
 from coterie.sandbox.isolation.probe_cache import ProbeCache
@@ -53,7 +53,7 @@ async def find_isolation(
         return Isolation(confinement, rejected, "walled", accepts_jobs=False)
     hint = "set `isolation: auto` to use the strongest available level; `coterie doctor` shows which one that is"
     if confinement.gateway is not None:
-        hint = f"{remedy(confinement.gateway)}; or set `job_network: true`"
+        hint = f"{format_slirp_hint(confinement.gateway)}; or set `job_network: true`"
     raise IsolationFailed(
         "; ".join(f"isolation {level} is not available: {reason}" for level, reason in rejected.items()), hint
     )
