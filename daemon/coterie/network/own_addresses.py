@@ -37,7 +37,7 @@ class OwnAddresses:
         self._listen_addresses = listen_addresses
         self._by_source: dict[Source, tuple[OwnAddress, ...]] = {}
         self.changed = trio.Event()
-        """Set, then replaced, at the next change."""
+        """An event that is set when the addresses change, and then replaced with a new one."""
         self.put("configured", configured)
 
     def put(self, source: Source, addresses: Iterable[str], detail: str = "") -> None:
@@ -81,7 +81,7 @@ class OwnAliases:
     def __init__(self, initial: Aliases) -> None:
         self.current = initial
         self.changed = trio.Event()
-        """Set, then replaced, when the aliases change."""
+        """An event that is set when the aliases change, and then replaced with a new one."""
 
     def use(self, aliases: Aliases) -> None:
         if aliases != self.current:

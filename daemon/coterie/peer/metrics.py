@@ -158,7 +158,7 @@ class _NetworkCollector(Collector):
 
 
 class ReachabilityMetrics(Collector):
-    """Metrics on whether other peers can reach this one. Only an alert on them reveals a change at the router."""
+    """Metrics on whether other peers can reach this one. Alert on them to detect router changes."""
 
     def __init__(self, report: Callable[[], NetworkReport]) -> None:
         self._report = report

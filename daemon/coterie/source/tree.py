@@ -155,7 +155,7 @@ def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
 def list_source_files(root: Path) -> Iterator[str]:
     """Yield the paths of a source tree's files. In a git work tree, skip ignored files.
 
-    Outside git, a Python virtual environment yields only its directory, because it cannot be relocated.
+    Outside git, yield the directory of a Python virtual environment but not its files, because it cannot be relocated.
     """
     if run_git_if_repository(root, "rev-parse", "--is-inside-work-tree") is not None:
         yield from _list_git_files(root, "", SUBMODULE_DEPTH_MAX)

@@ -25,7 +25,7 @@ class Resource(Protocol):
     def __init__(self, settings: EngineSettings) -> None: ...
 
     async def run(self, *, task_status: TaskStatus[None]) -> None:
-        """Open the resource, call `get_task_status.started()`, run until cancelled, and then clean up."""
+        """Open the resource, call `task_status.started()`, run until cancelled, and then clean up."""
         ...
 
 

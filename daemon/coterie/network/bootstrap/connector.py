@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from coterie.network.node import Node
 
 PURPOSE: Final = "bootstrap"
-"""The purpose under which non-members reached by bootstrapping are kept as neighbors."""
+"""The reason recorded for keeping a non-member as a neighbor when it was found by bootstrapping."""
 
 
 class NodeConnector:

@@ -32,7 +32,7 @@ LocalNetworks = Sequence[IPv4Network | IPv6Network]
 SAVE_DELAY_S: Final = 2.0
 """The delay before new peers and addresses are saved, so that they are batched."""
 STATS_SAVE_INTERVAL_S: Final = 3600.0
-"""The save interval for timestamps and failure counts, of which a crash may lose an hour."""
+"""The save interval for timestamps and failure counts. A crash may lose up to an hour of these updates."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +171,7 @@ def _rank_addresses(addresses: Iterable[KnownAddress], local_networks: LocalNetw
 
 
 def _limit_addresses(addresses: Iterable[KnownAddress]) -> tuple[KnownAddress, ...]:
-    """Keep the best addresses. Unverified third-party addresses go first, so they cannot displace real ones."""
+    """Keep the best addresses. Drop unverified third-party ones first, so they cannot displace real ones."""
     ranked = _rank_addresses(addresses, ())
     unverified = [entry for entry in ranked if entry.source == "found" and not entry.worked_ms]
     return tuple([*(entry for entry in ranked if entry not in unverified), *unverified][:ADDRESSES_MAX])

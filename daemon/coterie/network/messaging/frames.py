@@ -173,7 +173,10 @@ class FrameProtocol:
         await reset_stream(stream)
 
     async def _open(self, session: PeerSession) -> _FrameStream:
-        """Open a stream on the best connection. Retry if the peer is busy, because the first frames identify us."""
+        """Open a stream on the best connection.
+
+        Retry if the peer is busy: the first frames identify this peer, so they must not be dropped.
+        """
         for link in session.rank_links() * OPEN_ATTEMPTS_MAX:
             try:
                 stream = await open_stream(link.connection, FRAMES_PROTOCOL, self._settings.stream_open_timeout_s)

@@ -21,7 +21,7 @@ from coterie_protocols.formats.unixfs import LEAF_BYTES, FileTree
 log = structlog.get_logger(__name__)
 
 BLOCKS_MAX: Final = 1 << 20
-"""The index size limit: the leaves of 256 GiB of blobs, in about 120 MB. The index is cleared when it is exceeded."""
+"""The index is cleared when it exceeds this many blocks. A full index takes about 120 MB and covers 256 GiB."""
 _TABLE: Final = """
 CREATE TABLE IF NOT EXISTS block (digest BLOB PRIMARY KEY, blob TEXT NOT NULL, leaf INTEGER, node BLOB) WITHOUT ROWID
 """
