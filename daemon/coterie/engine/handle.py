@@ -13,7 +13,7 @@ HANDLE_REPR_PATTERN: Final = re.compile(r"<result of ([\w-]+)>")
 
 
 class HandleRecorder(Protocol):
-    """The receiver of operations on handles."""
+    """The interface through which handles record steps and dependencies."""
 
     def add_needs(self, step: str, others: Sequence[str]) -> None:
         """Add dependencies to an already recorded step."""

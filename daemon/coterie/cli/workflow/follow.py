@@ -32,7 +32,7 @@ class ChangeCounter:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # Not a Condition: Ctrl-C during its wait can leave the lock released, which makes leaving `with` fail.
+        # Not a Condition: Ctrl-C during its wait can leave the lock released, so exiting the `with` block fails.
         self._waiting: list[queue.SimpleQueue[None]] = []
         self._version = 1
         self._error: UserError | None = None

@@ -62,8 +62,9 @@ class AutoNat:
         node.register_handler(AUTONAT_PROTOCOL, self._handle_stream, "broken autonat message")
 
     async def request_dial_back(self, link: Link, addresses: Sequence[str]) -> str | None:
-        """Return the address at which the peer reached us, an empty string if it could not, or None without a
-        result.
+        """Return the address at which the peer reached us.
+
+        Return an empty string if it could not reach us, or None if the request gave no result.
         """
         stream: INetStream | None = None
         local_id = ID.from_base58(self._node.peer_id).to_bytes()

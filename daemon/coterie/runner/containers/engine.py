@@ -206,8 +206,9 @@ class EngineClient:
             return processes
 
     async def _run_supervisor(self, task_status: trio.TaskStatus[JobProcesses]) -> None:
-        """Keep the supervisor alive until the client is closed. Shielded, because cleanup needs it after
-        cancellation.
+        """Keep the supervisor alive until the client is closed.
+
+        This is shielded from cancellation, because cleanup still needs the supervisor.
         """
         async with self._start() as processes:
             task_status.started(processes)

@@ -1,4 +1,4 @@
-"""Packs combine many small caches of one job into one cache, since a job can announce only a few caches.
+"""A pack combines many small caches of one job into one cache, because a job can publish only a few caches.
 
 sccache saves one cache per compiled file, and BuildKit one per layer. A pack consists of their concatenated bytes, a
 JSON index of `[key, version, start, length]` entries, and the length of the index in 8 bytes. A new pack also includes

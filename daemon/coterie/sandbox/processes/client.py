@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import trio
 
 STEP_NICENESS: Final = 10
-"""How much nicer (see nice(2)) steps are than the daemon, so that the daemon sends its heartbeats on time."""
+"""The nice(2) increment for steps. Their lower priority lets the daemon send its heartbeats on time."""
 KILL_REPLY_S_MAX: Final = 2 * KILL_S_MAX
 """The timeout for the reply to a kill request. The supervisor gives up after half of it."""
 KILLED_DRAIN_S: Final = 0.2
@@ -152,7 +152,7 @@ class SupervisorClient:
         return await self.kill(Command(ALL, Exit(0))) if self._had_leftovers else 0
 
     async def open_port(self, port: int, job_port: int) -> None:
-        """Forward `job_port` in the job's network to `port` on the host's loopback. Raise CannotStart.
+        """Forward `job_port` in the job's network to `port` on the host's loopback. Raise CannotStart on failure.
 
         A lost supervisor is not an error here: the next command reports it.
         """
