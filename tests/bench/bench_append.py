@@ -1,6 +1,6 @@
-"""Durable appends of one's own events: signed, put into the clock and fsynced, one by one and in batches.
+"""Benchmark of durable local appends (sign, add to the clock, fsync), singly and in batches.
 
-The floor is a bare signature and a bare SQLite commit of the same bytes with the same settings.
+The floor is a bare signature plus a bare SQLite commit of the same bytes with the same settings.
 """
 
 import sys
@@ -29,7 +29,7 @@ GOAL_BATCHED_PER_S = 3_000
 
 
 def append_s(history: History, path: Path, batch: int) -> float:
-    """Seconds for writing ops like those of the history as the newcomer's own events, `batch` of them a commit."""
+    """Return the seconds needed to write the history's ops as local events, `batch` per commit."""
     with closing(SqliteStore(path)) as store:
         store.append(history.entries)
         clock = Clock(history.entries[0].cid, store)
@@ -38,7 +38,7 @@ def append_s(history: History, path: Path, batch: int) -> float:
         start = time.perf_counter()
         for first in range(0, len(history.events), batch):
             ops = [event.ops for event in history.events[first : first + batch]]
-            store.append([clock.write(history.newcomer, each, START_MS) for each in ops])
+            store.append([clock.write(history.newcomer, event_ops, START_MS) for event_ops in ops])
         return time.perf_counter() - start
 
 
@@ -52,7 +52,7 @@ def _bare_signatures_s(history: History, events: Sequence[Event]) -> float:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Measures both paces, each by the best of a few rounds, ours and the floor in turn."""
+    """Measure both batch sizes. Take the best of several rounds, alternating with the floor."""
     history = working_history(EVENTS[effort])
     count = len(history.events)
     with tempfile.TemporaryDirectory() as name:

@@ -1,9 +1,8 @@
-"""A peer that was away comes back: two real daemons, real libp2p over loopback, the log of a coterie of ten at work.
+"""Benchmark of catch-up sync between two real daemons over loopback, using the log of a busy ten-member coterie.
 
-First a newcomer takes a whole history, then it misses the newest hundred events. Both are timed from the moment when it
-has a connection until the last event is durable there. The floor is what the events cost without a network and without
-a coterie: bare signature checks and bare commits, one after the other on one core. Who serves the history has a life of
-its own meanwhile: the longest waits for its control socket and between its announcements are measured too.
+A peer first syncs the whole history, then the newest 100 events. Both are timed from the connection until the last
+event is durable. The floor is bare signature checks plus bare commits on one core. The serving peer must stay
+responsive, so its worst control socket latency and longest heartbeat gap are also measured.
 """
 
 import sqlite3
@@ -41,25 +40,25 @@ BESIDE_GOAL_BYTES = 1024
 SYNC_FRAMES = ("SyncRequest", "Events", "SyncDone")
 CATCH_UP_TIMEOUT_S = 120.0
 PRESENCE_INTERVAL_S = 1.0
-LOOK_S = 0.1  # each question takes milliseconds from what is measured
+LOOK_S = 0.1  # each request adds milliseconds to the measurement
 
 
 def write_history(peer: PeerState, count: int) -> list[Event]:
-    """`count` more events of the peer's coterie, for its store; its daemon is down, and founded the coterie."""
+    """Generate `count` more events for the peer's store. The peer must be the founder, and stopped."""
     key = load_or_create_identity(Path(peer.dir) / IDENTITY_FILE)
     with closing(SqliteStore(Path(peer.dir) / "coterie.db")) as store:
-        known = [decode_event_untrusted(data, verify=False) for data in store.replay()]
-    return continued_history(key, known, count)
+        stored_events = [decode_event_untrusted(data, verify=False) for data in store.replay()]
+    return continued_history(key, stored_events, count)
 
 
 def store_events(peer: PeerState, events: Sequence[Event]) -> None:
-    """Puts the events into the store of a peer whose daemon is down."""
+    """Append events to the store of a stopped peer."""
     with closing(SqliteStore(Path(peer.dir) / "coterie.db")) as store:
         store.append(events)
 
 
 def floor_s(events: Sequence[Event]) -> float:
-    """Bare checks and commits of the same events, as many to a commit as sync brings in a frame."""
+    """Time bare checks and commits of the events, with one commit per sync frame."""
     with tempfile.TemporaryDirectory() as folder:
         return bare_checks(events) + bare_commits(Path(folder) / "bare.db", events, FRAME_EVENTS)
 
@@ -67,48 +66,48 @@ def floor_s(events: Sequence[Event]) -> float:
 def catch_up(
     state: TestnetState, watched: Callable[[PeerState], AbstractContextManager[object]] = nullcontext
 ) -> tuple[TestnetState, dict[str, list[Stamp]]]:
-    """Starts the peer that has all, then the one that was away; stops both when they agree. Returns what they noted.
+    """Start the up-to-date peer, then the lagging one. Stop both once they agree, and return their stamps.
 
-    The first is `watched` meanwhile, which costs it time.
+    The up-to-date peer runs inside the `watched` context, which slows it down.
     """
-    here, away = state.peers
-    state = restart_timed(state, here)
-    wait_until(lambda: _answers(here), "the peer that has all", CATCH_UP_TIMEOUT_S, 0.1)
-    with watched(here):
-        state = restart_timed(state, away)
-        wait_until(lambda: _stored(away) == _stored(here), "the other", CATCH_UP_TIMEOUT_S, 0.1)
-        wait_until(lambda: _answers(away), "the end of its work", CATCH_UP_TIMEOUT_S, 0.1)
+    server, lagging = state.peers
+    state = restart_timed(state, server)
+    wait_until(lambda: _answers(server), "the up-to-date peer", CATCH_UP_TIMEOUT_S, 0.1)
+    with watched(server):
+        state = restart_timed(state, lagging)
+        wait_until(lambda: _stored(lagging) == _stored(server), "the lagging peer", CATCH_UP_TIMEOUT_S, 0.1)
+        wait_until(lambda: _answers(lagging), "the end of the sync", CATCH_UP_TIMEOUT_S, 0.1)
     return state, stop_and_read_stamps(state)
 
 
 @contextmanager
 def _answer_times(peer: PeerState, taken: list[float]) -> Generator[None]:
-    """Asks a daemon for its health all the while; adds the seconds that it took each time."""
-    over = threading.Event()
+    """Poll the daemon's health endpoint and append each latency, in seconds, to `taken`."""
+    stop = threading.Event()
 
     def ask() -> None:
         client = client_of(peer)
-        while not over.wait(LOOK_S):
+        while not stop.wait(LOOK_S):
             start = time.perf_counter()
             client.health()
             taken.append(time.perf_counter() - start)
 
-    asking = threading.Thread(target=ask)
-    asking.start()
+    poller = threading.Thread(target=ask)
+    poller.start()
     try:
         yield
     finally:
-        over.set()
-        asking.join()
+        stop.set()
+        poller.join()
 
 
 class Arrival:
-    """The course of a catch-up, from the stamps of the peer that lacked events and of the one that had them."""
+    """Statistics of one catch-up, computed from the stamps of the lagging peer and the serving peer."""
 
     def __init__(self, away: Sequence[Stamp], here: Sequence[Stamp], events: Sequence[Event]) -> None:
-        wanted = {event.cid for event in events}
-        durable_ns = [stamp.at_ns for stamp in away if stamp.whose in wanted]
-        assert len(durable_ns) == len(events), f"{len(durable_ns)} of {len(events)} events came"
+        expected_cids = {event.cid for event in events}
+        durable_ns = [stamp.at_ns for stamp in away if stamp.whose in expected_cids]
+        assert len(durable_ns) == len(events), f"{len(durable_ns)} of {len(events)} events arrived"
         connected_ns = min(stamp.at_ns for stamp in away if stamp.what == "connected")
         self.first_s = (min(durable_ns) - connected_ns) / 1e9
         self.taken_s = (max(durable_ns) - connected_ns) / 1e9
@@ -120,31 +119,31 @@ class Arrival:
 
 
 def _cpu_s(stamps: Sequence[Stamp], since_ns: int, until_ns: int) -> float:
-    """The CPU time that a daemon took meanwhile, in seconds."""
-    taken = [int(stamp.facts[0]) for stamp in stamps if stamp.what == "cpu" and since_ns <= stamp.at_ns <= until_ns]
-    return (max(taken) - min(taken)) / 1e9
+    """Return the CPU seconds that a daemon used in the interval."""
+    cpu_ns = [int(stamp.facts[0]) for stamp in stamps if stamp.what == "cpu" and since_ns <= stamp.at_ns <= until_ns]
+    return (max(cpu_ns) - min(cpu_ns)) / 1e9
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """The whole history, then the newest hundred events."""
+    """Measure a full sync, then a sync of the newest 100 events."""
     count = EVENTS[effort]
     with timed_testnet(2, slots=0, presence_interval_s=PRESENCE_INTERVAL_S, anti_entropy_interval_s=600.0) as state:
         stop_daemons(state.peers)
-        here, away = state.peers
-        history = write_history(here, count + MISSED)
-        store_events(here, history[:count])
-        answers_s = list[float]()
-        state, stamps = catch_up(state, lambda peer: _answer_times(peer, answers_s))
-        yield from _of_everything(Arrival(stamps[away.peer], stamps[here.peer], history[:count]), history[:count])
-        yield Figure(what="  longest wait for the server's control socket", value=max(answers_s) * 1e3, unit="ms")
-        signs = [stamp.at_ns for stamp in stamps[here.peer] if stamp.what == "sign"]
-        gap_s = max(later - sooner for sooner, later in pairwise(signs)) / 1e9
+        server, lagging = state.peers
+        history = write_history(server, count + MISSED)
+        store_events(server, history[:count])
+        latencies_s = list[float]()
+        state, stamps = catch_up(state, lambda peer: _answer_times(peer, latencies_s))
+        yield from _of_everything(Arrival(stamps[lagging.peer], stamps[server.peer], history[:count]), history[:count])
+        yield Figure(what="  longest wait for the server's control socket", value=max(latencies_s) * 1e3, unit="ms")
+        heartbeats = [stamp.at_ns for stamp in stamps[server.peer] if stamp.what == "sign"]
+        gap_s = max(later - sooner for sooner, later in pairwise(heartbeats)) / 1e9
         note = f"one is due every {PRESENCE_INTERVAL_S:g} s"
-        yield Figure(what="  longest between its signs of life", value=gap_s, unit="s", note=note)
-        store_events(here, history[count:])
+        yield Figure(what="  longest gap between its heartbeats", value=gap_s, unit="s", note=note)
+        store_events(server, history[count:])
         state, stamps = catch_up(state)
         yield from _of_the_newest(
-            Arrival(stamps[away.peer], stamps[here.peer], history[count:]), history[count:], count
+            Arrival(stamps[lagging.peer], stamps[server.peer], history[count:]), history[count:], count
         )
 
 
@@ -160,8 +159,8 @@ def _of_everything(arrival: Arrival, events: Sequence[Event]) -> Iterator[Figure
         note=f"{len(events) / arrival.taken_s:,.0f} events/s; first after {arrival.first_s * 1e3:.0f} ms",
     )
     note = f"{arrival.frames} frames for {megabytes:.1f} MB of events"
-    yield Figure(what="  sent beside the events", value=arrival.beside_bytes, unit="B", note=note)
-    yield Figure(what="  questions asked (round trips)", value=arrival.questions, unit="", goal=1)
+    yield Figure(what="  protocol overhead", value=arrival.beside_bytes, unit="B", note=note)
+    yield Figure(what="  sync requests (round trips)", value=arrival.questions, unit="", goal=1)
 
 
 def _of_the_newest(arrival: Arrival, events: Sequence[Event], among: int) -> Iterator[Figure]:
@@ -175,11 +174,11 @@ def _of_the_newest(arrival: Arrival, events: Sequence[Event], among: int) -> Ite
         note=f"{arrival.cpu_s * 1e3:.0f} ms of CPU time, in both daemons",
     )
     note = f"{arrival.frames} frames"
-    yield Figure(what="  sent beside them", value=arrival.beside_bytes, unit="B", goal=BESIDE_GOAL_BYTES, note=note)
+    yield Figure(what="  protocol overhead", value=arrival.beside_bytes, unit="B", goal=BESIDE_GOAL_BYTES, note=note)
 
 
 def _stored(peer: PeerState) -> int:
-    """Counts the events that a peer has stored. Its daemon is not asked: that would cost it time."""
+    """Count a peer's stored events directly, because querying the daemon would slow it down."""
     path = Path(peer.dir) / "coterie.db"
     with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as connection:
         count: int = connection.execute("SELECT max(position) FROM event").fetchone()[0]

@@ -1,9 +1,8 @@
-"""Ten real daemons, one of which writes five events a second: how long until each of the others has each event.
+"""Benchmark of event propagation among ten real daemons, one of which writes five events per second.
 
-From the moment when an event is durable on its author to the moment when it is durable on each other peer, by stamps
-that the daemons take (see timed_daemon.py): nobody asks them anything meanwhile. The events are wishes to cancel one
-run, made through the author's control socket, evenly spaced, so that each goes into an announcement of its own.
-The floor is one bare durable commit, since each peer makes the event durable before it counts.
+Latency runs from when an event is durable on its author until it is durable on each other peer. The daemons record the
+times themselves (see timed_daemon.py), so nothing polls them. The events are cancel requests for one run, evenly spaced
+so that each gets its own announcement. The floor is one bare durable commit.
 """
 
 import sys
@@ -25,13 +24,13 @@ PEERS = 10
 EVENTS_PER_S = 5
 CALM_S = 5.0
 AFTER_S = 2.0
-"""Time for the last events to arrive; what is missing then counts as this late."""
+"""Grace period for the last events. An event that is still missing is counted with this latency."""
 FLOOR_COMMITS = 50
 GOAL_P99_MS = 300.0
 
 
 def write_events(author: Client, run: str, seconds: float) -> None:
-    """Wishes to cancel the run, again and again, at an even pace."""
+    """Send cancel requests for the run at a constant rate."""
     start = time.monotonic()
     for number in range(int(seconds * EVENTS_PER_S)):
         time.sleep(max(0.0, start + number / EVENTS_PER_S - time.monotonic()))
@@ -39,7 +38,7 @@ def write_events(author: Client, run: str, seconds: float) -> None:
 
 
 def delays_ms(author: str, stamps: dict[str, list[Stamp]], skipped: frozenset[str]) -> list[float]:
-    """Milliseconds to each other peer, for each event that the author wrote, save those to be skipped."""
+    """Return the latency in milliseconds of each of the author's events to each other peer, except `skipped`."""
     written = {stamp.whose: stamp.at_ns for stamp in stamps[author] if stamp.what == "event"}
     delays: list[float] = []
     for peer in stamps.keys() - {author}:
@@ -51,13 +50,13 @@ def delays_ms(author: str, stamps: dict[str, list[Stamp]], skipped: frozenset[st
 
 
 def bare_commit_ms(folder: Path) -> float:
-    """The time of a durable commit of a small event, the mean of a few, without anything else."""
+    """Return the mean duration of a bare durable commit of a small event."""
     events = working_history(FLOOR_COMMITS).events
     return bare_commits(folder / "bare.db", events, 1) / len(events) * 1e3
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """p50 and p99 over all events and peers."""
+    """Measure p50 and p99 over all events and peers."""
     with timed_testnet(PEERS) as state:
         author = state.peers[0]
         run = str(submit(client_of(author), "true", label="nobody-has-this")["run"])

@@ -1,4 +1,4 @@
-"""Measures the search for the tagged workflows of 200 repositories: its time and its requests, beside a double."""
+"""Benchmark of tagged workflow discovery in 200 repositories on a fake forge: duration and request count."""
 
 import sys
 import time
@@ -24,37 +24,36 @@ ROUNDS = {Effort.QUICK: 3, Effort.NORMAL: 9, Effort.LONG: 30}
 
 
 def github() -> FakeForge:
-    """An organisation whose repositories have three workflows each, of which one is tagged."""
-    double = FakeForge()
+    """Return a fake forge whose repositories each have three workflows, one of them tagged."""
+    forge = FakeForge()
     for number in range(REPOSITORIES):
-        texts = {"ci": PLAIN, "release": PLAIN, "scrape": f"env: {{P2P_TAGS: p2p-only}}\n{PLAIN}"}
-        files = {f".github/workflows/{name}.yml": f"{text}# {number}\n" for name, text in texts.items()}
-        double.state.push(f"acme/app-{number}", files)
-    return double
+        workflows = {"ci": PLAIN, "release": PLAIN, "scrape": f"env: {{P2P_TAGS: p2p-only}}\n{PLAIN}"}
+        files = {f".github/workflows/{name}.yml": f"{text}# {number}\n" for name, text in workflows.items()}
+        forge.state.push(f"acme/app-{number}", files)
+    return forge
 
 
 async def looks(double: FakeForge) -> Iterator[tuple[float, int]]:
-    """Seconds and requests of a first look and of one that finds nothing new."""
+    """Return the duration and request count of an initial scan and of a scan with no changes."""
     async with http_client() as http:
         api = GitHubApi(parse_host("", double.get_environment()), Token("token", "bench"), http)
-        scanner, taken = RepositoryScanner(api, "acme"), []
+        scanner, samples = RepositoryScanner(api, "acme"), []
         for _ in range(2):
             began, before = time.perf_counter(), api.requests
             await scanner.scan()
-            taken.append((time.perf_counter() - began, api.requests - before))
-        assert sum(len(found.workflows) for found in scanner.results.values()) == REPOSITORIES
-        return iter(taken)
+            samples.append((time.perf_counter() - began, api.requests - before))
+        assert sum(len(result.workflows) for result in scanner.results.values()) == REPOSITORIES
+        return iter(samples)
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """The medians."""
-    with serve_forge(github()) as double:
-        rounds = [tuple(trio.run(looks, double)) for _ in range(ROUNDS[effort])]
-    goals = {"a first look": (2000.0, 3), "a look that finds nothing new": (100.0, 1)}
+    with serve_forge(github()) as forge:
+        rounds = [tuple(trio.run(looks, forge)) for _ in range(ROUNDS[effort])]
+    goals = {"initial scan": (2000.0, 3), "scan with no changes": (100.0, 1)}
     for index, (what, (goal_ms, requests_max)) in enumerate(goals.items()):
-        seconds = [each[index][0] for each in rounds]
+        seconds = [scans[index][0] for scans in rounds]
         yield Figure(what=f"{what}: time", value=percentile(seconds, 50) * 1e3, unit="ms", goal=goal_ms)
-        requests = max(each[index][1] for each in rounds)
+        requests = max(scans[index][1] for scans in rounds)
         yield Figure(what=f"{what}: requests", value=requests, unit="", goal=requests_max)
 
 

@@ -1,4 +1,4 @@
-"""Measures the room that runs take on a disk once it is packed: source trees of successive versions, and logs."""
+"""Benchmark of disk usage after compression, for successive source trees and for logs."""
 
 import random
 import subprocess
@@ -26,35 +26,35 @@ MB: Final = 1e6
 
 
 def room_of(blobs: BlobStore) -> int:
-    """Bytes that all blobs take together."""
+    """Return the total size of all blobs in bytes."""
     return sum(blob.bytes for blob in blobs.list_blobs())
 
 
 def pack(blobs: BlobStore, cid: Cid) -> None:
-    """Packs a blob, however fresh it is."""
+    """Compress a blob regardless of its age."""
     blobs.compress(StoredBlob(cid, 0, 2**50))
 
 
 def trees(folder: Path, versions: int) -> tuple[float, float]:
-    """The megabytes of this project's source tree as a run has it, and what each further commit adds."""
+    """Return the size of this project's source archive and the growth per additional commit, in MB."""
     clone, tar, blobs = folder / "clone", folder / "tree.tar", BlobStore(folder / "trees", 2**40)
     git = ["git", "-C", str(clone)]
     subprocess.run(["git", "clone", "--quiet", str(ROOT), str(clone)], check=True)
     listed = subprocess.run([*git, "log", "--format=%H", f"-{versions}"], check=True, capture_output=True, text=True)
-    plain, room = 0, list[int]()
+    plain, usage = 0, list[int]()
     for commit in reversed(listed.stdout.split()):
         subprocess.run([*git, "checkout", "--quiet", commit], check=True)
         tar.unlink(missing_ok=True)
         pack_for_run(clone, tar, "", for_others=True)
         plain = tar.stat().st_size
         pack(blobs, blobs.put_file(tar))
-        room.append(room_of(blobs))
+        usage.append(room_of(blobs))
     blobs.close()
-    return plain / MB, (room[-1] - room[0]) / (len(room) - 1) / MB
+    return plain / MB, (usage[-1] - usage[0]) / (len(usage) - 1) / MB
 
 
 def read_s(blobs: BlobStore, cid: Cid) -> float:
-    """Processor time to read all of a blob."""
+    """Return the CPU time needed to read a whole blob."""
     began = time.process_time()
     with blobs.open_blob(cid) as file:
         while file.read(64 * 1024):
@@ -63,26 +63,25 @@ def read_s(blobs: BlobStore, cid: Cid) -> float:
 
 
 def log(folder: Path, lines: int) -> tuple[float, float, float, float]:
-    """The megabytes of a log, those that it takes packed, and its speed to read then and before, in MB/s."""
-    chance, blobs, text = random.Random(1), BlobStore(folder / "logs", 2**40), folder / "log"
+    """Return a log's raw and compressed size in MB, and its compressed and raw read speed in MB/s."""
+    rng, blobs, text = random.Random(1), BlobStore(folder / "logs", 2**40), folder / "log"
     with text.open("w") as file:
         for number in range(lines):
-            told = " ".join(chance.choices(WORDS, k=8))
-            file.write(f"2026-11-21T14:{number // 60_000 % 60:02}:{number % 60_000 / 1000:06.3f}Z {told} {number}\n")
+            message = " ".join(rng.choices(WORDS, k=8))
+            file.write(f"2026-11-21T14:{number // 60_000 % 60:02}:{number % 60_000 / 1000:06.3f}Z {message} {number}\n")
     cid, size = blobs.put_file(text), text.stat().st_size / MB
     plain_s = read_s(blobs, cid)
     pack(blobs, cid)
     speeds = size / read_s(blobs, cid), size / plain_s
-    packed = room_of(blobs) / MB
+    compressed = room_of(blobs) / MB
     blobs.close()
-    return size, packed, *speeds
+    return size, compressed, *speeds
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Measures source trees and logs."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
         tree, further = trees(Path(folder), VERSIONS[effort])
-        size, packed, speed, plain = log(Path(folder), LOG_LINES[effort])
+        size, compressed, speed, plain = log(Path(folder), LOG_LINES[effort])
     yield Figure(
         what="the source tree of one more commit",
         value=further,
@@ -90,7 +89,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         floor=tree,
         floor_is="the tree as it is sent",
     )
-    yield Figure(what=f"a log of {size:.0f} MB", value=packed, unit="MB")
+    yield Figure(what=f"a log of {size:.0f} MB", value=compressed, unit="MB")
     yield Figure(
         what="to read it", value=speed, unit="MB/s", better="more", goal=100, floor=plain, floor_is="the plain file"
     )

@@ -1,7 +1,7 @@
-"""Measures the engine's cost of a task, beside a bare trio program with the same fsyncs in the same run.
+"""Benchmark of the engine's per-task cost, compared with a bare trio program that does the same fsyncs.
 
-The floors do what nobody can leave out: a task per node, and SQLite commits with WAL and FULL. Rounds alternate between
-engine and floor; told is the median.
+The floors do only the unavoidable work: one task per node, and SQLite commits with WAL and FULL. Rounds alternate
+between engine and floor, and the median is reported.
 """
 
 import gc
@@ -47,7 +47,7 @@ async def give(*values: object) -> object:
 
 
 def chain(length: int) -> Workflow:
-    """Each task needs the one before."""
+    """Build a workflow in which each task depends on the previous one."""
     workflow = Workflow("chain")
     for number in range(length):
         workflow.add_task(Task(f"t{number}", give, dependencies=[f"t{number - 1}"] if number else []))
@@ -55,7 +55,7 @@ def chain(length: int) -> Workflow:
 
 
 def fan(width: int) -> Workflow:
-    """Makes a workflow in which all tasks need one."""
+    """Build a workflow in which all tasks depend on one root task."""
     workflow = Workflow("fan")
     workflow.add_task(Task("root", give))
     for number in range(width):
@@ -81,7 +81,7 @@ def engine_s(workflow: Workflow, store: Path | None, durability: str = "strict",
 
 
 def floor_s(tasks: int, store: Path, together: int) -> float:
-    """Seconds for as many bare trio tasks, `together` of them to one fsynced commit."""
+    """Time `tasks` bare trio tasks, with `together` tasks per fsynced commit."""
     connection = sqlite3.connect(store, isolation_level=None)
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute("PRAGMA synchronous = FULL")
@@ -111,7 +111,7 @@ def floor_s(tasks: int, store: Path, together: int) -> float:
 
 
 def per_task(effort: Effort) -> Iterator[Figure]:
-    """Chain and fan-out."""
+    """Measure the per-task cost of a chain and a fan-out."""
     for name, workflow, tasks, together in (
         ("chain of 100, strict", chain(CHAIN), CHAIN, 1),
         ("fan-out of 1,000, strict", fan(FAN), FAN + 1, CONCURRENT),
@@ -120,24 +120,24 @@ def per_task(effort: Effort) -> Iterator[Figure]:
         floors: list[float] = []
         for _ in range(ROUNDS[effort]):
             with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-                where = Path(folder)
-                floors.append(floor_s(tasks, where / "floor.db", together))
-                ours["strict"].append(engine_s(workflow, where / "strict.db"))
-                ours["relaxed"].append(engine_s(workflow, where / "relaxed.db", "relaxed"))
+                directory = Path(folder)
+                floors.append(floor_s(tasks, directory / "floor.db", together))
+                ours["strict"].append(engine_s(workflow, directory / "strict.db"))
+                ours["relaxed"].append(engine_s(workflow, directory / "relaxed.db", "relaxed"))
                 ours["nothing stored"].append(engine_s(workflow, None))
-                ours["asyncio"].append(engine_s(workflow, where / "asyncio.db", backend="asyncio"))
+                ours["asyncio"].append(engine_s(workflow, directory / "asyncio.db", backend="asyncio"))
         floor = statistics.median(floors) / tasks * MICRO
-        told = f"bare trio, {together} to a commit"
+        floor_label = f"bare trio, {together} to a commit"
         strict = statistics.median(ours["strict"]) / tasks * MICRO
         goal = TIMES_FLOOR_MAX[workflow.id] * floor
-        yield Figure(what=name, value=strict, unit="us/task", goal=goal, floor=floor, floor_is=told)
+        yield Figure(what=name, value=strict, unit="us/task", goal=goal, floor=floor, floor_is=floor_label)
         for variant in ("relaxed", "nothing stored", "asyncio"):
             value = statistics.median(ours[variant]) / tasks * MICRO
             yield Figure(what=f"{name.removesuffix(', strict')}, {variant}", value=value, unit="us/task")
 
 
 def retries(effort: Effort) -> Iterator[Figure]:
-    """Measures the cost of an attempt that fails, without its wait."""
+    """Measure the cost of a failed attempt, excluding the backoff."""
     attempts = 50
 
     async def fail() -> None:
@@ -159,11 +159,11 @@ def retries(effort: Effort) -> Iterator[Figure]:
         with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
             times.append(anyio.run(execute, Path(folder) / "engine.db", backend="trio"))
     value = statistics.median(times) / attempts * MICRO
-    yield Figure(what="retry, an attempt besides its wait", value=value, unit="us", goal=1000.0)
+    yield Figure(what="retry attempt, excluding backoff", value=value, unit="us", goal=1000.0)
 
 
 def parallel(_: Effort) -> Iterator[Figure]:
-    """Independent branches of one second each, async and in threads."""
+    """Measure independent one-second branches, async and in threads."""
 
     async def second() -> None:
         await anyio.sleep(1.0)
@@ -171,17 +171,17 @@ def parallel(_: Effort) -> Iterator[Figure]:
     def second_in_a_thread() -> None:
         time.sleep(1.0)
 
-    for function, how in ((second, "async"), (second_in_a_thread, "threads")):
+    for function, mode in ((second, "async"), (second_in_a_thread, "threads")):
         for branches in (2, 4):
             workflow = Workflow("branches")
             for number in range(branches):
                 workflow.add_task(Task(f"branch{number}", function))
             took_s = engine_s(workflow, None)
-            yield Figure(what=f"{branches} branches of 1 s, {how}", value=took_s, unit="s", goal=1.1)
+            yield Figure(what=f"{branches} branches of 1 s, {mode}", value=took_s, unit="s", goal=1.1)
 
 
 def plans(effort: Effort) -> Iterator[Figure]:
-    """Planning from the text of a document, with about 1.5 needs a step."""
+    """Measure planning from document text, with about 1.5 dependencies per step."""
     for count in (100, 10_000, 100_000):
         text = json.dumps(spec_to_json(layered(count)))
         times = [(_timed(partial(_plan, text)), _timed(partial(_order, text))) for _ in range(ROUNDS[effort])]
@@ -200,17 +200,17 @@ def _order(text: str) -> None:
 
 
 def layered(count: int) -> WorkflowSpec:
-    """Steps that need one or two of those shortly before them."""
-    chance = random.Random(1)
+    """Build a workflow whose steps each depend on one or two recent steps."""
+    rng = random.Random(1)
     steps = [StepSpec("s0", "process", config={"function": "work"})]
     for number in range(1, count):
-        needs = {f"s{chance.randrange(max(0, number - 50), number)}" for _ in range(1 + number % 2)}
+        needs = {f"s{rng.randrange(max(0, number - 50), number)}" for _ in range(1 + number % 2)}
         steps.append(StepSpec(f"s{number}", "process", needs=tuple(sorted(needs)), config={"function": "work"}))
     return WorkflowSpec("layered", steps=tuple(steps))
 
 
 def kahn(steps: list[dict[str, Any]]) -> int:
-    """Puts the steps in order, and does nothing else."""
+    """Sort the steps topologically with Kahn's algorithm."""
     index = {step["id"]: place for place, step in enumerate(steps)}
     missing = [0] * len(steps)
     dependents: list[list[int]] = [[] for _ in steps]
@@ -228,14 +228,14 @@ def kahn(steps: list[dict[str, Any]]) -> int:
 
 
 def _timed(measured: Callable[[], object]) -> float:
-    gc.collect()  # else a full collection, which takes as long as a plan, falls to one side in each round
+    gc.collect()  # otherwise a full collection, which takes as long as planning, skews one side
     start = time.perf_counter()
     measured()
     return (time.perf_counter() - start) * 1e3
 
 
 def shells(effort: Effort) -> Iterator[Figure]:
-    """`sh -c true` with its output captured and its end on disk, two at a time, beside make doing the same."""
+    """Measure `sh -c true` with captured output and a durable result, two at a time, compared with make."""
     count = {Effort.QUICK: 100, Effort.NORMAL: 500, Effort.LONG: 1000}[effort]
     workflow = Workflow("shells", max_parallel=2)
     for number in range(count):
@@ -257,7 +257,7 @@ def shells(effort: Effort) -> Iterator[Figure]:
 
 
 def large(_: Effort) -> Iterator[Figure]:
-    """A run of 100,000 steps: memory after planning, and status calls while it runs."""
+    """Measure memory growth and status latency during a run of 100,000 steps."""
     count = 100_000
     workflow = Workflow("large")
     for number in range(count):
@@ -290,11 +290,10 @@ def large(_: Effort) -> Iterator[Figure]:
     yield Figure(what="100,000 steps, strict", value=took_s / count * MICRO, unit="us/task")
     yield Figure(what="status call meanwhile, p99", value=percentile(calls, 99), unit="ms", goal=20.0)
     grown = percentile(memory[-10:], 50) - percentile(memory[:10], 50)
-    yield Figure(what="memory from its first to its last second", value=grown, unit="MB", goal=20.0)
+    yield Figure(what="memory growth during the run", value=grown, unit="MB", goal=20.0)
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Runs all measurements of the engine."""
     yield from per_task(effort)
     yield from retries(effort)
     yield from parallel(effort)

@@ -1,8 +1,7 @@
-"""SIGKILL of the daemon that holds a task in the middle of a step, until the step begins on another peer.
+"""Benchmark of failover: the time from killing the lease holder mid-step until the step starts on another peer.
 
-Three real daemons with a lease of 3 s. From just before the kill to the first line of the second attempt, which the
-step writes itself. The floor is the rule, not the machine: an observer waits 1.25 leases from the last sign of life,
-and a holder gives four in a lease, so that at least a lease has yet to pass when the holder dies.
+Uses three real daemons and a 3 s lease. The floor comes from the protocol: an observer waits 1.25 leases after the last
+heartbeat and a holder sends four heartbeats per lease, so failover takes at least one lease.
 """
 
 import os
@@ -30,17 +29,17 @@ PEERS = 3
 LEASE_S = 3.0
 GOAL_S = 5.0
 FAILOVER_TIMEOUT_S = 30.0
-# The first attempt sleeps until it is killed; the second one sees that it is the second, and ends.
+# The first attempt sleeps until it is killed. The second attempt exits immediately.
 SCRIPT = 'echo "$EPOCHREALTIME" >> {file}; [ "$(wc -l < {file})" -gt 1 ] || sleep 60'
 
 
 def fail_over_once(state: TestnetState, number: int, wait_s: float) -> tuple[TestnetState, float]:
-    """Kills the holder `wait_s` after its step began; returns the testnet, whole again, and the seconds it took."""
+    """Kill the holder `wait_s` after its step starts. Return the restored testnet and the failover time."""
     file = state.dir.parent / f"attempts-{number}"
     submitter = state.peers[number % len(state.peers)]
     run = str(submit(client_of(submitter), SCRIPT.format(file=file))["run"])
     wait_until(file.exists, "the first attempt")
-    time.sleep(wait_s)  # the kill falls anywhere between two signs of life
+    time.sleep(wait_s)  # the kill lands at a random point between two heartbeats
     holder_id = client_of(submitter).run(run)["jobs"][0]["peer"]
     holder = next(peer for peer in state.peers if peer.peer == holder_id)
     killed_ns = _kill(holder)
@@ -56,7 +55,7 @@ def fail_over_once(state: TestnetState, number: int, wait_s: float) -> tuple[Tes
 
 def _kill(peer: PeerState) -> int:
     process = find_process(peer)
-    assert process is not None, f"{peer.name} lives"
+    assert process is not None, f"{peer.name} is not running"
     killed_ns = time.time_ns()
     os.kill(process.pid, signal.SIGKILL)
     return killed_ns
@@ -74,27 +73,30 @@ def _agreed(state: TestnetState) -> bool:
     if not all(Path(peer.socket).exists() for peer in state.peers):
         return False
     try:
-        seen = [client_of(peer).status() for peer in state.peers]
+        statuses = [client_of(peer).status() for peer in state.peers]
     except UserError:
         return False
-    return all(each["connected"] == PEERS - 1 for each in seen) and len({each["digest"] for each in seen}) == 1
+    return (
+        all(status["connected"] == PEERS - 1 for status in statuses)
+        and len({status["digest"] for status in statuses}) == 1
+    )
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """The longest of the rounds, which is what the goal speaks of, with the least and the median beside it."""
+    """Report the slowest round, to which the goal applies, with the minimum and median."""
     random = Random(1)
     times: list[float] = []
     with testnet(PEERS, lease_s=LEASE_S) as state:
         for number in range(ROUNDS[effort]):
-            state, taken = fail_over_once(state, number, random.uniform(0.1, 0.1 + LEASE_S / HEARTBEATS_PER_LEASE))
-            times.append(taken)
+            state, failover_s = fail_over_once(state, number, random.uniform(0.1, 0.1 + LEASE_S / HEARTBEATS_PER_LEASE))
+            times.append(failover_s)
     yield Figure(
         what=f"SIGKILL to restart elsewhere, worst of {len(times)}",
         value=max(times),
         unit="s",
         goal=GOAL_S,
         floor=LEASE_S * (OBSERVER_LEASE_FACTOR - 1 / HEARTBEATS_PER_LEASE),
-        floor_is="what the rule leaves of the lease",
+        floor_is="minimum remaining lease",
         note=f"min {min(times):.2f}, median {percentile(times, 50):.2f}",
     )
 

@@ -1,8 +1,7 @@
-"""Honest traffic between two members while a stranger floods one of them: `python bench_flood.py`.
+"""Benchmark of traffic between two members while a non-member floods one of them: `python bench_flood.py`.
 
-In the rounds between, the same stranger floods somebody else, which takes as much of the machine: what differs is what
-our own handling costs. Speed is counted in exchanges for each second of processor time that the two members get, so
-that it does not matter what else the machine does.
+Control rounds flood a different peer, which loads the machine equally, so the difference is the cost of handling the
+flood. Throughput is counted per CPU second of the two members, to be independent of system load.
 """
 
 import subprocess
@@ -25,13 +24,13 @@ from bench.figures import Effort, Figure, main
 TESTS: Final = Path(__file__).resolve().parent.parent
 ROUNDS: Final = {Effort.QUICK: 2, Effort.NORMAL: 6, Effort.LONG: 20}
 SETTLE_S: Final = 3.0
-"""Left out at the beginning of each round: the flooder has to start first."""
+"""Time excluded at the start of each round while the flooder starts."""
 ROUND_S: Final = 5.0
 LOST_PERCENT_MAX: Final = 20.0
 
 
 class Pair:
-    """Two members in a process of their own; `address` and `peer` are of one of them."""
+    """Two members in a separate process. `address` and `peer` identify one of them."""
 
     def __init__(self, process: "subprocess.Popen[str]") -> None:
         self._output = cast("IO[str]", process.stdout)
@@ -45,7 +44,7 @@ class Pair:
             self._exchanges += 1
 
     def exchanges_per_cpu_s(self) -> float:
-        """Over one round."""
+        """Measure the throughput over one round."""
         exchanges, used = self._exchanges, self._usage.cpu_times()
         time.sleep(ROUND_S)
         now = self._usage.cpu_times()
@@ -54,7 +53,7 @@ class Pair:
 
 @contextmanager
 def running(program: str, *arguments: str) -> Generator["subprocess.Popen[str]"]:
-    """A program of the tests, until the context is left."""
+    """Run a test support program for the duration of the context."""
     command = [sys.executable, str(TESTS / "support" / program), *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
@@ -64,7 +63,7 @@ def running(program: str, *arguments: str) -> Generator["subprocess.Popen[str]"]
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Each round floods somebody else first, and then one of the members."""
+    """In each round, flood an unrelated peer first and then one of the members."""
     lost: list[float] = []
     with running("honest_pair.py") as busy, running("honest_pair.py", "idle") as idle:
         members, others = Pair(busy), Pair(idle)
@@ -76,7 +75,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
                     speeds.append(members.exchanges_per_cpu_s())
             lost.append(100 * (1 - speeds[1] / speeds[0]))
     yield Figure(
-        what="honest sync lost to a stranger's flood",
+        what="sync throughput lost to a non-member's flood",
         value=median(lost),
         unit="%",
         goal=LOST_PERCENT_MAX,

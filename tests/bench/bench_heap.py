@@ -25,7 +25,7 @@ DECREASES_PER_POP = (1, 10, 50)
 
 
 def best_s(measure: Callable[[], None]) -> float:
-    """The shortest of a few runs, in seconds, with the cycle collector out of the way."""
+    """Return the fastest of several runs in seconds, with garbage collection disabled."""
     times: list[float] = []
     for _ in range(ROUNDS):
         gc.collect()
@@ -47,7 +47,7 @@ def push_pop_heapq(keys: list[int]) -> None:
 
 
 def push_pop_fibonacci(keys: list[int]) -> None:
-    """Pushes all keys and pops them, in the Fibonacci heap."""
+    """Push and pop all keys using the Fibonacci heap."""
     heap: FibonacciHeap[int, int] = FibonacciHeap()
     for value, key in enumerate(keys):
         heap.insert(key, value)
@@ -56,7 +56,7 @@ def push_pop_fibonacci(keys: list[int]) -> None:
 
 
 def push_pop_queue(keys: list[int]) -> None:
-    """Pushes all keys and pops them, in the workflow queue, which also keeps an index and the ageing."""
+    """Push and pop all keys using the workflow queue, which also maintains an index and aging."""
     queue: WorkflowPriorityQueue[int] = WorkflowPriorityQueue()
     for value, key in enumerate(keys):
         queue.push(value, 1.0 + key % 6, key, 0.0)
@@ -80,7 +80,7 @@ def decrease_heapq(keys: list[int], changes: list[tuple[int, int]], per_pop: int
 
 
 def pop_live(heap: list[tuple[int, int]], current: dict[int, int]) -> None:
-    """Pops the first entry that is not stale."""
+    """Pop the first entry that is not stale."""
     while heap:
         key, value = heapq.heappop(heap)
         if current.get(value) == key:
@@ -89,7 +89,7 @@ def pop_live(heap: list[tuple[int, int]], current: dict[int, int]) -> None:
 
 
 def decrease_fibonacci(keys: list[int], changes: list[tuple[int, int]], per_pop: int) -> None:
-    """Decreases keys between pops, in the Fibonacci heap."""
+    """Decrease keys between pops, using the Fibonacci heap."""
     heap: FibonacciHeap[int, int] = FibonacciHeap()
     nodes = {value: heap.insert(key, value) for value, key in enumerate(keys)}
     for index, (value, by) in enumerate(changes):
@@ -103,13 +103,13 @@ def decrease_fibonacci(keys: list[int], changes: list[tuple[int, int]], per_pop:
 
 
 def cost(what: str, operations: int, floor_s: float, ours_s: float) -> Figure:
-    """Microseconds per operation of both."""
+    """Build a figure in microseconds per operation."""
     us = 1e6 / operations
     return Figure(what=what, value=ours_s * us, unit="us each", floor=floor_s * us, floor_is="heapq, in C")
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Pushes and pops, then decreases of keys between them."""
+    """Measure push and pop, then decrease-key between pops."""
     items, random = ITEMS[effort], Random(1)
     keys = [random.randrange(10**9) for _ in range(items)]
     floor_s = best_s(lambda: push_pop_heapq(keys))

@@ -1,4 +1,4 @@
-"""Measures the cost of a long history: memory and room for each ended run, and the processor time of a start."""
+"""Benchmark of a long history: memory and disk space per finished run, and startup CPU time."""
 
 import gc
 import sys
@@ -27,19 +27,19 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 EVENTS = {Effort.QUICK: 20_000, Effort.NORMAL: 60_000, Effort.LONG: 270_000}
 GOAL_KB = 3.0
 GOAL_DISK_KB = 10.0
-"""30 days with 1,000 runs each then take 300 MB."""
+"""At this size, 30 days of 1,000 runs per day take 300 MB."""
 GOAL_START_S = 2.0
 BATCH = 5_000
 
 
 def new_replica(key: SigningKey, coterie: Event, store: SqliteStore) -> Replica:
-    """Makes a replica that knows nothing yet, and works for nobody."""
+    """Create an empty replica with no job slots."""
     settings = ReplicaSettings("bench", SchedulerSettings(labels=frozenset(), slots=0))
     return Replica(key, coterie.cid, store, settings, Random(1))
 
 
 def grown_kb(replica: Replica, events: Sequence[Event]) -> float:
-    """Memory for each run of the second half of a history: whatever there is, the first ones take more."""
+    """Return the memory per run in the second half of a history. The first half includes fixed costs."""
     memory, runs = list[int](), list[int]()
     for part in (events[: len(events) // 2], events[len(events) // 2 :]):
         replica.load(event.data for event in part)
@@ -50,18 +50,18 @@ def grown_kb(replica: Replica, events: Sequence[Event]) -> float:
 
 
 def start_s(folder: Path, key: SigningKey, coterie: Event) -> float:
-    """The processor time that the replica takes to start."""
+    """Return the CPU time that the replica needs to start."""
     with closing(SqliteStore(folder / "coterie.db")) as store:
         replica, snapshot = new_replica(key, coterie, store), SnapshotFile(folder, key, store)
         begun = time.process_time()
         snapshot.load(replica)
-        taken = time.process_time() - begun
+        cpu_s = time.process_time() - begun
         snapshot.write(replica)
-    return taken
+    return cpu_s
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Memory first: what was freed in between would be used again."""
+    """Measure memory first, because reuse of freed memory would hide the growth."""
     history = working_history(EVENTS[effort])
     events, key = [*history.entries, *history.events], history.newcomer
     with tempfile.TemporaryDirectory() as name:
@@ -69,20 +69,18 @@ def measure(effort: Effort) -> Iterator[Figure]:
             for at in range(0, len(events), BATCH):
                 store.append(events[at : at + BATCH])
             replica = new_replica(key, events[0], store)
-            yield Figure(
-                what="memory for each run that has ended", value=grown_kb(replica, events), unit="KB", goal=GOAL_KB
-            )
+            yield Figure(what="memory per finished run", value=grown_kb(replica, events), unit="KB", goal=GOAL_KB)
             count = len(replica.state.runs)
         size = (Path(name) / "coterie.db").stat().st_size
-        yield Figure(what="room on the disk for each of them", value=size / count / 1e3, unit="KB", goal=GOAL_DISK_KB)
+        yield Figure(what="disk space per finished run", value=size / count / 1e3, unit="KB", goal=GOAL_DISK_KB)
         from_events, from_snapshot = (start_s(Path(name), key, events[0]) for _ in range(2))
     yield Figure(
         what=f"a start with {count:,} runs of four jobs",
         value=from_snapshot,
-        unit="s of processor time",
+        unit="s of CPU time",
         goal=GOAL_START_S,
         floor=from_events,
-        floor_is="taking in all events again",
+        floor_is="replaying all events",
     )
 
 

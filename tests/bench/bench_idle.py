@@ -1,7 +1,7 @@
-"""Measures three idle daemons: processor, memory, wake-ups; with the product's own settings, connected in full.
+"""Benchmark of three idle, fully connected daemons with default settings: CPU, memory and wake-ups.
 
-A wake-up is a voluntary context switch of any thread. The floor is as many processes with py-libp2p and gossipsub
-alone, also connected in full and subscribed to one topic, with the same heartbeat of one second.
+A wake-up is a voluntary context switch of any thread. The floor is the same number of processes running only py-libp2p
+and gossipsub, fully connected and subscribed to one topic, with the same one-second heartbeat.
 """
 
 import subprocess
@@ -45,7 +45,7 @@ class Cost:
 
 
 def watch(pids: Sequence[int], seconds: float) -> list[Cost]:
-    """Sleeps, and returns the cost of each process meanwhile."""
+    """Sleep for `seconds` and return each process's resource usage in that interval."""
     before = [(processor_s(pid), _switches(pid)) for pid in pids]
     start = time.monotonic()
     time.sleep(seconds)
@@ -59,13 +59,15 @@ def watch(pids: Sequence[int], seconds: float) -> list[Cost]:
 
 
 def processor_s(pid: int) -> float:
-    """The processor time that a process took. To the nanosecond: ticks of 10 ms would round an idle one to nothing."""
+    """Return a process's CPU time with nanosecond precision. Ticks of 10 ms would round idle usage to zero."""
     runs = (Path(f"/proc/{pid}/task/{thread.id}/schedstat") for thread in psutil.Process(pid).threads())
     return sum(int(run.read_text().split()[0]) for run in runs) / 1e9
 
 
 def _switches(pid: int) -> int:
-    return sum(_thread_switches(Path(f"/proc/{pid}/task/{each.id}/status")) for each in psutil.Process(pid).threads())
+    return sum(
+        _thread_switches(Path(f"/proc/{pid}/task/{thread.id}/status")) for thread in psutil.Process(pid).threads()
+    )
 
 
 def _thread_switches(status: Path) -> int:
@@ -75,7 +77,7 @@ def _thread_switches(status: Path) -> int:
 
 @contextmanager
 def bare_hosts(count: int) -> Generator[list[int]]:
-    """The pids of hosts without a coterie, connected in full."""
+    """Start fully connected plain libp2p hosts and yield their pids."""
     hosts: list[subprocess.Popen[str]] = []
     addresses: list[str] = []
     try:
@@ -93,14 +95,14 @@ def bare_hosts(count: int) -> Generator[list[int]]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """The medians over the three daemons, and the worst beside them."""
+    """Report the median and the worst of the three daemons."""
     with bare_hosts(PEERS) as pids:
         time.sleep(SETTLING_S)
         floors = watch(pids, FLOOR_WATCHED_S)
     defaults = Settings()
     with testnet(PEERS, **{name: getattr(defaults, name) for name in _ALIKE}) as state:
         for peer in state.peers:
-            client_of(peer).status()  # the control server has answered before, as in life
+            client_of(peer).status()  # warm up the control server, as in real use
         time.sleep(SETTLING_S)
         costs = watch([peer.pid for peer in state.peers], WATCHED_S[effort])
 
@@ -111,7 +113,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         floor = median(of(cost) for cost in floors)
         bound = None if goal is None else goal + (beside or 0.0)
         note = f"worst {max(values):.2f}" + (
-            "" if beside is None else f"; beside the floor {median(values) - floor:.1f}"
+            "" if beside is None else f"; above the floor {median(values) - floor:.1f}"
         )
         return Figure(
             what=what,
@@ -124,7 +126,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         )
 
     heartbeat = median(cost.wake_ups_per_s for cost in floors)
-    yield figure("idle daemon, processor", "% of one", lambda cost: cost.cpu_percent, GOAL_CPU_PERCENT)
+    yield figure("idle daemon, CPU", "% of CPU", lambda cost: cost.cpu_percent, GOAL_CPU_PERCENT)
     yield figure("idle daemon, memory (RSS)", "MB", lambda cost: cost.rss_mb, GOAL_MEMORY_MB)
     yield figure("idle daemon, memory (PSS)", "MB", lambda cost: cost.pss_mb, None)
     yield figure("idle daemon, wake-ups", "/s", lambda cost: cost.wake_ups_per_s, GOAL_WAKE_UPS_PER_S, heartbeat)

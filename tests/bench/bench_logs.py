@@ -1,6 +1,6 @@
-"""Measures a step's output on its way through commands, masks and clock into its log: speed and memory.
+"""Benchmark of step output processing (workflow commands, masking, timestamps): throughput and memory.
 
-The floor is `cat` writing the same bytes to a file: nobody keeps a log for less.
+The floor is `cat` writing the same bytes to a file.
 """
 
 import resource
@@ -31,7 +31,7 @@ MATCHER: Final = (
 
 
 async def run_s(bench: RunnerHarness, logs: FileLogs, task: StartTask, lines: int) -> float:
-    """Returns the seconds that a task takes whose step prints `lines`. None of them may be missing."""
+    """Return the duration of a task whose step prints `lines` lines. All lines must reach the log."""
     began = time.perf_counter()
     async with logs.open(RUN, task.task, 1) as log:
         result = await bench.runner.run(task, log, lambda _: None, bench.store)
@@ -39,9 +39,9 @@ async def run_s(bench: RunnerHarness, logs: FileLogs, task: StartTask, lines: in
     path = logs.find_finished(RUN, task.task, 1)
     assert path is not None
     with path.open("rb") as file:
-        kept = sum(line.endswith(LINE.encode()) for line in file)
-    if result.status != "success" or kept != lines:
-        raise RuntimeError(f"the task ended as {result.status}, and {kept} of {lines} lines are there")
+        logged = sum(line.endswith(LINE.encode()) for line in file)
+    if result.status != "success" or logged != lines:
+        raise RuntimeError(f"the task ended as {result.status}, and {logged} of {lines} lines were logged")
     return took_s
 
 
@@ -65,17 +65,16 @@ async def times(folder: Path, lines: int) -> tuple[float, float, float, float]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Measures speed and memory."""
     lines = LINES[effort]
     megabytes = lines * len(LINE) / 1e6
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-        plain, masked, matched, cat = (lines / each / 1000 for each in trio.run(times, Path(folder), lines))
+        plain, masked, matched, cat = (lines / seconds / 1000 for seconds in trio.run(times, Path(folder), lines))
     grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
     unit, floor = "k lines/s", "cat to a file"
     yield Figure(what="lines of a step", value=plain, unit=unit, better="more", goal=200, floor=cat, floor_is=floor)
     yield Figure(
-        what="the same with a secret to look for", value=masked, unit=unit, better="more", floor=cat, floor_is=floor
+        what="the same with a masked secret", value=masked, unit=unit, better="more", floor=cat, floor_is=floor
     )
     yield Figure(
         what="the same with a problem matcher", value=matched, unit=unit, better="more", floor=cat, floor_is=floor

@@ -1,8 +1,7 @@
-"""Merging a stranger's log on one core: decoded, verified, ordered, applied and stored, as after a long absence.
+"""Benchmark of merging a remote log on one core: decode, verify, order, apply and store.
 
-A replica is told frames of about 200 events, as sync sends them, and what it wants saved goes into a real store, one
-transaction a frame. The floor is what no implementation with these libraries goes below: one bare signature check an
-event, and the same bytes inserted bare.
+A replica receives frames of about 200 events, as in a sync, and saves them to a real store in one transaction per
+frame. The floor is one bare signature check per event plus a bare insert of the same bytes.
 """
 
 import sys
@@ -38,23 +37,23 @@ GOAL_PER_S = 5_000
 
 
 def replica_of(key: SigningKey, events: Sequence[Event], stored: SqliteStore | EmptyEventReader) -> Replica:
-    """A peer that knows the members and nothing else, and offers what nobody asks for."""
+    """Create a replica that knows only the members."""
     settings = ReplicaSettings("merger", SchedulerSettings(labels=frozenset(("linux",)), slots=2))
     replica = Replica(key, events[0].cid, stored, settings, Random(1))
     replica.load(event.data for event in events)
     replica.start(Instant(0.0, 0), ())
-    replica.handle(FrameReceived(key.peer_id, b""), Instant(100.0, 0))  # the time of recovery is over
+    replica.handle(FrameReceived(key.peer_id, b""), Instant(100.0, 0))  # skip past the recovery period
     return replica
 
 
 def frames_of(events: Sequence[Event]) -> list[bytes]:
-    """The frames in which a member sends the events."""
+    """Encode the events as sync frames."""
     batches = [events[start : start + FRAME_EVENTS] for start in range(0, len(events), FRAME_EVENTS)]
     return [encode_message(Events(tuple(event.data for event in batch))) for batch in batches]
 
 
 def merge_s(history: History, path: Path) -> tuple[float, float]:
-    """Seconds until the newcomer has stored everything: of the clock on the wall, and of the processor."""
+    """Return the wall-clock and CPU seconds until the joining peer has stored all events."""
     with closing(SqliteStore(path)) as store:
         store.append(history.entries)
         replica = replica_of(history.newcomer, history.entries, store)
@@ -64,14 +63,14 @@ def merge_s(history: History, path: Path) -> tuple[float, float]:
         for frame in frames:
             effects = replica.handle(FrameReceived(sender, frame), Instant(100.0, 0))
             store.append([effect.event for effect in effects if isinstance(effect, Save)])
-        taken, taken_cpu = time.perf_counter() - start, time.process_time() - start_cpu
+        wall_s, cpu_s = time.perf_counter() - start, time.process_time() - start_cpu
         missing = len(history.entries) + len(history.events) - replica.clock.count
         assert missing <= 0, f"{missing} events were not merged"
-    return taken, taken_cpu
+    return wall_s, cpu_s
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Events a second, beside the floor; the best of a few rounds of both, taken in turn."""
+    """Measure events per second. Take the best of several rounds, alternating with the floor."""
     history = working_history(EVENTS[effort])
     count = len(history.events)
     with tempfile.TemporaryDirectory() as folder:
@@ -90,7 +89,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         goal=GOAL_PER_S,
         floor=count / min(floors),
         floor_is="bare checks and commits",
-        note=f"{event_bytes} B each, {count / min(ours)[1]:,.0f}/s of processor time",
+        note=f"{event_bytes} B each, {count / min(ours)[1]:,.0f}/s of CPU time",
     )
 
 

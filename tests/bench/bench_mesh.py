@@ -1,8 +1,8 @@
-"""Measures a mesh: the time until all know each other from one address, until they are back, and idle connections.
+"""Benchmark of the mesh: time to connect fully from one address, time to reconnect, and idle connection cost.
 
-The members are real hosts with the real core, in `PROCESSES` processes beside the founder's (see mesh_peers.py): thirty
-real daemons would spend these times on importing libraries. What is measured at idle is a real daemon that they joined.
-The floor is one handshake of py-libp2p for each pair, on all processors together.
+The members are real hosts with the real core, in `PROCESSES` processes plus the founder's (see mesh_peers.py), because
+with thirty real daemons import time would dominate. Idle cost is measured on a real daemon. The floor is one py-libp2p
+handshake per pair, divided over all CPUs.
 """
 
 import json
@@ -53,69 +53,70 @@ _PEERS: Final = Path(__file__).with_name("mesh_peers.py")
 
 
 class Peers:
-    """A process full of members."""
+    """A subprocess that hosts several members."""
 
     def __init__(self, coterie: str, company: int, members: Sequence[tuple[bytes, Sequence[Event]]]) -> None:
         self._process = subprocess.Popen([sys.executable, str(_PEERS)], stdin=-1, stdout=-1, text=True)
-        told = [{"seed": seed.hex(), "events": [event.data.hex() for event in events]} for seed, events in members]
-        self.tell({"coterie": coterie, "company": company, "members": told})
+        member_specs = [
+            {"seed": seed.hex(), "events": [event.data.hex() for event in events]} for seed, events in members
+        ]
+        self.tell({"coterie": coterie, "company": company, "members": member_specs})
         self.addresses: list[str] = []
 
     def tell(self, order: dict[str, object]) -> None:
-        """Gives an order."""
+        """Send a command."""
         assert self._process.stdin
         self._process.stdin.write(json.dumps(order) + "\n")
         self._process.stdin.flush()
 
     def hear(self) -> Any:
-        """The answer to the order before."""
+        """Read the response to the previous command."""
         assert self._process.stdout
         return json.loads(self._process.stdout.readline())
 
     def end(self) -> None:
-        """Kills the process."""
         self._process.kill()
         self._process.communicate()
 
 
 @contextmanager
 def mesh(total: int) -> Generator[tuple[Peers, list[Peers]]]:
-    """A founder in its own process and the others, who know nobody yet."""
-    pen = Pen()
-    entries = {number: pen.join(number) for number in range(2, total + 1)}
+    """Start a founder in its own process and the other members, all unconnected."""
+    author = Pen()
+    entries = {number: author.join(number) for number in range(2, total + 1)}
     with ExitStack() as stack:
-        founder = Peers(pen.coterie, total - 1, [(key(1).seed, [pen.genesis])])
+        founder = Peers(author.coterie, total - 1, [(key(1).seed, [author.genesis])])
         stack.callback(founder.end)
         others: list[Peers] = []
         for place in range(min(PROCESSES, total - 1)):
             numbers = range(2 + place, total + 1, PROCESSES)
-            each = Peers(
-                pen.coterie, total - 1, [(key(number).seed, [pen.genesis, entries[number]]) for number in numbers]
+            group = Peers(
+                author.coterie, total - 1, [(key(number).seed, [author.genesis, entries[number]]) for number in numbers]
             )
-            stack.callback(each.end)
-            others.append(each)
+            stack.callback(group.end)
+            others.append(group)
         for peers in (founder, *others):
             peers.addresses = peers.hear()
         yield founder, others
 
 
 def meet(founder: Peers, others: Sequence[Peers]) -> float:
-    """Seconds from the moment when the others are told the founder's address until all are connected to all."""
-    for each in others:
-        each.tell({"dial": {"peer": key(1).peer_id, "address": founder.addresses[0]}})
-    times = [each.hear() for each in others]
+    """Return the seconds from giving the members the founder's address until the mesh is complete."""
+    for group in others:
+        group.tell({"dial": {"peer": key(1).peer_id, "address": founder.addresses[0]}})
+    times = [group.hear() for group in others]
     return float(max(ended for _, ended in times) - min(began for began, _ in times))
 
 
 def cut(founder: Peers) -> float:
-    """Seconds until one whose connections all ended is connected to all again."""
+    """Drop all of the founder's connections and return the seconds until it has reconnected."""
     founder.tell({"cut": True})
     began, ended = founder.hear()
     return float(ended - began)
 
 
 async def handshake_s() -> float:
-    """Measures a connection between two hosts in one process: the work of both its ends."""
+    """Time a handshake between two hosts in one process, including the work of both ends."""
     async with open_libp2p_node(1) as one, open_libp2p_node(2) as two:
         one.network.keep_connected(two.peer, two.network.addresses())
         await wait_until_connected(one, two)
@@ -131,7 +132,7 @@ async def handshake_s() -> float:
 
 @contextmanager
 def daemon_with(connections: int) -> Generator[DaemonProcess]:
-    """A real daemon that so many members have joined and are connected to."""
+    """Start a real daemon with `connections` connected members."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as name, ExitStack() as stack:
         folder = Path(name)
         founding = init_coterie(folder / "daemon", "bench")
@@ -154,7 +155,7 @@ def daemon_with(connections: int) -> Generator[DaemonProcess]:
 
 
 def idle(connections: int, seconds: float) -> tuple[Cost, float]:
-    """Returns the daemon's cost, and by how many megabytes it grew."""
+    """Return the daemon's resource usage and its memory growth in MB."""
     with daemon_with(connections) as daemon:
         time.sleep(SETTLING_S)
         before = psutil.Process(daemon.pid).memory_info().rss
@@ -163,7 +164,6 @@ def idle(connections: int, seconds: float) -> tuple[Cost, float]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Medians over the rounds."""
     floor_s = trio.run(handshake_s)
     for total in SIZES[effort]:
         met: list[float] = []
@@ -171,7 +171,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         for _ in range(ROUNDS[effort]):
             with mesh(total) as (founder, others):
                 met.append(meet(founder, others))
-                time.sleep(SETTLING_S)  # a connection that ends before it is this old counts as none
+                time.sleep(SETTLING_S)  # a connection that closes sooner counts as a failed attempt
                 back.append(cut(founder))
         pairs, processors = total * (total - 1) / 2, min(os.cpu_count() or 1, total)
         yield Figure(
@@ -195,7 +195,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
     for connections in IDLE_CONNECTIONS:
         cost, growth_mb = idle(connections, IDLE_S[effort])
         what = f"idle daemon, {connections} connections"
-        yield Figure(what=f"{what}, processor", value=cost.cpu_percent, unit="% of one", goal=GOAL_CPU_PERCENT)
+        yield Figure(what=f"{what}, CPU", value=cost.cpu_percent, unit="% of CPU", goal=GOAL_CPU_PERCENT)
         note = f"{growth_mb:+.1f} in {IDLE_S[effort]:g} s; {cost.wake_ups_per_s:.1f} wake-ups a second"
         yield Figure(what=f"{what}, memory", value=cost.rss_mb, unit="MB", goal=GOAL_MEMORY_MB, note=note)
 

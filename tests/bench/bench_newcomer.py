@@ -1,6 +1,7 @@
-"""A machine joins an old coterie: real daemons on loopback, from the newcomer's start to the end of its first job.
+"""Benchmark of joining a coterie with a long history: from the new daemon's start until its first job ends.
 
-Nobody else can run that job. The floor is the same in a young coterie, with as many unfinished runs.
+Only the new peer can run that job. The floor is the same measurement with a short history and the same number of
+unfinished runs.
 """
 
 import sys
@@ -28,12 +29,12 @@ WHOLE_S_MAX = 600.0
 
 
 def first_job_s(folder: Path, events: int) -> tuple[float, float]:
-    """The seconds until the newcomer's first job has ended, and until it has the whole clock."""
+    """Return the seconds until the new peer finishes its first job, and until it has the whole clock."""
     old = make_daemon_with_history(folder / "old", events, unix_ms() - AGO_MS)
     new = DaemonProcess(folder / "new", settings={**OFFLINE_SETTINGS, "slots": 1, "labels": [LABEL]})
     with kill_on_exit(old, new):
         old.start().wait_until_ready()
-        old.stop()  # it took in all events, and leaves a snapshot
+        old.stop()  # writes a snapshot of the replayed events
         old.start().wait_until_ready()
         token = old.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"]
         join(folder / "new", token, "new", (LABEL,), 1)
@@ -48,12 +49,12 @@ def first_job_s(folder: Path, events: int) -> tuple[float, float]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """A young coterie and an old one."""
+    """Compare a short history with a long one."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as name:
         young_s, _ = first_job_s(Path(name, "young"), YOUNG_EVENTS)
         old_s, whole_s = first_job_s(Path(name, "aged"), EVENTS[effort])
     yield Figure(
-        what=f"a newcomer's first job, after {EVENTS[effort]:,} events",
+        what=f"a new peer's first job, after {EVENTS[effort]:,} events",
         value=old_s,
         unit="s",
         goal=TIMES_FLOOR_MAX * young_s,

@@ -1,4 +1,4 @@
-"""The page in a real browser, with 10,000 runs and a log of 100 MB: how soon it tells, and what it costs the daemon."""
+"""Benchmark of the dashboard in a real browser, with 10,000 runs and a 100 MB log: latency and daemon load."""
 
 import socket
 import sys
@@ -26,7 +26,7 @@ from support.browser import get_browser
 from support.dashboard_harness import DashboardClient
 
 EVENTS: Final = {Effort.QUICK: 9_200, Effort.NORMAL: 92_000, Effort.LONG: 92_000}
-"""About nine make a run."""
+"""A run has about nine events."""
 NEWS: Final = {Effort.QUICK: 5, Effort.NORMAL: 15, Effort.LONG: 40}
 WATCHED_S: Final = {Effort.QUICK: 8.0, Effort.NORMAL: 20.0, Effort.LONG: 60.0}
 LOG_BYTES: Final = {Effort.QUICK: 10_000_000, Effort.NORMAL: 100_000_000, Effort.LONG: 100_000_000}
@@ -34,21 +34,21 @@ PAGES: Final = 20
 READY_S: Final = 120.0
 SETTLING_S: Final = 6.0
 NEWS_APART_S: Final = 2.5
-"""A page asks the same question once a second at most, and each run changes twice."""
+"""The dashboard repeats a request at most once per second, and each run changes twice."""
 
 PAINT: Final = """
     await page.waitForFunction(() => !location.hash);
     const painted = () => performance.getEntriesByName("first-contentful-paint")[0]?.startTime;
-    const told = [];
+    const samples = [];
     for (let round = 0; round < 5; round++) {
         await page.goto(new URL("/", argument).href);
         await page.waitForFunction(() => document.querySelector("main h2"));
         const answered = await page.evaluate(() => performance.now());
         const page_ms = await (await page.waitForFunction(painted)).jsonValue();
         await page.goto("data:text/html,<h1>Empty</h1>");
-        told.push([page_ms, answered, await (await page.waitForFunction(painted)).jsonValue()]);
+        samples.push([page_ms, answered, await (await page.waitForFunction(painted)).jsonValue()]);
     }
-    return told;
+    return samples;
 """
 NEWS_SEEN: Final = """
     await page.waitForFunction(() => !location.hash);
@@ -66,8 +66,7 @@ NEWS_SEEN: Final = """
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Measures the page of a daemon with a long history."""
-    get_browser()  # is there one at all?
+    get_browser()  # fail early if no browser is available
     with testnet(1, slots=1) as state:
         stop_daemons(state.peers)
         [peer] = state.peers
@@ -77,7 +76,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         client = client_of(peer)
         wait_until(lambda: _is_up(client), "the daemon", READY_S, 0.1)
         for row in client._get("/v1/runs?status=running&limit=200")["rows"]:
-            client.cancel(row["run"], "its plan is made up")
+            client.cancel(row["run"], "synthetic run without a plan")
         idle = watch([peer.pid], WATCHED_S[effort])[0].cpu_percent
         yield from _lists(client)
         yield from _long_log(client, LOG_BYTES[effort])
@@ -104,7 +103,7 @@ def _lists(client: Client) -> Iterator[Figure]:
     first = _timed_ms(lambda: client._get("/v1/runs"))
     later = percentile([_timed_ms(lambda: client._get("/v1/runs?status=failure")) for _ in range(10)], 50)
     yield Figure(what=f"a list of {total:,} runs, after a start", value=first, unit="ms")
-    yield Figure(what="  later, narrowed down", value=later, unit="ms")
+    yield Figure(what="  later, filtered", value=later, unit="ms")
 
 
 def _long_log(client: Client, size: int) -> Iterator[Figure]:
@@ -122,15 +121,15 @@ def _long_log(client: Client, size: int) -> Iterator[Figure]:
 
 def _first_page(client: Client) -> Iterator[Figure]:
     url = client.open_dashboard()["url"]
-    told: list[list[float]] = get_browser().visit(url, PAINT, url)
-    paint, answered, empty = (percentile(times, 50) for times in zip(*told, strict=True))
+    samples: list[list[float]] = get_browser().visit(url, PAINT, url)
+    paint, answered, empty = (percentile(times, 50) for times in zip(*samples, strict=True))
     yield Figure(what="first paint", value=paint, unit="ms", goal=300, floor=empty, floor_is="an empty page")
-    yield Figure(what="  what runs, failed and waits is told", value=answered, unit="ms", goal=1000)
-    yield Figure(what="all files of the page", value=StaticFiles().get_transfer_size() / 1000, unit="KB", goal=100)
+    yield Figure(what="  overview rendered", value=answered, unit="ms", goal=1000)
+    yield Figure(what="all dashboard files", value=StaticFiles().get_transfer_size() / 1000, unit="KB", goal=100)
 
 
 def _news(client: Client, count: int) -> Iterator[Figure]:
-    """Measures the time from the answer to a submission until the run stands on a page."""
+    """Measure the time from the response to a submission until the run appears on the dashboard."""
     url = client.open_dashboard()["url"]
     submitted: dict[str, int] = {}
     with ThreadPoolExecutor(1) as pool:
@@ -140,13 +139,13 @@ def _news(client: Client, count: int) -> Iterator[Figure]:
             submitted[submit(client, "true", "a-machine-that-is-not-there")["run"]] = unix_ms()
             time.sleep(NEWS_APART_S)
         seen: dict[str, float] = page.result()
-    taken = [seen[run] - at for run, at in submitted.items() if run in seen]
-    note = f"p90 {percentile(taken, 90):.0f}, {len(taken)} of {count} were seen"
-    yield Figure(what="a new run stands on the page", value=percentile(taken, 50), unit="ms", goal=100, note=note)
+    latencies = [seen[run] - at for run, at in submitted.items() if run in seen]
+    note = f"p90 {percentile(latencies, 90):.0f}, {len(latencies)} of {count} were seen"
+    yield Figure(what="new run visible", value=percentile(latencies, 50), unit="ms", goal=100, note=note)
 
 
 def _many_pages(client: Client, pid: int, watched_s: float, idle: float) -> Iterator[Figure]:
-    """Pages as the daemon sees them: so many browsers would leave it no processor."""
+    """Measure the load of many dashboards. They are simulated, because real browsers would starve the daemon."""
     with ExitStack() as pages:
         for _ in range(PAGES):
             pages.enter_context(_open_page(client.open_dashboard()["url"]))
@@ -154,22 +153,22 @@ def _many_pages(client: Client, pid: int, watched_s: float, idle: float) -> Iter
         cost = watch([pid], watched_s)[0].cpu_percent
     time.sleep(SETTLING_S)
     alone = watch([pid], watched_s)[0].cpu_percent
-    yield Figure(what=f"{PAGES} open pages", value=cost - alone, unit="% of one", goal=2.0, note=f"in all {cost:.2f}")
-    served = "no page open, though it is served"
-    yield Figure(what=served, value=alone, unit="% of one", floor=idle, floor_is="never asked for")
+    yield Figure(what=f"{PAGES} open tabs", value=cost - alone, unit="% of CPU", goal=2.0, note=f"total {cost:.2f}")
+    served = "dashboard served, no tab open"
+    yield Figure(what=served, value=alone, unit="% of CPU", floor=idle, floor_is="never opened")
 
 
 @contextmanager
 def _open_page(url: str) -> Generator[None]:
-    """Listens, and asks what is now whenever it hears of a change."""
+    """Simulate a dashboard: follow the feed and request the overview after each change."""
     page = DashboardClient(url).log_in()
     with socket.create_connection(("127.0.0.1", page.port)) as feed:
         feed.sendall(page.build_stream_request("/v1/feed"))
 
         def follow() -> None:
-            with suppress(ConnectionResetError):  # at its end
-                while told := feed.recv(65536):
-                    if b"event: changes" in told:
+            with suppress(ConnectionResetError):  # raised on shutdown
+                while chunk := feed.recv(65536):
+                    if b"event: changes" in chunk:
                         page.request("/v1/now")
 
         following = threading.Thread(target=follow)

@@ -1,7 +1,7 @@
-"""The same no-op tasks on Coterie's engine and on engines from PyPI, alternating in one run: `python bench_peers.py`.
+"""Benchmark of the same no-op tasks on Coterie's engine and on engines from PyPI: `python bench_peers.py`.
 
-The peers are installed into a virtual environment of their own (.venv-peers) the first time. What each stores is told
-beside its figures; only like can be compared with like.
+The other engines are installed into .venv-peers on first use. Each figure states the engine's durability, because only
+equal durability is comparable.
 """
 
 import json
@@ -35,7 +35,7 @@ MICRO: Final = 1e6
 
 
 def install() -> Path:
-    """The interpreter of the peers' environment."""
+    """Install the other engines if needed, and return their environment's interpreter."""
     python = ENVIRONMENT / "bin" / "python"
     if not (ENVIRONMENT / ".installed").exists():
         venv.create(ENVIRONMENT, with_pip=True, clear=True)
@@ -45,7 +45,7 @@ def install() -> Path:
 
 
 def peer_us(python: Path, name: str) -> tuple[float, float]:
-    """Microseconds a task: of the chain, of the fan-out."""
+    """Return the microseconds per task for the chain and the fan-out."""
     run = subprocess.run(
         [python, HERE / "peers" / f"peer_{name}.py"],
         stdout=subprocess.PIPE,
@@ -53,12 +53,12 @@ def peer_us(python: Path, name: str) -> tuple[float, float]:
         check=True,
         timeout=PEER_S_MAX,
     )
-    told = json.loads(run.stdout.splitlines()[-1])
-    return float(told["chain_us"]), float(told["fan_us"])
+    result = json.loads(run.stdout.splitlines()[-1])
+    return float(result["chain_us"]), float(result["fan_us"])
 
 
 def our_us(strict: bool) -> tuple[float, float]:
-    """Measures Coterie's engine, with two steps at a time as the peers have two workers."""
+    """Measure Coterie's engine, for comparison with the other engines' two workers."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
         stores = [Path(folder) / "chain.db", Path(folder) / "fan.db"] if strict else [None, None]
         chain_s = engine_s(chain(CHAIN), stores[0])
@@ -67,22 +67,22 @@ def our_us(strict: bool) -> tuple[float, float]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Each peer once a round, and ours once a round with a store and once without."""
+    """In each round, run every other engine once, and Coterie with and without a store."""
     python = install()
-    seen: dict[str, list[tuple[float, float]]] = {"strict": [], "nothing": [], **{name: [] for name in PEERS}}
+    samples: dict[str, list[tuple[float, float]]] = {"strict": [], "nothing": [], **{name: [] for name in PEERS}}
     for _ in range(ROUNDS[effort]):
-        seen["strict"].append(our_us(strict=True))
+        samples["strict"].append(our_us(strict=True))
         for name in PEERS:
-            seen[name].append(peer_us(python, name))
-        seen["nothing"].append(our_us(strict=False))
+            samples[name].append(peer_us(python, name))
+        samples["nothing"].append(our_us(strict=False))
     for place, what in enumerate(("chain of 100", "fan-out of 1,000")):
-        middle = {name: statistics.median(pair[place] for pair in pairs) for name, pairs in seen.items()}
-        yield Figure(what=f"{what}: Coterie, SQLite, fsynced", value=middle["strict"], unit="us/task")
-        yield Figure(what=f"{what}: Coterie, nothing stored", value=middle["nothing"], unit="us/task")
-        for name, told in PEERS.items():
-            ours = middle["nothing" if name == "parsl" else "strict"]
-            note = f"{middle[name] / ours:.1f} times ours"
-            yield Figure(what=f"{what}: {told}", value=middle[name], unit="us/task", note=note)
+        medians = {name: statistics.median(pair[place] for pair in pairs) for name, pairs in samples.items()}
+        yield Figure(what=f"{what}: Coterie, SQLite, fsynced", value=medians["strict"], unit="us/task")
+        yield Figure(what=f"{what}: Coterie, nothing stored", value=medians["nothing"], unit="us/task")
+        for name, label in PEERS.items():
+            ours = medians["nothing" if name == "parsl" else "strict"]
+            note = f"{medians[name] / ours:.1f} times ours"
+            yield Figure(what=f"{what}: {label}", value=medians[name], unit="us/task", note=note)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Planning large workflow files, beside libyaml reading the same text into plain values."""
+"""Benchmark of planning large workflow files, compared with libyaml parsing the same text."""
 
 import sys
 import time
@@ -29,29 +29,29 @@ def workflow(jobs: int) -> str:
 
 
 def matrices(jobs: int) -> str:
-    """A file whose matrices have that many cells together."""
-    cells = list(range(100))
+    """Return a workflow whose matrices have `jobs` combinations in total."""
+    values = list(range(100))
     return "on: push\njobs:\n" + "".join(
-        f"  job{number}:\n    runs-on: ['${{{{ matrix.n }}}}']\n    strategy: {{matrix: {{n: {cells}}}}}\n"
+        f"  job{number}:\n    runs-on: ['${{{{ matrix.n }}}}']\n    strategy: {{matrix: {{n: {values}}}}}\n"
         "    steps: [{run: make}]\n"
-        for number in range(jobs // len(cells))
+        for number in range(jobs // len(values))
     )
 
 
 def alternating_ms(floor: Callable[[], object], ours: Callable[[], object], rounds: int) -> tuple[float, float]:
-    """The shortest times of both, in milliseconds; they take turns, so that a busy moment meets both."""
+    """Return the best time of each function in milliseconds. They alternate, so that load affects both."""
     times: tuple[list[float], list[float]] = ([], [])
     for _ in range(rounds):
-        for measured, kept in zip((floor, ours), times, strict=True):
+        for measured, samples in zip((floor, ours), times, strict=True):
             start = time.perf_counter()
             measured()
-            kept.append(1000 * (time.perf_counter() - start))
+            samples.append(1000 * (time.perf_counter() - start))
     return min(times[0]), min(times[1])
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Files with many jobs, then with many cells."""
-    for what, make in (("jobs", workflow), ("cells of matrices", matrices)):
+    """Measure files with many jobs, then with many matrix combinations."""
+    for what, make in (("jobs", workflow), ("matrix combinations", matrices)):
         for jobs, goal_ms in GOALS_MS.items():
             text = make(jobs)
             assert len(plan_workflow("ci.yml", text, event="push").jobs) == jobs

@@ -1,4 +1,4 @@
-"""Measures the way from a job in GitHub's queue to its runner on one of three machines."""
+"""Benchmark of the time from a job being queued on GitHub until its runner starts on one of three machines."""
 
 import os
 import sys
@@ -20,29 +20,29 @@ ROUNDS = {Effort.QUICK: 5, Effort.NORMAL: 30, Effort.LONG: 200}
 WARM_UP = 2
 GOAL_MS = 2000.0
 PAUSE_S = 0.5
-"""Between jobs: the runner before is gone."""
+"""Pause between jobs, so that the previous runner has exited."""
 WAIT_S = 60.0
 
 
-def waits_ms(double: FakeScaleSet, rounds: int) -> list[float]:
+def waits_ms(scale_set: FakeScaleSet, rounds: int) -> list[float]:
     """Milliseconds from each job to the runner that takes it."""
-    double.wait_until(lambda: double.capacity > 0, WAIT_S)
+    scale_set.wait_until(lambda: scale_set.capacity > 0, WAIT_S)
     times: list[float] = []
     for _ in range(rounds):
         time.sleep(PAUSE_S)
-        jobs = double.queue_jobs(2)  # a runner that came too late for the job before may take one of them at once
-        double.wait_until(double.are_all_jobs_completed, WAIT_S)
+        jobs = scale_set.queue_jobs(2)  # a runner that came too late for the job before may take one of them at once
+        scale_set.wait_until(scale_set.are_all_jobs_completed, WAIT_S)
         times.append(max(job.started_at - job.queued_at for job in jobs) * 1e3)
     return times
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Percentiles over three real daemons, beside a double of GitHub."""
-    with serve_fake_scale_set() as double, tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-        os.environ |= {"GITHUB_API_URL": double.url, "GH_TOKEN": "secret-token"}
+    """Measure percentiles with three real daemons and a fake GitHub."""
+    with serve_fake_scale_set() as scale_set, tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
+        os.environ |= {"GITHUB_API_URL": scale_set.url, "GH_TOKEN": "secret-token"}
         program = install_fake_runner(Path(folder) / "program")
         with testnet(3, github={"runners": ["acme"], "runner_dir": str(program)}):
-            times = waits_ms(double, WARM_UP + ROUNDS[effort])[WARM_UP:]
+            times = waits_ms(scale_set, WARM_UP + ROUNDS[effort])[WARM_UP:]
     for percent in (50, 99):
         what = f"queued at GitHub to runner started, p{percent}"
         yield Figure(what=what, value=percentile(times, percent), unit="ms", goal=GOAL_MS)

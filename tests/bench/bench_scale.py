@@ -1,6 +1,6 @@
-"""Measures the cost of one job, event or member where there are many, beside the same where there are few.
+"""Benchmark of the cost per job, event or member at large scale, compared with small scale.
 
-Processor time of the daemon, as the machine may be busy. The floor is the small number, so the ratio tells of growth.
+Uses the daemon's CPU time, because the machine may be busy. The floor is the small case, so the ratio shows growth.
 """
 
 import json
@@ -32,9 +32,9 @@ GOAL_EVENT_MS: Final = 10.0
 
 
 def matrices(jobs: int) -> str:
-    """A workflow with so many jobs, each a cell of a matrix."""
+    """Return a workflow with `jobs` matrix jobs."""
     sizes = [min(CELLS_MAX, jobs - start) for start in range(0, jobs, CELLS_MAX)]
-    cells = {
+    matrix_jobs = {
         f"job{number}": {
             "runs-on": "linux",
             "strategy": {"matrix": {"cell": list(range(size))}},
@@ -42,11 +42,11 @@ def matrices(jobs: int) -> str:
         }
         for number, size in enumerate(sizes)
     }
-    return json.dumps({"on": "workflow_dispatch", "jobs": cells})
+    return json.dumps({"on": "workflow_dispatch", "jobs": matrix_jobs})
 
 
 def ms_a_job(client: Client, pid: int, jobs: int) -> float:
-    """Milliseconds of processor time for each job of one run."""
+    """Return the CPU milliseconds per job of one run."""
     before = processor_s(pid)
     run = client.submit({"file": "bench.yml", "text": matrices(jobs)})["run"]
     wait_ended(client, run, RUN_S_MAX, look_s=1.0)
@@ -54,7 +54,7 @@ def ms_a_job(client: Client, pid: int, jobs: int) -> float:
 
 
 def ms_an_event(client: Client, pid: int) -> float:
-    """Milliseconds of processor time for an event that nobody listens to."""
+    """Return the CPU milliseconds for an event that triggers no workflow."""
     before = processor_s(pid)
     for _ in range(EVENTS):
         client.trigger({"event": "issues"})
@@ -62,17 +62,17 @@ def ms_an_event(client: Client, pid: int) -> float:
 
 
 def idle_percent(peers: int, seconds: float) -> float:
-    """The median daemon of an idle testnet, in percent of one processor."""
+    """Return the median CPU percentage of the daemons in an idle testnet."""
     with testnet(peers) as state:
         time.sleep(SETTLING_S)
         return median(cost.cpu_percent for cost in watch([peer.pid for peer in state.peers], seconds))
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Each with few and with many."""
+    """Measure each cost at small and large scale."""
     with testnet(1) as state:
         client, pid = client_of(state.peers[0]), state.peers[0].pid
-        ms_a_job(client, pid, 5)  # loads what is loaded when it is needed
+        ms_a_job(client, pid, 5)  # warm up lazy imports
         few, many = (ms_a_job(client, pid, jobs) for jobs in JOBS[effort])
         yield Figure(
             what=f"a job in a run of {JOBS[effort][1]:,}",
@@ -88,7 +88,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
                 client.register({"name": f"w{number}", "submit": {"file": "w.yml", "text": workflow(f"echo {number}")}})
             costs.append(ms_an_event(client, pid))
         yield Figure(
-            what=f"an event that none of {REGISTERED[effort][1]:,} workflows wants",
+            what=f"an event that none of {REGISTERED[effort][1]:,} workflows matches",
             value=costs[1],
             unit="ms",
             goal=GOAL_EVENT_MS,
@@ -99,8 +99,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
     yield Figure(
         what=f"an idle peer of a testnet of {PEERS[effort][1]}",
         value=many,
-        unit="% of one",
-        goal=GROWTH_MAX * few * PEERS[effort][1] / PEERS[effort][0],  # each hears of each once a second
+        unit="% of CPU",
+        goal=GROWTH_MAX * few * PEERS[effort][1] / PEERS[effort][0],  # one heartbeat per peer per second
         floor=few,
         floor_is=f"of a testnet of {PEERS[effort][0]}",
     )

@@ -1,10 +1,10 @@
-"""Measures the time from `workflow submit` to the first line of the first step: three real daemons on loopback.
+"""Benchmark of the time from `workflow submit` to the first line of the first step, with three real daemons.
 
-Measured from just before the client's POST to a line that the step itself writes, with bash's own clock, to a file;
-both are this machine's wall clock. Submissions go to the peers in turn, one at a time, with stable views. The floor is
-what starting a step costs without any coterie: a bare `python -I -S` (as the job's supervisor) that runs bash.
+Timed by the wall clock, from just before the client's POST to a timestamp that the step writes. Submissions go to the
+peers in turn, one at a time, with stable views. The floor is a bare `python -I -S` (like the job supervisor) that runs
+bash.
 
-Where the time goes is told by stamps of the daemons (see timed_daemon.py), which cost them a microsecond each.
+The breakdown comes from the daemons' stamps (see timed_daemon.py), which cost about a microsecond each.
 """
 
 import subprocess
@@ -25,7 +25,7 @@ SUBMISSIONS = {Effort.QUICK: 15, Effort.NORMAL: 100, Effort.LONG: 300}
 PEERS = 3
 CALM_S = 5.0
 PAUSE_S = 0.15
-"""Between the end of a run and the next submission: no announcement is then held back by the one before."""
+"""Pause between runs, so that announcement rate limiting does not delay the next submission."""
 FLOOR_ROUNDS = 20
 GOAL_P50_MS = 100.0
 GOAL_P99_MS = 500.0
@@ -49,7 +49,7 @@ class Start:
 
 
 def start_one(state: TestnetState, number: int) -> Start:
-    """Submits a run and waits for its end."""
+    """Submit a run and wait for it to finish."""
     peer = state.peers[number % len(state.peers)]
     client, began = client_of(peer), state.dir.parent / f"began-{number}"
     posted_ns = time.time_ns()
@@ -63,7 +63,7 @@ def start_one(state: TestnetState, number: int) -> Start:
 
 
 def floor_ms(folder: Path) -> float:
-    """The median of starting bash below a bare interpreter, until its first line."""
+    """Return the median time for a bare interpreter to start bash and run its first line."""
     code = "import os,sys; os.execv('/bin/bash', ['bash', '-c', sys.argv[1]])"
     times: list[float] = []
     for number in range(FLOOR_ROUNDS):
@@ -77,7 +77,7 @@ def floor_ms(folder: Path) -> float:
 
 
 def parts_of(start: Start, stamps: dict[str, list[Stamp]]) -> dict[str, float]:
-    """Divides the milliseconds of one start into its parts, in their order."""
+    """Break one start down into its phases, in milliseconds."""
 
     def at(peer: str, what: str) -> int:
         return min(stamp.at_ns for stamp in stamps[peer] if stamp.what == what and start.run in stamp.facts)
@@ -95,7 +95,7 @@ def parts_of(start: Start, stamps: dict[str, list[Stamp]]) -> dict[str, float]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """p50 and p99, then the median of each part, for runs that another peer than the submitter ran and for the rest."""
+    """Report p50 and p99, then the median of each phase for local and for remote runs."""
     with timed_testnet(PEERS) as state:
         floor = floor_ms(state.dir.parent)
         time.sleep(CALM_S)
@@ -105,9 +105,9 @@ def measure(effort: Effort) -> Iterator[Figure]:
             time.sleep(PAUSE_S)
         stamps = stop_and_read_stamps(state)
     times = [start.ms for start in starts]
-    away = [start for start in starts if start.worker != start.submitter]
-    here = [start for start in starts if start.worker == start.submitter]
-    note = f"{len(starts)} submissions, {len(away)} of them run by another peer"
+    remote = [start for start in starts if start.worker != start.submitter]
+    local = [start for start in starts if start.worker == start.submitter]
+    note = f"{len(starts)} submissions, {len(remote)} of them run by another peer"
     floor_is = "bare python and bash, p50"
     for percent, goal in ((50, GOAL_P50_MS), (99, GOAL_P99_MS)):
         value = percentile(times, percent)
@@ -120,8 +120,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
             floor_is=floor_is,
             note=note,
         )
-    yield from _parts("run by the submitter", here, stamps)
-    yield from _parts("run by another peer", away, stamps)
+    yield from _parts("run by the submitter", local, stamps)
+    yield from _parts("run by another peer", remote, stamps)
 
 
 def _parts(which: str, starts: Sequence[Start], stamps: dict[str, list[Stamp]]) -> Iterator[Figure]:

@@ -1,4 +1,4 @@
-"""Measures `coterie status` by the wall clock, against an empty interpreter started in the same moments."""
+"""Benchmark of the wall-clock time of `coterie status`, compared with starting an empty interpreter."""
 
 import subprocess
 import sys
@@ -25,7 +25,7 @@ def wall_ms(command: Sequence[str]) -> float:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """The medians, both commands in turn."""
+    """Measure the medians, alternating between the commands."""
     with testnet(1) as state:
         coterie = [str(Path(sys.executable).with_name("coterie")), "--socket", state.peers[0].socket]
         empty = [sys.executable, "-c", "pass"]
@@ -34,7 +34,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         for _ in range(ROUNDS[effort]):
             for name, command in commands.items():
                 times[name].append(wall_ms(command))
-    medians = {name: percentile(each[1:], 50) for name, each in times.items()}
+    medians = {name: percentile(samples[1:], 50) for name, samples in times.items()}
     for what, name in (("coterie status", "status"), ("coterie status --json", "json")):
         yield Figure(
             what=what,

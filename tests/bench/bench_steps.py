@@ -1,4 +1,4 @@
-"""Measures a step `run: true` beside its shell: contexts, files, supervisor, log and outcome."""
+"""Benchmark of the overhead of a `run: true` step over its shell: contexts, files, supervisor, log and outcome."""
 
 import os
 import shutil
@@ -25,12 +25,12 @@ _STEP: Final = "      - run: 'true'\n"
 
 
 def job(name: str, steps: int) -> str:
-    """Writes a job as YAML."""
+    """Return a job as YAML."""
     return f"  {name}:\n    runs-on: any\n    steps:\n{_STEP * steps}"
 
 
 def bare_s(folder: Path, count: int) -> float:
-    """Measures the shell with the same script, spawned and waited for, with nothing around it."""
+    """Time a bare shell that runs the same script."""
     shell = shutil.which("bash") or "/bin/sh"
     script = folder / "bare.sh"
     script.write_text("true")
@@ -41,7 +41,7 @@ def bare_s(folder: Path, count: int) -> float:
 
 
 async def run_s(bench: RunnerHarness, workflow: str, placement: Placement) -> float:
-    """Returns the seconds that a task takes. It has to succeed."""
+    """Return the duration of a task in seconds. The task must succeed."""
     task = bench.make_task(workflow, placement=placement)
     began = time.perf_counter()
     result = await bench.run(task, seconds=120)
@@ -72,14 +72,14 @@ async def times(folder: Path, rounds: int) -> tuple[list[float], list[float], li
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Measures a step, the job around it, and many jobs at once."""
+    """Measure a step, the per-job overhead, and many concurrent jobs."""
     rounds = {Effort.QUICK: 3, Effort.NORMAL: 9, Effort.LONG: 30}[effort]
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-        step, shell, one, many = (statistics.median(each) * 1e3 for each in trio.run(times, Path(folder), rounds))
+        step, shell, one, many = (statistics.median(samples) * 1e3 for samples in trio.run(times, Path(folder), rounds))
     yield Figure(
         what="a step `run: true`", value=step, unit="ms", goal=1.5 * shell, floor=shell, floor_is="bash -e FILE"
     )
-    yield Figure(what="a job around its steps", value=one, unit="ms")
+    yield Figure(what="job overhead", value=one, unit="ms")
     floor = JOBS * 5 * shell / (os.cpu_count() or 1)
     yield Figure(what=f"{JOBS} jobs of 5 steps", value=many, unit="ms", floor=floor, floor_is="their shells alone")
 

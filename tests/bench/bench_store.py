@@ -1,7 +1,7 @@
-"""Measures the store, each figure beside a floor measured in the same run.
+"""Benchmark of the store. Each figure has a floor measured in the same run.
 
-The floors are what nobody can go below here: a bare SQLite transaction with the same settings and the same bytes,
-and a bare Ed25519 check. A ratio of 1.5x means half as much time again as the floor.
+The floors are a bare SQLite transaction with the same settings and bytes, and a bare Ed25519 check. A ratio of 1.5x
+means 50% more time than the floor.
 """
 
 import sqlite3
@@ -36,7 +36,7 @@ ROUNDS = 3
 
 
 def history(count: int) -> list[Event]:
-    """Claims by ten authors, each over the two newest events: what a busy clock looks like."""
+    """Generate a busy clock: claims by ten authors, each with the two newest events as parents."""
     random = Random(1)
     keys = [SigningKey(number.to_bytes(32, "big")) for number in range(1, AUTHORS + 1)]
     events = [_event(keys[0], None, None, ())]
@@ -64,7 +64,7 @@ def _event(key: SigningKey, genesis: Event | None, prev: Event | None, parents: 
 
 
 def seconds(measure: Callable[[], object]) -> float:
-    """Returns the seconds that one call takes."""
+    """Return the duration of one call in seconds."""
     start = time.perf_counter()
     measure()
     return time.perf_counter() - start
@@ -129,7 +129,7 @@ def bare_read(path: Path) -> float:
 
 
 def send_all(store: SqliteStore, have: dict[PeerId, Tip]) -> int:
-    """Reads the events that a sync session sends to the holder of `have`, frame by frame, and counts them."""
+    """Read the events that a sync would send to a peer with frontier `have`, and return their count."""
     after, sent, short = 0, 0, shorten_frontier(have)
     while True:
         after, frame = store.read_missing(short, after, FRAME_BYTES)
@@ -157,7 +157,7 @@ def rate(what: str, count: int, ours_s: float, floor_is: str, floor_s: float, no
 
 
 def bench_writing(folder: Path, events: list[Event]) -> Iterator[Figure]:
-    """Append and merge, on files of their own; best of a few rounds, ours and the floor in turn."""
+    """Measure append and merge on separate files. Take the best of several rounds."""
 
     def best(name: str, measure: Callable[[Path], float]) -> float:
         return min(measure(folder / f"{name}{number}.db") for number in range(ROUNDS))
@@ -175,7 +175,7 @@ def bench_writing(folder: Path, events: list[Event]) -> Iterator[Figure]:
 
 
 def bench_reading(folder: Path, events: list[Event]) -> Iterator[Figure]:
-    """Open, replay, and what a peer lacks, on one large store."""
+    """Measure open, replay and reading missing events on one large store."""
     path = folder / "coterie.db"
     filled_s = appends(path, events, BATCH)
     bare_s = bare_commits(folder / "plain.db", events, BATCH)
@@ -189,13 +189,13 @@ def bench_reading(folder: Path, events: list[Event]) -> Iterator[Figure]:
         yield rate("store: replay", len(events), replay_s, "bare read", bare_s)
         yield from bench_missing(store, events, bare_s)
         random = Random(2)
-        asked = [random.choice(events).cid for _ in range(5_000)]
-        headers_s = seconds(lambda: [store.header(cid) for cid in asked])
-        yield Figure(what="store: header, at random", value=headers_s / len(asked) * 1e6, unit="us")
+        cids = [random.choice(events).cid for _ in range(5_000)]
+        headers_s = seconds(lambda: [store.header(cid) for cid in cids])
+        yield Figure(what="store: header, at random", value=headers_s / len(cids) * 1e6, unit="us")
 
 
 def bench_missing(store: SqliteStore, events: list[Event], bare_s: float) -> Iterator[Figure]:
-    """Measures the reads of a sync session; `bare_s` is the time of reading all rows."""
+    """Measure the reads of a sync session. `bare_s` is the time to read all rows."""
     all_s = min(seconds(lambda: send_all(store, {})) for _ in range(ROUNDS))
     yield rate("store: missing, everything", len(events), all_s, "bare read", bare_s)
     newest = frontier(events[:-NEWEST])
@@ -208,7 +208,6 @@ def bench_missing(store: SqliteStore, events: list[Event], bare_s: float) -> Ite
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Writing, then reading."""
     events = history(EVENTS[effort])
     with tempfile.TemporaryDirectory() as folder:
         yield from bench_writing(Path(folder), events)

@@ -1,7 +1,7 @@
-"""Measures the time from a request for an execution to its first step: durable and begun when the answer comes.
+"""Benchmark of the time from an execution request until its first step is durable and started.
 
-The floor is what no daemon can leave out: a byte there and back over a socket, and one fsynced SQLite commit. Both are
-measured in turns, so that other work on the machine delays both alike.
+The floor is a one-byte round trip over a socket plus one fsynced SQLite commit. Both are measured alternately, so that
+system load affects both equally.
 """
 
 import json
@@ -29,12 +29,12 @@ DOCUMENT = {
 }
 TIMES_FLOOR_MAX = 2.0
 PAUSE_S = 0.01
-"""After each request, so that one is measured and not the work that the last one left."""
+"""Pause after each request, so that its background work does not affect the next measurement."""
 
 
 @contextmanager
 def submitting(path: str) -> Generator[Callable[[], None]]:
-    """Submits the same workflow at each call, over one kept connection."""
+    """Yield a function that submits the same workflow over one persistent connection."""
     body = json.dumps({"document": DOCUMENT}).encode()
     request = f"POST /v1/executions HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
     with socket.socket(socket.AF_UNIX) as daemon:
@@ -42,15 +42,15 @@ def submitting(path: str) -> Generator[Callable[[], None]]:
 
         def submit() -> None:
             daemon.sendall(request)
-            answer = daemon.recv(65536)
-            assert b'"started_at":"' in answer, answer
+            response = daemon.recv(65536)
+            assert b'"started_at":"' in response, response
 
         yield submit
 
 
 @contextmanager
 def echoing(folder: Path) -> Generator[Callable[[], None]]:
-    """Sends a byte there and back, and commits a row, at each call."""
+    """Yield a function that does a one-byte round trip and commits a row."""
     ours, theirs = socket.socketpair()
     echo = threading.Thread(target=_echo, args=(theirs,))
     with closing(sqlite3.connect(folder / "floor.db", isolation_level=None)) as database:
@@ -76,7 +76,7 @@ def _echo(stream: socket.socket) -> None:
 
 
 def floors_ms(folder: Path, rounds: int) -> list[float]:
-    """Measures the floor alone."""
+    """Measure only the floor."""
     with echoing(folder) as echo:
         return [_took_ms(echo) for _ in range(rounds)]
 
@@ -90,14 +90,14 @@ def _took_ms(act: Callable[[], None]) -> float:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Percentiles over a real daemon."""
+    """Measure percentiles with a real daemon."""
     with (
         tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder,
         testnet(1) as state,
         echoing(Path(folder)) as echo,
         submitting(state.peers[0].socket) as submit,
     ):
-        for _ in range(20):  # the first ones load what is loaded when it is needed
+        for _ in range(20):  # warm up lazy imports
             _took_ms(submit)
         pairs = [(_took_ms(echo), _took_ms(submit)) for _ in range(ROUNDS[effort])]
     floors, times = zip(*pairs, strict=True)

@@ -1,4 +1,4 @@
-"""Measures the way of a task from one machine to the worker that waits on another: durable on both on the way."""
+"""Benchmark of delivering a task to a worker that waits on another peer, including durable writes on both."""
 
 import sys
 import tempfile
@@ -20,16 +20,16 @@ ROUNDS = {Effort.QUICK: 30, Effort.NORMAL: 150, Effort.LONG: 1000}
 WARM_UP = 5
 GOAL_P50_MS, GOAL_P99_MS = 60.0, 250.0
 PAUSE_S = 0.15
-"""Between tasks: a peer announces itself ten times a second at most, and tasks of users come in their own time."""
+"""Pause between tasks, because a peer sends at most ten announcements per second."""
 WAIT_S = 60.0
 
 
 def work(client: Client, rounds: int, arrivals: "Queue[float]") -> None:
-    """Takes tasks and ends them, as `coterie task next` and `complete` do."""
+    """Claim and complete tasks, like `coterie task next` and `complete`."""
     for _ in range(rounds):
         task = client.next_task({}, WAIT_S)
         arrivals.put(time.perf_counter())
-        assert task is not None, "no task came"
+        assert task is not None, "no task arrived"
         client.complete_task(task["task"], None)
 
 
@@ -49,7 +49,7 @@ def waits_ms(submitter: Client, worker: Client, rounds: int) -> list[float]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Percentiles over two real daemons."""
+    """Measure percentiles with two real daemons."""
     with testnet(2) as state, tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
         one, other = map(client_of, state.peers)
         times = waits_ms(one, other, WARM_UP + ROUNDS[effort])[WARM_UP:]

@@ -1,7 +1,7 @@
-"""The results of benches: figures, each with its goal and with a floor that was measured in the same run.
+"""Benchmark results: figures, each with a goal and a floor measured in the same run.
 
-A floor is what nobody could go below on this machine at that moment, such as a bare fsync or an empty interpreter.
-Where the machine is slow or busy, the floor rises with the figure, so the ratio of the two can be compared at all.
+A floor is the baseline cost on this machine at that moment, such as a bare fsync or an empty interpreter. On a slow or
+busy machine the floor rises with the figure, so their ratio stays comparable.
 """
 
 import argparse
@@ -19,7 +19,7 @@ Verdict = Literal["pass", "MISS", ""]
 
 
 class Effort(Enum):
-    """The length of a bench: for a look in between, for the figures of README, for a quiet hour."""
+    """The benchmark length: a quick check, the figures for the README, or a long run on an idle machine."""
 
     QUICK = "quick"
     NORMAL = "normal"
@@ -28,7 +28,7 @@ class Effort(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figure:
-    """One measured number. `goal` is a bound on `value`: at least it where more is `better`, else at most it."""
+    """One measurement. `goal` is a lower bound on `value` if `better` is "more", otherwise an upper bound."""
 
     what: str
     value: float
@@ -41,7 +41,7 @@ class Figure:
 
     @property
     def verdict(self) -> Verdict:
-        """Tells whether the goal was met; empty where there is none."""
+        """Whether the goal was met, or an empty string if there is no goal."""
         if self.goal is None:
             return ""
         met = self.value >= self.goal if self.better == "more" else self.value <= self.goal
@@ -49,7 +49,7 @@ class Figure:
 
     @property
     def times_floor(self) -> float | None:
-        """The cost as a multiple of the floor, whichever way the unit goes."""
+        """The cost as a multiple of the floor, whether higher or lower values are better."""
         if not self.floor or not self.value:
             return None
         return self.floor / self.value if self.better == "more" else self.value / self.floor
@@ -59,7 +59,7 @@ Measure = Callable[[Effort], Iterable[Figure]]
 
 
 def lines_of(figures: Iterable[Figure]) -> Iterator[str]:
-    """The figures as text, one line each."""
+    """Format the figures, one per line."""
     for figure in figures:
         goal = "" if figure.goal is None else f"{'>=' if figure.better == 'more' else '<='} {_number(figure.goal)}"
         line = f"{figure.what:<46} {_number(figure.value):>9} {figure.unit:<9} {goal:<10} {figure.verdict:<5}"
@@ -76,36 +76,36 @@ def _number(value: float) -> str:
 
 
 def document_of(figure: Figure) -> dict[str, object]:
-    """The figure for JSON."""
+    """Convert a figure to a JSON object."""
     return {**asdict(figure), "verdict": figure.verdict, "times_floor": figure.times_floor}
 
 
 def figure_of(document: dict[str, object]) -> Figure:
-    """The figure that `document_of` described."""
+    """Parse the output of `document_of`."""
     fields = {name: value for name, value in document.items() if name in Figure.__dataclass_fields__}
     return Figure(**fields)
 
 
 def main(measure: Measure, arguments: Sequence[str] | None = None) -> None:
-    """Runs one bench by itself: prints each figure as soon as it is known, with --json one JSON object a line."""
+    """Run one benchmark and print each figure when it is ready. With --json, print one JSON object per line."""
     options = parse(argparse.ArgumentParser(), arguments)
-    signal.signal(signal.SIGTERM, leave)  # so that whatever a bench started is stopped
+    signal.signal(signal.SIGTERM, leave)  # so that the benchmark's subprocesses are stopped
     for figure in measure(effort_of(options)):
         text = [json.dumps(document_of(figure))] if options.json else lines_of([figure])
         print(*text, sep="\n", flush=True)
 
 
 def parse(parser: argparse.ArgumentParser, arguments: Sequence[str] | None) -> argparse.Namespace:
-    """The options that all benches have, and what `parser` has beside."""
-    parser.add_argument("--json", action="store_true", help="one JSON object a figure")
+    """Add the common benchmark options to `parser` and parse the arguments."""
+    parser.add_argument("--json", action="store_true", help="print one JSON object per figure")
     effort = parser.add_mutually_exclusive_group()
-    effort.add_argument("--quick", action="store_true", help="fewer rounds, for a look in between")
+    effort.add_argument("--quick", action="store_true", help="fewer rounds, for a quick check")
     effort.add_argument("--long", action="store_true", help="more rounds, for a quiet machine")
     return parser.parse_args(arguments)
 
 
 def effort_of(options: argparse.Namespace) -> Effort:
-    """Reads --quick and --long."""
+    """Return the effort selected by --quick or --long."""
     return Effort.QUICK if options.quick else Effort.LONG if options.long else Effort.NORMAL
 
 
@@ -116,5 +116,5 @@ def percentile(values: Sequence[float], percent: float) -> float:
 
 
 def leave(_: int, __: FrameType | None) -> None:
-    """Ends this process as SIGTERM asks, by way of all its `finally`."""
+    """Handle SIGTERM by raising SystemExit, so that `finally` blocks run."""
     sys.exit(143)

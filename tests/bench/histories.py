@@ -1,4 +1,4 @@
-"""The clock of a coterie at work, for benches: runs of four jobs each, submitted, claimed and done by ten members."""
+"""Synthetic histories for benchmarks: runs of four jobs, submitted, claimed and completed by ten members."""
 
 from collections.abc import Generator, Sequence
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ RUNS_AT_ONCE: Final = 12
 RIVAL_CLAIMS: Final = 0.05
 """The share of tasks that two members claim at once."""
 NEWS_MISSED: Final = 0.3
-"""The share of events whose author had not yet heard of the newest one."""
+"""The share of events whose author had not yet received the newest event."""
 START_MS: Final = 1_790_000_000_000
 TASKS: Final = (
     TaskSpec("build", "build", (), ("linux",)),
@@ -32,7 +32,7 @@ Wish = tuple[PeerId, Op]
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """`entries` are the genesis and the joins, the last of them by `newcomer`, who knows nothing of `events`."""
+    """A generated history. `entries` holds the genesis and joins; `newcomer` has not received `events`."""
 
     newcomer: SigningKey
     entries: list[Event]
@@ -40,53 +40,53 @@ class History:
 
 
 def working_history(count: int, seed: int = 1) -> History:
-    """`count` events over those that found the coterie, parents first; equal for equal arguments."""
+    """Generate `count` events after the membership entries, parents first. The result is deterministic."""
     founder = _key(1)
-    pen = _Pen(Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS)])
-    newcomer = pen.admit(AUTHORS + 1)
-    workers = [pen.admit(number) for number in range(2, AUTHORS + 1)] + [founder]
-    entries = [*pen.events]
-    _work(pen, workers, count)
-    return History(newcomer, entries, pen.events[len(entries) :])
+    writer = _Pen(Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS)])
+    newcomer = writer.admit(AUTHORS + 1)
+    workers = [writer.admit(number) for number in range(2, AUTHORS + 1)] + [founder]
+    entries = [*writer.events]
+    _work(writer, workers, count)
+    return History(newcomer, entries, writer.events[len(entries) :])
 
 
 def own_history(founder: SigningKey, known: Sequence[Event], count: int, start_ms: int) -> list[Event]:
-    """`count` events of a founder who worked alone until now, the first of them at `start_ms`."""
-    pen = _Pen(Random(1), founder, known, start_ms)
-    _work(pen, [founder, founder], count)
-    return pen.events[len(known) :]
+    """Generate `count` events by a founder who is the only member, starting at `start_ms`."""
+    writer = _Pen(Random(1), founder, known, start_ms)
+    _work(writer, [founder, founder], count)
+    return writer.events[len(known) :]
 
 
 def continued_history(founder: SigningKey, known: Sequence[Event], count: int, seed: int = 1) -> list[Event]:
-    """`count` more events of a coterie, none by its present members: their daemons go on with their own logs.
+    """Generate `count` more events, none by existing members, whose daemons continue their own logs.
 
-    The first of them admit as many members as work in `working_history`.
+    The first events admit as many members as `working_history` uses.
     """
-    pen = _Pen(Random(seed), founder, known)
-    workers = [pen.admit(100 * seed + number) for number in range(AUTHORS)]
-    _work(pen, workers, count - len(workers))
-    return pen.events[len(known) :]
+    writer = _Pen(Random(seed), founder, known)
+    workers = [writer.admit(100 * seed + number) for number in range(AUTHORS)]
+    _work(writer, workers, count - len(workers))
+    return writer.events[len(known) :]
 
 
-def _work(pen: "_Pen", workers: list[SigningKey], count: int) -> None:
-    """Writes the next `count` events: runs, a dozen at once."""
-    end = len(pen.events) + count
+def _work(writer: "_Pen", workers: list[SigningKey], count: int) -> None:
+    """Write the next `count` events, interleaving `RUNS_AT_ONCE` runs."""
+    end = len(writer.events) + count
     runs: list[Generator[Wish, Event, None]] = []
-    wishes: list[Wish] = []
-    while len(pen.events) < end:
+    pending: list[Wish] = []
+    while len(writer.events) < end:
         if len(runs) < RUNS_AT_ONCE:
-            run = _run(pen.random, [key.peer_id for key in workers])
+            run = _run(writer.random, [key.peer_id for key in workers])
             runs.append(run)
-            wishes.append(next(run))
-        chosen = pen.random.randrange(len(runs))
+            pending.append(next(run))
+        chosen = writer.random.randrange(len(runs))
         try:
-            wishes[chosen] = runs[chosen].send(pen.write(*wishes[chosen]))
+            pending[chosen] = runs[chosen].send(writer.write(*pending[chosen]))
         except StopIteration:
-            del runs[chosen], wishes[chosen]
+            del runs[chosen], pending[chosen]
 
 
 def _run(random: Random, workers: list[PeerId]) -> Generator[Wish, Event, None]:
-    """The ops of one run in their order; is sent the event that each of them became."""
+    """Yield the ops of one run in order. The caller sends back the event written for each op."""
     plan = blob_cid_from_digest(random.randbytes(32))
     submit = Submit("ci.yml", "push", plan, plan, {}, 3.0, "job", "normal", 0, TASKS)
     submitted = yield random.choice(workers), submit
@@ -94,10 +94,10 @@ def _run(random: Random, workers: list[PeerId]) -> Generator[Wish, Event, None]:
     results: dict[str, Cid] = {}
     for task in TASKS:
         consumed = {spec.id: results[spec.id] for spec in TASKS if spec.job in task.needs}
-        worker, rival = random.sample(workers, 2)
+        worker, competitor = random.sample(workers, 2)
         claim = yield worker, Claim(run, task.id, 1, None, consumed)
-        if random.random() < RIVAL_CLAIMS and rival != worker:
-            yield rival, Claim(run, task.id, 1, None, consumed)
+        if random.random() < RIVAL_CLAIMS and competitor != worker:
+            yield competitor, Claim(run, task.id, 1, None, consumed)
         done = yield worker, _done(random, run, task.id, claim.cid)
         results[task.id] = done.cid
 
@@ -108,7 +108,7 @@ def _done(random: Random, run: RunId, task: str, claim: Cid) -> Done:
 
 
 class _Pen:
-    """Writes events over the heads that their authors would know."""
+    """An event writer that uses the heads each author would know as parents."""
 
     def __init__(self, random: Random, founder: SigningKey, known: Sequence[Event], start_ms: int = START_MS) -> None:
         self.random = random
@@ -133,7 +133,7 @@ class _Pen:
             self._add(event)
 
     def admit(self, number: int) -> SigningKey:
-        """Another member."""
+        """Admit a new member and return its key."""
         key = _key(number)
         join = build_join_op(
             self._invite, self._certificate, joining_peer=key.peer_id, name=f"peer-{number}", labels=(), slots=2
@@ -143,7 +143,7 @@ class _Pen:
         return key
 
     def write(self, author: PeerId, op: Op) -> Event:
-        """The author's next event."""
+        """Write the author's next event."""
         prev = self._last[author]
         heads = [*self._heads.values()]
         if len(heads) > 1 and self.random.random() < NEWS_MISSED:

@@ -1,8 +1,8 @@
-"""The floor of the idle bench: py-libp2p with gossipsub, joined to one topic, and nothing of Coterie behind it.
+"""Baseline for the idle benchmark: py-libp2p with gossipsub on one topic, without Coterie.
 
-    python tests/bench/idle_host.py [ADDRESS]...
+Usage: `python tests/bench/idle_host.py [ADDRESS]...`
 
-Connects to the addresses, prints its own as a line, and idles until its standard input ends.
+Connects to the addresses, prints its own address, and idles until standard input is closed.
 """
 
 import sys
@@ -24,7 +24,7 @@ HEARTBEAT_S = 1
 
 
 async def idle(addresses: list[str]) -> None:
-    """Runs one host until standard input ends."""
+    """Run one host until standard input is closed."""
     host = cast(Any, new_host)(key_pair=create_new_key_pair())
     router = GossipSub(
         protocols=cast(Any, [PROTOCOL_ID]),

@@ -1,11 +1,10 @@
-"""Members of a coterie for the mesh bench, several in one process: core and network are real, all else is in memory.
+"""Several members in one process, for the mesh benchmark. Core and network are real; the rest is in memory.
 
-    python tests/bench/mesh_peers.py < ORDERS
-
-The first line of ORDERS is {"coterie", "company", "members": [{"seed", "events"}, …]}; the answer is a list of their
-addresses. `company` is how many others each is to be connected to; where it is one, they dial nobody but whom they are
-told of. Then {"dial": {"peer", "address"}} lets them all know one address, and {"cut": true} ends every connection of
-the first. Each is answered by the monotonic times at which it began and at which all had their company.
+Reads JSON commands from standard input. The first is {"coterie", "company", "members": [{"seed", "events"}, …]}, and
+the response lists the members' addresses. `company` is the target number of connections per member; if it is 1, members
+dial only the given address. {"dial": {"peer", "address"}} gives all members one address, and {"cut": true} drops all
+connections of the first member. The response to each is the monotonic start time and the time at which all members
+reached the target.
 """
 
 import json
@@ -46,7 +45,7 @@ Meet = Callable[[], None]
 
 @asynccontextmanager
 async def member(coterie: Cid, seed: str, events: Sequence[str], met: Meet) -> AsyncGenerator[Libp2pNetwork]:
-    """A running one; `met` is called whenever somebody came or went."""
+    """Run one member. `met` is called after each stimulus, including connects and disconnects."""
     key, store, files = SigningKey(bytes.fromhex(seed)), MemoryStore(), MemoryFiles()
     store.append([decode_event_untrusted(bytes.fromhex(data)) for data in events])
     settings = ReplicaSettings("member", SchedulerSettings(frozenset(), 1))
@@ -72,14 +71,14 @@ async def member(coterie: Cid, seed: str, events: Sequence[str], met: Meet) -> A
 
 
 def _nobody_else(peer: PeerId, *, is_mutual: bool = True) -> None:
-    """Replaces the function that stays connected to a member."""
+    """Do nothing. Replaces the reconnector's `track`, so that no other member is dialed."""
 
 
 async def obey() -> None:
-    """Obeys the orders on standard input until they end."""
-    orders = trio.wrap_file(sys.stdin)
-    first = json.loads(await orders.readline())
-    company: int = first["company"]
+    """Execute commands from standard input until it is closed."""
+    commands = trio.wrap_file(sys.stdin)
+    first = json.loads(await commands.readline())
+    target_connections: int = first["company"]
     news = trio.Event()
 
     def met() -> None:
@@ -87,22 +86,22 @@ async def obey() -> None:
 
     async with AsyncExitStack() as stack:
         networks = [
-            await stack.enter_async_context(member(Cid(first["coterie"]), each["seed"], each["events"], met))
-            for each in first["members"]
+            await stack.enter_async_context(member(Cid(first["coterie"]), spec["seed"], spec["events"], met))
+            for spec in first["members"]
         ]
         print(json.dumps([network.addresses()[0] for network in networks]), flush=True)
-        while line := await orders.readline():
-            order, began = json.loads(line), trio.current_time()
-            if known := order.get("dial"):
+        while line := await commands.readline():
+            command, began = json.loads(line), trio.current_time()
+            if target := command.get("dial"):
                 for network in networks:
-                    network.keep_connected(PeerId(known["peer"]), [known["address"]])
-                    network.components.reconnector.reset()  # as daemons do that start
-                    if company == 1:
+                    network.keep_connected(PeerId(target["peer"]), [target["address"]])
+                    network.components.reconnector.reset()  # as on daemon startup
+                    if target_connections == 1:
                         network.components.reconnector.track = _nobody_else
             else:
                 networks[0].components.connections.abort_all()
             with trio.fail_after(PATIENCE_S):
-                while any(len(network.connected()) < company for network in networks):
+                while any(len(network.connected()) < target_connections for network in networks):
                     news = trio.Event()
                     await news.wait()
             print(json.dumps([began, trio.current_time()]), flush=True)

@@ -1,7 +1,6 @@
-"""Runs the benches one after the other, each in a process of its own: `python tests/bench/run.py [NAME]... [--json]`.
+"""Run the benchmarks in sequence, each in its own process: `python tests/bench/run.py [NAME]... [--json]`.
 
-Prints each figure with its goal, whether it was met, and the floor that was measured in the same run. Exit code 1 if a
-goal was missed or a bench failed.
+Prints each figure with its goal, verdict and floor. Exits with 1 if a goal was missed or a benchmark failed.
 """
 
 import argparse
@@ -21,41 +20,41 @@ if __name__ == "__main__":
 from bench.figures import Effort, Figure, document_of, effort_of, figure_of, leave, lines_of, parse
 
 BENCHES: Final = {
-    "status": "coterie status, on the wall",
+    "status": "coterie status, wall-clock time",
     "idle": "an idle daemon",
     "append": "durable appends",
-    "merge": "merging a stranger's log",
-    "catchup": "a peer comes back",
+    "merge": "merging a remote log",
+    "catchup": "catch-up sync",
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
     "start": "submit to first step",
-    "steps": "a job's steps beside their bare shells",
-    "alone": "a run without a daemon, beside act",
-    "logs": "what steps print",
+    "steps": "a job's steps compared with their bare shells",
+    "alone": "a run without a daemon, compared with act",
+    "logs": "step output",
     "convergence": "ten peers",
     "failover": "the holder is killed",
-    "flood": "a stranger's flood",
-    "mesh": "from one address to everybody, and back after a cut",
-    "scale": "one of many, beside one of few",
+    "flood": "a flood from a non-member",
+    "mesh": "mesh formation and reconnection",
+    "scale": "unit cost at small and large scale",
     "store": "the store alone",
-    "disk": "what runs leave on a disk",
+    "disk": "disk usage of runs",
     "plan": "planning large workflow files",
-    "engine": "the engine beside bare trio",
+    "engine": "the engine compared with bare trio",
     "submit": "an execution over the socket",
     "workers": "a task reaches a worker on another peer",
     "discover": "tagged workflows in 200 repositories",
     "runners": "a job at GitHub gets its runner",
-    "page": "the page in a browser",
-    "peers": "the engine beside engines from PyPI",
+    "page": "the dashboard in a browser",
+    "peers": "the engine compared with engines from PyPI",
     "heap": "the Fibonacci heap against heapq",
 }
 TIMEOUT_S: Final = {Effort.QUICK: 60.0, Effort.NORMAL: 180.0, Effort.LONG: 1800.0}
 STOP_TIMEOUT_S: Final = 30.0
-"""The time for a bench that took too long to take its daemons down."""
+"""Grace period for a timed-out benchmark to stop its daemons."""
 
 
 def figures_of(name: str, effort: Effort) -> Iterator[Figure]:
-    """Runs one bench. Raises BenchFailed."""
+    """Run one benchmark and yield its figures. Raise BenchFailed if it fails or times out."""
     command = [sys.executable, str(Path(__file__).with_name(f"bench_{name}.py")), "--json"]
     if effort is not Effort.NORMAL:
         command.append(f"--{effort.value}")
@@ -72,13 +71,13 @@ def figures_of(name: str, effort: Effort) -> Iterator[Figure]:
 
 
 class BenchFailed(Exception):
-    """A bench told less than all of its figures."""
+    """A benchmark ended before reporting all of its figures."""
 
 
 def _stop(bench: "subprocess.Popen[str]") -> None:
     if bench.poll() is not None:
         return
-    bench.terminate()  # it takes down what it started
+    bench.terminate()  # the benchmark stops its own subprocesses
     try:
         bench.communicate(timeout=STOP_TIMEOUT_S)
     except subprocess.TimeoutExpired:
@@ -87,7 +86,7 @@ def _stop(bench: "subprocess.Popen[str]") -> None:
 
 
 def run(names: Sequence[str], effort: Effort, as_json: bool) -> bool:
-    """Runs the named benches; were all goals met?"""
+    """Run the named benchmarks and return whether all goals were met."""
     all_met = True
     for name in names:
         start = time.monotonic()
@@ -107,12 +106,12 @@ def run(names: Sequence[str], effort: Effort, as_json: bool) -> bool:
 
 
 def main() -> int:
-    """The exit code."""
+    """Run the benchmarks and return the exit code."""
     parser = argparse.ArgumentParser(description="Measures speed and memory on this machine.")
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(BENCHES)}; all without")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"any of {', '.join(BENCHES)} (default: all)")
     options = parse(parser, None)
     if unknown := set(options.names) - BENCHES.keys():
-        parser.error(f"no bench {', '.join(sorted(unknown))}; there are {', '.join(BENCHES)}")
+        parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(BENCHES)}")
     signal.signal(signal.SIGTERM, leave)
     return 0 if run(options.names or list(BENCHES), effort_of(options), options.json) else 1
 

@@ -1,4 +1,4 @@
-"""Real daemons on loopback for a bench, stopped whatever happens, and the times at which each made an event durable."""
+"""Testnets of real daemons on loopback for benchmarks, with guaranteed cleanup and optional timestamps."""
 
 import json
 import os
@@ -29,7 +29,7 @@ _STAMPS_FILE: Final = "stamps"
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """A note of a daemon, with its time in Unix nanoseconds; timed_daemon.py lists the kinds."""
+    """A record from a daemon, with its time in Unix nanoseconds. timed_daemon.py lists the kinds."""
 
     at_ns: int
     what: str
@@ -39,16 +39,16 @@ class Stamp:
 
 @contextmanager
 def testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
-    """A running testnet with settings of its own; gone without a trace once the context ends."""
+    """Run a testnet with the given settings, and remove it on exit."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
         directory = Path(folder) / "net"
         try:
-            # The steps of some benches write where these look.
+            # No sandbox: some benchmarks read files that their steps write.
             state = lifecycle.start(directory, peers, {"isolation": "host", **overrides}, _say_nothing)
             try:
                 yield state
             except Exception:
-                _tell_logs(state)  # they go with the testnet
+                _tell_logs(state)  # the logs are deleted with the testnet
                 raise
         finally:
             if directory.exists():
@@ -57,19 +57,19 @@ def testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
 
 @contextmanager
 def timed_testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
-    """Starts a testnet whose daemons note when they made each event durable; see `stop_and_read_stamps`."""
+    """Run a testnet whose daemons record when each event becomes durable. See `stop_and_read_stamps`."""
     with patch.object(lifecycle, "start_daemon", _start_timed_daemon):
         with testnet(peers, **overrides) as state:
             yield state
 
 
 def restart_timed(state: TestnetState, peer: PeerState) -> TestnetState:
-    """Starts a stopped daemon again, as a timed one; returns at once."""
+    """Restart a stopped daemon with timing enabled, without waiting for it."""
     return state.with_peer(_start_timed_daemon(peer, state.dir / CONFIG_FILE))
 
 
 def stop_and_read_stamps(state: TestnetState) -> dict[str, list[Stamp]]:
-    """Stops a timed testnet's daemons; returns what each noted, by peer id."""
+    """Stop a timed testnet's daemons and return their stamps by peer id."""
     killed = stop_daemons(state.peers)
     if killed:
         raise RuntimeError(f"{', '.join(killed)} had to be killed, and left no stamps")
@@ -87,29 +87,29 @@ def workflow(script: str, label: str = "linux") -> str:
 
 
 def submit(client: Client, script: str, label: str = "linux") -> Document:
-    """Submits such a workflow."""
+    """Submit a workflow with a single step."""
     return client.submit({"file": "bench.yml", "text": workflow(script, label)})
 
 
 def wait_until(done: Callable[[], bool], what: str, timeout_s: float = END_TIMEOUT_S, look_s: float = LOOK_S) -> None:
-    """Looks again and again: there is nothing to be told by that would not disturb what is measured."""
+    """Poll until `done` returns true. Subscribing to notifications would disturb the measurement."""
     deadline = time.monotonic() + timeout_s
     while not done():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"{what}: not within {timeout_s:g} s")
+            raise TimeoutError(f"timed out waiting for {what} after {timeout_s:g} s")
         time.sleep(look_s)
 
 
 def wait_ended(client: Client, run: str, timeout_s: float = END_TIMEOUT_S, look_s: float = 0.02) -> Document:
-    """The run, once it is over."""
-    found: Document = {}
+    """Wait for a run to finish and return it."""
+    document: Document = {}
 
     def ended() -> bool:
-        found.update(client.run(run))
-        return found["status"] not in ("queued", "running")
+        document.update(client.run(run))
+        return document["status"] not in ("queued", "running")
 
     wait_until(ended, f"the end of run {run}", timeout_s, look_s)
-    return found
+    return document
 
 
 def config_of(state: TestnetState) -> Path:
@@ -118,7 +118,7 @@ def config_of(state: TestnetState) -> Path:
 
 
 def _start_timed_daemon(peer: PeerState, config: Path) -> PeerState:
-    """Replaces `coterie.admin.testnet.processes.start_daemon`, and starts another program."""
+    """Replacement for `coterie.admin.testnet.processes.start_daemon` that starts timed_daemon.py."""
     arguments = [sys.executable, str(_TIMED_DAEMON), "up", "--data-dir", peer.dir, "--socket", peer.socket]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
     with peer.log.open("ab") as log:
@@ -145,4 +145,4 @@ def _tell_logs(state: TestnetState) -> None:
 
 
 def _say_nothing(_: str) -> None:
-    """The progress of a start is not what a bench prints."""
+    """Discard a startup progress message."""

@@ -1,18 +1,15 @@
-"""`coterie up`, with a note of when what happened: events durable, tasks begun, peers connected, frames received.
+"""`coterie up`, instrumented to record timestamps.
 
-The whole daemon runs as always; three of its parts look at the clock once per call. What was noted is written to the
-file `stamps` of the data directory at a clean exit: one JSON list a line, [ns, what, whose, facts], where ns are Unix
-nanoseconds of this machine, so that the stamps of its daemons can be compared.
+On a clean exit the records are written to `stamps` in the data directory, one JSON list per line: [ns, kind, subject,
+details]. Times are Unix nanoseconds, so they are comparable between daemons on one machine. The kinds:
 
-what       whose    facts
-submit     event    the runs that it submits        claim   event  the run that it claims a task of
-event      event    none: any other event
-run        claim    the run                         the task was handed to the runner
-connected  peer     none
-frame      peer     its kind, its bytes beside those of the events in it
-question   peer     none: we asked for what we lack
-sign       this     none: a sign of life went out to everybody
-cpu        none     the nanoseconds of CPU time that the daemon had taken by then: at each stimulus and commit
+- submit, claim, event: an event became durable. Details: the runs that it submits or claims, if any.
+- run: a claimed task was passed to the runner. Details: the run.
+- connected: a peer connected.
+- frame: a frame arrived from a peer. Details: its type, and its size excluding events.
+- question: a sync request was sent to a peer.
+- sign: a heartbeat was broadcast.
+- cpu: recorded at each stimulus and commit. Details: the CPU time so far, in nanoseconds.
 """
 
 import json
@@ -43,41 +40,41 @@ stamps: list[Stamp] = []
 
 
 class TimedStore(SqliteStore):
-    """A store that notes when an event was durable."""
+    """A store that records when each event becomes durable."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
         self._stamps_file = path.with_name(STAMPS_FILE)
 
     def append(self, events: Sequence[Event]) -> None:
-        """Appends, then looks at the clock."""
+        """Append the events, then record the time."""
         super().append(events)
         stamps.append(_cpu())
         now = time.time_ns()
         stamps.extend((now, *_gist(event)) for event in events)
 
     def close(self) -> None:
-        """Closes, and writes what was noted."""
+        """Close the store and write the stamps."""
         super().close()
         self._stamps_file.write_text("".join(json.dumps(stamp) + "\n" for stamp in stamps))
 
 
 class TimedRunner(LocalRunner):
-    """A runner that notes when it was called: all blobs are here by then."""
+    """A runner that records when it is called. All blobs have been fetched by then."""
 
     async def run(
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
     ) -> TaskResult:
-        """Looks at the clock, then runs."""
+        """Record the time, then run the task."""
         stamps.append((time.time_ns(), "run", task.claim, [task.run]))
         return await super().run(task, log, report, store)
 
 
 class TimedReplica(Replica):
-    """A replica that notes connections, frames, and its own questions."""
+    """A replica that records connections, frames, heartbeats and outgoing sync requests."""
 
     def handle(self, stimulus: Stimulus, now: Instant) -> list[Effect]:
-        """Looks at the clock, then handles the stimulus."""
+        """Record the time, then handle the stimulus."""
         if isinstance(stimulus, FrameReceived):
             stamps.append((time.time_ns(), "frame", stimulus.peer, _size(stimulus.data)))
         elif isinstance(stimulus, PeerConnected):

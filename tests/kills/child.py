@@ -1,7 +1,7 @@
-"""A program that is killed again and again: it executes 200 steps, and says on a ledger what it starts.
+"""The program that the kill test kills repeatedly. It executes 200 steps and logs each start to a ledger.
 
-`python child.py STORE LEDGER`. Each start goes to the ledger, by one write, before the step does anything; what a step
-returns depends on what its needs returned, so that a result that was lost or mixed up shows in the last one.
+Usage: `python child.py STORE LEDGER`. Each start is logged with a single write before the step does anything. A step's
+result depends on its dependencies' results, so a lost or swapped result shows in the final output.
 """
 
 import os
@@ -28,10 +28,10 @@ RECORDED: Final = "POWER_CUT_LOG" in os.environ
 
 
 def needs_of(number: int) -> list[int]:
-    """The needs of a step, the same each time: up to three of the twelve steps before."""
-    chance = random.Random(number)
+    """Return a step's dependencies: a deterministic choice of up to three of the previous twelve steps."""
+    rng = random.Random(number)
     earlier = range(max(0, number - 12), number)
-    return sorted(chance.sample(earlier, min(len(earlier), chance.randint(0, 3))))
+    return sorted(rng.sample(earlier, min(len(earlier), rng.randint(0, 3))))
 
 
 def result_of(number: int, needed: list[int]) -> int:
@@ -48,7 +48,7 @@ def expected() -> list[int]:
 
 
 def workflow_on(ledger: int) -> Workflow:
-    """The workflow, whose steps write to that descriptor."""
+    """Build the workflow. Its steps write to the file descriptor `ledger`."""
     workflow = Workflow("killed", max_parallel=CONCURRENT)
 
     async def work(*needed: int) -> int:
@@ -65,7 +65,7 @@ def workflow_on(ledger: int) -> Workflow:
 
 
 async def main(store: str, ledger: str) -> None:
-    """Executes it, from wherever it stands, and says how it ended."""
+    """Start or resume the workflow, and print its status and results."""
     descriptor = os.open(ledger, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     engine = WorkflowEngine(CONCURRENT, store)
     try:

@@ -1,7 +1,7 @@
-"""Kills an engine at random instants until its run is through: `python tests/kills/loop.py --kills 200 [--seed N]`.
+"""Kill an engine at random times until its run completes: `python tests/kills/loop.py --kills 200 [--seed N]`.
 
-After each kill the store is read as it was left: whatever had completed must be there for good, must not start again,
-and at most the steps that were running may. Runs follow one another until there were as many kills as asked for.
+After each kill the store is checked: completed steps must persist and never restart, and only steps that were running
+may repeat. Runs continue until the requested number of kills is reached.
 """
 
 import argparse
@@ -26,12 +26,12 @@ from kills.child import CONCURRENT, KEY, STEPS, expected
 CHILD: Final = Path(__file__).with_name("child.py")
 CHILD_S_MAX: Final = 60.0
 KILL_S_MAX: Final = 0.25
-"""The longest time from a run's first step to its kill; the start is not interesting."""
+"""The maximum delay from the first step to the kill. Process startup is excluded."""
 
 
 @dataclass(slots=True)
 class Tally:
-    """Counts kills, runs, repeated steps and times of restarts."""
+    """Counters for kills, runs, repeated steps and restart times."""
 
     kills: int = 0
     runs: int = 0
@@ -41,8 +41,8 @@ class Tally:
     def __str__(self) -> str:
         restarts = sorted(self.restart_s)
         return (
-            f"{self.kills} kills, {self.runs} runs ended right; steps started again after a kill: at most "
-            f"{max(self.repeated, default=0)} (limit {CONCURRENT}), {sum(self.repeated)} in all; "
+            f"{self.kills} kills, {self.runs} correct runs; steps started again after a kill: at most "
+            f"{max(self.repeated, default=0)} (limit {CONCURRENT}), {sum(self.repeated)} in total; "
             f"process start to next step: median {restarts[len(restarts) // 2]:.3f} s, max {restarts[-1]:.3f} s"
         )
 
@@ -52,13 +52,13 @@ class Broken(AssertionError):
 
 
 def kill_until(kills: int, seed: int) -> Tally:
-    """Runs and kills. Raises Broken."""
-    chance, tally = random.Random(seed), Tally()
-    while tally.kills < kills:
+    """Run and kill the program until `kills` is reached. Raise Broken on a violation."""
+    rng, counters = random.Random(seed), Tally()
+    while counters.kills < kills:
         with tempfile.TemporaryDirectory(prefix="coterie-kills-") as folder:
-            _one_run(Path(folder), chance, tally, kills)
-        tally.runs += 1
-    return tally
+            _one_run(Path(folder), rng, counters, kills)
+        counters.runs += 1
+    return counters
 
 
 def _one_run(folder: Path, chance: random.Random, tally: Tally, kills: int) -> None:
@@ -66,21 +66,21 @@ def _one_run(folder: Path, chance: random.Random, tally: Tally, kills: int) -> N
     completed: dict[int, bytes | None] = {}
     running: set[str] = set()
     while True:
-        told = len(_starts(ledger))
+        start_count = len(_starts(ledger))
         last = tally.kills >= kills
-        output = _child(store, ledger, told, None if last else chance.uniform(0, KILL_S_MAX), tally)
-        _check_starts(ledger, told, completed, running, tally)
+        output = _child(store, ledger, start_count, None if last else chance.uniform(0, KILL_S_MAX), tally)
+        _check_starts(ledger, start_count, completed, running, tally)
         if output is not None:
             break
         tally.kills += 1
         completed, running = _check_store(folder, completed)
     words = output.split()
     if words[0] != "completed" or [int(word) for word in words[1:]] != expected():
-        raise Broken(f"the run ended wrong: {output[:200]}")
+        raise Broken(f"unexpected result: {output[:200]}")
 
 
 def _child(store: Path, ledger: Path, told: int, kill_s: float | None, tally: Tally) -> str | None:
-    """Starts the program; kills it that long after its next step began. Returns what it said if it ended before."""
+    """Start the program and kill it `kill_s` after its next step starts. Return its output if it exits first."""
     started = time.monotonic()
     child = subprocess.Popen([sys.executable, str(CHILD), str(store), str(ledger)], stdout=subprocess.PIPE, text=True)
     try:
@@ -111,7 +111,7 @@ def _starts(ledger: Path) -> list[list[str]]:
 
 
 def _check_starts(ledger: Path, told: int, completed: dict[int, bytes | None], running: set[str], tally: Tally) -> None:
-    """Checks the starts since the last kill: none is of a completed step, and repeated steps were running."""
+    """Check that no completed step restarted since the last kill, and that repeated steps had been running."""
     starts = _starts(ledger)
     before = {step: attempt for step, attempt, _ in starts[:told]}
     keys = {step: key for step, _, key in starts[:told]}
@@ -127,11 +127,11 @@ def _check_starts(ledger: Path, told: int, completed: dict[int, bytes | None], r
                 raise Broken(f"{step} was started again as attempt {attempt} with the key {key}")
     tally.repeated.append(repeated)
     if repeated > CONCURRENT:
-        raise Broken(f"{repeated} steps were started again; {CONCURRENT} could run")
+        raise Broken(f"{repeated} steps were started again; the limit is {CONCURRENT}")
 
 
 def _check_store(folder: Path, completed: dict[int, bytes | None]) -> tuple[dict[int, bytes | None], set[str]]:
-    """Reads a copy of the store. Nothing that had completed before may be gone or other than it was."""
+    """Check on a copy of the store that no completed result was lost or changed."""
     with tempfile.TemporaryDirectory(prefix="coterie-copy-") as copy:
         for file in folder.glob("engine.db*"):
             shutil.copy(file, copy)
@@ -139,7 +139,7 @@ def _check_store(folder: Path, completed: dict[int, bytes | None]) -> tuple[dict
         try:
             record = journal.by_key(KEY)
             if record is None:
-                raise Broken("the execution is gone")
+                raise Broken("the execution is missing from the store")
             rows = list(journal.rows(record.id))
             now = {row.position: journal.result(record.id, row.position) for row in rows if row.state == "completed"}
             running = {f"s{row.position}" for row in rows if row.state == "running"}
@@ -152,13 +152,13 @@ def _check_store(folder: Path, completed: dict[int, bytes | None]) -> tuple[dict
 
 
 def main() -> None:
-    """Says what was seen, or what broke."""
+    """Run the kill loop and print its statistics."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kills", type=int, default=200)
     parser.add_argument("--seed", type=int, default=int.from_bytes(os.urandom(4)))
-    given = parser.parse_args()
-    print(f"seed {given.seed}, {STEPS} steps, {CONCURRENT} at a time", flush=True)
-    print(kill_until(given.kills, given.seed))
+    options = parser.parse_args()
+    print(f"seed {options.seed}, {STEPS} steps, {CONCURRENT} at a time", flush=True)
+    print(kill_until(options.kills, options.seed))
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Builds the machine that the service is tried on: a Debian with the Python of this environment, and wheels."""
+"""Builds the image for the service test: Debian with this environment's Python version, plus wheels."""
 
 import hashlib
 import os
@@ -12,7 +12,7 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / ".service-test"
 SUITES = {(3, 11): "bookworm", (3, 13): "trixie"}
-"""The release of Debian that has this Python: wheels that are built here have to fit there."""
+"""The Debian release for each Python version. Wheels built here must be compatible with it."""
 PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "dbus-user-session", "libpam-systemd", "sudo", "procps", "iproute2"),
     *("git", "pipx", "python3-venv", "libgmp10", "ca-certificates"),
@@ -30,7 +30,7 @@ WHEELS = "srv/wheels"
 
 
 def built_image() -> Path:
-    """The root of the machine's file system, from an earlier run if nothing has changed."""
+    """Return the image's root directory, reusing a cached build if nothing has changed."""
     lock = (ROOT / "requirements.lock").read_bytes()
     state = hashlib.sha256(lock + Path(__file__).read_bytes() + sys.version.encode()).hexdigest()[:16]
     image = CACHE / f"image-{state}"
@@ -38,9 +38,9 @@ def built_image() -> Path:
         for older in CACHE.glob("image-*"):
             shutil.rmtree(older)
         print("Building the machine, which takes some minutes ...", flush=True)
-        beginning = CACHE / f"image-new-{os.getpid()}"
-        _build(beginning)
-        beginning.rename(image)
+        staging_dir = CACHE / f"image-new-{os.getpid()}"
+        _build(staging_dir)
+        staging_dir.rename(image)
     return image
 
 
@@ -58,22 +58,24 @@ def _build(image: Path) -> None:
         settings.parent.mkdir()
         settings.write_text(f"[Manager]\nDefaultEnvironment={QUIET}\n", encoding="utf-8")
     (image / "etc/pip.conf").write_text(f"[global]\nno-index = true\nfind-links = /{WHEELS}\n", encoding="utf-8")
-    told = subprocess.run(["chroot", image, "python3", "-V"], capture_output=True, text=True, check=True).stdout
-    _build_wheels(image / WHEELS, told.split()[1])
+    version_output = subprocess.run(
+        ["chroot", image, "python3", "-V"], capture_output=True, text=True, check=True
+    ).stdout
+    _build_wheels(image / WHEELS, version_output.split()[1])
 
 
 def _build_wheels(folder: Path, python: str) -> None:
-    """Builds all that requirements.lock names for exactly that Python."""
+    """Build wheels of everything in requirements.lock for the given Python version."""
     environment = {"python_full_version": python, "python_version": python.rpartition(".")[0], "extra": ""}
-    wanted: list[str] = []
+    requirements: list[str] = []
     for block in (ROOT / "requirements.lock").read_text(encoding="utf-8").replace("\\\n", " ").splitlines():
         if block and not block.startswith("#"):
             requirement = Requirement(block.partition(" --hash")[0])
             if requirement.marker is None or requirement.marker.evaluate(environment):
-                wanted.append(f"{requirement.name}{requirement.specifier} --hash{block.partition(' --hash')[2]}")
+                requirements.append(f"{requirement.name}{requirement.specifier} --hash{block.partition(' --hash')[2]}")
     folder.mkdir(parents=True)
     names = folder / "wanted.txt"
-    names.write_text("\n".join(wanted), encoding="utf-8")
+    names.write_text("\n".join(requirements), encoding="utf-8")
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel", "--quiet"]
     subprocess.run([*pip, "--no-deps", "--ignore-requires-python", "-w", folder, "-r", names], check=True)
-    subprocess.run([*pip, "--no-deps", "-w", folder, "pip", "setuptools", "wheel"], check=True)  # pipx wants them new
+    subprocess.run([*pip, "--no-deps", "-w", folder, "pip", "setuptools", "wheel"], check=True)  # pipx upgrades these

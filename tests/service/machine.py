@@ -1,4 +1,4 @@
-"""A machine in a container, booted by systemd, which is as it was built each time."""
+"""A disposable test machine: a container booted by systemd from a clean image."""
 
 import os
 import signal
@@ -9,16 +9,16 @@ from contextlib import contextmanager
 from pathlib import Path
 
 CALLS = "landlock_create_ruleset landlock_add_rule landlock_restrict_self add_key keyctl request_key"
-"""The system calls that the container allows its services beside the usual ones."""
+"""The system calls that the container allows in addition to the defaults."""
 BOOT_S_MAX = 120.0
 COMMAND_S_MAX = 600.0
 LOOK_S = 0.2
 HIERARCHIES = [path for path in map(Path, ("/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified")) if path.is_dir()]
-"""The control groups of the container, on a host without a systemd that would make some for it."""
+"""The cgroup hierarchies in which to create the container's groups on a host without systemd."""
 
 
 class Failed(Exception):
-    """A command on the machine ended otherwise than it should."""
+    """A command or check on the machine failed."""
 
 
 def groups_of(name: str) -> list[Path]:
@@ -27,14 +27,14 @@ def groups_of(name: str) -> list[Path]:
 
 
 def remove_groups(name: str) -> None:
-    """Removes those of a run that has ended."""
+    """Remove the control groups of a finished run."""
     for group in groups_of(name):
         for folder, _, _ in os.walk(group, topdown=False):
             os.rmdir(folder)
 
 
 class Machine:
-    """A running machine. It has a network of its own, with nobody else in it."""
+    """A running machine with its own isolated network."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -43,7 +43,7 @@ class Machine:
         self._init = 0
 
     def run(self, command: str, user: str = "alice", code: int = 0, show: bool = True) -> str:
-        """Runs a command in a user's login shell, and returns its output. Raises Failed for another exit code."""
+        """Run a command in a user's login shell and return its output. Raise Failed unless it exits with `code`."""
         enter = ["nsenter", "--target", str(self._init), "--all", "env", "-i", "TERM=dumb", "LANG=C.UTF-8"]
         ended = subprocess.run(
             [*enter, "su", "--login", user, "--command", command],
@@ -62,7 +62,7 @@ class Machine:
         return ended.stdout
 
     def start(self) -> None:
-        """Boots, and waits until all services have been started."""
+        """Boot the machine and wait until all services have started."""
         options = ["--register=no", "--private-network", "--resolv-conf=off", "--quiet"]
         if not Path("/run/systemd/system").is_dir():
             options.append("--keep-unit")
@@ -73,17 +73,17 @@ class Machine:
                 stdout=console,
                 stderr=console,
                 preexec_fn=self._enter_groups,
-                start_new_session=True,  # Ctrl-C is for this process alone
+                start_new_session=True,  # keep Ctrl-C from reaching the container
             )
         until = time.monotonic() + BOOT_S_MAX
         while not self._is_up(self._container):
             if time.monotonic() > until or self._container.poll() is not None:
-                raise Failed(f"the machine does not boot; see {self.root.parent / 'console.log'}")
+                raise Failed(f"the machine failed to boot; see {self.root.parent / 'console.log'}")
             time.sleep(LOOK_S)
         self.run("chmod 666 /dev/net/tun; systemctl is-system-running --wait || systemctl --failed", "root")
 
     def stop(self, at_once: bool = False) -> None:
-        """Shuts down as a power button does, or `at_once` as a power cut."""
+        """Shut down cleanly, or simulate a power failure if `at_once` is set."""
         if self._container is not None:
             if at_once:
                 os.kill(self._init or self._container.pid, signal.SIGKILL)
@@ -94,13 +94,13 @@ class Machine:
         remove_groups(self._name)
 
     def _enter_groups(self) -> None:
-        """Two containers in one group would take each other's services for their own."""
+        """Enter dedicated control groups. Containers that share one would mix up their services."""
         for group in groups_of(self._name):
             group.mkdir(exist_ok=True)
             (group / "cgroup.procs").write_text("0")
 
     def _is_up(self, container: "subprocess.Popen[bytes]") -> bool:
-        """Tells whether systemd takes orders: it has a socket for them."""
+        """Return whether systemd's control socket exists."""
         children = Path(f"/proc/{container.pid}/task/{container.pid}/children").read_text().split()
         if not children:
             return False
@@ -110,18 +110,18 @@ class Machine:
 
 @contextmanager
 def machine(image: Path, scratch: Path) -> Generator[Machine]:
-    """A machine that begins as `image`, and is gone when the context ends."""
+    """Boot a machine from `image`, and destroy it on exit."""
     layers = [scratch / name for name in ("changes", "work", "root")]
     for layer in layers:
         layer.mkdir(parents=True)
     changes, work, root = layers
     options = f"lowerdir={image},upperdir={changes},workdir={work}"
     subprocess.run(["mount", "-t", "overlay", "overlay", "-o", options, root], check=True)
-    one = Machine(root)
+    instance = Machine(root)
     try:
-        one.start()
-        yield one
-        one.stop()
+        instance.start()
+        yield instance
+        instance.stop()
     finally:
-        one.stop(at_once=True)
+        instance.stop(at_once=True)
         subprocess.run(["umount", root], check=True)

@@ -1,6 +1,6 @@
-"""Follows docs/service.md on a machine that systemd boots: `make service-test`.
+"""Runs the commands of docs/service.md on a machine booted by systemd: `make service-test`.
 
-It runs in process and mount namespaces of its own, so that nothing of it is left when it ends, however it does.
+The test has its own PID and mount namespaces, so it leaves nothing behind however it ends.
 """
 
 import fcntl
@@ -32,7 +32,7 @@ RELEASE_RECIPE = (
     "cd / && sudo -u coterie coterie init --data-dir /var/lib/coterie",
     "sudo systemctl enable --now coterie",
 )
-"""The commands of that release's manual, with the folder that it forgot."""
+"""The commands from that release's manual, plus the creation of a directory that the manual omitted."""
 INSTALL = "pipx install ./coterie"
 RUN_S_MAX = 180.0
 JOB = """\
@@ -78,18 +78,18 @@ jobs:
 
 def manual() -> dict[str, list[str]]:
     """The commands in docs/service.md, by heading."""
-    found: dict[str, list[str]] = {}
+    commands: dict[str, list[str]] = {}
     heading = ""
     for line in (ROOT / "docs" / "service.md").read_text(encoding="utf-8").splitlines():
         if line.startswith("#"):
             heading = line.lstrip("# ")
         elif line.startswith("    "):
-            found.setdefault(heading, []).append(line.strip())
-    return found
+            commands.setdefault(heading, []).append(line.strip())
+    return commands
 
 
 def unpack(archive: bytes, folder: Path) -> None:
-    """Gives alice a source tree."""
+    """Extract a source tree and make alice its owner."""
     with tarfile.open(fileobj=BytesIO(archive)) as tar:
         tar.extractall(folder, filter="data")
     shutil.chown(folder, 1000, 1000)
@@ -98,7 +98,7 @@ def unpack(archive: bytes, folder: Path) -> None:
 
 
 def working_tree() -> bytes:
-    """The source as it lies here, changes that are not committed included."""
+    """Return a tar archive of the working tree, including uncommitted changes."""
     names = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
         cwd=ROOT,
@@ -114,13 +114,13 @@ def working_tree() -> bytes:
 
 
 def submit(one: Machine, workflow: str) -> str:
-    """Submits a workflow as alice; returns the run."""
+    """Submit a workflow as alice and return the run id."""
     (one.root / "home/alice/ci.yml").write_text(workflow, encoding="utf-8")
     return str(json.loads(one.run("coterie workflow submit ci.yml --json", show=False))["run"])
 
 
 def wait_for(one: Machine, run: str, status: str) -> dict[str, object]:
-    """Waits until the first job of a run has a status; returns the job."""
+    """Wait until the run's first job has `status`, and return the job."""
     until = time.monotonic() + RUN_S_MAX
     while time.monotonic() < until:
         (job,) = json.loads(one.run(f"coterie workflow status {run} --json || true", show=False))["jobs"]
@@ -130,24 +130,24 @@ def wait_for(one: Machine, run: str, status: str) -> dict[str, object]:
             one.run(f"coterie workflow status {run}; coterie workflow logs {run}; true")
             break
         time.sleep(1.0)
-    raise Failed(f"run {run} does not become {status}")
+    raise Failed(f"run {run} did not reach status {status}")
 
 
 def expect(text: str, pattern: str) -> None:
-    """Raises Failed where the text lacks the pattern."""
+    """Raise Failed if the text does not match the pattern."""
     if not re.search(pattern, text):
         raise Failed(f"{pattern!r} is missing")
 
 
 def check_jobs(one: Machine) -> None:
-    """A job runs, behind walls."""
+    """Check that a job runs, and that it is sandboxed."""
     run = submit(one, JOB)
     wait_for(one, run, "success")
     expect(one.run(f"coterie workflow logs {run} look"), r"Isolation: bwrap")
 
 
 def first_day(one: Machine) -> None:
-    """Every command of the manual, by somebody who has only just come."""
+    """Run every command of the manual as a new user."""
     pages = manual()
     unpack(working_tree(), one.root / "home/alice/coterie")
     one.run(INSTALL)
@@ -175,14 +175,14 @@ def first_day(one: Machine) -> None:
 
 
 def upgrade(one: Machine) -> None:
-    """Installs the release as its manual says, upgrades it to today's service, and checks its key and its coterie."""
+    """Install the old release, upgrade it, and check that it keeps its key and its coterie."""
     released = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True).stdout
     unpack(released, one.root / "home/alice/release")
     unpack(working_tree(), one.root / "home/alice/coterie")
     for command in RELEASE_RECIPE:
-        said = one.run(command)
-        if found := re.search(r"^12D3KooW\w+$", said, re.MULTILINE):
-            peer = found[0]
+        output = one.run(command)
+        if match := re.search(r"^12D3KooW\w+$", output, re.MULTILINE):
+            peer = match[0]
     one.run(INSTALL)
     one.run("sudo ~/.local/bin/coterie service install")
     expect(one.run("sudo coterie status"), peer)
@@ -192,22 +192,22 @@ def upgrade(one: Machine) -> None:
 
 @contextmanager
 def alone() -> Generator[None]:
-    """Lets one run at a time go on; takes away what a killed one left, and ends in order when it is told to."""
+    """Hold an exclusive lock, clean up after killed runs, and exit cleanly on SIGTERM."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
     CACHE.mkdir(exist_ok=True)
     with open(CACHE / "lock", "w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            sys.exit("another `make service-test` runs here")
-        for left in (*CACHE.glob("run-*"), *CACHE.glob("image-new-*")):
-            remove_groups(left.name)
-            shutil.rmtree(left)
+            sys.exit("another `make service-test` is already running")
+        for leftover in (*CACHE.glob("run-*"), *CACHE.glob("image-new-*")):
+            remove_groups(leftover.name)
+            shutil.rmtree(leftover)
         yield
 
 
 def main() -> None:
-    """Tries each scenario on a fresh machine, or only those that are named."""
+    """Run the named scenarios, or all of them, each on a fresh machine."""
     image = built_image()
     scenarios = {"first_day": first_day, "upgrade": upgrade}
     failed = 0
@@ -215,8 +215,8 @@ def main() -> None:
         print(f"== {name}", flush=True)
         with tempfile.TemporaryDirectory(prefix="run-", dir=CACHE) as scratch:
             try:
-                with machine(image, Path(scratch)) as one:
-                    scenarios[name](one)
+                with machine(image, Path(scratch)) as instance:
+                    scenarios[name](instance)
             except Failed as error:
                 failed += 1
                 print(f"FAILED: {error}", flush=True)

@@ -1,4 +1,4 @@
-"""Parsl with two threads; it stores nothing."""
+"""Parsl with two threads and no persistence."""
 
 import json
 import logging  # noqa: TID251
