@@ -31,9 +31,9 @@ def workflow() -> str:
 
 def run_s(command: Sequence[str], folder: Path, env: Mapping[str, str]) -> float:
     """Return the duration of a command in seconds. The command must succeed."""
-    began = time.perf_counter()
+    start_time = time.perf_counter()
     subprocess.run(command, cwd=folder, env=env, check=True, capture_output=True, stdin=subprocess.DEVNULL)
-    return time.perf_counter() - began
+    return time.perf_counter() - start_time
 
 
 def measure(effort: Effort) -> Iterator[Figure]:

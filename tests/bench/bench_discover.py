@@ -39,9 +39,9 @@ async def looks(double: FakeForge) -> Iterator[tuple[float, int]]:
         api = GitHubApi(parse_host("", double.get_environment()), Token("token", "bench"), http)
         scanner, samples = RepositoryScanner(api, "acme"), []
         for _ in range(2):
-            began, before = time.perf_counter(), api.requests
+            start_time, before = time.perf_counter(), api.requests
             await scanner.scan()
-            samples.append((time.perf_counter() - began, api.requests - before))
+            samples.append((time.perf_counter() - start_time, api.requests - before))
         assert sum(len(result.workflows) for result in scanner.results.values()) == REPOSITORIES
         return iter(samples)
 

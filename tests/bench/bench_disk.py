@@ -55,11 +55,11 @@ def trees(folder: Path, versions: int) -> tuple[float, float]:
 
 def read_s(blobs: BlobStore, cid: Cid) -> float:
     """Return the CPU time needed to read a whole blob."""
-    began = time.process_time()
+    start_time = time.process_time()
     with blobs.open_blob(cid) as file:
         while file.read(64 * 1024):
             pass
-    return time.process_time() - began
+    return time.process_time() - start_time
 
 
 def log(folder: Path, lines: int) -> tuple[float, float, float, float]:

@@ -121,8 +121,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
         yield cost(
             f"Fibonacci heap: {per_pop} decreases per pop",
             count + 2 * items,
-            best_s(lambda: decrease_heapq(keys, changes, per_pop)),  # noqa: B023 - called at once
-            best_s(lambda: decrease_fibonacci(keys, changes, per_pop)),  # noqa: B023 - called at once
+            best_s(lambda: decrease_heapq(keys, changes, per_pop)),  # noqa: B023 - called immediately
+            best_s(lambda: decrease_fibonacci(keys, changes, per_pop)),  # noqa: B023 - called immediately
         )
 
 

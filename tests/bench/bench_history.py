@@ -53,9 +53,9 @@ def start_s(folder: Path, key: SigningKey, coterie: Event) -> float:
     """Return the CPU time that the replica needs to start."""
     with closing(SqliteStore(folder / "coterie.db")) as store:
         replica, snapshot = new_replica(key, coterie, store), SnapshotFile(folder, key, store)
-        begun = time.process_time()
+        start_time = time.process_time()
         snapshot.load(replica)
-        cpu_s = time.process_time() - begun
+        cpu_s = time.process_time() - start_time
         snapshot.write(replica)
     return cpu_s
 

@@ -32,10 +32,10 @@ MATCHER: Final = (
 
 async def run_s(bench: RunnerHarness, logs: FileLogs, task: StartTask, lines: int) -> float:
     """Return the duration of a task whose step prints `lines` lines. All lines must reach the log."""
-    began = time.perf_counter()
+    start_time = time.perf_counter()
     async with logs.open(RUN, task.task, 1) as log:
         result = await bench.runner.run(task, log, lambda _: None, bench.store)
-    took_s = time.perf_counter() - began
+    took_s = time.perf_counter() - start_time
     path = logs.find_finished(RUN, task.task, 1)
     assert path is not None
     with path.open("rb") as file:
@@ -53,10 +53,10 @@ async def times(folder: Path, lines: int) -> tuple[float, float, float, float]:
         for _ in range(lines):
             file.write(LINE)
     (folder / "matcher.json").write_text(MATCHER)
-    began = time.perf_counter()
+    start_time = time.perf_counter()
     with (folder / "copy").open("wb") as copy:
         await trio.run_process(["/bin/cat", str(text)], stdout=copy)
-    cat_s = time.perf_counter() - began
+    cat_s = time.perf_counter() - start_time
     heads = ("", MASK, f"echo '::add-matcher::{folder / 'matcher.json'}'\n    ")
     tasks = [bench.make_task(make_single_job_workflow(f"- run: |\n    {head}cat {text}")) for head in heads]
     async with bench.runner.ready():

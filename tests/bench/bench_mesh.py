@@ -105,14 +105,14 @@ def meet(founder: Peers, others: Sequence[Peers]) -> float:
     for group in others:
         group.tell({"dial": {"peer": key(1).peer_id, "address": founder.addresses[0]}})
     times = [group.hear() for group in others]
-    return float(max(ended for _, ended in times) - min(began for began, _ in times))
+    return float(max(ended for _, ended in times) - min(start_time for start_time, _ in times))
 
 
 def cut(founder: Peers) -> float:
     """Drop all of the founder's connections and return the seconds until it has reconnected."""
     founder.tell({"cut": True})
-    began, ended = founder.hear()
-    return float(ended - began)
+    start_time, ended = founder.hear()
+    return float(ended - start_time)
 
 
 async def handshake_s() -> float:
@@ -124,9 +124,9 @@ async def handshake_s() -> float:
         address, peer = Multiaddr(two.network.addresses()[0]), ID.from_base58(two.peer)
         times: list[float] = []
         for _ in range(HANDSHAKES):
-            began = time.perf_counter()
+            start_time = time.perf_counter()
             await swarm.dial_addr(address, peer)
-            times.append(time.perf_counter() - began)
+            times.append(time.perf_counter() - start_time)
         return median(times)
 
 

@@ -39,13 +39,13 @@ def first_job_s(folder: Path, events: int) -> tuple[float, float]:
         token = old.client.invite({"roles": ["work"], "uses": 1, "valid_s": 600.0})["token"]
         join(folder / "new", token, "new", (LABEL,), 1)
         run = submit(old.client, "true", LABEL)["run"]
-        begun = time.perf_counter()
+        start_time = time.perf_counter()
         new.start()
         ended = wait_ended(old.client, run, WHOLE_S_MAX)
-        job_s = time.perf_counter() - begun
+        job_s = time.perf_counter() - start_time
         assert ended["status"] == "success", ended
         until(lambda: new.client.clock()["digest"] == old.client.clock()["digest"], bool, WHOLE_S_MAX)
-        return job_s, time.perf_counter() - begun
+        return job_s, time.perf_counter() - start_time
 
 
 def measure(effort: Effort) -> Iterator[Figure]:

@@ -56,8 +56,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
             text = make(jobs)
             assert len(plan_workflow("ci.yml", text, event="push").jobs) == jobs
             floor_ms, ours_ms = alternating_ms(
-                lambda: yaml.load(text, Loader=yaml.CSafeLoader),  # noqa: B023 - called at once
-                lambda: plan_workflow("ci.yml", text, event="push"),  # noqa: B023 - called at once
+                lambda: yaml.load(text, Loader=yaml.CSafeLoader),  # noqa: B023 - called immediately
+                lambda: plan_workflow("ci.yml", text, event="push"),  # noqa: B023 - called immediately
                 ROUNDS[effort],
             )
             yield Figure(

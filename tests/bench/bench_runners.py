@@ -30,7 +30,7 @@ def waits_ms(scale_set: FakeScaleSet, rounds: int) -> list[float]:
     times: list[float] = []
     for _ in range(rounds):
         time.sleep(PAUSE_S)
-        jobs = scale_set.queue_jobs(2)  # a runner that came too late for the job before may take one of them at once
+        jobs = scale_set.queue_jobs(2)  # a leftover runner from the previous round may take one immediately
         scale_set.wait_until(scale_set.are_all_jobs_completed, WAIT_S)
         times.append(max(job.started_at - job.queued_at for job in jobs) * 1e3)
     return times

@@ -34,18 +34,18 @@ def bare_s(folder: Path, count: int) -> float:
     shell = shutil.which("bash") or "/bin/sh"
     script = folder / "bare.sh"
     script.write_text("true")
-    began = time.perf_counter()
+    start_time = time.perf_counter()
     for _ in range(count):
         os.waitpid(os.posix_spawn(shell, [shell, "-e", str(script)], os.environ), 0)
-    return time.perf_counter() - began
+    return time.perf_counter() - start_time
 
 
 async def run_s(bench: RunnerHarness, workflow: str, placement: Placement) -> float:
     """Return the duration of a task in seconds. The task must succeed."""
     task = bench.make_task(workflow, placement=placement)
-    began = time.perf_counter()
+    start_time = time.perf_counter()
     result = await bench.run(task, seconds=120)
-    took_s = time.perf_counter() - began
+    took_s = time.perf_counter() - start_time
     if result.status != "success":
         raise RuntimeError(f"the task ended as {result.status}: {result.reason}")
     return took_s

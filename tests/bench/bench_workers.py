@@ -41,9 +41,9 @@ def waits_ms(submitter: Client, worker: Client, rounds: int) -> list[float]:
     times: list[float] = []
     for _ in range(rounds):
         time.sleep(PAUSE_S)
-        began = time.perf_counter()
+        start_time = time.perf_counter()
         submitter.submit_task({"name": "bench"})
-        times.append((arrivals.get(timeout=WAIT_S) - began) * 1e3)
+        times.append((arrivals.get(timeout=WAIT_S) - start_time) * 1e3)
     working.join()
     return times
 

@@ -91,7 +91,7 @@ async def obey() -> None:
         ]
         print(json.dumps([network.addresses()[0] for network in networks]), flush=True)
         while line := await commands.readline():
-            command, began = json.loads(line), trio.current_time()
+            command, start_time = json.loads(line), trio.current_time()
             if target := command.get("dial"):
                 for network in networks:
                     network.keep_connected(PeerId(target["peer"]), [target["address"]])
@@ -104,7 +104,7 @@ async def obey() -> None:
                 while any(len(network.connected()) < target_connections for network in networks):
                     news = trio.Event()
                     await news.wait()
-            print(json.dumps([began, trio.current_time()]), flush=True)
+            print(json.dumps([start_time, trio.current_time()]), flush=True)
 
 
 if __name__ == "__main__":

@@ -86,7 +86,7 @@ def _child(store: Path, ledger: Path, told: int, kill_s: float | None, tally: Ta
     try:
         while len(_starts(ledger)) == told and child.poll() is None:
             if time.monotonic() - started > CHILD_S_MAX:
-                raise Broken(f"no step began within {CHILD_S_MAX:g} s")
+                raise Broken(f"no step started within {CHILD_S_MAX:g} s")
             time.sleep(0.002)
         tally.restart_s.append(time.monotonic() - started)
         try:
