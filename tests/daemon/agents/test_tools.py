@@ -124,10 +124,10 @@ async def test_log_can_be_tailed_paged_and_searched(daemon: FakeDaemon):
     response = (await call_tool("get_logs", run=RUN, lines=2)).splitlines()
     assert response[0] == 'lines 2 to 3 of 3 lines in job "test" of run abcdefghijkl, quoted:'
     assert response[1:3] == ["| two", "| Three"]
-    assert response[3] == 'next: get_logs(run="abcdefghijkl", job="test", before=2) has earlier lines'
+    assert response[3] == 'next: get_logs(run="abcdefghijkl", job="test", before=2) for earlier lines'
     assert (await call_tool("get_logs", run=RUN, before=2)).splitlines()[1:] == ["| one"]
     assert (await call_tool("get_logs", run=RUN, search="three")).splitlines()[1:] == ["| 3: Three"]
-    assert "no line with" in await call_tool("get_logs", run=RUN, search="four")
+    assert "no lines containing" in await call_tool("get_logs", run=RUN, search="four")
 
 
 async def test_long_log_is_truncated(daemon: FakeDaemon):

@@ -93,7 +93,7 @@ def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
         "! No other member is connected.",
         "  fix: run `coterie bootstrap history` to see the failed attempts",
     ]
-    assert "  search     reached nobody, too few members; next attempt in 21 s" in lines
+    assert "  discovery  reached nobody, too few members; next attempt in 21 s" in lines
 
 
 def test_output_fits_on_one_screen(cli: Cli, network: FakeNetworkReporter) -> None:
