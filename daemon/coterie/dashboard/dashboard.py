@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 
 
 class Dashboard:
-    """Implementation of `control.build_dashboard_router.Page` that listens on `address` (HOST:PORT).
+    """The `DashboardService` implementation that listens on `address` (HOST:PORT).
 
     Unless `enabled` is set, the port stays closed until `open` is called. `hosts` lists additional accepted host names.
     """

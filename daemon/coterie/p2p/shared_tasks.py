@@ -69,7 +69,7 @@ class SharedTasks:
         return self._to_worker_task(document)
 
     def claim(self, id: str) -> bool:
-        """Claim a specific task, releasing any others claimed on the way. Return False if it cannot be claimed."""
+        """Claim a specific task, or return False. Any other tasks claimed while searching for it are released."""
         task, other_ids = self._get_task(id), list[str]()
         while task.status == "waiting" and (claimed := self.claim_next(*task.tags)) is not None:
             if claimed.id == id:

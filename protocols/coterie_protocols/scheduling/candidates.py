@@ -146,7 +146,7 @@ class Candidates:
         )
 
     def get_reached_limits(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
-        """Return the limits, out of `limits`, that `member` has reached according to the announcement of `peer`."""
+        """Return the subset of `limits` that `member` has reached, according to the announcement of `peer`."""
         announcement = self.presence.get_status(peer).announcement
         if announcement is None or peer == member:
             return ()

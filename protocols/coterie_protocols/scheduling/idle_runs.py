@@ -43,7 +43,7 @@ class IdleRunCanceller:
             return False
         first_seen_ms = run.origin.submitted_ms if len(self.scheduler.state.members) == 1 else run.first_seen_ms
         if first_seen_ms is None:
-            return False  # no other member has seen the run, so one may still execute it
+            return False  # no other member has seen the run yet, and one of them may be able to execute it
         return max([first_seen_ms, *(at_ms for at_ms in run.get_event_times_ms() if at_ms <= now.wall_ms)]) <= since_ms
 
     def _get_running_run_ids(self) -> Iterator[str]:

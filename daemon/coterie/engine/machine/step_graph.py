@@ -98,7 +98,7 @@ class StepGraph:
 
     @classmethod
     def from_spec(cls, spec: WorkflowSpec) -> "StepGraph":
-        """Build the graph of a workflow. Raise InvalidStepGraph, which cannot happen for a planned workflow."""
+        """Build the graph of a workflow. Raise InvalidStepGraph if it is invalid; a planned workflow never is."""
         steps = spec.steps
         in_use = get_fields_in_use(steps).fields  # reading an unset field of a sparse step would dominate the cost here
         arms = enumerate(map(attrgetter("arms"), steps)) if "arms" in in_use else ()

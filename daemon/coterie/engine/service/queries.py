@@ -45,7 +45,7 @@ class NoResult(UserError):
 
 @dataclass(frozen=True, slots=True)
 class NoteSummary:
-    """Data from an execution's journal notes that its rows lack: changed functions and map step expansions.
+    """The changed functions and map step expansions of an execution, which only its journal notes record.
 
     Each entry of `expansions` is (position, position of the first child, number of children).
     """

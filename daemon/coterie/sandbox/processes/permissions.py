@@ -1,4 +1,4 @@
-"""The devices and capabilities that every kind of sandbox leaves to a job."""
+"""The devices and capabilities that remain available to a job in every kind of sandbox."""
 
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty", "fuse", "kvm", "dri", "nvidiactl", "nvidia-uvm")
 """The devices that a job can see if they exist. The host's file permissions still apply."""
