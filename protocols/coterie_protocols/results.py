@@ -20,7 +20,7 @@ class LargeOutputRef:
 
 @dataclass(frozen=True, slots=True)
 class NeedResult:
-    """The result of a dependency, as shown in the `needs` context. `large_outputs` locates outputs stored in blobs."""
+    """The result of a dependency, as shown in the `needs` context. `kept` locates outputs stored in blobs."""
 
     result: Status
     outputs: Mapping[str, str]

@@ -104,10 +104,12 @@ _REPOSITORY_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,100}", re.ASCII)
 
 
 def link_repository_name(workspace: Workspace, repository: str) -> None:
-    """Create a symlink so that `../thing` works in the repository ann/thing. GitHub names the workspace after it.
+    """Create a symlink to the workspace that has the repository's name.
 
-    The directory itself cannot have that name, because container actions expect it at /github/workspace. Call this
-    after creating all other directories, so that they take precedence over the symlink.
+    GitHub names the workspace after the repository, so steps of acme/app may refer to it as `../app`. The directory
+    itself cannot have that name, because container actions expect it at /github/workspace.
+
+    Call this after creating all other directories, so that they take precedence over the symlink.
     """
     name = repository.rpartition("/")[2]
     if _REPOSITORY_NAME.fullmatch(name) and not os.path.lexists(workspace.root / name):

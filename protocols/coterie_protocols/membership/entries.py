@@ -65,7 +65,10 @@ def extract_authority_ops(event: Event) -> tuple[AuthorityOp, ...]:
 
 
 def _has_last_as_parent(event: Event, op: AdminOp) -> bool:
-    """Return whether the op's `last`, if required, is a parent of the event. Any peer with the op then has `last`."""
+    """Return whether the op's `last`, if required, is a parent of the event.
+
+    This ensures that every peer that has the op also has the event that `last` refers to.
+    """
     targets_author = op.member == event.header.author
     return isinstance(op, SetSuccessor) or targets_author or op.last is None or op.last in event.header.parents
 

@@ -32,7 +32,7 @@ class Prober:
         self._pending: dict[PeerId, int] = {}
 
     def probe(self, suspect: PeerId, members: Sequence[PeerId], now: Instant) -> list[Effect]:
-        """Send a probe about a suspect to at most `WITNESSES` connected members, regardless of the coterie's size.
+        """Send a probe about a suspect to at most `PROBE_FANOUT` connected members, regardless of the coterie's size.
 
         The suspect itself is one of the recipients if it is still connected.
         """

@@ -41,7 +41,7 @@ class BlobReplication:
                 run = self.state.run(compute_run_id(event.cid, index))
                 is_open = run is not None and run.get_status(authority) in ("queued", "running")
                 blobs = get_referenced_blobs(op) if is_open and authority.has_role(self.me, "work") else ()
-            elif isinstance(op, Register) and not op.shared:  # the next owner of a shared one registers it again
+            elif isinstance(op, Register) and not op.shared:  # a shared workflow is registered again by its next owner
                 registration = self.state.registrations.get(op.name)
                 is_current = registration is not None and registration.header.cid == event.cid
                 blobs = get_referenced_blobs(op) if is_current else ()

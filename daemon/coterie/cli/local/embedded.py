@@ -148,7 +148,7 @@ class EmbeddedRun:
         notes: Sequence[JournalNote],
         change: ExecutionChange | None,
     ) -> None:
-        """Implement `engine.core.Observer`."""
+        """Implement `ExecutionObserver.committed`."""
         if live.record.id != self.execution:
             return  # a nested workflow
         for row in rows:

@@ -41,7 +41,7 @@ log = structlog.get_logger(__name__)
 
 
 class RunViews(Protocol):
-    """The part of `Service` that provides views of runs."""
+    """The part of `DaemonService` that provides views of runs."""
 
     def run(self, prefix: str) -> RunView:
         """Return the view of a run."""

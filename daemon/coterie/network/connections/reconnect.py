@@ -215,8 +215,9 @@ class Reconnector:
             state.defer_until = trio.current_time() + self._settings.head_start_s
 
     def _get_deferral_deadline(self, state: _MemberState) -> float:
-        """Extend the deferral while inbound connections keep arriving, since peers with a head start are still
-        dialing.
+        """Return the time until which this peer waits before dialing the member.
+
+        The wait is extended while inbound connections keep arriving, because peers with a head start are still dialing.
         """
         latest = state.defer_until + (DEFERRALS_MAX - 1) * self._settings.head_start_s
         return (
