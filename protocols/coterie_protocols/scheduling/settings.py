@@ -53,8 +53,9 @@ class SchedulerSettings:
     stable_after_s: float = 2.0
     group_settle_s: float = 0.5
     kill_report_timeout_s: float = 60.0
-    """The extra time that an offline holder gets to restart and report a kill, if the task already killed another
-    daemon.
+    """The extra time for an offline holder to restart and report that it was killed.
+
+    This applies only if another daemon was already killed while running the task.
     """
     retry_delay_max_s: float = 60.0
     when_isolated: Literal["continue", "stop"] = "continue"
@@ -69,8 +70,9 @@ class SchedulerSettings:
             )
 
     def compute_retry_delay(self, attempt: int, failures: int) -> float:
-        """Return the exponential backoff in seconds before an attempt may be claimed. The first release has no
-        delay.
+        """Return the exponential backoff in seconds before an attempt may be claimed.
+
+        There is no delay after the first time that a task is released without failing.
         """
         doublings = failures - 1 if failures else attempt - 3
         return compute_backoff(doublings, 1.0, self.retry_delay_max_s) if doublings >= 0 else 0.0

@@ -147,8 +147,9 @@ class WorkflowStarter:
         due.unblock_delay_s = unblock_delay_s
 
     def _should_defer_to_others(self, now: Instant) -> bool:
-        """Return whether our partial snapshot is so recent that only other online members know if a trigger has a
-        run.
+        """Return whether to leave a trigger to other online members.
+
+        If our partial snapshot is recent, only they know whether the trigger already has a run.
         """
         is_new = self.state.is_partial and now.wall_ms - self.state.horizon_ms < SNAPSHOT_GRACE_PERIOD_MS
         return is_new and any(self.presence.is_alive(peer) for peer in self.state.members if peer != self.me)
@@ -193,8 +194,9 @@ class WorkflowStarter:
         return False
 
     def _must_wait_for_previous(self, due: _DueTrigger) -> bool:
-        """Return whether a missed run must wait for earlier runs. Only `overlap: allow` without `missed: all` exempts
-        it.
+        """Return whether a missed run must wait for earlier runs.
+
+        It never waits if `overlap` is `allow` and `missed` is not `all`.
         """
         op = due.start.register
         if not due.is_missed or (op.missed != "all" and op.overlap == "allow"):

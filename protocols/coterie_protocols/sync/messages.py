@@ -146,7 +146,7 @@ class ClockChunkRequest:
 
 @dataclass(frozen=True, slots=True)
 class ClockChunk:
-    """Events from the full clock; empty at its end. If `next` is None, more frames of this chunk follow unrequested."""
+    """Events from the full clock, or none at its end. If `next` is None, the chunk continues in further frames."""
 
     events: tuple[bytes, ...]
     next: int | None

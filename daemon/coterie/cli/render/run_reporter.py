@@ -1,6 +1,6 @@
 """Report the progress, summary and dry run of a local GitHub Actions run.
 
-Reporters implement `recorder.Show`. They print either human-readable lines or, for editors and scripts, JSON lines with
+Reporters implement `RunReporter`. They print either human-readable lines or, for editors and scripts, JSON lines with
 act's keys.
 """
 
@@ -45,7 +45,7 @@ class _JobDisplayState:
 
 
 class LineReporter:
-    """A reporter that prints each event as a line prefixed with its job (`recorder.Show`)."""
+    """A `RunReporter` that prints each event as a line prefixed with its job."""
 
     def __init__(self, width: int, quiet: bool, verbose: bool) -> None:
         self._width = min(width, WIDTH_MAX)

@@ -1,7 +1,7 @@
 """A watchdog that warns about async steps that block the event loop, and interrupts them when they time out.
 
 A blocked loop cannot do this itself. A background thread therefore pings each loop and, if there is no reply, checks
-which step is running. A step that has timed out is sent a signal whose handler raises `BlockingTimeout`, just as Ctrl+C
+which step is running. A step that has timed out is sent a signal whose handler raises `Overdue`, just as Ctrl+C
 raises KeyboardInterrupt. Python handles signals only in the main thread and only between bytecode instructions. A step
 in another thread, or in a C function that does not return, is reported but keeps running.
 """

@@ -93,7 +93,7 @@ class Downloads:
 
     @asynccontextmanager
     async def open_file(self, root: bytes, peer: PeerId) -> AsyncGenerator[Download]:
-        """Yield a download from `peer` once its first block has arrived. See `Exchange` for the exceptions."""
+        """Yield a download from `peer` once its first block has arrived. See `FileDownloader` for errors."""
         transfer = _FileTransfer(root, peer)
         self._sources.put(peer, None)
         self._transfers.setdefault(peer, []).append(transfer)

@@ -66,8 +66,8 @@ class CacheService:
     async def finish(self) -> None:
         """Store the small caches. Raise UserError on failure.
 
-        The last ones are always stored individually. Packs do not support prefix matching, which clients use to find
-        the index that they write last.
+        The most recent ones are always stored individually. Clients write their index last and look it up by key
+        prefix, which packs do not support.
         """
         individual = list(self._pack.entries.items())[-SMALL_MAX:]
         if len(self._pack.entries) > SMALL_MAX:
