@@ -118,7 +118,7 @@ def test_signatures(seed: bytes, message: bytes) -> None:
     signature = signer.sign(message)
     verify_untrusted(signer.peer_id, message, signature)
     spoilt = bytes([signature[0] ^ 1]) + signature[1:]
-    for peer, said, by in [
+    for peer, signed_data, by in [
         (signer.peer_id, message + b"x", signature),
         (signer.peer_id, message, spoilt),
         (signer.peer_id, message, signature[:-1]),
@@ -127,7 +127,7 @@ def test_signatures(seed: bytes, message: bytes) -> None:
         (PeerId("nobody"), message, signature),
     ]:
         with pytest.raises(BadMessage):
-            verify_untrusted(peer, said, by)
+            verify_untrusted(peer, signed_data, by)
 
 
 def test_signatures_are_not_malleable() -> None:

@@ -111,9 +111,9 @@ def test_detects_missing_or_reordered_events() -> None:
     clock, event = make_small_clock()
     form = clock.to_dict()
     events = texts(form)
-    for kept in ([events[0], events[2]], [events[1]], [events[0], events[2], events[1]]):
+    for invalid_events in ([events[0], events[2]], [events[1]], [events[0], events[2], events[1]]):
         with pytest.raises(BadMessage):
-            MerkleClock.from_dict({**form, "events": kept})
+            MerkleClock.from_dict({**form, "events": invalid_events})
     clock._events.pop(event.cid)
     with pytest.raises(BadMessage):
         clock.verify()

@@ -291,8 +291,8 @@ def test_attempts_share_the_budget() -> None:
     ],
 )
 def test_rejects_invalid_config(config: Mapping[str, Json], problem: str) -> None:
-    given = {"base_url": "http://a/v1/", **ASK, **config}
-    reported = StepExecutorFactory.check_step(StepSpec("it", "ai", config=given))
+    full_config = {"base_url": "http://a/v1/", **ASK, **config}
+    reported = StepExecutorFactory.check_step(StepSpec("it", "ai", config=full_config))
     assert len(reported) == 1
     assert reported[0].startswith(problem)
 

@@ -84,8 +84,8 @@ def test_functions_in_worker_processes(backend: str, tmp_path: Path) -> None:
             config: dict[str, Any] = {"function": "etl:total", "args": [{"$result": "a"}]}
             assert await harness.execute(config, {"a": [5], "b": 1}, **here) == 5
             assert harness.heartbeats == []
-            heard = StepSpec("one", "process", heartbeat_timeout_s=5)
-            assert await harness.execute({"function": "etl:said"}, step=heard, **here) is None
+            heartbeat_step = StepSpec("one", "process", heartbeat_timeout_s=5)
+            assert await harness.execute({"function": "etl:said"}, step=heartbeat_step, **here) is None
             assert (harness.lines, harness.heartbeats) == (["said"], [""])
             step, pid = await harness.execute({"function": "etl:other"}, **here)
             assert step == "one"

@@ -101,28 +101,30 @@ def check(left: Pen, right: Pen, orders: Callable[[Sequence[Event]], Iterator[li
 
 def check_next(left: Pen, right: Pen) -> None:
     """Assert that the arrival order of the next event from each side does not matter."""
-    known = list({event.cid: event for event in (*left.events[BEFORE:], *right.events[BEFORE:])}.values())
-    peer = KeptObserver(make_observer(known))
-    ours = _list_next_events(left, known, peer)
-    both = combinations(ours, 2) if left is right else product(ours, _list_next_events(right, known, peer))
+    branch_events = list({event.cid: event for event in (*left.events[BEFORE:], *right.events[BEFORE:])}.values())
+    peer = KeptObserver(make_observer(branch_events))
+    ours = _list_next_events(left, branch_events, peer)
+    both = combinations(ours, 2) if left is right else product(ours, _list_next_events(right, branch_events, peer))
     for (event, knows_event), (last, knows_last) in both:
         if event.cid == last.cid:
             continue
-        headers = [item.header for item in (*before().events, *known, event, last)]
+        headers = [item.header for item in (*before().events, *branch_events, event, last)]
         snapshots = [
             summarize(_apply_event(knows_event, last), headers),
             summarize(_apply_event(knows_last, event), headers),
         ]
-        for order in generate_head_orders([*known, event, last]):
+        for order in generate_head_orders([*branch_events, event, last]):
             if order[-1] is not event and order[-1] is not last:
                 snapshots.append(summarize(make_observer(order), headers))
         assert all(item == snapshots[0] for item in snapshots)
 
 
-def _list_next_events(side: Pen, known: Sequence[Event], peer: KeptObserver) -> list[tuple[Event, KeptObserver]]:
+def _list_next_events(
+    side: Pen, branch_events: Sequence[Event], peer: KeptObserver
+) -> list[tuple[Event, KeptObserver]]:
     """Return each new event that a side can write next, with a snapshot of the peer after receiving it."""
     next_events = [longer.events[-1] for move in MOVES if (longer := after(side, move))]
-    cids = {event.cid for event in known}
+    cids = {event.cid for event in branch_events}
     return [(event, KeptObserver(_apply_event(peer, event))) for event in next_events if event.cid not in cids]
 
 

@@ -64,8 +64,8 @@ def test_member_accepts_an_invitation_from_another_admin() -> None:
     pen.join(3, "admin")
     pen.join(4, issuer=3)
     guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
-    known = {event.cid for event in guest.handshake(Stage(pen, 2))}
-    assert known == {pen.coterie, pen.entries[2].cid, pen.entries[3].cid, guest.entry.cid}
+    received_cids = {event.cid for event in guest.handshake(Stage(pen, 2))}
+    assert received_cids == {pen.coterie, pen.entries[2].cid, pen.entries[3].cid, guest.entry.cid}
 
 
 def test_used_up_invitation_reports_who_used_it() -> None:

@@ -65,16 +65,16 @@ def runs(stage: Stage) -> int:
 
 def test_checkpoint_is_applied_once_its_events_are_old_locally() -> None:
     pen = make_history()
-    known = list(pen.events)
-    stage = Stage(pen, 3, known=known)
-    stage.hear(pen.write(1, checkpoint(known)))
+    initial_events = list(pen.events)
+    stage = Stage(pen, 3, known=initial_events)
+    stage.hear(pen.write(1, checkpoint(initial_events)))
     assert runs(stage) == 5
-    stage.handle(make_retention_update(known[:-1]))
+    stage.handle(make_retention_update(initial_events[:-1]))
     assert runs(stage) == 5
-    effects = stage.handle(make_retention_update(known))
+    effects = stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 0
     assert [effect for effect in effects if isinstance(effect, Prune)] == [Prune()]
-    assert not any(isinstance(effect, Prune) for effect in stage.handle(make_retention_update(known)))
+    assert not any(isinstance(effect, Prune) for effect in stage.handle(make_retention_update(initial_events)))
 
 
 def make_scheduled_history(runs: int) -> Pen:
@@ -94,10 +94,10 @@ def make_scheduled_history(runs: int) -> Pen:
 def test_pruned_runs_leave_no_state_behind() -> None:
     def left(number: int) -> dict[str, int]:
         pen = make_scheduled_history(number)
-        known = list(pen.events)
-        stage = Stage(pen, 3, known=known)
-        stage.hear(pen.write(1, checkpoint(known)))
-        stage.handle(make_retention_update(known))
+        initial_events = list(pen.events)
+        stage = Stage(pen, 3, known=initial_events)
+        stage.hear(pen.write(1, checkpoint(initial_events)))
+        stage.handle(make_retention_update(initial_events))
         assert runs(stage) == 0
         return {name: count for name, count in contents(stage.replica).items() if not name.startswith("clock.")}
 
@@ -106,22 +106,22 @@ def test_pruned_runs_leave_no_state_behind() -> None:
 
 def test_checkpoint_from_a_non_admin_is_ignored() -> None:
     pen = make_history()
-    known = list(pen.events)
-    stage = Stage(pen, 3, known=known)
-    stage.hear(pen.write(2, checkpoint(known)), by=2)
-    stage.handle(make_retention_update(known))
+    initial_events = list(pen.events)
+    stage = Stage(pen, 3, known=initial_events)
+    stage.hear(pen.write(2, checkpoint(initial_events)), by=2)
+    stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
 
 
 def test_checkpoint_with_a_wrong_permanent_fingerprint_is_ignored() -> None:
     pen = make_history()
     pen.write(2, register("nightly"))
-    known = list(pen.events)
-    stage = Stage(pen, 3, known=known)
-    stage.hear(pen.write(1, checkpoint(known)))
-    stage.handle(make_retention_update(known))
+    initial_events = list(pen.events)
+    stage = Stage(pen, 3, known=initial_events)
+    stage.hear(pen.write(1, checkpoint(initial_events)))
+    stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
-    valid = replace(checkpoint(known), permanent_fingerprint=get_event_digest(known[-1].cid))
+    valid = replace(checkpoint(initial_events), permanent_fingerprint=get_event_digest(initial_events[-1].cid))
     stage.hear(pen.write(1, valid))
     assert runs(stage) == 0
     assert set(stage.replica.state.registrations) == {"nightly"}
@@ -129,11 +129,11 @@ def test_checkpoint_with_a_wrong_permanent_fingerprint_is_ignored() -> None:
 
 def test_checkpoint_cannot_prune_future_events() -> None:
     pen = make_history()
-    known = list(pen.events)
-    stage = Stage(pen, 3, known=known)
+    initial_events = list(pen.events)
+    stage = Stage(pen, 3, known=initial_events)
     all_for_ever = Checkpoint(dict.fromkeys(PEERS.values(), 2**50), 2**50, 2**50, bytes(32))
     stage.hear(pen.write(1, all_for_ever))
-    stage.handle(make_retention_update(known))
+    stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
     pen.write(2, submit())
     stage.hear(pen.events[-1], by=2)
@@ -145,9 +145,9 @@ def _low_prune_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 10)
 
 
-def written(stage: Stage, known: Sequence[Event]) -> list[Checkpoint]:
+def written(stage: Stage, initial_events: Sequence[Event]) -> list[Checkpoint]:
     """Return the checkpoints that the peer writes when the given events are old."""
-    saved = [effect.event for effect in stage.handle(make_retention_update(known)) if isinstance(effect, Save)]
+    saved = [effect.event for effect in stage.handle(make_retention_update(initial_events)) if isinstance(effect, Save)]
     return [op for event in saved for op in event.ops if isinstance(op, Checkpoint)]
 
 
@@ -159,14 +159,14 @@ def mark_in_sync(stage: Stage, *members: int) -> None:
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_admin_writes_a_checkpoint_once_enough_events_are_old() -> None:
     pen = make_history()
-    known = list(pen.events)
+    initial_events = list(pen.events)
     stage = Stage(pen, 1)
     mark_in_sync(stage, 2, 3)
-    assert written(stage, known[:6]) == []
-    assert [op.horizon for op in written(stage, known)] == [compute_horizon(known)]
+    assert written(stage, initial_events[:6]) == []
+    assert [op.horizon for op in written(stage, initial_events)] == [compute_horizon(initial_events)]
     assert runs(stage) == 0
-    assert written(stage, known) == []
-    assert written(Stage(make_history(), 2), known) == []
+    assert written(stage, initial_events) == []
+    assert written(Stage(make_history(), 2), initial_events) == []
 
 
 @pytest.mark.usefixtures("_low_prune_threshold")
@@ -200,10 +200,10 @@ def test_pruning_does_not_revive_a_duplicate_run() -> None:
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_offline_member_blocks_pruning_for_a_year() -> None:
     pen = make_history()
-    known = list(pen.events)
+    initial_events = list(pen.events)
     stage = Stage(pen, 1, wall_ms=10**12)
     mark_in_sync(stage, 2)
-    old = RetentionUpdated(compute_horizon(known), 0, compute_horizon(known), 100, 10**12 - 1_000)
+    old = RetentionUpdated(compute_horizon(initial_events), 0, compute_horizon(initial_events), 100, 10**12 - 1_000)
     stage.handle(old)
     assert stage.replica.log.find_pruning_blocker() == PruningBlocker("away", key(3).peer_id)
     assert runs(stage) == 5
@@ -217,11 +217,11 @@ def test_offline_member_blocks_pruning_for_a_year() -> None:
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_recently_joined_member_does_not_block_pruning() -> None:
     pen = make_history()
-    known = list(pen.events)
+    initial_events = list(pen.events)
     pen.join(4)
     stage = Stage(pen, 1)
     mark_in_sync(stage, 2, 3)
-    assert len(written(stage, known)) == 1
+    assert len(written(stage, initial_events)) == 1
 
 
 @pytest.mark.usefixtures("_low_prune_threshold")
@@ -237,24 +237,24 @@ def test_member_with_an_older_release_blocks_pruning() -> None:
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_recent_fork_of_an_old_log_blocks_pruning() -> None:
     pen = make_history()
-    known = list(pen.events)
+    initial_events = list(pen.events)
     stage = Stage(pen, 1)
     mark_in_sync(stage, 2, 3)
-    stage.handle(replace(make_retention_update(known), forked_authors=frozenset([key(3).peer_id])))
+    stage.handle(replace(make_retention_update(initial_events), forked_authors=frozenset([key(3).peer_id])))
     assert stage.replica.log.find_pruning_blocker() == PruningBlocker("fork", key(3).peer_id)
     assert runs(stage) == 5
 
 
 def test_archiving_machine_still_shows_pruned_runs() -> None:
     pen = make_history()
-    known = list(pen.events)
-    stage = Stage(pen, 3, known=known, keeps_all=True)
-    stage.hear(pen.write(1, checkpoint(known)))
-    stage.handle(make_retention_update(known))
+    initial_events = list(pen.events)
+    stage = Stage(pen, 3, known=initial_events, keeps_all=True)
+    stage.hear(pen.write(1, checkpoint(initial_events)))
+    stage.handle(make_retention_update(initial_events))
     state = stage.replica.state
     assert [run.get_status(state.authority) for run in state.runs] == ["success"] * 5
     assert all(state.is_archived(run) for run in state.runs)
-    again = Stage(pen, 3, keeps_all=True, forgotten_by=[pen.events[len(known)]])
+    again = Stage(pen, 3, keeps_all=True, forgotten_by=[pen.events[len(initial_events)]])
     assert [run.get_status(state.authority) for run in again.replica.state.runs] == ["success"] * 5
     assert again.replica.state.digest() == state.digest()
 
@@ -263,11 +263,11 @@ def make_pruned_peer() -> tuple[Pen, Stage]:
     """Return a peer that has pruned its log."""
     pen = make_history()
     pen.write(2, register("nightly"))
-    known = list(pen.events)
+    initial_events = list(pen.events)
     stage = Stage(pen, 1)
-    valid = replace(checkpoint(known), permanent_fingerprint=get_event_digest(known[-1].cid))
+    valid = replace(checkpoint(initial_events), permanent_fingerprint=get_event_digest(initial_events[-1].cid))
     stage.hear(pen.write(1, valid), by=2)
-    stage.handle(make_retention_update(known))
+    stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 0
     return pen, stage
 
@@ -353,10 +353,10 @@ def test_interrupted_state_transfer_keeps_the_local_log_and_retries() -> None:
 def test_checkpoint_from_the_future_is_ignored() -> None:
     """Otherwise, no schedule would ever be due again."""
     pen = make_history()
-    known = list(pen.events)
-    stage = Stage(pen, 3, known=known)
-    stage.hear(pen.write(1, replace(checkpoint(known), time_ms=2**50)))
-    stage.handle(make_retention_update(known))
+    initial_events = list(pen.events)
+    stage = Stage(pen, 3, known=initial_events)
+    stage.hear(pen.write(1, replace(checkpoint(initial_events), time_ms=2**50)))
+    stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
 
 
@@ -367,19 +367,19 @@ def test_an_admin_renews_a_checkpoint_whose_author_was_removed() -> None:
         pen.join(member, role)  # type: ignore[arg-type]
     submission = pen.write(2, submit())
     pen.write(3, done(run_of(submission), pen.write(3, claim(run_of(submission)))))
-    known = list(pen.events)
-    checkpoint_event = pen.write(4, checkpoint(known))
+    initial_events = list(pen.events)
+    checkpoint_event = pen.write(4, checkpoint(initial_events))
     stage = Stage(pen, 1)
-    stage.handle(replace(make_retention_update(known), retention_horizon={}))
+    stage.handle(replace(make_retention_update(initial_events), retention_horizon={}))
     assert runs(stage) == 0
     pen.remove(1, 4, pen.entries[4])
     stage = Stage(pen, 1, forgotten_by=[checkpoint_event])
-    effects = stage.handle(replace(make_retention_update(known), retention_horizon={}))
+    effects = stage.handle(replace(make_retention_update(initial_events), retention_horizon={}))
     renewed = [op for effect in effects if isinstance(effect, Save) for op in effect.event.ops]
-    assert [op.horizon for op in renewed if isinstance(op, Checkpoint)] == [compute_horizon(known)]
+    assert [op.horizon for op in renewed if isinstance(op, Checkpoint)] == [compute_horizon(initial_events)]
     assert not [
         effect
-        for effect in stage.handle(replace(make_retention_update(known), retention_horizon={}))
+        for effect in stage.handle(replace(make_retention_update(initial_events), retention_horizon={}))
         if isinstance(effect, Save)
     ]
 
@@ -399,14 +399,14 @@ def crowd() -> Pen:
 
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_prunes_a_coterie_with_hundreds_of_members(crowd: Pen) -> None:
-    known = list(crowd.events)
+    initial_events = list(crowd.events)
     sender = Stage(crowd, 1)
     mark_in_sync(sender, *range(2, 2 + PART_AUTHORS_MAX))
-    sender.handle(make_retention_update(known))
+    sender.handle(make_retention_update(initial_events))
     assert runs(sender) == 0
-    assert sender.replica.clock.horizon.seqs == compute_horizon(known)
+    assert sender.replica.clock.horizon.seqs == compute_horizon(initial_events)
     slow = Stage(crowd, 3)
-    slow.handle(make_retention_update(known))
+    slow.handle(make_retention_update(initial_events))
     assert slow.replica.clock.fingerprint == sender.replica.clock.fingerprint
     late = make_stale_peer(crowd)
     messages = [message for _, message in sends(sender.tell(3, SyncRequest((), bytes(32))))]
@@ -429,5 +429,5 @@ def test_older_release_blocks_a_multipart_checkpoint(crowd: Pen) -> None:
 
 def test_largest_checkpoint_is_within_limits() -> None:
     horizon = {key(number).peer_id: MS_MAX for number in range(PART_AUTHORS_MAX)}
-    kept = frozenset(RunId(f"{number:026}") for number in range(RETAINED_RUNS_MAX))
-    assert find_op_error(Checkpoint(horizon, MS_MAX, MS_MAX, bytes(32), (), kept)) == ""
+    retained_runs = frozenset(RunId(f"{number:026}") for number in range(RETAINED_RUNS_MAX))
+    assert find_op_error(Checkpoint(horizon, MS_MAX, MS_MAX, bytes(32), (), retained_runs)) == ""

@@ -141,10 +141,10 @@ def test_role_changes_and_successor() -> None:
 
 def test_removal_is_recognized_despite_missing_ancestors() -> None:
     pen = coterie()
-    known = list(pen.events)
+    initial_events = list(pen.events)
     pen.write(BEN)
     removal = pen.remove(ANNA, CARL)
-    stage = Stage(pen, CARL, known=known)
+    stage = Stage(pen, CARL, known=initial_events)
     stage.connect(ANNA)
     (notice,) = of(stage.hear(removal, by=ANNA), LocalPeerRemoved)
     assert "peer 2 removed this machine" in notice.message
@@ -153,9 +153,9 @@ def test_removal_is_recognized_despite_missing_ancestors() -> None:
 
 def test_unauthorized_removal_is_ignored() -> None:
     pen = coterie()
-    known = list(pen.events)
+    initial_events = list(pen.events)
     pen.write(FOUNDER)
-    stage = Stage(pen, ANNA, known=known)
+    stage = Stage(pen, ANNA, known=initial_events)
     stage.connect(BEN)
     assert not of(stage.hear(pen.remove(BEN, ANNA), by=BEN), LocalPeerRemoved)
 
@@ -212,9 +212,9 @@ def test_another_admin_removes_revoked_peers_as_a_fallback() -> None:
 def test_rejects_revoked_invitations_and_removed_keys() -> None:
     pen = coterie()
     pen.remove(ANNA, BEN)
-    known = list(pen.events)
+    initial_events = list(pen.events)
     late = pen.join(DORA, issuer=BEN)
-    stage = Stage(pen, ANNA, known=known)
+    stage = Stage(pen, ANNA, known=initial_events)
     messages = [decode_frame_untrusted(effect.data) for effect in stage.hear(late, by=DORA) if hasattr(effect, "data")]
     (response,) = [item for item in messages if isinstance(item, JoinRejected)]
     assert "the invitation was revoked when its issuer peer 3 was removed" in response.reason

@@ -277,13 +277,13 @@ def test_entry_chain_is_not_resent_to_a_peer_that_knows_it() -> None:
 def test_transient_non_members_leave_no_state_behind() -> None:
     stage = peers(2)
     stage.connect(2)
-    known = len(stage.replica.presence._statuses)
+    status_count = len(stage.replica.presence._statuses)
     changed_at = stage.replica.presence.changed_at
     stage.wait(3.0)
     for number in range(100, 200):
         stage.handle(PeerConnected(key(number).peer_id))
         stage.disconnect(number)
-    assert len(stage.replica.presence._statuses) == known
+    assert len(stage.replica.presence._statuses) == status_count
     assert stage.replica.presence.changed_at == changed_at  # otherwise each one would delay claims while they settle
 
 

@@ -60,7 +60,7 @@ def started(effects: list[Effect]) -> list[int | None]:
 
 
 @pytest.mark.parametrize(
-    ("offered", "wanted", "fits"),
+    ("offered", "required", "fits"),
     [
         ("", "", True),
         ("gpu", "gpu", True),
@@ -70,8 +70,8 @@ def started(effects: list[Effect]) -> list[int | None]:
         ("gpu", "", False),
     ],
 )
-def test_worker_must_have_all_tags_of_a_task(offered: str, wanted: str, fits: bool) -> None:
-    assert accepts_tags(frozenset(offered.split()), frozenset(wanted.split())) is fits
+def test_worker_must_have_all_tags_of_a_task(offered: str, required: str, fits: bool) -> None:
+    assert accepts_tags(frozenset(offered.split()), frozenset(required.split())) is fits
 
 
 def test_a_task_waits_for_a_worker_and_takes_no_slot() -> None:

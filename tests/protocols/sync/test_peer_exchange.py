@@ -75,8 +75,8 @@ def test_one_exchange_synchronizes_both_peers() -> None:
     third = exchange(7)
     meet(third, key(7).peer_id, two, key(2).peer_id)
     (send_records,) = third.respond_to_greeting(key(8).peer_id, PeerRecords((), bytes(32)), MEMBERS)
-    known = {decode_peer_record_untrusted(item).peer for item in send_records.records}
-    assert known == {key(number).peer_id for number in range(1, 7)}
+    sent_peers = {decode_peer_record_untrusted(item).peer for item in send_records.records}
+    assert sent_peers == {key(number).peer_id for number in range(1, 7)}
 
 
 def test_only_newer_records_are_reported() -> None:

@@ -69,24 +69,26 @@ def test_fork_pull_request_is_detected_from_its_payload(event: str, payload: dic
 
 def test_run_cannot_read_a_restricted_environment() -> None:
     rules = {"prod": EnvironmentRules(("main",), ("v*", "w*")), "test": EnvironmentRules(approvers=(ANNA,))}
-    kept = {"": {"A": "1"}, "prod": {"A": "2"}, "test": {"A": "3"}, "free": {"A": "4"}}
+    stored_values = {"": {"A": "1"}, "prod": {"A": "2"}, "test": {"A": "3"}, "free": {"A": "4"}}
     side = evaluate_access(rules, "push", {}, {"ref": "refs/heads/side"})
     assert (
-        side.filter_secrets(kept) == side.filter_variables(kept) == {name: kept[name] for name in ("", "test", "free")}
+        side.filter_secrets(stored_values)
+        == side.filter_variables(stored_values)
+        == {name: stored_values[name] for name in ("", "test", "free")}
     )
     why = (
         "the environment prod is restricted to the branch main and the tags v*, w*, but this run is for the branch side"
     )
     assert side.denied == {"prod": why}
-    assert evaluate_access(rules, "push", {}, MAIN).filter_secrets(kept) == kept
+    assert evaluate_access(rules, "push", {}, MAIN).filter_secrets(stored_values) == stored_values
     assert evaluate_access(rules, "push", {}, MAIN).approvers == {"test": (ANNA,)}
 
 
 def test_fork_cannot_read_secrets_or_environments() -> None:
     payload = {"pull_request": {"head": FORK, "base": OURS}}
     access = evaluate_access({"prod": EnvironmentRules(approvers=(ANNA,))}, "pull_request", payload, MAIN)
-    kept = {"": {"A": "1"}, "free": {"A": "4"}}
-    assert (access.filter_secrets(kept), access.filter_variables(kept)) == ({}, {"": {"A": "1"}})
+    stored_values = {"": {"A": "1"}, "free": {"A": "4"}}
+    assert (access.filter_secrets(stored_values), access.filter_variables(stored_values)) == ({}, {"": {"A": "1"}})
     assert (access.approvers, "forks" in access.denied["prod"]) == ({}, True)
 
 
@@ -122,9 +124,9 @@ ASKING = {"prod": (ANNA, BERT), "test": (BERT,)}
     ],
 )
 def test_jobs_wait_for_the_approvers_of_their_environment(rest: str, gates: dict[str, tuple[str, ...]]) -> None:
-    found = build_gates(submission(job(rest)), ASKING)
-    assert {id: gate.environments for id, gate in found.items()} == gates
-    for gate in found.values():
+    built_gates = build_gates(submission(job(rest)), ASKING)
+    assert {id: gate.environments for id, gate in built_gates.items()} == gates
+    for gate in built_gates.values():
         assert gate.approvers == ((ANNA, BERT) if gate.environments == ("prod",) else (BERT,))
 
 
@@ -142,8 +144,8 @@ jobs:
 def test_caller_waits_for_environments_of_the_called_workflow(with_: str, environments: tuple[str, ...] | None) -> None:
     called = "./.github/workflows/called.yml"
     text = job(f'needs: a, uses: {called}, with: {{to: "{with_}"}}')
-    found = build_gates(submission(text, {called: CALLED}), ASKING)
-    assert {id: gate.environments for id, gate in found.items()} == ({"b": environments} if environments else {})
+    built_gates = build_gates(submission(text, {called: CALLED}), ASKING)
+    assert {id: gate.environments for id, gate in built_gates.items()} == ({"b": environments} if environments else {})
 
 
 def test_rejects_a_job_that_no_single_peer_can_approve() -> None:

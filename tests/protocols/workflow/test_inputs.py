@@ -16,8 +16,8 @@ SPECS = {
 
 
 def test_values_get_their_types_and_defaults() -> None:
-    given = {"name": "x", "DEBUG": "True", "count": "2.50"}
-    assert resolve_inputs(SPECS, given) == {"Name": "x", "debug": True, "count": 2.5, "level": "low", "place": ""}
+    raw_inputs = {"name": "x", "DEBUG": "True", "count": "2.50"}
+    assert resolve_inputs(SPECS, raw_inputs) == {"Name": "x", "debug": True, "count": 2.5, "level": "low", "place": ""}
 
 
 def test_plan_can_be_inspected_without_inputs() -> None:
@@ -25,7 +25,7 @@ def test_plan_can_be_inspected_without_inputs() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "message"),
+    ("raw_inputs", "message"),
     [
         ({}, "the input 'Name' is required"),
         ({"name": "x", "other": "1"}, "the workflow has no input 'other'; its inputs are Name, debug"),
@@ -35,7 +35,7 @@ def test_plan_can_be_inspected_without_inputs() -> None:
         ({"name": "x", "level": "High"}, "'level' must be one of low, high, not 'High'"),
     ],
 )
-def test_invalid_inputs_are_reported_with_a_hint(given: dict[str, str], message: str) -> None:
+def test_invalid_inputs_are_reported_with_a_hint(raw_inputs: dict[str, str], message: str) -> None:
     with pytest.raises(UserError, match=message) as caught:
-        resolve_inputs(SPECS, given)
+        resolve_inputs(SPECS, raw_inputs)
     assert "--input" in caught.value.hint

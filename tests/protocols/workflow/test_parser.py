@@ -146,7 +146,7 @@ HEAD = "on: push\njobs:\n  j:\n    runs-on: x\n"
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_prefixes"),
     [
         ("on: push", ["1:1 Required property is missing: jobs"]),
         (JOB, ["1:1 Required property is missing: on"]),
@@ -187,14 +187,14 @@ HEAD = "on: push\njobs:\n  j:\n    runs-on: x\n"
         (HEAD + "    \xa0env: {A: 1}", ["5:5 Unexpected value '\xa0env': the character U+00A0"]),
     ],
 )  # fmt: skip
-def test_problems_have_a_line_and_column(text: str, told: list[str]) -> None:
+def test_problems_have_a_line_and_column(text: str, expected_prefixes: list[str]) -> None:
     got = [one for one in problems(text) if "has no steps" not in one]
-    assert len(got) == len(told), got
-    assert all(one.startswith(beginning) for one, beginning in zip(got, sorted(told), strict=True)), got
+    assert len(got) == len(expected_prefixes), got
+    assert all(one.startswith(beginning) for one, beginning in zip(got, sorted(expected_prefixes), strict=True)), got
 
 
 @pytest.mark.parametrize(
-    ("spec", "told"),
+    ("spec", "expected_message"),
     [
         ("{type: date}", "Unexpected value 'date'"),
         ("{type: choice}", "the input 'i' has type choice but no options"),
@@ -206,9 +206,9 @@ def test_problems_have_a_line_and_column(text: str, told: list[str]) -> None:
         ("{required: 1}", "Unexpected value '1'"),
     ],
 )
-def test_reports_invalid_input_declarations(spec: str, told: str) -> None:
+def test_reports_invalid_input_declarations(spec: str, expected_message: str) -> None:
     got = problems(f"on: {{workflow_dispatch: {{inputs: {{i: {spec}}}}}}}\n{JOB}")
-    assert any(told in one for one in got)
+    assert any(expected_message in one for one in got)
 
 
 def test_a_choice_may_be_empty() -> None:
@@ -223,13 +223,13 @@ def test_on_must_name_events(on: str) -> None:
 
 
 def test_excess_problems_are_counted() -> None:
-    told = problems("on: push\njobs:\n" + "".join(f"  j{n}: {{steps: []}}\n" for n in range(130)))
-    assert len(told) == 101
-    assert told[-1].endswith("… and 30 more problems")
+    messages = problems("on: push\njobs:\n" + "".join(f"  j{n}: {{steps: []}}\n" for n in range(130)))
+    assert len(messages) == 101
+    assert messages[-1].endswith("… and 30 more problems")
 
 
 @pytest.mark.parametrize(
-    ("on", "told"),
+    ("on", "expected_prefix"),
     [
         ("{push: {sizes: [1]}}", "Unexpected value 'sizes'"),
         ("{pull_request: {types: [quux]}}", "Unexpected value 'quux'"),
@@ -237,10 +237,10 @@ def test_excess_problems_are_counted() -> None:
         ("{workflow_dispatch: {xyz: 1}}", "Unexpected value 'xyz'"),
     ],
 )
-def test_unknown_event_settings_are_only_warnings(on: str, told: str) -> None:
+def test_unknown_event_settings_are_only_warnings(on: str, expected_prefix: str) -> None:
     workflow, reading = parse_workflow_untrusted(f"on: {on}\n{JOB}")
     assert workflow is not None
-    assert [one.message[: len(told)] for one in reading.problems] == [told]
+    assert [one.message[: len(expected_prefix)] for one in reading.problems] == [expected_prefix]
     assert reading.problems[0].severity == "warning"
 
 
@@ -266,8 +266,8 @@ def test_problem_inside_a_script_has_its_line() -> None:
 
 
 def test_all_problems_come_at_once_and_in_order() -> None:
-    told = problems("on: pusch\nbad: 1\njobs:\n  0: {runs-on: x, steps: []}\n  a: {steps: [{}]}\n")
-    assert [one.split(" ")[0] for one in told] == ["1:5", "2:1", "5:6", "5:15"]
+    messages = problems("on: pusch\nbad: 1\njobs:\n  0: {runs-on: x, steps: []}\n  a: {steps: [{}]}\n")
+    assert [one.split(" ")[0] for one in messages] == ["1:5", "2:1", "5:6", "5:15"]
 
 
 KEYS = ["on", "jobs", "push", "j", "runs-on", "steps", "run", "uses", "needs", "if", "env", "strategy", "matrix"]

@@ -13,8 +13,8 @@ from coterie_protocols.workflow.plan import UnplannableWorkflow, parse_triggers,
 STEPS = "steps: [{run: a}]"
 
 
-def plan(text: str, **given: str) -> Plan:
-    return plan_workflow("ci.yml", "on: workflow_dispatch\n" + text, inputs=given)
+def plan(text: str, **inputs: str) -> Plan:
+    return plan_workflow("ci.yml", "on: workflow_dispatch\n" + text, inputs=inputs)
 
 
 def by_id(planned: Plan) -> dict[str, PlannedJob]:

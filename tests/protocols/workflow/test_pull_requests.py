@@ -49,10 +49,12 @@ def test_synthetic_number_depends_on_the_branch_and_avoids_real_numbers() -> Non
     assert min(first, other) >= SYNTHETIC_NUMBER_MIN
 
 
-@pytest.mark.parametrize("given", [{"number": 7}, {"pull_request": {"number": 7}}])
-def test_given_payload_takes_precedence(given: dict[str, Json]) -> None:
-    told: dict[str, Json] = {**given, "repository": {"full_name": "Acme/App"}}
-    payload = build_pull_request_payload("pull_request", told, GIT, [Trigger("pull_request", types=("closed",))])
+@pytest.mark.parametrize("event_fields", [{"number": 7}, {"pull_request": {"number": 7}}])
+def test_given_payload_takes_precedence(event_fields: dict[str, Json]) -> None:
+    supplied_payload: dict[str, Json] = {**event_fields, "repository": {"full_name": "Acme/App"}}
+    payload = build_pull_request_payload(
+        "pull_request", supplied_payload, GIT, [Trigger("pull_request", types=("closed",))]
+    )
     assert (payload["number"], request_in(payload)["number"], payload["action"]) == (7, 7, "closed")
     assert merge_git_metadata("pull_request", payload, GIT)["ref"] == "refs/pull/7/merge"
     fork = {"pull_request": {"head": {"ref": "trunk", "repo": {"full_name": "eve/app"}}}}

@@ -27,8 +27,8 @@ def test_every_job_follows_its_needs_or_depends_on_a_reported_cycle(graph: dict[
     assert stage.keys() | set(stuck) == needs.keys()
     for job in stage:
         assert stage[job] == 1 + max((stage[one] for one in needs[job]), default=-1)
-    told = find_cycles(needs, stuck)
-    assert bool(told) == bool(stuck)
-    for cycle in told:
+    cycles = find_cycles(needs, stuck)
+    assert bool(cycles) == bool(stuck)
+    for cycle in cycles:
         assert cycle[0] == cycle[-1]
         assert all(after in needs[before] for before, after in pairwise(cycle))

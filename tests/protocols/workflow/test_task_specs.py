@@ -129,8 +129,8 @@ def test_tags_are_listed_by_job() -> None:
 
 
 def test_repository_name_includes_its_host() -> None:
-    known = replace(SUBMISSION, git={**GIT, "origin": "github.com/acme/app"})
-    assert build_run_facts(known, "job").repository == "github.com/acme/app"
+    with_origin = replace(SUBMISSION, git={**GIT, "origin": "github.com/acme/app"})
+    assert build_run_facts(with_origin, "job").repository == "github.com/acme/app"
     assert build_run_facts(replace(SUBMISSION, git={}), "job").repository == ""
 
 

@@ -47,15 +47,15 @@ def test_environments() -> None:
 
 
 def test_selects_only_the_needed_stored_values() -> None:
-    kept = {"": {"A": "1", "B": "2"}, "prod": {"A": "3"}, "stage": {"A": "4"}}
+    stored_values = {"": {"A": "1", "B": "2"}, "prod": {"A": "3"}, "stage": {"A": "4"}}
     uses = find_secret_usage(["jobs: {a: {environment: prod, env: {X: '${{ secrets.a }}', Y: '${{ vars.b }}'}}}"])
-    assert uses.select_secrets(kept) == {"": {"A": "1"}, "prod": {"A": "3"}}
-    assert uses.select_variables(kept) == {"": {"B": "2"}}
+    assert uses.select_secrets(stored_values) == {"": {"A": "1"}, "prod": {"A": "3"}}
+    assert uses.select_variables(stored_values) == {"": {"B": "2"}}
 
 
 def test_debug_logging_values_are_included() -> None:
-    kept = {"": {"ACTIONS_STEP_DEBUG": "true", "OTHER": "x"}}
-    assert find_secret_usage(["jobs: {}"]).select_variables(kept) == {"": {"ACTIONS_STEP_DEBUG": "true"}}
+    stored_values = {"": {"ACTIONS_STEP_DEBUG": "true", "OTHER": "x"}}
+    assert find_secret_usage(["jobs: {}"]).select_variables(stored_values) == {"": {"ACTIONS_STEP_DEBUG": "true"}}
 
 
 def test_an_environment_overrides() -> None:
