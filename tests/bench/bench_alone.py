@@ -23,13 +23,13 @@ ACT: Final = os.environ.get("ACT", "act")
 _ACT_ARGUMENTS: Final = ("-P", "ubuntu-latest=-self-hosted", "--container-daemon-socket", "-", "--no-cache-server")
 
 
-def workflow() -> str:
+def make_workflow() -> str:
     """Return a workflow of independent jobs with no-op steps."""
     job = "    runs-on: ubuntu-latest\n    steps:\n" + "      - run: 'true'\n" * STEPS
     return "on: push\njobs:\n" + "".join(f"  j{number}:\n{job}" for number in range(JOBS))
 
 
-def run_s(command: Sequence[str], folder: Path, env: Mapping[str, str]) -> float:
+def time_command(command: Sequence[str], folder: Path, env: Mapping[str, str]) -> float:
     """Return the duration of a command in seconds. The command must succeed."""
     start_time = time.perf_counter()
     subprocess.run(command, cwd=folder, env=env, check=True, capture_output=True, stdin=subprocess.DEVNULL)
@@ -44,16 +44,16 @@ def measure(effort: Effort) -> Iterator[Figure]:
     theirs: list[float] = []
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as name:
         folder = Path(name)
-        (folder / "ci.yml").write_text(workflow())
+        (folder / "ci.yml").write_text(make_workflow())
         subprocess.run(["git", "init", "-q", name], check=True)
         (folder / ".config/act").mkdir(parents=True)
         (folder / ".config/act/actrc").touch()  # otherwise act prompts for an image
         env = {**os.environ, "HOME": name, "XDG_STATE_HOME": str(folder / "state")}
         for _ in range(rounds + 1):
             command = [sys.executable, "-m", "coterie.cli", "workflow", "run", "ci.yml", "--isolation", "host"]
-            ours.append(run_s(command, folder, env))
+            ours.append(time_command(command, folder, env))
             if act is not None:
-                theirs.append(run_s([act, "push", "-W", "ci.yml", *_ACT_ARGUMENTS], folder, env))
+                theirs.append(time_command([act, "push", "-W", "ci.yml", *_ACT_ARGUMENTS], folder, env))
     floor = statistics.median(theirs[1:]) if theirs else None  # the first round fills caches
     yield Figure(
         what=f"{JOBS} jobs of {STEPS} steps `true`, start-up included",

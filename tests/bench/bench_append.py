@@ -13,9 +13,9 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_store import bare_commits, seconds
+from bench.bench_store import time_bare_commits, time_call
 from bench.figures import Effort, Figure, main
-from bench.histories import START_MS, History, working_history
+from bench.histories import START_MS, History, make_history
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event
@@ -28,7 +28,7 @@ GOAL_ONE_BY_ONE_PER_S = 1_000
 GOAL_BATCHED_PER_S = 3_000
 
 
-def append_s(history: History, path: Path, batch: int) -> float:
+def time_appends(history: History, path: Path, batch: int) -> float:
     """Return the seconds needed to write the history's ops as local events, `batch` per commit."""
     with closing(SqliteStore(path)) as store:
         store.append(history.entries)
@@ -42,18 +42,18 @@ def append_s(history: History, path: Path, batch: int) -> float:
         return time.perf_counter() - start
 
 
-def bare_s(history: History, path: Path, batch: int) -> float:
+def time_baseline(history: History, path: Path, batch: int) -> float:
     """Seconds for signing and committing the same bytes."""
-    return bare_commits(path, history.events, batch) + _bare_signatures_s(history, history.events)
+    return time_bare_commits(path, history.events, batch) + _time_signatures(history, history.events)
 
 
-def _bare_signatures_s(history: History, events: Sequence[Event]) -> float:
-    return seconds(lambda: [history.newcomer.sign(event.data) for event in events])
+def _time_signatures(history: History, events: Sequence[Event]) -> float:
+    return time_call(lambda: [history.newcomer.sign(event.data) for event in events])
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure both batch sizes. Take the best of several rounds, alternating with the floor."""
-    history = working_history(EVENTS[effort])
+    history = make_history(EVENTS[effort])
     count = len(history.events)
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -64,8 +64,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
             ours: list[float] = []
             floors: list[float] = []
             for number in range(ROUNDS):
-                floors.append(bare_s(history, folder / f"bare-{batch}-{number}.db", batch))
-                ours.append(append_s(history, folder / f"ours-{batch}-{number}.db", batch))
+                floors.append(time_baseline(history, folder / f"bare-{batch}-{number}.db", batch))
+                ours.append(time_appends(history, folder / f"ours-{batch}-{number}.db", batch))
             yield Figure(
                 what=what,
                 value=count / min(ours),

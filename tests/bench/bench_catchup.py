@@ -19,10 +19,10 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.bench_merge import FRAME_EVENTS
-from bench.bench_store import bare_checks, bare_commits
+from bench.bench_store import time_bare_checks, time_bare_commits
 from bench.figures import Effort, Figure, main
-from bench.histories import continued_history
-from bench.testnets import Stamp, client_of, restart_timed, stop_and_read_stamps, timed_testnet, wait_until
+from bench.histories import continue_history
+from bench.testnets import Stamp, make_client, restart_timed, stop_and_read_stamps, timed_testnet, wait_until
 from coterie.admin.testnet.processes import stop_daemons
 from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie.app.init_and_join import IDENTITY_FILE
@@ -36,11 +36,11 @@ EVENTS = {Effort.QUICK: 5_000, Effort.NORMAL: 100_000, Effort.LONG: 100_000}
 GOAL_PER_S = 5_000
 MISSED = 100
 MISSED_GOAL_MS = 100
-BESIDE_GOAL_BYTES = 1024
+OVERHEAD_GOAL_BYTES = 1024
 SYNC_FRAMES = ("SyncRequest", "Events", "SyncDone")
 CATCH_UP_TIMEOUT_S = 120.0
 PRESENCE_INTERVAL_S = 1.0
-LOOK_S = 0.1  # each request adds milliseconds to the measurement
+POLL_S = 0.1  # each request adds milliseconds to the measurement
 
 
 def write_history(peer: PeerState, count: int) -> list[Event]:
@@ -48,7 +48,7 @@ def write_history(peer: PeerState, count: int) -> list[Event]:
     key = load_or_create_identity(Path(peer.dir) / IDENTITY_FILE)
     with closing(SqliteStore(Path(peer.dir) / "coterie.db")) as store:
         stored_events = [decode_event_untrusted(data, verify=False) for data in store.replay()]
-    return continued_history(key, stored_events, count)
+    return continue_history(key, stored_events, count)
 
 
 def store_events(peer: PeerState, events: Sequence[Event]) -> None:
@@ -57,10 +57,10 @@ def store_events(peer: PeerState, events: Sequence[Event]) -> None:
         store.append(events)
 
 
-def floor_s(events: Sequence[Event]) -> float:
+def time_baseline(events: Sequence[Event]) -> float:
     """Time bare checks and commits of the events, with one commit per sync frame."""
     with tempfile.TemporaryDirectory() as folder:
-        return bare_checks(events) + bare_commits(Path(folder) / "bare.db", events, FRAME_EVENTS)
+        return time_bare_checks(events) + time_bare_commits(Path(folder) / "bare.db", events, FRAME_EVENTS)
 
 
 def catch_up(
@@ -72,22 +72,27 @@ def catch_up(
     """
     server, lagging = state.peers
     state = restart_timed(state, server)
-    wait_until(lambda: _answers(server), "the up-to-date peer", CATCH_UP_TIMEOUT_S, 0.1)
+    wait_until(lambda: _is_responding(server), "the up-to-date peer", CATCH_UP_TIMEOUT_S, 0.1)
     with watched(server):
         state = restart_timed(state, lagging)
-        wait_until(lambda: _stored(lagging) == _stored(server), "the lagging peer", CATCH_UP_TIMEOUT_S, 0.1)
-        wait_until(lambda: _answers(lagging), "the end of the sync", CATCH_UP_TIMEOUT_S, 0.1)
+        wait_until(
+            lambda: _count_stored_events(lagging) == _count_stored_events(server),
+            "the lagging peer",
+            CATCH_UP_TIMEOUT_S,
+            0.1,
+        )
+        wait_until(lambda: _is_responding(lagging), "the end of the sync", CATCH_UP_TIMEOUT_S, 0.1)
     return state, stop_and_read_stamps(state)
 
 
 @contextmanager
-def _answer_times(peer: PeerState, taken: list[float]) -> Generator[None]:
+def _record_response_times(peer: PeerState, taken: list[float]) -> Generator[None]:
     """Poll the daemon's health endpoint and append each latency, in seconds, to `taken`."""
     stop = threading.Event()
 
     def ask() -> None:
-        client = client_of(peer)
-        while not stop.wait(LOOK_S):
+        client = make_client(peer)
+        while not stop.wait(POLL_S):
             start = time.perf_counter()
             client.health()
             taken.append(time.perf_counter() - start)
@@ -101,7 +106,7 @@ def _answer_times(peer: PeerState, taken: list[float]) -> Generator[None]:
         poller.join()
 
 
-class Arrival:
+class CatchUpStats:
     """Statistics of one catch-up, computed from the stamps of the lagging peer and the serving peer."""
 
     def __init__(self, away: Sequence[Stamp], here: Sequence[Stamp], events: Sequence[Event]) -> None:
@@ -133,8 +138,10 @@ def measure(effort: Effort) -> Iterator[Figure]:
         history = write_history(server, count + MISSED)
         store_events(server, history[:count])
         latencies_s = list[float]()
-        state, stamps = catch_up(state, lambda peer: _answer_times(peer, latencies_s))
-        yield from _of_everything(Arrival(stamps[lagging.peer], stamps[server.peer], history[:count]), history[:count])
+        state, stamps = catch_up(state, lambda peer: _record_response_times(peer, latencies_s))
+        yield from _measure_full_history(
+            CatchUpStats(stamps[lagging.peer], stamps[server.peer], history[:count]), history[:count]
+        )
         yield Figure(what="  longest wait for the server's control socket", value=max(latencies_s) * 1e3, unit="ms")
         heartbeats = [stamp.at_ns for stamp in stamps[server.peer] if stamp.what == "sign"]
         gap_s = max(later - sooner for sooner, later in pairwise(heartbeats)) / 1e9
@@ -142,19 +149,19 @@ def measure(effort: Effort) -> Iterator[Figure]:
         yield Figure(what="  longest gap between its heartbeats", value=gap_s, unit="s", note=note)
         store_events(server, history[count:])
         state, stamps = catch_up(state)
-        yield from _of_the_newest(
-            Arrival(stamps[lagging.peer], stamps[server.peer], history[count:]), history[count:], count
+        yield from _measure_missed_events(
+            CatchUpStats(stamps[lagging.peer], stamps[server.peer], history[count:]), history[count:], count
         )
 
 
-def _of_everything(arrival: Arrival, events: Sequence[Event]) -> Iterator[Figure]:
+def _measure_full_history(arrival: CatchUpStats, events: Sequence[Event]) -> Iterator[Figure]:
     megabytes = sum(len(event.data) for event in events) / 1e6
     yield Figure(
         what=f"catch up on {len(events):,} events",
         value=arrival.taken_s,
         unit="s",
         goal=len(events) / GOAL_PER_S,
-        floor=floor_s(events),
+        floor=time_baseline(events),
         floor_is="bare checks and commits",
         note=f"{len(events) / arrival.taken_s:,.0f} events/s; first after {arrival.first_s * 1e3:.0f} ms",
     )
@@ -163,21 +170,21 @@ def _of_everything(arrival: Arrival, events: Sequence[Event]) -> Iterator[Figure
     yield Figure(what="  sync requests (round trips)", value=arrival.questions, unit="", goal=1)
 
 
-def _of_the_newest(arrival: Arrival, events: Sequence[Event], among: int) -> Iterator[Figure]:
+def _measure_missed_events(arrival: CatchUpStats, events: Sequence[Event], among: int) -> Iterator[Figure]:
     yield Figure(
         what=f"catch up on {len(events)} missing among {among:,}",
         value=arrival.taken_s * 1e3,
         unit="ms",
         goal=MISSED_GOAL_MS,
-        floor=floor_s(events) * 1e3,
+        floor=time_baseline(events) * 1e3,
         floor_is="bare checks and commits",
         note=f"{arrival.cpu_s * 1e3:.0f} ms of CPU time, in both daemons",
     )
     note = f"{arrival.frames} frames"
-    yield Figure(what="  protocol overhead", value=arrival.beside_bytes, unit="B", goal=BESIDE_GOAL_BYTES, note=note)
+    yield Figure(what="  protocol overhead", value=arrival.beside_bytes, unit="B", goal=OVERHEAD_GOAL_BYTES, note=note)
 
 
-def _stored(peer: PeerState) -> int:
+def _count_stored_events(peer: PeerState) -> int:
     """Count a peer's stored events directly, because querying the daemon would slow it down."""
     path = Path(peer.dir) / "coterie.db"
     with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as connection:
@@ -185,9 +192,9 @@ def _stored(peer: PeerState) -> int:
     return count
 
 
-def _answers(peer: PeerState) -> bool:
+def _is_responding(peer: PeerState) -> bool:
     try:
-        client_of(peer).health()
+        make_client(peer).health()
     except UserError:
         return False
     return True

@@ -13,16 +13,16 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_store import bare_commits
+from bench.bench_store import time_bare_commits
 from bench.figures import Effort, Figure, main, percentile
-from bench.histories import working_history
-from bench.testnets import Stamp, client_of, stop_and_read_stamps, submit, timed_testnet
+from bench.histories import make_history
+from bench.testnets import Stamp, make_client, stop_and_read_stamps, submit, timed_testnet
 from coterie.client.calls.client import Client
 
 WRITING_S = {Effort.QUICK: 4.0, Effort.NORMAL: 20.0, Effort.LONG: 60.0}
 PEERS = 10
 EVENTS_PER_S = 5
-CALM_S = 5.0
+SETTLE_S = 5.0
 AFTER_S = 2.0
 """Grace period for the last events. An event that is still missing is counted with this latency."""
 FLOOR_COMMITS = 50
@@ -37,7 +37,7 @@ def write_events(author: Client, run: str, seconds: float) -> None:
         author.cancel(run, f"event {number}")
 
 
-def delays_ms(author: str, stamps: dict[str, list[Stamp]], skipped: frozenset[str]) -> list[float]:
+def compute_delays_ms(author: str, stamps: dict[str, list[Stamp]], skipped: frozenset[str]) -> list[float]:
     """Return the latency in milliseconds of each of the author's events to each other peer, except `skipped`."""
     written = {stamp.whose: stamp.at_ns for stamp in stamps[author] if stamp.what == "event"}
     delays: list[float] = []
@@ -49,25 +49,25 @@ def delays_ms(author: str, stamps: dict[str, list[Stamp]], skipped: frozenset[st
     return delays
 
 
-def bare_commit_ms(folder: Path) -> float:
+def time_bare_commit_ms(folder: Path) -> float:
     """Return the mean duration of a bare durable commit of a small event."""
-    events = working_history(FLOOR_COMMITS).events
-    return bare_commits(folder / "bare.db", events, 1) / len(events) * 1e3
+    events = make_history(FLOOR_COMMITS).events
+    return time_bare_commits(folder / "bare.db", events, 1) / len(events) * 1e3
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure p50 and p99 over all events and peers."""
     with timed_testnet(PEERS) as state:
         author = state.peers[0]
-        run = str(submit(client_of(author), "true", label="nobody-has-this")["run"])
-        time.sleep(CALM_S)
+        run = str(submit(make_client(author), "true", label="nobody-has-this")["run"])
+        time.sleep(SETTLE_S)
         before = time.time_ns()
-        floor = bare_commit_ms(state.dir.parent)
-        write_events(client_of(author), run, WRITING_S[effort])
+        floor = time_bare_commit_ms(state.dir.parent)
+        write_events(make_client(author), run, WRITING_S[effort])
         time.sleep(AFTER_S)
         stamps = stop_and_read_stamps(state)
     early = frozenset(stamp.whose for stamp in stamps[author.peer] if stamp.at_ns < before)
-    delays = delays_ms(author.peer, stamps, early)
+    delays = compute_delays_ms(author.peer, stamps, early)
     for percent, goal in ((50, None), (99, GOAL_P99_MS)):
         yield Figure(
             what=f"{PEERS} peers have an event, p{percent}",

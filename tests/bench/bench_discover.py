@@ -23,7 +23,7 @@ PLAIN = "on: push\njobs:\n  a:\n    runs-on: ubuntu-latest\n    steps:\n" + "   
 ROUNDS = {Effort.QUICK: 3, Effort.NORMAL: 9, Effort.LONG: 30}
 
 
-def github() -> FakeForge:
+def make_fake_forge() -> FakeForge:
     """Return a fake forge whose repositories each have three workflows, one of them tagged."""
     forge = FakeForge()
     for number in range(REPOSITORIES):
@@ -33,7 +33,7 @@ def github() -> FakeForge:
     return forge
 
 
-async def looks(double: FakeForge) -> Iterator[tuple[float, int]]:
+async def measure_scans(double: FakeForge) -> Iterator[tuple[float, int]]:
     """Return the duration and request count of an initial scan and of a scan with no changes."""
     async with http_client() as http:
         api = GitHubApi(parse_host("", double.get_environment()), Token("token", "bench"), http)
@@ -47,8 +47,8 @@ async def looks(double: FakeForge) -> Iterator[tuple[float, int]]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    with serve_forge(github()) as forge:
-        rounds = [tuple(trio.run(looks, forge)) for _ in range(ROUNDS[effort])]
+    with serve_forge(make_fake_forge()) as forge:
+        rounds = [tuple(trio.run(measure_scans, forge)) for _ in range(ROUNDS[effort])]
     goals = {"initial scan": (2000.0, 3), "scan with no changes": (100.0, 1)}
     for index, (what, (goal_ms, requests_max)) in enumerate(goals.items()):
         seconds = [scans[index][0] for scans in rounds]

@@ -25,17 +25,17 @@ WORDS: Final = ("compiling", "linking", "src/main.c", "warning: unused variable"
 MB: Final = 1e6
 
 
-def room_of(blobs: BlobStore) -> int:
+def sum_blob_sizes(blobs: BlobStore) -> int:
     """Return the total size of all blobs in bytes."""
     return sum(blob.bytes for blob in blobs.list_blobs())
 
 
-def pack(blobs: BlobStore, cid: Cid) -> None:
+def compress_blob(blobs: BlobStore, cid: Cid) -> None:
     """Compress a blob regardless of its age."""
     blobs.compress(StoredBlob(cid, 0, 2**50))
 
 
-def trees(folder: Path, versions: int) -> tuple[float, float]:
+def measure_source_archives(folder: Path, versions: int) -> tuple[float, float]:
     """Return the size of this project's source archive and the growth per additional commit, in MB."""
     clone, tar, blobs = folder / "clone", folder / "tree.tar", BlobStore(folder / "trees", 2**40)
     git = ["git", "-C", str(clone)]
@@ -47,13 +47,13 @@ def trees(folder: Path, versions: int) -> tuple[float, float]:
         tar.unlink(missing_ok=True)
         pack_for_run(clone, tar, "", for_others=True)
         plain = tar.stat().st_size
-        pack(blobs, blobs.put_file(tar))
-        usage.append(room_of(blobs))
+        compress_blob(blobs, blobs.put_file(tar))
+        usage.append(sum_blob_sizes(blobs))
     blobs.close()
     return plain / MB, (usage[-1] - usage[0]) / (len(usage) - 1) / MB
 
 
-def read_s(blobs: BlobStore, cid: Cid) -> float:
+def time_read(blobs: BlobStore, cid: Cid) -> float:
     """Return the CPU time needed to read a whole blob."""
     start_time = time.process_time()
     with blobs.open_blob(cid) as file:
@@ -62,7 +62,7 @@ def read_s(blobs: BlobStore, cid: Cid) -> float:
     return time.process_time() - start_time
 
 
-def log(folder: Path, lines: int) -> tuple[float, float, float, float]:
+def measure_log(folder: Path, lines: int) -> tuple[float, float, float, float]:
     """Return a log's raw and compressed size in MB, and its compressed and raw read speed in MB/s."""
     rng, blobs, text = random.Random(1), BlobStore(folder / "logs", 2**40), folder / "log"
     with text.open("w") as file:
@@ -70,18 +70,18 @@ def log(folder: Path, lines: int) -> tuple[float, float, float, float]:
             message = " ".join(rng.choices(WORDS, k=8))
             file.write(f"2026-11-21T14:{number // 60_000 % 60:02}:{number % 60_000 / 1000:06.3f}Z {message} {number}\n")
     cid, size = blobs.put_file(text), text.stat().st_size / MB
-    plain_s = read_s(blobs, cid)
-    pack(blobs, cid)
-    speeds = size / read_s(blobs, cid), size / plain_s
-    compressed = room_of(blobs) / MB
+    plain_s = time_read(blobs, cid)
+    compress_blob(blobs, cid)
+    speeds = size / time_read(blobs, cid), size / plain_s
+    compressed = sum_blob_sizes(blobs) / MB
     blobs.close()
     return size, compressed, *speeds
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-        tree, further = trees(Path(folder), VERSIONS[effort])
-        size, compressed, speed, plain = log(Path(folder), LOG_LINES[effort])
+        tree, further = measure_source_archives(Path(folder), VERSIONS[effort])
+        size, compressed, speed, plain = measure_log(Path(folder), LOG_LINES[effort])
     yield Figure(
         what="the source tree of one more commit",
         value=further,

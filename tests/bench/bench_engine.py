@@ -41,29 +41,29 @@ MICRO = 1e6
 TIMES_FLOOR_MAX = {"chain": 1.3, "fan": 2.0, "shells": 1.7, "plan": 2.0}
 
 
-async def give(*values: object) -> object:
+async def run_trivial_task(*values: object) -> object:
     """The body of every task."""
     return values[0] if values else 1
 
 
-def chain(length: int) -> Workflow:
+def build_chain(length: int) -> Workflow:
     """Build a workflow in which each task depends on the previous one."""
     workflow = Workflow("chain")
     for number in range(length):
-        workflow.add_task(Task(f"t{number}", give, dependencies=[f"t{number - 1}"] if number else []))
+        workflow.add_task(Task(f"t{number}", run_trivial_task, dependencies=[f"t{number - 1}"] if number else []))
     return workflow
 
 
-def fan(width: int) -> Workflow:
+def build_fan_out(width: int) -> Workflow:
     """Build a workflow in which all tasks depend on one root task."""
     workflow = Workflow("fan")
-    workflow.add_task(Task("root", give))
+    workflow.add_task(Task("root", run_trivial_task))
     for number in range(width):
-        workflow.add_task(Task(f"t{number}", give, dependencies=["root"]))
+        workflow.add_task(Task(f"t{number}", run_trivial_task, dependencies=["root"]))
     return workflow
 
 
-def engine_s(workflow: Workflow, store: Path | None, durability: str = "strict", backend: str = "trio") -> float:
+def time_engine(workflow: Workflow, store: Path | None, durability: str = "strict", backend: str = "trio") -> float:
     """Seconds from submission to result."""
 
     async def execute() -> float:
@@ -80,7 +80,7 @@ def engine_s(workflow: Workflow, store: Path | None, durability: str = "strict",
     return anyio.run(execute, backend=backend)
 
 
-def floor_s(tasks: int, store: Path, together: int) -> float:
+def time_baseline(tasks: int, store: Path, together: int) -> float:
     """Time `tasks` bare trio tasks, with `together` tasks per fsynced commit."""
     connection = sqlite3.connect(store, isolation_level=None)
     connection.execute("PRAGMA journal_mode = WAL")
@@ -93,7 +93,7 @@ def floor_s(tasks: int, store: Path, together: int) -> float:
             rows: list[tuple[int, str, bytes]] = []
 
             async def one(number: int, rows: list[tuple[int, str, bytes]] = rows) -> None:
-                await give()
+                await run_trivial_task()
                 rows.append((number, "completed", b"1"))
 
             async with trio.open_nursery() as nursery:
@@ -110,22 +110,22 @@ def floor_s(tasks: int, store: Path, together: int) -> float:
         connection.close()
 
 
-def per_task(effort: Effort) -> Iterator[Figure]:
+def measure_task_cost(effort: Effort) -> Iterator[Figure]:
     """Measure the per-task cost of a chain and a fan-out."""
     for name, workflow, tasks, together in (
-        ("chain of 100, strict", chain(CHAIN), CHAIN, 1),
-        ("fan-out of 1,000, strict", fan(FAN), FAN + 1, CONCURRENT),
+        ("chain of 100, strict", build_chain(CHAIN), CHAIN, 1),
+        ("fan-out of 1,000, strict", build_fan_out(FAN), FAN + 1, CONCURRENT),
     ):
         ours: dict[str, list[float]] = {"strict": [], "relaxed": [], "nothing stored": [], "asyncio": []}
         floors: list[float] = []
         for _ in range(ROUNDS[effort]):
             with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
                 directory = Path(folder)
-                floors.append(floor_s(tasks, directory / "floor.db", together))
-                ours["strict"].append(engine_s(workflow, directory / "strict.db"))
-                ours["relaxed"].append(engine_s(workflow, directory / "relaxed.db", "relaxed"))
-                ours["nothing stored"].append(engine_s(workflow, None))
-                ours["asyncio"].append(engine_s(workflow, directory / "asyncio.db", backend="asyncio"))
+                floors.append(time_baseline(tasks, directory / "floor.db", together))
+                ours["strict"].append(time_engine(workflow, directory / "strict.db"))
+                ours["relaxed"].append(time_engine(workflow, directory / "relaxed.db", "relaxed"))
+                ours["nothing stored"].append(time_engine(workflow, None))
+                ours["asyncio"].append(time_engine(workflow, directory / "asyncio.db", backend="asyncio"))
         floor = statistics.median(floors) / tasks * MICRO
         floor_label = f"bare trio, {together} to a commit"
         strict = statistics.median(ours["strict"]) / tasks * MICRO
@@ -136,7 +136,7 @@ def per_task(effort: Effort) -> Iterator[Figure]:
             yield Figure(what=f"{name.removesuffix(', strict')}, {variant}", value=value, unit="us/task")
 
 
-def retries(effort: Effort) -> Iterator[Figure]:
+def measure_retries(effort: Effort) -> Iterator[Figure]:
     """Measure the cost of a failed attempt, excluding the backoff."""
     attempts = 50
 
@@ -162,7 +162,7 @@ def retries(effort: Effort) -> Iterator[Figure]:
     yield Figure(what="retry attempt, excluding backoff", value=value, unit="us", goal=1000.0)
 
 
-def parallel(_: Effort) -> Iterator[Figure]:
+def measure_parallelism(_: Effort) -> Iterator[Figure]:
     """Measure independent one-second branches, async and in threads."""
 
     async def second() -> None:
@@ -176,14 +176,14 @@ def parallel(_: Effort) -> Iterator[Figure]:
             workflow = Workflow("branches")
             for number in range(branches):
                 workflow.add_task(Task(f"branch{number}", function))
-            took_s = engine_s(workflow, None)
+            took_s = time_engine(workflow, None)
             yield Figure(what=f"{branches} branches of 1 s, {mode}", value=took_s, unit="s", goal=1.1)
 
 
-def plans(effort: Effort) -> Iterator[Figure]:
+def measure_planning(effort: Effort) -> Iterator[Figure]:
     """Measure planning from document text, with about 1.5 dependencies per step."""
     for count in (100, 10_000, 100_000):
-        text = json.dumps(spec_to_json(layered(count)))
+        text = json.dumps(spec_to_json(build_layered_workflow(count)))
         times = [(_timed(partial(_plan, text)), _timed(partial(_order, text))) for _ in range(ROUNDS[effort])]
         plan_ms, floor_ms = map(statistics.median, zip(*times, strict=True))
         what = f"read, validate and plan {count:,} steps"
@@ -196,10 +196,10 @@ def _plan(text: str) -> None:
 
 
 def _order(text: str) -> None:
-    kahn(json.loads(text)["steps"])
+    sort_topologically(json.loads(text)["steps"])
 
 
-def layered(count: int) -> WorkflowSpec:
+def build_layered_workflow(count: int) -> WorkflowSpec:
     """Build a workflow whose steps each depend on one or two recent steps."""
     rng = random.Random(1)
     steps = [StepSpec("s0", "process", config={"function": "work"})]
@@ -209,7 +209,7 @@ def layered(count: int) -> WorkflowSpec:
     return WorkflowSpec("layered", steps=tuple(steps))
 
 
-def kahn(steps: list[dict[str, Any]]) -> int:
+def sort_topologically(steps: list[dict[str, Any]]) -> int:
     """Sort the steps topologically with Kahn's algorithm."""
     index = {step["id"]: place for place, step in enumerate(steps)}
     missing = [0] * len(steps)
@@ -234,7 +234,7 @@ def _timed(measured: Callable[[], object]) -> float:
     return (time.perf_counter() - start) * 1e3
 
 
-def shells(effort: Effort) -> Iterator[Figure]:
+def measure_shell_steps(effort: Effort) -> Iterator[Figure]:
     """Measure `sh -c true` with captured output and a durable result, two at a time, compared with make."""
     count = {Effort.QUICK: 100, Effort.NORMAL: 500, Effort.LONG: 1000}[effort]
     workflow = Workflow("shells", max_parallel=2)
@@ -248,7 +248,7 @@ def shells(effort: Effort) -> Iterator[Figure]:
             rules = "\n".join(f"t{number}:\n\t@true;" for number in range(count))
             makefile.write_text(f"all: {' '.join(f't{number}' for number in range(count))}\n{rules}\n")
             makes.append(_timed(lambda: subprocess.run(["make", "-s", "-j2", "-C", folder], check=True)))
-            ours.append(engine_s(workflow, Path(folder) / "engine.db") * 1e3)
+            ours.append(time_engine(workflow, Path(folder) / "engine.db") * 1e3)
     value, floor = (statistics.median(times) * 1e3 / count for times in (ours, makes))
     goal = TIMES_FLOOR_MAX[workflow.id] * floor
     yield Figure(
@@ -256,12 +256,12 @@ def shells(effort: Effort) -> Iterator[Figure]:
     )
 
 
-def large(_: Effort) -> Iterator[Figure]:
+def measure_large_run(_: Effort) -> Iterator[Figure]:
     """Measure memory growth and status latency during a run of 100,000 steps."""
     count = 100_000
     workflow = Workflow("large")
     for number in range(count):
-        workflow.add_task(Task(f"s{number}", give, dependencies=[f"s{number // 10}"] if number else []))
+        workflow.add_task(Task(f"s{number}", run_trivial_task, dependencies=[f"s{number // 10}"] if number else []))
     process = psutil.Process()
 
     async def execute(store: Path) -> tuple[list[float], list[float]]:
@@ -294,13 +294,13 @@ def large(_: Effort) -> Iterator[Figure]:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    yield from per_task(effort)
-    yield from retries(effort)
-    yield from parallel(effort)
-    yield from plans(effort)
-    yield from shells(effort)
+    yield from measure_task_cost(effort)
+    yield from measure_retries(effort)
+    yield from measure_parallelism(effort)
+    yield from measure_planning(effort)
+    yield from measure_shell_steps(effort)
     if effort is not Effort.QUICK:
-        yield from large(effort)
+        yield from measure_large_run(effort)
 
 
 if __name__ == "__main__":

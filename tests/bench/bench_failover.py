@@ -17,7 +17,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main, percentile
-from bench.testnets import client_of, config_of, submit, testnet, wait_ended, wait_until
+from bench.testnets import make_client, render_config, submit, testnet, wait_until, wait_until_finished
 from coterie.admin.testnet.processes import find_process, start_daemon
 from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie_protocols.errors import UserError
@@ -37,20 +37,20 @@ def fail_over_once(state: TestnetState, number: int, wait_s: float) -> tuple[Tes
     """Kill the holder `wait_s` after its step starts. Return the restored testnet and the failover time."""
     file = state.dir.parent / f"attempts-{number}"
     submitter = state.peers[number % len(state.peers)]
-    run = str(submit(client_of(submitter), SCRIPT.format(file=file))["run"])
+    run = str(submit(make_client(submitter), SCRIPT.format(file=file))["run"])
     wait_until(file.exists, "the first attempt")
     time.sleep(wait_s)  # the kill lands at a random point between two heartbeats
-    holder_id = client_of(submitter).run(run)["jobs"][0]["peer"]
+    holder_id = make_client(submitter).run(run)["jobs"][0]["peer"]
     holder = next(peer for peer in state.peers if peer.peer == holder_id)
     killed_ns = _kill(holder)
     wait_until(lambda: file.read_text().count("\n") > 1, "the second attempt", FAILOVER_TIMEOUT_S)
     again_s = float(file.read_text().split()[1])
     other = next(peer for peer in state.peers if peer.name != holder.name)
-    ended = wait_ended(client_of(other), run)
+    ended = wait_until_finished(make_client(other), run)
     job = ended["jobs"][0]
     assert (ended["status"], job["attempt"]) == ("success", 2), ended
     assert job["peer"] != holder_id, ended
-    return _restarted(state, holder), again_s - killed_ns / 1e9
+    return _restart(state, holder), again_s - killed_ns / 1e9
 
 
 def _kill(peer: PeerState) -> int:
@@ -61,19 +61,19 @@ def _kill(peer: PeerState) -> int:
     return killed_ns
 
 
-def _restarted(state: TestnetState, killed: PeerState) -> TestnetState:
+def _restart(state: TestnetState, killed: PeerState) -> TestnetState:
     wait_until(lambda: find_process(killed) is None, "the end of the killed daemon")
-    started = start_daemon(killed, config_of(state))
+    started = start_daemon(killed, render_config(state))
     state = state.with_peer(replace(killed, pid=started.pid, started=started.started))
-    wait_until(lambda: _agreed(state), "the peers to agree again", look_s=0.1)
+    wait_until(lambda: _peers_agree(state), "the peers to agree again", look_s=0.1)
     return state
 
 
-def _agreed(state: TestnetState) -> bool:
+def _peers_agree(state: TestnetState) -> bool:
     if not all(Path(peer.socket).exists() for peer in state.peers):
         return False
     try:
-        statuses = [client_of(peer).status() for peer in state.peers]
+        statuses = [make_client(peer).status() for peer in state.peers]
     except UserError:
         return False
     return (

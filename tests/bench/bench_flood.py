@@ -52,7 +52,7 @@ class Pair:
 
 
 @contextmanager
-def running(program: str, *arguments: str) -> Generator["subprocess.Popen[str]"]:
+def run_program(program: str, *arguments: str) -> Generator["subprocess.Popen[str]"]:
     """Run a test support program for the duration of the context."""
     command = [sys.executable, str(TESTS / "support" / program), *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -65,12 +65,12 @@ def running(program: str, *arguments: str) -> Generator["subprocess.Popen[str]"]
 def measure(effort: Effort) -> Iterator[Figure]:
     """In each round, flood an unrelated peer first and then one of the members."""
     lost: list[float] = []
-    with running("honest_pair.py") as busy, running("honest_pair.py", "idle") as idle:
+    with run_program("honest_pair.py") as busy, run_program("honest_pair.py", "idle") as idle:
         members, others = Pair(busy), Pair(idle)
         for _ in range(ROUNDS[effort]):
             speeds: list[float] = []
             for flooded in (others, members):
-                with running("flooder.py", flooded.address, flooded.peer):
+                with run_program("flooder.py", flooded.address, flooded.peer):
                     time.sleep(SETTLE_S)
                     speeds.append(members.exchanges_per_cpu_s())
             lost.append(100 * (1 - speeds[1] / speeds[0]))

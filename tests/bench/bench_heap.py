@@ -24,7 +24,7 @@ ROUNDS = 3
 DECREASES_PER_POP = (1, 10, 50)
 
 
-def best_s(measure: Callable[[], None]) -> float:
+def time_best(measure: Callable[[], None]) -> float:
     """Return the fastest of several runs in seconds, with garbage collection disabled."""
     times: list[float] = []
     for _ in range(ROUNDS):
@@ -102,7 +102,7 @@ def decrease_fibonacci(keys: list[int], changes: list[tuple[int, int]], per_pop:
         heap.extract_min()
 
 
-def cost(what: str, operations: int, floor_s: float, ours_s: float) -> Figure:
+def make_cost_figure(what: str, operations: int, floor_s: float, ours_s: float) -> Figure:
     """Build a figure in microseconds per operation."""
     us = 1e6 / operations
     return Figure(what=what, value=ours_s * us, unit="us each", floor=floor_s * us, floor_is="heapq, in C")
@@ -112,17 +112,21 @@ def measure(effort: Effort) -> Iterator[Figure]:
     """Measure push and pop, then decrease-key between pops."""
     items, random = ITEMS[effort], Random(1)
     keys = [random.randrange(10**9) for _ in range(items)]
-    floor_s = best_s(lambda: push_pop_heapq(keys))
-    yield cost("Fibonacci heap: push all, pop all", 2 * items, floor_s, best_s(lambda: push_pop_fibonacci(keys)))
-    yield cost("workflow queue: push all, pop all", 2 * items, floor_s, best_s(lambda: push_pop_queue(keys)))
+    floor_s = time_best(lambda: push_pop_heapq(keys))
+    yield make_cost_figure(
+        "Fibonacci heap: push all, pop all", 2 * items, floor_s, time_best(lambda: push_pop_fibonacci(keys))
+    )
+    yield make_cost_figure(
+        "workflow queue: push all, pop all", 2 * items, floor_s, time_best(lambda: push_pop_queue(keys))
+    )
     for per_pop in DECREASES_PER_POP:
         count = min(items * per_pop, 10 * items)
         changes = [(random.randrange(items), random.randrange(10**7)) for _ in range(count)]
-        yield cost(
+        yield make_cost_figure(
             f"Fibonacci heap: {per_pop} decreases per pop",
             count + 2 * items,
-            best_s(lambda: decrease_heapq(keys, changes, per_pop)),  # noqa: B023 - called immediately
-            best_s(lambda: decrease_fibonacci(keys, changes, per_pop)),  # noqa: B023 - called immediately
+            time_best(lambda: decrease_heapq(keys, changes, per_pop)),  # noqa: B023 - called immediately
+            time_best(lambda: decrease_fibonacci(keys, changes, per_pop)),  # noqa: B023 - called immediately
         )
 
 

@@ -15,7 +15,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from bench.histories import working_history
+from bench.histories import make_history
 from coterie.app.snapshot_file import SnapshotFile
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
@@ -38,7 +38,7 @@ def new_replica(key: SigningKey, coterie: Event, store: SqliteStore) -> Replica:
     return Replica(key, coterie.cid, store, settings, Random(1))
 
 
-def grown_kb(replica: Replica, events: Sequence[Event]) -> float:
+def measure_growth_kb(replica: Replica, events: Sequence[Event]) -> float:
     """Return the memory per run in the second half of a history. The first half includes fixed costs."""
     memory, runs = list[int](), list[int]()
     for part in (events[: len(events) // 2], events[len(events) // 2 :]):
@@ -49,7 +49,7 @@ def grown_kb(replica: Replica, events: Sequence[Event]) -> float:
     return (memory[1] - memory[0]) / (runs[1] - runs[0]) / 1e3
 
 
-def start_s(folder: Path, key: SigningKey, coterie: Event) -> float:
+def time_startup(folder: Path, key: SigningKey, coterie: Event) -> float:
     """Return the CPU time that the replica needs to start."""
     with closing(SqliteStore(folder / "coterie.db")) as store:
         replica, snapshot = new_replica(key, coterie, store), SnapshotFile(folder, key, store)
@@ -62,18 +62,20 @@ def start_s(folder: Path, key: SigningKey, coterie: Event) -> float:
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure memory first, because reuse of freed memory would hide the growth."""
-    history = working_history(EVENTS[effort])
+    history = make_history(EVENTS[effort])
     events, key = [*history.entries, *history.events], history.newcomer
     with tempfile.TemporaryDirectory() as name:
         with closing(SqliteStore(Path(name) / "coterie.db")) as store:
             for at in range(0, len(events), BATCH):
                 store.append(events[at : at + BATCH])
             replica = new_replica(key, events[0], store)
-            yield Figure(what="memory per finished run", value=grown_kb(replica, events), unit="KB", goal=GOAL_KB)
+            yield Figure(
+                what="memory per finished run", value=measure_growth_kb(replica, events), unit="KB", goal=GOAL_KB
+            )
             count = len(replica.state.runs)
         size = (Path(name) / "coterie.db").stat().st_size
         yield Figure(what="disk space per finished run", value=size / count / 1e3, unit="KB", goal=GOAL_DISK_KB)
-        from_events, from_snapshot = (start_s(Path(name), key, events[0]) for _ in range(2))
+        from_events, from_snapshot = (time_startup(Path(name), key, events[0]) for _ in range(2))
     yield Figure(
         what=f"a start with {count:,} runs of four jobs",
         value=from_snapshot,

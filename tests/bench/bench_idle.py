@@ -19,11 +19,11 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from bench.testnets import client_of, testnet
+from bench.testnets import make_client, testnet
 from coterie.settings.settings import Settings
 
-WATCHED_S = {Effort.QUICK: 8.0, Effort.NORMAL: 30.0, Effort.LONG: 60.0}
-FLOOR_WATCHED_S = 8.0
+SAMPLE_S = {Effort.QUICK: 8.0, Effort.NORMAL: 30.0, Effort.LONG: 60.0}
+FLOOR_SAMPLE_S = 8.0
 SETTLING_S = 4.0
 PEERS = 3
 STOP_TIMEOUT_S = 10.0
@@ -31,11 +31,11 @@ GOAL_CPU_PERCENT = 0.3
 GOAL_MEMORY_MB = 130.0
 GOAL_WAKE_UPS_PER_S = 5.0
 _IDLE_HOST = Path(__file__).with_name("idle_host.py")
-_ALIKE = ("lease_s", "presence_interval_s", "stagger_s", "anti_entropy_interval_s", "slots")
+_DEFAULT_SETTING_NAMES = ("lease_s", "presence_interval_s", "stagger_s", "anti_entropy_interval_s", "slots")
 
 
 @dataclass(frozen=True, slots=True)
-class Cost:
+class ResourceUsage:
     """The cost of a process: percent of a core, megabytes (10^6 bytes), voluntary context switches a second."""
 
     cpu_percent: float
@@ -44,21 +44,21 @@ class Cost:
     wake_ups_per_s: float
 
 
-def watch(pids: Sequence[int], seconds: float) -> list[Cost]:
+def measure_usage(pids: Sequence[int], seconds: float) -> list[ResourceUsage]:
     """Sleep for `seconds` and return each process's resource usage in that interval."""
-    before = [(processor_s(pid), _switches(pid)) for pid in pids]
+    before = [(read_cpu_seconds(pid), _switches(pid)) for pid in pids]
     start = time.monotonic()
     time.sleep(seconds)
     elapsed = time.monotonic() - start
-    costs: list[Cost] = []
+    costs: list[ResourceUsage] = []
     for pid, (cpu_s, switches) in zip(pids, before, strict=True):
-        cpu_percent, wake_ups = 100 * (processor_s(pid) - cpu_s) / elapsed, (_switches(pid) - switches) / elapsed
+        cpu_percent, wake_ups = 100 * (read_cpu_seconds(pid) - cpu_s) / elapsed, (_switches(pid) - switches) / elapsed
         memory = psutil.Process(pid).memory_full_info()
-        costs.append(Cost(cpu_percent, memory.rss / 1e6, memory.pss / 1e6, wake_ups))
+        costs.append(ResourceUsage(cpu_percent, memory.rss / 1e6, memory.pss / 1e6, wake_ups))
     return costs
 
 
-def processor_s(pid: int) -> float:
+def read_cpu_seconds(pid: int) -> float:
     """Return a process's CPU time with nanosecond precision. Ticks of 10 ms would round idle usage to zero."""
     runs = (Path(f"/proc/{pid}/task/{thread.id}/schedstat") for thread in psutil.Process(pid).threads())
     return sum(int(run.read_text().split()[0]) for run in runs) / 1e9
@@ -76,7 +76,7 @@ def _thread_switches(status: Path) -> int:
 
 
 @contextmanager
-def bare_hosts(count: int) -> Generator[list[int]]:
+def run_bare_hosts(count: int) -> Generator[list[int]]:
     """Start fully connected plain libp2p hosts and yield their pids."""
     hosts: list[subprocess.Popen[str]] = []
     addresses: list[str] = []
@@ -96,18 +96,18 @@ def bare_hosts(count: int) -> Generator[list[int]]:
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Report the median and the worst of the three daemons."""
-    with bare_hosts(PEERS) as pids:
+    with run_bare_hosts(PEERS) as pids:
         time.sleep(SETTLING_S)
-        floors = watch(pids, FLOOR_WATCHED_S)
+        floors = measure_usage(pids, FLOOR_SAMPLE_S)
     defaults = Settings()
-    with testnet(PEERS, **{name: getattr(defaults, name) for name in _ALIKE}) as state:
+    with testnet(PEERS, **{name: getattr(defaults, name) for name in _DEFAULT_SETTING_NAMES}) as state:
         for peer in state.peers:
-            client_of(peer).status()  # warm up the control server, as in real use
+            make_client(peer).status()  # warm up the control server, as in real use
         time.sleep(SETTLING_S)
-        costs = watch([peer.pid for peer in state.peers], WATCHED_S[effort])
+        costs = measure_usage([peer.pid for peer in state.peers], SAMPLE_S[effort])
 
     def figure(
-        what: str, unit: str, of: Callable[[Cost], float], goal: float | None, beside: float | None = None
+        what: str, unit: str, of: Callable[[ResourceUsage], float], goal: float | None, beside: float | None = None
     ) -> Figure:
         values = [of(cost) for cost in costs]
         floor = median(of(cost) for cost in floors)

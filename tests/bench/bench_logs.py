@@ -30,7 +30,7 @@ MATCHER: Final = (
 )
 
 
-async def run_s(bench: RunnerHarness, logs: FileLogs, task: StartTask, lines: int) -> float:
+async def time_task(bench: RunnerHarness, logs: FileLogs, task: StartTask, lines: int) -> float:
     """Return the duration of a task whose step prints `lines` lines. All lines must reach the log."""
     start_time = time.perf_counter()
     async with logs.open(RUN, task.task, 1) as log:
@@ -45,7 +45,7 @@ async def run_s(bench: RunnerHarness, logs: FileLogs, task: StartTask, lines: in
     return took_s
 
 
-async def times(folder: Path, lines: int) -> tuple[float, float, float, float]:
+async def measure_durations(folder: Path, lines: int) -> tuple[float, float, float, float]:
     """Seconds for plain lines, with a secret to look for, with a problem matcher, and of `cat`."""
     bench, logs = RunnerHarness(folder), FileLogs(folder / "logs", LOG_BYTES_MAX, get_wall_ms)
     text = folder / "text"
@@ -60,7 +60,7 @@ async def times(folder: Path, lines: int) -> tuple[float, float, float, float]:
     heads = ("", MASK, f"echo '::add-matcher::{folder / 'matcher.json'}'\n    ")
     tasks = [bench.make_task(make_single_job_workflow(f"- run: |\n    {head}cat {text}")) for head in heads]
     async with bench.runner.ready():
-        plain, masked, matched = [await run_s(bench, logs, task, lines) for task in tasks]
+        plain, masked, matched = [await time_task(bench, logs, task, lines) for task in tasks]
     return plain, masked, matched, cat_s
 
 
@@ -69,7 +69,9 @@ def measure(effort: Effort) -> Iterator[Figure]:
     megabytes = lines * len(LINE) / 1e6
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-        plain, masked, matched, cat = (lines / seconds / 1000 for seconds in trio.run(times, Path(folder), lines))
+        plain, masked, matched, cat = (
+            lines / seconds / 1000 for seconds in trio.run(measure_durations, Path(folder), lines)
+        )
     grown = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before) / 1024
     unit, floor = "k lines/s", "cat to a file"
     yield Figure(what="lines of a step", value=plain, unit=unit, better="more", goal=200, floor=cat, floor_is=floor)

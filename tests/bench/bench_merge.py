@@ -15,9 +15,9 @@ from random import Random
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_store import bare_checks, bare_commits
+from bench.bench_store import time_bare_checks, time_bare_commits
 from bench.figures import Effort, Figure, main
-from bench.histories import History, working_history
+from bench.histories import History, make_history
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.clock import EmptyEventReader
 from coterie_protocols.clock.event import Event
@@ -36,7 +36,7 @@ FRAME_EVENTS = 200
 GOAL_PER_S = 5_000
 
 
-def replica_of(key: SigningKey, events: Sequence[Event], stored: SqliteStore | EmptyEventReader) -> Replica:
+def make_replica(key: SigningKey, events: Sequence[Event], stored: SqliteStore | EmptyEventReader) -> Replica:
     """Create a replica that knows only the members."""
     settings = ReplicaSettings("merger", SchedulerSettings(labels=frozenset(("linux",)), slots=2))
     replica = Replica(key, events[0].cid, stored, settings, Random(1))
@@ -46,18 +46,18 @@ def replica_of(key: SigningKey, events: Sequence[Event], stored: SqliteStore | E
     return replica
 
 
-def frames_of(events: Sequence[Event]) -> list[bytes]:
+def encode_frames(events: Sequence[Event]) -> list[bytes]:
     """Encode the events as sync frames."""
     batches = [events[start : start + FRAME_EVENTS] for start in range(0, len(events), FRAME_EVENTS)]
     return [encode_message(Events(tuple(event.data for event in batch))) for batch in batches]
 
 
-def merge_s(history: History, path: Path) -> tuple[float, float]:
+def time_merge(history: History, path: Path) -> tuple[float, float]:
     """Return the wall-clock and CPU seconds until the joining peer has stored all events."""
     with closing(SqliteStore(path)) as store:
         store.append(history.entries)
-        replica = replica_of(history.newcomer, history.entries, store)
-        frames = frames_of(history.events)
+        replica = make_replica(history.newcomer, history.entries, store)
+        frames = encode_frames(history.events)
         sender = history.entries[0].header.author
         start, start_cpu = time.perf_counter(), time.process_time()
         for frame in frames:
@@ -71,15 +71,15 @@ def merge_s(history: History, path: Path) -> tuple[float, float]:
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure events per second. Take the best of several rounds, alternating with the floor."""
-    history = working_history(EVENTS[effort])
+    history = make_history(EVENTS[effort])
     count = len(history.events)
     with tempfile.TemporaryDirectory() as folder:
         ours: list[tuple[float, float]] = []
         floors: list[float] = []
         for number in range(ROUNDS[effort]):
-            bare = bare_commits(Path(folder) / f"bare{number}.db", history.events, FRAME_EVENTS)
-            floors.append(bare + bare_checks(history.events))
-            ours.append(merge_s(history, Path(folder) / f"merge{number}.db"))
+            bare = time_bare_commits(Path(folder) / f"bare{number}.db", history.events, FRAME_EVENTS)
+            floors.append(bare + time_bare_checks(history.events))
+            ours.append(time_merge(history, Path(folder) / f"merge{number}.db"))
     event_bytes = sum(len(event.data) for event in history.events) // count
     yield Figure(
         what=f"merge of {count:,} events, stored",

@@ -25,7 +25,7 @@ from multiaddr.multiaddr import Multiaddr
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_idle import Cost, watch
+from bench.bench_idle import ResourceUsage, measure_usage
 from bench.figures import Effort, Figure, main
 from contracts.libp2p_node import open_libp2p_node, wait_until_connected
 from coterie.app.init_and_join import IDENTITY_FILE, init_coterie, join
@@ -33,7 +33,7 @@ from coterie.network.identity_file import load_or_create_identity
 from coterie.settings.settings import Settings
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 from support.real_daemon import DaemonProcess, kill_on_exit
 
 SIZES: Final = {Effort.QUICK: (3, 10), Effort.NORMAL: (3, 10, 30), Effort.LONG: (3, 10, 30)}
@@ -44,15 +44,15 @@ SETTLING_S: Final = 5.0
 HANDSHAKES: Final = 5
 IDLE_CONNECTIONS: Final = (10, 30)
 GOAL_MESH_S: Final = {3: 1.0, 10: 3.0, 30: 15.0}
-GOAL_BACK_S: Final = 2.0
+GOAL_RECONNECT_S: Final = 2.0
 GOAL_CPU_PERCENT: Final = 2.0
 GOAL_MEMORY_MB: Final = 150.0
-AS_SHIPPED: Final = {name: getattr(Settings(), name) for name in ("lease_s", "presence_interval_s", "stagger_s")}
-ALONE: Final = {"port_mapping": False, "local_discovery": False, "public_network": False}
+DEFAULT_TIMINGS: Final = {name: getattr(Settings(), name) for name in ("lease_s", "presence_interval_s", "stagger_s")}
+OFFLINE_SETTINGS: Final = {"port_mapping": False, "local_discovery": False, "public_network": False}
 _PEERS: Final = Path(__file__).with_name("mesh_peers.py")
 
 
-class Peers:
+class PeerProcess:
     """A subprocess that hosts several members."""
 
     def __init__(self, coterie: str, company: int, members: Sequence[tuple[bytes, Sequence[Event]]]) -> None:
@@ -80,17 +80,17 @@ class Peers:
 
 
 @contextmanager
-def mesh(total: int) -> Generator[tuple[Peers, list[Peers]]]:
+def start_mesh(total: int) -> Generator[tuple[PeerProcess, list[PeerProcess]]]:
     """Start a founder in its own process and the other members, all unconnected."""
-    author = Pen()
+    author = EventBuilder()
     entries = {number: author.join(number) for number in range(2, total + 1)}
     with ExitStack() as stack:
-        founder = Peers(author.coterie, total - 1, [(key(1).seed, [author.genesis])])
+        founder = PeerProcess(author.coterie, total - 1, [(key(1).seed, [author.genesis])])
         stack.callback(founder.end)
-        others: list[Peers] = []
+        others: list[PeerProcess] = []
         for place in range(min(PROCESSES, total - 1)):
             numbers = range(2 + place, total + 1, PROCESSES)
-            group = Peers(
+            group = PeerProcess(
                 author.coterie, total - 1, [(key(number).seed, [author.genesis, entries[number]]) for number in numbers]
             )
             stack.callback(group.end)
@@ -100,7 +100,7 @@ def mesh(total: int) -> Generator[tuple[Peers, list[Peers]]]:
         yield founder, others
 
 
-def meet(founder: Peers, others: Sequence[Peers]) -> float:
+def time_mesh_formation(founder: PeerProcess, others: Sequence[PeerProcess]) -> float:
     """Return the seconds from giving the members the founder's address until the mesh is complete."""
     for group in others:
         group.tell({"dial": {"peer": key(1).peer_id, "address": founder.addresses[0]}})
@@ -108,14 +108,14 @@ def meet(founder: Peers, others: Sequence[Peers]) -> float:
     return float(max(ended for _, ended in times) - min(start_time for start_time, _ in times))
 
 
-def cut(founder: Peers) -> float:
+def time_reconnect(founder: PeerProcess) -> float:
     """Drop all of the founder's connections and return the seconds until it has reconnected."""
     founder.tell({"cut": True})
     start_time, ended = founder.hear()
     return float(ended - start_time)
 
 
-async def handshake_s() -> float:
+async def time_handshake() -> float:
     """Time a handshake between two hosts in one process, including the work of both ends."""
     async with open_libp2p_node(1) as one, open_libp2p_node(2) as two:
         one.network.keep_connected(two.peer, two.network.addresses())
@@ -131,12 +131,12 @@ async def handshake_s() -> float:
 
 
 @contextmanager
-def daemon_with(connections: int) -> Generator[DaemonProcess]:
+def run_connected_daemon(connections: int) -> Generator[DaemonProcess]:
     """Start a real daemon with `connections` connected members."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as name, ExitStack() as stack:
         folder = Path(name)
         founding = init_coterie(folder / "daemon", "bench")
-        daemon = DaemonProcess(folder / "daemon", settings={**AS_SHIPPED, **ALONE})
+        daemon = DaemonProcess(folder / "daemon", settings={**DEFAULT_TIMINGS, **OFFLINE_SETTINGS})
         stack.enter_context(kill_on_exit(daemon))
         status = daemon.start().wait_until_ready()
         token = daemon.client.invite({"roles": ["work"], "uses": connections, "valid_s": 600.0})["token"]
@@ -146,7 +146,7 @@ def daemon_with(connections: int) -> Generator[DaemonProcess]:
             members.append(
                 (load_or_create_identity(folder / str(number) / IDENTITY_FILE).seed, (*founding.events, *joined.events))
             )
-        peers = Peers(Cid(status["coterie"]), 1, members)
+        peers = PeerProcess(Cid(status["coterie"]), 1, members)
         stack.callback(peers.end)
         peers.hear()
         peers.tell({"dial": {"peer": status["peer"], "address": status["addresses"][0]}})
@@ -154,25 +154,25 @@ def daemon_with(connections: int) -> Generator[DaemonProcess]:
         yield daemon
 
 
-def idle(connections: int, seconds: float) -> tuple[Cost, float]:
+def measure_idle(connections: int, seconds: float) -> tuple[ResourceUsage, float]:
     """Return the daemon's resource usage and its memory growth in MB."""
-    with daemon_with(connections) as daemon:
+    with run_connected_daemon(connections) as daemon:
         time.sleep(SETTLING_S)
         before = psutil.Process(daemon.pid).memory_info().rss
-        (cost,) = watch([daemon.pid], seconds)
+        (cost,) = measure_usage([daemon.pid], seconds)
         return cost, cost.rss_mb - before / 1e6
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    floor_s = trio.run(handshake_s)
+    floor_s = trio.run(time_handshake)
     for total in SIZES[effort]:
         met: list[float] = []
         back: list[float] = []
         for _ in range(ROUNDS[effort]):
-            with mesh(total) as (founder, others):
-                met.append(meet(founder, others))
+            with start_mesh(total) as (founder, others):
+                met.append(time_mesh_formation(founder, others))
                 time.sleep(SETTLING_S)  # a connection that closes sooner counts as a failed attempt
-                back.append(cut(founder))
+                back.append(time_reconnect(founder))
         pairs, processors = total * (total - 1) / 2, min(os.cpu_count() or 1, total)
         yield Figure(
             what=f"{total} peers know one address, full mesh",
@@ -187,13 +187,13 @@ def measure(effort: Effort) -> Iterator[Figure]:
             what=f"one of {total} lost all connections, back",
             value=median(back),
             unit="s",
-            goal=GOAL_BACK_S,
+            goal=GOAL_RECONNECT_S,
             floor=(total - 1) * floor_s / processors,
             floor_is="a handshake with each",
             note=f"worst {max(back):.2f}",
         )
     for connections in IDLE_CONNECTIONS:
-        cost, growth_mb = idle(connections, IDLE_S[effort])
+        cost, growth_mb = measure_idle(connections, IDLE_S[effort])
         what = f"idle daemon, {connections} connections"
         yield Figure(what=f"{what}, CPU", value=cost.cpu_percent, unit="% of CPU", goal=GOAL_CPU_PERCENT)
         note = f"{growth_mb:+.1f} in {IDLE_S[effort]:g} s; {cost.wake_ups_per_s:.1f} wake-ups a second"

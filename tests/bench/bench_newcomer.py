@@ -14,7 +14,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from bench.testnets import submit, wait_ended
+from bench.testnets import submit, wait_until_finished
 from coterie.app.init_and_join import join
 from coterie.system.wall_clock import unix_ms
 from support.daemon_with_history import OFFLINE_SETTINGS, make_daemon_with_history
@@ -25,10 +25,10 @@ YOUNG_EVENTS = 1_000
 TIMES_FLOOR_MAX = 2.0
 AGO_MS = 10 * 86_400_000
 LABEL = "new"
-WHOLE_S_MAX = 600.0
+FULL_SYNC_S_MAX = 600.0
 
 
-def first_job_s(folder: Path, events: int) -> tuple[float, float]:
+def time_first_job(folder: Path, events: int) -> tuple[float, float]:
     """Return the seconds until the new peer finishes its first job, and until it has the whole clock."""
     old = make_daemon_with_history(folder / "old", events, unix_ms() - AGO_MS)
     new = DaemonProcess(folder / "new", settings={**OFFLINE_SETTINGS, "slots": 1, "labels": [LABEL]})
@@ -41,18 +41,18 @@ def first_job_s(folder: Path, events: int) -> tuple[float, float]:
         run = submit(old.client, "true", LABEL)["run"]
         start_time = time.perf_counter()
         new.start()
-        ended = wait_ended(old.client, run, WHOLE_S_MAX)
+        ended = wait_until_finished(old.client, run, FULL_SYNC_S_MAX)
         job_s = time.perf_counter() - start_time
         assert ended["status"] == "success", ended
-        until(lambda: new.client.clock()["digest"] == old.client.clock()["digest"], bool, WHOLE_S_MAX)
+        until(lambda: new.client.clock()["digest"] == old.client.clock()["digest"], bool, FULL_SYNC_S_MAX)
         return job_s, time.perf_counter() - start_time
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Compare a short history with a long one."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as name:
-        young_s, _ = first_job_s(Path(name, "young"), YOUNG_EVENTS)
-        old_s, whole_s = first_job_s(Path(name, "aged"), EVENTS[effort])
+        young_s, _ = time_first_job(Path(name, "young"), YOUNG_EVENTS)
+        old_s, whole_s = time_first_job(Path(name, "aged"), EVENTS[effort])
     yield Figure(
         what=f"a new peer's first job, after {EVENTS[effort]:,} events",
         value=old_s,

@@ -14,9 +14,9 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.bench_catchup import store_events, write_history
-from bench.bench_idle import watch
+from bench.bench_idle import measure_usage
 from bench.figures import Effort, Figure, main, percentile
-from bench.testnets import client_of, config_of, submit, testnet, wait_ended, wait_until
+from bench.testnets import make_client, render_config, submit, testnet, wait_until, wait_until_finished
 from coterie.admin.testnet.processes import start_daemon, stop_daemons
 from coterie.client.calls.client import Client
 from coterie.dashboard.files import StaticFiles
@@ -27,13 +27,13 @@ from support.dashboard_harness import DashboardClient
 
 EVENTS: Final = {Effort.QUICK: 9_200, Effort.NORMAL: 92_000, Effort.LONG: 92_000}
 """A run has about nine events."""
-NEWS: Final = {Effort.QUICK: 5, Effort.NORMAL: 15, Effort.LONG: 40}
-WATCHED_S: Final = {Effort.QUICK: 8.0, Effort.NORMAL: 20.0, Effort.LONG: 60.0}
+UPDATES: Final = {Effort.QUICK: 5, Effort.NORMAL: 15, Effort.LONG: 40}
+SAMPLE_S: Final = {Effort.QUICK: 8.0, Effort.NORMAL: 20.0, Effort.LONG: 60.0}
 LOG_BYTES: Final = {Effort.QUICK: 10_000_000, Effort.NORMAL: 100_000_000, Effort.LONG: 100_000_000}
 PAGES: Final = 20
 READY_S: Final = 120.0
 SETTLING_S: Final = 6.0
-NEWS_APART_S: Final = 2.5
+UPDATE_INTERVAL_S: Final = 2.5
 """The dashboard repeats a request at most once per second, and each run changes twice."""
 
 PAINT: Final = """
@@ -50,7 +50,7 @@ PAINT: Final = """
     }
     return samples;
 """
-NEWS_SEEN: Final = """
+UPDATE_SCRIPT: Final = """
     await page.waitForFunction(() => !location.hash);
     await page.evaluate(() => {
         window.seen = {};
@@ -71,18 +71,18 @@ def measure(effort: Effort) -> Iterator[Figure]:
         stop_daemons(state.peers)
         [peer] = state.peers
         store_events(peer, write_history(peer, EVENTS[effort]))
-        peer = start_daemon(peer, config_of(state))
+        peer = start_daemon(peer, render_config(state))
         state.with_peer(peer).save()
-        client = client_of(peer)
+        client = make_client(peer)
         wait_until(lambda: _is_up(client), "the daemon", READY_S, 0.1)
         for row in client._get("/v1/runs?status=running&limit=200")["rows"]:
             client.cancel(row["run"], "synthetic run without a plan")
-        idle = watch([peer.pid], WATCHED_S[effort])[0].cpu_percent
-        yield from _lists(client)
-        yield from _long_log(client, LOG_BYTES[effort])
-        yield from _first_page(client)
-        yield from _news(client, NEWS[effort])
-        yield from _many_pages(client, peer.pid, WATCHED_S[effort], idle)
+        idle = measure_usage([peer.pid], SAMPLE_S[effort])[0].cpu_percent
+        yield from _measure_lists(client)
+        yield from _measure_long_log(client, LOG_BYTES[effort])
+        yield from _measure_first_load(client)
+        yield from _measure_update_latency(client, UPDATES[effort])
+        yield from _measure_many_dashboards(client, peer.pid, SAMPLE_S[effort], idle)
 
 
 def _is_up(client: Client) -> bool:
@@ -98,7 +98,7 @@ def _timed_ms(ask: Callable[[], object]) -> float:
     return (time.perf_counter() - start) * 1e3
 
 
-def _lists(client: Client) -> Iterator[Figure]:
+def _measure_lists(client: Client) -> Iterator[Figure]:
     total = sum(client.status()["runs"].values())
     first = _timed_ms(lambda: client._get("/v1/runs"))
     later = percentile([_timed_ms(lambda: client._get("/v1/runs?status=failure")) for _ in range(10)], 50)
@@ -106,9 +106,9 @@ def _lists(client: Client) -> Iterator[Figure]:
     yield Figure(what="  later, filtered", value=later, unit="ms")
 
 
-def _long_log(client: Client, size: int) -> Iterator[Figure]:
+def _measure_long_log(client: Client, size: int) -> Iterator[Figure]:
     run = submit(client, f"yes {'x' * 99} | head -c {size}")["run"]
-    wait_ended(client, run, READY_S)
+    wait_until_finished(client, run, READY_S)
     lines, search = f"/v1/workflows/{run}/lines/job", f"/v1/workflows/{run}/search/job"
     first = _timed_ms(lambda: client._get(f"{lines}?from=-200"))
     yield Figure(what=f"the end of a log of {size // 1_000_000} MB", value=first, unit="ms")
@@ -119,7 +119,7 @@ def _long_log(client: Client, size: int) -> Iterator[Figure]:
     yield Figure(what="  a search through all of it", value=searched, unit="ms")
 
 
-def _first_page(client: Client) -> Iterator[Figure]:
+def _measure_first_load(client: Client) -> Iterator[Figure]:
     url = client.open_dashboard()["url"]
     samples: list[list[float]] = get_browser().visit(url, PAINT, url)
     paint, answered, empty = (percentile(times, 50) for times in zip(*samples, strict=True))
@@ -128,38 +128,38 @@ def _first_page(client: Client) -> Iterator[Figure]:
     yield Figure(what="all dashboard files", value=StaticFiles().get_transfer_size() / 1000, unit="KB", goal=100)
 
 
-def _news(client: Client, count: int) -> Iterator[Figure]:
+def _measure_update_latency(client: Client, count: int) -> Iterator[Figure]:
     """Measure the time from the response to a submission until the run appears on the dashboard."""
     url = client.open_dashboard()["url"]
     submitted: dict[str, int] = {}
     with ThreadPoolExecutor(1) as pool:
-        page = pool.submit(get_browser().visit, url, NEWS_SEEN, (count + 3) * NEWS_APART_S * 1e3)
-        time.sleep(2 * NEWS_APART_S)
+        page = pool.submit(get_browser().visit, url, UPDATE_SCRIPT, (count + 3) * UPDATE_INTERVAL_S * 1e3)
+        time.sleep(2 * UPDATE_INTERVAL_S)
         for _ in range(count):
             submitted[submit(client, "true", "a-machine-that-is-not-there")["run"]] = unix_ms()
-            time.sleep(NEWS_APART_S)
+            time.sleep(UPDATE_INTERVAL_S)
         seen: dict[str, float] = page.result()
     latencies = [seen[run] - at for run, at in submitted.items() if run in seen]
     note = f"p90 {percentile(latencies, 90):.0f}, {len(latencies)} of {count} were seen"
     yield Figure(what="new run visible", value=percentile(latencies, 50), unit="ms", goal=100, note=note)
 
 
-def _many_pages(client: Client, pid: int, watched_s: float, idle: float) -> Iterator[Figure]:
+def _measure_many_dashboards(client: Client, pid: int, watched_s: float, idle: float) -> Iterator[Figure]:
     """Measure the load of many dashboards. They are simulated, because real browsers would starve the daemon."""
     with ExitStack() as pages:
         for _ in range(PAGES):
-            pages.enter_context(_open_page(client.open_dashboard()["url"]))
+            pages.enter_context(_simulate_dashboard(client.open_dashboard()["url"]))
         time.sleep(SETTLING_S)
-        cost = watch([pid], watched_s)[0].cpu_percent
+        cost = measure_usage([pid], watched_s)[0].cpu_percent
     time.sleep(SETTLING_S)
-    alone = watch([pid], watched_s)[0].cpu_percent
+    alone = measure_usage([pid], watched_s)[0].cpu_percent
     yield Figure(what=f"{PAGES} open tabs", value=cost - alone, unit="% of CPU", goal=2.0, note=f"total {cost:.2f}")
     served = "dashboard served, no tab open"
     yield Figure(what=served, value=alone, unit="% of CPU", floor=idle, floor_is="never opened")
 
 
 @contextmanager
-def _open_page(url: str) -> Generator[None]:
+def _simulate_dashboard(url: str) -> Generator[None]:
     """Simulate a dashboard: follow the feed and request the overview after each change."""
     page = DashboardClient(url).log_in()
     with socket.create_connection(("127.0.0.1", page.port)) as feed:

@@ -17,7 +17,7 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_engine import CHAIN, FAN, chain, engine_s, fan
+from bench.bench_engine import CHAIN, FAN, build_chain, build_fan_out, time_engine
 from bench.figures import Effort, Figure, main
 
 HERE: Final = Path(__file__).resolve().parent
@@ -44,7 +44,7 @@ def install() -> Path:
     return python
 
 
-def peer_us(python: Path, name: str) -> tuple[float, float]:
+def time_other_engine_us(python: Path, name: str) -> tuple[float, float]:
     """Return the microseconds per task for the chain and the fan-out."""
     run = subprocess.run(
         [python, HERE / "peers" / f"peer_{name}.py"],
@@ -57,12 +57,12 @@ def peer_us(python: Path, name: str) -> tuple[float, float]:
     return float(result["chain_us"]), float(result["fan_us"])
 
 
-def our_us(strict: bool) -> tuple[float, float]:
+def time_coterie_us(strict: bool) -> tuple[float, float]:
     """Measure Coterie's engine, for comparison with the other engines' two workers."""
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
         stores = [Path(folder) / "chain.db", Path(folder) / "fan.db"] if strict else [None, None]
-        chain_s = engine_s(chain(CHAIN), stores[0])
-        fan_s = engine_s(fan(FAN), stores[1])
+        chain_s = time_engine(build_chain(CHAIN), stores[0])
+        fan_s = time_engine(build_fan_out(FAN), stores[1])
     return chain_s / CHAIN * MICRO, fan_s / (FAN + 1) * MICRO
 
 
@@ -71,10 +71,10 @@ def measure(effort: Effort) -> Iterator[Figure]:
     python = install()
     samples: dict[str, list[tuple[float, float]]] = {"strict": [], "nothing": [], **{name: [] for name in PEERS}}
     for _ in range(ROUNDS[effort]):
-        samples["strict"].append(our_us(strict=True))
+        samples["strict"].append(time_coterie_us(strict=True))
         for name in PEERS:
-            samples[name].append(peer_us(python, name))
-        samples["nothing"].append(our_us(strict=False))
+            samples[name].append(time_other_engine_us(python, name))
+        samples["nothing"].append(time_coterie_us(strict=False))
     for place, what in enumerate(("chain of 100", "fan-out of 1,000")):
         medians = {name: statistics.median(pair[place] for pair in pairs) for name, pairs in samples.items()}
         yield Figure(what=f"{what}: Coterie, SQLite, fsynced", value=medians["strict"], unit="us/task")

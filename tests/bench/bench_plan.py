@@ -19,7 +19,7 @@ CHAIN = 10
 """The number of jobs that wait for one another."""
 
 
-def workflow(jobs: int) -> str:
+def make_workflow(jobs: int) -> str:
     """A file of jobs with two steps each."""
     return "on: push\njobs:\n" + "".join(
         f"  job{number}:\n    runs-on: ubuntu-latest\n    needs: [{f'job{number - 1}' if number % CHAIN else ''}]\n"
@@ -28,7 +28,7 @@ def workflow(jobs: int) -> str:
     )
 
 
-def matrices(jobs: int) -> str:
+def make_matrix_workflow(jobs: int) -> str:
     """Return a workflow whose matrices have `jobs` combinations in total."""
     values = list(range(100))
     return "on: push\njobs:\n" + "".join(
@@ -38,7 +38,7 @@ def matrices(jobs: int) -> str:
     )
 
 
-def alternating_ms(floor: Callable[[], object], ours: Callable[[], object], rounds: int) -> tuple[float, float]:
+def time_alternating_ms(floor: Callable[[], object], ours: Callable[[], object], rounds: int) -> tuple[float, float]:
     """Return the best time of each function in milliseconds. They alternate, so that load affects both."""
     times: tuple[list[float], list[float]] = ([], [])
     for _ in range(rounds):
@@ -51,11 +51,11 @@ def alternating_ms(floor: Callable[[], object], ours: Callable[[], object], roun
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure files with many jobs, then with many matrix combinations."""
-    for what, make in (("jobs", workflow), ("matrix combinations", matrices)):
+    for what, make in (("jobs", make_workflow), ("matrix combinations", make_matrix_workflow)):
         for jobs, goal_ms in GOALS_MS.items():
             text = make(jobs)
             assert len(plan_workflow("ci.yml", text, event="push").jobs) == jobs
-            floor_ms, ours_ms = alternating_ms(
+            floor_ms, ours_ms = time_alternating_ms(
                 lambda: yaml.load(text, Loader=yaml.CSafeLoader),  # noqa: B023 - called immediately
                 lambda: plan_workflow("ci.yml", text, event="push"),  # noqa: B023 - called immediately
                 ROUNDS[effort],

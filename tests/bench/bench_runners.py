@@ -24,7 +24,7 @@ PAUSE_S = 0.5
 WAIT_S = 60.0
 
 
-def waits_ms(scale_set: FakeScaleSet, rounds: int) -> list[float]:
+def measure_waits_ms(scale_set: FakeScaleSet, rounds: int) -> list[float]:
     """Milliseconds from each job to the runner that takes it."""
     scale_set.wait_until(lambda: scale_set.capacity > 0, WAIT_S)
     times: list[float] = []
@@ -42,7 +42,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         os.environ |= {"GITHUB_API_URL": scale_set.url, "GH_TOKEN": "secret-token"}
         program = install_fake_runner(Path(folder) / "program")
         with testnet(3, github={"runners": ["acme"], "runner_dir": str(program)}):
-            times = waits_ms(scale_set, WARM_UP + ROUNDS[effort])[WARM_UP:]
+            times = measure_waits_ms(scale_set, WARM_UP + ROUNDS[effort])[WARM_UP:]
     for percent in (50, 99):
         what = f"queued at GitHub to runner started, p{percent}"
         yield Figure(what=what, value=percentile(times, percent), unit="ms", goal=GOAL_MS)

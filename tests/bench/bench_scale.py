@@ -14,13 +14,13 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_idle import processor_s, watch
+from bench.bench_idle import measure_usage, read_cpu_seconds
 from bench.figures import Effort, Figure, main
-from bench.testnets import client_of, testnet, wait_ended, workflow
+from bench.testnets import make_client, make_workflow, testnet, wait_until_finished
 from coterie.client.calls.client import Client
 
 JOBS: Final = {Effort.QUICK: (10, 80), Effort.NORMAL: (40, 500), Effort.LONG: (40, 1_000)}
-CELLS_MAX: Final = 250
+COMBINATIONS_MAX: Final = 250
 REGISTERED: Final = {Effort.QUICK: (10, 100), Effort.NORMAL: (10, 1_000), Effort.LONG: (10, 1_000)}
 EVENTS: Final = 10
 PEERS: Final = {Effort.QUICK: (3, 6), Effort.NORMAL: (3, 12), Effort.LONG: (3, 20)}
@@ -31,9 +31,9 @@ GROWTH_MAX: Final = 1.5
 GOAL_EVENT_MS: Final = 10.0
 
 
-def matrices(jobs: int) -> str:
+def make_matrix_workflow(jobs: int) -> str:
     """Return a workflow with `jobs` matrix jobs."""
-    sizes = [min(CELLS_MAX, jobs - start) for start in range(0, jobs, CELLS_MAX)]
+    sizes = [min(COMBINATIONS_MAX, jobs - start) for start in range(0, jobs, COMBINATIONS_MAX)]
     matrix_jobs = {
         f"job{number}": {
             "runs-on": "linux",
@@ -45,35 +45,35 @@ def matrices(jobs: int) -> str:
     return json.dumps({"on": "workflow_dispatch", "jobs": matrix_jobs})
 
 
-def ms_a_job(client: Client, pid: int, jobs: int) -> float:
+def measure_job_ms(client: Client, pid: int, jobs: int) -> float:
     """Return the CPU milliseconds per job of one run."""
-    before = processor_s(pid)
-    run = client.submit({"file": "bench.yml", "text": matrices(jobs)})["run"]
-    wait_ended(client, run, RUN_S_MAX, look_s=1.0)
-    return 1000 * (processor_s(pid) - before) / jobs
+    before = read_cpu_seconds(pid)
+    run = client.submit({"file": "bench.yml", "text": make_matrix_workflow(jobs)})["run"]
+    wait_until_finished(client, run, RUN_S_MAX, look_s=1.0)
+    return 1000 * (read_cpu_seconds(pid) - before) / jobs
 
 
-def ms_an_event(client: Client, pid: int) -> float:
+def measure_event_ms(client: Client, pid: int) -> float:
     """Return the CPU milliseconds for an event that triggers no workflow."""
-    before = processor_s(pid)
+    before = read_cpu_seconds(pid)
     for _ in range(EVENTS):
         client.trigger({"event": "issues"})
-    return 1000 * (processor_s(pid) - before) / EVENTS
+    return 1000 * (read_cpu_seconds(pid) - before) / EVENTS
 
 
-def idle_percent(peers: int, seconds: float) -> float:
+def measure_idle_percent(peers: int, seconds: float) -> float:
     """Return the median CPU percentage of the daemons in an idle testnet."""
     with testnet(peers) as state:
         time.sleep(SETTLING_S)
-        return median(cost.cpu_percent for cost in watch([peer.pid for peer in state.peers], seconds))
+        return median(cost.cpu_percent for cost in measure_usage([peer.pid for peer in state.peers], seconds))
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure each cost at small and large scale."""
     with testnet(1) as state:
-        client, pid = client_of(state.peers[0]), state.peers[0].pid
-        ms_a_job(client, pid, 5)  # warm up lazy imports
-        few, many = (ms_a_job(client, pid, jobs) for jobs in JOBS[effort])
+        client, pid = make_client(state.peers[0]), state.peers[0].pid
+        measure_job_ms(client, pid, 5)  # warm up lazy imports
+        few, many = (measure_job_ms(client, pid, jobs) for jobs in JOBS[effort])
         yield Figure(
             what=f"a job in a run of {JOBS[effort][1]:,}",
             value=many,
@@ -85,8 +85,10 @@ def measure(effort: Effort) -> Iterator[Figure]:
         costs: list[float] = []
         for start, end in zip((0, REGISTERED[effort][0]), REGISTERED[effort], strict=True):
             for number in range(start, end):
-                client.register({"name": f"w{number}", "submit": {"file": "w.yml", "text": workflow(f"echo {number}")}})
-            costs.append(ms_an_event(client, pid))
+                client.register(
+                    {"name": f"w{number}", "submit": {"file": "w.yml", "text": make_workflow(f"echo {number}")}}
+                )
+            costs.append(measure_event_ms(client, pid))
         yield Figure(
             what=f"an event that none of {REGISTERED[effort][1]:,} workflows matches",
             value=costs[1],
@@ -95,7 +97,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
             floor=costs[0],
             floor_is=f"none of {REGISTERED[effort][0]}",
         )
-    few, many = (idle_percent(peers, IDLE_S[effort]) for peers in PEERS[effort])
+    few, many = (measure_idle_percent(peers, IDLE_S[effort]) for peers in PEERS[effort])
     yield Figure(
         what=f"an idle peer of a testnet of {PEERS[effort][1]}",
         value=many,

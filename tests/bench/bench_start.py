@@ -18,12 +18,20 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main, percentile
-from bench.testnets import Stamp, client_of, stop_and_read_stamps, submit, timed_testnet, wait_ended, wait_until
+from bench.testnets import (
+    Stamp,
+    make_client,
+    stop_and_read_stamps,
+    submit,
+    timed_testnet,
+    wait_until,
+    wait_until_finished,
+)
 from coterie.admin.testnet.state import TestnetState
 
 SUBMISSIONS = {Effort.QUICK: 15, Effort.NORMAL: 100, Effort.LONG: 300}
 PEERS = 3
-CALM_S = 5.0
+SETTLE_S = 5.0
 PAUSE_S = 0.15
 """Pause between runs, so that announcement rate limiting does not delay the next submission."""
 FLOOR_ROUNDS = 20
@@ -32,7 +40,7 @@ GOAL_P99_MS = 500.0
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class Submission:
     """One submission. Times are Unix nanoseconds; `submitter` and `worker` are peer ids."""
 
     run: str
@@ -48,21 +56,21 @@ class Start:
         return (self.began_ns - self.posted_ns) / 1e6
 
 
-def start_one(state: TestnetState, number: int) -> Start:
+def start_one(state: TestnetState, number: int) -> Submission:
     """Submit a run and wait for it to finish."""
     peer = state.peers[number % len(state.peers)]
-    client, began = client_of(peer), state.dir.parent / f"began-{number}"
+    client, began = make_client(peer), state.dir.parent / f"began-{number}"
     posted_ns = time.time_ns()
     run = str(submit(client, f'echo "$EPOCHREALTIME" > {began}')["run"])
     answered_ns = time.time_ns()
     wait_until(began.exists, "the first step")
-    job = wait_ended(client, run)["jobs"][0]
+    job = wait_until_finished(client, run)["jobs"][0]
     seconds, micros = began.read_text().split(".")
     began.unlink()
-    return Start(run, peer.peer, job["peer"], posted_ns, answered_ns, (int(seconds) * 10**6 + int(micros)) * 1000)
+    return Submission(run, peer.peer, job["peer"], posted_ns, answered_ns, (int(seconds) * 10**6 + int(micros)) * 1000)
 
 
-def floor_ms(folder: Path) -> float:
+def time_baseline_ms(folder: Path) -> float:
     """Return the median time for a bare interpreter to start bash and run its first line."""
     code = "import os,sys; os.execv('/bin/bash', ['bash', '-c', sys.argv[1]])"
     times: list[float] = []
@@ -76,7 +84,7 @@ def floor_ms(folder: Path) -> float:
     return percentile(times, 50)
 
 
-def parts_of(start: Start, stamps: dict[str, list[Stamp]]) -> dict[str, float]:
+def split_into_phases(start: Submission, stamps: dict[str, list[Stamp]]) -> dict[str, float]:
     """Break one start down into its phases, in milliseconds."""
 
     def at(peer: str, what: str) -> int:
@@ -97,9 +105,9 @@ def parts_of(start: Start, stamps: dict[str, list[Stamp]]) -> dict[str, float]:
 def measure(effort: Effort) -> Iterator[Figure]:
     """Report p50 and p99, then the median of each phase for local and for remote runs."""
     with timed_testnet(PEERS) as state:
-        floor = floor_ms(state.dir.parent)
-        time.sleep(CALM_S)
-        starts: list[Start] = []
+        floor = time_baseline_ms(state.dir.parent)
+        time.sleep(SETTLE_S)
+        starts: list[Submission] = []
         for number in range(SUBMISSIONS[effort]):
             starts.append(start_one(state, number))
             time.sleep(PAUSE_S)
@@ -120,15 +128,15 @@ def measure(effort: Effort) -> Iterator[Figure]:
             floor_is=floor_is,
             note=note,
         )
-    yield from _parts("run by the submitter", local, stamps)
-    yield from _parts("run by another peer", remote, stamps)
+    yield from _summarize_phases("run by the submitter", local, stamps)
+    yield from _summarize_phases("run by another peer", remote, stamps)
 
 
-def _parts(which: str, starts: Sequence[Start], stamps: dict[str, list[Stamp]]) -> Iterator[Figure]:
+def _summarize_phases(which: str, starts: Sequence[Submission], stamps: dict[str, list[Stamp]]) -> Iterator[Figure]:
     if not starts:
         return
     yield Figure(what=f"p50, {which}", value=percentile([start.ms for start in starts], 50), unit="ms")
-    parts = [parts_of(start, stamps) for start in starts]
+    parts = [split_into_phases(start, stamps) for start in starts]
     for name in parts[0]:
         values = [part[name] for part in parts]
         yield Figure(

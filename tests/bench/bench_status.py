@@ -17,7 +17,7 @@ TIMEOUT_S = 30.0
 GOAL_MS = 100.0
 
 
-def wall_ms(command: Sequence[str]) -> float:
+def time_command_ms(command: Sequence[str]) -> float:
     """Milliseconds from start to end of a command."""
     start = time.perf_counter()
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=TIMEOUT_S)
@@ -30,10 +30,10 @@ def measure(effort: Effort) -> Iterator[Figure]:
         coterie = [str(Path(sys.executable).with_name("coterie")), "--socket", state.peers[0].socket]
         empty = [sys.executable, "-c", "pass"]
         commands = {"status": [*coterie, "status"], "json": [*coterie, "status", "--json"], "empty": empty}
-        times = {name: [wall_ms(command)] for name, command in commands.items()}  # the first one fills caches
+        times = {name: [time_command_ms(command)] for name, command in commands.items()}  # the first one fills caches
         for _ in range(ROUNDS[effort]):
             for name, command in commands.items():
-                times[name].append(wall_ms(command))
+                times[name].append(time_command_ms(command))
     medians = {name: percentile(samples[1:], 50) for name, samples in times.items()}
     for what, name in (("coterie status", "status"), ("coterie status --json", "json")):
         yield Figure(

@@ -24,12 +24,12 @@ JOBS: Final = 20
 _STEP: Final = "      - run: 'true'\n"
 
 
-def job(name: str, steps: int) -> str:
+def make_job(name: str, steps: int) -> str:
     """Return a job as YAML."""
     return f"  {name}:\n    runs-on: any\n    steps:\n{_STEP * steps}"
 
 
-def bare_s(folder: Path, count: int) -> float:
+def time_bare_shell(folder: Path, count: int) -> float:
     """Time a bare shell that runs the same script."""
     shell = shutil.which("bash") or "/bin/sh"
     script = folder / "bare.sh"
@@ -40,7 +40,7 @@ def bare_s(folder: Path, count: int) -> float:
     return time.perf_counter() - start_time
 
 
-async def run_s(bench: RunnerHarness, workflow: str, placement: Placement) -> float:
+async def time_task(bench: RunnerHarness, workflow: str, placement: Placement) -> float:
     """Return the duration of a task in seconds. The task must succeed."""
     task = bench.make_task(workflow, placement=placement)
     start_time = time.perf_counter()
@@ -51,23 +51,23 @@ async def run_s(bench: RunnerHarness, workflow: str, placement: Placement) -> fl
     return took_s
 
 
-async def times(folder: Path, rounds: int) -> tuple[list[float], list[float], list[float], list[float]]:
+async def measure_durations(folder: Path, rounds: int) -> tuple[list[float], list[float], list[float], list[float]]:
     """Seconds of a step, of a bare shell, of an empty job, and of many small jobs."""
     bench = RunnerHarness(folder)
     head = "on: push\njobs:\n"
-    many = head + "".join(job(f"j{number}", 5) for number in range(JOBS))
+    many = head + "".join(make_job(f"j{number}", 5) for number in range(JOBS))
     steps: list[float] = []
     shells: list[float] = []
     jobs: list[float] = []
     runs: list[float] = []
     async with bench.runner.ready():
         for _ in range(rounds):
-            one = await run_s(bench, head + job("it", 1), "job")
-            shells.append(bare_s(folder, STEPS) / STEPS)
-            all_ = await run_s(bench, head + job("it", STEPS + 1), "job")
+            one = await time_task(bench, head + make_job("it", 1), "job")
+            shells.append(time_bare_shell(folder, STEPS) / STEPS)
+            all_ = await time_task(bench, head + make_job("it", STEPS + 1), "job")
             steps.append((all_ - one) / STEPS)
             jobs.append(one - steps[-1])
-            runs.append(await run_s(bench, many, "run"))
+            runs.append(await time_task(bench, many, "run"))
     return steps, shells, jobs, runs
 
 
@@ -75,7 +75,9 @@ def measure(effort: Effort) -> Iterator[Figure]:
     """Measure a step, the per-job overhead, and many concurrent jobs."""
     rounds = {Effort.QUICK: 3, Effort.NORMAL: 9, Effort.LONG: 30}[effort]
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-        step, shell, one, many = (statistics.median(samples) * 1e3 for samples in trio.run(times, Path(folder), rounds))
+        step, shell, one, many = (
+            statistics.median(samples) * 1e3 for samples in trio.run(measure_durations, Path(folder), rounds)
+        )
     yield Figure(
         what="a step `run: true`", value=step, unit="ms", goal=1.5 * shell, floor=shell, floor_is="bash -e FILE"
     )

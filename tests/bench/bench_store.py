@@ -35,21 +35,21 @@ FRAME_BYTES = 60 * 1024
 ROUNDS = 3
 
 
-def history(count: int) -> list[Event]:
+def make_history(count: int) -> list[Event]:
     """Generate a busy clock: claims by ten authors, each with the two newest events as parents."""
     random = Random(1)
     keys = [SigningKey(number.to_bytes(32, "big")) for number in range(1, AUTHORS + 1)]
-    events = [_event(keys[0], None, None, ())]
+    events = [_make_event(keys[0], None, None, ())]
     last: dict[PeerId, Event] = {keys[0].peer_id: events[0]}
     while len(events) < count:
         key = random.choice(keys)
-        event = _event(key, events[0], last.get(key.peer_id), events[-2:])
+        event = _make_event(key, events[0], last.get(key.peer_id), events[-2:])
         last[key.peer_id] = event
         events.append(event)
     return events
 
 
-def _event(key: SigningKey, genesis: Event | None, prev: Event | None, parents: Sequence[Event]) -> Event:
+def _make_event(key: SigningKey, genesis: Event | None, prev: Event | None, parents: Sequence[Event]) -> Event:
     claim = Claim(RunId("r4k7q2m9x1c8"), "test (3.12, linux)", 1, None, {})
     return write_event(
         key,
@@ -63,14 +63,14 @@ def _event(key: SigningKey, genesis: Event | None, prev: Event | None, parents: 
     )
 
 
-def seconds(measure: Callable[[], object]) -> float:
+def time_call(measure: Callable[[], object]) -> float:
     """Return the duration of one call in seconds."""
     start = time.perf_counter()
     measure()
     return time.perf_counter() - start
 
 
-def bare_commits(path: Path, events: Sequence[Event], batch: int) -> float:
+def time_bare_commits(path: Path, events: Sequence[Event], batch: int) -> float:
     """Seconds for inserting the same bytes into one plain table, `batch` rows a transaction, fsynced."""
     with closing(sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)) as connection:
         connection.execute("PRAGMA journal_mode = WAL")
@@ -84,13 +84,13 @@ def bare_commits(path: Path, events: Sequence[Event], batch: int) -> float:
                 connection.executemany("INSERT INTO plain (data) VALUES (?)", rows[start : start + batch])
                 connection.execute("COMMIT")
 
-        return seconds(insert)
+        return time_call(insert)
 
 
-def appends(path: Path, events: Sequence[Event], batch: int) -> float:
+def time_appends(path: Path, events: Sequence[Event], batch: int) -> float:
     """Seconds for appending to a new store, `batch` events a call."""
     with closing(SqliteStore(path)) as store:
-        return seconds(lambda: _append(store, events, batch))
+        return time_call(lambda: _append(store, events, batch))
 
 
 def _append(store: SqliteStore, events: Sequence[Event], batch: int) -> None:
@@ -98,7 +98,7 @@ def _append(store: SqliteStore, events: Sequence[Event], batch: int) -> None:
         store.append(events[start : start + batch])
 
 
-def merge(path: Path, events: Sequence[Event]) -> float:
+def time_merge(path: Path, events: Sequence[Event]) -> float:
     """Seconds for decoding, verifying and storing events that came as bytes."""
     received = [event.data for event in events]
 
@@ -107,10 +107,10 @@ def merge(path: Path, events: Sequence[Event]) -> float:
             store.append([decode_event_untrusted(data) for data in received[start : start + BATCH]])
 
     with closing(SqliteStore(path)) as store:
-        return seconds(lambda: take_in(store))
+        return time_call(lambda: take_in(store))
 
 
-def bare_checks(events: Sequence[Event]) -> float:
+def time_bare_checks(events: Sequence[Event]) -> float:
     """Seconds for checking one signature over each event's bytes."""
     key = NaclKey(bytes(range(32)))
     signed = [(event.data, key.sign(event.data).signature) for event in events]
@@ -119,13 +119,13 @@ def bare_checks(events: Sequence[Event]) -> float:
         for message, signature in signed:
             key.verify_key.verify(message, signature)
 
-    return seconds(check)
+    return time_call(check)
 
 
-def bare_read(path: Path) -> float:
+def time_bare_read(path: Path) -> float:
     """Seconds for reading all rows of the plain table."""
     with closing(sqlite3.connect(path)) as connection:
-        return seconds(lambda: sum(len(row[0]) for row in connection.execute("SELECT data FROM plain")))
+        return time_call(lambda: sum(len(row[0]) for row in connection.execute("SELECT data FROM plain")))
 
 
 def send_all(store: SqliteStore, have: dict[PeerId, Tip]) -> int:
@@ -138,12 +138,12 @@ def send_all(store: SqliteStore, have: dict[PeerId, Tip]) -> int:
         sent += len(frame)
 
 
-def frontier(events: Sequence[Event]) -> dict[PeerId, Tip]:
+def compute_frontier(events: Sequence[Event]) -> dict[PeerId, Tip]:
     """The last event of each author."""
     return {event.header.author: Tip(event.header.seq, event.cid) for event in events}
 
 
-def rate(what: str, count: int, ours_s: float, floor_is: str, floor_s: float, note: str = "") -> Figure:
+def make_rate_figure(what: str, count: int, ours_s: float, floor_is: str, floor_s: float, note: str = "") -> Figure:
     """Events a second, and the floor in the same unit."""
     return Figure(
         what=what,
@@ -163,52 +163,54 @@ def bench_writing(folder: Path, events: list[Event]) -> Iterator[Figure]:
         return min(measure(folder / f"{name}{number}.db") for number in range(ROUNDS))
 
     few, some = events[:ONE_BY_ONE], events[:MERGED]
-    floor_s = best("bare-one", lambda path: bare_commits(path, few, 1))
-    ours_s = best("one", lambda path: appends(path, few, 1))
-    yield rate("store: append, one by one", len(few), ours_s, "bare commit each", floor_s)
-    floor_s = best("bare", lambda path: bare_commits(path, some, BATCH))
-    ours_s = best("batch", lambda path: appends(path, some, BATCH))
-    yield rate(f"store: append, {BATCH} at a time", len(some), ours_s, "bare commits", floor_s)
-    floor_s += best("checks", lambda _: bare_checks(some))
-    ours_s = best("merge", lambda path: merge(path, some))
-    yield rate("store: decode, verify, append", len(some), ours_s, "bare checks and commits", floor_s)
+    floor_s = best("bare-one", lambda path: time_bare_commits(path, few, 1))
+    ours_s = best("one", lambda path: time_appends(path, few, 1))
+    yield make_rate_figure("store: append, one by one", len(few), ours_s, "bare commit each", floor_s)
+    floor_s = best("bare", lambda path: time_bare_commits(path, some, BATCH))
+    ours_s = best("batch", lambda path: time_appends(path, some, BATCH))
+    yield make_rate_figure(f"store: append, {BATCH} at a time", len(some), ours_s, "bare commits", floor_s)
+    floor_s += best("checks", lambda _: time_bare_checks(some))
+    ours_s = best("merge", lambda path: time_merge(path, some))
+    yield make_rate_figure("store: decode, verify, append", len(some), ours_s, "bare checks and commits", floor_s)
 
 
 def bench_reading(folder: Path, events: list[Event]) -> Iterator[Figure]:
     """Measure open, replay and reading missing events on one large store."""
     path = folder / "coterie.db"
-    filled_s = appends(path, events, BATCH)
-    bare_s = bare_commits(folder / "plain.db", events, BATCH)
+    filled_s = time_appends(path, events, BATCH)
+    bare_s = time_bare_commits(folder / "plain.db", events, BATCH)
     size = f"{path.stat().st_size / len(events):.0f} B on disk for an event of {len(events[-1].data)} B"
-    yield rate(f"store: append, up to {len(events):,}", len(events), filled_s, "bare commits", bare_s, size)
-    opened_s = min(seconds(lambda: SqliteStore(path).close()) for _ in range(ROUNDS))
+    yield make_rate_figure(f"store: append, up to {len(events):,}", len(events), filled_s, "bare commits", bare_s, size)
+    opened_s = min(time_call(lambda: SqliteStore(path).close()) for _ in range(ROUNDS))
     yield Figure(what="store: open", value=opened_s * 1e3, unit="ms")
     with closing(SqliteStore(path)) as store:
-        bare_s = min(bare_read(folder / "plain.db") for _ in range(ROUNDS))
-        replay_s = min(seconds(lambda: sum(len(data) for data in store.replay())) for _ in range(ROUNDS))
-        yield rate("store: replay", len(events), replay_s, "bare read", bare_s)
+        bare_s = min(time_bare_read(folder / "plain.db") for _ in range(ROUNDS))
+        replay_s = min(time_call(lambda: sum(len(data) for data in store.replay())) for _ in range(ROUNDS))
+        yield make_rate_figure("store: replay", len(events), replay_s, "bare read", bare_s)
         yield from bench_missing(store, events, bare_s)
         random = Random(2)
         cids = [random.choice(events).cid for _ in range(5_000)]
-        headers_s = seconds(lambda: [store.header(cid) for cid in cids])
+        headers_s = time_call(lambda: [store.header(cid) for cid in cids])
         yield Figure(what="store: header, at random", value=headers_s / len(cids) * 1e6, unit="us")
 
 
 def bench_missing(store: SqliteStore, events: list[Event], bare_s: float) -> Iterator[Figure]:
     """Measure the reads of a sync session. `bare_s` is the time to read all rows."""
-    all_s = min(seconds(lambda: send_all(store, {})) for _ in range(ROUNDS))
-    yield rate("store: missing, everything", len(events), all_s, "bare read", bare_s)
-    newest = frontier(events[:-NEWEST])
+    all_s = min(time_call(lambda: send_all(store, {})) for _ in range(ROUNDS))
+    yield make_rate_figure("store: missing, everything", len(events), all_s, "bare read", bare_s)
+    newest = compute_frontier(events[:-NEWEST])
     assert send_all(store, newest) == NEWEST
-    newest_s = min(seconds(lambda: send_all(store, newest)) for _ in range(ROUNDS))
-    yield rate(f"store: missing, the newest {NEWEST}", NEWEST, newest_s, "bare read", bare_s * NEWEST / len(events))
-    nothing = frontier(events)
-    nothing_s = min(seconds(lambda: send_all(store, nothing)) for _ in range(ROUNDS))
+    newest_s = min(time_call(lambda: send_all(store, newest)) for _ in range(ROUNDS))
+    yield make_rate_figure(
+        f"store: missing, the newest {NEWEST}", NEWEST, newest_s, "bare read", bare_s * NEWEST / len(events)
+    )
+    nothing = compute_frontier(events)
+    nothing_s = min(time_call(lambda: send_all(store, nothing)) for _ in range(ROUNDS))
     yield Figure(what="store: missing, nothing", value=nothing_s * 1e6, unit="us")
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    events = history(EVENTS[effort])
+    events = make_history(EVENTS[effort])
     with tempfile.TemporaryDirectory() as folder:
         yield from bench_writing(Path(folder), events)
         yield from bench_reading(Path(folder), events)

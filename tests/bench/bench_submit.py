@@ -33,7 +33,7 @@ PAUSE_S = 0.01
 
 
 @contextmanager
-def submitting(path: str) -> Generator[Callable[[], None]]:
+def open_submitter(path: str) -> Generator[Callable[[], None]]:
     """Yield a function that submits the same workflow over one persistent connection."""
     body = json.dumps({"document": DOCUMENT}).encode()
     request = f"POST /v1/executions HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
@@ -49,7 +49,7 @@ def submitting(path: str) -> Generator[Callable[[], None]]:
 
 
 @contextmanager
-def echoing(folder: Path) -> Generator[Callable[[], None]]:
+def open_echo_client(folder: Path) -> Generator[Callable[[], None]]:
     """Yield a function that does a one-byte round trip and commits a row."""
     ours, theirs = socket.socketpair()
     echo = threading.Thread(target=_echo, args=(theirs,))
@@ -75,13 +75,13 @@ def _echo(stream: socket.socket) -> None:
             stream.send(data)
 
 
-def floors_ms(folder: Path, rounds: int) -> list[float]:
+def measure_baseline_ms(folder: Path, rounds: int) -> list[float]:
     """Measure only the floor."""
-    with echoing(folder) as echo:
-        return [_took_ms(echo) for _ in range(rounds)]
+    with open_echo_client(folder) as echo:
+        return [_time_call_ms(echo) for _ in range(rounds)]
 
 
-def _took_ms(act: Callable[[], None]) -> float:
+def _time_call_ms(act: Callable[[], None]) -> float:
     start = time.perf_counter()
     act()
     took_ms = (time.perf_counter() - start) * 1e3
@@ -94,12 +94,12 @@ def measure(effort: Effort) -> Iterator[Figure]:
     with (
         tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder,
         testnet(1) as state,
-        echoing(Path(folder)) as echo,
-        submitting(state.peers[0].socket) as submit,
+        open_echo_client(Path(folder)) as echo,
+        open_submitter(state.peers[0].socket) as submit,
     ):
         for _ in range(20):  # warm up lazy imports
-            _took_ms(submit)
-        pairs = [(_took_ms(echo), _took_ms(submit)) for _ in range(ROUNDS[effort])]
+            _time_call_ms(submit)
+        pairs = [(_time_call_ms(echo), _time_call_ms(submit)) for _ in range(ROUNDS[effort])]
     floors, times = zip(*pairs, strict=True)
     for percent in (50, 99):
         floor = percentile(floors, percent)

@@ -11,9 +11,9 @@ from queue import Queue
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_submit import floors_ms
+from bench.bench_submit import measure_baseline_ms
 from bench.figures import Effort, Figure, main, percentile
-from bench.testnets import client_of, testnet
+from bench.testnets import make_client, testnet
 from coterie.client.calls.client import Client
 
 ROUNDS = {Effort.QUICK: 30, Effort.NORMAL: 150, Effort.LONG: 1000}
@@ -24,7 +24,7 @@ PAUSE_S = 0.15
 WAIT_S = 60.0
 
 
-def work(client: Client, rounds: int, arrivals: "Queue[float]") -> None:
+def run_worker(client: Client, rounds: int, arrivals: "Queue[float]") -> None:
     """Claim and complete tasks, like `coterie task next` and `complete`."""
     for _ in range(rounds):
         task = client.next_task({}, WAIT_S)
@@ -33,10 +33,10 @@ def work(client: Client, rounds: int, arrivals: "Queue[float]") -> None:
         client.complete_task(task["task"], None)
 
 
-def waits_ms(submitter: Client, worker: Client, rounds: int) -> list[float]:
+def measure_waits_ms(submitter: Client, worker: Client, rounds: int) -> list[float]:
     """Milliseconds from each submission to its worker."""
     arrivals = Queue[float]()
-    working = threading.Thread(target=work, args=(worker, rounds, arrivals))
+    working = threading.Thread(target=run_worker, args=(worker, rounds, arrivals))
     working.start()
     times: list[float] = []
     for _ in range(rounds):
@@ -51,9 +51,9 @@ def waits_ms(submitter: Client, worker: Client, rounds: int) -> list[float]:
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure percentiles with two real daemons."""
     with testnet(2) as state, tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
-        one, other = map(client_of, state.peers)
-        times = waits_ms(one, other, WARM_UP + ROUNDS[effort])[WARM_UP:]
-        floors = floors_ms(Path(folder), ROUNDS[effort])
+        one, other = map(make_client, state.peers)
+        times = measure_waits_ms(one, other, WARM_UP + ROUNDS[effort])[WARM_UP:]
+        floors = measure_baseline_ms(Path(folder), ROUNDS[effort])
     for percent, goal in ((50, GOAL_P50_MS), (99, GOAL_P99_MS)):
         yield Figure(
             what=f"task submit to task next on another peer, p{percent}",

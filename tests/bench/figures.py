@@ -58,30 +58,32 @@ class Figure:
 Measure = Callable[[Effort], Iterable[Figure]]
 
 
-def lines_of(figures: Iterable[Figure]) -> Iterator[str]:
+def format_figures(figures: Iterable[Figure]) -> Iterator[str]:
     """Format the figures, one per line."""
     for figure in figures:
-        goal = "" if figure.goal is None else f"{'>=' if figure.better == 'more' else '<='} {_number(figure.goal)}"
-        line = f"{figure.what:<46} {_number(figure.value):>9} {figure.unit:<9} {goal:<10} {figure.verdict:<5}"
+        goal = (
+            "" if figure.goal is None else f"{'>=' if figure.better == 'more' else '<='} {_format_number(figure.goal)}"
+        )
+        line = f"{figure.what:<46} {_format_number(figure.value):>9} {figure.unit:<9} {goal:<10} {figure.verdict:<5}"
         if figure.floor is not None:
             ratio = f", {figure.times_floor:.1f}x" if figure.times_floor is not None else ""
-            line += f" floor {_number(figure.floor)}{ratio} ({figure.floor_is})"
+            line += f" floor {_format_number(figure.floor)}{ratio} ({figure.floor_is})"
         yield line.rstrip() + (f"  {figure.note}" if figure.note else "")
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     if abs(value) >= 1000:
         return f"{value:,.0f}"
     return f"{value:.3g}" if abs(value) < 1 else f"{value:.1f}"
 
 
-def document_of(figure: Figure) -> dict[str, object]:
+def encode_figure(figure: Figure) -> dict[str, object]:
     """Convert a figure to a JSON object."""
     return {**asdict(figure), "verdict": figure.verdict, "times_floor": figure.times_floor}
 
 
-def figure_of(document: dict[str, object]) -> Figure:
-    """Parse the output of `document_of`."""
+def decode_figure(document: dict[str, object]) -> Figure:
+    """Parse the output of `encode_figure`."""
     fields = {name: value for name, value in document.items() if name in Figure.__dataclass_fields__}
     return Figure(**fields)
 
@@ -89,9 +91,9 @@ def figure_of(document: dict[str, object]) -> Figure:
 def main(measure: Measure, arguments: Sequence[str] | None = None) -> None:
     """Run one benchmark and print each figure when it is ready. With --json, print one JSON object per line."""
     options = parse(argparse.ArgumentParser(), arguments)
-    signal.signal(signal.SIGTERM, leave)  # so that the benchmark's subprocesses are stopped
-    for figure in measure(effort_of(options)):
-        text = [json.dumps(document_of(figure))] if options.json else lines_of([figure])
+    signal.signal(signal.SIGTERM, exit_on_signal)  # so that the benchmark's subprocesses are stopped
+    for figure in measure(get_effort(options)):
+        text = [json.dumps(encode_figure(figure))] if options.json else format_figures([figure])
         print(*text, sep="\n", flush=True)
 
 
@@ -104,7 +106,7 @@ def parse(parser: argparse.ArgumentParser, arguments: Sequence[str] | None) -> a
     return parser.parse_args(arguments)
 
 
-def effort_of(options: argparse.Namespace) -> Effort:
+def get_effort(options: argparse.Namespace) -> Effort:
     """Return the effort selected by --quick or --long."""
     return Effort.QUICK if options.quick else Effort.LONG if options.long else Effort.NORMAL
 
@@ -115,6 +117,6 @@ def percentile(values: Sequence[float], percent: float) -> float:
     return ranked[max(1, math.ceil(len(ranked) * percent / 100)) - 1]
 
 
-def leave(_: int, __: FrameType | None) -> None:
+def exit_on_signal(_: int, __: FrameType | None) -> None:
     """Handle SIGTERM by raising SystemExit, so that `finally` blocks run."""
     sys.exit(143)

@@ -14,9 +14,9 @@ from coterie_protocols.scheduling.run_records import compute_run_id
 
 AUTHORS: Final = 10
 RUNS_AT_ONCE: Final = 12
-RIVAL_CLAIMS: Final = 0.05
+COMPETING_CLAIM_RATIO: Final = 0.05
 """The share of tasks that two members claim at once."""
-NEWS_MISSED: Final = 0.3
+STALE_HEADS_RATIO: Final = 0.3
 """The share of events whose author had not yet received the newest event."""
 START_MS: Final = 1_790_000_000_000
 TASKS: Final = (
@@ -26,7 +26,7 @@ TASKS: Final = (
     TaskSpec("deploy", "deploy", ("test",), ("linux",)),
 )
 
-Wish = tuple[PeerId, Op]
+PendingOp = tuple[PeerId, Op]
 """The author of an event that is still to be written, and its op."""
 
 
@@ -39,43 +39,43 @@ class History:
     events: list[Event]
 
 
-def working_history(count: int, seed: int = 1) -> History:
+def make_history(count: int, seed: int = 1) -> History:
     """Generate `count` events after the membership entries, parents first. The result is deterministic."""
     founder = _key(1)
-    writer = _Pen(Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS)])
+    writer = _EventWriter(Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS)])
     newcomer = writer.admit(AUTHORS + 1)
     workers = [writer.admit(number) for number in range(2, AUTHORS + 1)] + [founder]
     entries = [*writer.events]
-    _work(writer, workers, count)
+    _write_events(writer, workers, count)
     return History(newcomer, entries, writer.events[len(entries) :])
 
 
-def own_history(founder: SigningKey, known: Sequence[Event], count: int, start_ms: int) -> list[Event]:
+def make_founder_history(founder: SigningKey, known: Sequence[Event], count: int, start_ms: int) -> list[Event]:
     """Generate `count` events by a founder who is the only member, starting at `start_ms`."""
-    writer = _Pen(Random(1), founder, known, start_ms)
-    _work(writer, [founder, founder], count)
+    writer = _EventWriter(Random(1), founder, known, start_ms)
+    _write_events(writer, [founder, founder], count)
     return writer.events[len(known) :]
 
 
-def continued_history(founder: SigningKey, known: Sequence[Event], count: int, seed: int = 1) -> list[Event]:
+def continue_history(founder: SigningKey, known: Sequence[Event], count: int, seed: int = 1) -> list[Event]:
     """Generate `count` more events, none by existing members, whose daemons continue their own logs.
 
-    The first events admit as many members as `working_history` uses.
+    The first events admit as many members as `make_history` uses.
     """
-    writer = _Pen(Random(seed), founder, known)
+    writer = _EventWriter(Random(seed), founder, known)
     workers = [writer.admit(100 * seed + number) for number in range(AUTHORS)]
-    _work(writer, workers, count - len(workers))
+    _write_events(writer, workers, count - len(workers))
     return writer.events[len(known) :]
 
 
-def _work(writer: "_Pen", workers: list[SigningKey], count: int) -> None:
+def _write_events(writer: "_EventWriter", workers: list[SigningKey], count: int) -> None:
     """Write the next `count` events, interleaving `RUNS_AT_ONCE` runs."""
     end = len(writer.events) + count
-    runs: list[Generator[Wish, Event, None]] = []
-    pending: list[Wish] = []
+    runs: list[Generator[PendingOp, Event, None]] = []
+    pending: list[PendingOp] = []
     while len(writer.events) < end:
         if len(runs) < RUNS_AT_ONCE:
-            run = _run(writer.random, [key.peer_id for key in workers])
+            run = _generate_run_ops(writer.random, [key.peer_id for key in workers])
             runs.append(run)
             pending.append(next(run))
         chosen = writer.random.randrange(len(runs))
@@ -85,7 +85,7 @@ def _work(writer: "_Pen", workers: list[SigningKey], count: int) -> None:
             del runs[chosen], pending[chosen]
 
 
-def _run(random: Random, workers: list[PeerId]) -> Generator[Wish, Event, None]:
+def _generate_run_ops(random: Random, workers: list[PeerId]) -> Generator[PendingOp, Event, None]:
     """Yield the ops of one run in order. The caller sends back the event written for each op."""
     plan = blob_cid_from_digest(random.randbytes(32))
     submit = Submit("ci.yml", "push", plan, plan, {}, 3.0, "job", "normal", 0, TASKS)
@@ -96,7 +96,7 @@ def _run(random: Random, workers: list[PeerId]) -> Generator[Wish, Event, None]:
         consumed = {spec.id: results[spec.id] for spec in TASKS if spec.job in task.needs}
         worker, competitor = random.sample(workers, 2)
         claim = yield worker, Claim(run, task.id, 1, None, consumed)
-        if random.random() < RIVAL_CLAIMS and competitor != worker:
+        if random.random() < COMPETING_CLAIM_RATIO and competitor != worker:
             yield competitor, Claim(run, task.id, 1, None, consumed)
         done = yield worker, _done(random, run, task.id, claim.cid)
         results[task.id] = done.cid
@@ -107,7 +107,7 @@ def _done(random: Random, run: RunId, task: str, claim: Cid) -> Done:
     return Done(run, task, 1, claim, "success", {"version": "1.2.3"}, log, START_MS, START_MS + 4_000, "")
 
 
-class _Pen:
+class _EventWriter:
     """An event writer that uses the heads each author would know as parents."""
 
     def __init__(self, random: Random, founder: SigningKey, known: Sequence[Event], start_ms: int = START_MS) -> None:
@@ -146,7 +146,7 @@ class _Pen:
         """Write the author's next event."""
         prev = self._last[author]
         heads = [*self._heads.values()]
-        if len(heads) > 1 and self.random.random() < NEWS_MISSED:
+        if len(heads) > 1 and self.random.random() < STALE_HEADS_RATIO:
             heads.pop()
         parents = sorted(heads, key=lambda head: (-head.lamport, head.cid))[:PARENTS_MAX]
         event = write_event(

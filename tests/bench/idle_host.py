@@ -23,7 +23,7 @@ TOPIC = "idle"
 HEARTBEAT_S = 1
 
 
-async def idle(addresses: list[str]) -> None:
+async def run_idle_host(addresses: list[str]) -> None:
     """Run one host until standard input is closed."""
     host = cast(Any, new_host)(key_pair=create_new_key_pair())
     router = GossipSub(
@@ -47,4 +47,4 @@ async def idle(addresses: list[str]) -> None:
 
 if __name__ == "__main__":
     configure_log("warning", "auto")  # unconfigured, structlog prints to stdout
-    trio.run(idle, sys.argv[1:])
+    trio.run(run_idle_host, sys.argv[1:])

@@ -35,16 +35,18 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import Stimulus
-from simulation.memory_files import EndlessQuotas, MemoryFiles, server_of
+from simulation.memory_files import MemoryFiles, UnlimitedQuotas, make_request_handler
 from simulation.memory_store import MemoryStore
 from support.peer_harness import FakeRunner
 
-PATIENCE_S: Final = 120.0
-Meet = Callable[[], None]
+TIMEOUT_S: Final = 120.0
+ConnectCallback = Callable[[], None]
 
 
 @asynccontextmanager
-async def member(coterie: Cid, seed: str, events: Sequence[str], met: Meet) -> AsyncGenerator[Libp2pNetwork]:
+async def run_member(
+    coterie: Cid, seed: str, events: Sequence[str], met: ConnectCallback
+) -> AsyncGenerator[Libp2pNetwork]:
     """Run one member. `met` is called after each stimulus, including connects and disconnects."""
     key, store, files = SigningKey(bytes.fromhex(seed)), MemoryStore(), MemoryFiles()
     store.append([decode_event_untrusted(bytes.fromhex(data)) for data in events])
@@ -62,19 +64,19 @@ async def member(coterie: Cid, seed: str, events: Sequence[str], met: Meet) -> A
         return other in replica.state.members
 
     listen = NetworkSettings(coterie=coterie, listen=("/ip4/127.0.0.1/tcp/0",))
-    async with open_network(key, listen, deliver, server_of(files), is_member) as network:
+    async with open_network(key, listen, deliver, make_request_handler(files), is_member) as network:
         async with trio.open_nursery() as nursery:
-            copies = BlobFetcher(files, network, lambda: tuple(replica.state.members), peer.is_alive, EndlessQuotas())
+            copies = BlobFetcher(files, network, lambda: tuple(replica.state.members), peer.is_alive, UnlimitedQuotas())
             nursery.start_soon(peer.run, network, copies)
             yield network
             nursery.cancel_scope.cancel()
 
 
-def _nobody_else(peer: PeerId, *, is_mutual: bool = True) -> None:
+def _skip_tracking(peer: PeerId, *, is_mutual: bool = True) -> None:
     """Do nothing. Replaces the reconnector's `track`, so that no other member is dialed."""
 
 
-async def obey() -> None:
+async def execute_commands() -> None:
     """Execute commands from standard input until it is closed."""
     commands = trio.wrap_file(sys.stdin)
     first = json.loads(await commands.readline())
@@ -86,7 +88,7 @@ async def obey() -> None:
 
     async with AsyncExitStack() as stack:
         networks = [
-            await stack.enter_async_context(member(Cid(first["coterie"]), spec["seed"], spec["events"], met))
+            await stack.enter_async_context(run_member(Cid(first["coterie"]), spec["seed"], spec["events"], met))
             for spec in first["members"]
         ]
         print(json.dumps([network.addresses()[0] for network in networks]), flush=True)
@@ -97,10 +99,10 @@ async def obey() -> None:
                     network.keep_connected(PeerId(target["peer"]), [target["address"]])
                     network.components.reconnector.reset()  # as on daemon startup
                     if target_connections == 1:
-                        network.components.reconnector.track = _nobody_else
+                        network.components.reconnector.track = _skip_tracking
             else:
                 networks[0].components.connections.abort_all()
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TIMEOUT_S):
                 while any(len(network.connected()) < target_connections for network in networks):
                     news = trio.Event()
                     await news.wait()
@@ -109,4 +111,4 @@ async def obey() -> None:
 
 if __name__ == "__main__":
     configure_log("warning", "auto")  # unconfigured, structlog prints to stdout
-    trio.run(obey, clock=BootClock())
+    trio.run(execute_commands, clock=BootClock())

@@ -17,7 +17,16 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.figures import Effort, Figure, document_of, effort_of, figure_of, leave, lines_of, parse
+from bench.figures import (
+    Effort,
+    Figure,
+    decode_figure,
+    encode_figure,
+    exit_on_signal,
+    format_figures,
+    get_effort,
+    parse,
+)
 
 BENCHES: Final = {
     "status": "coterie status, wall-clock time",
@@ -53,7 +62,7 @@ STOP_TIMEOUT_S: Final = 30.0
 """Grace period for a timed-out benchmark to stop its daemons."""
 
 
-def figures_of(name: str, effort: Effort) -> Iterator[Figure]:
+def run_benchmark(name: str, effort: Effort) -> Iterator[Figure]:
     """Run one benchmark and yield its figures. Raise BenchFailed if it fails or times out."""
     command = [sys.executable, str(Path(__file__).with_name(f"bench_{name}.py")), "--json"]
     if effort is not Effort.NORMAL:
@@ -65,7 +74,7 @@ def figures_of(name: str, effort: Effort) -> Iterator[Figure]:
         raise BenchFailed(f"took longer than {TIMEOUT_S[effort]:g} s") from None
     finally:
         _stop(bench)
-    yield from (figure_of(json.loads(line)) for line in output.splitlines())
+    yield from (decode_figure(json.loads(line)) for line in output.splitlines())
     if bench.returncode:
         raise BenchFailed(f"ended with exit code {bench.returncode}")
 
@@ -93,9 +102,9 @@ def run(names: Sequence[str], effort: Effort, as_json: bool) -> bool:
         if not as_json:
             print(f"\n{name}: {BENCHES[name]}", flush=True)
         try:
-            for figure in figures_of(name, effort):
+            for figure in run_benchmark(name, effort):
                 all_met = all_met and figure.verdict != "MISS"
-                text = [json.dumps({"bench": name, **document_of(figure)})] if as_json else lines_of([figure])
+                text = [json.dumps({"bench": name, **encode_figure(figure)})] if as_json else format_figures([figure])
                 print(*text, sep="\n", flush=True)
         except BenchFailed as failure:
             all_met = False
@@ -112,8 +121,8 @@ def main() -> int:
     options = parse(parser, None)
     if unknown := set(options.names) - BENCHES.keys():
         parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(BENCHES)}")
-    signal.signal(signal.SIGTERM, leave)
-    return 0 if run(options.names or list(BENCHES), effort_of(options), options.json) else 1
+    signal.signal(signal.SIGTERM, exit_on_signal)
+    return 0 if run(options.names or list(BENCHES), get_effort(options), options.json) else 1
 
 
 if __name__ == "__main__":

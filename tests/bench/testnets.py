@@ -20,7 +20,7 @@ from coterie.admin.testnet.processes import read_log_tail, stop_daemons
 from coterie.admin.testnet.state import CONFIG_FILE, PeerState, TestnetState
 from coterie.client.calls.client import Client, Document
 
-LOOK_S: Final = 0.002
+POLL_S: Final = 0.002
 END_TIMEOUT_S: Final = 30.0
 LOG_LINES: Final = 30
 _TIMED_DAEMON: Final = Path(__file__).with_name("timed_daemon.py")
@@ -44,11 +44,11 @@ def testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
         directory = Path(folder) / "net"
         try:
             # No sandbox: some benchmarks read files that their steps write.
-            state = lifecycle.start(directory, peers, {"isolation": "host", **overrides}, _say_nothing)
+            state = lifecycle.start(directory, peers, {"isolation": "host", **overrides}, _discard_progress)
             try:
                 yield state
             except Exception:
-                _tell_logs(state)  # the logs are deleted with the testnet
+                _print_logs(state)  # the logs are deleted with the testnet
                 raise
         finally:
             if directory.exists():
@@ -73,25 +73,25 @@ def stop_and_read_stamps(state: TestnetState) -> dict[str, list[Stamp]]:
     killed = stop_daemons(state.peers)
     if killed:
         raise RuntimeError(f"{', '.join(killed)} had to be killed, and left no stamps")
-    return {peer.peer: _stamps_of(peer) for peer in state.peers}
+    return {peer.peer: _read_stamps(peer) for peer in state.peers}
 
 
-def client_of(peer: PeerState) -> Client:
+def make_client(peer: PeerState) -> Client:
     """The client of a peer's daemon."""
     return Client(Path(peer.socket))
 
 
-def workflow(script: str, label: str = "linux") -> str:
+def make_workflow(script: str, label: str = "linux") -> str:
     """The text of a workflow with one job of one step."""
     return json.dumps({"on": "workflow_dispatch", "jobs": {"job": {"runs-on": label, "steps": [{"run": script}]}}})
 
 
 def submit(client: Client, script: str, label: str = "linux") -> Document:
     """Submit a workflow with a single step."""
-    return client.submit({"file": "bench.yml", "text": workflow(script, label)})
+    return client.submit({"file": "bench.yml", "text": make_workflow(script, label)})
 
 
-def wait_until(done: Callable[[], bool], what: str, timeout_s: float = END_TIMEOUT_S, look_s: float = LOOK_S) -> None:
+def wait_until(done: Callable[[], bool], what: str, timeout_s: float = END_TIMEOUT_S, look_s: float = POLL_S) -> None:
     """Poll until `done` returns true. Subscribing to notifications would disturb the measurement."""
     deadline = time.monotonic() + timeout_s
     while not done():
@@ -100,7 +100,7 @@ def wait_until(done: Callable[[], bool], what: str, timeout_s: float = END_TIMEO
         time.sleep(look_s)
 
 
-def wait_ended(client: Client, run: str, timeout_s: float = END_TIMEOUT_S, look_s: float = 0.02) -> Document:
+def wait_until_finished(client: Client, run: str, timeout_s: float = END_TIMEOUT_S, look_s: float = 0.02) -> Document:
     """Wait for a run to finish and return it."""
     document: Document = {}
 
@@ -112,7 +112,7 @@ def wait_ended(client: Client, run: str, timeout_s: float = END_TIMEOUT_S, look_
     return document
 
 
-def config_of(state: TestnetState) -> Path:
+def render_config(state: TestnetState) -> Path:
     """The settings file of all daemons of a testnet."""
     return state.dir / CONFIG_FILE
 
@@ -134,15 +134,15 @@ def _start_timed_daemon(peer: PeerState, config: Path) -> PeerState:
     return replace(peer, pid=process.pid, started=psutil.Process(process.pid).create_time())
 
 
-def _stamps_of(peer: PeerState) -> list[Stamp]:
+def _read_stamps(peer: PeerState) -> list[Stamp]:
     lines = (Path(peer.dir) / _STAMPS_FILE).read_text().splitlines()
     return [Stamp(at_ns, what, whose, tuple(facts)) for at_ns, what, whose, facts in map(json.loads, lines)]
 
 
-def _tell_logs(state: TestnetState) -> None:
+def _print_logs(state: TestnetState) -> None:
     for peer in state.peers:
         print(f"the end of {peer.log}:", *read_log_tail(peer, LOG_LINES), sep="\n  ", file=sys.stderr)
 
 
-def _say_nothing(_: str) -> None:
+def _discard_progress(_: str) -> None:
     """Discard a startup progress message."""

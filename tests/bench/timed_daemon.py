@@ -51,7 +51,7 @@ class TimedStore(SqliteStore):
         super().append(events)
         stamps.append(_cpu())
         now = time.time_ns()
-        stamps.extend((now, *_gist(event)) for event in events)
+        stamps.extend((now, *_summarize_event(event)) for event in events)
 
     def close(self) -> None:
         """Close the store and write the stamps."""
@@ -99,7 +99,7 @@ def _size(frame: bytes) -> list[str]:
     return [type(message).__name__, str(len(frame) - sum(map(len, events)))]
 
 
-def _gist(event: Event) -> tuple[str, str, list[str]]:
+def _summarize_event(event: Event) -> tuple[str, str, list[str]]:
     submitted = [compute_run_id(event.cid, index) for index, op in enumerate(event.ops) if isinstance(op, Submit)]
     claimed = [op.run for op in event.ops if isinstance(op, Claim)]
     return ("submit" if submitted else "claim" if claimed else "event"), event.cid, [*submitted, *claimed]

@@ -64,7 +64,7 @@ def run_plain(seconds: int, rng: Random, seeds: list[bytes], try_all: Callable[[
     """Run random mutations of the seeds for `seconds` and return the exit status."""
     deadline, count = time.monotonic() + seconds, 0
     while time.monotonic() < deadline:
-        data = mangle(seeds, rng)
+        data = mutate(seeds, rng)
         try:
             try_all(data)
         except Exception:  # noqa: BLE001 - any exception is a finding
@@ -76,7 +76,7 @@ def run_plain(seconds: int, rng: Random, seeds: list[bytes], try_all: Callable[[
     return 0
 
 
-def mangle(seeds: list[bytes], rng: Random) -> bytes:
+def mutate(seeds: list[bytes], rng: Random) -> bytes:
     """Return a random seed with one to five mutations."""
     data = bytearray(rng.choice(seeds))
     for _ in range(rng.randrange(1, 6)):

@@ -184,6 +184,6 @@ def corpus() -> list[bytes]:
     ]
 
 
-def coterie_of_vectors() -> Cid:
+def read_vector_coterie_id() -> Cid:
     """Return the ID of the coterie in the test vectors."""
     return Cid(json.loads((VECTORS / "events.json").read_text(encoding="utf-8"))["coterie"])

@@ -6,7 +6,7 @@ import pytest
 
 from coterie_protocols.errors import UserError
 from fuzz.engine_targets import TARGETS, corpus, try_all
-from fuzz.run import mangle
+from fuzz.run import mutate
 
 SEEDS = corpus()
 
@@ -27,4 +27,4 @@ def test_every_target_accepts_some_seed() -> None:
 def test_mutated_examples(seed: int) -> None:
     rng = Random(seed)
     for _ in range(25):
-        try_all(mangle(SEEDS, rng))
+        try_all(mutate(SEEDS, rng))

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage
-from fuzz.run import mangle
+from fuzz.run import mutate
 from fuzz.targets import TARGETS, corpus, event, frame, request, token, try_all
 
 SEEDS = corpus()
@@ -36,7 +36,7 @@ def test_any_bytes(data: bytes) -> None:
 def test_mutated_vectors(seed: int) -> None:
     rng = Random(seed)
     for _ in range(60):
-        try_all(mangle(SEEDS, rng))
+        try_all(mutate(SEEDS, rng))
 
 
 def test_wire_decoders_are_fuzzed() -> None:

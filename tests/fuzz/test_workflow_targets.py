@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from coterie_protocols.errors import BadMessage, UserError
-from fuzz.run import mangle
+from fuzz.run import mutate
 from fuzz.workflow_targets import TARGETS, corpus, try_all
 
 SEEDS = corpus()
@@ -27,4 +27,4 @@ def test_every_target_rejects_invalid_input() -> None:
 def test_mutated_files(seed: int) -> None:
     rng = Random(seed)
     for _ in range(25):
-        try_all(mangle(SEEDS, rng))
+        try_all(mutate(SEEDS, rng))

@@ -75,10 +75,10 @@ def _plan(text: str, files: dict[str, str]) -> None:
     submission = Submission(plan, "push", {}, {}, {"ref": "main"}, files={**files, "ci.yml": text})
     assert decode_submission_untrusted(encode_submission(submission)) == submission
     for job in plan.jobs[:20]:
-        _go_on(submission, job)
+        _expand_planned_job(submission, job)
 
 
-def _go_on(submission: Submission, job: PlannedJob) -> None:
+def _expand_planned_job(submission: Submission, job: PlannedJob) -> None:
     if job.deferred:
         assert expand_job(submission, job.job, NEEDS)
     elif job.call is not None:

@@ -15,7 +15,7 @@ from base64 import standard_b64decode
 from pathlib import Path
 from typing import Any, Final
 
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 CLOSE_S_MAX: Final = 5.0
 TEXTS: Final = (
     "AddFile",
@@ -92,7 +92,7 @@ class Node:
         while not (reply := self._kubo.PubSubNextMessage(subscription)):
             if time.monotonic() > deadline:
                 return None
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         return json.loads(reply)
 
     def listen(self, protocol: str, target: str) -> None:
@@ -105,7 +105,7 @@ class Node:
         self._kubo.CleanupNode(self._repo)
 
 
-def answer(node: Node, request: dict[str, Any], out: int) -> None:
+def handle_request(node: Node, request: dict[str, Any], out: int) -> None:
     """Execute one request and write the response in a single write, so that threads do not interleave lines."""
     reply: dict[str, Any] = {"id": request["id"]}
     try:
@@ -123,7 +123,7 @@ def main() -> None:
     os.chdir(repo)  # The library writes its log to the working directory.
     node = Node(library, repo)
     for line in sys.stdin:
-        threading.Thread(target=answer, args=(node, json.loads(line), out), daemon=True).start()
+        threading.Thread(target=handle_request, args=(node, json.loads(line), out), daemon=True).start()
     closing = threading.Thread(target=node.close, daemon=True)
     closing.start()
     closing.join(CLOSE_S_MAX)

@@ -13,14 +13,14 @@ from coterie_protocols.encoding import Value, blob_cid_from_digest, encode_link
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import LEAF_BYTES, compute_file_cid
 from interop.js_process import js_process
-from protocols.building import Pen, key, raw_body, seal
-from protocols.generate_vectors import story
-from protocols.histories import PLANS, RIVALS, History, Observer, random_moves
-from protocols.mangling import spoilt
+from protocols.builders import EventBuilder, key, raw_body, seal
+from protocols.generate_vectors import build_history
+from protocols.histories import COMPETING_CLAIMS, PLANS, History, Observer, random_moves
+from protocols.mangling import generate_corruptions
 from protocols.odd_signatures import peers_of_small_order
 from support.nightly import mark_nightly
 
-PEN: Final = Pen()
+PEN: Final = EventBuilder()
 EVENT, BLOB, LARGE_BLOB = PEN.coterie, blob_cid_from_digest(bytes(32)), compute_file_cid(bytes(LEAF_BYTES + 1))
 NUMBERS: Final = (*(0, 1, 64, 100, 1000, 1024, 10_000, 1_000_000, 2**53), *(-1, 1.0, 1.5, 1000.5, 2**64 - 1))
 LENGTHS: Final = (32, 64, 256, 400, 512, 16_384)
@@ -68,17 +68,17 @@ def is_accepted(data: bytes) -> bool:
 def test_both_implementations_reject_the_same_events(tmp_path: Path, share: int) -> None:
     """Test one in `share` of all events that have a single mutation."""
     bodies: dict[str, Any] = {}
-    for event in story().events:
+    for event in build_history().events:
         body: Any = raw_body(event)
         for op in body["ops"]:
             if len(json.dumps(op, default=repr)) >= len(json.dumps(bodies.get(op["op"], ""), default=repr)):
                 bodies[op["op"]] = op
-    frame: dict[str, Value] = {**raw_body(story().events[-1]), "author": key(2).peer_id, "ops": []}
-    events = [data for body in spoilt(frame, BOUNDARY_VALUES) for data in try_sign(body)]
+    frame: dict[str, Value] = {**raw_body(build_history().events[-1]), "author": key(2).peer_id, "ops": []}
+    events = [data for body in generate_corruptions(frame, BOUNDARY_VALUES) for data in try_sign(body)]
     events += [
         data
         for op in bodies.values()
-        for mutated in spoilt(op, BOUNDARY_VALUES)
+        for mutated in generate_corruptions(op, BOUNDARY_VALUES)
         for data in try_sign({**frame, "ops": [mutated]})
     ]
     assert len(events) > 5_000
@@ -98,7 +98,7 @@ def test_both_implementations_derive_the_same_state_from_long_histories(seed: in
     with js_process(tmp_path, "compare.js") as process:
         for history_seed in range(seed, seed + 10):
             pen = History(
-                random_moves(history_seed, 150 + history_seed % 4 // 2), RIVALS if history_seed % 2 else PLANS
+                random_moves(history_seed, 150 + history_seed % 4 // 2), COMPETING_CLAIMS if history_seed % 2 else PLANS
             ).pen
             observer = Observer(pen.coterie)
             observer.receive_all(pen.events)

@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from interop.kubo import all_but, kubo_node
+from interop.kubo import kubo_node, make_address_filters
 
 
 def test_filters_block_all_other_networks() -> None:
-    assert all_but(["0.0.0.0/0"]) == ["/ip6/::/ipcidr/0"]
-    assert all_but(["0.0.0.0/1", "128.0.0.0/2"]) == ["/ip6/::/ipcidr/0", "/ip4/192.0.0.0/ipcidr/2"]
+    assert make_address_filters(["0.0.0.0/0"]) == ["/ip6/::/ipcidr/0"]
+    assert make_address_filters(["0.0.0.0/1", "128.0.0.0/2"]) == ["/ip6/::/ipcidr/0", "/ip4/192.0.0.0/ipcidr/2"]
 
 
 def test_nodes_connect_and_restart_after_a_kill(tmp_path: Path) -> None:

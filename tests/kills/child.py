@@ -27,27 +27,27 @@ KEY: Final = "the run"
 RECORDED: Final = "POWER_CUT_LOG" in os.environ
 
 
-def needs_of(number: int) -> list[int]:
+def choose_dependencies(number: int) -> list[int]:
     """Return a step's dependencies: a deterministic choice of up to three of the previous twelve steps."""
     rng = random.Random(number)
     earlier = range(max(0, number - 12), number)
     return sorted(rng.sample(earlier, min(len(earlier), rng.randint(0, 3))))
 
 
-def result_of(number: int, needed: list[int]) -> int:
+def compute_result(number: int, needed: list[int]) -> int:
     """The return value of step `number`."""
     return (sum(needed) * 31 + number * 7 + 1) % 1_000_003
 
 
-def expected() -> list[int]:
+def compute_expected_results() -> list[int]:
     """The return values that all steps must have in the end."""
     values: list[int] = []
     for number in range(STEPS):
-        values.append(result_of(number, [values[need] for need in needs_of(number)]))
+        values.append(compute_result(number, [values[need] for need in choose_dependencies(number)]))
     return values
 
 
-def workflow_on(ledger: int) -> Workflow:
+def build_workflow(ledger: int) -> Workflow:
     """Build the workflow. Its steps write to the file descriptor `ledger`."""
     workflow = Workflow("killed", max_parallel=CONCURRENT)
 
@@ -57,10 +57,10 @@ def workflow_on(ledger: int) -> Workflow:
         if RECORDED:
             power_cut.mark(context.step_id)
         await anyio.sleep(STEP_S)
-        return result_of(int(context.step_id[1:]), list(needed))
+        return compute_result(int(context.step_id[1:]), list(needed))
 
     for number in range(STEPS):
-        workflow.add_task(Task(f"s{number}", work, dependencies=[f"s{need}" for need in needs_of(number)]))
+        workflow.add_task(Task(f"s{number}", work, dependencies=[f"s{need}" for need in choose_dependencies(number)]))
     return workflow
 
 
@@ -69,7 +69,7 @@ async def main(store: str, ledger: str) -> None:
     descriptor = os.open(ledger, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     engine = WorkflowEngine(CONCURRENT, store)
     try:
-        workflow = engine.add_workflow(workflow_on(descriptor))
+        workflow = engine.add_workflow(build_workflow(descriptor))
         result = await engine.execute_workflow(workflow.id, key=KEY)
         print(result.status, *[result.results[f"s{number}"] for number in range(STEPS)])
     finally:

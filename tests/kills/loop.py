@@ -21,7 +21,7 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from coterie.engine.journal.sqlite_journal import SqliteJournal
-from kills.child import CONCURRENT, KEY, STEPS, expected
+from kills.child import CONCURRENT, KEY, STEPS, compute_expected_results
 
 CHILD: Final = Path(__file__).with_name("child.py")
 CHILD_S_MAX: Final = 60.0
@@ -30,7 +30,7 @@ KILL_S_MAX: Final = 0.25
 
 
 @dataclass(slots=True)
-class Tally:
+class Counters:
     """Counters for kills, runs, repeated steps and restart times."""
 
     kills: int = 0
@@ -47,46 +47,46 @@ class Tally:
         )
 
 
-class Broken(AssertionError):
+class InvariantViolation(AssertionError):
     """The engine lost or repeated something."""
 
 
-def kill_until(kills: int, seed: int) -> Tally:
+def kill_until(kills: int, seed: int) -> Counters:
     """Run and kill the program until `kills` is reached. Raise Broken on a violation."""
-    rng, counters = random.Random(seed), Tally()
+    rng, counters = random.Random(seed), Counters()
     while counters.kills < kills:
         with tempfile.TemporaryDirectory(prefix="coterie-kills-") as folder:
-            _one_run(Path(folder), rng, counters, kills)
+            _run_once(Path(folder), rng, counters, kills)
         counters.runs += 1
     return counters
 
 
-def _one_run(folder: Path, chance: random.Random, tally: Tally, kills: int) -> None:
+def _run_once(folder: Path, chance: random.Random, tally: Counters, kills: int) -> None:
     store, ledger = folder / "engine.db", folder / "ledger"
     completed: dict[int, bytes | None] = {}
     running: set[str] = set()
     while True:
-        start_count = len(_starts(ledger))
+        start_count = len(_read_starts(ledger))
         last = tally.kills >= kills
-        output = _child(store, ledger, start_count, None if last else chance.uniform(0, KILL_S_MAX), tally)
+        output = _run_child(store, ledger, start_count, None if last else chance.uniform(0, KILL_S_MAX), tally)
         _check_starts(ledger, start_count, completed, running, tally)
         if output is not None:
             break
         tally.kills += 1
         completed, running = _check_store(folder, completed)
     words = output.split()
-    if words[0] != "completed" or [int(word) for word in words[1:]] != expected():
-        raise Broken(f"unexpected result: {output[:200]}")
+    if words[0] != "completed" or [int(word) for word in words[1:]] != compute_expected_results():
+        raise InvariantViolation(f"unexpected result: {output[:200]}")
 
 
-def _child(store: Path, ledger: Path, told: int, kill_s: float | None, tally: Tally) -> str | None:
+def _run_child(store: Path, ledger: Path, told: int, kill_s: float | None, tally: Counters) -> str | None:
     """Start the program and kill it `kill_s` after its next step starts. Return its output if it exits first."""
     started = time.monotonic()
     child = subprocess.Popen([sys.executable, str(CHILD), str(store), str(ledger)], stdout=subprocess.PIPE, text=True)
     try:
-        while len(_starts(ledger)) == told and child.poll() is None:
+        while len(_read_starts(ledger)) == told and child.poll() is None:
             if time.monotonic() - started > CHILD_S_MAX:
-                raise Broken(f"no step started within {CHILD_S_MAX:g} s")
+                raise InvariantViolation(f"no step started within {CHILD_S_MAX:g} s")
             time.sleep(0.002)
         tally.restart_s.append(time.monotonic() - started)
         try:
@@ -96,7 +96,7 @@ def _child(store: Path, ledger: Path, told: int, kill_s: float | None, tally: Ta
             child.communicate()
             return None
         if child.returncode != 0:
-            raise Broken(f"the program failed with exit code {child.returncode}")
+            raise InvariantViolation(f"the program failed with exit code {child.returncode}")
         return output
     finally:
         if child.poll() is None:
@@ -104,30 +104,32 @@ def _child(store: Path, ledger: Path, told: int, kill_s: float | None, tally: Ta
             child.communicate()
 
 
-def _starts(ledger: Path) -> list[list[str]]:
+def _read_starts(ledger: Path) -> list[list[str]]:
     if not ledger.exists():
         return []
     return [line.split(" ", 2) for line in ledger.read_text().splitlines()]
 
 
-def _check_starts(ledger: Path, told: int, completed: dict[int, bytes | None], running: set[str], tally: Tally) -> None:
+def _check_starts(
+    ledger: Path, told: int, completed: dict[int, bytes | None], running: set[str], tally: Counters
+) -> None:
     """Check that no completed step restarted since the last kill, and that repeated steps had been running."""
-    starts = _starts(ledger)
+    starts = _read_starts(ledger)
     before = {step: attempt for step, attempt, _ in starts[:told]}
     keys = {step: key for step, _, key in starts[:told]}
     repeated = 0
     for step, attempt, key in starts[told:]:
         if int(step[1:]) in completed:
-            raise Broken(f"{step} had completed and started again")
+            raise InvariantViolation(f"{step} had completed and started again")
         if step in before:
             repeated += 1
             if step not in running:
-                raise Broken(f"{step} was started again, but was not running when the program was killed")
+                raise InvariantViolation(f"{step} was started again, but was not running when the program was killed")
             if int(attempt) <= int(before[step]) or key != keys[step]:
-                raise Broken(f"{step} was started again as attempt {attempt} with the key {key}")
+                raise InvariantViolation(f"{step} was started again as attempt {attempt} with the key {key}")
     tally.repeated.append(repeated)
     if repeated > CONCURRENT:
-        raise Broken(f"{repeated} steps were started again; the limit is {CONCURRENT}")
+        raise InvariantViolation(f"{repeated} steps were started again; the limit is {CONCURRENT}")
 
 
 def _check_store(folder: Path, completed: dict[int, bytes | None]) -> tuple[dict[int, bytes | None], set[str]]:
@@ -139,7 +141,7 @@ def _check_store(folder: Path, completed: dict[int, bytes | None]) -> tuple[dict
         try:
             record = journal.by_key(KEY)
             if record is None:
-                raise Broken("the execution is missing from the store")
+                raise InvariantViolation("the execution is missing from the store")
             rows = list(journal.rows(record.id))
             now = {row.position: journal.result(record.id, row.position) for row in rows if row.state == "completed"}
             running = {f"s{row.position}" for row in rows if row.state == "running"}
@@ -147,7 +149,7 @@ def _check_store(folder: Path, completed: dict[int, bytes | None]) -> tuple[dict
             journal.close()
     for position, result in completed.items():
         if now.get(position, b"gone") != result:
-            raise Broken(f"s{position} had returned {result!r}, and now {now.get(position)!r}")
+            raise InvariantViolation(f"s{position} had returned {result!r}, and now {now.get(position)!r}")
     return now, running
 
 

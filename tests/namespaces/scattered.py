@@ -14,17 +14,17 @@ SETTINGS: Final = {"public_network": False, "port_mapping": False}
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class LinkProfile:
     """A link with a one-way delay of `delay_ms` and a packet loss rate of `loss` (0 to 1)."""
 
     delay_ms: float = 0.0
     loss: float = 0.0
 
 
-GOOD_LINE: Final = Line()
+GOOD_LINK: Final = LinkProfile()
 
 
-class Scattered:
+class NamespaceCluster:
     """A cluster of daemons. The first member is the founder, which invites the others."""
 
     def __init__(self, lab: Lab, directory: Path) -> None:
@@ -46,7 +46,7 @@ class Scattered:
         machine.run("ip", "route", "add", "default", "via", str(self._core.address))
         return machine
 
-    def at_home(self, name: str, nat: Nat = "cone", line: Line = GOOD_LINE, **settings: object) -> DaemonProcess:
+    def at_home(self, name: str, nat: Nat = "cone", line: LinkProfile = GOOD_LINK, **settings: object) -> DaemonProcess:
         """Start a member behind its own NAT, which blocks inbound connections."""
         home = self._lab.switch(f"{name}s", f"192.168.{len(self.daemons)}.0/24")
         self._lab.router(f"{name}-box", outside=self._internet, inside=home, nat=nat)
@@ -73,7 +73,7 @@ class Scattered:
             daemon.kill()
 
 
-def all_connected(*daemons: DaemonProcess) -> None:
+def wait_until_all_connected(*daemons: DaemonProcess) -> None:
     """Wait until each daemon is connected to all the others."""
     for daemon in daemons:
         daemon.wait_until_ready()

@@ -22,7 +22,7 @@ _CLONE_NEWNET: Final = 0x40000000
 _TUNSETIFF: Final = 0x400454CA
 _IFF_TAP_NO_PI: Final = 0x0002 | 0x1000
 FRAME_BYTES_MAX: Final = 65536
-UNDER_WAY_MAX: Final = 10_000
+IN_FLIGHT_MAX: Final = 10_000
 READY: Final = "ready"
 
 End = tuple[str, str]
@@ -59,7 +59,7 @@ def _open_tap(end: End) -> int:
     return tap
 
 
-def _carry(ends: tuple[int, int], delay_s: float, loss: float, rng: random.Random) -> None:
+def _forward_frames(ends: tuple[int, int], delay_s: float, loss: float, rng: random.Random) -> None:
     """Forward frames between the two ends forever, each delayed by `delay_s`."""
     in_flight: deque[tuple[float, int, bytes]] = deque()
     selector = selectors.DefaultSelector()
@@ -69,7 +69,7 @@ def _carry(ends: tuple[int, int], delay_s: float, loss: float, rng: random.Rando
         wait_s = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else None
         for key, _ in selector.select(wait_s):
             frame = os.read(key.fd, FRAME_BYTES_MAX)
-            if rng.random() >= loss and len(in_flight) < UNDER_WAY_MAX:
+            if rng.random() >= loss and len(in_flight) < IN_FLIGHT_MAX:
                 in_flight.append((time.monotonic() + delay_s, key.data, frame))
         while in_flight and in_flight[0][0] <= time.monotonic():
             _, target, frame = in_flight.popleft()
@@ -80,7 +80,7 @@ def _carry(ends: tuple[int, int], delay_s: float, loss: float, rng: random.Rando
 def _main(one_space: str, one: str, other_space: str, other: str, delay_s: str, loss: str, seed: str) -> None:
     ends = _open_tap((one_space, one)), _open_tap((other_space, other))
     print(READY, flush=True)  # Signals the parent process.
-    _carry(ends, float(delay_s), float(loss), random.Random(int(seed)))
+    _forward_frames(ends, float(delay_s), float(loss), random.Random(int(seed)))
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from namespaces.lab import Lab, require_lab
-from namespaces.scattered import Scattered, all_connected, peer_of
+from namespaces.scattered import NamespaceCluster, peer_of, wait_until_all_connected
 from support.real_daemon import DaemonProcess, until
 
 pytestmark = pytest.mark.daemons
@@ -21,11 +21,11 @@ jobs:
 
 
 @pytest.fixture
-def scattered(tmp_path: Path) -> Generator[Scattered]:
+def scattered(tmp_path: Path) -> Generator[NamespaceCluster]:
     """Yield an empty cluster, and kill its daemons afterward."""
     require_lab()
     with Lab() as lab:
-        members = Scattered(lab, tmp_path)
+        members = NamespaceCluster(lab, tmp_path)
         try:
             yield members
         finally:
@@ -59,20 +59,20 @@ def wait_for_nat_report(daemon: DaemonProcess, reachable: str, nat: str) -> None
     )
 
 
-def test_hole_punching_connects_members_behind_cone_nats(scattered: Scattered, tmp_path: Path) -> None:
+def test_hole_punching_connects_members_behind_cone_nats(scattered: NamespaceCluster, tmp_path: Path) -> None:
     relay = scattered.in_public("relay", slots=0)
     near, far = scattered.at_home("near"), scattered.at_home("far", labels=["far"])
-    all_connected(relay, near, far)
+    wait_until_all_connected(relay, near, far)
     runs_afar(near, tmp_path)
     until(lambda: relayed(near) + relayed(far), lambda peers: not peers, 20.0)
     relay.kill()
     runs_afar(near, tmp_path)
 
 
-def test_symmetric_nat_falls_back_to_relays_with_failover(scattered: Scattered, tmp_path: Path) -> None:
+def test_symmetric_nat_falls_back_to_relays_with_failover(scattered: NamespaceCluster, tmp_path: Path) -> None:
     relays = [scattered.in_public(name, slots=0) for name in ("one", "two")]
     near, far = scattered.at_home("near"), scattered.at_home("far", "symmetric", labels=["far"])
-    all_connected(*relays, near, far)
+    wait_until_all_connected(*relays, near, far)
     runs_afar(near, tmp_path)
     assert relayed(near) == [peer_of(far)]
     wait_for_nat_report(relays[0], "yes", "open")
@@ -83,16 +83,16 @@ def test_symmetric_nat_falls_back_to_relays_with_failover(scattered: Scattered, 
 
 
 @pytest.mark.nightly
-def test_peer_dialed_from_another_port_is_redialed_from_the_listen_port(scattered: Scattered) -> None:
+def test_peer_dialed_from_another_port_is_redialed_from_the_listen_port(scattered: NamespaceCluster) -> None:
     """Only connections from the listen port reveal the NAT type."""
     relays = [scattered.in_public(name, slots=0) for name in ("one", "two")]
     far = scattered.at_home("far", "symmetric")
-    all_connected(*relays, far)
+    wait_until_all_connected(*relays, far)
     machine = scattered.machines["far"]
     far.stop()
     machine.run("nft", "add table inet port; add chain inet port out { type filter hook output priority 0; }")
     machine.run("nft", "add rule inet port out tcp sport 7411 reject with tcp reset")
-    all_connected(far.start(), *relays)
+    wait_until_all_connected(far.start(), *relays)
     assert far.client.network()["report"]["nat"]["observed"] == []
     machine.run("nft", "delete table inet port")
     wait_for_nat_report(far, "no", "symmetric")

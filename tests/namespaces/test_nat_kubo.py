@@ -8,7 +8,7 @@ import pytest
 
 from interop.kubo import Kubo, kubo_node
 from namespaces.lab import Lab, require_lab
-from namespaces.scattered import Scattered, all_connected, peer_of
+from namespaces.scattered import NamespaceCluster, peer_of, wait_until_all_connected
 from namespaces.test_nat import relayed, runs_afar
 from support.real_daemon import until
 
@@ -20,7 +20,7 @@ PUBLIC_NETWORKS: Final = ("203.0.113.0/24", "198.51.100.0/24")
 
 
 @pytest.fixture
-def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, Scattered]]:
+def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, NamespaceCluster]]:
     """Yield a running Kubo relay and an empty cluster."""
     require_lab()
     relaying = {
@@ -28,7 +28,7 @@ def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, Scattered]]:
         "Swarm": {"RelayService": {"Enabled": True, "ConnectionDurationLimit": f"{CIRCUIT_S}s"}},
     }
     with Lab() as lab:
-        members = Scattered(lab, tmp_path)
+        members = NamespaceCluster(lab, tmp_path)
         machine = members.public_machine("kubo")
         listen = f"/ip4/{machine.address}/tcp/4001"
         with kubo_node(
@@ -41,14 +41,14 @@ def kubo_and_members(tmp_path: Path) -> Generator[tuple[Kubo, Scattered]]:
 
 
 def test_members_run_jobs_through_a_limited_public_relay(
-    kubo_and_members: tuple[Kubo, Scattered], tmp_path: Path
+    kubo_and_members: tuple[Kubo, NamespaceCluster], tmp_path: Path
 ) -> None:
     node, members = kubo_and_members
     near = members.at_home("near", public_network=True, ipfs_nodes=[node.address])
     near.wait_until_ready()
     until(near.client.status, lambda status: any("p2p-circuit" in address for address in status["addresses"]), 30.0)
     far = members.at_home("far", "symmetric", labels=["far"], public_network=True, ipfs_nodes=[node.address])
-    all_connected(near, far)
+    wait_until_all_connected(near, far)
     assert relayed(near) == [peer_of(far)]
     runs_afar(near, tmp_path, seconds=2 * CIRCUIT_S)
     assert relayed(near) == [peer_of(far)]

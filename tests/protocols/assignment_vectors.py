@@ -40,7 +40,7 @@ def cbor_text(text: str) -> bytes:
     return bytes([0x60 + len(text)]) + text.encode()
 
 
-def bits_that_differ(one: bytes, other: bytes) -> int:
+def hamming_distance(one: bytes, other: bytes) -> int:
     """Return the Hamming distance."""
     return sum(bin(a ^ b).count("1") for a, b in zip(one, other, strict=True))
 
@@ -55,7 +55,7 @@ def vector(parent_numbers: list[int], run: str, task: str, attempt: int) -> dict
     peers = [
         {
             "peer": peer,
-            "distance": bits_that_differ(combined, sha(peer.encode())),
+            "distance": hamming_distance(combined, sha(peer.encode())),
             "tie": sha(combined, peer.encode()).hex(),
         }
         for peer in map(peer_id, PEER_KEYS)

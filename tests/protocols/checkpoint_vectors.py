@@ -3,16 +3,16 @@
 from typing import Any
 
 from coterie_protocols.clock.ops import Checkpoint, TriggerKey
-from protocols.building import Pen, cancel, claim, done, register, run_of, submit
+from protocols.builders import EventBuilder, cancel, claim, done, register, run_of, submit
 from protocols.histories import Observer
 
 OLD = 12
 """The number of events that are old enough to prune."""
 
 
-def story() -> Pen:
+def build_history() -> EventBuilder:
     """Build a history with runs before, after, and spanning the pruning horizon."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "submit", "work")
     pen.join(3, "work")
     ended = pen.write(2, submit())
@@ -31,7 +31,7 @@ def story() -> Pen:
 
 def vectors() -> dict[str, Any]:
     """Return a peer's digests before and after it applies a checkpoint."""
-    pen = story()
+    pen = build_history()
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     old = pen.events[:OLD]

@@ -60,8 +60,8 @@ from coterie_protocols.sync.peer_exchange import PeerExchange, sign_peer_record
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, encode_request
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, seal
 from protocols.assignment_vectors import vectors as assignment_vectors
-from protocols.building import (
-    Pen,
+from protocols.builders import (
+    EventBuilder,
     cancel,
     claim,
     done,
@@ -75,16 +75,16 @@ from protocols.building import (
     submit,
     write_unknown,
 )
-from protocols.building import (
+from protocols.builders import (
     seal as seal_event,
 )
 from protocols.checkpoint_vectors import vectors as checkpoint_vectors
 from protocols.histories import Observer
-from protocols.member_vectors import members
-from protocols.odd_events import bad_ops, not_accepted, odd_but_good
+from protocols.member_vectors import build_member_vectors
+from protocols.odd_events import generate_bad_op_events, generate_rejected_events, generate_unusual_valid_events
 from protocols.odd_signatures import peers_of_small_order, signatures
-from protocols.removal_vectors import removals
-from protocols.right_vectors import rights
+from protocols.removal_vectors import build_removal_vectors
+from protocols.right_vectors import build_permission_vectors
 from protocols.submission_vector import submission_vector
 
 BYTE_CYCLE = 251
@@ -92,9 +92,9 @@ DIRECTORY = Path(coterie_protocols.__file__).parent / "vectors"
 Json = dict[str, object]
 
 
-def story() -> Pen:
+def build_history() -> EventBuilder:
     """Build a history that exercises each feature once."""
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     pen.join(2, labels=("gpu",), slots=4)
     pen.join(3, "work")
     pen.join(4, "observe")
@@ -122,11 +122,11 @@ def story() -> Pen:
     _groups(pen)
     pen.write(1, register("nightly", ("0 5 * * *", "UTC")), register("weekly"))
     pen.write(2, Unregister("weekly"))
-    _borders(pen)
+    _write_edge_cases(pen)
     return pen
 
 
-def _deferred(pen: Pen) -> None:
+def _deferred(pen: EventBuilder) -> None:
     """Write two runs with the same trigger key, and expand the deferred job of the valid one."""
     op = submit(spec("test", deferred=True), spec("after", "test"), occasion=TriggerKey("nightly", "0 5 * * */1"))
     first, _ = pen.write(1, op), pen.write(2, op)
@@ -137,7 +137,7 @@ def _deferred(pen: Pen) -> None:
     pen.write(2, claim(run, "test (1)"))
 
 
-def _borders(pen: Pen) -> None:
+def _write_edge_cases(pen: EventBuilder) -> None:
     """Write edge cases that another implementation might interpret differently."""
     pen.write(4, submit(occasion=TriggerKey("nightly", "0 5 * * */1")))  # invalid, so it supersedes no other run
     first = submit(spec("a"), spec("b", "a"), spec("c", deferred=True), spec("d", "c"))
@@ -152,7 +152,7 @@ def _borders(pen: Pen) -> None:
         pen.write(2, register(name), claim(RunId(name), name))
 
 
-def _groups(pen: Pen) -> None:
+def _groups(pen: EventBuilder) -> None:
     """Write runs and a task in one concurrency group: one running, one queued and one superseded."""
     group = ConcurrencyGroup("deploy", pending_max=2)
     pen.write(1, submit(spec("test"), spec("deploy", "test", group=group)))
@@ -161,7 +161,7 @@ def _groups(pen: Pen) -> None:
     pen.write(2, Cancel(run_of(waiting), "newer", waiting=True), Cancel(run, "not this task", "t"))
 
 
-def named(event: Event) -> Json:
+def describe_event(event: Event) -> Json:
     """Return the fields of an event as JSON."""
     header = event.header
     return {
@@ -178,7 +178,7 @@ def named(event: Event) -> Json:
 
 def events() -> Json:
     """Build the vectors of valid events, and of invalid events keyed by their defect."""
-    pen = story()
+    pen = build_history()
     body = raw_body(pen.events[-1])
     author = next(number for number in range(1, 7) if key(number).peer_id == body["author"])
     signer = key(author)
@@ -195,17 +195,17 @@ def events() -> Json:
         "two claims": seal_event(signer, {**body, "ops": [{"op": "claim", "run": "r", "task": "t", "attempt": 1}] * 2}),
         "not a peer id": small,
         "too deep": seal_event(signer, {**body, "ops": [{"op": "later", "x": nested(32)}]}),
-        **dict(bad_ops(pen)),
+        **dict(generate_bad_op_events(pen)),
     }
     seeds = {key(number).peer_id: key(number).seed.hex() for number in range(1, 7)}
     return {
         "about": "SPEC.md section 3; seeds are Ed25519 seeds by peer id",
         "seeds": seeds,
         "coterie": pen.coterie,
-        "good": [named(event) for event in pen.events],
-        "odd but good": {description: data.hex() for description, data in odd_but_good(pen)},
+        "good": [describe_event(event) for event in pen.events],
+        "odd but good": {description: data.hex() for description, data in generate_unusual_valid_events(pen)},
         "bad": {description: data.hex() for description, data in bad.items()},
-        "not accepted": {description: data.hex() for description, data in not_accepted(pen)},
+        "not accepted": {description: data.hex() for description, data in generate_rejected_events(pen)},
     }
 
 
@@ -233,7 +233,7 @@ def nested(depth: int) -> list[Value]:
 
 def messages() -> Json:
     """Build the vectors of one message of each kind and a few invalid messages."""
-    pen = story()
+    pen = build_history()
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     clock = observer.clock
@@ -301,13 +301,13 @@ def messages() -> Json:
 
 def invites() -> Json:
     """Build the vectors of a token, its contents, and joins that must be rejected."""
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     certificate = pen.certificate(900, ("submit", "work"), uses=2, expires_ms=1_800_000_000_000, labels=("gpu",))
     token = LongToken((pen.genesis,), certificate, key(900).seed, ("/ip4/127.0.0.1/tcp/4001/p2p/" + key(1).peer_id,))
     good = pen.join_with(2, certificate, 900, time_ms=1_800_000_000_000)
     expired = pen.join_with(3, certificate, 900, time_ms=1_800_000_000_001)
     by_worker = pen.join(4, issuer=2, parents=[good])
-    foreign = pen.join_with(5, pen.certificate(901, coterie=Pen(7, rules=False).coterie), 901)
+    foreign = pen.join_with(5, pen.certificate(901, coterie=EventBuilder(7, rules=False).coterie), 901)
     return {
         "about": "SPEC.md sections 2 to 4; events are those of newcomers, over the genesis",
         "token": token_to_text(token),
@@ -334,7 +334,7 @@ def invites() -> Json:
 
 def short_tokens() -> list[Json]:
     """Build two tokens: one by the founder with optional fields, and a minimal one by an invited admin."""
-    pen, secret = Pen(rules=False), bytes(range(SECRET_BYTES))
+    pen, secret = EventBuilder(rules=False), bytes(range(SECRET_BYTES))
     pen.join(2, "admin")
     invite, vectors = derive_invite_key(secret), list[Json]()
     members = (
@@ -368,7 +368,7 @@ def short_tokens() -> list[Json]:
 
 def digests() -> Json:
     """Build the vectors of the state digest after each event, in write order."""
-    pen = story()
+    pen = build_history()
     observer = Observer(pen.coterie)
     steps: list[Json] = []
     for event in pen.events:
@@ -419,7 +419,7 @@ def sealed() -> Json:
 
 def rendezvous() -> Json:
     """Build the vectors of a coterie's rendezvous keys and names around an epoch boundary."""
-    coterie, (speaker, listener) = Pen(rules=False).coterie, (key(1).peer_id, key(2).peer_id)
+    coterie, (speaker, listener) = EventBuilder(rules=False).coterie, (key(1).peer_id, key(2).peer_id)
     midnight = 20_000 * EPOCH_MS
     return {
         "about": "SPEC.md section 12",
@@ -500,9 +500,9 @@ def files() -> dict[str, str]:
         "invites": invites(),
         "digests": digests(),
         "checkpoints": checkpoint_vectors(),
-        "members": members(),
-        "removals": removals(),
-        "rights": rights(),
+        "members": build_member_vectors(),
+        "removals": build_removal_vectors(),
+        "rights": build_permission_vectors(),
         "sealed": sealed(),
         "rendezvous": rendezvous(),
         "peer_records": peer_records(),

@@ -22,8 +22,8 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.state import State, Touched
-from protocols.building import (
-    Pen,
+from protocols.builders import (
+    EventBuilder,
     cancel,
     claim,
     done,
@@ -82,7 +82,7 @@ PLANS: tuple[Submit, ...] = (
     ),
 )
 _BREAKING = ConcurrencyGroup("deploy", cancel_in_progress=True)
-RIVALS: tuple[Submit, ...] = (
+COMPETING_CLAIMS: tuple[Submit, ...] = (
     submit(group=GROUP),
     submit(group=_BREAKING),
     submit(spec("t", group=_BREAKING), spec("u", "t", group=GROUP)),
@@ -91,7 +91,7 @@ RIVALS: tuple[Submit, ...] = (
 )
 """Submissions that can preempt each other."""
 NEXT_TICK = replace(submit(occasion=TriggerKey("nightly", "schedule/0 5 * * */2")), event="schedule")
-CELLS: tuple[tuple[TaskSpec, ...], ...] = (
+MATRIX_JOBS: tuple[tuple[TaskSpec, ...], ...] = (
     (spec("d 1", group=GROUP), spec("d 2", fail_fast=True)),
     (spec("d 1"), spec("d 3"), spec("d 4")),
     (spec("e"),),  # collides with the name of another task
@@ -118,7 +118,7 @@ class History:
 
     def __init__(self, moves: Sequence[Move], plans: Sequence[Submit] = PLANS) -> None:
         self.plans = plans
-        self.pen = pen = Pen(rules=len(moves) % 2 == 0)
+        self.pen = pen = EventBuilder(rules=len(moves) % 2 == 0)
         pen.join(2)
         pen.join(3, "work")
         pen.join(4, "observe")
@@ -204,7 +204,7 @@ class History:
                 expansion = expand(
                     claim_op.run,
                     claim_event,
-                    *CELLS[(choice // 3) % len(CELLS)],
+                    *MATRIX_JOBS[(choice // 3) % len(MATRIX_JOBS)],
                     task=claim_op.task,
                     attempt=claim_op.attempt,
                 )

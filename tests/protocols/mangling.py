@@ -17,7 +17,7 @@ values: st.SearchStrategy[Value] = st.recursive(
     scalars, lambda inner: st.lists(inner, max_size=4) | st.dictionaries(texts, inner, max_size=4), max_leaves=12
 )
 
-WRONG: tuple[Value, ...] = (
+INVALID_VALUES: tuple[Value, ...] = (
     None,
     True,
     -1,
@@ -37,27 +37,27 @@ WRONG: tuple[Value, ...] = (
 )
 
 
-def spoilt(value: Value, wrong: Sequence[Value] = WRONG) -> Iterator[Value]:
+def generate_corruptions(value: Value, wrong: Sequence[Value] = INVALID_VALUES) -> Iterator[Value]:
     """Yield variants of the value in which each part in turn is replaced by an invalid value, omitted or duplicated."""
     if isinstance(value, Mapping):
         for key, item in value.items():
             yield {other: other_item for other, other_item in value.items() if other != key}
-            for corrupted in [*wrong, *spoilt(item, wrong)]:
+            for corrupted in [*wrong, *generate_corruptions(item, wrong)]:
                 yield {**value, key: corrupted}
     elif isinstance(value, Sequence) and not isinstance(value, str | bytes):
         for index, item in enumerate(value):
-            for corrupted in [*wrong, *spoilt(item, wrong)]:
+            for corrupted in [*wrong, *generate_corruptions(item, wrong)]:
                 yield [*value[:index], corrupted, *value[index + 1 :]]
         if value:
             yield [*value, *value]
 
 
-def cut(data: bytes) -> Iterator[bytes]:
+def generate_truncations(data: bytes) -> Iterator[bytes]:
     """Yield every proper prefix."""
     return (data[:length] for length in range(len(data)))
 
 
-def flipped(data: bytes) -> Iterator[bytes]:
+def generate_bit_flips(data: bytes) -> Iterator[bytes]:
     """Yield variants in which each byte in turn has one bit flipped, then all bits."""
     for index, byte in enumerate(data):
         for mask in (1 << (index % 8), 0xFF):

@@ -5,20 +5,20 @@ from collections.abc import Iterator
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Rules
 from coterie_protocols.membership.authority import build_rules_op, extract_authority_ops, resolve_authority
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 
 INVITE = 900
 
 
-def members() -> dict[str, object]:
+def build_member_vectors() -> dict[str, object]:
     """Build the vectors for SPEC.md section 6."""
     return {
         "about": "SPEC.md section 6; `rules` is the least `lamport` of those that count",
-        "histories": [_vector(about, pen) for about, pen in histories()],
+        "histories": [_vector(about, pen) for about, pen in generate_histories()],
     }
 
 
-def _vector(about: str, pen: Pen) -> dict[str, object]:
+def _vector(about: str, pen: EventBuilder) -> dict[str, object]:
     authority = resolve_authority(op for event in pen.events for op in extract_authority_ops(event))
     return {
         "about": about,
@@ -29,31 +29,31 @@ def _vector(about: str, pen: Pen) -> dict[str, object]:
     }
 
 
-def histories() -> Iterator[tuple[str, Pen]]:
+def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     """Yield (description, history) pairs."""
     yield from _who_writes_rules()
 
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     reuse(pen)
     yield "without rules the first of three has the place", pen
 
-    pen = Pen()
+    pen = EventBuilder()
     reuse(pen)
     yield "with rules all three stay that used an invitation for one", pen
 
-    yield from _old_coteries()
+    yield from _generate_legacy_coteries()
 
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "observe")
     pen.join_with(2, pen.certificate(INVITE, ("admin",)), INVITE, parents=[pen.write(1), pen.genesis])
     pen.join(3, issuer=2)
     yield "who entered twice has the roles of both entries", pen
 
 
-def _who_writes_rules() -> Iterator[tuple[str, Pen]]:
-    yield "a new coterie has rules from its genesis on", Pen()
+def _who_writes_rules() -> Iterator[tuple[str, EventBuilder]]:
+    yield "a new coterie has rules from its genesis on", EventBuilder()
 
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     pen.join(2, "admin")
     pen.join(3)
     pen.write(3, Rules())
@@ -65,8 +65,8 @@ def _who_writes_rules() -> Iterator[tuple[str, Pen]]:
     yield "of several rules the least Lamport time counts", pen
 
 
-def _old_coteries() -> Iterator[tuple[str, Pen]]:
-    pen = Pen(rules=False)
+def _generate_legacy_coteries() -> Iterator[tuple[str, EventBuilder]]:
+    pen = EventBuilder(rules=False)
     guests = reuse(pen)
     pen.write(1, build_rules_op([op for event in pen.events for op in extract_authority_ops(event)]))
     yield "who was left out when the rules came stays out", pen
@@ -74,18 +74,18 @@ def _old_coteries() -> Iterator[tuple[str, Pen]]:
     pen.join_with(6, pen.certificate(INVITE, ("admin",)), INVITE)
     yield "who came later stays, wherever its place in the order", pen
 
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     guests = reuse(pen)
     pen.write(1, Rules(invalidated_entries=tuple(event.cid for event in guests)))
     yield "rules cannot take the place of the first", pen
 
-    pen = Pen()
+    pen = EventBuilder()
     guests = reuse(pen)
     pen.write(1, Rules(invalidated_entries=tuple(event.cid for event in guests)))
     yield "a coterie that was founded with rules leaves nobody out", pen
 
 
-def reuse(pen: Pen) -> list[Event]:
+def reuse(pen: EventBuilder) -> list[Event]:
     """Join three peers with a single-use admin invitation, and let the second invite a fourth."""
     certificate = pen.certificate(INVITE, ("admin",))
     guests = [pen.join_with(number, certificate, INVITE) for number in (2, 3, 4)]

@@ -59,7 +59,7 @@ def run_name(event: Event, index: int) -> str:
 
 
 @dataclass(frozen=True)
-class Said:
+class RecordedOp:
     """An op and the event that contains it."""
 
     event: Event
@@ -74,7 +74,7 @@ def _rules_in(event: Event) -> list[Rules]:
     return [op for op in event.ops if isinstance(op, Rules)]
 
 
-class Naive:
+class ReferenceState:
     """The members and runs of a set of events."""
 
     def __init__(self, events: Iterable[Event]) -> None:
@@ -169,7 +169,7 @@ class Naive:
     def digest_of(self, name: str) -> list[object]:
         """Return the part of a run that the state digest covers (SPEC.md, section 9)."""
         submitted = self.all_runs()[name]
-        run = NaiveRun(self, name, *submitted) if submitted else None
+        run = ReferenceRun(self, name, *submitted) if submitted else None
         cids_by_task: dict[str, list[list[Cid]]] = {}
         cancels: set[Cid] = set()
         for event in self.events.values():
@@ -244,9 +244,9 @@ class Naive:
         status = run.status(task)
         return ("cancelled", False) if status is None and name in self.void() else (status, run.ready(task))
 
-    def run(self, name: str) -> "NaiveRun":
+    def run(self, name: str) -> "ReferenceRun":
         """Return a valid run by ID."""
-        return NaiveRun(self, name, *self.runs()[name])
+        return ReferenceRun(self, name, *self.runs()[name])
 
 
 def is_tick(op: Submit) -> bool:
@@ -254,7 +254,7 @@ def is_tick(op: Submit) -> bool:
     return op.event == "schedule"
 
 
-def _named(event: Event) -> Iterator[tuple[str, str, ConcurrencyGroup, tuple[int, str] | None]]:
+def _iter_groups(event: Event) -> Iterator[tuple[str, str, ConcurrencyGroup, tuple[int, str] | None]]:
     """Yield (run, task, group, queue position or None) for each concurrency group that an event names."""
     for index, op in enumerate(event.ops):
         if isinstance(op, Submit):
@@ -271,10 +271,10 @@ def _named(event: Event) -> Iterator[tuple[str, str, ConcurrencyGroup, tuple[int
                     yield op.run, task.id, task.group, None
 
 
-class NaiveRun:
+class ReferenceRun:
     """One run in the reference implementation."""
 
-    def __init__(self, world: Naive, name: str, event: Event, op: Submit) -> None:
+    def __init__(self, world: ReferenceState, name: str, event: Event, op: Submit) -> None:
         self.world, self.name, self.event, self.op = world, name, event, op
         self.refused: set[str] = set()
         self.cells: dict[str, list[str]] = {}
@@ -286,13 +286,15 @@ class NaiveRun:
     def _unfold(self, placeholder: TaskSpec) -> None:
         """Replace a deferred task with its matrix tasks, if there are any and they fit."""
         combinations = (
-            {combination.id: combination for combination in self._cells(placeholder)} if placeholder.deferred else {}
+            {combination.id: combination for combination in self._matrix_jobs(placeholder)}
+            if placeholder.deferred
+            else {}
         )
         if not combinations:
             return
         others = {id: task for id, task in self.tasks.items() if id != placeholder.id}
         if (
-            len(combinations) < len(self._cells(placeholder))
+            len(combinations) < len(self._matrix_jobs(placeholder))
             or combinations.keys() & self.ids
             or len(combinations | others) > TASKS_MAX
         ):
@@ -305,14 +307,14 @@ class NaiveRun:
         self.cells[placeholder.id] = list(combinations)
         self.ids |= combinations.keys()
 
-    def _cells(self, placeholder: TaskSpec) -> list[TaskSpec]:
+    def _matrix_jobs(self, placeholder: TaskSpec) -> list[TaskSpec]:
         phase, _, claim, result, *_ = self.verdict(placeholder.id)
         if phase != "ended" or self._status(placeholder.id, result) != "success":
             return []
         author = self.world.events[result].header.author if result else None
         record = [
             (record.event.cid, record.op.tasks)
-            for record in self.said(Expand, placeholder.id)
+            for record in self.get_ops(Expand, placeholder.id)
             if isinstance(record.op, Expand) and record.op.claim == claim and record.event.header.author == author
         ]
         tasks = min(record)[1] if record else ()
@@ -322,13 +324,13 @@ class NaiveRun:
             for combination in tasks
         ]
 
-    def said(self, kind: type[Claim] | type[Release] | type[Done] | type[Expand], task: str) -> list[Said]:
+    def get_ops(self, kind: type[Claim] | type[Release] | type[Done] | type[Expand], task: str) -> list[RecordedOp]:
         """Return the ops of one kind for a task. If an event has several, only the last is used."""
-        last: dict[Cid, Said] = {}
+        last: dict[Cid, RecordedOp] = {}
         for event in self.world.events.values():
             for op in event.ops:
                 if isinstance(op, kind) and op.run == self.name and op.task == task:
-                    last[event.cid] = Said(event, op)
+                    last[event.cid] = RecordedOp(event, op)
         return list(last.values())
 
     def order(self, task: str, attempt: int, peer: PeerId) -> tuple[int, bytes]:
@@ -339,15 +341,15 @@ class NaiveRun:
         distance = sum(bin(a ^ b).count("1") for a, b in zip(combined, sha(peer.encode()), strict=True))
         return distance, sha(combined, peer.encode())
 
-    def valid_claims(self, task: str, attempt: int) -> list[Said]:
+    def valid_claims(self, task: str, attempt: int) -> list[RecordedOp]:
         """Return the workers' claims that supersede a valid claim of the previous attempt and follow no competing
         claim.
         """
         if attempt == 0:
             return []
         before = {record.event.cid for record in self.valid_claims(task, attempt - 1)}
-        valid: list[Said] = []
-        claims = [record for record in self.said(Claim, task) if record.op.attempt == attempt]
+        valid: list[RecordedOp] = []
+        claims = [record for record in self.get_ops(Claim, task) if record.op.attempt == attempt]
         for record in sorted(claims, key=lambda item: item.event.header.lamport):
             assert isinstance(record.op, Claim)
             follows = attempt == 1 or record.op.supersedes in before
@@ -369,7 +371,7 @@ class NaiveRun:
         holder = min(authors, key=rank)
         results = [
             (rank(record.op.claim), record.event.cid, record.op)
-            for record in self.said(Done, task)
+            for record in self.get_ops(Done, task)
             if isinstance(record.op, Done)
             and record.op.attempt == attempt
             and authors.get(record.op.claim) == record.event.header.author
@@ -383,7 +385,7 @@ class NaiveRun:
             isinstance(record.op, Release)
             and record.op.claim == holder
             and record.event.header.author == authors[holder]
-            for record in self.said(Release, task)
+            for record in self.get_ops(Release, task)
         )
         if given_up and attempt - failures >= GIVE_UP_AFTER:
             return "open", attempt + 1, holder, None, failures, True
@@ -424,7 +426,7 @@ class NaiveRun:
         if is_tick(self.op) and self.op.trigger_key and self.op.trigger_key.workflow in begun:
             return True
         past = [self.world.events[cid] for cid in self.world.past[event.cid]]
-        named = [item for other in {e.cid: e for e in [*past, self.event]}.values() for item in _named(other)]
+        named = [item for other in {e.cid: e for e in [*past, self.event]}.values() for item in _iter_groups(other)]
         own_groups = {group.name for run, task, group, _ in named if (run, task) == (self.name, cancel.task)}
         own_position = (self.event.header.lamport, self.name)
         return any(
@@ -433,7 +435,7 @@ class NaiveRun:
             and (group.cancel_in_progress or cancel.waiting)
             and (position is None or position >= own_position)
             for other in past
-            for run, task, group, position in _named(other)
+            for run, task, group, position in _iter_groups(other)
         )
 
     def _began(self, task: str) -> bool:
@@ -448,7 +450,7 @@ class NaiveRun:
     def _status(self, task: str, result: Cid | None) -> str:
         return next(
             record.op.status
-            for record in self.said(Done, task)
+            for record in self.get_ops(Done, task)
             if record.event.cid == result and isinstance(record.op, Done)
         )
 

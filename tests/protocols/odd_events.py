@@ -8,14 +8,14 @@ from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Value, blob_cid_from_digest, encode_link
 from coterie_protocols.formats.unixfs import LEAF_BYTES, compute_file_cid
-from protocols.building import Pen, claim, done, key, raw_body, seal, submit
+from protocols.builders import EventBuilder, claim, done, key, raw_body, seal, submit
 
 AUTHOR = 2
 BLOB = blob_cid_from_digest(bytes(32))
 Named = Iterator[tuple[str, bytes]]
 
 
-def with_op(pen: Pen, op: Mapping[str, Value], **others: Value) -> bytes:
+def with_op(pen: EventBuilder, op: Mapping[str, Value], **others: Value) -> bytes:
     """Return the author's last event, signed again with only this op."""
     last = pen.last[key(AUTHOR).peer_id]
     return seal(key(AUTHOR), {**raw_body(last), "ops": [{**op, **others}]})
@@ -26,7 +26,7 @@ def without(op: Mapping[str, Value], *names: str) -> dict[str, Value]:
     return {name: value for name, value in op.items() if name not in names}
 
 
-def odd_but_good(pen: Pen) -> Named:
+def generate_unusual_valid_events(pen: EventBuilder) -> Named:
     """Yield events with unusual but valid ops."""
     submission, result = op_to_value(submit()), op_to_value(done(RunId("r"), pen.genesis))
     later: dict[str, Value] = {"op": "later"}
@@ -52,7 +52,7 @@ def odd_but_good(pen: Pen) -> Named:
     yield "tasks that need some of their own job", with_op(pen, submission, tasks=needs)
 
 
-def bad_ops(pen: Pen) -> Named:
+def generate_bad_op_events(pen: EventBuilder) -> Named:
     """Yield correctly signed events that must be rejected because of their ops."""
     submission, claimed = op_to_value(submit()), op_to_value(claim(RunId("r")))
     first: Any = raw_body(pen.entries[AUTHOR])
@@ -72,7 +72,7 @@ def bad_ops(pen: Pen) -> Named:
     yield "a cell of no job", with_op(pen, submission, tasks=[{"id": "a"}])
 
 
-def not_accepted(pen: Pen) -> Named:
+def generate_rejected_events(pen: EventBuilder) -> Named:
     """Yield well-formed events that must be rejected when inserted after those of `pen`."""
     last = pen.last[key(AUTHOR).peer_id]
     body, signer = raw_body(last), key(AUTHOR)
@@ -90,5 +90,5 @@ def not_accepted(pen: Pen) -> Named:
     yield "prev by another author", seal(signer, {**body, "prev": encode_link(pen.last[key(1).peer_id].cid)})
     yield "of another coterie", seal(signer, {**body, "coterie": encode_link(last.cid)})
     yield "a first event without a join", seal(signer, {**first, "ops": []})
-    yield "a second genesis", Pen(AUTHOR, rules=False).genesis.data
+    yield "a second genesis", EventBuilder(AUTHOR, rules=False).genesis.data
     yield "a join not over its issuer's entry", entry([pen.entries[3]], 7)

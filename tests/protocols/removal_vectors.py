@@ -5,22 +5,22 @@ from typing import get_args
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RecoveryKey, Remove, Role, SetRoles, SetSuccessor
-from protocols.building import Pen, claim, done, key, run_of, submit
+from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 from protocols.histories import Observer
 
 FOUNDER, ANNA, BEN, CARL, DORA = 1, 2, 3, 4, 5
 PAPER, THIEF = 800, 7
 
 
-def removals() -> dict[str, object]:
+def build_removal_vectors() -> dict[str, object]:
     """Build the vectors for SPEC.md section 6."""
     return {
         "about": "SPEC.md section 6: the members and their roles now, and by event those that its author had then",
-        "histories": [_vector(about, pen) for about, pen in histories()],
+        "histories": [_vector(about, pen) for about, pen in generate_histories()],
     }
 
 
-def _vector(about: str, pen: Pen) -> dict[str, object]:
+def _vector(about: str, pen: EventBuilder) -> dict[str, object]:
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     state = observer.state
@@ -37,9 +37,9 @@ def _vector(about: str, pen: Pen) -> dict[str, object]:
     }
 
 
-def coterie(recovery: int | None = None) -> Pen:
+def build_coterie(recovery: int | None = None) -> EventBuilder:
     """Build a coterie in which the founder invited the admins Anna and Ben, in that order, and the worker Carl."""
-    pen = Pen(recovery=recovery)
+    pen = EventBuilder(recovery=recovery)
     invited: tuple[tuple[int, Role], ...] = ((ANNA, "admin"), (BEN, "admin"), (CARL, "work"))
     for at, (number, role) in enumerate(invited):
         invite = 900 + number
@@ -47,30 +47,32 @@ def coterie(recovery: int | None = None) -> Pen:
     return pen
 
 
-def leave(pen: Pen, member: int, keep: Sequence[int] = (), parents: Sequence[Event] | None = None) -> Event:
+def leave(pen: EventBuilder, member: int, keep: Sequence[int] = (), parents: Sequence[Event] | None = None) -> Event:
     """Write a member's voluntary removal."""
-    return pen.write(member, Remove(key(member).peer_id, 0, None, retained_entries=pen.kept(keep)), parents=parents)
+    return pen.write(
+        member, Remove(key(member).peer_id, 0, None, retained_entries=pen.get_entry_prefixes(keep)), parents=parents
+    )
 
 
-def histories() -> Iterator[tuple[str, Pen]]:
+def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     """Yield (description, history) pairs."""
-    yield "what was finished stays, what was claimed is open, and what came later is void", worked()
+    yield "what was finished stays, what was claimed is open, and what came later is void", build_work_history()
 
-    pen = coterie()
+    pen = build_coterie()
     for prev in (pen.entries[BEN], pen.write(BEN)):
         if prev is pen.entries[BEN]:
             pen.remove(ANNA, BEN)
         pen.remove(BEN, CARL, parents=[pen.genesis], prev=prev)
     yield "who was removed removes nobody, however it dates that", pen
 
-    pen = coterie()
+    pen = build_coterie()
     runs = [pen.write(CARL, submit(workflow=name), prev=pen.entries[CARL]) for name in ("a", "b")]
     pen.write(CARL)
     pen.remove(ANNA, CARL, pen.events[-1])
     assert runs[1].header.seq == runs[0].header.seq
     yield "in a forked log the branch counts that the removal names", pen
 
-    pen = coterie()
+    pen = build_coterie()
     old = pen.write(BEN)
     pen.write(BEN, submit(workflow="new"))
     pen.remove(ANNA, BEN)
@@ -78,15 +80,15 @@ def histories() -> Iterator[tuple[str, Pen]]:
     pen.remove(BEN, CARL, pen.entries[CARL], parents=[old], prev=old)
     yield "a removed machine comes back from a backup that is older than its removal", pen
 
-    pen = coterie()
+    pen = build_coterie()
     parents = [pen.events[-1]]
     for one, other in ((ANNA, BEN), (BEN, FOUNDER), (FOUNDER, ANNA), (BEN, ANNA)):
         pen.remove(one, other, pen.entries[other], parents=parents)
     yield "admins remove each other in a ring", pen
 
-    yield "invitations end with their issuer", invited()
+    yield "invitations end with their issuer", build_invitation_history()
 
-    pen = coterie()
+    pen = build_coterie()
     parents = [pen.events[-1]]
     both = [pen.set_roles(ANNA, CARL, "work", "submit", parents=parents)]
     both.append(pen.set_roles(BEN, CARL, "work", "observe", last=pen.entries[CARL], parents=parents))
@@ -95,7 +97,7 @@ def histories() -> Iterator[tuple[str, Pen]]:
     pen.set_roles(CARL, CARL, "admin")
     yield "of two words about roles both hold, until a third takes their place", pen
 
-    pen = coterie()
+    pen = build_coterie()
     demoted = pen.set_roles(ANNA, BEN, "work")
     pen.remove(BEN, CARL)
     pen.set_roles(FOUNDER, BEN, "admin", after=[demoted])
@@ -103,34 +105,37 @@ def histories() -> Iterator[tuple[str, Pen]]:
     pen.set_roles(BEN, CARL, "work")
     yield "an admin may lose that, and get it back; a worker may become one by an elder's word", pen
 
-    yield "a member that becomes an admin invites by a second key, which is none by itself", promoted()
+    yield "a member that becomes an admin invites by a second key, which is none by itself", build_promotion_history()
 
-    pen = coterie()
+    pen = build_coterie()
     pen.write(FOUNDER, SetSuccessor(key(BEN).peer_id))
     leave(pen, FOUNDER, [ANNA, BEN, CARL])
     pen.remove(ANNA, BEN)
     pen.remove(BEN, ANNA)
     yield "an heir comes right behind the admin that named it", pen
 
-    pen = coterie()
+    pen = build_coterie()
     parents = [pen.events[-1]]
     for admin in (FOUNDER, BEN, ANNA):
         leave(pen, admin, [ANNA, BEN, CARL], parents)
     yield "somebody remains", pen
 
-    yield "who comes by the founder's recovery key comes before the founder, and before a thief of its key", recovered()
+    yield (
+        "who comes by the founder's recovery key comes before the founder, and before a thief of its key",
+        build_recovery_history(),
+    )
 
 
-def recover(pen: Pen, newcomer: int, paper: int = PAPER, issuer: int = FOUNDER) -> Event:
+def recover(pen: EventBuilder, newcomer: int, paper: int = PAPER, issuer: int = FOUNDER) -> Event:
     """Join a machine with a recovery key."""
     return pen.join_with(
         newcomer, pen.certificate(paper, ("admin", "work"), issuer=issuer), paper, parents=[pen.entries[issuer]]
     )
 
 
-def recovered() -> Pen:
+def build_recovery_history() -> EventBuilder:
     """Build a history in which a thief adds a recovery key with the founder's key, and Dora then uses the original."""
-    pen = coterie(PAPER)
+    pen = build_coterie(PAPER)
     pen.write(FOUNDER, RecoveryKey(key(THIEF + 800).peer_id))
     recover(pen, THIEF, THIEF + 800)
     pen.remove(THIEF, ANNA, keep=[])
@@ -143,9 +148,9 @@ def recovered() -> Pen:
     return pen
 
 
-def promoted() -> Pen:
+def build_promotion_history() -> EventBuilder:
     """Build a history in which Anna promotes Carl, and Ben tries to promote Dora, who outranks him."""
-    pen, second = coterie(), 20
+    pen, second = build_coterie(), 20
     pen.join_with(DORA, pen.certificate(930, ("work",), expires_ms=9_000), 930)
     for admin, member in ((ANNA, CARL), (BEN, DORA)):
         last, paper = pen.entries[member], pen.certificate(member, ("admin",), issuer=admin)
@@ -159,9 +164,9 @@ def promoted() -> Pen:
     return pen
 
 
-def worked() -> Pen:
+def build_work_history() -> EventBuilder:
     """Build a history in which Carl has a result, a claim, and a result written after his removal."""
-    pen = coterie()
+    pen = build_coterie()
     runs = [pen.write(FOUNDER, submit()) for _ in range(3)]
     once = pen.write(FOUNDER, submit(care="at-most-once"))
     pen.write(CARL, claim(run_of(once)))
@@ -173,9 +178,9 @@ def worked() -> Pen:
     return pen
 
 
-def invited() -> Pen:
+def build_invitation_history() -> EventBuilder:
     """Build a history in which Ben's invitee Dora is retained and later invitees are not."""
-    pen = coterie()
+    pen = build_coterie()
     run = pen.write(FOUNDER, submit())
     pen.join(DORA, issuer=BEN)
     pen.remove(ANNA, BEN, keep=[DORA])

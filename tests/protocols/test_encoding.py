@@ -26,7 +26,7 @@ from coterie_protocols.encoding import (
     event_cid_from_text_untrusted,
 )
 from coterie_protocols.errors import BadMessage
-from protocols.mangling import cut, event_links, flipped, scalars, values
+from protocols.mangling import event_links, generate_bit_flips, generate_truncations, scalars, values
 
 LIMIT = 1 << 20
 
@@ -66,7 +66,7 @@ def test_garbage_is_bad_or_canonical(data: bytes) -> None:
 @given(values)
 def test_corrupted_bytes_are_rejected_or_canonical(value: Value) -> None:
     data = encode(value)
-    for corrupted in [*cut(data), *flipped(data)]:
+    for corrupted in [*generate_truncations(data), *generate_bit_flips(data)]:
         try:
             assert encode(decode_value_untrusted(corrupted, LIMIT)) == corrupted
         except BadMessage:

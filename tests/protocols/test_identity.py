@@ -13,7 +13,7 @@ from coterie_protocols.identity import (
     peer_id_from_public_key,
     verify_untrusted,
 )
-from protocols.building import key
+from protocols.builders import key
 
 P = 2**255 - 19
 D = -121665 * pow(121666, -1, P) % P

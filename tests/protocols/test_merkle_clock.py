@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from coterie_protocols.clock.event import Event
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.merkle_clock import MerkleClock
-from protocols.building import Pen, cancel, key, run_of, submit
+from protocols.builders import EventBuilder, cancel, key, run_of, submit
 from protocols.histories import History, Move, moves
 
 some = settings(max_examples=30)
 
 
-def make_partial_clock(pen: Pen, seed: int) -> MerkleClock:
+def make_partial_clock(pen: EventBuilder, seed: int) -> MerkleClock:
     """Build a clock with a random subset of the events and their ancestors."""
     chance = Random(seed)
     clock = MerkleClock(pen.coterie)

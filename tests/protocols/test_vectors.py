@@ -32,7 +32,7 @@ from coterie_protocols.sync.peer_exchange import decode_peer_record_untrusted
 from coterie_protocols.sync.requests import decode_request_untrusted, encode_request
 from protocols.generate_vectors import DIRECTORY, files
 from protocols.histories import Observer
-from protocols.naive import Naive
+from protocols.naive import ReferenceState
 
 
 def load(name: str) -> Any:
@@ -150,7 +150,7 @@ def test_digests() -> None:
         event = decode_event_untrusted(bytes.fromhex(step["bytes"]))
         assert observer.receive(event) == 1
         assert (observer.clock.fingerprint.hex(), observer.state.digest()) == (step["set"], step["digest"])
-    model = Naive(observer.inserted)
+    model = ReferenceState(observer.inserted)
     assert model.digest() == DIGESTS["steps"][-1]["digest"]
     assert {peer: sorted(roles) for peer, roles in model.roles.items()} == DIGESTS["members"]
     assert [head.cid for head in observer.clock.heads] == DIGESTS["heads"]

@@ -18,7 +18,7 @@ PACKAGES = (
     *("git", "pipx", "python3-venv", "libgmp10", "ca-certificates"),
     *("podman", "uidmap", "crun", "slirp4netns", "fuse-overlayfs"),
 )
-PEOPLE = """
+USER_SETUP = """
 useradd --create-home --shell /bin/bash --groups sudo alice
 useradd --create-home --shell /bin/bash bob
 echo '%sudo ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/without-a-password
@@ -29,7 +29,7 @@ QUIET = "COTERIE_PUBLIC_NETWORK=false COTERIE_LOCAL_DISCOVERY=false COTERIE_PORT
 WHEELS = "srv/wheels"
 
 
-def built_image() -> Path:
+def ensure_image() -> Path:
     """Return the image's root directory, reusing a cached build if nothing has changed."""
     lock = (ROOT / "requirements.lock").read_bytes()
     state = hashlib.sha256(lock + Path(__file__).read_bytes() + sys.version.encode()).hexdigest()[:16]
@@ -52,7 +52,7 @@ def _build(image: Path) -> None:
     subprocess.run(
         ["mmdebstrap", "--quiet", "--variant=minbase", f"--include={','.join(PACKAGES)}", suite, image], check=True
     )
-    subprocess.run(["chroot", image, "sh", "-ec", PEOPLE], check=True)
+    subprocess.run(["chroot", image, "sh", "-ec", USER_SETUP], check=True)
     for manager in ("system", "user"):
         settings = image / "etc/systemd" / f"{manager}.conf.d" / "quiet.conf"
         settings.parent.mkdir()

@@ -12,23 +12,23 @@ CALLS = "landlock_create_ruleset landlock_add_rule landlock_restrict_self add_ke
 """The system calls that the container allows in addition to the defaults."""
 BOOT_S_MAX = 120.0
 COMMAND_S_MAX = 600.0
-LOOK_S = 0.2
+POLL_S = 0.2
 HIERARCHIES = [path for path in map(Path, ("/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified")) if path.is_dir()]
 """The cgroup hierarchies in which to create the container's groups on a host without systemd."""
 
 
-class Failed(Exception):
+class CheckFailed(Exception):
     """A command or check on the machine failed."""
 
 
-def groups_of(name: str) -> list[Path]:
+def list_cgroups(name: str) -> list[Path]:
     """The control groups of a run."""
     return [hierarchy / f"coterie-{name}" for hierarchy in HIERARCHIES]
 
 
-def remove_groups(name: str) -> None:
+def remove_cgroups(name: str) -> None:
     """Remove the control groups of a finished run."""
-    for group in groups_of(name):
+    for group in list_cgroups(name):
         for folder, _, _ in os.walk(group, topdown=False):
             os.rmdir(folder)
 
@@ -58,7 +58,7 @@ class Machine:
         if show:
             print(f"{user}$ {command}", *ended.stdout.splitlines(), sep="\n    ", flush=True)
         if ended.returncode != code:
-            raise Failed(f"`{command}` exited with {ended.returncode}, not {code}")
+            raise CheckFailed(f"`{command}` exited with {ended.returncode}, not {code}")
         return ended.stdout
 
     def start(self) -> None:
@@ -78,8 +78,8 @@ class Machine:
         until = time.monotonic() + BOOT_S_MAX
         while not self._is_up(self._container):
             if time.monotonic() > until or self._container.poll() is not None:
-                raise Failed(f"the machine failed to boot; see {self.root.parent / 'console.log'}")
-            time.sleep(LOOK_S)
+                raise CheckFailed(f"the machine failed to boot; see {self.root.parent / 'console.log'}")
+            time.sleep(POLL_S)
         self.run("chmod 666 /dev/net/tun; systemctl is-system-running --wait || systemctl --failed", "root")
 
     def stop(self, at_once: bool = False) -> None:
@@ -91,11 +91,11 @@ class Machine:
                 self._container.terminate()
             self._container.wait(BOOT_S_MAX)
             self._container = None
-        remove_groups(self._name)
+        remove_cgroups(self._name)
 
     def _enter_groups(self) -> None:
         """Enter dedicated control groups. Containers that share one would mix up their services."""
-        for group in groups_of(self._name):
+        for group in list_cgroups(self._name):
             group.mkdir(exist_ok=True)
             (group / "cgroup.procs").write_text("0")
 
@@ -109,7 +109,7 @@ class Machine:
 
 
 @contextmanager
-def machine(image: Path, scratch: Path) -> Generator[Machine]:
+def boot_machine(image: Path, scratch: Path) -> Generator[Machine]:
     """Boot a machine from `image`, and destroy it on exit."""
     layers = [scratch / name for name in ("changes", "work", "root")]
     for layer in layers:

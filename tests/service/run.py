@@ -76,7 +76,7 @@ jobs:
 """
 
 
-def manual() -> dict[str, list[str]]:
+def read_manual_commands() -> dict[str, list[str]]:
     """The commands in docs/service.md, by heading."""
     commands: dict[str, list[str]] = {}
     heading = ""
@@ -97,7 +97,7 @@ def unpack(archive: bytes, folder: Path) -> None:
         shutil.chown(path, 1000, 1000)
 
 
-def working_tree() -> bytes:
+def archive_working_tree() -> bytes:
     """Return a tar archive of the working tree, including uncommitted changes."""
     names = subprocess.run(
         ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
@@ -146,10 +146,10 @@ def check_jobs(one: Machine) -> None:
     expect(one.run(f"coterie workflow logs {run} look"), r"Isolation: bwrap")
 
 
-def first_day(one: Machine) -> None:
+def check_fresh_install(one: Machine) -> None:
     """Run every command of the manual as a new user."""
-    pages = manual()
-    unpack(working_tree(), one.root / "home/alice/coterie")
+    pages = read_manual_commands()
+    unpack(archive_working_tree(), one.root / "home/alice/coterie")
     one.run(INSTALL)
     for command in pages["Run the daemon as a service"]:
         one.run(command)
@@ -178,7 +178,7 @@ def upgrade(one: Machine) -> None:
     """Install the old release, upgrade it, and check that it keeps its key and its coterie."""
     released = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True).stdout
     unpack(released, one.root / "home/alice/release")
-    unpack(working_tree(), one.root / "home/alice/coterie")
+    unpack(archive_working_tree(), one.root / "home/alice/coterie")
     for command in RELEASE_RECIPE:
         output = one.run(command)
         if match := re.search(r"^12D3KooW\w+$", output, re.MULTILINE):
@@ -191,7 +191,7 @@ def upgrade(one: Machine) -> None:
 
 
 @contextmanager
-def alone() -> Generator[None]:
+def hold_exclusive_lock() -> Generator[None]:
     """Hold an exclusive lock, clean up after killed runs, and exit cleanly on SIGTERM."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended"))
     CACHE.mkdir(exist_ok=True)
@@ -209,7 +209,7 @@ def alone() -> Generator[None]:
 def main() -> None:
     """Run the named scenarios, or all of them, each on a fresh machine."""
     image = built_image()
-    scenarios = {"first_day": first_day, "upgrade": upgrade}
+    scenarios = {"first_day": check_fresh_install, "upgrade": upgrade}
     failed = 0
     for name in sys.argv[1:] or scenarios:
         print(f"== {name}", flush=True)
@@ -224,5 +224,5 @@ def main() -> None:
     sys.exit(bool(failed))
 
 
-with alone():
+with hold_exclusive_lock():
     main()

@@ -23,13 +23,13 @@ from coterie_protocols.sync.message_encoding import (
 )
 from coterie_protocols.sync.messages import Announcement, Events, SyncDone, SyncRequest
 from simulation.machine import WALL_MS_AT_START
-from simulation.memory_files import MemoryFiles, server_of
+from simulation.memory_files import MemoryFiles, make_request_handler
 from simulation.network import Medium, MemoryNetwork
 from simulation.swarm import ADDRESS_OF_FOUNDER
 from simulation.workloads import random_submit
 
 PAUSE_S: Final = (0.05, 3.0)
-MISDEEDS: Final = (
+MISBEHAVIORS: Final = (
     "garbage_frame",
     "garbage_gossip",
     "broken_signature",
@@ -46,7 +46,7 @@ MISDEEDS: Final = (
 )
 
 
-class Rogue:
+class ByzantinePeer:
     """A Byzantine peer that connects to everyone, follows their events and misbehaves repeatedly.
 
     It never holds a task after it leaves, because a claim that never ends is indistinguishable from a long task.
@@ -60,7 +60,7 @@ class Rogue:
         founder: PeerId,
         medium: Medium,
         seed: int,
-        misdeeds: tuple[str, ...] = MISDEEDS,
+        misdeeds: tuple[str, ...] = MISBEHAVIORS,
     ) -> None:
         self.name = name
         self.peer_id: PeerId = key.peer_id
@@ -77,7 +77,13 @@ class Rogue:
             self._insert(event)
         by_id = Aliases((founding[0].cid,), (founding[0].cid,))
         self._network = MemoryNetwork(
-            medium, name, key.peer_id, self._deliver, server_of(MemoryFiles()), lambda peer: True, aliases=by_id
+            medium,
+            name,
+            key.peer_id,
+            self._deliver,
+            make_request_handler(MemoryFiles()),
+            lambda peer: True,
+            aliases=by_id,
         )
         self._network.keep_connected(founder, (ADDRESS_OF_FOUNDER,))
         self._misdeeds: tuple[Callable[[], None], ...] = tuple(getattr(self, f"_{name}") for name in misdeeds)
@@ -98,7 +104,7 @@ class Rogue:
     async def _misbehave(self) -> None:
         if self._own is not None:
             await trio.sleep(1.0)
-            self._tell(encode_events([self._own.data]))
+            self._send_message(encode_events([self._own.data]))
         while True:
             await trio.sleep(self._chance.uniform(*PAUSE_S))
             self._dial_somebody()
@@ -142,7 +148,7 @@ class Rogue:
         peers = sorted(self._network.connected())
         return self._chance.choice(peers) if peers else None
 
-    def _tell(self, frame: bytes) -> None:
+    def _send_message(self, frame: bytes) -> None:
         peer = self._somebody()
         if peer is not None:
             self._network.post(peer, frame)
@@ -167,7 +173,7 @@ class Rogue:
     def _spread(self, event: Event) -> None:
         """Send an event to one peer in a frame, or to all peers by gossip."""
         if self._chance.random() < 0.5:
-            self._tell(encode_events([event.data]))
+            self._send_message(encode_events([event.data]))
         else:
             self._announce((event.cid,), (), (event.data,))
 
@@ -199,14 +205,14 @@ class Rogue:
     # Byzantine behaviors.
 
     def _garbage_frame(self) -> None:
-        self._tell(self._chance.randbytes(self._chance.randint(0, 300)))
+        self._send_message(self._chance.randbytes(self._chance.randint(0, 300)))
 
     def _garbage_gossip(self) -> None:
         self._network.broadcast(self._chance.randbytes(self._chance.randint(0, 300)))
 
     def _broken_signature(self) -> None:
         event = self._event(())
-        self._tell(encode_events([event.data[:-1] + bytes((event.data[-1] ^ 1,))]))
+        self._send_message(encode_events([event.data[:-1] + bytes((event.data[-1] ^ 1,))]))
 
     def _other_coterie(self) -> None:
         self._spread(self._event((), coterie=compute_event_cid(b"another")))
@@ -223,8 +229,8 @@ class Rogue:
     def _fork(self) -> None:
         """Send two events with the same seq to random peers, and continue from one of them."""
         one, other = self._event((self._op(),)), self._event((self._op(), self._op()))
-        self._tell(encode_events([one.data]))
-        self._tell(encode_events([other.data]))
+        self._send_message(encode_events([one.data]))
+        self._send_message(encode_events([other.data]))
         if self._own is not None:
             self._insert(self._chance.choice((one, other)))
 
@@ -236,14 +242,14 @@ class Rogue:
 
     def _huge_frontier(self) -> None:
         have = {self._key.peer_id: Tip(2**40, compute_event_cid(b"nothing"))}
-        self._tell(encode_message(SyncRequest(shorten_frontier(have), self._chance.randbytes(32))))
+        self._send_message(encode_message(SyncRequest(shorten_frontier(have), self._chance.randbytes(32))))
 
     def _false_heads(self) -> None:
         heads = tuple(compute_event_cid(self._chance.randbytes(8)) for _ in range(8))
         self._announce(heads, tuple(cid for cid, _ in self._claims[-8:]), ())
 
     def _endless_done(self) -> None:
-        self._tell(encode_message(SyncDone((), self._chance.randbytes(32), True)))
+        self._send_message(encode_message(SyncDone((), self._chance.randbytes(32), True)))
 
     def _flood(self) -> None:
         for _ in range(30):

@@ -21,8 +21,8 @@ DIGEST_SHARE: Final = 16
 """State digests are compared for one in this many event sets during the run, and for all at the end."""
 
 
-QUESTIONS_IN_TEN_S_MAX: Final = 150
-_QUESTION_ENDS: Final = b"\x64want", b"\x64want\x67excerpt\xf5"  # the last values of a `SyncRequest`
+REQUESTS_IN_TEN_S_MAX: Final = 150
+_REQUEST_ENDS: Final = b"\x64want", b"\x64want\x67excerpt\xf5"  # the last values of a `SyncRequest`
 
 
 class CheckFailed(AssertionError):
@@ -90,10 +90,10 @@ class Checkers:
 
     def frame(self, sender: PeerId, receiver: PeerId, data: bytes) -> None:
         """Check a sent frame, to detect peers that send each other sync requests in a loop."""
-        if sender in self.honest and data.endswith(_QUESTION_ENDS):
+        if sender in self.honest and data.endswith(_REQUEST_ENDS):
             key = (sender, receiver, int(self._now() / 10))
             self._questions[key] = self._questions.get(key, 0) + 1
-            require(self._questions[key] <= QUESTIONS_IN_TEN_S_MAX, sender, "too many sync requests to the same peer")
+            require(self._questions[key] <= REQUESTS_IN_TEN_S_MAX, sender, "too many sync requests to the same peer")
 
     def forget(self, machine: str) -> None:
         """Discard the accepted results of a machine that lost events."""

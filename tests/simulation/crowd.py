@@ -40,7 +40,7 @@ from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES, SyncDone
 from coterie_protocols.sync.peer_exchange import sign_peer_record
 from simulation.machine import WALL_MS_AT_START
 from simulation.memory_store import MemoryStore
-from simulation.swarm import Member, found
+from simulation.swarm import Member, create_coterie
 
 STEP_S: Final = 0.1
 DECODED_MAX: Final = 8192
@@ -49,7 +49,7 @@ STARTS_S: Final = 1.0
 
 
 @contextmanager
-def shared_messages() -> Iterator[None]:
+def cache_message_decoding() -> Iterator[None]:
     """Cache decoding so that each message is decoded once for all recipients."""
     with ExitStack() as stack:
         for module, name in (
@@ -61,20 +61,20 @@ def shared_messages() -> Iterator[None]:
         yield
 
 
-class Crowd:
-    """A set of simulated replicas. `heard` counts the messages that each received; `now` is in virtual seconds."""
+class ReplicaCluster:
+    """Simulated replicas. `received_counts` counts the messages per replica; `now` is in virtual seconds."""
 
     def __init__(self, count: int, seed: int = 0) -> None:
-        founding, rng = found(seed), Random(seed)
+        founding, rng = create_coterie(seed), Random(seed)
         keys = [founding.founder, *(founding.key(f"m{number}") for number in range(1, count))]
         entries = [founding.entry(key, Member(f"m{number}")) for number, key in enumerate(keys) if number]
         records = {key.peer_id: sign_peer_record(key, WALL_MS_AT_START, ()).envelope for key in keys}
-        history = _joined([founding.genesis, *entries], founding.founder)
+        history = _merge_heads([founding.genesis, *entries], founding.founder)
         peer_ids = [key.peer_id for key in keys]
         self.aliases = dict.fromkeys(peer_ids, Aliases((founding.genesis.cid,), (founding.genesis.cid,)))
         dialed_max = NetworkSettings(coterie=founding.genesis.cid).members_dialed_max
         self.now = 0.0
-        self.heard = Counter[PeerId]()
+        self.received_counts = Counter[PeerId]()
         self.peers: dict[PeerId, Replica] = {}
         self.neighbours: dict[PeerId, set[PeerId]] = {peer: set() for peer in peer_ids}
         self._stores: dict[PeerId, MemoryStore] = {}
@@ -108,7 +108,7 @@ class Crowd:
         while self._coming and self._coming[0][0] <= until:
             self.now, _, peer, stimulus = heappop(self._coming)
             if not isinstance(stimulus, DeadlineReached):
-                self.heard[peer] += 1
+                self.received_counts[peer] += 1
             elif self._due.get(peer, self.now) != self.now:
                 continue  # the deadline was superseded
             self._let(peer, stimulus)
@@ -120,7 +120,7 @@ class Crowd:
     def _let(self, peer: PeerId, stimulus: Stimulus) -> None:
         core = self.peers[peer]
         if peer in self._due:
-            self._perform(peer, core.handle(stimulus, self._instant()))
+            self._execute(peer, core.handle(stimulus, self._instant()))
         elif isinstance(stimulus, DeadlineReached):
             self._start(peer)
         else:
@@ -130,12 +130,12 @@ class Crowd:
             self._at(self._due[peer], peer, DeadlineReached())
 
     def _start(self, peer: PeerId) -> None:
-        self._perform(peer, self.peers[peer].start(self._instant(), (), WALL_MS_AT_START))
+        self._execute(peer, self.peers[peer].start(self._instant(), (), WALL_MS_AT_START))
         for other in sorted(self.neighbours[peer] & self._due.keys()):
             self._at(self.now, peer, PeerConnected(other))
             self._at(self.now, other, PeerConnected(peer))
 
-    def _perform(self, peer: PeerId, effects: list[Effect]) -> None:
+    def _execute(self, peer: PeerId, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
                 case Save():
@@ -169,7 +169,7 @@ class Crowd:
         heappush(self._coming, (at, self._count, peer, stimulus))
 
 
-def _joined(events: list[Event], founder: SigningKey) -> list[Event]:
+def _merge_heads(events: list[Event], founder: SigningKey) -> list[Event]:
     """Append events by the founder that merge all heads, as members eventually do."""
     clock = MerkleClock(events[0].cid)
     for event in events:

@@ -14,31 +14,31 @@ from simulation.swarm import Swarm
 INTERNAL_ERROR = "internal error in the peer"
 
 
-def check_the_end(swarm: Swarm, liars: bool = False, calm_from_s: float = float("inf")) -> None:
+def check_final_state(swarm: Swarm, liars: bool = False, calm_from_s: float = float("inf")) -> None:
     """Raise CheckFailed unless the swarm ended correctly. With `liars`, pending events are tolerated.
 
     Concurrency groups are checked for exclusivity from `calm_from_s` on, when all machines were connected.
     """
     for machine in swarm.machines.values():
-        _nothing_lost(swarm, machine)
-        _all_ended(swarm, machine)
-        _nothing_left(machine, liars)
-    _all_agree(swarm)
-    _any_order_agrees(swarm)
-    _one_run_per_occasion(swarm)
-    _one_of_a_group_at_a_time(swarm, calm_from_s)
+        _check_nothing_lost(swarm, machine)
+        _check_all_ended(swarm, machine)
+        _check_no_leftovers(machine, liars)
+    _check_convergence(swarm)
+    _check_order_independence(swarm)
+    _check_one_run_per_trigger_key(swarm)
+    _check_group_exclusion(swarm, calm_from_s)
     for name, attempts in swarm.journal.live.items():
         require(not attempts, name, "attempts are still running")
 
 
-def _nothing_lost(swarm: Swarm, machine: Machine) -> None:
+def _check_nothing_lost(swarm: Swarm, machine: Machine) -> None:
     stored = {compute_event_cid(data) for data in machine.store.replay()}
     require(len(stored) == machine.replica.clock.count, machine.name, "its store and its clock disagree")
     lost = [event for cid, event in swarm.checkers.events.items() if cid not in stored]
     require(not lost, machine.name, f"{len(lost)} events saved by other machines are missing")
 
 
-def _all_ended(swarm: Swarm, machine: Machine) -> None:
+def _check_all_ended(swarm: Swarm, machine: Machine) -> None:
     state = machine.replica.state
     for id in swarm.acknowledged:
         require(state.run(id) is not None, machine.name, f"the acknowledged run {id} is unknown")
@@ -49,7 +49,7 @@ def _all_ended(swarm: Swarm, machine: Machine) -> None:
             require(INTERNAL_ERROR not in view.reason, machine.name, f"{task} of {run.id}: {view.reason}")
 
 
-def _nothing_left(machine: Machine, liars: bool) -> None:
+def _check_no_leftovers(machine: Machine, liars: bool) -> None:
     replica, peer = machine.replica, machine.peer
     assert peer is not None
     require(not peer.steps, machine.name, "steps of finished tasks were not cleared")
@@ -58,7 +58,7 @@ def _nothing_left(machine: Machine, liars: bool) -> None:
         require(not replica.clock.get_missing_parents(), machine.name, "parent events are missing")
 
 
-def _one_run_per_occasion(swarm: Swarm) -> None:
+def _check_one_run_per_trigger_key(swarm: Swarm) -> None:
     state = next(iter(swarm.machines.values())).replica.state
     submissions = [(run, run.submission.op.trigger_key) for run in state.runs if run.submission is not None]
     trigger_keys = {trigger_key for _, trigger_key in submissions if trigger_key is not None}
@@ -66,7 +66,7 @@ def _one_run_per_occasion(swarm: Swarm) -> None:
     require(len(valid_keys) == len(trigger_keys), "swarm", "a trigger key does not have exactly one valid run")
 
 
-def _one_of_a_group_at_a_time(swarm: Swarm, calm_from_s: float) -> None:
+def _check_group_exclusion(swarm: Swarm, calm_from_s: float) -> None:
     state = next(iter(swarm.machines.values())).replica.state
     by_group: dict[str, list[tuple[Attempt, str]]] = {}
     for attempt in swarm.journal.attempts:
@@ -92,7 +92,7 @@ def _covers(attempt: Attempt, moment: float) -> bool:
     return attempt.started_s <= moment < (attempt.ended_s if attempt.ended_s is not None else float("inf"))
 
 
-def _all_agree(swarm: Swarm) -> None:
+def _check_convergence(swarm: Swarm) -> None:
     digests = {machine.replica.state.digest() for machine in swarm.machines.values()}
     clocks = {machine.replica.clock.fingerprint for machine in swarm.machines.values()}
     require(len(clocks) == 1, "swarm", "the clocks differ")
@@ -111,7 +111,7 @@ class _Known:
         return self.events.get(cid)
 
 
-def _any_order_agrees(swarm: Swarm) -> None:
+def _check_order_independence(swarm: Swarm) -> None:
     """Check that inserting the same events in a different order produces the same state."""
     machine = next(iter(swarm.machines.values()))
     events = [decode_event_untrusted(data, verify=False) for data in machine.store.replay()]

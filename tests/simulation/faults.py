@@ -1,4 +1,4 @@
-"""Network and machine faults as declarative rules. `Weather` evaluates the network faults at a given time.
+"""Network and machine faults as declarative rules. `NetworkConditions` evaluates the network faults at a given time.
 
 Times are virtual seconds since the start of the swarm. Machines are identified by name.
 """
@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-CALM_DELAY_S: Final = (0.001, 0.02)
+BASE_DELAY_S: Final = (0.001, 0.02)
 
 
 @dataclass(frozen=True, slots=True)
-class Lose:
+class MessageLoss:
     """Drops a fraction of gossip messages."""
 
     share: float
@@ -50,7 +50,7 @@ class Slow:
 
 
 @dataclass(frozen=True, slots=True)
-class Cut:
+class Partition:
     """A partition that blocks traffic from side A to side B and, unless `one_way` is set, back.
 
     If it lasts `notice_s`, connections across it close and in-flight frames are lost. Otherwise they arrive late.
@@ -118,18 +118,18 @@ class Skew:
     by_s: float
 
 
-NetworkFault = Lose | Duplicate | Delay | Slow | Cut
+NetworkFault = MessageLoss | Duplicate | Delay | Slow | Partition
 MachineFault = Crash | Restart | DiskFull | LoseTail | Skew
 Fault = NetworkFault | MachineFault
 
 
-class Weather:
+class NetworkConditions:
     """Evaluates the network faults at a given time."""
 
     def __init__(self, faults: Iterable[Fault], chance: Random) -> None:
         self._chance = chance
-        self.cuts: list[Cut] = [fault for fault in faults if isinstance(fault, Cut)]
-        self._loses = [fault for fault in faults if isinstance(fault, Lose)]
+        self.cuts: list[Partition] = [fault for fault in faults if isinstance(fault, Partition)]
+        self._loses = [fault for fault in faults if isinstance(fault, MessageLoss)]
         self._duplicates = [fault for fault in faults if isinstance(fault, Duplicate)]
         self._delays = [fault for fault in faults if isinstance(fault, Delay)]
         self._slows = [fault for fault in faults if isinstance(fault, Slow)]
@@ -144,7 +144,7 @@ class Weather:
 
     def delay_s(self, sender: str, receiver: str, now: float) -> float:
         """Return the latency of a message sent now."""
-        min_s, max_s = CALM_DELAY_S
+        min_s, max_s = BASE_DELAY_S
         for delay in self._delays:
             if delay.from_s <= now < delay.to_s:
                 min_s, max_s = delay.min_s, delay.max_s
@@ -163,5 +163,5 @@ class Weather:
         )
 
 
-def _struck(rules: Sequence[Lose | Duplicate], now: float, chance: Random) -> bool:
+def _struck(rules: Sequence[MessageLoss | Duplicate], now: float, chance: Random) -> bool:
     return any(rule.from_s <= now < rule.to_s and chance.random() < rule.share for rule in rules)

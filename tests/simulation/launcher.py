@@ -5,7 +5,7 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.scheduling.state import State
 
 
-class PretendLauncher:
+class FakeLauncher:
     """Starts a run for every trigger."""
 
     def prepare(self, start: StartWorkflow, state: State) -> Submit | None:

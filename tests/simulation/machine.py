@@ -22,11 +22,11 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.stimuli import Instant, Stimulus
-from simulation.launcher import PretendLauncher
-from simulation.memory_files import EndlessQuotas, MemoryFiles, server_of
+from simulation.launcher import FakeLauncher
+from simulation.memory_files import MemoryFiles, UnlimitedQuotas, make_request_handler
 from simulation.memory_store import MemoryStore
 from simulation.network import Medium, MemoryNetwork
-from simulation.runner import Journal, PretendRunner, Work
+from simulation.runner import FakeRunner, Journal, Work
 
 WALL_MS_AT_START = 1_750_000_000_000
 
@@ -92,7 +92,7 @@ class WatchedReplica(Replica):
         return effects
 
 
-class Watch(Protocol):
+class MachineObserver(Protocol):
     """An observer of a machine's steps and saved events."""
 
     def watch(
@@ -114,7 +114,7 @@ class Watch(Protocol):
 class Machine:
     """Runs and restarts a simulated daemon until `run` is cancelled."""
 
-    def __init__(self, settings: MachineSettings, medium: Medium, journal: Journal, watch: Watch) -> None:
+    def __init__(self, settings: MachineSettings, medium: Medium, journal: Journal, watch: MachineObserver) -> None:
         self.settings = settings
         self.name = settings.name
         self._watch = watch
@@ -172,13 +172,13 @@ class Machine:
             self.name,
             self.peer_id,
             peer.deliver,
-            server_of(self.files),
+            make_request_handler(self.files),
             lambda other: other in members.members,
             self.book,
             peer.replica.group_keys.get_aliases(),
         )
         self.network = network
-        copies = BlobFetcher(self.files, network, lambda: tuple(members.members), peer.is_alive, EndlessQuotas())
+        copies = BlobFetcher(self.files, network, lambda: tuple(members.members), peer.is_alive, UnlimitedQuotas())
         network.rise()
         failed = False
         try:
@@ -209,8 +209,8 @@ class Machine:
         replica.clock.start_from(self.store.get_checkpoints(), self.store.get_partial_snapshot())
         replica.load(self.store.replay(), self.killed_during)
         replica.peer_exchange.restore(known_peer.record for known_peer in self.book.list_peers() if known_peer.record)
-        runner = PretendRunner(self.name, settings.work, settings.seed, self._journal, self._medium)
-        launcher = PretendLauncher()
+        runner = FakeRunner(self.name, settings.work, settings.seed, self._journal, self._medium)
+        launcher = FakeLauncher()
         keep_days = None if settings.keep_s is None else settings.keep_s / 86_400
         shell = PeerSettings(keep_days=keep_days, known_days=settings.known_s / 86_400)
         return Peer(replica, self.store, runner, self.files, self.files, launcher, self.wall_ms, shell)

@@ -109,7 +109,7 @@ class MemoryFiles:
         yield self._logs[path][offset:]
 
 
-class EndlessQuotas(DiskQuotas):
+class UnlimitedQuotas(DiskQuotas):
     """Disk quotas that are never exhausted."""
 
     def __init__(self) -> None:
@@ -135,7 +135,7 @@ def _path(run: RunId, task: str, attempt: int) -> Path:
     return Path(run) / task.replace("/", "_") / str(attempt)
 
 
-def server_of(files: MemoryFiles) -> Serve:
+def make_request_handler(files: MemoryFiles) -> Serve:
     """Return a handler for blob and log requests."""
 
     @asynccontextmanager

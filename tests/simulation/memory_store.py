@@ -10,7 +10,7 @@ from coterie_protocols.encoding import Cid, get_event_digest
 from coterie_protocols.identity import PeerId
 
 
-class _Aside:
+class _StagedReader:
     """Reads the staged events of a store."""
 
     def __init__(self, store: "MemoryStore") -> None:
@@ -42,7 +42,7 @@ class MemoryStore:
         self._closed = False
         self._excerpt: PartialSnapshot | None = None
         self._held_aside: MemoryStore | None = None
-        self.staged = _Aside(self)
+        self.staged = _StagedReader(self)
 
     def append(self, events: Sequence[Event]) -> None:
         """Append the events atomically."""

@@ -1,4 +1,4 @@
-"""An in-memory `Network` for many peers in one process, with a virtual clock and the faults of `Weather`.
+"""An in-memory `Network` for many peers in one process, with a virtual clock and the faults of `NetworkConditions`.
 
 Frames stay in order and are lost only with their connection. Gossip reaches every transitively connected peer and may
 be dropped, duplicated or reordered.
@@ -20,22 +20,22 @@ from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import FrameReceived, GossipReceived, PeerConnected, PeerDisconnected, Stimulus
-from simulation.faults import Weather
+from simulation.faults import NetworkConditions
 
 FRAMES_QUEUED_MAX: Final = 256
 SEND_TIMEOUT_S: Final = 10.0
 PENALTY_S: Final = 60.0
-FAREWELL_S: Final = 0.7
+REMOVAL_NOTICE_S: Final = 0.7
 REDIAL_BASE_S: Final = 0.2
 REDIAL_CAP_S: Final = 30.0
-STRANGER_S_MAX: Final = 30.0
-STRANGER_FRAMES_MAX: Final = 16
+NON_MEMBER_S_MAX: Final = 30.0
+NON_MEMBER_FRAMES_MAX: Final = 16
 ANNOUNCEMENTS_PER_S_MAX: Final = 20
 ANY_COTERIE: Final = Aliases(("any",), ("any",))
 
 
 @dataclass(slots=True, eq=False)
-class Wire:
+class SimulatedConnection:
     """A connection. `queued` counts the in-flight frames per receiver."""
 
     ends: tuple["MemoryNetwork", "MemoryNetwork"]
@@ -68,7 +68,7 @@ class _Dial:
 class Medium:
     """The shared network state: running machines, open connections and faults."""
 
-    def __init__(self, weather: Weather, chance: Random, grid_s: float = 0.0) -> None:
+    def __init__(self, weather: NetworkConditions, chance: Random, grid_s: float = 0.0) -> None:
         """A nonzero `grid_s` rounds times up to its multiples, which makes events coincide."""
         self.grid_s = grid_s
         self.weather = weather
@@ -116,12 +116,12 @@ class Medium:
             return False
         if caller.refuses(peer) or called.refuses(caller.peer_id):
             return False
-        wire = Wire((caller, called))
+        wire = SimulatedConnection((caller, called))
         caller.attach(wire)
         called.attach(wire)
         return True
 
-    def kill(self, wire: Wire) -> None:
+    def kill(self, wire: SimulatedConnection) -> None:
         """Close a connection on both sides."""
         if wire.alive:
             wire.alive = False
@@ -185,11 +185,11 @@ class MemoryNetwork:
         self.serve = serve
         self._medium = medium
         self._deliver = deliver
-        self._wires: dict[PeerId, Wire] = {}
+        self._wires: dict[PeerId, SimulatedConnection] = {}
         self._book = AddressBook() if book is None else book  # an empty address book is falsy
         self._dials = {known.peer: _Dial(float("-inf")) for known in self._book.list_peers()}
         self._refused_until: dict[PeerId, float] = {}
-        self._arrivals: list[tuple[float, int, Stimulus, Wire | None]] = []
+        self._arrivals: list[tuple[float, int, Stimulus, SimulatedConnection | None]] = []
         self._arrival_count = 0
         self._latest: dict[PeerId, float] = {}
         self._announced: tuple[int, int] = (0, 0)
@@ -273,7 +273,9 @@ class MemoryNetwork:
         finally:
             await serving.__aexit__(None, None, None)
 
-    async def _carry(self, chunks: AsyncIterator[bytes], wire: Wire, server: "MemoryNetwork") -> AsyncGenerator[bytes]:
+    async def _carry(
+        self, chunks: AsyncIterator[bytes], wire: SimulatedConnection, server: "MemoryNetwork"
+    ) -> AsyncGenerator[bytes]:
         try:
             async for chunk in chunks:
                 await self._travel(wire, server, self)
@@ -281,7 +283,7 @@ class MemoryNetwork:
         except BadMessage as error:
             raise Unreachable(str(error)) from None
 
-    async def _travel(self, wire: Wire, sender: "MemoryNetwork", receiver: "MemoryNetwork") -> None:
+    async def _travel(self, wire: SimulatedConnection, sender: "MemoryNetwork", receiver: "MemoryNetwork") -> None:
         now = self._medium.now()
         await trio.sleep(self._medium.weather.delay_s(sender.name, receiver.name, now))
         if not wire.alive or self._medium.weather.severed(sender.name, receiver.name, self._medium.now()):
@@ -298,7 +300,7 @@ class MemoryNetwork:
         """Send the removal notice and close the connection."""
         for data in farewell:
             self.post(peer, data)
-        await trio.sleep(FAREWELL_S)
+        await trio.sleep(REMOVAL_NOTICE_S)
         self.drop(peer, "it is no longer a member")
 
     def drop(self, peer: PeerId, reason: str) -> None:
@@ -333,7 +335,7 @@ class MemoryNetwork:
             for wire in self.wires():
                 self._medium.kill(wire)
 
-    def wires(self) -> list[Wire]:
+    def wires(self) -> list[SimulatedConnection]:
         """Return the open connections."""
         return list(self._wires.values())
 
@@ -341,7 +343,7 @@ class MemoryNetwork:
         """Return whether the peer was dropped recently."""
         return self._refused_until.get(peer, 0.0) > trio.current_time()
 
-    def attach(self, wire: Wire) -> None:
+    def attach(self, wire: SimulatedConnection) -> None:
         """Add a connection, closing any stale one to the same peer."""
         other = wire.other(self)
         stale = self._wires.get(other.peer_id)
@@ -352,7 +354,7 @@ class MemoryNetwork:
         due = now + self._medium.weather.delay_s(self.name, other.name, now)
         self.arrive_in_order(due, PeerConnected(other.peer_id), None)
 
-    def lose(self, wire: Wire) -> None:
+    def lose(self, wire: SimulatedConnection) -> None:
         """Remove a closed connection and schedule a redial."""
         peer = wire.other(self).peer_id
         if self._wires.get(peer) is wire:
@@ -363,14 +365,14 @@ class MemoryNetwork:
                 self._redial.set()
 
     def arrive_in_order(
-        self, due: float, stimulus: PeerConnected | PeerDisconnected | FrameReceived, wire: Wire | None
+        self, due: float, stimulus: PeerConnected | PeerDisconnected | FrameReceived, wire: SimulatedConnection | None
     ) -> None:
         """Schedule a stimulus after all earlier ones from the same peer's connections."""
         due = max(self._medium.on_grid(due), self._latest.get(stimulus.peer, 0.0))
         self._latest[stimulus.peer] = due
         self.arrive(due, stimulus, wire)
 
-    def arrive(self, due: float, stimulus: Stimulus, wire: Wire | None = None) -> None:
+    def arrive(self, due: float, stimulus: Stimulus, wire: SimulatedConnection | None = None) -> None:
         """Schedule a stimulus at `due`, in seconds since the start of the swarm."""
         if not self.up:
             return
@@ -393,13 +395,13 @@ class MemoryNetwork:
             if wire is not None:
                 wire.took(self.peer_id)
 
-    def _strange(self, stimulus: Stimulus, wire: Wire) -> bool:
+    def _strange(self, stimulus: Stimulus, wire: SimulatedConnection) -> bool:
         """Count a frame from a non-member. Above the limit, close the connection and return True."""
         peer = wire.other(self).peer_id
         if self.is_member(peer) or peer in self._dials:
             return False
         wire.strange_frames += 1
-        if wire.strange_frames > STRANGER_FRAMES_MAX:
+        if wire.strange_frames > NON_MEMBER_FRAMES_MAX:
             self._medium.kill(wire)
             return True
         return False

@@ -21,10 +21,10 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from simulation.checkers import CheckFailed
-from simulation.scenario import Outcome, play
+from simulation.scenario import Outcome, simulate_seed
 from simulation.swarm import innermost
 
-SEEDS_OF_A_NIGHT: Final = 10_000
+NIGHTLY_SEEDS: Final = 10_000
 SIZES: Final = (2, 3, 3, 4, 5, 6, 8, 12, 20)
 """Swarm sizes in machines. Most coteries are small, and small swarms are fast to simulate."""
 PROGRESS_EVERY_S: Final = 60.0
@@ -52,14 +52,14 @@ def try_seed(seed: int, peers: int | None = None) -> Outcome | Failure:
     """Simulate a seed and return its outcome or failure."""
     peers = peers or size_of(seed)
     try:
-        return play(seed, peers)
+        return simulate_seed(seed, peers)
     except CheckFailed as failure:
         return Failure(seed, peers, str(failure))
     except Exception as error:  # noqa: BLE001 - report the error and continue with other seeds
         return Failure(seed, peers, "a crash\n" + "".join(traceback.format_exception(innermost(error))).rstrip())
 
 
-def play_all(seeds: Sequence[int], peers: int | None) -> int:
+def simulate_all(seeds: Sequence[int], peers: int | None) -> int:
     """Simulate the seeds on all CPUs, print failures and progress, and return the number of failures."""
     start = reported_at = time.monotonic()
     failures = 0
@@ -84,7 +84,7 @@ def play_all(seeds: Sequence[int], peers: int | None) -> int:
 def main() -> int:
     """Return the exit code: 0 if every seed passed."""
     parser = argparse.ArgumentParser(description="simulate swarms under faults")
-    parser.add_argument("--seeds", type=int, default=SEEDS_OF_A_NIGHT, help="number of seeds (default: 10000)")
+    parser.add_argument("--seeds", type=int, default=NIGHTLY_SEEDS, help="number of seeds (default: 10000)")
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
     parser.add_argument("--seed", type=int, help="simulate only this seed")
     parser.add_argument("--peers", type=int, help="machines per swarm (default: derived from the seed)")
@@ -93,7 +93,7 @@ def main() -> int:
         outcome = try_seed(arguments.seed, arguments.peers)
         print(outcome)
         return isinstance(outcome, Failure)
-    return play_all(range(arguments.first, arguments.first + arguments.seeds), arguments.peers) > 0
+    return simulate_all(range(arguments.first, arguments.first + arguments.seeds), arguments.peers) > 0
 
 
 if __name__ == "__main__":

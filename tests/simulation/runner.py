@@ -14,7 +14,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.stimuli import TaskResult
 from simulation.network import Medium
-from simulation.workloads import CELLS_MAX, DEFERRED, cells_of
+from simulation.workloads import DEFERRED, MATRIX_JOBS_MAX, make_matrix_jobs
 
 KILL_S_MAX: Final = 0.5
 
@@ -74,7 +74,7 @@ class Work:
     give_back_share: float = 0.0
 
 
-class PretendRunner:
+class FakeRunner:
     """Runs one machine's tasks. Duration and outcome depend only on the seed, the task and the attempt."""
 
     def __init__(self, machine: str, work: Work, seed: int, journal: Journal, medium: Medium) -> None:
@@ -115,7 +115,7 @@ class PretendRunner:
             raise TryLater("the machine has no space for the task", "it is tried elsewhere")
         attempt.finished = True
         if task.task.endswith(DEFERRED):
-            return TaskResult("success", combinations=cells_of(task.task, rng.randint(1, CELLS_MAX)))
+            return TaskResult("success", combinations=make_matrix_jobs(task.task, rng.randint(1, MATRIX_JOBS_MAX)))
         failed = rng.random() < work.fail_share
         outputs = {"token": f"{task.attempt}/{task.claim}"}
         return TaskResult("failure" if failed else "success", {} if failed else outputs)

@@ -9,17 +9,17 @@ import trio
 
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.identity import PeerId, SigningKey
-from simulation.byzantine import Rogue
-from simulation.end import check_the_end
+from simulation.byzantine import ByzantinePeer
+from simulation.end import check_final_state
 from simulation.faults import (
     Crash,
-    Cut,
     Delay,
     DiskFull,
     Duplicate,
     Fault,
-    Lose,
     LoseTail,
+    MessageLoss,
+    Partition,
     Restart,
     Skew,
     Slow,
@@ -28,9 +28,9 @@ from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import LABELS, independent_submit, random_submit
 
-TROUBLE_S: Final = 90.0
+FAULT_PERIOD_S: Final = 90.0
 """The virtual time at which faults, Byzantine peers and user activity end."""
-CALM_FROM_S: Final = TROUBLE_S + 60.0
+FAULT_FREE_FROM_S: Final = FAULT_PERIOD_S + 60.0
 """The time by which all machines are up and synchronized."""
 RUNS: Final = (4, 12)
 
@@ -48,7 +48,7 @@ class Outcome:
     peace_at_s: float
 
 
-def play(seed: int, peers: int = 20) -> Outcome:
+def simulate_seed(seed: int, peers: int = 20) -> Outcome:
     """Simulate one seed. Raise CheckFailed if an invariant is violated."""
     rng = Random(f"{seed}/scenario")
     members = random_members(rng, peers)
@@ -62,18 +62,18 @@ def play(seed: int, peers: int = 20) -> Outcome:
         grid_s=rng.choice((0.0, 0.0, 0.05)),
     )
     swarm = Swarm(settings, members, faults)
-    rogues = [_rogue(swarm, f"rogue{number}", rng) for number in range(rng.choice((0, 0, 1, 2)))]
+    rogues = [_make_byzantine_peer(swarm, f"rogue{number}", rng) for number in range(rng.choice((0, 0, 1, 2)))]
 
     async def scene(swarm: Swarm) -> None:
         for rogue in rogues:
-            swarm.start(rogue.run, rng.uniform(0, TROUBLE_S / 2), TROUBLE_S)
+            swarm.start(rogue.run, rng.uniform(0, FAULT_PERIOD_S / 2), FAULT_PERIOD_S)
         if rogues:
-            swarm.start(_clear_up, swarm, frozenset(rogue.peer_id for rogue in rogues))
+            swarm.start(_cancel_byzantine_runs, swarm, frozenset(rogue.peer_id for rogue in rogues))
         for _ in range(rng.randint(*RUNS)):
-            swarm.start(_user, swarm, rng.uniform(2, TROUBLE_S), Random(rng.random()))
-        await swarm.until(TROUBLE_S)
-        await swarm.peace()
-        check_the_end(swarm, liars=bool(rogues), calm_from_s=CALM_FROM_S)
+            swarm.start(_simulate_user, swarm, rng.uniform(2, FAULT_PERIOD_S), Random(rng.random()))
+        await swarm.until(FAULT_PERIOD_S)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm, liars=bool(rogues), calm_from_s=FAULT_FREE_FROM_S)
 
     swarm.run(scene)
     checkers = swarm.checkers
@@ -88,7 +88,7 @@ def play(seed: int, peers: int = 20) -> Outcome:
     )
 
 
-async def _user(swarm: Swarm, at_s: float, rng: Random) -> None:
+async def _simulate_user(swarm: Swarm, at_s: float, rng: Random) -> None:
     """Submit a run on a random machine, and sometimes cancel a run from another one."""
     await swarm.until(at_s)
     name = rng.choice(sorted(swarm.machines))
@@ -102,7 +102,7 @@ async def _user(swarm: Swarm, at_s: float, rng: Random) -> None:
             swarm.cancel(rng.choice(sorted(swarm.machines)), rng.choice(swarm.acknowledged))
 
 
-async def _clear_up(swarm: Swarm, liars: frozenset[PeerId]) -> None:
+async def _cancel_byzantine_runs(swarm: Swarm, liars: frozenset[PeerId]) -> None:
     """Cancel the runs of Byzantine peers from the founder. Their blobs do not exist, so they are slow to fail."""
     while True:
         await trio.sleep(5.0)
@@ -115,14 +115,14 @@ async def _clear_up(swarm: Swarm, liars: frozenset[PeerId]) -> None:
                     founder.cancel(run.id)
 
 
-def _rogue(swarm: Swarm, name: str, rng: Random) -> Rogue:
+def _make_byzantine_peer(swarm: Swarm, name: str, rng: Random) -> ByzantinePeer:
     """Create a Byzantine peer: a member with insufficient roles, or a non-member."""
     founding = swarm.founding
     key = SigningKey(rng.randbytes(32))
     roles: tuple[Role, ...] | None = rng.choice((("observe",), ("observe",), ("submit",), None))
     entry = () if roles is None else (founding.entry(key, Member(name, roles)),)
     events = (founding.genesis, *entry)
-    return Rogue(name, key, events, founding.founder.peer_id, swarm.medium, swarm.settings.seed)
+    return ByzantinePeer(name, key, events, founding.founder.peer_id, swarm.medium, swarm.settings.seed)
 
 
 def random_members(rng: Random, count: int) -> list[Member]:
@@ -134,7 +134,7 @@ def random_members(rng: Random, count: int) -> list[Member]:
         if number > 3 and rng.random() < 0.2:
             roles = rng.choice((("observe",), ("submit",), ("work",)))
         labels = everything if number < 3 else frozenset(rng.sample(LABELS, rng.randint(0, len(LABELS))))
-        joins_at_s = rng.choice((0.0, 0.0, 0.0, rng.uniform(0, TROUBLE_S)))
+        joins_at_s = rng.choice((0.0, 0.0, 0.0, rng.uniform(0, FAULT_PERIOD_S)))
         members.append(Member(f"m{number}", roles, labels, rng.randint(0 if number > 3 else 1, 3), joins_at_s))
     return members
 
@@ -145,35 +145,35 @@ def random_faults(rng: Random, names: Sequence[str]) -> list[Fault]:
     if rng.random() < 0.1:
         return faults
     if rng.random() < 0.7:
-        faults += [Lose(rng.choice((0.05, 0.2, 0.6)), 0, TROUBLE_S), Duplicate(0.1, 0, TROUBLE_S)]
+        faults += [MessageLoss(rng.choice((0.05, 0.2, 0.6)), 0, FAULT_PERIOD_S), Duplicate(0.1, 0, FAULT_PERIOD_S)]
     if rng.random() < 0.5:
-        faults.append(Delay(0.001, rng.choice((0.1, 1.0)), rng.uniform(0, 30), TROUBLE_S))
+        faults.append(Delay(0.001, rng.choice((0.1, 1.0)), rng.uniform(0, 30), FAULT_PERIOD_S))
     faults += [_slow(rng, names) for _ in range(rng.choice((0, 1, 2)))]
-    faults += [_cut(rng, names) for _ in range(rng.choice((0, 1, 1, 2, 3)))]
-    faults += [_mishap(rng, rng.choice(names)) for _ in range(rng.choice((0, 1, 3, 6, 12)))]
+    faults += [_random_partition(rng, names) for _ in range(rng.choice((0, 1, 1, 2, 3)))]
+    faults += [_random_machine_fault(rng, rng.choice(names)) for _ in range(rng.choice((0, 1, 3, 6, 12)))]
     return faults
 
 
 def _slow(rng: Random, names: Sequence[str]) -> Slow:
-    from_s = rng.uniform(0, TROUBLE_S)
-    return Slow(rng.choice(names), rng.uniform(0.1, 3.0), from_s, min(TROUBLE_S, from_s + 30))
+    from_s = rng.uniform(0, FAULT_PERIOD_S)
+    return Slow(rng.choice(names), rng.uniform(0.1, 3.0), from_s, min(FAULT_PERIOD_S, from_s + 30))
 
 
-def _cut(rng: Random, names: Sequence[str]) -> Cut:
+def _random_partition(rng: Random, names: Sequence[str]) -> Partition:
     side = frozenset(rng.sample(names, rng.choice((1, 2, len(names) // 2))))
-    from_s = rng.uniform(0, TROUBLE_S - 5)
-    return Cut(
+    from_s = rng.uniform(0, FAULT_PERIOD_S - 5)
+    return Partition(
         side,
         frozenset(names) - side,
         from_s,
-        min(TROUBLE_S, from_s + rng.choice((2.0, 20.0, 60.0))),
+        min(FAULT_PERIOD_S, from_s + rng.choice((2.0, 20.0, 60.0))),
         one_way=rng.random() < 0.3,
         notice_s=rng.choice((0.0, 1.0, 15.0)),
     )
 
 
-def _mishap(rng: Random, name: str) -> Fault:
-    at_s = rng.uniform(1, TROUBLE_S - 1)
+def _random_machine_fault(rng: Random, name: str) -> Fault:
+    at_s = rng.uniform(1, FAULT_PERIOD_S - 1)
     down_s = rng.choice((0.1, 5.0, 40.0))
     candidates: tuple[Fault, ...] = (
         Crash(name, at_s, down_s),

@@ -21,24 +21,24 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 from simulation.checkers import Checkers, CheckFailed
 from simulation.faults import (
     Crash,
-    Cut,
     Delay,
     DiskFull,
     Duplicate,
     Fault,
-    Lose,
     LoseTail,
     MachineFault,
+    MessageLoss,
+    NetworkConditions,
+    Partition,
     Restart,
     Skew,
     Slow,
-    Weather,
 )
 from simulation.machine import WALL_MS_AT_START, Machine, MachineSettings
 from simulation.network import Medium
 from simulation.runner import Journal, Work
 
-PEACE_S_MAX: Final = 900.0
+QUIESCENCE_S_MAX: Final = 900.0
 """The virtual seconds allowed for settling after the last fault."""
 ADDRESS_OF_FOUNDER: Final = "/dns4/founder/tcp/7411"
 EXPIRES_MS: Final = 2**52
@@ -77,7 +77,7 @@ class SwarmSettings:
 
 
 @dataclass(slots=True)
-class Founding:
+class NewCoterie:
     """A newly created coterie: the founder's key, the genesis event, and the seed for the other keys."""
 
     founder: SigningKey
@@ -108,10 +108,10 @@ class Founding:
         return create_entry(key, coterie, self.genesis.header, join, WALL_MS_AT_START)
 
 
-def found(seed: int) -> Founding:
+def create_coterie(seed: int) -> NewCoterie:
     """Create a coterie with one member."""
     key = SigningKey(Random(f"{seed}/key/founder").randbytes(32))
-    return Founding(key, create_genesis(key, "swarm", Random(seed).randbytes(16), WALL_MS_AT_START), seed)
+    return NewCoterie(key, create_genesis(key, "swarm", Random(seed).randbytes(16), WALL_MS_AT_START), seed)
 
 
 class Swarm:
@@ -120,12 +120,12 @@ class Swarm:
     def __init__(self, settings: SwarmSettings, members: Sequence[Member], faults: Sequence[Fault] = ()) -> None:
         self.settings = settings
         self.chance = Random(f"{settings.seed}/swarm")
-        weather = Weather(faults, Random(f"{settings.seed}/weather"))
+        weather = NetworkConditions(faults, Random(f"{settings.seed}/weather"))
         self.medium = Medium(weather, Random(f"{settings.seed}/medium"), settings.grid_s)
         self.journal = Journal()
         self.checkers = Checkers(self.journal, self.medium.now, {member.name: member.slots for member in members})
         self.medium.on_frame = self.checkers.frame
-        self.founding = found(settings.seed)
+        self.founding = create_coterie(settings.seed)
         self._guests = members[1:]
         self.machines = {member.name: self._machine(member, member is members[0]) for member in members}
         self.checkers.honest = frozenset(machine.peer_id for machine in self.machines.values())
@@ -211,7 +211,7 @@ class Swarm:
 
     async def _suffer(self, fault: Fault) -> None:
         match fault:
-            case Lose() | Duplicate() | Delay() | Slow() | Cut():
+            case MessageLoss() | Duplicate() | Delay() | Slow() | Partition():
                 return  # handled by Weather
             case Crash() | Restart() | DiskFull() | LoseTail() | Skew():
                 await self.until(fault.at_s)
@@ -277,21 +277,21 @@ class Swarm:
 
     # Settling.
 
-    async def peace(self) -> None:
+    async def wait_for_quiescence(self) -> None:
         """Start all machines and wait until no work remains. Raise CheckFailed after PEACE_S_MAX."""
         for machine in self.machines.values():
             machine.store.crash()  # clear injected failures
             machine.allow_start()
-        deadline = self.medium.now() + PEACE_S_MAX
+        deadline = self.medium.now() + QUIESCENCE_S_MAX
         reason: str | None = ""
         while reason is not None:
             if self.medium.now() > deadline:
-                raise CheckFailed(f"after {PEACE_S_MAX:.0f} s without faults: {reason}")
+                raise CheckFailed(f"after {QUIESCENCE_S_MAX:.0f} s without faults: {reason}")
             await trio.sleep(1.0)
-            reason = self.unrest()
+            reason = self.describe_pending_work()
         self.peace_at_s = self.medium.now()
 
-    def unrest(self) -> str | None:
+    def describe_pending_work(self) -> str | None:
         """Describe some unfinished work, or return None if the swarm has settled."""
         down = [machine.name for machine in self.machines.values() if machine.peer is None]
         if down:
@@ -300,12 +300,12 @@ class Swarm:
         if len(fingerprints) > 1:
             return f"{len(fingerprints)} different clocks"
         for machine in self.machines.values():
-            if reason := unrest_of(machine):
+            if reason := describe_pending_work(machine):
                 return f"{machine.name}: {reason}"
         return None
 
 
-def unrest_of(machine: Machine) -> str | None:
+def describe_pending_work(machine: Machine) -> str | None:
     """Describe a machine's unfinished work or leftover state, or return None."""
     replica = machine.replica
     scheduler, authority = replica.scheduler, replica.state.authority

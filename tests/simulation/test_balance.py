@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from simulation.end import check_the_end
+from simulation.end import check_final_state
 from simulation.runner import Attempt, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
@@ -29,8 +29,8 @@ def simulate_runs(seed: int, runs: int, tasks: int, every_s: float = 0.0) -> lis
             name = f"m{1 + number % (MACHINES - 1)}"
             swarm.submit(name, independent_submit(swarm.blob(name), tasks))
         await swarm.until(SUBMITTED_AT_S + runs * every_s)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     return swarm.journal.attempts

@@ -7,8 +7,8 @@ import pytest
 
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.identity import SigningKey
-from simulation.byzantine import MISDEEDS, Rogue
-from simulation.end import check_the_end
+from simulation.byzantine import MISBEHAVIORS, ByzantinePeer
+from simulation.end import check_final_state
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 
@@ -20,13 +20,13 @@ def simulate_byzantine(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None
     members = [Member("founder"), *(Member(f"m{number}") for number in range(1, 5))]
     swarm = Swarm(SwarmSettings(seed=5), members)
     founding = swarm.founding
-    rogues: list[Rogue] = []
+    rogues: list[ByzantinePeer] = []
     for number in range(count):
         name = f"rogue{number}"
         key = SigningKey(Random(name).randbytes(32))
         entry = () if roles is None else (founding.entry(key, Member(name, roles)),)
         events = (founding.genesis, *entry)
-        rogues.append(Rogue(name, key, events, founding.founder.peer_id, swarm.medium, 5, misdeeds))
+        rogues.append(ByzantinePeer(name, key, events, founding.founder.peer_id, swarm.medium, 5, misdeeds))
 
     async def scenario(swarm: Swarm) -> None:
         for rogue in rogues:
@@ -35,8 +35,8 @@ def simulate_byzantine(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None
             await swarm.until(at_s)
             swarm.submit("m2", independent_submit(swarm.blob("m2"), 6))
         await swarm.until(UNTIL_S)
-        await swarm.peace()
-        check_the_end(swarm, liars=True)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm, liars=True)
         check_runs(swarm)
         assert len(swarm.machines["m1"].replica.state.members) == len(members) + (0 if roles is None else count)
 
@@ -58,15 +58,15 @@ def check_runs(swarm: Swarm) -> None:
             assert done.header.author in honest
 
 
-@pytest.mark.parametrize("misdeed", MISDEEDS)
+@pytest.mark.parametrize("misdeed", MISBEHAVIORS)
 def test_byzantine_observer_has_no_effect(misdeed: str) -> None:
     simulate_byzantine((misdeed,), ("observe",))
 
 
-@pytest.mark.parametrize("misdeed", MISDEEDS)
+@pytest.mark.parametrize("misdeed", MISBEHAVIORS)
 def test_byzantine_non_member_has_no_effect(misdeed: str) -> None:
     simulate_byzantine((misdeed,), None)
 
 
 def test_ten_byzantine_peers_with_all_behaviors() -> None:
-    simulate_byzantine(MISDEEDS, ("observe",), count=10)
+    simulate_byzantine(MISBEHAVIORS, ("observe",), count=10)

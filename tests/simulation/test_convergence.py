@@ -6,8 +6,8 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.merkle_clock import MerkleClock
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import SyncRequest
-from simulation.end import check_the_end
-from simulation.faults import Lose, LoseTail
+from simulation.end import check_final_state
+from simulation.faults import LoseTail, MessageLoss
 from simulation.machine import WALL_MS_AT_START
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
@@ -27,8 +27,8 @@ def test_event_reaches_ten_machines_within_300_ms() -> None:
         while not all(machine.replica.state.runs for machine in swarm.machines.values()):
             await swarm.until(swarm.medium.now() + 0.001)
         seen.append(swarm.medium.now() - 10)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     Swarm(SwarmSettings(seed=1), make_members(10)).run(scenario)
     assert seen[0] < 0.3
@@ -38,10 +38,10 @@ def test_clocks_converge_without_gossip() -> None:
     async def scenario(swarm: Swarm) -> None:
         await swarm.until(20)
         swarm.submit("m2", independent_submit(swarm.blob("m2"), 3))
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
-    Swarm(SwarmSettings(seed=2), make_members(6), [Lose(1.0)]).run(scenario)
+    Swarm(SwarmSettings(seed=2), make_members(6), [MessageLoss(1.0)]).run(scenario)
 
 
 @pytest.mark.parametrize("many", [1_000, *mark_nightly([10_000])])
@@ -63,7 +63,7 @@ def test_lagging_peer_catches_up_with_one_request(many: int) -> None:
 
     async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
-        while swarm.unrest() is not None:
+        while swarm.describe_pending_work() is not None:
             await swarm.until(swarm.medium.now() + 0.1)
         assert swarm.machines["late"].replica.clock.count >= many
         assert swarm.medium.now() < 7
@@ -91,8 +91,8 @@ def test_peer_fetches_its_lost_log_tail_before_writing() -> None:
         for at_s in range(10, 80, 4):
             await swarm.until(at_s)
             swarm.submit("m1", independent_submit(swarm.blob("m1"), 2))
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
         forks = [seq for (_, seq), events in swarm.checkers.authored.items() if len(events) > 1]
         assert not forks
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from protocols.building import spec, submit
-from simulation.crowd import Crowd, shared_messages
+from protocols.builders import spec, submit
+from simulation.crowd import ReplicaCluster, cache_message_decoding
 from support.nightly import mark_nightly
 
 MESSAGES_PER_S_MAX = 8.0
@@ -17,15 +17,15 @@ OBSERVED_PER_PEER_S = 20.0 / 64
 
 @pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
 def test_traffic_per_peer_is_bounded_in_a_large_cluster(peers: int) -> None:
-    with shared_messages():
-        crowd = Crowd(peers)
+    with cache_message_decoding():
+        crowd = ReplicaCluster(peers)
         crowd.pass_time(SETTLED_S)
-        settled = before = crowd.heard.copy()
+        settled = before = crowd.received_counts.copy()
         while crowd.now < SETTLED_S + OBSERVED_PER_PEER_S * peers:
             crowd.pass_time(crowd.now + 1.0)
-            assert max((crowd.heard - before).values(), default=0) < BURST_MESSAGES_MAX
-            before = crowd.heard.copy()
-        assert max((crowd.heard - settled).values()) / (OBSERVED_PER_PEER_S * peers) < MESSAGES_PER_S_MAX
+            assert max((crowd.received_counts - before).values(), default=0) < BURST_MESSAGES_MAX
+            before = crowd.received_counts.copy()
+        assert max((crowd.received_counts - settled).values()) / (OBSERVED_PER_PEER_S * peers) < MESSAGES_PER_S_MAX
         submitter, *others = crowd.peers.values()
         crowd.submit(submitter.me, submit(spec("t", labels=("nowhere",))))
         crowd.pass_time(crowd.now + 1.0)
@@ -34,14 +34,18 @@ def test_traffic_per_peer_is_bounded_in_a_large_cluster(peers: int) -> None:
 
 @pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
 def test_removal_rotates_the_group_alias_promptly(peers: int) -> None:
-    with shared_messages():
-        crowd = Crowd(peers)
+    with cache_message_decoding():
+        crowd = ReplicaCluster(peers)
         crowd.pass_time(SETTLED_S)
         *others, removed = crowd.peers
-        by_id, events, heard = crowd.aliases[removed].published, crowd.peers[others[0]].clock.count, crowd.heard.copy()
+        by_id, events, heard = (
+            crowd.aliases[removed].published,
+            crowd.peers[others[0]].clock.count,
+            crowd.received_counts.copy(),
+        )
         crowd.remove(removed)
         crowd.pass_time(crowd.now + ROTATION_S)
         (aliases,) = {crowd.aliases[peer].published for peer in others}
         assert set(aliases).isdisjoint(by_id)
         assert crowd.peers[others[0]].clock.count == events + 1, "key rotation adds no event to the clock"
-        print("messages per peer", sum((crowd.heard - heard).values()) / peers)
+        print("messages per peer", sum((crowd.received_counts - heard).values()) / peers)

@@ -4,8 +4,8 @@ import pytest
 
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.identity import PeerId
-from simulation.end import check_the_end
-from simulation.faults import Crash, Cut, Fault, Lose, LoseTail
+from simulation.end import check_final_state
+from simulation.faults import Crash, Fault, LoseTail, MessageLoss, Partition
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_removals import remove, without
 
@@ -48,8 +48,8 @@ def simulate(swarm: Swarm, removals: list[tuple[float, str, str]], until_s: floa
             await remove(swarm, by, target)
         await swarm.until(until_s)
         without(swarm, *(target for _, _, target in removals))
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
         (names,) = get_published_aliases(swarm)
         assert len(names) == 1
         assert names != (swarm.founding.genesis.cid,)
@@ -60,7 +60,7 @@ def simulate(swarm: Swarm, removals: list[tuple[float, str, str]], until_s: floa
 
 @pytest.mark.parametrize("seed", range(3))
 def test_remaining_members_switch_to_a_new_alias(seed: int) -> None:
-    simulate(Swarm(SwarmSettings(seed=seed), MEMBERS, [Lose(0.2)]), [(20.0, "anna", "m2")], 30.0)
+    simulate(Swarm(SwarmSettings(seed=seed), MEMBERS, [MessageLoss(0.2)]), [(20.0, "anna", "m2")], 30.0)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -73,13 +73,13 @@ def test_member_offline_for_three_removals_rejoins(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_removals_on_both_sides_of_a_split(seed: int) -> None:
     one, other = frozenset({"founder", "anna", "m0", "m1", "m2"}), frozenset({"ben", "m3", "m4", "m5"})
-    swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Cut(one, other, 20.0, 90.0)])
+    swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Partition(one, other, 20.0, 90.0)])
     simulate(swarm, [(30.0, "anna", "m2"), (31.0, "ben", "m3")], 150.0)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_removals_at_the_same_moment(seed: int) -> None:
-    swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Lose(0.2)])
+    swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [MessageLoss(0.2)])
     simulate(swarm, [(20.0, "anna", "m2"), (20.0, "ben", "m3"), (20.0, "founder", "m4")], 40.0)
 
 

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from coterie_protocols.clock.ops import ConcurrencyGroup, TaskSpec, TriggerKey
-from simulation.end import check_the_end
-from simulation.faults import Crash, Cut, Fault
+from simulation.end import check_final_state
+from simulation.faults import Crash, Fault, Partition
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import DEFERRED, grouped_submit
@@ -33,8 +33,8 @@ def simulate(seed: int, faults: list[Fault], runs: int = 12) -> Swarm:
             if rng.random() < 0.4:
                 run = grouped_submit(swarm.blob(name), ConcurrencyGroup("other", pending_max=100), DEPLOY)
             swarm.submit(name, run)
-        await swarm.peace()
-        check_the_end(swarm, calm_from_s=0 if not faults else 80)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm, calm_from_s=0 if not faults else 80)
 
     swarm.run(scenario)
     return swarm
@@ -48,7 +48,7 @@ def test_group_is_exclusive_without_partitions(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 4))])
 def test_group_is_exclusive_again_after_a_partition_and_crashes(seed: int) -> None:
-    cut = Cut(frozenset(NAMES[:2]), frozenset(NAMES[2:]), 14, 30)
+    cut = Partition(frozenset(NAMES[:2]), frozenset(NAMES[2:]), 14, 30)
     simulate(seed, [cut, Crash("m1", 16.5, 60), Crash("m3", 20, 60)])
 
 
@@ -56,7 +56,7 @@ def test_only_one_of_two_partitioned_runs_with_a_trigger_key_counts() -> None:
     swarm = Swarm(
         SwarmSettings(seed=1, work=Work(median_s=20.0, sigma=0.0)),
         [Member(name) for name in NAMES],
-        [Cut(frozenset(NAMES[:2]), frozenset(NAMES[2:]), 10, 30)],
+        [Partition(frozenset(NAMES[:2]), frozenset(NAMES[2:]), 10, 30)],
     )
 
     async def scenario(swarm: Swarm) -> None:
@@ -64,8 +64,8 @@ def test_only_one_of_two_partitioned_runs_with_a_trigger_key_counts() -> None:
         for name in ("founder", "m4"):
             run = grouped_submit(swarm.blob(name), ConcurrencyGroup(name))
             swarm.submit(name, replace(run, trigger_key=TriggerKey("nightly", "0 5 * * */1")))
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     assert sum(attempt.finished for attempt in swarm.journal.attempts) in (1, 2)

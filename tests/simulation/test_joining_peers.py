@@ -10,8 +10,8 @@ from coterie.peer import event_streams
 from coterie_protocols.clock.ops import Register
 from coterie_protocols.replica import partial_snapshots
 from simulation.checkers import require
-from simulation.end import check_the_end
-from simulation.faults import Crash, Fault, Lose
+from simulation.end import check_final_state
+from simulation.faults import Crash, Fault, MessageLoss
 from simulation.machine import WALL_MS_AT_START, Machine
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -74,10 +74,10 @@ def simulate(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
             name = rng.choice([name for name, machine in swarm.machines.items() if machine.peer is not None])
             swarm.submit(name, random_submit(rng, swarm.blob(name), None))
             await swarm.until(swarm.medium.now() + rng.uniform(1, 8))
-        await swarm.peace()
+        await swarm.wait_for_quiescence()
         for name, machine in swarm.machines.items():
             require(not machine.replica.state.is_partial, name, "the full clock was never transferred")
-        check_the_end(swarm, calm_from_s=float("inf") if faults else 0)
+        check_final_state(swarm, calm_from_s=float("inf") if faults else 0)
         runs = [run.origin.trigger_key for run in swarm.machines["late"].replica.state.runs if run.origin]
         times = [trigger_key for trigger_key in runs if trigger_key is not None and trigger_key.workflow == "tick"]
         require(len(set(times)) >= 4, "swarm", f"runs for only {len(set(times))} scheduled times")
@@ -99,4 +99,4 @@ def test_peers_converge_despite_crashes_during_the_transfer(seed: int) -> None:
     rng = Random(f"{seed}/deaths")
     victims = rng.sample([member.name for member in MEMBERS], 3)
     crashes = [Crash(name, JOINS_S + rng.uniform(0.1, 10), rng.choice((0.5, 20.0))) for name in victims]
-    simulate(seed, [Lose(0.2, 0, END_S), *crashes])
+    simulate(seed, [MessageLoss(0.2, 0, END_S), *crashes])

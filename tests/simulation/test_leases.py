@@ -9,8 +9,8 @@ import trio
 
 from coterie_protocols.clock.ops import ExecutionGuarantee, Submit
 from simulation.checkers import CheckFailed
-from simulation.end import check_the_end
-from simulation.faults import Crash, Cut, Fault
+from simulation.end import check_final_state
+from simulation.faults import Crash, Fault, Partition
 from simulation.machine import Machine
 from simulation.runner import Attempt, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -43,8 +43,8 @@ def attempts_after(
         await swarm.until(SUBMITTED_AT_S)
         swarm.submit("founder", make_single_task_op(swarm, guarantee))
         await swarm.until(FAULT_AT_S + 120)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     return swarm.journal.attempts
@@ -82,7 +82,7 @@ def test_isolated_holder_stops_before_the_takeover() -> None:
     for seed in range(5):
         name = holder(seed)
         others = frozenset(NAMES) - {name}
-        attempts = attempts_after(Cut(frozenset({name}), others, FAULT_AT_S, 100.0), seed=seed, stop=True)
+        attempts = attempts_after(Partition(frozenset({name}), others, FAULT_AT_S, 100.0), seed=seed, stop=True)
         first, second = attempts[:2]
         assert first.machine == name
         assert first.ended_s is not None
@@ -94,7 +94,7 @@ def test_isolated_holder_stops_before_the_takeover() -> None:
 def test_isolated_holder_continues_if_the_policy_allows_it() -> None:
     name = holder()
     others = frozenset(NAMES) - {name}
-    first, second = attempts_after(Cut(frozenset({name}), others, FAULT_AT_S, 32.0 + FAULT_AT_S))
+    first, second = attempts_after(Partition(frozenset({name}), others, FAULT_AT_S, 32.0 + FAULT_AT_S))
     assert first.finished
     assert second.started_s < FAULT_AT_S + 5.0
 
@@ -110,7 +110,7 @@ def test_no_takeover_from_an_online_holder() -> None:
     names = frozenset(NAMES)
     name = holder()
     bystander = min(names - {name})
-    cut = Cut(frozenset({bystander}), frozenset({name}), FAULT_AT_S, FAULT_AT_S + 20.0)
+    cut = Partition(frozenset({bystander}), frozenset({name}), FAULT_AT_S, FAULT_AT_S + 20.0)
     assert len(attempts_after(cut)) == 1  # the other peers relay what the bystander cannot receive directly
 
 
@@ -123,7 +123,7 @@ def test_checkers_detect_a_run_that_cannot_finish() -> None:
         op = independent_submit(swarm.blob("founder"), 1)
         impossible = replace(op, tasks=(replace(op.tasks[0], labels=("nobody-has-this",)),))
         swarm.submit("founder", impossible)
-        await swarm.peace()
+        await swarm.wait_for_quiescence()
 
     with pytest.raises(CheckFailed, match="job0 of"):
         Swarm(settings, [Member("founder"), Member("m1")]).run(scenario)
@@ -135,8 +135,8 @@ def test_single_member_completes_careful_tasks() -> None:
     async def scenario(swarm: Swarm) -> None:
         await swarm.until(SUBMITTED_AT_S)
         swarm.submit("founder", make_single_task_op(swarm, "careful"))
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     assert [attempt.finished for attempt in swarm.journal.attempts] == [True]
@@ -147,7 +147,7 @@ def test_holder_stops_in_time_during_an_undetected_partition() -> None:
     for seed in range(5):
         name = holder(seed)
         others = frozenset(NAMES) - {name}
-        cut = Cut(frozenset({name}), others, FAULT_AT_S, 100.0, notice_s=15.0)
+        cut = Partition(frozenset({name}), others, FAULT_AT_S, 100.0, notice_s=15.0)
         first, second = attempts_after(cut, seed=seed, stop=True)[:2]
         assert first.machine == name
         assert first.ended_s is not None
@@ -174,8 +174,8 @@ def test_task_that_crashes_two_daemons_is_not_retried_again() -> None:
         await swarm.until(SUBMITTED_AT_S)
         swarm.submit("founder", make_single_task_op(swarm))
         await swarm.until(FAULT_AT_S + 60)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
         state = swarm.machines["founder"].replica.state
         assert [run.get_status(state.authority) for run in state.runs] == ["failure"]
 

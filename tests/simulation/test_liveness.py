@@ -11,7 +11,7 @@ from coterie_protocols.presence.presence import PROBE_FANOUT, Liveness
 from coterie_protocols.replica.replica import SUSPICION_LEASE_FRACTIONS
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import Probe, ProbeAck
-from simulation.faults import Crash, Cut, Fault, Slow
+from simulation.faults import Crash, Fault, Partition, Slow
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_leases import attempts_after, holder
 
@@ -55,7 +55,7 @@ def observe_liveness(
 @pytest.mark.parametrize("seed", range(3))
 def test_partially_partitioned_member_stays_online(seed: int) -> None:
     half = frozenset(("m4", "m5", "m6", "m7"))
-    cut = Cut(frozenset(("m1",)), half, FAULT_AT_S, FAULT_AT_S + 90.0)
+    cut = Partition(frozenset(("m1",)), half, FAULT_AT_S, FAULT_AT_S + 90.0)
     seen, sent = observe_liveness("m1", [cut], 8, FAULT_AT_S + 90.0, seed)
     assert len(sent) == 8  # it was probed and responded
     for name in half:

@@ -8,13 +8,13 @@ import trio
 
 from contracts.network_contract import NetworkContract, NetworkNode, NodePair
 from coterie_protocols.identity import SigningKey
-from simulation.faults import Weather
+from simulation.faults import NetworkConditions
 from simulation.network import Medium, MemoryNetwork
 
 
 @pytest.fixture
 async def pair() -> AsyncIterator[NodePair]:
-    medium = Medium(Weather((), Random(1)), Random(2))
+    medium = Medium(NetworkConditions((), Random(1)), Random(2))
     medium.begin()
     left, right = _make_node(medium, "left"), _make_node(medium, "right")
     async with trio.open_nursery() as nursery:

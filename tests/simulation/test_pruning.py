@@ -11,7 +11,7 @@ from coterie_protocols.clock import horizon_parts
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica import pruning
 from simulation.checkers import require
-from simulation.faults import Crash, Cut, Fault, Lose
+from simulation.faults import Crash, Fault, MessageLoss, Partition
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
@@ -64,7 +64,7 @@ def test_long_partitioned_machine_loses_no_runs() -> None:
         Member("worker", labels=frozenset({"gpu"}), keep_s=KEEP_S),
     ]
     back_s, names = 900.0, frozenset(member.name for member in members)
-    faults = [Cut(frozenset({"sleeper"}), names - {"sleeper"}, 100, back_s, notice_s=1.0)]
+    faults = [Partition(frozenset({"sleeper"}), names - {"sleeper"}, 100, back_s, notice_s=1.0)]
     swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.5)), members, faults)
 
     async def scenario(swarm: Swarm) -> None:
@@ -123,7 +123,7 @@ def test_runs_submitted_in_isolation_after_a_restore_are_kept(count: int) -> Non
     keep_s, back_s = 60.0, 420.0
     members = [Member(name, keep_s=keep_s, known_s=keep_s / 2) for name in ("founder", "restored")]
     members.append(Member("worker", labels=frozenset({"gpu"}), keep_s=keep_s, known_s=keep_s / 2))
-    faults = [Cut(frozenset({"restored"}), frozenset({"founder", "worker"}), 305, back_s, notice_s=1.0)]
+    faults = [Partition(frozenset({"restored"}), frozenset({"founder", "worker"}), 305, back_s, notice_s=1.0)]
     swarm = Swarm(SwarmSettings(seed=3, work=Work(median_s=1.0, sigma=0.5)), members, faults)
     names = [f"alone {number}" for number in range(count)]
 
@@ -169,7 +169,7 @@ def _prune_often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 6))])
 def test_peers_agree_after_pruning_despite_downtime(seed: int) -> None:
-    swarm = simulate(seed, [Lose(0.2, 0, END_S), Crash("sleeper", 300, 700), Crash("m1", 900, 20)])
+    swarm = simulate(seed, [MessageLoss(0.2, 0, END_S), Crash("sleeper", 300, 700), Crash("m1", 900, 20)])
     held = {name: machine.replica.clock.count for name, machine in swarm.machines.items() if machine.peer}
     stored = {name: machine.store.count() for name, machine in swarm.machines.items()}
     print(held, stored)

@@ -3,8 +3,8 @@
 import pytest
 
 from coterie_protocols.clock.ops import Role
-from simulation.end import check_the_end
-from simulation.faults import Crash, Cut, Lose
+from simulation.end import check_final_state
+from simulation.faults import Crash, MessageLoss, Partition
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
@@ -39,7 +39,7 @@ def without(swarm: Swarm, *names: str) -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_work_of_a_removed_machine_continues_elsewhere(seed: int) -> None:
-    faults = [Lose(0.2), Crash("m1", 24.0, 5.0)]
+    faults = [MessageLoss(0.2), Crash("m1", 24.0, 5.0)]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=30.0, sigma=0.1)), MEMBERS, faults)
 
     async def scenario(swarm: Swarm) -> None:
@@ -52,15 +52,15 @@ def test_work_of_a_removed_machine_continues_elsewhere(seed: int) -> None:
         await swarm.until(22)
         assert not swarm.journal.live["m2"]
         without(swarm, "m2")
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_admins_remove_each_other_on_both_sides_of_a_split(seed: int) -> None:
-    swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Cut(ONE_SIDE, OTHER_SIDE, 20.0, 90.0)])
+    swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Partition(ONE_SIDE, OTHER_SIDE, 20.0, 90.0)])
 
     async def scenario(swarm: Swarm) -> None:
         await swarm.until(30)
@@ -69,8 +69,8 @@ def test_admins_remove_each_other_on_both_sides_of_a_split(seed: int) -> None:
         swarm.submit("m3", independent_submit(swarm.blob("m3"), 4))
         await swarm.until(150)
         without(swarm, "ben")
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
         members = swarm.machines["m3"].replica.state.members
         assert members.keys() == {machine.peer_id for machine in swarm.machines.values()}
 

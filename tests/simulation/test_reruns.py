@@ -6,8 +6,8 @@ import pytest
 
 from coterie_protocols.clock.ops import Rerun, TaskSpec
 from coterie_protocols.scheduling.reruns import build_rerun_specs, get_next_attempt, get_reused_results
-from simulation.end import check_the_end
-from simulation.faults import Crash, Duplicate, Lose
+from simulation.end import check_final_state
+from simulation.faults import Crash, Duplicate, MessageLoss
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
@@ -35,7 +35,7 @@ def rerun_failed(swarm: Swarm, name: str) -> None:
 @pytest.mark.parametrize("seed", range(2))
 def test_reused_jobs_are_not_executed_again(seed: int, may_work: bool) -> None:
     author = Member("author", ("submit", "work") if may_work else ("submit",))
-    faults = [Lose(0.3), Duplicate(0.2), Crash("m1", 122.0, 5.0), Crash("m2", 126.0, 30.0)]
+    faults = [MessageLoss(0.3), Duplicate(0.2), Crash("m1", 122.0, 5.0), Crash("m2", 126.0, 30.0)]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(fail_share=0.3)), [*MEMBERS, author], faults)
 
     async def scenario(swarm: Swarm) -> None:
@@ -45,8 +45,8 @@ def test_reused_jobs_are_not_executed_again(seed: int, may_work: bool) -> None:
             swarm.submit("founder", replace(op, tasks=(*op.tasks, *DEPENDENT)))
         await swarm.until(120)
         rerun_failed(swarm, "author")
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
         state = swarm.machines["founder"].replica.state
         reused = [(run.id, task) for run in state.runs for task in get_reused_results(run, state)]
         assert reused, "nothing was run again"

@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
-from simulation.end import check_the_end
+from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, Restart, Skew
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -28,8 +28,8 @@ def measure_stop_s(busy: bool, finish: bool = False) -> float:
         while swarm.machines["m1"].peer is not None:
             await swarm.until(swarm.medium.now() + 0.01)
         durations.append(swarm.medium.now() - 20)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     return durations[0]
@@ -71,8 +71,8 @@ def test_observer_does_not_wake_for_queued_work() -> None:
         steps.append(swarm.checkers.steps)
         await swarm.until(80)
         steps.append(swarm.checkers.steps)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     assert steps[1] - steps[0] < 300
@@ -90,8 +90,8 @@ def test_machine_stays_online_after_a_restart_with_clock_rollback() -> None:
         await swarm.until(42)
         founder = swarm.machines["founder"].replica.presence
         assert {founder.get_liveness(machine.peer_id) for machine in swarm.machines.values()} <= {"alive", "unknown"}
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     assert len(swarm.journal.attempts) == 2, "no task is taken over from a holder that sends heartbeats"
@@ -109,7 +109,7 @@ def test_max_parallel_matrix_continues_after_an_abandoned_job() -> None:
         jobs = tuple(TaskSpec(f"job ({index})", "job", (), (), max_parallel=1) for index in range(2))
         swarm.submit("founder", replace(op, tasks=jobs))
         await swarm.until(2000)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)

@@ -9,8 +9,8 @@ import pytest
 from coterie_protocols.clock.ops import MissedRunPolicy, Register, TriggerKey, Unregister
 from coterie_protocols.scheduling.run import Run
 from simulation.checkers import require
-from simulation.end import check_the_end
-from simulation.faults import Crash, Cut, Fault, Lose, Restart, Skew
+from simulation.end import check_final_state
+from simulation.faults import Crash, Fault, MessageLoss, Partition, Restart, Skew
 from simulation.machine import WALL_MS_AT_START
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -37,8 +37,8 @@ def simulate(seed: int, faults: Sequence[Fault], missed: MissedRunPolicy = "all"
         swarm.machines["founder"].register(Register("tick", plan, None, ("schedule",), ((CRON, "UTC"),), missed))
         await swarm.until(END_S)
         swarm.machines["founder"].register(Unregister("tick"))
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
         state = swarm.machines["m1"].replica.state
         for at_s in TIMES_S:
             trigger_key = TriggerKey("tick", f"schedule/{CRON}/{WALL_MS_AT_START + int(1000 * at_s)}")
@@ -57,7 +57,7 @@ def simulate(seed: int, faults: Sequence[Fault], missed: MissedRunPolicy = "all"
 
 def random_faults(rng: Random) -> list[Fault]:
     """Return random crashes, partitions, gossip loss and clock skew of a few seconds."""
-    faults: list[Fault] = [Lose(0.2, 10, FAULTS_END_S)]
+    faults: list[Fault] = [MessageLoss(0.2, 10, FAULTS_END_S)]
     for name in NAMES:
         faults.append(Skew(name, 1.0, rng.uniform(-4, 4)))
         at_s = rng.uniform(10, FAULTS_END_S - 60)
@@ -66,7 +66,7 @@ def random_faults(rng: Random) -> list[Fault]:
     for _ in range(2):
         side = frozenset(rng.sample(NAMES, 2))
         from_s = rng.uniform(10, FAULTS_END_S - 80)
-        faults.append(Cut(side, frozenset(NAMES) - side, from_s, from_s + rng.choice((5.0, 70.0)), notice_s=1.0))
+        faults.append(Partition(side, frozenset(NAMES) - side, from_s, from_s + rng.choice((5.0, 70.0)), notice_s=1.0))
     return faults
 
 

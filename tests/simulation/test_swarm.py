@@ -9,8 +9,8 @@ from typing import Final
 
 import pytest
 
-from simulation.night import SEEDS_OF_A_NIGHT, size_of, try_seed
-from simulation.scenario import Outcome, play
+from simulation.night import NIGHTLY_SEEDS, size_of, try_seed
+from simulation.scenario import Outcome, simulate_seed
 
 SEEDS: Final = (1, 2, 3, 13, 42)
 """Seeds that together cover every fault, Byzantine behavior and setting. `make nightly` runs many more."""
@@ -27,7 +27,7 @@ def select_seeds() -> list[int]:
     git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD^{tree}")
     tree = subprocess.run(git, capture_output=True, text=True, check=False).stdout  # empty outside a Git checkout
     chosen: list[int] = []
-    for seed in Random(tree).sample(range(SEEDS_OF_A_NIGHT), MACHINES):
+    for seed in Random(tree).sample(range(NIGHTLY_SEEDS), MACHINES):
         if sum(map(size_of, (*chosen, seed))) <= MACHINES:
             chosen.append(seed)
     return chosen
@@ -46,9 +46,9 @@ def test_rotating_seeds_pass(seed: int) -> None:
 
 
 def test_seed_is_deterministic_across_processes() -> None:
-    trace = play(3, peers=6).trace
-    assert play(3, peers=6).trace == trace
-    program = "from simulation.scenario import play; print(play(3, peers=6).trace)"
+    trace = simulate_seed(3, peers=6).trace
+    assert simulate_seed(3, peers=6).trace == trace
+    program = "from simulation.scenario import simulate_seed; print(simulate_seed(3, peers=6).trace)"
     environment = {**os.environ, "PYTHONHASHSEED": "1234", "PYTHONPATH": str(Path(__file__).parent.parent)}
     result = subprocess.run(
         [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True, timeout=60
@@ -57,4 +57,4 @@ def test_seed_is_deterministic_across_processes() -> None:
 
 
 def test_different_seeds_give_different_traces() -> None:
-    assert play(3, peers=4).trace != play(4, peers=4).trace
+    assert simulate_seed(3, peers=4).trace != simulate_seed(4, peers=4).trace

@@ -14,8 +14,8 @@ from coterie.peer.worker_tasks import INPUT
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task
 from coterie_protocols.stimuli import TaskResult
-from simulation.end import check_the_end
-from simulation.faults import Crash, Cut, Delay, Fault, Restart
+from simulation.end import check_final_state
+from simulation.faults import Crash, Delay, Fault, Partition, Restart
 from simulation.machine import Machine
 from simulation.scenario import random_faults
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -66,8 +66,8 @@ def test_each_task_gets_one_result_despite_flaky_workers(seed: int) -> None:
             name = rng.choice(NAMES)
             swarm.submit(name, make_worker_op(swarm, name, rng.choice(TAGS)))
         await swarm.until(100)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     assert len(swarm.acknowledged) > 30
@@ -96,8 +96,8 @@ def test_one_worker_promptly_acquires_a_remote_task() -> None:
         await swarm.until(15)
         swarm.submit("founder", make_worker_op(swarm, "founder"))
         await swarm.until(30)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     ((_, at_s),) = taken
@@ -127,8 +127,8 @@ def test_workers_draining_one_queue_rarely_start_the_same_task() -> None:
         for _ in range(300):
             swarm.submit("founder", make_worker_op(swarm, "founder"))
         await swarm.until(60)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scenario)
     assert len(set(started)) == 300
@@ -207,6 +207,6 @@ def test_stopping_machine_hands_over_the_singleton_task() -> None:
 
 def test_one_holder_remains_after_a_partition_heals() -> None:
     half = frozenset(NAMES[:3])
-    recorder = simulate_singleton(Cut(half, frozenset(NAMES) - half, 30, 60), Delay(0.01, 0.05, 0, 80))
+    recorder = simulate_singleton(Partition(half, frozenset(NAMES) - half, 30, 60), Delay(0.01, 0.05, 0, 80))
     assert len(get_holders_at(recorder, 59)) == 2, "each side of the partition has a holder"
     assert len(get_holders_at(recorder, 75)) == 1

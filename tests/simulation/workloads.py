@@ -17,7 +17,7 @@ from coterie_protocols.encoding import Cid
 LABELS: Final = ("linux", "arm", "gpu")
 PRIORITIES: Final = (1.0, 2.0, 3.0, 3.0, 3.0, 6.0)
 JOBS_MAX: Final = 6
-CELLS_MAX: Final = 6
+MATRIX_JOBS_MAX: Final = 6
 DEFERRED: Final = " (...)"
 """The ID suffix of a task that expands into matrix jobs."""
 GROUPS: Final = ("deploy", "test")
@@ -63,7 +63,7 @@ def grouped_submit(plan: Cid, group: ConcurrencyGroup, *tasks: TaskSpec) -> Subm
     return replace(independent_submit(plan, 1), tasks=tasks or (TaskSpec("t", "t", (), ()),), group=group)
 
 
-def cells_of(task: str, count: int) -> tuple[TaskSpec, ...]:
+def make_matrix_jobs(task: str, count: int) -> tuple[TaskSpec, ...]:
     """Return the matrix jobs that replace a deferred task."""
     job = task.removesuffix(DEFERRED)
     return tuple(TaskSpec(f"{job} ({index})", job, (), (), fail_fast=count > 3) for index in range(count))
@@ -74,7 +74,7 @@ def _random_job(rng: Random, job: str, earlier: list[TaskSpec]) -> list[TaskSpec
     needed = set(rng.sample(jobs, min(len(jobs), rng.choice((0, 1, 1, 2)))))
     needs = tuple(needed) if rng.random() < 0.5 else tuple(task.id for task in earlier if task.job in needed)
     labels = tuple(rng.sample(LABELS, rng.choice((0, 1, 1, 2))))
-    combinations = rng.choice((1, 1, 1, rng.randint(2, CELLS_MAX)))
+    combinations = rng.choice((1, 1, 1, rng.randint(2, MATRIX_JOBS_MAX)))
     deferred = combinations == 1 and rng.random() < 0.3
     spec = TaskSpec(
         id=job + DEFERRED * deferred,

@@ -7,7 +7,7 @@ from typing import Any, cast
 from coterie_protocols.replica.replica import Replica
 
 
-def contents(root: Replica) -> Counter[str]:
+def count_items(root: Replica) -> Counter[str]:
     """Count the items in a replica, keyed by `module.Class.attribute`."""
     counts, seen, queue = Counter[str](), {id(root)}, deque[tuple[str, object]]([("", root)])
     while queue:

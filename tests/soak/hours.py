@@ -19,24 +19,24 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.figures import leave
-from bench.testnets import client_of, config_of, testnet
+from bench.figures import exit_on_signal
+from bench.testnets import make_client, render_config, testnet
 from coterie.admin.testnet.processes import find_process, start_daemon
 from coterie.admin.testnet.state import PeerState, TestnetState
 from coterie.client.calls.client import Client
 from coterie.settings.settings import Settings
 from coterie_protocols.errors import UserError
 from soak.levels import BLOCKS
-from soak.measured import Measured, verdicts
+from soak.measured import ResourceSamples, report_verdicts
 
 PEERS: Final = 10
-TROUBLED: Final = 3
+FAULTY_PEERS: Final = 3
 SUBMIT_EVERY_S: Final = 10.0
-TROUBLE_EVERY_S: Final = 45.0
-AWAY_S: Final = 30.0
-TELL_EVERY_S: Final = 60.0
+FAULT_INTERVAL_S: Final = 45.0
+OFFLINE_S: Final = 30.0
+REPORT_INTERVAL_S: Final = 60.0
 END_S_MAX: Final = 300.0
-AS_USUAL: Final = ("isolation", "lease_s", "presence_interval_s", "stagger_s", "anti_entropy_interval_s")
+DEFAULT_SETTING_NAMES: Final = ("isolation", "lease_s", "presence_interval_s", "stagger_s", "anti_entropy_interval_s")
 WORKFLOW: Final = """
 on: {workflow_dispatch: {}, schedule: [{cron: "* * * * *"}]}
 jobs:
@@ -64,8 +64,8 @@ class Soak:
         self.chance = Random(0)
         self.runs: list[str] = []
         self.kills = self.sleeps = 0
-        self.calm, self.troubled = state.peers[:-TROUBLED], [peer.name for peer in state.peers[-TROUBLED:]]
-        self.measured = Measured(self.calm)
+        self.calm, self.troubled = state.peers[:-FAULTY_PEERS], [peer.name for peer in state.peers[-FAULTY_PEERS:]]
+        self.measured = ResourceSamples(self.calm)
         self._seconds = seconds
         self._began = time.monotonic()
         self._away: list[tuple[float, str, bool]] = []
@@ -89,7 +89,7 @@ class Soak:
         return {run: str(client.run(run)["status"]) for run in sorted(waiting)}
 
     def _client(self) -> Client:
-        return client_of(self.chance.choice(self.calm))
+        return make_client(self.chance.choice(self.calm))
 
     def _submit(self) -> None:
         self.runs.append(self._client().submit({"file": "soak.yml", "text": WORKFLOW})["run"])
@@ -110,14 +110,14 @@ class Soak:
         asleep = self.chance.random() < 0.5
         self.kills, self.sleeps = self.kills + (not asleep), self.sleeps + asleep
         process.send_signal(signal.SIGSTOP if asleep else signal.SIGKILL)
-        self._away.append((time.monotonic() + AWAY_S, name, asleep))
+        self._away.append((time.monotonic() + OFFLINE_S, name, asleep))
 
     def _bring_back(self, now: float) -> None:
         for back_at, name, asleep in [entry for entry in self._away if entry[0] <= now]:
             self._away.remove((back_at, name, asleep))
             peer = self._peer(name)
             if not asleep:
-                self.state = self.state.with_peer(start_daemon(peer, config_of(self.state)))
+                self.state = self.state.with_peer(start_daemon(peer, render_config(self.state)))
             elif process := find_process(peer):
                 process.send_signal(signal.SIGCONT)
 
@@ -127,7 +127,12 @@ class Soak:
 
 def _plan(seconds: float, measure_every_s: float) -> Iterator[tuple[float, str]]:
     """Yield each action with its time in seconds from the start."""
-    intervals = {"submit": SUBMIT_EVERY_S, "trouble": TROUBLE_EVERY_S, "measure": measure_every_s, "tell": TELL_EVERY_S}
+    intervals = {
+        "submit": SUBMIT_EVERY_S,
+        "trouble": FAULT_INTERVAL_S,
+        "measure": measure_every_s,
+        "tell": REPORT_INTERVAL_S,
+    }
     yield from sorted(
         (at * interval_s, action)
         for action, interval_s in intervals.items()
@@ -140,15 +145,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="run real daemons for hours to detect leaks")
     parser.add_argument("--hours", type=float, default=1.0, help="duration in hours (default: 1)")
     seconds = 3600 * parser.parse_args().hours
-    signal.signal(signal.SIGTERM, leave)  # so that the daemons are stopped
+    signal.signal(signal.SIGTERM, exit_on_signal)  # so that the daemons are stopped
     print(f"{PEERS} daemons will run for {seconds / 60:.0f} minutes", flush=True)
     defaults = Settings()
-    with testnet(PEERS, **{name: getattr(defaults, name) for name in AS_USUAL}) as state:
-        client_of(state.peers[0]).register({"name": "tick", "submit": {"file": "tick.yml", "text": WORKFLOW}})
+    with testnet(PEERS, **{name: getattr(defaults, name) for name in DEFAULT_SETTING_NAMES}) as state:
+        make_client(state.peers[0]).register({"name": "tick", "submit": {"file": "tick.yml", "text": WORKFLOW}})
         soak = Soak(state, seconds)
         soak.work()
         lost = soak.lost()
-        level = verdicts(soak.measured)
+        level = report_verdicts(soak.measured)
     print(f"{len(soak.runs)} runs, {len(lost)} of them did not succeed")
     for run, status in lost.items():
         print(f"  {run}: {status}")

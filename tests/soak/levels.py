@@ -28,7 +28,7 @@ class Trend:
         return self.growth - by_design > self.noise
 
 
-def trend(values: Sequence[float]) -> Trend:
+def fit_trend(values: Sequence[float]) -> Trend:
     """Fit a trend to evenly spaced measurements, ignoring the first half as warm-up."""
     half = values[len(values) // 2 :]
     if len(half) < BLOCKS:

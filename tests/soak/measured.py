@@ -10,11 +10,11 @@ from typing import Final
 import psutil
 
 from coterie.admin.testnet.state import PeerState
-from soak.levels import Trend, trend
+from soak.levels import Trend, fit_trend
 
 MEMORY: Final = "memory"
 WAKE_UPS: Final = "wakeups per second"
-ROOM: Final = {
+GROWTH_ALLOWANCE: Final = {
     MEMORY: 40e6,  # database pages, 256 run records and 8,192 event headers
     "disk: served-jobs.jsonl": 4.2e6,
     **dict.fromkeys(("disk: coterie.db", "disk: blobs", "disk: blocks.db", "disk: room.db"), float("inf")),
@@ -25,7 +25,7 @@ RUN_BYTES: Final = 2_000
 """The memory that each run's summary occupies permanently, in bytes."""
 
 
-class Measured:
+class ResourceSamples:
     """Resource samples, averaged over several daemons."""
 
     def __init__(self, peers: Sequence[PeerState]) -> None:
@@ -39,10 +39,10 @@ class Measured:
         """Take one sample. `runs` is the number of runs started so far."""
         usage = Counter[str]()
         for peer in self._peers:
-            usage.update(_memory_of(peer.pid))
-            usage.update(_descriptors_of(peer.pid))
-            usage.update(_disk_of(Path(peer.dir)))
-        now, switched = time.monotonic(), sum(map(_switches_of, self._peers))
+            usage.update(_read_memory(peer.pid))
+            usage.update(_count_descriptors(peer.pid))
+            usage.update(_measure_disk_usage(Path(peer.dir)))
+        now, switched = time.monotonic(), sum(map(_count_wakeups, self._peers))
         if self._at_s:
             usage[WAKE_UPS] = (switched - self._switches) / (now - self._at_s)  # type: ignore[assignment]
             self.runs.append(runs)
@@ -60,17 +60,17 @@ class Measured:
     def trends(self) -> dict[str, Trend]:
         """Return the trend of each resource."""
         names = sorted({name for sample in self._looks for name in sample})
-        return {name: trend([sample[name] for sample in self._looks]) for name in names}
+        return {name: fit_trend([sample[name] for sample in self._looks]) for name in names}
 
 
-def verdicts(measured: Measured) -> bool:
+def report_verdicts(measured: ResourceSamples) -> bool:
     """Print a verdict for each resource, and return whether none grew unexpectedly."""
     runs = measured.runs[-1] - measured.runs[len(measured.runs) // 2]
     all_level = True
     print(f"{'':<28}{'mean':>14}{'grew by':>14}{'noise':>14}   in the second half, with {runs} runs")
     for name, result in measured.trends().items():
         since_start = result.mean + result.growth / 2 - measured.first(name)
-        allowance = ROOM.get(name, 0.0) + (RUN_BYTES * measured.runs[-1] if name == MEMORY else 0.0)
+        allowance = GROWTH_ALLOWANCE.get(name, 0.0) + (RUN_BYTES * measured.runs[-1] if name == MEMORY else 0.0)
         verdict = "level" if not result.grows() else "GREW" if since_start > allowance else "grew by design"
         per_run = f": {result.growth / runs:,.0f} bytes per run" if verdict != "level" and runs else ""
         all_level = all_level and verdict != "GREW"
@@ -78,17 +78,17 @@ def verdicts(measured: Measured) -> bool:
     return all_level
 
 
-def _switches_of(peer: PeerState) -> int:
+def _count_wakeups(peer: PeerState) -> int:
     """Return the number of wakeups of the event loop thread. Other threads are short-lived."""
     return psutil.Process(peer.pid).num_ctx_switches().voluntary
 
 
-def _memory_of(pid: int) -> Counter[str]:
+def _read_memory(pid: int) -> Counter[str]:
     process = psutil.Process(pid)
     return Counter({MEMORY: process.memory_full_info().uss, "threads": process.num_threads()})
 
 
-def _descriptors_of(pid: int) -> Counter[str]:
+def _count_descriptors(pid: int) -> Counter[str]:
     """Count open file descriptors by type. Anything with a path counts as a file."""
     usage = Counter[str]()
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
@@ -100,7 +100,7 @@ def _descriptors_of(pid: int) -> Counter[str]:
     return usage
 
 
-def _disk_of(directory: Path) -> Counter[str]:
+def _measure_disk_usage(directory: Path) -> Counter[str]:
     """Return the disk usage of each entry in the data directory, counting a database with its journals."""
     usage = Counter[str]()
     for parent, _, files in os.walk(directory):

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from soak.levels import trend
+from soak.levels import fit_trend
 
 
 def make_noisy_samples(growth: float, seed: int, count: int = 200) -> list[float]:
@@ -14,24 +14,24 @@ def make_noisy_samples(growth: float, seed: int, count: int = 200) -> list[float
 
 
 def test_noise_is_not_growth() -> None:
-    assert not any(trend(make_noisy_samples(0, seed)).grows() for seed in range(200))
+    assert not any(fit_trend(make_noisy_samples(0, seed)).grows() for seed in range(200))
 
 
 def test_detects_a_slow_leak_despite_noise() -> None:
-    result = trend(make_noisy_samples(4, seed=1))
+    result = fit_trend(make_noisy_samples(4, seed=1))
     assert result.grows()
     assert result.growth == pytest.approx(2, abs=result.noise)  # only the second half is analyzed
     assert not result.grows(by_design=2)
 
 
 def test_single_step_is_not_growth() -> None:
-    assert not any(trend([0.0] * step + [1.0] * (100 - step)).grows() for step in range(101))
+    assert not any(fit_trend([0.0] * step + [1.0] * (100 - step)).grows() for step in range(101))
 
 
 def test_warm_up_is_ignored() -> None:
-    assert not trend([float(min(number, 50)) for number in range(100)]).grows()
+    assert not fit_trend([float(min(number, 50)) for number in range(100)]).grows()
 
 
 def test_too_few_samples_raise_an_error() -> None:
     with pytest.raises(ValueError, match="too few"):
-        trend([1.0] * 18)
+        fit_trend([1.0] * 18)

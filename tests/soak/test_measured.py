@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from coterie.admin.testnet.state import PeerState
-from soak.measured import Measured, verdicts
+from soak.measured import ResourceSamples, report_verdicts
 
 SAMPLES = 40
 
 
-def measure(directory: Path, growing: str) -> Measured:
+def measure(directory: Path, growing: str) -> ResourceSamples:
     """Sample this process while a file grows."""
-    measured = Measured([PeerState("one", str(directory), "", pid=os.getpid())])
+    measured = ResourceSamples([PeerState("one", str(directory), "", pid=os.getpid())])
     for index in range(SAMPLES):
         with (directory / growing).open("ab") as file:
             file.write(bytes(8192))
@@ -22,12 +22,12 @@ def measure(directory: Path, growing: str) -> Measured:
 
 
 def test_growing_file_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert not verdicts(measure(tmp_path, "leak"))
+    assert not report_verdicts(measure(tmp_path, "leak"))
     (line,) = [line for line in capsys.readouterr().out.splitlines() if "GREW" in line]
     assert line.startswith("disk: leak")
     assert line.endswith(" bytes per run")
 
 
 def test_expected_growth_is_reported_but_passes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert verdicts(measure(tmp_path, "coterie.db"))
+    assert report_verdicts(measure(tmp_path, "coterie.db"))
     assert "grew by design" in capsys.readouterr().out

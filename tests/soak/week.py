@@ -19,19 +19,19 @@ if __name__ == "__main__":
 
 from coterie_protocols.clock.ops import Register
 from simulation.checkers import CheckFailed
-from simulation.end import check_the_end
-from simulation.faults import Crash, Cut, Fault
+from simulation.end import check_final_state
+from simulation.faults import Crash, Fault, Partition
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
-from soak.contents import contents
-from soak.levels import Trend, trend
+from soak.contents import count_items
+from soak.levels import Trend, fit_trend
 
 HOUR_S: Final = 3600.0
 SERVERS: Final = ("founder", "server")
 LAPTOP, DESKTOP = "laptop", "desktop"
 CRON: Final = "*/30 * * * *"
-RUNS_AN_HOUR: Final = 3
+RUNS_PER_HOUR: Final = 3
 STEPS: Final = "replica steps per hour"
 RUNS: Final = "runs"
 HISTORY: Final = (
@@ -45,23 +45,23 @@ HISTORY: Final = (
 """Prefixes of the collections that are expected to grow: the clock's events, run summaries and trigger keys."""
 
 
-def faults(days: int, day_s: float, rng: Random) -> list[Fault]:
+def make_faults(days: int, day_s: float, rng: Random) -> list[Fault]:
     """Return faults in which two machines sleep each night and the desktop is killed three times a day."""
     planned: list[Fault] = []
     for day in range(days):
         others = frozenset({*SERVERS, DESKTOP})
-        planned.append(Cut(frozenset({LAPTOP}), others, (day + 0.6) * day_s, (day + 0.95) * day_s, notice_s=15.0))
+        planned.append(Partition(frozenset({LAPTOP}), others, (day + 0.6) * day_s, (day + 0.95) * day_s, notice_s=15.0))
         planned.append(Crash(DESKTOP, (day + 0.65) * day_s, 0.3 * day_s, notice_s=15.0))
         planned += [Crash(DESKTOP, (day + rng.uniform(0.01, 0.6)) * day_s, 10.0) for _ in range(3)]
     return planned
 
 
-def live(days: int, hour_s: float = HOUR_S) -> dict[str, list[int]]:
+def simulate_week(days: int, hour_s: float = HOUR_S) -> dict[str, list[int]]:
     """Simulate and return hourly item counts of the servers' replicas by name. Raise CheckFailed on a violation."""
     rng, start = Random(0), time.monotonic()
     names = (*SERVERS, LAPTOP, DESKTOP)
     settings = SwarmSettings(work=Work(median_s=10.0), acquainted=True)
-    swarm = Swarm(settings, [Member(name) for name in names], faults(days, 24 * hour_s, rng))
+    swarm = Swarm(settings, [Member(name) for name in names], make_faults(days, 24 * hour_s, rng))
     samples: list[Counter[str]] = []
 
     async def scene(swarm: Swarm) -> None:
@@ -70,18 +70,18 @@ def live(days: int, hour_s: float = HOUR_S) -> dict[str, list[int]]:
         plan = swarm.blob(SERVERS[0])
         swarm.machines[SERVERS[0]].register(Register("tick", plan, None, ("schedule",), ((CRON, "UTC"),), "all"))
         for hour in range(24 * days):
-            for at in sorted(rng.uniform(hour + 0.1, hour + 1) for _ in range(RUNS_AN_HOUR)):
+            for at in sorted(rng.uniform(hour + 0.1, hour + 1) for _ in range(RUNS_PER_HOUR)):
                 await swarm.until(at * hour_s)
                 name = rng.choice(names)
                 swarm.submit(name, independent_submit(swarm.blob(name), rng.randint(1, 4)))
             await swarm.until((hour + 1) * hour_s)
-            samples.append(_look(swarm) + Counter({STEPS: swarm.checkers.steps - steps}))
+            samples.append(_sample_counts(swarm) + Counter({STEPS: swarm.checkers.steps - steps}))
             steps = swarm.checkers.steps
             if hour % 24 == 23:
                 took_min = (time.monotonic() - start) / 60
                 print(f"day {hour // 24 + 1} of {days}: {samples[-1][RUNS]} runs, {took_min:.0f} min", flush=True)
-        await swarm.peace()
-        check_the_end(swarm)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
 
     swarm.run(scene)
     return {
@@ -89,17 +89,17 @@ def live(days: int, hour_s: float = HOUR_S) -> dict[str, list[int]]:
     }
 
 
-def _look(swarm: Swarm) -> Counter[str]:
+def _sample_counts(swarm: Swarm) -> Counter[str]:
     replicas = [swarm.machines[name].replica for name in SERVERS]
     counts = Counter({RUNS: len(replicas[0].state.runs)})
     for replica in replicas:
-        counts.update(contents(replica))
+        counts.update(count_items(replica))
     return counts
 
 
-def grown(held: dict[str, list[int]]) -> tuple[dict[str, Trend], dict[str, Trend]]:
+def find_growing_collections(held: dict[str, list[int]]) -> tuple[dict[str, Trend], dict[str, Trend]]:
     """Return the collections that grew in the second half, split into expected and unexpected growth."""
-    trends = {name: result for name, values in held.items() if (result := trend(values)).grows()}
+    trends = {name: result for name, values in held.items() if (result := fit_trend(values)).grows()}
     by_design = {name: result for name, result in trends.items() if name.startswith(HISTORY)}
     return by_design, {name: result for name, result in trends.items() if name not in by_design}
 
@@ -109,11 +109,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="a simulated week")
     parser.add_argument("--days", type=int, default=7, help="duration in days (default: 7)")
     try:
-        counts = live(parser.parse_args().days)
+        counts = simulate_week(parser.parse_args().days)
     except CheckFailed as failure:
         print(f"the simulation failed: {failure}")
         return 1
-    by_design, unexpected = grown(counts)
+    by_design, unexpected = find_growing_collections(counts)
     for verdict, trends in (("grew by design", by_design), ("GREW", unexpected)):
         for name, fit in trends.items():
             print(f"{verdict}: {name} from {fit.mean - fit.growth / 2:,.0f} to {fit.mean + fit.growth / 2:,.0f}")

@@ -4,7 +4,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-from bench.histories import own_history
+from bench.histories import make_founder_history
 from coterie.app.init_and_join import IDENTITY_FILE, init_coterie, read_membership
 from coterie.network.identity_file import load_identity
 from coterie.store.sqlite import SqliteStore
@@ -24,7 +24,7 @@ def make_daemon_with_history(data_dir: Path, events: int, since_ms: int, **setti
     key = load_identity(data_dir / IDENTITY_FILE)
     initial_events = read_membership(data_dir, key).events
     with closing(SqliteStore(data_dir / "coterie.db")) as store:
-        store.append([*initial_events, *own_history(key, initial_events, events, since_ms)])
+        store.append([*initial_events, *make_founder_history(key, initial_events, events, since_ms)])
     return DaemonProcess(data_dir, settings={**OFFLINE_SETTINGS, "slots": 0, **settings})
 
 

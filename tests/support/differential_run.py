@@ -28,7 +28,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.run import Run, get_effective_status
 from coterie_protocols.scheduling.settings import SchedulerSettings
-from protocols.building import key
+from protocols.builders import key
 from support.peer_harness import PeerHarness
 
 FILE = ".github/workflows/main.yml"

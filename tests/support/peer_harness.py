@@ -25,8 +25,8 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, decode_frame_untrusted
 from coterie_protocols.sync.messages import Announcement, Events, Message
-from protocols.building import Pen, key
-from simulation.memory_files import EndlessQuotas, MemoryFiles
+from protocols.builders import EventBuilder, key
+from simulation.memory_files import MemoryFiles, UnlimitedQuotas
 from simulation.memory_store import MemoryStore
 
 WALL_MS = 1_795_271_460_000
@@ -186,7 +186,7 @@ class PeerHarness:
 
     def __init__(
         self,
-        author: Pen | None = None,
+        author: EventBuilder | None = None,
         number: int = 1,
         *,
         slots: int = 2,
@@ -198,7 +198,7 @@ class PeerHarness:
         logs: Logs | None = None,
         runner: Runner | None = None,
     ) -> None:
-        self.author = author or Pen()
+        self.author = author or EventBuilder()
         self.key = key(number)
         self.wall_ms = WALL_MS
         self.store = store or RecordingStore()
@@ -224,7 +224,7 @@ class PeerHarness:
             peer or PeerSettings(),
         )
         self.blob_fetcher = BlobFetcher(
-            self.blobs, self.network, lambda: tuple(members.members), self.peer.is_alive, EndlessQuotas()
+            self.blobs, self.network, lambda: tuple(members.members), self.peer.is_alive, UnlimitedQuotas()
         )
 
     @asynccontextmanager

@@ -7,7 +7,7 @@ import trio.testing
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import RunId, Submit
-from protocols.building import Pen, spec, submit
+from protocols.builders import EventBuilder, spec, submit
 from support.peer_harness import PeerHarness
 
 
@@ -46,8 +46,8 @@ async def wait_until_idle() -> None:
     await trio.testing.wait_all_tasks_blocked()
 
 
-def make_two_member_history() -> Pen:
+def make_two_member_history() -> EventBuilder:
     """Return the history of a coterie with two members that both submit and run tasks."""
-    author = Pen()
+    author = EventBuilder()
     author.join(2)
     return author

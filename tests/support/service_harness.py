@@ -13,7 +13,7 @@ from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.output.logs import FileLogs
 from coterie.store.blobs import BlobStore
 from coterie.system.wall_clock import unix_ms
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 from support.peer_harness import PeerHarness
 
 OTHER = key(2).peer_id
@@ -38,7 +38,7 @@ class ServiceHarness:
     def __init__(
         self,
         tmp_path: Path,
-        author: Pen | None = None,
+        author: EventBuilder | None = None,
         number: int = 1,
         slots: int = 1,
         labels: tuple[str, ...] = ("ubuntu-latest",),
@@ -79,8 +79,8 @@ class ServiceHarness:
             return view
 
 
-def make_two_member_harness(tmp_path: Path, slots: int = 0) -> tuple[Pen, ServiceHarness]:
+def make_two_member_harness(tmp_path: Path, slots: int = 0) -> tuple[EventBuilder, ServiceHarness]:
     """Return the history of a two-member coterie and a harness for its founder, which has no slots by default."""
-    author = Pen()
+    author = EventBuilder()
     author.join(2)
     return author, ServiceHarness(tmp_path, author, slots=slots)

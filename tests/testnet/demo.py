@@ -79,7 +79,7 @@ class Demo:
         print(timestamp + (f"\x1b[{color}m{text}\x1b[0m" if color and sys.stdout.isatty() else text), flush=True)
 
 
-def coterie(*arguments: str) -> str:
+def run_coterie(*arguments: str) -> str:
     """Print a `coterie` command, run it, and return its standard output."""
     print(f"\n$ coterie {shlex.join(arguments)}", flush=True)
     command = [str(Path(sys.executable).parent / "coterie"), *arguments]
@@ -91,22 +91,22 @@ def main() -> int:
     directory = Path(tempfile.mkdtemp(prefix="coterie-"))
     try:
         try:
-            print(coterie("testnet", "up", "--peers", str(PEERS), "--dir", str(directory)), end="", flush=True)
+            print(run_coterie("testnet", "up", "--peers", str(PEERS), "--dir", str(directory)), end="", flush=True)
             return run_demo(directory)
         finally:
-            print(coterie("testnet", "down", "--dir", str(directory)), end="", flush=True)
+            print(run_coterie("testnet", "down", "--dir", str(directory)), end="", flush=True)
     finally:
         shutil.rmtree(directory, ignore_errors=True)
 
 
 def run_demo(directory: Path) -> int:
     """Submit the workflow, kill a peer, verify the result, and return the exit code."""
-    status = json.loads(coterie("testnet", "status", "--dir", str(directory), "--json"))
+    status = json.loads(run_coterie("testnet", "status", "--dir", str(directory), "--json"))
     demo = Demo([_connect_peer(candidate) for candidate in status["peers"]])
     for peer in demo.peers:
         print(f"{peer.name}  pid {peer.pid}  {peer.id}")
     first = demo.peers[0].client.path
-    demo.run_id = json.loads(coterie("--socket", str(first), "workflow", "submit", str(WORKFLOW), "--json"))["run"]
+    demo.run_id = json.loads(run_coterie("--socket", str(first), "workflow", "submit", str(WORKFLOW), "--json"))["run"]
     print(f"run {demo.run_id}\n")
     threading.Thread(target=follow_run, args=(demo,), daemon=True).start()
     try:

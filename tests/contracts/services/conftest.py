@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from protocols.building import Pen
+from protocols.builders import EventBuilder
 from support.service_harness import ServiceHarness
 
 
@@ -15,13 +15,13 @@ def is_fake(request: pytest.FixtureRequest) -> bool:
 
 
 @pytest.fixture
-def history() -> Pen:
+def history() -> EventBuilder:
     """The real peer's initial events. It is the only member, so it does not wait for other peers at startup."""
-    return Pen()
+    return EventBuilder()
 
 
 @pytest.fixture
-async def harness(is_fake: bool, history: Pen, tmp_path: Path) -> AsyncGenerator[ServiceHarness | None]:
+async def harness(is_fake: bool, history: EventBuilder, tmp_path: Path) -> AsyncGenerator[ServiceHarness | None]:
     """A running admin peer without slots, whose runs therefore stay queued. None when the fake is under test."""
     if is_fake:
         yield None

@@ -8,8 +8,8 @@ from trio.testing import MockClock
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie_protocols.errors import NotFound
-from protocols.building import Pen
-from protocols.removal_vectors import coterie
+from protocols.builders import EventBuilder
+from protocols.removal_vectors import build_coterie
 from support.fake_membership import FakeMembership
 from support.service_harness import ServiceHarness
 
@@ -17,8 +17,8 @@ Service = MembershipService | FakeMembership
 
 
 @pytest.fixture
-def history() -> Pen:
-    return coterie()
+def history() -> EventBuilder:
+    return build_coterie()
 
 
 @pytest.fixture

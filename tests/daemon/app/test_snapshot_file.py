@@ -14,10 +14,10 @@ from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
-from protocols.building import cancel, key
+from protocols.builders import cancel, key
 from protocols.histories import History, random_moves
-from protocols.removal_vectors import ANNA, CARL, coterie
-from protocols.stage import SCHEDULING
+from protocols.removal_vectors import ANNA, CARL, build_coterie
+from protocols.replica_harness import SCHEDULING
 
 
 class SnapshotHarness:
@@ -188,7 +188,7 @@ def test_replaying_many_events_writes_a_snapshot_immediately(
 
 
 def test_snapshot_preserves_removal_events(tmp_path: Path) -> None:
-    author = coterie()
+    author = build_coterie()
     removal = author.remove(ANNA, CARL)
     first = SnapshotHarness(tmp_path, author.coterie)
     first.apply_events(author.events)

@@ -17,7 +17,7 @@ from coterie_protocols.workflow.environments import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.secret_validation import BadValue
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 from support.service_harness import ServiceHarness, make_two_member_harness
 
 DEPLOYS = """
@@ -122,7 +122,7 @@ async def test_a_triggered_workflow_follows_the_rules_from_its_registration(tmp_
 
 
 async def test_approvers_must_be_members_with_the_work_role(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2)
     history.join(3, "observe")
     harness = ServiceHarness(tmp_path, history)

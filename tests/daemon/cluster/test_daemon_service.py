@@ -12,7 +12,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from protocols.building import Pen, claim, key, run_of, submit
+from protocols.builders import EventBuilder, claim, key, run_of, submit
 from support.growth import has_linear_line_count
 from support.service_harness import INVALID_WORKFLOW_TEXT, OTHER, REQUEST, ServiceHarness, make_two_member_harness
 
@@ -26,7 +26,7 @@ def harness(tmp_path: Path) -> ServiceHarness:
 
 
 async def test_a_run_is_found_by_a_unique_prefix(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     runs = [run_of(history.write(1, submit())) for _ in range(40)]
     service = ServiceHarness(tmp_path, history).service
     for run in runs:
@@ -45,7 +45,7 @@ async def test_a_run_is_found_by_a_unique_prefix(tmp_path: Path) -> None:
 
 
 def test_an_ambiguous_prefix_shows_some_candidates(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     runs = [run_of(history.write(1, submit())) for _ in range(300)]
     letter = max("abcdefghijklmnopqrstuvwxyz234567", key=lambda candidate: sum(run[0] == candidate for run in runs))
     with pytest.raises(NotFound) as caught:
@@ -54,7 +54,7 @@ def test_an_ambiguous_prefix_shows_some_candidates(tmp_path: Path) -> None:
 
 
 async def test_runs_are_listed_newest_first_up_to_the_limit(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     runs = [run_of(history.write(1, submit(), time_ms=1_000 * number)) for number in (3, 1, 2)]
     views = ServiceHarness(tmp_path, history).service.list_runs(2)
     assert [view.run for view in views] == [runs[0], runs[2]]
@@ -62,7 +62,7 @@ async def test_runs_are_listed_newest_first_up_to_the_limit(tmp_path: Path) -> N
 
 def test_runs_without_a_valid_submission_are_not_listed(tmp_path: Path) -> None:
     """Cover a submission by a member without the submit role, and a claim on a run that was never submitted."""
-    history = Pen()
+    history = EventBuilder()
     history.join(2, "work")
     invalidated = run_of(history.write(2, submit()))
     history.write(2, claim(RunId("a" * 26)))
@@ -74,7 +74,7 @@ def test_runs_without_a_valid_submission_are_not_listed(tmp_path: Path) -> None:
 
 
 async def test_an_out_of_range_timestamp_is_clamped(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     event = history.write(1, submit(), time_ms=2**53)
     assert ServiceHarness(tmp_path, history).service.run(run_of(event)).submitted_at == "9999-12-31T23:59:59.999Z"
 
@@ -155,7 +155,7 @@ async def test_the_source_archive_is_stored(harness: ServiceHarness, tmp_path: P
 
 
 async def test_an_unauthorized_submission_stores_nothing(tmp_path: Path, autojump_clock: MockClock) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2, "observe")
     harness = ServiceHarness(tmp_path, history, 2)
     async with harness.peer_harness.start():
@@ -187,7 +187,7 @@ def test_an_invitation_token_lets_a_peer_join(harness: ServiceHarness, tmp_path:
 
 
 def test_an_invited_admin_can_invite_others(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2, "admin")
     history.join(3, "admin", "work", issuer=2)
     invite = ServiceHarness(tmp_path, history, 3).service.invite(("work",), (), 1, 60)
@@ -198,7 +198,7 @@ def test_an_invited_admin_can_invite_others(tmp_path: Path) -> None:
 
 
 def test_only_admins_invite(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2)
     with pytest.raises(NotAllowed):
         ServiceHarness(tmp_path, history, 2).service.invite(("work",), (), 1, 60)
@@ -281,7 +281,7 @@ async def test_the_runs_of_a_workflow_are_numbered(harness: ServiceHarness, auto
 
 async def test_listing_members_and_runs_scales_linearly(tmp_path: Path) -> None:
     def make_harness(members: int) -> ServiceHarness:
-        history = Pen()
+        history = EventBuilder()
         for number in range(2, members + 1):
             history.join(number)
         history.write(1, submit())

@@ -5,22 +5,22 @@ import pytest
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie_protocols.replica import pruning
 from coterie_protocols.stimuli import RetentionUpdated
-from protocols.building import Pen, key
-from protocols.stage import Stage
+from protocols.builders import EventBuilder, key
+from protocols.replica_harness import ReplicaHarness
 
 DAY_MS = 86_400_000
 NOW_MS = 1_800_000_000_000  # 2027-01-15
 
 
-def make_history() -> Pen:
-    history = Pen()
+def make_history() -> EventBuilder:
+    history = EventBuilder()
     for member in (2, 3):
         history.join(member)
         history.write(member)
     return history
 
 
-def age_events(harness: Stage, days: int = 30) -> None:
+def age_events(harness: ReplicaHarness, days: int = 30) -> None:
     """Report all events as `days` days old."""
     seqs = {author: tip.seq for author, tip in harness.replica.clock.frontier.items()}
     old_ms = harness.instant().wall_ms - days * DAY_MS
@@ -28,14 +28,14 @@ def age_events(harness: Stage, days: int = 30) -> None:
 
 
 @pytest.fixture
-def harness(monkeypatch: pytest.MonkeyPatch) -> Stage:
+def harness(monkeypatch: pytest.MonkeyPatch) -> ReplicaHarness:
     monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 1)
-    harness = Stage(make_history(), 1, wall_ms=NOW_MS)
+    harness = ReplicaHarness(make_history(), 1, wall_ms=NOW_MS)
     harness.replica.persistence.last_in_sync.update({key(member).peer_id: NOW_MS for member in (1, 2, 3)})
     return harness
 
 
-def test_an_offline_member_that_blocks_pruning_is_named_with_a_hint(harness: Stage) -> None:
+def test_an_offline_member_that_blocks_pruning_is_named_with_a_hint(harness: ReplicaHarness) -> None:
     harness.replica.persistence.last_in_sync[key(3).peer_id] = NOW_MS - 40 * DAY_MS
     age_events(harness)
     assert describe_pruning_blocker(harness.replica) == (
@@ -44,7 +44,9 @@ def test_an_offline_member_that_blocks_pruning_is_named_with_a_hint(harness: Sta
     )
 
 
-def test_no_member_is_named_when_there_is_little_to_prune(harness: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_member_is_named_when_there_is_little_to_prune(
+    harness: ReplicaHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 100)
     harness.replica.persistence.last_in_sync[key(3).peer_id] = NOW_MS - 40 * DAY_MS
     age_events(harness)
@@ -52,7 +54,7 @@ def test_no_member_is_named_when_there_is_little_to_prune(harness: Stage, monkey
     assert describe_outdated_members(harness.replica) == {}
 
 
-def test_a_member_whose_release_needs_pruned_events_is_outdated(harness: Stage) -> None:
+def test_a_member_whose_release_needs_pruned_events_is_outdated(harness: ReplicaHarness) -> None:
     harness.connect(2)
     assert describe_outdated_members(harness.replica) == {}
     harness.announce(2, version=3)
@@ -66,12 +68,12 @@ def test_a_member_whose_release_needs_pruned_events_is_outdated(harness: Stage) 
     }
 
 
-def test_a_member_that_forwards_events_of_a_removed_member_is_outdated(harness: Stage) -> None:
+def test_a_member_that_forwards_events_of_a_removed_member_is_outdated(harness: ReplicaHarness) -> None:
     removal = harness.pen.remove(1, 3)
-    harness.hear(removal, by=2)
+    harness.deliver_events(removal, by=2)
     harness.connect(2)
     assert describe_outdated_members(harness.replica) == {}
-    harness.hear(harness.pen.write(3, parents=[harness.pen.entries[3]]), by=2)
+    harness.deliver_events(harness.pen.write(3, parents=[harness.pen.entries[3]]), by=2)
     assert describe_outdated_members(harness.replica) == {
         key(2).peer_id: "peer 2 forwards events that peer 3 wrote after being removed"
     }

@@ -5,20 +5,20 @@ import pytest
 from coterie.cluster.runs.submission import LimitReached, require_capacity
 from coterie_protocols.policy import Policy
 from coterie_protocols.sync.messages import MemberUsage
-from protocols.building import Pen, key, spec, submit
-from protocols.stage import Stage, scheduling
+from protocols.builders import EventBuilder, key, spec, submit
+from protocols.replica_harness import ReplicaHarness, scheduling
 
 ME = key(1).peer_id
 DISK, QUEUED = MemberUsage(ME, "disk", 3 * 2**20, 3 * 2**20), MemberUsage(ME, "queued", 2100, 2000)
 RUN = submit(spec("t", labels=("linux",)))
 
 
-def make_harness(slots: int = 0) -> Stage:
+def make_harness(slots: int = 0) -> ReplicaHarness:
     """Create a harness with two other workers, in which the local peer has `slots` slots."""
-    history = Pen()
+    history = EventBuilder()
     for other in (2, 3):
         history.join(other)
-    return Stage(history, 1, scheduling(slots=slots, labels=frozenset({"linux"})))
+    return ReplicaHarness(history, 1, scheduling(slots=slots, labels=frozenset({"linux"})))
 
 
 def test_a_run_is_rejected_when_every_eligible_machine_is_at_its_limit() -> None:

@@ -17,8 +17,8 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.invitation import invitation_from_text_untrusted
 from coterie_protocols.workflow.registration import decode_registration_untrusted
 from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
-from protocols.building import key, submit
-from protocols.removal_vectors import ANNA, BEN, CARL, FOUNDER, coterie, leave
+from protocols.builders import key, submit
+from protocols.removal_vectors import ANNA, BEN, CARL, FOUNDER, build_coterie, leave
 from support.service_harness import ServiceHarness
 
 FILE = """
@@ -30,7 +30,7 @@ WITH_SECRET = SubmitRequest("ci.yml", FILE, "push", secrets={"TOKEN": "hush"})
 
 @pytest.fixture
 def harness(tmp_path: Path) -> ServiceHarness:
-    return ServiceHarness(tmp_path, coterie(), FOUNDER, slots=0)
+    return ServiceHarness(tmp_path, build_coterie(), FOUNDER, slots=0)
 
 
 def make_membership(harness: ServiceHarness, tmp_path: Path) -> MembershipService:
@@ -62,7 +62,7 @@ async def test_removal_lists_the_secrets_that_the_member_could_read(
 
 
 async def test_a_founder_that_left_is_not_named_after_the_coterie(tmp_path: Path) -> None:
-    history = coterie()
+    history = build_coterie()
     leave(history, FOUNDER, [ANNA, BEN, CARL])
     harness = ServiceHarness(tmp_path, history, ANNA, slots=0)
     (former,) = harness.service.list_former_members()
@@ -120,7 +120,7 @@ async def test_replace_invites_a_machine_with_the_same_name_and_roles(
 
 @pytest.mark.usefixtures("autojump_clock")
 async def test_removal_invalidates_the_events_since_a_given_run(tmp_path: Path) -> None:
-    history = coterie()
+    history = build_coterie()
     for name in ("good", "bad", "worse"):
         history.write(ANNA, submit(workflow=name))
     harness = ServiceHarness(tmp_path, history, FOUNDER, slots=0)

@@ -20,7 +20,7 @@ from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, encode_steps
-from protocols.building import Pen, claim, done, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from support.fake_daemon import RUN, T0, FakeDaemon
 from support.service_harness import OTHER, REQUEST, ServiceHarness, make_two_member_harness
 
@@ -42,7 +42,7 @@ class RunHistory:
     """The history of a two-member coterie, to which a test adds runs."""
 
     def __init__(self, directory: Path) -> None:
-        self.author = Pen()
+        self.author = EventBuilder()
         self.author.join(2)
         self.directory = directory
         self.blobs = FileBlobs(directory / "blobs", 10_000_000)

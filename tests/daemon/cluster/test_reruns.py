@@ -19,7 +19,7 @@ from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environments import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 from support.peer_helpers import decode_stored_event
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness
 
@@ -143,7 +143,7 @@ async def test_secrets_are_resealed_on_rerun(harness: ServiceHarness, autojump_c
 @asynccontextmanager
 async def start_submitter_after_run(tmp_path: Path) -> AsyncGenerator[tuple[ServiceHarness, RunView]]:
     """Yield the harness of a submit-only member, and a finished run that the founder submitted with a secret."""
-    history = Pen()
+    history = EventBuilder()
     history.join(2, "submit")
     first = ServiceHarness(tmp_path / "1", history, slots=3)
     async with first.peer_harness.start():
@@ -171,7 +171,7 @@ async def test_the_missing_secrets_hint_names_a_member_that_can_open_them(
 async def test_a_rerun_never_substitutes_a_secret_of_another_repository(
     tmp_path: Path, autojump_clock: MockClock, reads: str
 ) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2, "submit")
     harness = ServiceHarness(tmp_path, history, 2)
     async with harness.peer_harness.start():
@@ -191,7 +191,7 @@ async def test_a_rerun_never_substitutes_a_secret_of_another_repository(
 
 
 async def test_a_rerun_never_substitutes_a_protected_secret(tmp_path: Path, autojump_clock: MockClock) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2, "submit")
     harness = ServiceHarness(tmp_path, history, 2)
     async with harness.peer_harness.start():

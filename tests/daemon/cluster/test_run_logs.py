@@ -19,7 +19,7 @@ from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
-from protocols.building import Pen, claim, done, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from support.peer_harness import PeerHarness, RecordingStore
 from support.service_harness import OTHER, REQUEST, ServiceHarness, make_two_member_harness
 
@@ -172,8 +172,8 @@ async def _fail_midway() -> AsyncIterator[bytes]:
 # -- store verification --
 
 
-def write_store(path: Path) -> Pen:
-    history = Pen()
+def write_store(path: Path) -> EventBuilder:
+    history = EventBuilder()
     history.join(2)
     for _ in range(20):
         run = run_of(history.write(1, submit()))
@@ -223,7 +223,7 @@ async def test_every_damaged_event_is_found(tmp_path: Path) -> None:
 
 
 async def test_a_missing_event_is_found(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.write(1, submit())
     harness = ServiceHarness(tmp_path, history, slots=0)
     incomplete = RecordingStore()

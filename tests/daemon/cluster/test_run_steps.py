@@ -15,7 +15,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, encode_steps
-from protocols.building import claim, done, run_of, submit
+from protocols.builders import claim, done, run_of, submit
 from support.service_harness import OTHER, ServiceHarness, make_two_member_harness
 
 RECORD = StepRecord(1, "Test", "failure", "success", 0, 1500, "why", (Annotation("error", "x", line=3),), "# s")

@@ -16,8 +16,8 @@ from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, User
 from coterie_protocols.stimuli import DeadlineReached
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
-from protocols.building import register
-from protocols.right_vectors import ANNA, BEN, coterie
+from protocols.builders import register
+from protocols.right_vectors import ANNA, BEN, build_coterie
 from support.service_harness import ServiceHarness
 
 NIGHTLY = """
@@ -216,7 +216,7 @@ async def test_registrations_of_another_machine_are_preserved(
     tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     """Several machines can watch clones of the same repository, and each can stop independently."""
-    history = coterie()
+    history = build_coterie()
     history.write(ANNA, register("app:theirs"))
     history.write(BEN, register("app:mine"), register("app:kept"))
     harness = ServiceHarness(tmp_path, history, BEN)

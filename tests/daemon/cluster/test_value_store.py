@@ -9,7 +9,7 @@ from coterie.cluster.secrets.value_store import VALUES_MAX, ValueStore, ValueSto
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
-from protocols.building import key
+from protocols.builders import key
 
 
 def open_store(directory: Path) -> ValueStore:

@@ -20,7 +20,7 @@ from coterie_protocols.scheduling.approval import Gate
 from coterie_protocols.scheduling.claimer import Claimer
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import Announcement
-from protocols.building import Pen, cancel, claim, done, key, release, run_of, spec, submit
+from protocols.builders import EventBuilder, cancel, claim, done, key, release, run_of, spec, submit
 from support.peer_harness import PeerHarness
 
 ME, OTHER = key(1).peer_id, key(2).peer_id
@@ -30,7 +30,7 @@ class RunScenario:
     """A run in a two-member coterie, built event by event. The local peer is number 1."""
 
     def __init__(self, op: Submit, labels: tuple[str, ...] = (), slots: int = 2) -> None:
-        self.history, self._labels, self._slots = Pen(), labels, slots
+        self.history, self._labels, self._slots = EventBuilder(), labels, slots
         self.history.join(2, slots=slots, labels=labels)
         self.run = run_of(self.history.write(1, op))
         self.steps: dict[str, str] = {}

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from coterie.engine.journal.sqlite_journal import SqliteJournal
-from kills.child import KEY, expected, needs_of
+from kills.child import KEY, choose_dependencies, compute_expected_results
 from kills.loop import kill_until
 from support import power_cut
 from support.nightly import mark_nightly
@@ -40,14 +40,14 @@ def _run(store: Path, ledger: Path, preload: dict[str, str]) -> str:
 
 def _assert_durable(store: Path, started: list[str]) -> None:
     """Assert that the journal records the `started` steps and the results of their dependencies."""
-    values = expected()
+    values = compute_expected_results()
     with closing(SqliteJournal(store)) as journal:
         record = journal.by_key(KEY)
         assert record is not None
         states = {row.position: row.state for row in journal.rows(record.id)}
         for step in started:
             assert states.get(int(step[1:])) in ("running", "completed")
-            for need in needs_of(int(step[1:])):
+            for need in choose_dependencies(int(step[1:])):
                 assert states[need] == "completed"
         for position, state in states.items():
             if state == "completed":

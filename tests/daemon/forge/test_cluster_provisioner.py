@@ -14,7 +14,7 @@ from coterie.runner.job_helpers.runner_program import detect_runner_labels, form
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.policy import Policy
 from coterie_protocols.stimuli import TaskResult
-from protocols.building import Pen, spec, submit
+from protocols.builders import EventBuilder, spec, submit
 from support.fake_forge.runner_program import install_fake_runner
 from support.peer_harness import WALL_MS
 from support.service_harness import ServiceHarness
@@ -123,7 +123,7 @@ async def test_capacity_is_zero_without_a_runner_binary_or_an_allowing_policy(
 
 
 async def test_a_runner_of_an_offline_member_is_stranded_and_can_be_stopped(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2, "work", "submit")
     name = f"{PREFIX}1"
     history.write(

@@ -15,7 +15,7 @@ from coterie.forge.reporting.reporter import (
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie_protocols.clock.ops import Rerun, RunFacts, TriggerKey
 from coterie_protocols.errors import UserError
-from protocols.building import Pen, claim, done, run_of, submit
+from protocols.builders import EventBuilder, claim, done, run_of, submit
 from support.local_singleton_tasks import LocalSingletonTasks
 from support.service_harness import ServiceHarness
 
@@ -66,7 +66,7 @@ async def run_reporter(harness, sender, later_ms=0, singletons=None):
 
 def make_pushed_run(tmp_path, **changes):
     """Create a run for a pushed commit that peer 1 has finished. `changes` override fields of the submission."""
-    history = Pen()
+    history = EventBuilder()
     submission = history.write(1, replace(submit(), **PUSHED, **changes))
     claimed = history.write(1, claim(run_of(submission)))
     history.write(1, done(run_of(submission), claimed))
@@ -152,7 +152,7 @@ async def test_a_member_with_a_rejected_token_steps_down(tmp_path, autojump_cloc
 
 
 async def test_runs_without_a_push_trigger_are_not_reported(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     history.write(1, replace(submit(), facts=PUSHED["facts"]))
     history.write(1, replace(submit(), trigger_key=TriggerKey("acme/app:ci.yml", "schedule/0 5 * * */1")))
     sender = FakeSender()

@@ -11,7 +11,7 @@ from coterie.cluster.requests import RegisterRequest, SubmitRequest
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.monitoring.alert_metrics import AlertMetrics
 from coterie_protocols.stimuli import DeadlineReached
-from protocols.building import Pen, claim, done, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from support.peer_harness import PeerHarness
 from support.service_harness import ServiceHarness
 
@@ -25,7 +25,7 @@ def collect_metrics(peer_harness: PeerHarness, directory: Path, wall_ms: int) ->
 
 
 def test_queue_time_starts_when_the_needed_jobs_finish(tmp_path: Path) -> None:
-    history = Pen()
+    history = EventBuilder()
     history.join(2, slots=2)
     run = run_of(history.write(1, submit(spec("build"), spec("test", "build"))))
     submitted_ms = history.events[-1].header.time_ms

@@ -21,7 +21,7 @@ from coterie.monitoring.notifications.result_changes import NotificationFilter
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.clock.ops import Note, RunFacts
 from coterie_protocols.errors import TryLater, UserError
-from protocols.building import Pen, claim, done, run_of, submit
+from protocols.builders import EventBuilder, claim, done, run_of, submit
 from support.local_singleton_tasks import LocalSingletonTasks
 from support.service_harness import ServiceHarness
 
@@ -79,7 +79,7 @@ async def run_notifier(harness, target, singletons=None, note=None):
 
 
 async def test_a_failure_is_sent_promptly_and_recorded(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     run = write_run(history, "ci.yml")
     harness, target = ServiceHarness(tmp_path, history), FakeTarget()
     started_at = trio.current_time()
@@ -94,7 +94,7 @@ async def test_a_failure_is_sent_promptly_and_recorded(tmp_path, autojump_clock)
 
 
 async def test_a_malformed_note_is_ignored(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     history.write(1, Note(TOPIC, {SINCE_KEY: "yesterday"}))
     write_run(history, "ci.yml")
     target = FakeTarget()
@@ -108,7 +108,7 @@ async def test_a_successor_resends_an_unrecorded_message_with_the_same_id(tmp_pa
         if SINCE_KEY not in entries:
             await trio.sleep_forever()  # The notifier crashes here.
 
-    history = Pen()
+    history = EventBuilder()
     write_run(history, "ci.yml")
     harness, target = ServiceHarness(tmp_path, history), FakeTarget()
     async with run_notifier(harness, target, note=lost):
@@ -120,7 +120,7 @@ async def test_a_successor_resends_an_unrecorded_message_with_the_same_id(tmp_pa
 
 
 async def test_changes_are_batched_and_omitted_ones_are_counted(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     for number in range(CHANGES_MAX + 2):
         write_run(history, f"{number}.yml")
     target = FakeTarget()
@@ -133,7 +133,7 @@ async def test_changes_are_batched_and_omitted_ones_are_counted(tmp_path, autoju
 
 
 async def test_a_message_delayed_by_the_hourly_limit_says_so(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     write_run(history, "ci.yml")
     target, started_at = FakeTarget(), trio.current_time()
     async with run_notifier(ServiceHarness(tmp_path, history), target) as notifier:
@@ -156,7 +156,7 @@ def test_messages_are_a_minute_apart_and_twenty_an_hour_at_most():
 
 
 async def test_another_member_takes_over_when_sending_fails(tmp_path, autojump_clock):
-    history, singletons = Pen(), LocalSingletonTasks()
+    history, singletons = EventBuilder(), LocalSingletonTasks()
     write_run(history, "ci.yml")
     harness = ServiceHarness(tmp_path, history)
     unreachable, target = FakeTarget(*[UserError("no response")] * 9), FakeTarget()
@@ -173,7 +173,7 @@ async def test_another_member_takes_over_when_sending_fails(tmp_path, autojump_c
 
 
 async def test_a_lone_member_retries_with_backoff(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     write_run(history, "ci.yml")
     target = FakeTarget(UserError("no response"), UserError("no response"))
     async with run_notifier(ServiceHarness(tmp_path, history), target) as notifier:
@@ -185,7 +185,7 @@ async def test_a_lone_member_retries_with_backoff(tmp_path, autojump_clock):
 
 
 async def test_a_failed_note_write_is_retried_without_resending(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     write_run(history, "ci.yml")
     harness, target, errors = ServiceHarness(tmp_path, history), FakeTarget(), [TryLater("busy")] * 2
 
@@ -201,7 +201,7 @@ async def test_a_failed_note_write_is_retried_without_resending(tmp_path, autoju
 
 
 async def test_a_change_that_another_member_already_sent_is_skipped(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     run = write_run(history, "ci.yml")
     harness, target = ServiceHarness(tmp_path, history), FakeTarget()
     async with run_notifier(harness, target) as notifier:
@@ -213,7 +213,7 @@ async def test_a_change_that_another_member_already_sent_is_skipped(tmp_path, au
 
 
 async def test_a_new_target_does_not_receive_old_failures(tmp_path, autojump_clock):
-    history = Pen()
+    history = EventBuilder()
     write_run(history, "ci.yml")
     history.write(1, Note(TOPIC, {SINCE_KEY: str(FAILED_MS + 1)}))
     target = FakeTarget()

@@ -17,7 +17,7 @@ from coterie.monitoring.pings.service import MINUTE_S, PingService
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import Rerun, TriggerKey
 from coterie_protocols.stimuli import TaskResult
-from protocols.building import Pen, cancel, claim, done, key, run_of, submit
+from protocols.builders import EventBuilder, cancel, claim, done, key, run_of, submit
 from support.fake_web_server import Reply, serve_fake_web
 from support.peer_harness import PeerHarness
 from support.service_harness import ServiceHarness
@@ -58,7 +58,7 @@ def detect_events(history, now_ms=1_000):
 
 
 def test_a_scheduled_run_reports_its_start_end_and_machine():
-    history = Pen()
+    history = EventBuilder()
     history.join(2)
     run = run_of(history.write(1, NIGHTLY))
     assert detect_events(history) == [None]
@@ -72,23 +72,23 @@ def test_a_scheduled_run_reports_its_start_end_and_machine():
 
 
 def test_unscheduled_cancelled_and_old_runs_send_no_ping():
-    history = Pen()
+    history = EventBuilder()
     history.write(1, claim(run_of(history.write(1, submit()))))
     history.write(1, cancel(run_of(history.write(1, NIGHTLY))))
     assert detect_events(history) == [None, None]
-    history = Pen()
+    history = EventBuilder()
     history.write(1, claim(run_of(history.write(1, NIGHTLY))))
     assert detect_events(history, now_ms=1_001 + EVENT_AGE_MS_MAX) == [None]
 
 
 def test_a_long_queued_run_still_reports_its_start():
-    history, hour_ms = Pen(), 3_600_000
+    history, hour_ms = EventBuilder(), 3_600_000
     history.write(1, claim(run_of(history.write(1, NIGHTLY))), time_ms=hour_ms)
     assert detect_events(history, now_ms=hour_ms) == [("start", "nightly", key(1).peer_id)]
 
 
 async def test_one_member_is_elected_per_address():
-    history, one, two = Pen(), key(1).peer_id, key(2).peer_id
+    history, one, two = EventBuilder(), key(1).peer_id, key(2).peer_id
     history.join(2)
     harness = PeerHarness(history)
     async with harness.start():

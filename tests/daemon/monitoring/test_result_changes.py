@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from coterie.monitoring.notifications.result_changes import NotificationFilter, ResultChangeTracker, is_already_notified
 from coterie_protocols.clock.ops import Note, Rerun, RunFacts
-from protocols.building import Pen, cancel, claim, done, run_of, submit
+from protocols.builders import EventBuilder, cancel, claim, done, run_of, submit
 from support.peer_harness import PeerHarness
 
 MAIN = RunFacts("github.com/acme/app", "refs/heads/main", workflow="ci.yml")
@@ -15,7 +15,7 @@ class History:
     """Builds a sequence of named runs with given results and end times."""
 
     def __init__(self):
-        self.author, self.names = Pen(), {}
+        self.author, self.names = EventBuilder(), {}
 
     def begin(self, name, **submission):
         self.names[name] = run_of(self.author.write(1, replace(submit(), **{"facts": MAIN, **submission})))

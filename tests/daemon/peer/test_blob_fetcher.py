@@ -25,7 +25,7 @@ from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.requests import BlobRequest, decode_request_untrusted
-from protocols.building import key
+from protocols.builders import key
 from simulation.memory_files import MemoryFiles
 from support.peer_harness import FakeNetwork
 

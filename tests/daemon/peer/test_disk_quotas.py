@@ -10,7 +10,7 @@ from coterie.ports.blobs import StoredBlob
 from coterie.store.blobs import FileBlobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.stimuli import DiskQuotaChanged
-from protocols.building import key
+from protocols.builders import key
 
 ME, BEA, CHRIS = (key(number).peer_id for number in (1, 2, 3))
 

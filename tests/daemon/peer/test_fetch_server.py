@@ -14,7 +14,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, encode_request
-from protocols.building import key
+from protocols.builders import key
 from support.peer_harness import MISSING_CID
 
 PEER = key(2).peer_id

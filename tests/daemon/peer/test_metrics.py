@@ -9,7 +9,7 @@ from coterie.network.own_addresses import OwnAddress
 from coterie.network.report import LiveCounters, MappingReport
 from coterie.peer.metrics import Metrics, ReachabilityMetrics
 from coterie_protocols.effects import StartTask
-from protocols.building import Pen, claim, done, key, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, key, run_of, spec, submit
 from support.fake_daemon import FakeNetworkReporter
 from support.peer_harness import PeerHarness
 
@@ -115,7 +115,7 @@ def test_exports_reachability() -> None:
 
 
 def test_job_wait_time_and_duration_are_labeled_by_workflow() -> None:
-    author = Pen()
+    author = EventBuilder()
     run = run_of(author.write(1, submit(spec("build"), spec("test", "build"))))
     submitted = author.events[-1].header.time_ms
     claimed = author.write(1, claim(run, "build"))

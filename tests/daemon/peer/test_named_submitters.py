@@ -12,7 +12,7 @@ from coterie_protocols.scheduling.notes import NAMES_TOPIC
 from coterie_protocols.stimuli import GossipReceived
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Announcement
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 from support.peer_harness import PeerHarness
 
 ONE, TWO, THREE = (key(number).peer_id for number in (1, 2, 3))
@@ -21,7 +21,7 @@ ONE, TWO, THREE = (key(number).peer_id for number in (1, 2, 3))
 @pytest.fixture
 def harness() -> PeerHarness:
     """Peer 2. The name of the founder (peer 1) is not in the clock; peer 3 joined as "peer 3"."""
-    author = Pen()
+    author = EventBuilder()
     author.join(2)
     author.join(3)
     return PeerHarness(author, number=2)
@@ -47,7 +47,7 @@ async def test_names_resolve_to_peer_ids(autojump_clock: MockClock, harness: Pee
 
 
 async def test_offline_founder_is_resolved_from_its_name_note(autojump_clock: MockClock) -> None:
-    author = Pen()
+    author = EventBuilder()
     author.join(2)
     author.write(1, Note(NAMES_TOPIC, {ONE: "boss"}))
     harness = PeerHarness(author, number=2)

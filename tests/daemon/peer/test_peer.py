@@ -16,7 +16,7 @@ from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.stimuli import FrameReceived, ShutdownStarted, TaskResult
 from coterie_protocols.sync.message_encoding import encode_events, encode_message
 from coterie_protocols.sync.messages import Events, SyncDone, SyncRequest
-from protocols.building import Pen, key, run_of, submit
+from protocols.builders import EventBuilder, key, run_of, submit
 from support.peer_harness import WALL_MS, PeerHarness, unwrap_single_error
 from support.peer_helpers import (
     decode_stored_event,
@@ -218,7 +218,7 @@ async def test_submission_is_durable_before_it_is_acknowledged(autojump_clock: M
 
 
 async def test_submission_requires_the_submit_role(autojump_clock: MockClock) -> None:
-    author = Pen()
+    author = EventBuilder()
     author.join(2, "observe")
     harness = PeerHarness(author, 2)
     async with harness.start():

@@ -12,7 +12,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from coterie.peer.checks.signature_checks import FRAMES_BEFORE_START, RETRY_S, SubprocessVerifier
 from coterie_protocols.clock.event import NO_VERIFIED_SIGNATURES, verify_signatures
 from coterie_protocols.sync.message_encoding import encode_events
-from protocols.building import Pen
+from protocols.builders import EventBuilder
 
 TIMEOUT_S = 60.0
 POLL_INTERVAL_S = 0.01
@@ -42,7 +42,7 @@ async def wait_for_digests(verifier: SubprocessVerifier, events: list[bytes]) ->
 
 
 async def test_distinguishes_valid_and_forged_signatures() -> None:
-    author = Pen()
+    author = EventBuilder()
     good, other = author.genesis.data, author.join(2).data
     forged = other[:-1] + bytes((other[-1] ^ 1,))
     async with open_verifier() as verifier:
@@ -52,9 +52,9 @@ async def test_distinguishes_valid_and_forged_signatures() -> None:
 
 
 async def test_no_result_for_unknown_or_consumed_frames() -> None:
-    frame = encode_events([Pen().genesis.data])
+    frame = encode_events([EventBuilder().genesis.data])
     async with open_verifier() as verifier:
-        await wait_for_digests(verifier, [Pen().genesis.data])
+        await wait_for_digests(verifier, [EventBuilder().genesis.data])
         assert verifier.get_result(frame) is NO_VERIFIED_SIGNATURES
         for _ in range(1_000):  # exceeds the queue; the excess is not verified
             verifier.offer(frame)
@@ -66,7 +66,7 @@ async def test_failure_to_start_the_subprocess_is_not_fatal(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
-    frame = encode_events([Pen().genesis.data])
+    frame = encode_events([EventBuilder().genesis.data])
     async with open_verifier() as verifier:
         for _ in range(3 * FRAMES_BEFORE_START):
             verifier.offer(frame)
@@ -81,7 +81,7 @@ async def test_no_subprocess_is_started_for_a_few_frames(monkeypatch: pytest.Mon
     async with trio.open_nursery() as nursery:
         nursery.start_soon(verifier.run)
         for _ in range(FRAMES_BEFORE_START - 1):
-            verifier.offer(encode_events([Pen().genesis.data]))
+            verifier.offer(encode_events([EventBuilder().genesis.data]))
         await wait_all_tasks_blocked()
         assert not started.called
         nursery.cancel_scope.cancel()

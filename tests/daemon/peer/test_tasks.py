@@ -20,7 +20,7 @@ from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.stimuli import PeerConnected, TaskEnded, TaskResult
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
-from protocols.building import key, submit
+from protocols.builders import key, submit
 from support.peer_harness import MISSING_CID, PeerHarness
 from support.peer_helpers import (
     decode_stored_event,

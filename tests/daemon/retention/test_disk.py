@@ -15,14 +15,14 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.stimuli import TaskResult
-from protocols.building import Pen
+from protocols.builders import EventBuilder
 from support.service_harness import OTHER, REQUEST, ServiceHarness
 
 
 class RetentionHarness:
     """A member whose blob collector runs `days` days in the future."""
 
-    def __init__(self, directory: Path, history: Pen | None = None) -> None:
+    def __init__(self, directory: Path, history: EventBuilder | None = None) -> None:
         self.node = ServiceHarness(directory, history)
         self.days = 0.0
         self.limits = RetentionLimits(30.0, None)

@@ -13,11 +13,11 @@ from coterie_protocols.clock.event import PARENTS_MAX, Event, Header, Tip, decod
 from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis
 from coterie_protocols.encoding import Cid, Value, compute_event_cid, encode_link
 from coterie_protocols.errors import BadMessage
-from protocols.building import NEVER_MS, Pen, cancel, key, raw_body, run_of, seal, submit
+from protocols.builders import NEVER_MS, EventBuilder, cancel, key, raw_body, run_of, seal, submit
 from protocols.histories import History, Move, Observer, moves, random_moves
 
 
-def make_clock(pen: Pen) -> Clock:
+def make_clock(pen: EventBuilder) -> Clock:
     """Return a clock that contains all of the events."""
     clock = Clock(pen.coterie, EmptyEventReader())
     for event in pen.events:
@@ -31,7 +31,7 @@ def alter_event(event: Event, signer: int, **changes: Value) -> Event:
 
 
 def test_children_wait_for_their_parents() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     events = [pen.write(2) for _ in range(5)]
     clock = Clock(pen.coterie, EmptyEventReader())
@@ -48,7 +48,7 @@ def test_children_wait_for_their_parents() -> None:
 
 
 def test_inserting_a_known_or_pending_event_changes_nothing() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
     clock = Clock(pen.coterie, EmptyEventReader())
@@ -62,7 +62,7 @@ def test_inserting_a_known_or_pending_event_changes_nothing() -> None:
 
 
 def test_is_behind_compares_frontiers() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
     clock = make_clock(pen)
@@ -79,14 +79,14 @@ def test_is_behind_compares_frontiers() -> None:
 
 
 def test_the_fingerprint_is_the_sum_of_the_hashes() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     total = sum(int.from_bytes(encode_link(event.cid)[4:], "big") for event in pen.events) % 2**256
     assert make_clock(pen).fingerprint == total.to_bytes(32, "big")
 
 
 def test_non_member_events_are_rejected_and_not_buffered() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     clock = make_clock(pen)
     first = pen.write(8)
     with pytest.raises(BadMessage, match="first event does not start with a join"):
@@ -95,9 +95,9 @@ def test_non_member_events_are_rejected_and_not_buffered() -> None:
     assert clock.pending_count == 0
 
 
-def make_other_coterie(event: Event) -> Pen:
+def make_other_coterie(event: Event) -> EventBuilder:
     """Create a coterie other than the one that the event belongs to."""
-    return Pen(7)
+    return EventBuilder(7)
 
 
 FAULTS: dict[str, dict[str, Value]] = {
@@ -105,13 +105,13 @@ FAULTS: dict[str, dict[str, Value]] = {
     "a Lamport time too large": {"lamport": 5},
     "a gap": {"seq": 4},
     "a reused seq": {"seq": 2},
-    "another coterie": {"coterie": encode_link(Pen(7).coterie)},
+    "another coterie": {"coterie": encode_link(EventBuilder(7).coterie)},
 }
 
 
 @pytest.mark.parametrize("changes", FAULTS.values(), ids=FAULTS)
 def test_rejects_causality_violations(changes: dict[str, Value]) -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.write(2)
     clock = make_clock(pen)
@@ -125,7 +125,7 @@ def test_rejects_causality_violations(changes: dict[str, Value]) -> None:
 
 
 def test_prev_must_have_the_same_author() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     two, three = pen.join(2), pen.join(3)
     clock = make_clock(pen)
     good = pen.write(2)
@@ -135,23 +135,23 @@ def test_prev_must_have_the_same_author() -> None:
 
 
 def test_rejects_a_different_genesis() -> None:
-    clock = make_clock(Pen())
+    clock = make_clock(EventBuilder())
     with pytest.raises(BadMessage):
         clock.insert(create_genesis(key(1), "home", b"\x01" * 16, 0))
-    empty = Clock(Pen().coterie, EmptyEventReader())
+    empty = Clock(EventBuilder().coterie, EmptyEventReader())
     with pytest.raises(BadMessage):
         empty.insert(create_genesis(key(2), "home", bytes(16), 0))
 
 
 def test_genesis_op_must_come_first() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     odd = alter_event(pen.genesis, 1, ops=[{"op": "later"}, *raw_body(pen.genesis)["ops"]])
     with pytest.raises(BadMessage):
         Clock(odd.cid, EmptyEventReader()).insert(odd)
 
 
 def test_events_of_another_coterie_are_not_buffered() -> None:
-    pen, other = Pen(), Pen(7)
+    pen, other = EventBuilder(), EventBuilder(7)
     other.write(7)
     with pytest.raises(BadMessage, match="another coterie"):
         make_clock(pen).insert(other.write(7))
@@ -159,14 +159,14 @@ def test_events_of_another_coterie_are_not_buffered() -> None:
 
 @pytest.mark.parametrize("fault", ["expired", "foreign", "not an admin", "issuer unseen", "for another", "not first"])
 def test_rejects_invalid_entries(fault: str) -> None:
-    pen = Pen()
+    pen = EventBuilder()
     worker = pen.join(3, "work")
     clock = make_clock(pen)
     match fault:
         case "expired":
             bad = pen.join_with(2, pen.certificate(900, expires_ms=10), 900, time_ms=11)
         case "foreign":
-            bad = pen.join_with(2, pen.certificate(900, coterie=Pen(7).coterie), 900)
+            bad = pen.join_with(2, pen.certificate(900, coterie=EventBuilder(7).coterie), 900)
         case "not an admin":
             bad = pen.join(2, issuer=3, parents=[worker])
         case "issuer unseen":
@@ -187,7 +187,7 @@ def test_rejects_invalid_entries(fault: str) -> None:
 
 
 def test_pending_event_is_dropped_if_invalid_once_its_parents_arrive() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
     bad = alter_event(second, 2, lamport=9)
@@ -200,7 +200,7 @@ def test_pending_event_is_dropped_if_invalid_once_its_parents_arrive() -> None:
 
 
 def test_descendants_of_an_invalid_pending_event_are_dropped() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     first, second = pen.write(2), pen.write(2)
     bad = alter_event(second, 2, lamport=9)
@@ -216,7 +216,7 @@ def test_descendants_of_an_invalid_pending_event_are_dropped() -> None:
 def test_one_author_cannot_fill_the_pool(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pending, "PENDING_PER_AUTHOR_MAX", 3)
     monkeypatch.setattr(pending, "PENDING_MAX", 5)
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
     clock = make_clock(pen)
@@ -231,7 +231,7 @@ def test_one_author_cannot_fill_the_pool(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_forks_are_kept_and_the_tip_does_not_depend_on_the_order() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     root = pen.join(2)
     branches = [[first := pen.write(2, prev=root, time_ms=i), pen.write(2, prev=first)] for i in range(3)]
     events = [event for branch in branches for event in branch]
@@ -251,7 +251,7 @@ def test_forks_are_kept_and_the_tip_does_not_depend_on_the_order() -> None:
 
 
 def test_write_appends_a_valid_event() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     clock = make_clock(pen)
     event = clock.write(key(2), (submit(),), 7)
@@ -264,7 +264,7 @@ def test_write_appends_a_valid_event() -> None:
 
 
 def test_the_newest_eight_heads_become_parents() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, 14):
         pen.join(number)
     clock = make_clock(pen)
@@ -289,7 +289,7 @@ def test_ancestry_matches_a_naive_traversal(moves: list[Move]) -> None:
 
 
 def test_unknown_event_is_not_an_ancestor() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     assert not make_clock(pen).is_ancestor(compute_event_cid(b""), pen.genesis.header)
 
 
@@ -306,7 +306,7 @@ def test_heads_are_the_events_without_children(moves: list[Move], seed: int) -> 
 
 @pytest.mark.parametrize("issuer", [1, 2])
 def test_create_entry_builds_a_valid_entry(issuer: int) -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "admin")
     certificate = pen.certificate(900, issuer=issuer, expires_ms=NEVER_MS)
     op = build_join_op(key(900), certificate, joining_peer=key(3).peer_id, name="three", labels=(), slots=1)
@@ -328,7 +328,7 @@ class DeferredStore(EmptyEventReader):
 
 def test_unsaved_events_are_not_evicted() -> None:
     """Events are saved in batches with one fsync. Until then, only the clock has them."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     for _ in range(20):
         pen.write(2)
@@ -357,7 +357,7 @@ def test_restore_rebuilds_the_clock_from_stored_events() -> None:
 
 def test_event_stored_after_its_child_is_not_a_head_after_restart() -> None:
     """After pruning, a peer can accept a child before its parent, and stores them in that order."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     earlier = pen.write(2)
     later = pen.write(1)

@@ -14,11 +14,23 @@ from coterie_protocols.clock.ops import OPS_MAX, Cancel, RunId, Unknown
 from coterie_protocols.encoding import Value, encode, encode_link
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import SigningKey, verify_untrusted
-from protocols.building import TAIL, Pen, cancel, claim, key, raw_body, seal, seal_bytes, spec, submit, write_unknown
+from protocols.builders import (
+    TAIL,
+    EventBuilder,
+    cancel,
+    claim,
+    key,
+    raw_body,
+    seal,
+    seal_bytes,
+    spec,
+    submit,
+    write_unknown,
+)
 from protocols.histories import History, Move, moves
-from protocols.mangling import EVENT_LINK, cut, flipped, spoilt
+from protocols.mangling import EVENT_LINK, generate_bit_flips, generate_corruptions, generate_truncations
 
-pen = Pen()
+pen = EventBuilder()
 pen.join(2)
 sample = pen.write(2, submit(spec("a"), spec("b", "a")), cancel(RunId("r")))
 BODY = raw_body(sample)
@@ -68,13 +80,13 @@ def test_signature_that_resembles_a_cid_is_not_parsed_as_a_link() -> None:
 
 
 def test_rejects_any_truncation() -> None:
-    for corrupted in cut(sample.data):
+    for corrupted in generate_truncations(sample.data):
         with pytest.raises(BadMessage):
             decode_event_untrusted(corrupted)
 
 
 def test_rejects_any_bit_flip() -> None:
-    for corrupted in flipped(sample.data):
+    for corrupted in generate_bit_flips(sample.data):
         with pytest.raises(BadMessage):
             decode_event_untrusted(corrupted)
 
@@ -99,7 +111,7 @@ def test_rejects_garbage(data: bytes) -> None:
 
 
 def test_corrupted_fields_with_a_valid_signature() -> None:
-    for corrupted in spoilt(BODY):
+    for corrupted in generate_corruptions(BODY):
         try:
             event = decode_event_untrusted(seal(key(2), corrupted))
         except BadMessage:
@@ -180,14 +192,14 @@ def test_writing_an_oversized_event_fails() -> None:
 
 
 def test_unknown_ops_are_preserved_exactly() -> None:
-    event = write_unknown(Pen(), 1, [{"op": "later", "x": [1, 2.5, None, "é"]}])
+    event = write_unknown(EventBuilder(), 1, [{"op": "later", "x": [1, 2.5, None, "é"]}])
     assert event.ops == (Unknown("later"),)
     assert decode_event_untrusted(event.data).data == event.data
 
 
 def test_event_may_contain_only_one_claim() -> None:
     with pytest.raises(BadMessage, match="more than one claim"):
-        decode_event_untrusted(Pen().write(1, claim(RunId("r")), claim(RunId("s"))).data)
+        decode_event_untrusted(EventBuilder().write(1, claim(RunId("r")), claim(RunId("s"))).data)
 
 
 def test_different_seeds_give_different_peer_ids() -> None:

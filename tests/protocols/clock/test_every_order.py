@@ -10,7 +10,7 @@ import pytest
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.encoding import Cid
-from protocols.building import Pen, claim, done, run_of, submit
+from protocols.builders import EventBuilder, claim, done, run_of, submit
 from protocols.histories import Observer
 
 INVITE = 900
@@ -18,7 +18,7 @@ MOVES = ("reuse", "invited by the last", "claim", "done")
 LENGTH = 4
 
 
-def generate_histories(*, rules: bool) -> Iterator[Pen]:
+def generate_histories(*, rules: bool) -> Iterator[EventBuilder]:
     """Yield all histories of LENGTH moves, with both sequential and concurrent authors."""
     for moves in product(MOVES, repeat=LENGTH):
         if moves[0].startswith(("invited", "done")) or (
@@ -29,9 +29,9 @@ def generate_histories(*, rules: bool) -> Iterator[Pen]:
             yield build_history(moves, rules=rules, apart=apart)
 
 
-def build_history(moves: Sequence[str], *, rules: bool, apart: bool) -> Pen:
+def build_history(moves: Sequence[str], *, rules: bool, apart: bool) -> EventBuilder:
     """Build a history with a founder, a run and the given moves. Every "reuse" joins with one single-use invitation."""
-    pen = Pen(rules=rules)
+    pen = EventBuilder(rules=rules)
     certificate = pen.certificate(INVITE, ("admin", "work"))
     submission = pen.write(1, submit())
     run, author, claimed = run_of(submission), 1, submission

@@ -22,10 +22,10 @@ from coterie_protocols.clock.ops import Certificate, Join
 from coterie_protocols.encoding import encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import SigningKey
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 
 INVITE, JOINING_PEER = 9, 2
-pen = Pen()
+pen = EventBuilder()
 CERTIFICATE = pen.certificate(INVITE, ("work",), expires_ms=5_000, labels=("gpu",))
 
 entry = pen.join(3, "admin")
@@ -53,7 +53,7 @@ BAD: dict[str, Callable[[], Join]] = {
     "a proof for another peer": lambda: join(newcomer=3),
     "a proof by another key": lambda: join(invite=10),
     "a certificate for another key": lambda: join(pen.certificate(10)),
-    "a certificate of another coterie": lambda: join(pen.certificate(INVITE, coterie=Pen(5).coterie)),
+    "a certificate of another coterie": lambda: join(pen.certificate(INVITE, coterie=EventBuilder(5).coterie)),
     "more roles than were signed": lambda: join(replace(CERTIFICATE, roles=("admin",))),
     "more labels than were signed": lambda: join(replace(CERTIFICATE, labels=())),
     "more uses than were signed": lambda: join(replace(CERTIFICATE, uses=2)),

@@ -2,7 +2,7 @@
 
 from coterie_protocols.clock.event import AUTHORS_MAX, ShortTip, hash_author
 from coterie_protocols.clock.horizon import Horizon
-from protocols.building import key
+from protocols.builders import key
 
 HORIZON = Horizon({key(1).peer_id: 7, key(2).peer_id: 1})
 

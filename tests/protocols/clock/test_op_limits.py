@@ -8,9 +8,9 @@ from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, find_op_error, fit_to_limits
 from coterie_protocols.clock.ops import NEEDS_MAX, TASKS_MAX, Claim, Done, Genesis, JobReport, Op
 from coterie_protocols.encoding import encode
-from protocols.building import Pen, cancel, claim, done, release, run_of, submit
+from protocols.builders import EventBuilder, cancel, claim, done, release, run_of, submit
 
-pen = Pen()
+pen = EventBuilder()
 held = pen.write(1, submit())
 RUN = run_of(held)
 

@@ -38,10 +38,10 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.encoding import Value, blob_cid_from_digest, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
-from protocols.building import Pen, cancel, claim, done, expand, key, register, release, run_of, spec, submit
-from protocols.mangling import spoilt
+from protocols.builders import EventBuilder, cancel, claim, done, expand, key, register, release, run_of, spec, submit
+from protocols.mangling import generate_corruptions
 
-pen = Pen()
+pen = EventBuilder()
 joined = pen.join(2, "admin", labels=("gpu",)).ops[0]
 held = pen.write(2, submit())
 RUN = run_of(held)
@@ -124,7 +124,7 @@ def test_round_trip(op: Op) -> None:
 @pytest.mark.parametrize("op", SAMPLE_OPS.values(), ids=SAMPLE_OPS)
 def test_corrupted_fields(op: Op) -> None:
     bad = 0
-    for corrupted in spoilt(op_to_value(op)):
+    for corrupted in generate_corruptions(op_to_value(op)):
         try:
             parsed = parse_encoded(corrupted)
         except BadMessage:

@@ -6,23 +6,23 @@ from functools import cache
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Remove, SetRoles, SetSuccessor
-from protocols.building import Pen, claim, done, key, run_of, submit
+from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 
 FOUNDER, ANNA, BEN, CARL = 1, 2, 3, 4
 BY_ANNA, BY_BEN = 5, 6
 SECOND, BY_CARL = 7, 8
 BEFORE = 5
 """The number of events that both sides know."""
-Move = Callable[[Pen], Event | None]
+Move = Callable[[EventBuilder], Event | None]
 
 
-def _last(pen: Pen, member: int) -> Event | None:
+def _last(pen: EventBuilder, member: int) -> Event | None:
     """Return a member's last event on this side."""
     return pen.last.get(key(member).peer_id)
 
 
 def _remove(by: int, member: int) -> Move:
-    def move(pen: Pen) -> Event | None:
+    def move(pen: EventBuilder) -> Event | None:
         if _last(pen, by) is None or _last(pen, member) is None:
             return None
         guests = [guest for guest, admin in ((BY_ANNA, ANNA), (BY_BEN, BEN)) if admin == member and _last(pen, guest)]
@@ -36,7 +36,7 @@ def _demote(by: int, member: int) -> Move:
 
 
 def join(newcomer: int, issuer: int) -> Move:
-    def move(pen: Pen) -> Event | None:
+    def move(pen: EventBuilder) -> Event | None:
         if newcomer in pen.entries or issuer not in pen.entries:
             return None
         return pen.join(newcomer, "admin", "work", issuer=issuer)
@@ -44,7 +44,7 @@ def join(newcomer: int, issuer: int) -> Move:
     return move
 
 
-def promote(pen: Pen) -> Event:
+def promote(pen: EventBuilder) -> Event:
     """Have Anna promote Carl to admin, which allows him to join with a second key."""
     last = pen.last[key(CARL).peer_id]
     certificate = pen.certificate(CARL, ("admin",), issuer=ANNA)
@@ -52,7 +52,7 @@ def promote(pen: Pen) -> Event:
     return pen.write(ANNA, op, parents=[last, *pen.heads()[:6]])
 
 
-def enter_second(pen: Pen) -> Event | None:
+def enter_second(pen: EventBuilder) -> Event | None:
     promotions = [op for event in pen.events for op in event.ops if isinstance(op, SetRoles) and op.certificate]
     if not promotions or SECOND in pen.entries:
         return None
@@ -67,7 +67,7 @@ def _claim(by: int) -> Move:
     return lambda pen: pen.write(by, claim(run_of(pen.events[BEFORE - 1]))) if _last(pen, by) else None
 
 
-def _finish(pen: Pen) -> Event | None:
+def _finish(pen: EventBuilder) -> Event | None:
     """Complete the task as the author of the latest claim."""
     claims = [event for event in pen.events if event.ops and isinstance(event.ops[0], Claim)]
     if not claims:
@@ -97,37 +97,37 @@ MOVES: tuple[Move, ...] = (
 
 
 @cache
-def before() -> Pen:
+def before() -> EventBuilder:
     """Write the shared prefix: three members invited by the founder, two of them admins, and one task."""
-    pen = Pen()
+    pen = EventBuilder()
     for at, (number, role) in enumerate(((ANNA, "admin"), (BEN, "admin"), (CARL, "work"))):
         pen.join_with(number, pen.certificate(900 + at, (role, "work"), expires_ms=10_000 + at), 900 + at)  # type: ignore[arg-type]
     pen.write(FOUNDER, submit())
     return pen
 
 
-def after(pen: Pen, move: Move) -> Pen | None:
+def after(pen: EventBuilder, move: Move) -> EventBuilder | None:
     """Return a copy of the side with the move applied, or None if the move is not possible."""
-    longer = copied(pen)
+    longer = copy_builder(pen)
     return longer if move(longer) else None
 
 
-def copied(pen: Pen) -> Pen:
+def copy_builder(pen: EventBuilder) -> EventBuilder:
     """Return an independent copy of the builder."""
     other = copy(pen)
     other.events, other.last, other.entries = list(pen.events), dict(pen.last), dict(pen.entries)
     return other
 
 
-def sides(length: int) -> Iterator[Pen]:
+def sides(length: int) -> Iterator[EventBuilder]:
     """Yield every history that one side can write in `length` moves."""
     if length == 0:
         yield before()
-    for pen in kept_sides(length - 1) if length else ():
+    for pen in get_cached_sides(length - 1) if length else ():
         yield from (longer for move in MOVES if (longer := after(pen, move)))
 
 
 @cache
-def kept_sides(length: int) -> Sequence[Pen]:
+def get_cached_sides(length: int) -> Sequence[EventBuilder]:
     """Return the cached result of `sides(length)`."""
     return tuple(sides(length))

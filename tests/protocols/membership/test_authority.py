@@ -5,7 +5,7 @@ from itertools import permutations
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Genesis, Role, Rules
 from coterie_protocols.membership.authority import Authority, extract_authority_ops, resolve_authority
-from protocols.building import Pen, key, submit
+from protocols.builders import EventBuilder, key, submit
 
 
 def resolve(events: list[Event]) -> Authority:
@@ -22,13 +22,13 @@ def get_roles(authority: Authority, number: int) -> set[Role]:
 
 
 def test_founder_has_all_roles() -> None:
-    authority = resolve(Pen().events)
+    authority = resolve(EventBuilder().events)
     assert get_roles(authority, 1) == {"admin", "submit", "work", "observe"}
     assert not authority.has_role(key(2).peer_id, "observe")
 
 
 def test_joining_peer_gets_the_roles_of_its_certificate() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     certificate = pen.certificate(900, ("work",), labels=("gpu", "linux"))
     pen.join_with(2, certificate, 900, labels=("linux", "big"), slots=3)
     authority = resolve(pen.events)
@@ -39,7 +39,7 @@ def test_joining_peer_gets_the_roles_of_its_certificate() -> None:
 
 
 def test_only_certificates_from_admins_are_valid() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     worker, admin = pen.join(2, "work"), pen.join(3, "admin")
     pen.join(4, issuer=2, parents=[worker])
     pen.join(5, issuer=3, parents=[admin])
@@ -49,7 +49,7 @@ def test_only_certificates_from_admins_are_valid() -> None:
 
 
 def test_without_rules_a_certificate_admits_the_earliest_peers() -> None:
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     certificate = pen.certificate(900, uses=2)
     late = pen.write(1)
     entries = [
@@ -64,7 +64,7 @@ def test_without_rules_a_certificate_admits_the_earliest_peers() -> None:
 
 
 def test_without_rules_displacing_an_admin_also_drops_its_invitees() -> None:
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     certificate = pen.certificate(900, ("admin",), uses=1)
     late = pen.write(1)
     second = pen.join_with(3, certificate, 900, parents=[late, pen.genesis])
@@ -78,7 +78,7 @@ def test_without_rules_displacing_an_admin_also_drops_its_invitees() -> None:
 
 
 def test_without_rules_a_second_entry_changes_nothing() -> None:
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     first = pen.join(2, "observe")
     pen.join_with(2, pen.certificate(901, ("admin",)), 901, parents=[pen.write(1)])
     authority = resolve(pen.events)
@@ -87,7 +87,7 @@ def test_without_rules_a_second_entry_changes_nothing() -> None:
 
 
 def test_other_events_have_no_authority_ops() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     assert extract_authority_ops(pen.write(1)) == ()
     assert extract_authority_ops(pen.write(1, submit())) == ()
     again = pen.join(2).ops
@@ -95,7 +95,7 @@ def test_other_events_have_no_authority_ops() -> None:
 
 
 def test_rules_apply_from_the_earliest_rules_op_by_an_admin() -> None:
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     worker, admin = pen.join(2), pen.join(3, "admin")
     assert resolve([*pen.events, pen.write(2, Rules())]).rules_from is None
     later = pen.write(3, Rules())
@@ -110,6 +110,6 @@ def test_rules_apply_from_the_earliest_rules_op_by_an_admin() -> None:
 
 
 def test_a_new_coterie_has_rules_from_its_genesis_on() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     assert [type(op) for op in pen.genesis.ops] == [Genesis, Rules]
     assert resolve(pen.events).rules_from == 1

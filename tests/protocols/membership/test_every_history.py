@@ -14,9 +14,8 @@ import pytest
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import SetSuccessor
 from coterie_protocols.membership.authority import extract_authority_ops, resolve_authority
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 from protocols.histories import Observer
-from protocols.kept_observer import KeptObserver
 from protocols.membership.sides import (
     BEFORE,
     BY_CARL,
@@ -26,21 +25,22 @@ from protocols.membership.sides import (
     Move,
     after,
     before,
-    copied,
+    copy_builder,
     enter_second,
+    get_cached_sides,
     join,
-    kept_sides,
     promote,
     sides,
 )
+from protocols.snapshot_observer import ObserverSnapshot
 
 
-def generate_pairs(moves: int) -> Iterator[tuple[Pen, Pen]]:
+def generate_pairs(moves: int) -> Iterator[tuple[EventBuilder, EventBuilder]]:
     """Yield all unordered pairs of sides with `moves` moves in total."""
     for shorter in range((moves + 1) // 2):
-        yield from product(kept_sides(moves - shorter), kept_sides(shorter))
+        yield from product(get_cached_sides(moves - shorter), get_cached_sides(shorter))
     if moves % 2 == 0:
-        yield from combinations_with_replacement(kept_sides(moves // 2), 2)
+        yield from combinations_with_replacement(get_cached_sides(moves // 2), 2)
 
 
 def find_heads(events: Sequence[Event]) -> list[Event]:
@@ -64,18 +64,18 @@ def generate_head_orders(events: Sequence[Event]) -> Iterator[list[Event]]:
 
 
 @cache
-def _snapshot_before_partition() -> KeptObserver:
+def _snapshot_before_partition() -> ObserverSnapshot:
     observer = Observer(before().coterie)
     for event in before().events:
         observer.clock.restore(event)
         observer.stored[event.cid] = event
         observer.state.apply(event)
-    return KeptObserver(observer)
+    return ObserverSnapshot(observer)
 
 
 def make_observer(events: Sequence[Event]) -> Observer:
     """Return an observer that has the shared prefix and then receives the events in order."""
-    observer = _snapshot_before_partition().go_on()
+    observer = _snapshot_before_partition().restore()
     for event in events:
         observer.state.runs  # noqa: B018 - fills caches, which must be invalidated later
         observer.receive(event)
@@ -91,7 +91,7 @@ def summarize(observer: Observer, headers: Sequence[Header]) -> object:
     return state.digest(), sorted(state.authority.former), allowed
 
 
-def check(left: Pen, right: Pen, orders: Callable[[Sequence[Event]], Iterator[list[Event]]]) -> None:
+def check(left: EventBuilder, right: EventBuilder, orders: Callable[[Sequence[Event]], Iterator[list[Event]]]) -> None:
     """Assert that all orders lead to the same digest and permissions."""
     events = list({event.cid: event for event in (*left.events[BEFORE:], *right.events[BEFORE:])}.values())
     headers = [event.header for event in (*before().events, *events)]
@@ -99,10 +99,10 @@ def check(left: Pen, right: Pen, orders: Callable[[Sequence[Event]], Iterator[li
     assert all(item == snapshots[0] for item in snapshots)
 
 
-def check_next(left: Pen, right: Pen) -> None:
+def check_next(left: EventBuilder, right: EventBuilder) -> None:
     """Assert that the arrival order of the next event from each side does not matter."""
     branch_events = list({event.cid: event for event in (*left.events[BEFORE:], *right.events[BEFORE:])}.values())
-    peer = KeptObserver(make_observer(branch_events))
+    peer = ObserverSnapshot(make_observer(branch_events))
     ours = _list_next_events(left, branch_events, peer)
     both = combinations(ours, 2) if left is right else product(ours, _list_next_events(right, branch_events, peer))
     for (event, knows_event), (last, knows_last) in both:
@@ -120,22 +120,22 @@ def check_next(left: Pen, right: Pen) -> None:
 
 
 def _list_next_events(
-    side: Pen, branch_events: Sequence[Event], peer: KeptObserver
-) -> list[tuple[Event, KeptObserver]]:
+    side: EventBuilder, branch_events: Sequence[Event], peer: ObserverSnapshot
+) -> list[tuple[Event, ObserverSnapshot]]:
     """Return each new event that a side can write next, with a snapshot of the peer after receiving it."""
     next_events = [longer.events[-1] for move in MOVES if (longer := after(side, move))]
     cids = {event.cid for event in branch_events}
-    return [(event, KeptObserver(_apply_event(peer, event))) for event in next_events if event.cid not in cids]
+    return [(event, ObserverSnapshot(_apply_event(peer, event))) for event in next_events if event.cid not in cids]
 
 
-def _apply_event(peer: KeptObserver, event: Event) -> Observer:
-    observer = peer.go_on()
+def _apply_event(peer: ObserverSnapshot, event: Event) -> Observer:
+    observer = peer.restore()
     assert observer.receive(event) == 1
     observer.state.runs  # noqa: B018 - fills caches, which must be invalidated later
     return observer
 
 
-def check_alone(side: Pen) -> None:
+def check_alone(side: EventBuilder) -> None:
     """Assert that an admin remains in every delivery order when the other side writes nothing."""
     if len(find_heads(side.events[BEFORE:])) > 1:
         check(side, before(), generate_head_orders)
@@ -143,7 +143,7 @@ def check_alone(side: Pen) -> None:
     assert any("admin" in member.roles for member in resolve_authority(ops).members.values())
 
 
-def apply_moves(*moves: Move, start: Pen | None = None) -> Pen:
+def apply_moves(*moves: Move, start: EventBuilder | None = None) -> EventBuilder:
     """Apply moves to one side, skipping those that are not possible."""
     pen = start or before()
     for move in moves:
@@ -192,7 +192,7 @@ def test_events_of_a_removed_member_have_no_effect() -> None:
     for left, right in generate_pairs(2):
         observer = Observer(left.coterie)
         observer.receive_all([*left.events, *right.events])
-        members, pen = dict(observer.state.members), copied(left)
+        members, pen = dict(observer.state.members), copy_builder(left)
         pen.entries.update(right.entries)
         removed = [number for number in pen.entries if key(number).peer_id in observer.state.authority.former]
         for author, member in product(removed, pen.entries):

@@ -26,11 +26,11 @@ from coterie_protocols.membership.invitation import (
     invitation_to_text,
     shorten_invitation,
 )
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 
 SECRET = bytes(range(SECRET_BYTES))
 EXPIRES_MS = 1_800_000_000_000
-pen = Pen()
+pen = EventBuilder()
 second = pen.join(2, "admin")
 
 LONG = LongToken((pen.genesis,), pen.certificate(9), key(9).seed, ("/ip4/127.0.0.1/tcp/4001",))

@@ -9,8 +9,8 @@ from coterie_protocols.membership.joining_peer import JoiningPeer
 from coterie_protocols.stimuli import FrameReceived, PeerConnected, RunSubmitted
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Events, PeerRecords
-from protocols.building import Pen, key, submit
-from protocols.stage import Stage, of
+from protocols.builders import EventBuilder, key, submit
+from protocols.replica_harness import ReplicaHarness, of
 
 INVITE = 900
 
@@ -18,7 +18,7 @@ INVITE = 900
 class JoiningPeerHarness:
     """A joining peer, driven the way the I/O shell drives it."""
 
-    def __init__(self, pen: Pen, number: int, certificate: Certificate, issuer: int = 1) -> None:
+    def __init__(self, pen: EventBuilder, number: int, certificate: Certificate, issuer: int = 1) -> None:
         from coterie_protocols.clock.genesis_and_join import build_join_op
 
         self.peer = key(number).peer_id
@@ -26,7 +26,7 @@ class JoiningPeerHarness:
         self.entry = create_entry(key(number), pen.coterie, pen.entries[issuer].header, op, 1_000)
         self.newcomer = JoiningPeer(pen.coterie, self.entry)
 
-    def handshake(self, member: Stage) -> tuple[Event, ...]:
+    def handshake(self, member: ReplicaHarness) -> tuple[Event, ...]:
         """Send the join frames to a member and handle its responses."""
         effects = member.handle(PeerConnected(self.peer))
         for frame in self.newcomer.build_join_frames():
@@ -36,7 +36,7 @@ class JoiningPeerHarness:
         return self.newcomer.get_entry_chain()
 
 
-def collect_frames(peer: PeerId, effects: list[Effect], member: Stage) -> list[bytes]:
+def collect_frames(peer: PeerId, effects: list[Effect], member: ReplicaHarness) -> list[bytes]:
     """Return the frames that a member's shell sends to `peer` for these effects."""
     frames: list[bytes] = []
     for effect in effects:
@@ -48,10 +48,10 @@ def collect_frames(peer: PeerId, effects: list[Effect], member: Stage) -> list[b
 
 
 def test_any_member_admits_a_peer_while_the_issuer_is_offline() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE))
-    member = Stage(pen, 2)
+    member = ReplicaHarness(pen, 2)
     genesis, *entries = guest.handshake(member)
     assert genesis == pen.genesis
     assert {event.cid for event in entries} == {pen.entries[2].cid, guest.entry.cid}
@@ -59,19 +59,19 @@ def test_any_member_admits_a_peer_while_the_issuer_is_offline() -> None:
 
 
 def test_member_accepts_an_invitation_from_another_admin() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3, "admin")
     pen.join(4, issuer=3)
     guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
-    received_cids = {event.cid for event in guest.handshake(Stage(pen, 2))}
+    received_cids = {event.cid for event in guest.handshake(ReplicaHarness(pen, 2))}
     assert received_cids == {pen.coterie, pen.entries[2].cid, pen.entries[3].cid, guest.entry.cid}
 
 
 def test_used_up_invitation_reports_who_used_it() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     certificate = pen.certificate(INVITE, uses=2)
-    member = Stage(pen, 1)
+    member = ReplicaHarness(pen, 1)
     for number in (5, 6):
         assert JoiningPeerHarness(pen, number, certificate).handshake(member)
     before = member.replica.state.digest()
@@ -83,22 +83,22 @@ def test_used_up_invitation_reports_who_used_it() -> None:
 
 
 def test_join_is_retried_if_the_member_lacks_the_issuer_entry() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3, "admin")
     guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
-    member = Stage(pen, 2, known=[pen.genesis, pen.entries[2]])
+    member = ReplicaHarness(pen, 2, known=[pen.genesis, pen.entries[2]])
     assert not guest.handshake(member)
     assert not guest.newcomer.rejection_reason
-    member.hear(pen.entries[3])
+    member.deliver_events(pen.entries[3])
     assert guest.handshake(member)
 
 
 def test_joining_peer_cannot_confirm_that_a_member_is_up_to_date() -> None:
     """Otherwise, a member restored from a backup would fork its own log."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
-    member = Stage(pen, 1, settled=False)
+    member = ReplicaHarness(pen, 1, settled=False)
     assert JoiningPeerHarness(pen, 5, pen.certificate(INVITE)).handshake(member)
     assert not of(member.handle(RunSubmitted(1, submit())), Reply)
     assert member.wait_for(Reply)
@@ -108,7 +108,7 @@ def test_events_alone_do_not_complete_a_join() -> None:
     """Anyone who knows the coterie can send its first events. Only peer records show that a member admitted the
     peer.
     """
-    pen = Pen()
+    pen = EventBuilder()
     guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE))
     guest.newcomer.handle_frame(key(1).peer_id, encode_message(Events((pen.genesis.data,))))
     assert not guest.newcomer.get_entry_chain()
@@ -118,13 +118,13 @@ def test_events_alone_do_not_complete_a_join() -> None:
 
 def test_rejection_of_a_used_up_long_token_is_reported_once() -> None:
     """The peer considers itself a member, because the long token contains the first events."""
-    pen = Pen()
+    pen = EventBuilder()
     certificate = pen.certificate(INVITE)
-    founder = Stage(pen, 1)
+    founder = ReplicaHarness(pen, 1)
     assert JoiningPeerHarness(pen, 5, certificate).handshake(founder)
-    late = Pen()
+    late = EventBuilder()
     entry = late.join_with(6, certificate, INVITE)
-    guest = Stage(late, 6)
+    guest = ReplicaHarness(late, 6)
     for expected_count in (1, 0):
         greeting = guest.handle(PeerConnected(founder.peer))
         responses = [

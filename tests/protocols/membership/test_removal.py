@@ -3,12 +3,23 @@
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RecoveryKey, Remove, Role, SetSuccessor
 from coterie_protocols.membership.authority import Authority, extract_authority_ops, resolve_authority
-from protocols.building import Pen, claim, done, key, run_of, submit
+from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 from protocols.histories import Observer
-from protocols.removal_vectors import ANNA, BEN, CARL, DORA, FOUNDER, PAPER, coterie, leave, recover, recovered
+from protocols.removal_vectors import (
+    ANNA,
+    BEN,
+    CARL,
+    DORA,
+    FOUNDER,
+    PAPER,
+    build_coterie,
+    build_recovery_history,
+    leave,
+    recover,
+)
 
 
-def compute_authority(pen: Pen) -> Authority:
+def compute_authority(pen: EventBuilder) -> Authority:
     """Return the authority after all events."""
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
@@ -16,19 +27,19 @@ def compute_authority(pen: Pen) -> Authority:
     return observer.state.authority
 
 
-def members(pen: Pen) -> set[int]:
+def members(pen: EventBuilder) -> set[int]:
     """Return the key numbers of the remaining members."""
     authority = compute_authority(pen)
     return {number for number in pen.entries if key(number).peer_id in authority.members}
 
 
-def roles(pen: Pen, number: int) -> set[Role]:
+def roles(pen: EventBuilder, number: int) -> set[Role]:
     """Return a peer's current roles."""
     member = compute_authority(pen).members.get(key(number).peer_id)
     return set() if member is None else set(member.roles)
 
 
-def status(pen: Pen, run: Event) -> tuple[str, str | None]:
+def status(pen: EventBuilder, run: Event) -> tuple[str, str | None]:
     """Return the phase and result of a run's only task."""
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
@@ -39,7 +50,7 @@ def status(pen: Pen, run: Event) -> tuple[str, str | None]:
 
 
 def test_removal_records_its_author_and_reason() -> None:
-    pen = coterie()
+    pen = build_coterie()
     removal = pen.remove(ANNA, CARL)
     authority = compute_authority(pen)
     assert members(pen) == {FOUNDER, ANNA, BEN}
@@ -49,7 +60,7 @@ def test_removal_records_its_author_and_reason() -> None:
 
 
 def test_removal_keeps_results_and_reopens_claimed_tasks() -> None:
-    pen = coterie()
+    pen = build_coterie()
     first, second, third = (pen.write(FOUNDER, submit()) for _ in range(3))
     claim_event = pen.write(CARL, claim(run_of(first)))
     pen.write(CARL, done(run_of(first), claim_event))
@@ -62,7 +73,7 @@ def test_removal_keeps_results_and_reopens_claimed_tasks() -> None:
 
 
 def test_at_most_once_task_fails_when_its_worker_is_removed() -> None:
-    pen = coterie()
+    pen = build_coterie()
     run = pen.write(FOUNDER, submit(care="at-most-once"))
     pen.write(CARL, claim(run_of(run)))
     pen.remove(ANNA, CARL)
@@ -78,7 +89,7 @@ def test_at_most_once_task_fails_when_its_worker_is_removed() -> None:
 
 
 def test_only_runs_submitted_before_the_removal_are_valid() -> None:
-    pen = coterie()
+    pen = build_coterie()
     before = pen.write(CARL, submit())
     pen.remove(ANNA, CARL)
     after = pen.write(CARL, submit())
@@ -90,7 +101,7 @@ def test_only_runs_submitted_before_the_removal_are_valid() -> None:
 
 def test_backdating_changes_nothing() -> None:
     """A removed admin writes backdated removals of the other members, on a fork or at the end of its log."""
-    pen = coterie()
+    pen = build_coterie()
     own_event = pen.write(BEN)
     pen.remove(ANNA, BEN)
     digest = _digest(pen)
@@ -101,14 +112,14 @@ def test_backdating_changes_nothing() -> None:
     assert _digest(pen) == digest
 
 
-def _digest(pen: Pen) -> str:
+def _digest(pen: EventBuilder) -> str:
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
     return observer.state.digest()
 
 
 def test_removal_keeps_the_branch_of_the_named_last_event() -> None:
-    pen = coterie()
+    pen = build_coterie()
     runs = [pen.write(CARL, submit(workflow=name), prev=pen.entries[CARL]) for name in ("a", "b")]
     pen.write(CARL)
     pen.remove(ANNA, CARL, pen.events[-1])
@@ -118,7 +129,7 @@ def test_removal_keeps_the_branch_of_the_named_last_event() -> None:
 
 
 def test_removed_member_restored_from_a_backup_cannot_submit() -> None:
-    pen = coterie()
+    pen = build_coterie()
     old = pen.write(CARL)
     pen.write(CARL, submit(workflow="new"))
     pen.remove(ANNA, CARL)
@@ -131,7 +142,7 @@ def test_removed_member_restored_from_a_backup_cannot_submit() -> None:
 
 
 def test_strictest_of_several_removals_applies() -> None:
-    pen = coterie()
+    pen = build_coterie()
     runs = [pen.write(CARL, submit()) for _ in range(2)]
     parents = [pen.events[-1]]
     pen.remove(ANNA, CARL, runs[1], parents=parents)
@@ -142,7 +153,7 @@ def test_strictest_of_several_removals_applies() -> None:
 
 
 def test_senior_admin_wins_a_mutual_removal() -> None:
-    pen = coterie()
+    pen = build_coterie()
     parents = [pen.events[-1]]
     for one, other in ((BEN, ANNA), (ANNA, BEN)):
         pen.remove(one, other, pen.entries[other], parents=parents)
@@ -150,7 +161,7 @@ def test_senior_admin_wins_a_mutual_removal() -> None:
 
 
 def test_senior_admin_survives_a_cycle_of_removals() -> None:
-    pen = coterie()
+    pen = build_coterie()
     parents = [pen.events[-1]]
     for one, other in ((ANNA, BEN), (BEN, FOUNDER), (FOUNDER, ANNA)):
         pen.remove(one, other, pen.entries[other], parents=parents)
@@ -158,7 +169,7 @@ def test_senior_admin_survives_a_cycle_of_removals() -> None:
 
 
 def test_junior_admins_and_workers_cannot_remove_a_senior_admin() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.remove(BEN, ANNA)
     pen.remove(ANNA, FOUNDER)
     pen.remove(CARL, BEN)
@@ -166,7 +177,7 @@ def test_junior_admins_and_workers_cannot_remove_a_senior_admin() -> None:
 
 
 def test_removing_an_admin_revokes_its_invitations_except_for_retained_members() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.join(DORA, issuer=BEN)
     pen.remove(ANNA, BEN, keep=[DORA])
     assert DORA in members(pen)
@@ -177,7 +188,7 @@ def test_removing_an_admin_revokes_its_invitations_except_for_retained_members()
 
 
 def test_work_of_a_revoked_peer_is_valid_once_it_is_removed_explicitly() -> None:
-    pen = coterie()
+    pen = build_coterie()
     run = pen.write(FOUNDER, submit())
     pen.join(DORA, issuer=BEN)
     pen.remove(ANNA, BEN, parents=[pen.entries[ANNA]])
@@ -196,7 +207,7 @@ def test_work_of_a_revoked_peer_is_valid_once_it_is_removed_explicitly() -> None
 
 
 def test_admin_admitted_by_a_revoked_invitation_has_no_authority() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.remove(ANNA, BEN)
     pen.join(DORA, "admin", issuer=BEN)
     pen.remove(DORA, CARL)
@@ -205,7 +216,7 @@ def test_admin_admitted_by_a_revoked_invitation_has_no_authority() -> None:
 
 
 def test_role_change_applies_from_a_position_in_the_member_log() -> None:
-    pen = coterie()
+    pen = build_coterie()
     before = pen.write(CARL, submit())
     pen.set_roles(ANNA, CARL, "work")
     after = pen.write(CARL, submit())
@@ -217,7 +228,7 @@ def test_role_change_applies_from_a_position_in_the_member_log() -> None:
 
 
 def test_concurrent_role_changes_intersect_until_superseded() -> None:
-    pen = coterie()
+    pen = build_coterie()
     parents = [pen.events[-1]]
     one = pen.set_roles(ANNA, CARL, "work", "submit", last=pen.entries[CARL], parents=parents)
     other = pen.set_roles(BEN, CARL, "work", "observe", last=pen.entries[CARL], parents=parents)
@@ -227,7 +238,7 @@ def test_concurrent_role_changes_intersect_until_superseded() -> None:
 
 
 def test_demoted_admin_cannot_remove_or_invite() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.join(DORA, issuer=BEN)
     demoted = pen.set_roles(ANNA, BEN, "work", keep=[DORA])
     pen.remove(BEN, CARL)
@@ -241,7 +252,7 @@ def test_demoted_admin_cannot_remove_or_invite() -> None:
 
 
 def test_only_a_senior_admin_can_promote_to_admin() -> None:
-    pen = coterie()
+    pen = build_coterie()
     late = pen.join_with(DORA, pen.certificate(990, ("admin",), expires_ms=20_000), 990)
     pen.set_roles(DORA, CARL, "admin", "work")
     assert late in pen.events
@@ -252,9 +263,11 @@ def test_only_a_senior_admin_can_promote_to_admin() -> None:
 
 
 def test_successor_ranks_directly_after_the_admin_that_named_it() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.write(FOUNDER, SetSuccessor(key(BEN).peer_id))
-    pen.write(FOUNDER, Remove(key(FOUNDER).peer_id, 0, None, retained_entries=pen.kept([ANNA, BEN, CARL])))
+    pen.write(
+        FOUNDER, Remove(key(FOUNDER).peer_id, 0, None, retained_entries=pen.get_entry_prefixes([ANNA, BEN, CARL]))
+    )
     pen.remove(ANNA, BEN)
     assert members(pen) == {ANNA, BEN, CARL}
     pen.remove(BEN, ANNA)
@@ -262,7 +275,7 @@ def test_successor_ranks_directly_after_the_admin_that_named_it() -> None:
 
 
 def test_member_that_left_cannot_rejoin_through_its_own_events() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.write(CARL, Remove(key(CARL).peer_id, 0, None))
     pen.write(CARL, submit())
     assert members(pen) == {FOUNDER, ANNA, BEN}
@@ -270,20 +283,20 @@ def test_member_that_left_cannot_rejoin_through_its_own_events() -> None:
 
 
 def test_the_last_admin_cannot_leave() -> None:
-    pen = coterie()
-    everybody = pen.kept([ANNA, BEN, CARL])
+    pen = build_coterie()
+    everybody = pen.get_entry_prefixes([ANNA, BEN, CARL])
     parents = [pen.events[-1]]
     for admin in (FOUNDER, BEN, ANNA):
         pen.write(admin, Remove(key(admin).peer_id, 0, None, retained_entries=everybody), parents=parents)
     assert len(members(pen) - {CARL}) == 1
-    pen = coterie()
+    pen = build_coterie()
     for admin in (FOUNDER, ANNA, BEN):
         pen.write(admin, Remove(key(admin).peer_id, 0, None, retained_entries=everybody))
     assert members(pen) == {BEN, CARL}  # Ben was the last admin to try to leave
 
 
 def test_removal_with_an_invalid_last_event_is_ignored() -> None:
-    pen = coterie()
+    pen = build_coterie()
     foreign_event = pen.write(BEN)
     op = Remove(key(CARL).peer_id, foreign_event.header.seq, foreign_event.cid)
     pen.write(ANNA, op, parents=[foreign_event])
@@ -293,14 +306,14 @@ def test_removal_with_an_invalid_last_event_is_ignored() -> None:
 
 
 def test_removal_requires_rules_in_a_legacy_coterie() -> None:
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     pen.join(CARL)
     pen.remove(FOUNDER, CARL)
     assert CARL in members(pen)
 
 
 def test_successor_at_the_end_of_a_long_invitation_chain() -> None:
-    pen = coterie()
+    pen = build_coterie()
     for number in range(100, 1_300):
         pen.join(number, "admin", issuer=number - 1 if number > 100 else BEN)
     last = max(pen.entries)
@@ -312,7 +325,7 @@ def test_successor_at_the_end_of_a_long_invitation_chain() -> None:
 
 
 def test_recovered_admin_can_remove_the_founder() -> None:
-    pen = coterie(PAPER)
+    pen = build_coterie(PAPER)
     recover(pen, DORA)
     pen.remove(FOUNDER, DORA)
     assert DORA in members(pen)
@@ -321,7 +334,7 @@ def test_recovered_admin_can_remove_the_founder() -> None:
 
 
 def test_recovery_key_stays_valid_after_its_creator_leaves() -> None:
-    pen = coterie(PAPER)
+    pen = build_coterie(PAPER)
     pen.write(FOUNDER, SetSuccessor(key(ANNA).peer_id))
     leave(pen, FOUNDER, [ANNA, BEN, CARL])
     recover(pen, DORA)
@@ -330,7 +343,7 @@ def test_recovery_key_stays_valid_after_its_creator_leaves() -> None:
 
 
 def test_recovery_key_is_revoked_when_its_creator_is_removed() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.write(BEN, RecoveryKey(key(PAPER).peer_id))
     pen.remove(ANNA, BEN)
     recover(pen, DORA, issuer=BEN)
@@ -338,7 +351,7 @@ def test_recovery_key_is_revoked_when_its_creator_is_removed() -> None:
 
 
 def test_later_recovery_key_outranks_only_its_creator() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.write(BEN, RecoveryKey(key(PAPER).peer_id))
     recover(pen, DORA, issuer=BEN)
     pen.remove(DORA, ANNA)
@@ -347,11 +360,11 @@ def test_later_recovery_key_outranks_only_its_creator() -> None:
 
 
 def test_recovery_key_outranks_a_stolen_founder_key() -> None:
-    assert members(recovered()) == {CARL, DORA}
+    assert members(build_recovery_history()) == {CARL, DORA}
 
 
 def test_cycle_of_recovery_keys_terminates() -> None:
-    pen = coterie(PAPER)
+    pen = build_coterie(PAPER)
     recover(pen, DORA)
     pen.write(DORA, RecoveryKey(key(801).peer_id))
     pen.join_with(
@@ -363,7 +376,7 @@ def test_cycle_of_recovery_keys_terminates() -> None:
 
 def test_recovery_key_is_unrevoked_if_its_creator_left_but_not_if_removed() -> None:
     for by, is_open in ((BEN, True), (ANNA, False)):
-        pen = coterie()
+        pen = build_coterie()
         pen.write(BEN, RecoveryKey(key(PAPER).peer_id))
         leave(pen, BEN) if by == BEN else pen.remove(by, BEN)
         authority = compute_authority(pen)

@@ -14,7 +14,7 @@ from coterie_protocols.membership.rendezvous import (
     derive_rendezvous_key,
     get_active_epochs,
 )
-from protocols.building import key
+from protocols.builders import key
 
 COTERIE = Cid("bafyreif75kqrvyhlurmphpqwpsqywq22j4wc4bfbxfhjkoljxkc4kfqmva")
 OTHER = Cid("bafyreiaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa")

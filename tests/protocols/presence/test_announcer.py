@@ -23,7 +23,7 @@ from coterie_protocols.sync.messages import (
     INLINE_BYTES_MAX,
     MemberUsage,
 )
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 
 
 class MeanRandom(Random):
@@ -38,7 +38,7 @@ def make_announcer(rng: Random | None = None) -> Announcer:
     return Announcer("one", ("linux",), 2, interval_s=0.1, presence_interval_s=10.0, rng=rng or MeanRandom())
 
 
-def make_clock(pen: Pen) -> Clock:
+def make_clock(pen: EventBuilder) -> Clock:
     """Return a clock that contains all of the events."""
     clock = Clock(pen.coterie, EmptyEventReader())
     for event in pen.events:
@@ -47,7 +47,7 @@ def make_clock(pen: Pen) -> Clock:
 
 
 def test_first_announcement_is_due_immediately_and_later_ones_on_demand() -> None:
-    subject, clock = make_announcer(), make_clock(Pen())
+    subject, clock = make_announcer(), make_clock(EventBuilder())
     assert subject.get_due_time(12.0, claims=0) == float("-inf")
     subject.publish(clock, (), 5.0)
     assert subject.get_due_time(12.0, claims=0) == 15.0
@@ -61,7 +61,7 @@ def test_first_announcement_is_due_immediately_and_later_ones_on_demand() -> Non
 
 
 def test_announcement_contents() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, 14):
         pen.join(number)
     clock = make_clock(pen)
@@ -90,7 +90,7 @@ def test_announcement_contents() -> None:
 
 
 def test_small_events_are_inlined_once() -> None:
-    subject, clock = make_announcer(), make_clock(Pen())
+    subject, clock = make_announcer(), make_clock(EventBuilder())
     small, large = b"\xaa" * 100, b"\xaa" * INLINE_BYTES_MAX
     subject.add_event(small)
     subject.add_event(large)
@@ -106,7 +106,7 @@ def test_rejects_oversized_labels() -> None:
 
 
 def test_new_address_is_announced_immediately() -> None:
-    subject, clock = make_announcer(), make_clock(Pen())
+    subject, clock = make_announcer(), make_clock(EventBuilder())
     subject.publish(clock, (), 5.0)
     subject.set_addresses(("/ip4/192.0.2.7/tcp/1",))
     assert subject.get_due_time(12.0, claims=0) == 5.1
@@ -114,7 +114,7 @@ def test_new_address_is_announced_immediately() -> None:
 
 
 def test_largest_announcement_fits_into_a_gossip_message() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, 14):
         pen.join(number, parents=[pen.genesis])
     policy = Policy(repositories=tuple("r" * 250 for _ in range(12)))
@@ -132,11 +132,11 @@ def test_largest_announcement_fits_into_a_gossip_message() -> None:
 
 
 def test_excess_claims_rotate_and_each_gets_four_heartbeats_per_lease() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, 152):
         pen.join(number, parents=[pen.genesis])
     claims = [event.cid for event in pen.events][:150]
-    subject, clock, now, named = make_announcer(), make_clock(Pen()), 0.0, Counter[str]()
+    subject, clock, now, named = make_announcer(), make_clock(EventBuilder()), 0.0, Counter[str]()
     while now <= 12.0:
         named.update(subject.publish(clock, claims, now).claims)
         now = subject.get_due_time(12.0, len(claims))
@@ -145,7 +145,7 @@ def test_excess_claims_rotate_and_each_gets_four_heartbeats_per_lease() -> None:
 
 
 def test_large_coterie_announces_a_longer_interval() -> None:
-    subject, clock = make_announcer(), make_clock(Pen())
+    subject, clock = make_announcer(), make_clock(EventBuilder())
     assert subject.publish(clock, (), 0.0).every_s == 0
     subject.get_interval_factor = lambda: 2.25
     assert subject.get_due_time(12.0, claims=0) == 10.0
@@ -159,7 +159,7 @@ def test_large_coterie_announces_a_longer_interval() -> None:
 
 
 def test_two_consecutive_intervals_stay_below_the_heartbeat_timeout() -> None:
-    subject, clock, times = make_announcer(Random(1)), make_clock(Pen()), [0.0]
+    subject, clock, times = make_announcer(Random(1)), make_clock(EventBuilder()), [0.0]
     for _ in range(1_000):
         subject.publish(clock, (), times[-1])
         times.append(subject.get_due_time(12.0, claims=0))
@@ -171,7 +171,7 @@ def test_two_consecutive_intervals_stay_below_the_heartbeat_timeout() -> None:
 
 
 def test_greetings_are_staggered_in_a_large_coterie() -> None:
-    clock, greetings = make_clock(Pen()), list[float]()
+    clock, greetings = make_clock(EventBuilder()), list[float]()
     for seed in range(100):
         subject = make_announcer(Random(seed))
         subject.get_interval_factor = lambda: 11.0

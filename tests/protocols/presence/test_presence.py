@@ -12,7 +12,7 @@ from coterie_protocols.presence.presence import (
     SuspicionTracker,
 )
 from coterie_protocols.sync.messages import Announcement
-from protocols.building import key
+from protocols.builders import key
 
 PEER, OTHER = key(1).peer_id, key(2).peer_id
 WITNESSES = tuple(key(number).peer_id for number in range(2, 5))

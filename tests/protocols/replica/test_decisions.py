@@ -11,11 +11,11 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.stimuli import DeadlineReached, Instant
 from coterie_protocols.sync.messages import SyncDone
-from protocols.building import Pen, claim, done, key, run_of, submit
-from protocols.stage import SCHEDULING, Stage, of, untimed
+from protocols.builders import EventBuilder, claim, done, key, run_of, submit
+from protocols.replica_harness import SCHEDULING, ReplicaHarness, of, untimed
 
 
-def write_finished_run(pen: Pen) -> tuple[list[Event], list[Event]]:
+def write_finished_run(pen: EventBuilder) -> tuple[list[Event], list[Event]]:
     """Write another peer's finished run, split at a point where the task still looks open."""
     run = run_of(pen.write(2, submit()))
     submitted = pen.events[-1]
@@ -23,13 +23,13 @@ def write_finished_run(pen: Pen) -> tuple[list[Event], list[Event]]:
     return [submitted], [claim_event, pen.write(2, done(run, claim_event))]
 
 
-def make_syncing_peer() -> tuple[Stage, list[Event], list[Event]]:
+def make_syncing_peer() -> tuple[ReplicaHarness, list[Event], list[Event]]:
     """Return a peer that is syncing a finished run, and both parts of the run's events."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     before = list(pen.events)
     first, remaining = write_finished_run(pen)
-    stage = Stage(pen, 1, known=before)
+    stage = ReplicaHarness(pen, 1, known=before)
     stage.connect(2, slots=0)  # so that this peer would claim at once
     stage.announce(2, slots=0, heads=remaining[-1:])
     return stage, first, remaining
@@ -37,46 +37,46 @@ def make_syncing_peer() -> tuple[Stage, list[Event], list[Event]]:
 
 def test_task_is_not_claimed_while_its_result_is_in_transit() -> None:
     stage, first, remaining = make_syncing_peer()
-    effects = stage.hear(*first, by=2) + untimed(stage.wait(1.0))
+    effects = stage.deliver_events(*first, by=2) + untimed(stage.wait(1.0))
     assert not stage.written(effects, Claim)
     assert not of(effects, FetchBlobs)
-    effects = stage.learn(*remaining, by=2) + untimed(stage.wait(10.0))
+    effects = stage.sync_events(*remaining, by=2) + untimed(stage.wait(10.0))
     assert not stage.written(effects, Claim)
     assert not of(effects, FetchBlobs)
 
 
 def test_events_for_a_leased_task_are_handled_immediately() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     before = list(pen.events)
     run = run_of(pen.write(2, submit()))
     submitted, claim_event = pen.events[-1], pen.write(2, claim(run))
-    stage = Stage(pen, 1, known=before)
+    stage = ReplicaHarness(pen, 1, known=before)
     stage.connect(2)
-    stage.learn(submitted, claim_event, by=2)
+    stage.sync_events(submitted, claim_event, by=2)
     assert [key[0] for key in stage.replica.scheduler.leases] == [run]
     ended = pen.write(2, done(run, claim_event))
     stage.announce(2, heads=(pen.write(2),))  # triggers a sync request
-    stage.hear(ended, by=2)
+    stage.deliver_events(ended, by=2)
     assert stage.replica.sync.is_receiving_response
     assert not stage.replica.scheduler.leases
 
 
 def test_open_task_is_claimed_once_the_response_is_complete() -> None:
     stage, first, _ = make_syncing_peer()
-    stage.hear(*first, by=2)
-    effects = stage.tell(2, SyncDone((), stage.replica.clock.fingerprint, reply_requested=False))
+    stage.deliver_events(*first, by=2)
+    effects = stage.deliver_message(2, SyncDone((), stage.replica.clock.fingerprint, reply_requested=False))
     assert of(effects, StartTask) or stage.wait_for(StartTask, 1.0)
 
 
 def test_interrupted_response_is_handled_as_far_as_it_arrived() -> None:
     stage, first, _ = make_syncing_peer()
-    stage.hear(*first, by=2)
+    stage.deliver_events(*first, by=2)
     assert stage.written(stage.disconnect(2) + untimed(stage.wait(5.0)), Claim)
 
 
 def test_long_response_is_released_in_batches() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     event = pen.events[0]
     buffer = SyncResponseBuffer()
     for number in range(3):
@@ -87,21 +87,21 @@ def test_long_response_is_released_in_batches() -> None:
 
 
 def test_peer_does_not_write_while_its_own_log_may_be_incomplete() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     before = list(pen.events)
     first, _ = write_finished_run(pen)
-    stage = Stage(pen, 1, known=before, settled=False, recover_timeout_s=3.0)
+    stage = ReplicaHarness(pen, 1, known=before, settled=False, recover_timeout_s=3.0)
     stage.connect(2, slots=0)
     for _ in range(5):
         stage.wait(2.0)
-        stage.hear(*first, by=2)
+        stage.deliver_events(*first, by=2)
     assert not stage.written(untimed(stage.wait(2.9)), Claim)
     assert stage.written(untimed(stage.wait(20.0)), Claim)
 
 
 def test_long_history_is_scheduled_in_batches() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     for _ in range(2 * BACKLOG_BATCH_MAX):
         pen.write(1, submit())
     replica = Replica(key(1), pen.coterie, EmptyEventReader(), ReplicaSettings("one", SCHEDULING), Random(0))

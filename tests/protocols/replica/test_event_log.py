@@ -4,12 +4,12 @@ from coterie_protocols.clock.clock import Clock, EmptyEventReader
 from coterie_protocols.presence.presence import Presence, SuspicionTracker
 from coterie_protocols.replica.event_log import HEAD_MERGE_DELAY_S, HEADS_MAX, HeadMerger
 from coterie_protocols.scheduling.state import State
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 
 
 def make_merger(me: int) -> tuple[HeadMerger, Presence]:
     """Create a coterie with one head too many and no members online."""
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, HEADS_MAX + 3):
         pen.join(number, parents=[pen.genesis])
     clock = Clock(pen.coterie, EmptyEventReader())

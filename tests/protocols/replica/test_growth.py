@@ -8,8 +8,8 @@ import pytest
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.effects import Effect, StartTask
 from coterie_protocols.stimuli import RunSubmitted, TaskEnded, TaskResult
-from protocols.building import Pen, spec, submit
-from protocols.stage import Stage, of
+from protocols.builders import EventBuilder, spec, submit
+from protocols.replica_harness import ReplicaHarness, of
 from support.growth import has_linear_line_count
 
 FEW: Final = 25
@@ -25,7 +25,7 @@ def matrix(count: int) -> list[TaskSpec]:
 
 def run_all(tasks: Sequence[TaskSpec]) -> Callable[[], object]:
     """Return a function that runs all tasks on a single peer."""
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
 
     def run() -> None:
         effects: list[Effect] = stage.handle(RunSubmitted(1, submit(*tasks)))

@@ -16,7 +16,7 @@ from coterie_protocols.replica import partial_snapshots
 from coterie_protocols.replica.log_replacement import LogReplacement
 from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
 from coterie_protocols.replica.reaction import Reaction
-from protocols.building import key
+from protocols.builders import key
 from protocols.histories import KINDS, Move, Observer, small
 from protocols.replica.test_pruning_histories import NOW, WORDS, Coterie, Peer
 

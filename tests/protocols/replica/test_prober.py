@@ -12,7 +12,7 @@ from coterie_protocols.replica.prober import Prober
 from coterie_protocols.stimuli import Instant
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import Message, Probe, ProbeAck
-from protocols.building import key
+from protocols.builders import key
 
 ME, WITNESS, SUSPECT = 1, 2, 3
 NOW = Instant(100.0, 5_000)

@@ -24,16 +24,16 @@ from coterie_protocols.replica import pruning
 from coterie_protocols.replica.pruning import PruningBlocker
 from coterie_protocols.stimuli import RetentionUpdated
 from coterie_protocols.sync.messages import CHECKPOINTS_VERSION, EventsPruned, JoinRejected, SyncRequest
-from protocols.building import Pen, cancel, claim, done, key, register, run_of, spec, submit
-from protocols.stage import Stage, sends
-from soak.contents import contents
+from protocols.builders import EventBuilder, cancel, claim, done, key, register, run_of, spec, submit
+from protocols.replica_harness import ReplicaHarness, sends
+from soak.contents import count_items
 
 PEERS = {number: key(number).peer_id for number in (1, 2, 3)}
 
 
-def make_history(runs: int = 5) -> Pen:
+def make_history(runs: int = 5) -> EventBuilder:
     """Build a history with two workers and finished runs."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
     for _ in range(runs):
@@ -58,7 +58,7 @@ def make_retention_update(events: Sequence[Event]) -> RetentionUpdated:
     return RetentionUpdated(seqs, 1_000, seqs, max((event.header.lamport for event in events), default=0), 1_000)
 
 
-def runs(stage: Stage) -> int:
+def runs(stage: ReplicaHarness) -> int:
     """Return the number of runs that the peer knows."""
     return len(stage.replica.state.runs)
 
@@ -66,8 +66,8 @@ def runs(stage: Stage) -> int:
 def test_checkpoint_is_applied_once_its_events_are_old_locally() -> None:
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 3, known=initial_events)
-    stage.hear(pen.write(1, checkpoint(initial_events)))
+    stage = ReplicaHarness(pen, 3, known=initial_events)
+    stage.deliver_events(pen.write(1, checkpoint(initial_events)))
     assert runs(stage) == 5
     stage.handle(make_retention_update(initial_events[:-1]))
     assert runs(stage) == 5
@@ -77,7 +77,7 @@ def test_checkpoint_is_applied_once_its_events_are_old_locally() -> None:
     assert not any(isinstance(effect, Prune) for effect in stage.handle(make_retention_update(initial_events)))
 
 
-def make_scheduled_history(runs: int) -> Pen:
+def make_scheduled_history(runs: int) -> EventBuilder:
     """Build scheduled runs, each with its own concurrency groups and each cancelled by the next."""
     pen = make_history(0)
     cancels = list[Cancel]()
@@ -95,11 +95,11 @@ def test_pruned_runs_leave_no_state_behind() -> None:
     def left(number: int) -> dict[str, int]:
         pen = make_scheduled_history(number)
         initial_events = list(pen.events)
-        stage = Stage(pen, 3, known=initial_events)
-        stage.hear(pen.write(1, checkpoint(initial_events)))
+        stage = ReplicaHarness(pen, 3, known=initial_events)
+        stage.deliver_events(pen.write(1, checkpoint(initial_events)))
         stage.handle(make_retention_update(initial_events))
         assert runs(stage) == 0
-        return {name: count for name, count in contents(stage.replica).items() if not name.startswith("clock.")}
+        return {name: count for name, count in count_items(stage.replica).items() if not name.startswith("clock.")}
 
     assert left(20) == left(2)
 
@@ -107,8 +107,8 @@ def test_pruned_runs_leave_no_state_behind() -> None:
 def test_checkpoint_from_a_non_admin_is_ignored() -> None:
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 3, known=initial_events)
-    stage.hear(pen.write(2, checkpoint(initial_events)), by=2)
+    stage = ReplicaHarness(pen, 3, known=initial_events)
+    stage.deliver_events(pen.write(2, checkpoint(initial_events)), by=2)
     stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
 
@@ -117,12 +117,12 @@ def test_checkpoint_with_a_wrong_permanent_fingerprint_is_ignored() -> None:
     pen = make_history()
     pen.write(2, register("nightly"))
     initial_events = list(pen.events)
-    stage = Stage(pen, 3, known=initial_events)
-    stage.hear(pen.write(1, checkpoint(initial_events)))
+    stage = ReplicaHarness(pen, 3, known=initial_events)
+    stage.deliver_events(pen.write(1, checkpoint(initial_events)))
     stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
     valid = replace(checkpoint(initial_events), permanent_fingerprint=get_event_digest(initial_events[-1].cid))
-    stage.hear(pen.write(1, valid))
+    stage.deliver_events(pen.write(1, valid))
     assert runs(stage) == 0
     assert set(stage.replica.state.registrations) == {"nightly"}
 
@@ -130,13 +130,13 @@ def test_checkpoint_with_a_wrong_permanent_fingerprint_is_ignored() -> None:
 def test_checkpoint_cannot_prune_future_events() -> None:
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 3, known=initial_events)
+    stage = ReplicaHarness(pen, 3, known=initial_events)
     all_for_ever = Checkpoint(dict.fromkeys(PEERS.values(), 2**50), 2**50, 2**50, bytes(32))
-    stage.hear(pen.write(1, all_for_ever))
+    stage.deliver_events(pen.write(1, all_for_ever))
     stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
     pen.write(2, submit())
-    stage.hear(pen.events[-1], by=2)
+    stage.deliver_events(pen.events[-1], by=2)
     assert runs(stage) == 6
 
 
@@ -145,13 +145,13 @@ def _low_prune_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 10)
 
 
-def written(stage: Stage, initial_events: Sequence[Event]) -> list[Checkpoint]:
+def written(stage: ReplicaHarness, initial_events: Sequence[Event]) -> list[Checkpoint]:
     """Return the checkpoints that the peer writes when the given events are old."""
     saved = [effect.event for effect in stage.handle(make_retention_update(initial_events)) if isinstance(effect, Save)]
     return [op for event in saved for op in event.ops if isinstance(op, Checkpoint)]
 
 
-def mark_in_sync(stage: Stage, *members: int) -> None:
+def mark_in_sync(stage: ReplicaHarness, *members: int) -> None:
     """Mark the members as having just been in sync."""
     stage.replica.persistence.last_in_sync.update({key(member).peer_id: stage.instant().wall_ms for member in members})
 
@@ -160,20 +160,20 @@ def mark_in_sync(stage: Stage, *members: int) -> None:
 def test_admin_writes_a_checkpoint_once_enough_events_are_old() -> None:
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     mark_in_sync(stage, 2, 3)
     assert written(stage, initial_events[:6]) == []
     assert [op.horizon for op in written(stage, initial_events)] == [compute_horizon(initial_events)]
     assert runs(stage) == 0
     assert written(stage, initial_events) == []
-    assert written(Stage(make_history(), 2), initial_events) == []
+    assert written(ReplicaHarness(make_history(), 2), initial_events) == []
 
 
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_active_run_is_retained_and_does_not_block_pruning() -> None:
     pen = make_history()
     submission = pen.write(2, submit(spec("t", labels=("mainframe",))))
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     mark_in_sync(stage, 2, 3)
     assert [op.retained_runs for op in written(stage, list(pen.events))] == [frozenset([run_of(submission)])]
     assert [run.id for run in stage.replica.state.runs] == [run_of(submission)]
@@ -188,7 +188,7 @@ def test_pruning_does_not_revive_a_duplicate_run() -> None:
     pen.write(3, done(run_of(first), pen.write(3, claim(run_of(first)))))
     old = list(pen.events)
     second = pen.write(2, submit(occasion=occasion), time_ms=5_000)
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     mark_in_sync(stage, 2, 3)
     assert len(written(stage, old)) == 1
     run = stage.replica.state.run(run_of(second))
@@ -201,7 +201,7 @@ def test_pruning_does_not_revive_a_duplicate_run() -> None:
 def test_offline_member_blocks_pruning_for_a_year() -> None:
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 1, wall_ms=10**12)
+    stage = ReplicaHarness(pen, 1, wall_ms=10**12)
     mark_in_sync(stage, 2)
     old = RetentionUpdated(compute_horizon(initial_events), 0, compute_horizon(initial_events), 100, 10**12 - 1_000)
     stage.handle(old)
@@ -219,7 +219,7 @@ def test_recently_joined_member_does_not_block_pruning() -> None:
     pen = make_history()
     initial_events = list(pen.events)
     pen.join(4)
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     mark_in_sync(stage, 2, 3)
     assert len(written(stage, initial_events)) == 1
 
@@ -227,7 +227,7 @@ def test_recently_joined_member_does_not_block_pruning() -> None:
 @pytest.mark.usefixtures("_low_prune_threshold")
 def test_member_with_an_older_release_blocks_pruning() -> None:
     pen = make_history()
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     mark_in_sync(stage, 2, 3)
     stage.connect(2)
     assert written(stage, list(pen.events)) == []
@@ -238,7 +238,7 @@ def test_member_with_an_older_release_blocks_pruning() -> None:
 def test_recent_fork_of_an_old_log_blocks_pruning() -> None:
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     mark_in_sync(stage, 2, 3)
     stage.handle(replace(make_retention_update(initial_events), forked_authors=frozenset([key(3).peer_id])))
     assert stage.replica.log.find_pruning_blocker() == PruningBlocker("fork", key(3).peer_id)
@@ -248,25 +248,25 @@ def test_recent_fork_of_an_old_log_blocks_pruning() -> None:
 def test_archiving_machine_still_shows_pruned_runs() -> None:
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 3, known=initial_events, keeps_all=True)
-    stage.hear(pen.write(1, checkpoint(initial_events)))
+    stage = ReplicaHarness(pen, 3, known=initial_events, keeps_all=True)
+    stage.deliver_events(pen.write(1, checkpoint(initial_events)))
     stage.handle(make_retention_update(initial_events))
     state = stage.replica.state
     assert [run.get_status(state.authority) for run in state.runs] == ["success"] * 5
     assert all(state.is_archived(run) for run in state.runs)
-    again = Stage(pen, 3, keeps_all=True, forgotten_by=[pen.events[len(initial_events)]])
+    again = ReplicaHarness(pen, 3, keeps_all=True, forgotten_by=[pen.events[len(initial_events)]])
     assert [run.get_status(state.authority) for run in again.replica.state.runs] == ["success"] * 5
     assert again.replica.state.digest() == state.digest()
 
 
-def make_pruned_peer() -> tuple[Pen, Stage]:
+def make_pruned_peer() -> tuple[EventBuilder, ReplicaHarness]:
     """Return a peer that has pruned its log."""
     pen = make_history()
     pen.write(2, register("nightly"))
     initial_events = list(pen.events)
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     valid = replace(checkpoint(initial_events), permanent_fingerprint=get_event_digest(initial_events[-1].cid))
-    stage.hear(pen.write(1, valid), by=2)
+    stage.deliver_events(pen.write(1, valid), by=2)
     stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 0
     return pen, stage
@@ -275,7 +275,9 @@ def make_pruned_peer() -> tuple[Pen, Stage]:
 def test_peer_that_lacks_pruned_events_receives_the_checkpoints() -> None:
     _, stage = make_pruned_peer()
     notices = [
-        message for _, message in sends(stage.tell(2, SyncRequest((), bytes(32)))) if isinstance(message, EventsPruned)
+        message
+        for _, message in sends(stage.deliver_message(2, SyncRequest((), bytes(32))))
+        if isinstance(message, EventsPruned)
     ]
     assert [len(notice.checkpoints) for notice in notices] == [1]
 
@@ -283,12 +285,12 @@ def test_peer_that_lacks_pruned_events_receives_the_checkpoints() -> None:
 def test_older_release_that_lacks_pruned_events_is_asked_to_update() -> None:
     _, stage = make_pruned_peer()
     stage.connect(2)
-    messages = [message for _, message in sends(stage.tell(2, SyncRequest((), bytes(32))))]
+    messages = [message for _, message in sends(stage.deliver_message(2, SyncRequest((), bytes(32))))]
     assert [item.reason for item in messages if isinstance(item, JoinRejected)] != []
     assert not any(isinstance(item, EventsPruned) for item in messages)
 
 
-def kept(sender: Stage) -> list[Event]:
+def kept(sender: ReplicaHarness) -> list[Event]:
     """Return the events that a peer retains after pruning."""
     horizon = sender.replica.clock.horizon
     return [
@@ -298,18 +300,18 @@ def kept(sender: Stage) -> list[Event]:
     ]
 
 
-def make_stale_peer(pen: Pen) -> Stage:
+def make_stale_peer(pen: EventBuilder) -> ReplicaHarness:
     """Return a peer that has been offline since it joined and has just sent the founder a sync request."""
-    stage = Stage(pen, 3, known=pen.events[:3], settled=False)
+    stage = ReplicaHarness(pen, 3, known=pen.events[:3], settled=False)
     assert any(isinstance(message, SyncRequest) for _, message in sends(stage.connect(1)))
     return stage
 
 
-def transfer_state(stage: Stage, sender: Stage, events: Sequence[Event]) -> list[Effect]:
+def transfer_state(stage: ReplicaHarness, sender: ReplicaHarness, events: Sequence[Event]) -> list[Effect]:
     """Send the events from the founder as its full clock."""
     checkpoints = tuple(sender.saved[cid].data for cid in sender.replica.state.applied_checkpoints)
-    effects = stage.tell(1, EventsPruned(checkpoints))
-    return effects + stage.learn(*events)
+    effects = stage.deliver_message(1, EventsPruned(checkpoints))
+    return effects + stage.sync_events(*events)
 
 
 def test_state_transfer_replaces_the_whole_log() -> None:
@@ -338,8 +340,10 @@ def test_interrupted_state_transfer_keeps_the_local_log_and_retries() -> None:
     pen, sender = make_pruned_peer()
     stage = make_stale_peer(pen)
     before = dict(stage.saved), stage.replica.state.digest()
-    stage.tell(1, EventsPruned(tuple(sender.saved[cid].data for cid in sender.replica.state.applied_checkpoints)))
-    stage.hear(*kept(sender)[:5])
+    stage.deliver_message(
+        1, EventsPruned(tuple(sender.saved[cid].data for cid in sender.replica.state.applied_checkpoints))
+    )
+    stage.deliver_events(*kept(sender)[:5])
     assert stage.aside.events
     stage.disconnect(1)
     assert (stage.saved, stage.replica.state.digest()) == before
@@ -354,26 +358,26 @@ def test_checkpoint_from_the_future_is_ignored() -> None:
     """Otherwise, no schedule would ever be due again."""
     pen = make_history()
     initial_events = list(pen.events)
-    stage = Stage(pen, 3, known=initial_events)
-    stage.hear(pen.write(1, replace(checkpoint(initial_events), time_ms=2**50)))
+    stage = ReplicaHarness(pen, 3, known=initial_events)
+    stage.deliver_events(pen.write(1, replace(checkpoint(initial_events), time_ms=2**50)))
     stage.handle(make_retention_update(initial_events))
     assert runs(stage) == 5
 
 
 def test_an_admin_renews_a_checkpoint_whose_author_was_removed() -> None:
     """The removal invalidates the checkpoint, and joining peers need a valid one."""
-    pen = Pen()
+    pen = EventBuilder()
     for member, role in ((2, "submit"), (3, "work"), (4, "admin")):
         pen.join(member, role)  # type: ignore[arg-type]
     submission = pen.write(2, submit())
     pen.write(3, done(run_of(submission), pen.write(3, claim(run_of(submission)))))
     initial_events = list(pen.events)
     checkpoint_event = pen.write(4, checkpoint(initial_events))
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     stage.handle(replace(make_retention_update(initial_events), retention_horizon={}))
     assert runs(stage) == 0
     pen.remove(1, 4, pen.entries[4])
-    stage = Stage(pen, 1, forgotten_by=[checkpoint_event])
+    stage = ReplicaHarness(pen, 1, forgotten_by=[checkpoint_event])
     effects = stage.handle(replace(make_retention_update(initial_events), retention_horizon={}))
     renewed = [op for effect in effects if isinstance(effect, Save) for op in effect.event.ops]
     assert [op.horizon for op in renewed if isinstance(op, Checkpoint)] == [compute_horizon(initial_events)]
@@ -385,9 +389,9 @@ def test_an_admin_renews_a_checkpoint_whose_author_was_removed() -> None:
 
 
 @pytest.fixture
-def crowd() -> Pen:
+def crowd() -> EventBuilder:
     """A coterie with one more member than fits into a checkpoint."""
-    pen = Pen()
+    pen = EventBuilder()
     members = range(2, 2 + PART_AUTHORS_MAX)
     entries = [pen.join(member) for member in members]
     for member, entry in zip(members, entries, strict=True):
@@ -398,29 +402,29 @@ def crowd() -> Pen:
 
 
 @pytest.mark.usefixtures("_low_prune_threshold")
-def test_prunes_a_coterie_with_hundreds_of_members(crowd: Pen) -> None:
+def test_prunes_a_coterie_with_hundreds_of_members(crowd: EventBuilder) -> None:
     initial_events = list(crowd.events)
-    sender = Stage(crowd, 1)
+    sender = ReplicaHarness(crowd, 1)
     mark_in_sync(sender, *range(2, 2 + PART_AUTHORS_MAX))
     sender.handle(make_retention_update(initial_events))
     assert runs(sender) == 0
     assert sender.replica.clock.horizon.seqs == compute_horizon(initial_events)
-    slow = Stage(crowd, 3)
+    slow = ReplicaHarness(crowd, 3)
     slow.handle(make_retention_update(initial_events))
     assert slow.replica.clock.fingerprint == sender.replica.clock.fingerprint
     late = make_stale_peer(crowd)
-    messages = [message for _, message in sends(sender.tell(3, SyncRequest((), bytes(32))))]
+    messages = [message for _, message in sends(sender.deliver_message(3, SyncRequest((), bytes(32))))]
     for message in messages:
-        late.tell(1, message)
+        late.deliver_message(1, message)
     for event in kept(sender):
-        late.hear(event)
-    late.learn()
+        late.deliver_events(event)
+    late.sync_events()
     assert late.replica.state.digest() == sender.replica.state.digest() == slow.replica.state.digest()
 
 
 @pytest.mark.usefixtures("_low_prune_threshold")
-def test_older_release_blocks_a_multipart_checkpoint(crowd: Pen) -> None:
-    stage = Stage(crowd, 1)
+def test_older_release_blocks_a_multipart_checkpoint(crowd: EventBuilder) -> None:
+    stage = ReplicaHarness(crowd, 1)
     mark_in_sync(stage, *range(2, 2 + PART_AUTHORS_MAX))
     stage.announce(2, version=CHECKPOINTS_VERSION)
     stage.handle(make_retention_update(crowd.events))

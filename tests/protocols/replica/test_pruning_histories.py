@@ -19,7 +19,7 @@ from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import Instant, RetentionUpdated
-from protocols.building import key
+from protocols.builders import key
 from protocols.histories import KINDS, History, Move, Observer, small
 
 NOW = Instant(1.0, 2_000_000)

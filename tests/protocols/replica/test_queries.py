@@ -1,16 +1,16 @@
 """The read-only interface of a replica."""
 
 from coterie_protocols.stimuli import DrainRequested
-from protocols.building import Pen, key, submit
-from protocols.stage import Stage
+from protocols.builders import EventBuilder, key, submit
+from protocols.replica_harness import ReplicaHarness
 
 ME, OTHER = key(1).peer_id, key(2).peer_id
 
 
-def make_pair() -> tuple[Pen, Stage]:
-    pen = Pen()
+def make_pair() -> tuple[EventBuilder, ReplicaHarness]:
+    pen = EventBuilder()
     pen.join(2)
-    return pen, Stage(pen, 1)
+    return pen, ReplicaHarness(pen, 1)
 
 
 def test_member_is_online_once_connected() -> None:
@@ -30,13 +30,13 @@ def test_queries_follow_a_membership_change() -> None:
     epoch = runs.epoch
     assert members.find_with_role("admin") == [ME]
     stage.connect(2)
-    stage.learn(pen.join(3), by=2)
+    stage.sync_events(pen.join(3), by=2)
     assert key(3).peer_id in members
     assert runs.epoch is not epoch
 
 
 def test_queries_follow_a_log_replacement() -> None:
-    replica, other = Stage(Pen(), 1).replica, make_pair()[1].replica
+    replica, other = ReplicaHarness(EventBuilder(), 1).replica, make_pair()[1].replica
     members, log = replica.members, replica.log
     replica.clock.replace_with(other.clock)
     replica.state.replace_with(other.state)
@@ -45,7 +45,7 @@ def test_queries_follow_a_log_replacement() -> None:
 
 
 def test_running_job_occupies_a_slot() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     runs, local = stage.replica.runs, stage.replica.local
     run_id, _ = stage.handle_submission(submit())
     stage.wait(5.0)
@@ -57,7 +57,7 @@ def test_running_job_occupies_a_slot() -> None:
 
 
 def test_drain_hides_the_configured_slots() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     stage.handle(DrainRequested(1, ME, True))
     assert stage.replica.local.is_drain_requested
     assert (stage.replica.local.slots, stage.replica.capacity.get_slots(ME)) == (2, 0)

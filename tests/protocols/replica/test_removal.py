@@ -15,10 +15,10 @@ from coterie_protocols.stimuli import (
 )
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
 from coterie_protocols.sync.messages import Events, JoinRejected
-from protocols.building import NEVER_MS, Pen, claim, done, key, run_of, submit
+from protocols.builders import NEVER_MS, EventBuilder, claim, done, key, run_of, submit
 from protocols.histories import Observer
-from protocols.removal_vectors import ANNA, BEN, CARL, DORA, FOUNDER, coterie
-from protocols.stage import Stage, of, sends
+from protocols.removal_vectors import ANNA, BEN, CARL, DORA, FOUNDER, build_coterie
+from protocols.replica_harness import ReplicaHarness, of, sends
 
 
 def answer(effects: list[Effect]) -> Exception | None:
@@ -27,7 +27,7 @@ def answer(effects: list[Effect]) -> Exception | None:
     return response.error
 
 
-def remove(stage: Stage, member: int, since: Cid | None = None) -> list[Effect]:
+def remove(stage: ReplicaHarness, member: int, since: Cid | None = None) -> list[Effect]:
     """Request a member's removal as the user."""
     return stage.handle(RemovalRequested(1, key(member).peer_id, since, "lost"))
 
@@ -44,7 +44,7 @@ def get_removal_notices(effects: list[Effect]) -> list[tuple[str, str]]:
 
 
 def test_removed_member_gets_a_removal_notice_immediately() -> None:
-    stage = Stage(coterie(), ANNA)
+    stage = ReplicaHarness(build_coterie(), ANNA)
     stage.connect(CARL)
     effects = remove(stage, CARL)
     assert answer(effects) is None
@@ -56,24 +56,24 @@ def test_removed_member_gets_a_removal_notice_immediately() -> None:
 
 
 def test_claim_of_a_removed_member_is_taken_over_before_its_lease_expires() -> None:
-    pen = coterie()
+    pen = build_coterie()
     run = pen.write(FOUNDER, submit())
     pen.write(CARL, claim(run_of(run)))
     pen.join(7)
-    stage = Stage(pen, 7)
+    stage = ReplicaHarness(pen, 7)
     stage.connect(CARL, ANNA)
     before = stage.now
-    stage.hear(pen.remove(ANNA, CARL))
+    stage.deliver_events(pen.remove(ANNA, CARL))
     at, start = stage.wait_for(StartTask, 5.0)
     assert (start.run, start.attempt) == (run_of(run), 2)
     assert at < 2.0 < stage.settings.scheduler.lease_s + before
 
 
 def test_removal_invalidates_events_from_a_given_event_on() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.write(CARL)
     first = pen.write(CARL, submit())
-    stage = Stage(pen, ANNA)
+    stage = ReplicaHarness(pen, ANNA)
     assert len(stage.replica.state.runs) == 1
     assert answer(remove(stage, CARL, first.cid)) is None
     assert not stage.replica.state.runs
@@ -82,8 +82,8 @@ def test_removal_invalidates_events_from_a_given_event_on() -> None:
 
 
 def test_ineffective_removals_are_rejected() -> None:
-    pen = coterie()
-    stage = Stage(pen, BEN)
+    pen = build_coterie()
+    stage = ReplicaHarness(pen, BEN)
     stage.connect(FOUNDER)
     error = answer(remove(stage, ANNA))
     assert isinstance(error, NotAllowed)
@@ -97,7 +97,7 @@ def test_ineffective_removals_are_rejected() -> None:
 
 
 def test_worker_can_leave_but_cannot_remove_others() -> None:
-    stage = Stage(coterie(), CARL)
+    stage = ReplicaHarness(build_coterie(), CARL)
     assert isinstance(answer(remove(stage, BEN)), NotAllowed)
     assert isinstance(answer(remove(stage, CARL)), TryLater)  # no member is connected to receive it
     stage.connect(BEN)
@@ -107,9 +107,9 @@ def test_worker_can_leave_but_cannot_remove_others() -> None:
 
 
 def test_the_only_admin_cannot_leave() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(CARL)
-    stage = Stage(pen, FOUNDER)
+    stage = ReplicaHarness(pen, FOUNDER)
     stage.connect(CARL)
     error = answer(remove(stage, FOUNDER))
     assert isinstance(error, UserError)
@@ -117,17 +117,17 @@ def test_the_only_admin_cannot_leave() -> None:
 
 
 def test_invitees_stay_when_an_admin_leaves() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.join(DORA, issuer=BEN)
-    stage = Stage(pen, BEN)
+    stage = ReplicaHarness(pen, BEN)
     stage.connect(ANNA)
     remove(stage, BEN)
     assert {key(number).peer_id for number in (FOUNDER, ANNA, CARL, DORA)} == set(stage.replica.state.members)
 
 
 def test_role_changes_and_successor() -> None:
-    pen = coterie()
-    stage = Stage(pen, ANNA)
+    pen = build_coterie()
+    stage = ReplicaHarness(pen, ANNA)
     assert answer(stage.handle(RoleChangeRequested(1, key(CARL).peer_id, frozenset(("work",))))) is None
     assert answer(stage.handle(RoleChangeRequested(2, key(CARL).peer_id, frozenset(("submit",))))) is None
     assert stage.replica.state.members[key(CARL).peer_id].roles == {"submit"}
@@ -140,46 +140,46 @@ def test_role_changes_and_successor() -> None:
 
 
 def test_removal_is_recognized_despite_missing_ancestors() -> None:
-    pen = coterie()
+    pen = build_coterie()
     initial_events = list(pen.events)
     pen.write(BEN)
     removal = pen.remove(ANNA, CARL)
-    stage = Stage(pen, CARL, known=initial_events)
+    stage = ReplicaHarness(pen, CARL, known=initial_events)
     stage.connect(ANNA)
-    (notice,) = of(stage.hear(removal, by=ANNA), LocalPeerRemoved)
+    (notice,) = of(stage.deliver_events(removal, by=ANNA), LocalPeerRemoved)
     assert "peer 2 removed this machine" in notice.message
     assert not notice.is_voluntary
 
 
 def test_unauthorized_removal_is_ignored() -> None:
-    pen = coterie()
+    pen = build_coterie()
     initial_events = list(pen.events)
     pen.write(FOUNDER)
-    stage = Stage(pen, ANNA, known=initial_events)
+    stage = ReplicaHarness(pen, ANNA, known=initial_events)
     stage.connect(BEN)
-    assert not of(stage.hear(pen.remove(BEN, ANNA), by=BEN), LocalPeerRemoved)
+    assert not of(stage.deliver_events(pen.remove(BEN, ANNA), by=BEN), LocalPeerRemoved)
 
 
 def test_removed_machine_stops_working_and_ignores_messages() -> None:
-    pen = coterie()
-    stage = Stage(pen, CARL)
+    pen = build_coterie()
+    stage = ReplicaHarness(pen, CARL)
     stage.connect(ANNA)
     run = pen.write(FOUNDER, submit())
-    stage.hear(run, by=ANNA)
+    stage.deliver_events(run, by=ANNA)
     stage.wait_for(StartTask)
     assert any(isinstance(op, Claim) for event in pen.events for op in event.ops)
-    effects = stage.hear(pen.remove(ANNA, CARL), by=ANNA)
+    effects = stage.deliver_events(pen.remove(ANNA, CARL), by=ANNA)
     assert of(effects, LocalPeerRemoved)
-    assert not stage.hear(pen.write(ANNA, submit()), by=ANNA)
+    assert not stage.deliver_events(pen.write(ANNA, submit()), by=ANNA)
     assert not [effect for _, effect in stage.wait(30.0) if isinstance(effect, StartTask)]
 
 
 def test_admin_removes_peers_with_revoked_invitations_and_keeps_their_results() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.remove(ANNA, BEN)
     late = pen.join(DORA, issuer=BEN)
     work = pen.write(DORA)
-    stage = Stage(pen, FOUNDER, wall_ms=2_000)
+    stage = ReplicaHarness(pen, FOUNDER, wall_ms=2_000)
     (op,) = (op for event in pen.events[-1:] for op in event.ops)
     assert isinstance(op, Remove)
     assert (op.member, op.last) == (key(DORA).peer_id, work.cid)
@@ -187,60 +187,64 @@ def test_admin_removes_peers_with_revoked_invitations_and_keeps_their_results() 
 
 
 def test_work_is_invalid_after_the_good_faith_period() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.remove(ANNA, BEN)
     pen.join(DORA, issuer=BEN)
-    Stage(pen, FOUNDER, wall_ms=GOOD_FAITH_PERIOD_MS + 10_000)
+    ReplicaHarness(pen, FOUNDER, wall_ms=GOOD_FAITH_PERIOD_MS + 10_000)
     (op,) = (op for event in pen.events[-1:] for op in event.ops)
     assert isinstance(op, Remove)
     assert op.last is None
 
 
 def test_another_admin_removes_revoked_peers_as_a_fallback() -> None:
-    pen = coterie()
+    pen = build_coterie()
     admins = sorted((FOUNDER, ANNA), key=lambda number: key(number).peer_id)
     pen.remove(ANNA, BEN)
-    stage = Stage(pen, admins[1])
+    stage = ReplicaHarness(pen, admins[1])
     stage.connect(admins[0])
     entry = pen.join(DORA, issuer=BEN)
-    stage.hear(entry, by=admins[0])
+    stage.deliver_events(entry, by=admins[0])
     assert stage.replica.state.authority.revoked_joins
     stage.wait(FALLBACK_DELAY_S + 1)
     assert not stage.replica.state.authority.revoked_joins
 
 
 def test_rejects_revoked_invitations_and_removed_keys() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.remove(ANNA, BEN)
     initial_events = list(pen.events)
     late = pen.join(DORA, issuer=BEN)
-    stage = Stage(pen, ANNA, known=initial_events)
-    messages = [decode_frame_untrusted(effect.data) for effect in stage.hear(late, by=DORA) if hasattr(effect, "data")]
+    stage = ReplicaHarness(pen, ANNA, known=initial_events)
+    messages = [
+        decode_frame_untrusted(effect.data) for effect in stage.deliver_events(late, by=DORA) if hasattr(effect, "data")
+    ]
     (response,) = [item for item in messages if isinstance(item, JoinRejected)]
     assert "the invitation was revoked when its issuer peer 3 was removed" in response.reason
     again = pen.join_with(BEN, pen.certificate(950), 950)
-    messages = [decode_frame_untrusted(effect.data) for effect in stage.hear(again, by=BEN) if hasattr(effect, "data")]
+    messages = [
+        decode_frame_untrusted(effect.data) for effect in stage.deliver_events(again, by=BEN) if hasattr(effect, "data")
+    ]
     assert any("cannot rejoin with the same key" in item.reason for item in messages if isinstance(item, JoinRejected))
 
 
 def test_invalid_events_of_a_former_member_are_not_used_as_parents() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.remove(ANNA, CARL)
     invalid = pen.write(CARL, parents=[pen.entries[CARL]])
-    stage = Stage(pen, ANNA)
+    stage = ReplicaHarness(pen, ANNA)
     assert invalid.cid in {head.cid for head in stage.replica.clock.heads}
     stage.handle_submission(submit())
     assert invalid.cid not in pen.events[-1].header.parents
 
 
-def promoted(by: int) -> tuple[Pen, Stage]:
+def promoted(by: int) -> tuple[EventBuilder, ReplicaHarness]:
     """Return Carl's harness after he has joined as a worker and been promoted to admin."""
-    pen = coterie()
-    carl = Stage(pen, CARL)
+    pen = build_coterie()
+    carl = ReplicaHarness(pen, CARL)
     carl.connect(by)
-    admin = Stage(pen, by)
+    admin = ReplicaHarness(pen, by)
     assert answer(admin.handle(RoleChangeRequested(1, key(CARL).peer_id, frozenset(("admin", "work"))))) is None
-    carl.hear(pen.events[-1], by=by)
+    carl.deliver_events(pen.events[-1], by=by)
     return pen, carl
 
 
@@ -262,44 +266,44 @@ def test_a_member_that_becomes_an_admin_invites_by_a_second_key() -> None:
     assert key(DORA).peer_id in observer.state.members
     assert second.peer_id not in observer.state.members
 
-    founder = Stage(pen, FOUNDER)
+    founder = ReplicaHarness(pen, FOUNDER)
     remove(founder, CARL)
     assert key(DORA).peer_id in founder.replica.state.members  # the removal retains this invitee
     late = pen.join_with(8, certificate, 950, parents=[entry])
-    founder.learn(late)
+    founder.sync_events(late)
     assert key(8).peer_id not in founder.replica.state.members
     assert guest.header.author in founder.replica.state.members
 
 
 def test_junior_admin_cannot_promote_a_senior_member() -> None:
     """Dora joined after Carl, so she ranks below him."""
-    pen = coterie()
+    pen = build_coterie()
     pen.join_with(DORA, pen.certificate(990, ("admin",), expires_ms=20_000), 990)
-    stage = Stage(pen, DORA)
+    stage = ReplicaHarness(pen, DORA)
     assert isinstance(
         answer(stage.handle(RoleChangeRequested(1, key(CARL).peer_id, frozenset(("admin",))))), NotAllowed
     )
 
 
 def test_work_of_a_revoked_peer_is_not_rerun_while_admins_decide() -> None:
-    pen = coterie()
+    pen = build_coterie()
     run = pen.write(FOUNDER, submit())
     pen.join(DORA, issuer=BEN)
     claim_event = pen.write(DORA, claim(run_of(run)))
     finished = pen.write(DORA, done(run_of(run), claim_event))
-    stage = Stage(pen, CARL)
+    stage = ReplicaHarness(pen, CARL)
     stage.connect(ANNA)
     removal = pen.remove(ANNA, BEN, parents=[pen.entries[ANNA]])
-    stage.hear(removal, by=ANNA)
+    stage.deliver_events(removal, by=ANNA)
     assert not [effect for _, effect in stage.wait(5.0) if isinstance(effect, StartTask)]
-    stage.hear(pen.remove(ANNA, DORA, finished), by=ANNA)
+    stage.deliver_events(pen.remove(ANNA, DORA, finished), by=ANNA)
     assert not [effect for _, effect in stage.wait(60.0) if isinstance(effect, StartTask)]
 
 
 def test_recovery_key_is_sent_to_members_immediately() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
-    stage = Stage(pen, 1)
+    stage = ReplicaHarness(pen, 1)
     stage.connect(2)
     effects = stage.handle(RecoveryKeyCreated(1, key(800).peer_id))
     assert answer(effects) is None
@@ -308,6 +312,6 @@ def test_recovery_key_is_sent_to_members_immediately() -> None:
 
 
 def test_only_an_admin_makes_recovery_keys() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
-    assert isinstance(answer(Stage(pen, 2).handle(RecoveryKeyCreated(1, key(800).peer_id))), UserError)
+    assert isinstance(answer(ReplicaHarness(pen, 2).handle(RecoveryKeyCreated(1, key(800).peer_id))), UserError)

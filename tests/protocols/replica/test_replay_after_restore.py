@@ -5,13 +5,15 @@ from dataclasses import replace
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Op, Register, Rerun, Submit, TriggerKey
 from coterie_protocols.replica.replay_after_restore import RestoreReplay
-from protocols.building import Pen, cancel, claim, done, register, run_of, submit
+from protocols.builders import EventBuilder, cancel, claim, done, register, run_of, submit
 from protocols.histories import Observer
 
 
-def replay_lost_events(pen: Pen, lost: list[Event], registered: tuple[str, ...] = ()) -> tuple[Observer, RestoreReplay]:
+def replay_lost_events(
+    pen: EventBuilder, lost: list[Event], registered: tuple[str, ...] = ()
+) -> tuple[Observer, RestoreReplay]:
     """Replay the lost events into a new clock of the founder that lacks them."""
-    new = Pen()
+    new = EventBuilder()
     new.join(2)
 
     def write(ops: tuple[Op, ...], ms: int) -> Event:
@@ -24,8 +26,8 @@ def replay_lost_events(pen: Pen, lost: list[Event], registered: tuple[str, ...] 
     return observer, replay
 
 
-def coterie() -> Pen:
-    pen = Pen()
+def coterie() -> EventBuilder:
+    pen = EventBuilder()
     pen.join(2)
     return pen
 

@@ -20,8 +20,8 @@ from coterie_protocols.replica import partial_snapshots, pruning
 from coterie_protocols.replica.state_transfer import COMPLETE_CLOCK_TIMEOUT_S
 from coterie_protocols.stimuli import PeerDisconnected, RetentionUpdated
 from coterie_protocols.sync.messages import ClockChunk, ClockChunkRequest, EventsPruned, JoinRejected, SyncRequest
-from protocols.building import PLAN, Pen, cancel, claim, done, key, register, run_of, submit
-from protocols.stage import Stage, of, sends, untimed
+from protocols.builders import PLAN, EventBuilder, cancel, claim, done, key, register, run_of, submit
+from protocols.replica_harness import ReplicaHarness, of, sends, untimed
 
 FOUNDER, WORKER, JOINING_PEER = 1, 2, 3
 
@@ -33,9 +33,9 @@ def _small_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(partial_snapshots, "ENDED_RUNS", 1)
 
 
-def make_history(runs: int = 20) -> Pen:
+def make_history(runs: int = 20) -> EventBuilder:
     """Build a history with a worker, a joining peer, a registered workflow, finished runs and one queued run."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(WORKER)
     pen.join(JOINING_PEER)
     pen.write(WORKER, register("nightly"))
@@ -46,23 +46,25 @@ def make_history(runs: int = 20) -> Pen:
     return pen
 
 
-def request_snapshot(sender: Stage) -> SendPartialSnapshot:
+def request_snapshot(sender: ReplicaHarness) -> SendPartialSnapshot:
     """Return the partial snapshot that a member sends to the joining peer."""
-    (sent,) = of(sender.tell(JOINING_PEER, SyncRequest((), bytes(32), accepts_snapshot=True)), SendPartialSnapshot)
+    (sent,) = of(
+        sender.deliver_message(JOINING_PEER, SyncRequest((), bytes(32), accepts_snapshot=True)), SendPartialSnapshot
+    )
     return sent
 
 
-def make_joining_peer(pen: Pen) -> Stage:
+def make_joining_peer(pen: EventBuilder) -> ReplicaHarness:
     """Return a peer that has only the entries and has just sent the founder a sync request."""
-    stage = Stage(pen, JOINING_PEER, known=pen.events[:3], settled=False)
+    stage = ReplicaHarness(pen, JOINING_PEER, known=pen.events[:3], settled=False)
     requests = [message for _, message in sends(stage.connect(FOUNDER)) if isinstance(message, SyncRequest)]
     assert [each.accepts_snapshot for each in requests] == [True]
     return stage
 
 
 def send_snapshot(
-    stage: Stage,
-    sender: Stage,
+    stage: ReplicaHarness,
+    sender: ReplicaHarness,
     sent: SendPartialSnapshot,
     snapshot: PartialSnapshot | None = None,
     *,
@@ -70,31 +72,31 @@ def send_snapshot(
 ) -> list[Effect]:
     """Send the peer a partial snapshot from member `by`."""
     events = [event for event in sender.saved.values() if event.cid in sent.events]
-    return stage.tell(by, snapshot or sent.snapshot) + stage.learn(*events, by=by)
+    return stage.deliver_message(by, snapshot or sent.snapshot) + stage.sync_events(*events, by=by)
 
 
-def transfer_full_clock(stage: Stage, sender: Stage) -> list[Effect]:
+def transfer_full_clock(stage: ReplicaHarness, sender: ReplicaHarness) -> list[Effect]:
     """Wait until the peer requests the full clock, then deliver it."""
     for _ in range(50):
         requests = [peer for peer, message in sends(untimed(stage.wait(1))) if message == ClockChunkRequest(0)]
         if sender.peer in requests:
             break
-    response = sender.tell(JOINING_PEER, ClockChunkRequest(0))
+    response = sender.deliver_message(JOINING_PEER, ClockChunkRequest(0))
     for _, message in sends(response):
-        stage.tell(sender.me, message)
+        stage.deliver_message(sender.me, message)
     (part,) = of(response, SendClockChunk)
     events = [
         event.data
         for event in sender.saved.values()
         if not part.skip_prunable or sender.replica.persistence.is_retained(event)
     ]
-    stage.tell(sender.me, ClockChunk(tuple(events), 99))
-    return stage.tell(sender.me, ClockChunk((), 99))
+    stage.deliver_message(sender.me, ClockChunk(tuple(events), 99))
+    return stage.deliver_message(sender.me, ClockChunk((), 99))
 
 
-def make_peer_with_snapshot(pen: Pen) -> tuple[Stage, Stage]:
+def make_peer_with_snapshot(pen: EventBuilder) -> tuple[ReplicaHarness, ReplicaHarness]:
     """Return a joining peer that has a partial snapshot, and the founder."""
-    sender = Stage(pen, FOUNDER)
+    sender = ReplicaHarness(pen, FOUNDER)
     stage = make_joining_peer(pen)
     sent = request_snapshot(sender)
     assert len(sent.events) < sender.replica.clock.count / 3
@@ -109,7 +111,7 @@ def get_chunk_requests(effects: Sequence[Effect]) -> list[int]:
 
 def test_peer_works_from_a_snapshot_and_requests_the_full_clock() -> None:
     pen = make_history()
-    waiting, stage, sender = pen.events[-1], make_joining_peer(pen), Stage(pen, FOUNDER)
+    waiting, stage, sender = pen.events[-1], make_joining_peer(pen), ReplicaHarness(pen, FOUNDER)
     effects = send_snapshot(stage, sender, request_snapshot(sender))
     assert get_chunk_requests(effects) == [0]
     assert stage.replica.state.is_partial
@@ -125,16 +127,16 @@ def test_full_clock_replaces_the_snapshot_and_keeps_local_events() -> None:
     stage.wait(2)
     run, _ = stage.handle_submission(submit())
     old = list(sender.saved.values())
-    effects = stage.tell(FOUNDER, ClockChunk(tuple(event.data for event in old[:30]), None))
+    effects = stage.deliver_message(FOUNDER, ClockChunk(tuple(event.data for event in old[:30]), None))
     assert get_chunk_requests(effects) == []
-    effects = stage.tell(FOUNDER, ClockChunk(tuple(event.data for event in old[30:]), 99))
+    effects = stage.deliver_message(FOUNDER, ClockChunk(tuple(event.data for event in old[30:]), 99))
     assert get_chunk_requests(effects) == [99]
     assert stage.replica.state.is_partial
-    effects = stage.tell(FOUNDER, ClockChunk((), 99))
+    effects = stage.deliver_message(FOUNDER, ClockChunk((), 99))
     assert len(of(effects, ReplaceLog)) == 1
     assert not stage.replica.state.is_partial
     assert stage.replica.state.run(run) is not None
-    sender.learn(*stage.saved.values(), by=JOINING_PEER)
+    sender.sync_events(*stage.saved.values(), by=JOINING_PEER)
     assert sender.replica.clock.fingerprint == stage.replica.clock.fingerprint
     assert sender.replica.state.digest() == stage.replica.state.digest()
 
@@ -149,7 +151,7 @@ INVALID_SNAPSHOTS = {
 @pytest.mark.parametrize("name", INVALID_SNAPSHOTS)
 def test_invalid_snapshot_is_discarded(name: str) -> None:
     pen = make_history()
-    sender, stage = Stage(pen, FOUNDER), make_joining_peer(pen)
+    sender, stage = ReplicaHarness(pen, FOUNDER), make_joining_peer(pen)
     before, sent = dict(stage.saved), request_snapshot(sender)
     effects = send_snapshot(stage, sender, sent, INVALID_SNAPSHOTS[name](sent.snapshot))
     assert [effect.peer for effect in of(effects, Disconnect)] == [key(FOUNDER).peer_id]
@@ -161,7 +163,7 @@ def test_snapshot_is_not_served_as_the_full_clock() -> None:
     stage, _ = make_peer_with_snapshot(make_history())
     stage.connect(WORKER)
     for request in (SyncRequest((), bytes(32)), ClockChunkRequest(0)):
-        effects = stage.tell(WORKER, request)
+        effects = stage.deliver_message(WORKER, request)
         assert not [
             message for message in effects if isinstance(message, SendEvents | SendPartialSnapshot | SendClockChunk)
         ]
@@ -185,8 +187,8 @@ def test_incomplete_clock_does_not_replace_the_snapshot() -> None:
     pen = make_history()
     stage, sender = make_peer_with_snapshot(pen)
     old = list(sender.saved.values())[:40]
-    stage.tell(FOUNDER, ClockChunk(tuple(event.data for event in old), 40))
-    assert not of(stage.tell(FOUNDER, ClockChunk((), 40)), ReplaceLog)
+    stage.deliver_message(FOUNDER, ClockChunk(tuple(event.data for event in old), 40))
+    assert not of(stage.deliver_message(FOUNDER, ClockChunk((), 40)), ReplaceLog)
     assert stage.replica.state.is_partial
     assert not stage.aside.events
 
@@ -200,15 +202,15 @@ def test_no_checkpoint_is_written_from_a_snapshot() -> None:
 
 
 def test_snapshot_is_sent_only_on_request_and_for_a_long_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    sender = Stage(make_history(), FOUNDER)
-    assert of(sender.tell(JOINING_PEER, SyncRequest((), bytes(32))), SendEvents)
+    sender = ReplicaHarness(make_history(), FOUNDER)
+    assert of(sender.deliver_message(JOINING_PEER, SyncRequest((), bytes(32))), SendEvents)
     monkeypatch.setattr(partial_snapshots, "EVENTS_MIN", 1_000)
-    assert of(sender.tell(JOINING_PEER, SyncRequest((), bytes(32), accepts_snapshot=True)), SendEvents)
+    assert of(sender.deliver_message(JOINING_PEER, SyncRequest((), bytes(32), accepts_snapshot=True)), SendEvents)
 
 
 def test_member_with_a_full_clock_ignores_snapshots() -> None:
     pen = make_history()
-    sender, stage = Stage(pen, FOUNDER), Stage(pen, WORKER, settled=False)
+    sender, stage = ReplicaHarness(pen, FOUNDER), ReplicaHarness(pen, WORKER, settled=False)
     requests = [message for _, message in sends(stage.connect(FOUNDER)) if isinstance(message, SyncRequest)]
     assert [each.accepts_snapshot for each in requests] == [False]
     before = dict(stage.saved)
@@ -217,38 +219,38 @@ def test_member_with_a_full_clock_ignores_snapshots() -> None:
 
 
 def test_sole_author_of_a_long_clock_does_not_request_a_snapshot() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(WORKER)
     for _ in range(150):
         pen.write(FOUNDER, submit())
-    stage = Stage(pen, FOUNDER, settled=False)
+    stage = ReplicaHarness(pen, FOUNDER, settled=False)
     requests = [message for _, message in sends(stage.connect(WORKER)) if isinstance(message, SyncRequest)]
     assert [each.accepts_snapshot for each in requests] == [False]
 
 
 def test_snapshot_from_a_non_admin_is_ignored() -> None:
     pen = make_history()
-    sender, stage = Stage(pen, WORKER), Stage(pen, JOINING_PEER, known=pen.events[:3], settled=False)
+    sender, stage = ReplicaHarness(pen, WORKER), ReplicaHarness(pen, JOINING_PEER, known=pen.events[:3], settled=False)
     requests = [message for _, message in sends(stage.connect(WORKER)) if isinstance(message, SyncRequest)]
     assert [each.accepts_snapshot for each in requests] == [False]
     sent = request_snapshot(sender)
     events = [event for event in sender.saved.values() if event.cid in sent.events]
-    assert not of(stage.tell(WORKER, sent.snapshot) + stage.learn(*events, by=WORKER), ReplaceLog)
+    assert not of(stage.deliver_message(WORKER, sent.snapshot) + stage.sync_events(*events, by=WORKER), ReplaceLog)
     assert not stage.replica.state.is_partial
 
 
 def test_admin_is_asked_for_a_snapshot_during_another_sync() -> None:
     pen = make_history()
-    sender, stage = Stage(pen, FOUNDER), Stage(pen, JOINING_PEER, known=pen.events[:3], settled=False)
+    sender, stage = ReplicaHarness(pen, FOUNDER), ReplicaHarness(pen, JOINING_PEER, known=pen.events[:3], settled=False)
     stage.connect(WORKER)
-    stage.hear(*pen.events[:20], by=WORKER)
+    stage.deliver_events(*pen.events[:20], by=WORKER)
     requests = [message for _, message in sends(stage.connect(FOUNDER)) if isinstance(message, SyncRequest)]
     assert [each.accepts_snapshot for each in requests] == [True]
     effects = send_snapshot(stage, sender, request_snapshot(sender))
     assert len(of(effects, ReplaceLog)) == 1
     requests = [peer for peer, message in sends(effects) if isinstance(message, SyncRequest)]
     assert requests == [key(WORKER).peer_id], "a new request cancels the first response"
-    stage.hear(*pen.events[20:], by=WORKER)  # events that were in transit
+    stage.deliver_events(*pen.events[20:], by=WORKER)  # events that were in transit
     assert len(stage.replica.state.runs) == 2
 
 
@@ -275,9 +277,9 @@ def test_rerun_is_not_claimed_until_the_original_run_is_known() -> None:
     stage.wait(2)
     stage.disconnect(FOUNDER)
     rerun_event = pen.write(FOUNDER, replace(submit(), rerun=Rerun(ended, 2, failed=True)))
-    sender.learn(rerun_event, by=WORKER)
+    sender.sync_events(rerun_event, by=WORKER)
     stage.connect(FOUNDER, slots=0)
-    stage.learn(rerun_event, by=FOUNDER)
+    stage.sync_events(rerun_event, by=FOUNDER)
     assert run_of(rerun_event) not in {start.run for start in of(untimed(stage.wait(8)), StartTask)}
     transfer_full_clock(stage, sender)
     stage.wait(3)
@@ -293,18 +295,21 @@ def test_peer_with_a_snapshot_can_serve_a_snapshot() -> None:
     pen = make_history()
     pen.join(4, "admin", "submit", "work")
     entries = [*pen.events[:3], pen.events[-1]]
-    first, founder = Stage(pen, 4, known=[pen.events[0], pen.events[-1]], settled=False), Stage(pen, FOUNDER)
+    first, founder = (
+        ReplicaHarness(pen, 4, known=[pen.events[0], pen.events[-1]], settled=False),
+        ReplicaHarness(pen, FOUNDER),
+    )
     first.connect(FOUNDER)
     assert of(send_snapshot(first, founder, request_snapshot(founder)), ReplaceLog)
     first.disconnect(FOUNDER)
-    second = Stage(pen, JOINING_PEER, known=entries, settled=False)
+    second = ReplicaHarness(pen, JOINING_PEER, known=entries, settled=False)
     second.connect(4)
     sent = request_snapshot(first)
     assert of(send_snapshot(second, first, sent, by=4), ReplaceLog)
     assert second.replica.state.digest() == first.replica.state.digest()
     second.connect(FOUNDER)
     transfer_full_clock(second, founder)
-    founder.learn(*second.saved.values(), by=JOINING_PEER)
+    founder.sync_events(*second.saved.values(), by=JOINING_PEER)
     assert second.replica.state.digest() == founder.replica.state.digest()
 
 
@@ -313,7 +318,7 @@ def test_events_lost_with_the_sender_do_not_block_forever() -> None:
     them.
     """
     pen = make_history()
-    others = Stage(pen, WORKER)
+    others = ReplicaHarness(pen, WORKER)
     for _ in range(3):
         pen.write(FOUNDER, submit(), cancel(run_of(pen.write(FOUNDER, submit()))))
         pen.write(FOUNDER, cancel(run_of(pen.events[-1])))
@@ -328,8 +333,8 @@ def test_events_lost_with_the_sender_do_not_block_forever() -> None:
     stage.wait(COMPLETE_CLOCK_TIMEOUT_S)
     transfer_full_clock(stage, others)
     assert not stage.replica.state.is_partial
-    others.learn(*stage.saved.values(), by=JOINING_PEER)
-    stage.learn(*others.saved.values(), by=WORKER)
+    others.sync_events(*stage.saved.values(), by=JOINING_PEER)
+    stage.sync_events(*others.saved.values(), by=WORKER)
     assert others.replica.state.digest() == stage.replica.state.digest()
     assert "mine.yml" in {run.origin.workflow for run in others.replica.state.runs if run.origin}
 
@@ -337,7 +342,7 @@ def test_events_lost_with_the_sender_do_not_block_forever() -> None:
 def test_snapshot_of_a_pruned_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 10)
     pen = make_history()
-    sender = Stage(pen, FOUNDER)
+    sender = ReplicaHarness(pen, FOUNDER)
     sender.replica.persistence.last_in_sync.update(
         dict.fromkeys(sender.replica.state.members, sender.instant().wall_ms)
     )
@@ -345,7 +350,7 @@ def test_snapshot_of_a_pruned_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     sender.handle(RetentionUpdated(seqs, 1_000, seqs, sender.replica.clock.heads[0].lamport, 1_000))
     assert sender.replica.clock.horizon
     for _ in range(20):
-        sender.learn(pen.write(WORKER, submit()), pen.write(WORKER, cancel(run_of(pen.events[-1]))), by=WORKER)
+        sender.sync_events(pen.write(WORKER, submit()), pen.write(WORKER, cancel(run_of(pen.events[-1]))), by=WORKER)
     stage = make_joining_peer(pen)
     assert of(send_snapshot(stage, sender, request_snapshot(sender)), ReplaceLog)
     transfer_full_clock(stage, sender)

@@ -30,16 +30,16 @@ from coterie_protocols.stimuli import (
 )
 from coterie_protocols.sync.messages import GOSSIP_BYTES_MAX, SyncDone, SyncRequest
 from coterie_protocols.sync.sync import DUPLICATE_DETECTION_S
-from protocols.building import PLAN, Pen, claim, key, run_of, spec, submit
-from protocols.stage import Stage, broadcasts, of, scheduling, sends, untimed
+from protocols.builders import PLAN, EventBuilder, claim, key, run_of, spec, submit
+from protocols.replica_harness import ReplicaHarness, broadcasts, of, scheduling, sends, untimed
 
 
-def peers(count: int, *, me: int = 1) -> Stage:
+def peers(count: int, *, me: int = 1) -> ReplicaHarness:
     """Return a harness for a coterie of `count` members that can work and submit, with none connected."""
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, count + 1):
         pen.join(number)
-    return Stage(pen, me, scheduling(slots=0))
+    return ReplicaHarness(pen, me, scheduling(slots=0))
 
 
 def by_id(*numbers: int) -> list[int]:
@@ -55,11 +55,11 @@ def saved(effects: list[Effect]) -> list[Event]:
 # -- recovering -----------------------------------------------------------------------------------------------------
 
 
-def recovering() -> Stage:
+def recovering() -> ReplicaHarness:
     """Return a member that has just started."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
-    return Stage(pen, 1, settled=False)
+    return ReplicaHarness(pen, 1, settled=False)
 
 
 def test_requests_are_queued_until_the_own_log_is_synced() -> None:
@@ -67,9 +67,11 @@ def test_requests_are_queued_until_the_own_log_is_synced() -> None:
     stage.connect(2)
     assert not of(stage.handle(RunSubmitted(1, submit())), Reply)
     own = stage.pen.write(1)  # written before the disk was restored from a backup
-    stage.hear(own, by=2)
+    stage.deliver_events(own, by=2)
     clock = stage.replica.clock
-    effects = stage.tell(2, SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, reply_requested=True))
+    effects = stage.deliver_message(
+        2, SyncDone(shorten_frontier(clock.frontier), clock.fingerprint, reply_requested=True)
+    )
     effects += untimed(stage.wait(DUPLICATE_DETECTION_S))
     ((event, _),) = stage.written(effects, Submit)
     assert event.header.prev == own.cid
@@ -89,12 +91,12 @@ def test_matching_sync_request_ends_recovery() -> None:
     stage.connect(2)
     stage.handle(RunSubmitted(1, submit()))
     clock = stage.replica.clock
-    effects = stage.tell(2, SyncRequest(shorten_frontier(clock.frontier), clock.fingerprint))
+    effects = stage.deliver_message(2, SyncRequest(shorten_frontier(clock.frontier), clock.fingerprint))
     assert of(effects + untimed(stage.wait(DUPLICATE_DETECTION_S)), Reply)
 
 
 def test_single_member_skips_recovery() -> None:
-    assert of(Stage(Pen(), 1, settled=False).handle(RunSubmitted(1, submit())), Reply)
+    assert of(ReplicaHarness(EventBuilder(), 1, settled=False).handle(RunSubmitted(1, submit())), Reply)
 
 
 def test_queued_requests_are_bounded() -> None:
@@ -107,10 +109,10 @@ def test_queued_requests_are_bounded() -> None:
 
 
 def test_nothing_is_claimed_while_recovering() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.write(2, submit())
-    stage = Stage(pen, 1, settled=False)
+    stage = ReplicaHarness(pen, 1, settled=False)
     assert not stage.written(stage.first, Claim)
     at, _ = stage.wait_for(StartTask)
     assert at >= 3.0
@@ -120,9 +122,9 @@ def test_nothing_is_claimed_while_recovering() -> None:
 
 
 def test_submitting_requires_the_submit_role() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "work")
-    stage = Stage(pen, 2)
+    stage = ReplicaHarness(pen, 2)
     for stimulus in (RunSubmitted(1, submit()), RunCancelled(2, RunId("r"), "")):
         effects = stage.handle(stimulus)
         assert isinstance(of(effects, Reply)[0].error, NotAllowed)
@@ -170,7 +172,7 @@ def test_invalid_submission_is_never_written(op: Submit) -> None:
     ids=["large", "long value", "many", "surrogate", "time", "reason"],
 )
 def test_invalid_result_becomes_a_failure_with_a_reason(result: TaskResult) -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     effects = stage.handle(TaskEnded(start.run, "t", start.claim, result))
     ((event, op),) = stage.written(effects, Done)
@@ -180,14 +182,14 @@ def test_invalid_result_becomes_a_failure_with_a_reason(result: TaskResult) -> N
 
 
 def test_release_with_any_reason_is_decodable() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     for event in saved(stage.handle(TaskEnded(start.run, "t", start.claim, None, "\udcff" * 700))):
         assert decode_event_untrusted(event.data) == event
 
 
 def test_cancel_with_any_reason_is_decodable() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     (start,) = of(stage.handle(RunSubmitted(1, submit())), StartTask)
     for event in saved(stage.handle(RunCancelled(2, start.run, "\udcff" * 700))):
         assert decode_event_untrusted(event.data) == event
@@ -228,13 +230,13 @@ def test_idle_peers_are_quiet() -> None:
 
 def test_announcement_fits_into_a_gossip_message() -> None:
     labels = frozenset(f"{i:02d}-" + "ü" * 60 for i in range(32))
-    stage = Stage(Pen(), 1, scheduling(slots=64, labels=labels))
+    stage = ReplicaHarness(EventBuilder(), 1, scheduling(slots=64, labels=labels))
     happened = stage.handle(RunSubmitted(1, submit(*(spec(str(i)) for i in range(64)))))
     happened += untimed(stage.wait(30.0))
     assert len(of(happened, StartTask)) == 64
     assert all(len(effect.data) <= GOSSIP_BYTES_MAX for effect in of(happened, Broadcast))
     with pytest.raises(ValueError, match="labels"):
-        Stage(Pen(), 1, scheduling(labels=frozenset(f"{i:02d}-" + "ü" * 253 for i in range(32))))
+        ReplicaHarness(EventBuilder(), 1, scheduling(labels=frozenset(f"{i:02d}-" + "ü" * 253 for i in range(32))))
 
 
 def test_announced_addresses_are_stored() -> None:
@@ -260,7 +262,7 @@ def test_logs_of_own_runs_are_fetched() -> None:
     claim_event = stage.pen.write(2, claim(reply.run))
     log = blob_cid_from_digest(b"\x07" * 32)
     ended = stage.pen.write(2, Done(reply.run, "t", 1, claim_event.cid, "success", {}, log, 1, 2, ""))
-    assert of(stage.hear(claim_event, ended, by=2), FetchBlobs) == [
+    assert of(stage.deliver_events(claim_event, ended, by=2), FetchBlobs) == [
         FetchBlobs((log,), (key(2).peer_id,), key(2).peer_id)
     ]
 
@@ -284,7 +286,7 @@ def test_one_chosen_peer_merges_excess_heads(chosen: bool) -> None:
     other = higher if chosen else lower
     stage.connect(other)
     for number in range(100, 100 + HEADS_MAX + 1):
-        stage.hear(stage.pen.join(number, parents=[stage.pen.genesis]), by=other)
+        stage.deliver_events(stage.pen.join(number, parents=[stage.pen.genesis]), by=other)
     assert len(stage.replica.clock.heads) > HEADS_MAX
     happened = stage.wait(12.0)
     written = [(at, e.event) for at, e in happened if isinstance(e, Save) and not e.event.ops]
@@ -298,7 +300,7 @@ def test_one_chosen_peer_merges_excess_heads(chosen: bool) -> None:
 def test_no_merge_is_needed_if_an_event_merges_the_heads_in_time() -> None:
     stage = peers(1)
     for number in range(100, 100 + HEADS_MAX + 1):
-        stage.hear(stage.pen.join(number, parents=[stage.pen.genesis]), by=number)
+        stage.deliver_events(stage.pen.join(number, parents=[stage.pen.genesis]), by=number)
     stage.wait(4.0)
     stage.handle(RunSubmitted(1, submit()))
     assert not [e for e in of(untimed(stage.wait(10.0)), Save) if not e.event.ops]
@@ -319,11 +321,11 @@ def test_unexpected_result_is_ignored() -> None:
 
 
 def test_stored_events_are_loaded_without_verification() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     last = pen.write(2, submit())
     corrupted = last.data[:-1] + bytes([last.data[-1] ^ 1])
-    stage = Stage(
+    stage = ReplicaHarness(
         pen, 1, scheduling(slots=0), known=[*pen.events[:-1], decode_event_untrusted(corrupted, verify=False)]
     )
     assert stage.replica.clock.count == 3

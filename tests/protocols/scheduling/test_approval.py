@@ -8,8 +8,8 @@ from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
-from protocols.building import Pen, claim, done, expand, key, run_of, spec, submit
-from protocols.stage import Stage, of, scheduling
+from protocols.builders import EventBuilder, claim, done, expand, key, run_of, spec, submit
+from protocols.replica_harness import ReplicaHarness, of, scheduling
 
 GATE = Gate(("production",), (key(2).peer_id,))
 MATRIX_TASK = spec("deploy")
@@ -19,19 +19,19 @@ def gate(*needs: str, conditional: bool = False, to: Gate = GATE) -> TaskSpec:
     return spec("deploy (...)", *needs, job="deploy", labels=to.to_labels(), deferred=True, conditional=conditional)
 
 
-def submitted(pen: Pen, *tasks: TaskSpec, by: int = 1, retries: int = 0) -> RunId:
+def submitted(pen: EventBuilder, *tasks: TaskSpec, by: int = 1, retries: int = 0) -> RunId:
     return run_of(pen.write(by, submit(*tasks, retries=retries)))
 
 
-def make_coterie(count: int) -> Pen:
-    pen = Pen()
+def make_coterie(count: int) -> EventBuilder:
+    pen = EventBuilder()
     for number in range(2, count + 1):
         pen.join(number)
     return pen
 
 
 def decide(
-    stage: Stage, run: RunId, *, reject: bool = False, task: str = "deploy (...)"
+    stage: ReplicaHarness, run: RunId, *, reject: bool = False, task: str = "deploy (...)"
 ) -> tuple[UserError | None, list[Effect]]:
     """Approve or reject a job, and return the error and the effects."""
     effects = stage.handle(ApprovalDecided(7, run, task, reject, "why not"))
@@ -39,7 +39,7 @@ def decide(
     return reply.error, effects
 
 
-def get_run(stage: Stage, run: RunId) -> Run:
+def get_run(stage: ReplicaHarness, run: RunId) -> Run:
     run_state = stage.replica.state.run(run)
     assert run_state is not None
     return run_state
@@ -56,14 +56,14 @@ def test_gate_is_identified_by_its_labels() -> None:
 def test_gate_is_not_claimed_automatically(me: int) -> None:
     pen = make_coterie(2)
     submitted(pen, gate())
-    stage = Stage(pen, me)
+    stage = ReplicaHarness(pen, me)
     assert not stage.written([effect for _, effect in stage.wait(60.0)], Claim)
 
 
 def test_approver_releases_the_job() -> None:
     pen = make_coterie(2)
     run = submitted(pen, gate(), spec("after", "deploy"))
-    stage = Stage(pen, 2, scheduling(slots=0))
+    stage = ReplicaHarness(pen, 2, scheduling(slots=0))
     error, effects = decide(stage, run)
     assert error is None
     start = (of(effects, StartTask) or [stage.wait_for(StartTask)[1]])[0]
@@ -79,7 +79,7 @@ def test_approver_releases_the_job() -> None:
 def test_rejected_job_fails_despite_its_condition_and_retries() -> None:
     pen = make_coterie(2)
     run = submitted(pen, gate(conditional=True), spec("after", "deploy"), by=1, retries=2)
-    stage = Stage(pen, 2)
+    stage = ReplicaHarness(pen, 2)
     error, _ = decide(stage, run, reject=True)
     authority = stage.replica.state.authority
     view = get_run(stage, run).get_view("deploy (...)", authority)
@@ -91,7 +91,7 @@ def test_rejected_job_fails_despite_its_condition_and_retries() -> None:
 def test_invalid_approvals_are_rejected() -> None:
     pen = make_coterie(3)
     run = submitted(pen, gate(), spec("plain", labels=("gpu",)))
-    stage = Stage(pen, 3)
+    stage = ReplicaHarness(pen, 3)
     assert isinstance(decide(stage, run)[0], NotAllowed)
     assert "is not waiting for approval" in str(decide(stage, run, task="plain")[0])
     assert "no such task" in str(decide(stage, run, task="lost")[0])
@@ -100,17 +100,17 @@ def test_invalid_approvals_are_rejected() -> None:
 def test_approval_waits_for_dependencies() -> None:
     pen = make_coterie(2)
     run = submitted(pen, spec("build", labels=("gpu",)), gate("build"))
-    assert isinstance(decide(Stage(pen, 2), run)[0], TryLater)
+    assert isinstance(decide(ReplicaHarness(pen, 2), run)[0], TryLater)
 
 
 def test_submitter_evaluates_the_condition_before_approval() -> None:
     pen = make_coterie(2)
     submitted(pen, gate(conditional=True), by=2)
-    elsewhere = [effect for _, effect in Stage(pen, 1).wait(60.0)]
+    elsewhere = [effect for _, effect in ReplicaHarness(pen, 1).wait(60.0)]
     assert not of(elsewhere, StartTask), "another peer submitted it"
 
     run = submitted(pen, gate(conditional=True))
-    stage = Stage(pen, 1, scheduling(slots=0), settled=False)
+    stage = ReplicaHarness(pen, 1, scheduling(slots=0), settled=False)
     _, start = stage.wait_for(StartTask)
     effects = stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("success", combinations=(MATRIX_TASK,))))
     assert stage.written(effects, Release)
@@ -121,7 +121,7 @@ def test_submitter_evaluates_the_condition_before_approval() -> None:
 def test_skipped_job_needs_no_approval() -> None:
     pen = make_coterie(2)
     run = submitted(pen, gate(conditional=True))
-    stage = Stage(pen, 1, settled=False)
+    stage = ReplicaHarness(pen, 1, settled=False)
     _, start = stage.wait_for(StartTask)
     stage.handle(TaskEnded(run, start.task, start.claim, TaskResult("skipped", reason="the condition is false")))
     assert get_run(stage, run).get_status(stage.replica.state.authority) == "success"
@@ -135,5 +135,5 @@ def test_only_an_approver_unlocks_an_environment(worker: int, approved: tuple[st
     pen.write(
         worker, expand(run, claim_event, MATRIX_TASK, task="deploy (...)"), done(run, claim_event, task="deploy (...)")
     )
-    _, start = Stage(pen, 1, settled=False).wait_for(StartTask)
+    _, start = ReplicaHarness(pen, 1, settled=False).wait_for(StartTask)
     assert (start.task, start.approved) == ("deploy", approved)

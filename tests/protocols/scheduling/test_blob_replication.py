@@ -5,15 +5,15 @@ from dataclasses import replace
 from coterie_protocols.clock.ops import Artifact, Cache
 from coterie_protocols.effects import FetchBlobs
 from coterie_protocols.encoding import blob_cid_from_digest
-from protocols.building import Pen, claim, done, run_of, submit
-from protocols.stage import Stage, of
+from protocols.builders import EventBuilder, claim, done, run_of, submit
+from protocols.replica_harness import ReplicaHarness, of
 
 ARTIFACT, CACHE, LOG = (blob_cid_from_digest(bytes([number]) * 32) for number in range(3))
 
 
 def find_fetching_peers(submitter: int, present: tuple[int, ...]) -> dict[str, set[int]]:
     """Return the peers that fetch each blob of peer 2 when the peers in `present` are connected."""
-    pen = Pen()
+    pen = EventBuilder()
     for peer in (2, 3, 4, 5):
         pen.join(peer)
     run = run_of(pen.write(submitter, submit()))
@@ -28,9 +28,9 @@ def find_fetching_peers(submitter: int, present: tuple[int, ...]) -> dict[str, s
     ended = pen.write(2, result)
     fetchers: dict[str, set[int]] = {LOG: set(), ARTIFACT: set(), CACHE: set()}
     for peer in present:
-        stage = Stage(pen, peer, known=before)
+        stage = ReplicaHarness(pen, peer, known=before)
         stage.connect(*(other for other in (2, *present) if other != peer))
-        for effect in of(stage.learn(ended, by=2), FetchBlobs):
+        for effect in of(stage.sync_events(ended, by=2), FetchBlobs):
             for blob in effect.blobs:
                 fetchers[blob].add(peer)
     return fetchers

@@ -6,12 +6,12 @@ from random import Random
 from coterie_protocols.clock.ops import Artifact, Cache
 from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.scheduling.caches import CacheIndex
-from protocols.building import PLAN, Pen, claim, done, run_of, submit
+from protocols.builders import PLAN, EventBuilder, claim, done, run_of, submit
 from protocols.histories import Observer
 from protocols.scheduling.test_state import observe
 
 
-def save_cache(pen: Pen, key: str, size: int = 1, author: int = 1) -> None:
+def save_cache(pen: EventBuilder, key: str, size: int = 1, author: int = 1) -> None:
     """Write a job result that saves a cache."""
     run = run_of(pen.write(1, submit()))
     at = pen.write(author, claim(run))
@@ -19,7 +19,7 @@ def save_cache(pen: Pen, key: str, size: int = 1, author: int = 1) -> None:
 
 
 def test_caches_are_listed_newest_first_with_one_per_key() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(4, "observe")
     save_cache(pen, "a", size=1)
     save_cache(pen, "b", size=2)
@@ -29,7 +29,7 @@ def test_caches_are_listed_newest_first_with_one_per_key() -> None:
 
 
 def test_oldest_caches_are_evicted_and_can_be_saved_again() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     for size, key in enumerate("abcab"):
         save_cache(pen, key, size)
     for seed in range(5):
@@ -40,7 +40,7 @@ def test_oldest_caches_are_evicted_and_can_be_saved_again() -> None:
 
 
 def test_blob_referenced_elsewhere_is_not_removable_with_a_cache() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     run = run_of(pen.write(1, submit()))
     at = pen.write(1, claim(run))
     artifact, alone = blob_cid_from_digest(bytes(32)), blob_cid_from_digest(bytes([1]) * 32)

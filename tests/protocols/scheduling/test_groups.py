@@ -5,9 +5,9 @@ from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, Done, Release
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import TaskEnded, TaskResult
-from protocols.building import Pen, claim, done, release, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, release, run_of, spec, submit
+from protocols.replica_harness import SCHEDULING, ReplicaHarness, of, untimed
 from protocols.scheduling.test_state import observe
-from protocols.stage import SCHEDULING, Stage, of, untimed
 
 DEPLOY = ConcurrencyGroup("deploy")
 PREEMPTING = ConcurrencyGroup("deploy", cancel_in_progress=True)
@@ -21,14 +21,14 @@ def get_wait_reason(state: State, submission: Event, task: str = "t") -> str:
     return state.groups.get_wait_reason(run, run.specs[task], state.authority)
 
 
-def complete_task(pen: Pen, submission: Event, task: str = "t") -> None:
+def complete_task(pen: EventBuilder, submission: Event, task: str = "t") -> None:
     """Claim and finish a task."""
     run = run_of(submission)
     pen.write(1, done(run, pen.write(1, claim(run, task)), task=task))
 
 
 def test_runs_take_turns() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     first, second, other = (pen.write(1, submit(group=group)) for group in (DEPLOY, DEPLOY, ConcurrencyGroup("test")))
     state = observe(pen).state
     assert (get_wait_reason(state, first), get_wait_reason(state, other)) == ("", "")
@@ -38,7 +38,7 @@ def test_runs_take_turns() -> None:
 
 
 def test_runs_and_tasks_share_names() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     tasks = pen.write(1, submit(spec("build"), spec("deploy", "build", group=DEPLOY)))
     run = pen.write(1, submit(group=DEPLOY))
     assert not get_wait_reason(observe(pen).state, run), "a task that is not ready must not block the group"
@@ -53,7 +53,7 @@ def test_runs_and_tasks_share_names() -> None:
 
 
 def test_task_of_a_waiting_run_does_not_block_another_group() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     one = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b")), group=ConcurrencyGroup("a")))
     two = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b")), group=ConcurrencyGroup("a")))
     three = pen.write(1, submit(spec("t", group=ConcurrencyGroup("b"))))
@@ -64,7 +64,7 @@ def test_task_of_a_waiting_run_does_not_block_another_group() -> None:
 
 
 def test_started_run_holds_the_group_regardless_of_submission_order() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
     pen.write(1)
@@ -78,8 +78,8 @@ def test_started_run_holds_the_group_regardless_of_submission_order() -> None:
 
 
 def test_newest_submitter_cancels_older_queued_runs() -> None:
-    pen = Pen()
-    stage = Stage(pen, 1, SCHEDULING)
+    pen = EventBuilder()
+    stage = ReplicaHarness(pen, 1, SCHEDULING)
     runs = [stage.handle_submission(submit(group=DEPLOY)) for _ in range(3)]
     effects = [effect for _, item in runs for effect in item]
     ((_, cancel),) = stage.written(effects, Cancel)
@@ -93,7 +93,7 @@ def test_newest_submitter_cancels_older_queued_runs() -> None:
 
 
 def test_newest_run_sets_the_queue_limit() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     many = ConcurrencyGroup("deploy", pending_max=3)
     runs = [stage.handle_submission(submit(group=many))[0] for _ in range(6)]
     state = stage.replica.state
@@ -102,7 +102,7 @@ def test_newest_run_sets_the_queue_limit() -> None:
 
 
 def test_cancel_in_progress_waits_for_the_older_run_to_stop() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     _, effects = stage.handle_submission(submit(spec("t"), spec("u", "t"), group=DEPLOY))
     (start,) = of(effects, StartTask)
     newer, effects = stage.handle_submission(submit(group=PREEMPTING))
@@ -115,7 +115,7 @@ def test_cancel_in_progress_waits_for_the_older_run_to_stop() -> None:
 
 
 def test_concurrently_started_run_is_not_cancelled_as_queued() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     one, two = pen.write(1, submit(group=DEPLOY)), pen.write(1, submit(group=DEPLOY))
     pen.write(1, Cancel(run_of(two), "a newer one waits", waiting=True))
@@ -131,7 +131,7 @@ def test_concurrently_started_run_is_not_cancelled_as_queued() -> None:
 
 
 def test_one_task_can_be_cancelled() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     run = run_of(pen.write(1, submit(spec("t"), spec("u"))))
     pen.write(1, Cancel(run, "not this one", "u"), Cancel(run, "nor this", "t", waiting=True))
     pen.write(1, claim(run))
@@ -141,11 +141,11 @@ def test_one_task_can_be_cancelled() -> None:
 
 
 def test_unstarted_claim_is_released_if_the_group_was_claimed_first() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
     pen.write(1)
-    stage = Stage(pen, 2)
+    stage = ReplicaHarness(pen, 2)
     stage.connect(1, 3, slots=0)
     stage.wait(5)
     local_run, remote_run = (
@@ -153,26 +153,26 @@ def test_unstarted_claim_is_released_if_the_group_was_claimed_first() -> None:
         pen.write(3, submit(group=DEPLOY), parents=[pen.entries[3]]),
     )
     taken = pen.write(3, claim(run_of(remote_run)), parents=[remote_run])
-    assert not of(stage.hear(local_run), StartTask), "the claim has not settled yet"
+    assert not of(stage.deliver_events(local_run), StartTask), "the claim has not settled yet"
     effects = untimed(stage.wait(0.2))
-    effects += stage.hear(remote_run, taken)
+    effects += stage.deliver_events(remote_run, taken)
     ((_, op),) = stage.written(effects, Release)
     assert op.run == run_of(local_run)
     assert not of([*effects, *untimed(stage.wait(5))], StartTask)
 
 
 def test_cancelled_run_of_an_offline_worker_frees_the_group() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
-    stage = Stage(pen, 2)
+    stage = ReplicaHarness(pen, 2)
     stage.connect(1, 3)
     stage.wait(5)
     first = pen.write(1, submit(spec("t", labels=("gpu",)), group=DEPLOY))
     claim_event = pen.write(3, claim(run_of(first)))
     newer = pen.write(1, submit(group=PREEMPTING))
     cancel = pen.write(1, Cancel(run_of(first), "newer"))
-    assert not of(stage.hear(first, claim_event, newer, cancel), StartTask)
+    assert not of(stage.deliver_events(first, claim_event, newer, cancel), StartTask)
     stage.disconnect(3)
     after, start = stage.wait_for(StartTask, 60)
     assert start.run == run_of(newer)

@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 
 from coterie_protocols.clock.ops import Rules, Submit
 from coterie_protocols.scheduling.loaded_runs import RELOADED_MAX
-from protocols.building import Pen, cancel, claim, done, key, run_of, spec, submit
+from protocols.builders import EventBuilder, cancel, claim, done, key, run_of, spec, submit
 from protocols.histories import History, Move, Observer, moves, random_moves
 
 
-def ended_runs(count: int, *ops: Submit) -> Pen:
+def ended_runs(count: int, *ops: Submit) -> EventBuilder:
     """Write `count` runs that member 1 submits and member 2 completes."""
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     for number in range(count):
         submission = pen.write(1, ops[number % len(ops)] if ops else submit())
@@ -21,7 +21,7 @@ def ended_runs(count: int, *ops: Submit) -> Pen:
     return pen
 
 
-def observed(pen: Pen, loaded_max: int) -> Observer:
+def observed(pen: EventBuilder, loaded_max: int) -> Observer:
     """Return an observer that has received all events."""
     observer = Observer(pen.coterie, loaded_max=loaded_max)
     observer.receive_all(pen.events)
@@ -105,7 +105,7 @@ def test_join_does_not_reload_runs() -> None:
 
 
 def test_enabling_rules_touches_evicted_runs() -> None:
-    pen = Pen(rules=False)
+    pen = EventBuilder(rules=False)
     pen.join(2)
     submission = pen.write(1, submit())
     pen.write(2, done(run_of(submission), pen.write(2, claim(run_of(submission)))))

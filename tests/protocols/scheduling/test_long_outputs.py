@@ -11,7 +11,7 @@ from coterie_protocols.effects import LargeOutputRef
 from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, split_outputs
 from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_untrusted, encode_steps
-from protocols.building import done, spec
+from protocols.builders import done, spec
 from protocols.scheduling.test_run import Case
 
 LONG = "ä" * 900_000

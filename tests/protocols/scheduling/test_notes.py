@@ -11,10 +11,10 @@ from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import NoteWritten
-from protocols.building import Pen
+from protocols.builders import EventBuilder
 from protocols.histories import Observer
+from protocols.replica_harness import ReplicaHarness, of
 from protocols.scheduling.test_state import observe
-from protocols.stage import Stage, of
 
 
 def texts(state: State, topic: str = "t") -> dict[str, str]:
@@ -22,7 +22,7 @@ def texts(state: State, topic: str = "t") -> dict[str, str]:
 
 
 def test_newest_note_wins_and_an_empty_note_deletes() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.write(1, Note("t", {"a": "1", "b": "1", "c": "1"}))
     pen.write(2, Note("t", {"a": "2", "b": ""}), Note("other", {"a": "3"}))
@@ -32,24 +32,24 @@ def test_newest_note_wins_and_an_empty_note_deletes() -> None:
 
 
 def test_note_without_the_submit_role_is_ignored() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "work")
     pen.write(1, Note("t", {"a": "1"}))
     pen.write(2, Note("t", {"a": "2"}))
     assert texts(observe(pen).state) == {"a": "1"}
-    [reply] = of(Stage(pen, 2).handle(NoteWritten(1, Note("t", {"a": "3"}))), Reply)
+    [reply] = of(ReplicaHarness(pen, 2).handle(NoteWritten(1, Note("t", {"a": "3"}))), Reply)
     assert isinstance(reply.error, NotAllowed)
 
 
 def test_local_note_has_a_timestamp() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     assert of(stage.handle(NoteWritten(1, Note("t", {"a": "1"}))), Reply) == [Reply(1, None)]
     assert stage.replica.state.get_notes("t") == {"a": NoteValue("1", stage.instant().wall_ms)}
 
 
 @given(st.integers(0, 2**32))
 def test_notes_converge_in_any_order(seed: int) -> None:
-    pen = Pen()
+    pen = EventBuilder()
     start = pen.join(2)
     for at in range(6):  # three pairs of concurrent events
         pen.write(1 + at % 2, Note("t", {"a": str(at), str(at % 3): str(at)}), parents=[start] if at < 2 else None)

@@ -9,7 +9,7 @@ from coterie_protocols.priority_queue import AGING_S
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.sync.messages import MemberUsage
-from protocols.building import key
+from protocols.builders import key
 
 RUN = RunId("r")
 ME, BEA, CHRIS = (key(number).peer_id for number in (1, 2, 3))

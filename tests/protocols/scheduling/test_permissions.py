@@ -6,9 +6,9 @@ from coterie_protocols.clock.ops import Cancel, Register, TriggerKey, Unregister
 from coterie_protocols.effects import Effect, Reply
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.stimuli import RegistrationChanged, RunCancelled
-from protocols.building import key, register, run_of, submit
-from protocols.right_vectors import ANNA, BEN, BREAKING, FOUNDER, coterie
-from protocols.stage import Stage, of, untimed
+from protocols.builders import key, register, run_of, submit
+from protocols.replica_harness import ReplicaHarness, of, untimed
+from protocols.right_vectors import ANNA, BEN, BREAKING, FOUNDER, build_coterie
 
 
 def get_reply(effects: list[Effect]) -> Reply:
@@ -18,9 +18,9 @@ def get_reply(effects: list[Effect]) -> Reply:
 
 
 def test_unauthorized_cancel_names_who_may_cancel_and_writes_nothing() -> None:
-    pen = coterie()
+    pen = build_coterie()
     run = run_of(pen.write(ANNA, submit()))
-    stage = Stage(pen, BEN)
+    stage = ReplicaHarness(pen, BEN)
     stage.connect(ANNA)
     effects = stage.handle(RunCancelled(1, run, "mine is urgent"))
     error = get_reply(effects).error
@@ -32,9 +32,9 @@ def test_unauthorized_cancel_names_who_may_cancel_and_writes_nothing() -> None:
 
 @pytest.mark.parametrize("me", [ANNA, FOUNDER])
 def test_submitter_and_admins_may_cancel_a_run(me: int) -> None:
-    pen = coterie()
+    pen = build_coterie()
     run = run_of(pen.write(ANNA, submit()))
-    stage = Stage(pen, me)
+    stage = ReplicaHarness(pen, me)
     assert get_reply(stage.handle(RunCancelled(1, run, "enough"))).run == run
     result = stage.replica.state.run(run)
     assert result is not None
@@ -42,17 +42,17 @@ def test_submitter_and_admins_may_cancel_a_run(me: int) -> None:
 
 
 def test_registrant_may_cancel_runs_of_its_workflow() -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.write(ANNA, register("nightly"))
     run = run_of(pen.write(BEN, submit(occasion=TriggerKey("nightly", "schedule/1"))))
-    assert get_reply(Stage(pen, ANNA).handle(RunCancelled(1, run, "enough"))).run == run
+    assert get_reply(ReplicaHarness(pen, ANNA).handle(RunCancelled(1, run, "enough"))).run == run
 
 
 @pytest.mark.parametrize("op", [register("nightly"), Unregister("nightly")])
 def test_name_registered_by_another_member_is_rejected_with_a_hint(op: Register | Unregister) -> None:
-    pen = coterie()
+    pen = build_coterie()
     pen.write(ANNA, register("nightly"))
-    stage = Stage(pen, BEN)
+    stage = ReplicaHarness(pen, BEN)
     error = get_reply(stage.handle(RegistrationChanged(1, op))).error
     assert isinstance(error, NotAllowed)
     assert error.message == "the workflow 'nightly' was registered by peer 2"
@@ -61,20 +61,20 @@ def test_name_registered_by_another_member_is_rejected_with_a_hint(op: Register 
 
 
 def test_legacy_coterie_has_no_ownership_checks() -> None:
-    pen = coterie(rules=False)
+    pen = build_coterie(rules=False)
     run = run_of(pen.write(ANNA, submit()))
     pen.write(ANNA, register("nightly"))
-    stage = Stage(pen, BEN)
+    stage = ReplicaHarness(pen, BEN)
     assert get_reply(stage.handle(RunCancelled(1, run, "mine is urgent"))).error is None
     assert get_reply(stage.handle(RegistrationChanged(2, Unregister("nightly")))).error is None
 
 
 def test_concurrency_group_is_enforced_while_the_submitters_are_offline() -> None:
-    pen = coterie()
+    pen = build_coterie()
     canceller = min((ANNA, BEN), key=lambda number: key(number).peer_id)
     other = ANNA + BEN - canceller
     old, _ = (pen.write(other, submit(group=BREAKING)) for _ in range(2))
-    stage = Stage(pen, canceller, settled=False)
+    stage = ReplicaHarness(pen, canceller, settled=False)
     happened = stage.first + untimed(stage.wait(60.0))
     assert [op.run for _, op in stage.written(happened, Cancel)] == [run_of(old)], "once"
     state = stage.replica.state

@@ -7,15 +7,15 @@ from coterie_protocols.effects import Reply, StartTask, ViewChanged
 from coterie_protocols.errors import NotFound
 from coterie_protocols.policy import Policy
 from coterie_protocols.stimuli import RegistrationChanged
-from protocols.building import Pen, key, register, run_of, submit
+from protocols.builders import EventBuilder, key, register, run_of, submit
+from protocols.replica_harness import ReplicaHarness, of, scheduling, untimed
 from protocols.scheduling.test_state import observe
-from protocols.stage import Stage, of, scheduling, untimed
 
 NIGHTLY = register("nightly", ("0 5 * * *", "UTC"))
 
 
 def test_newer_registration_replaces_the_older() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "work")
     pen.write(1, register("nightly"), register("other"))
     newer = pen.write(1, NIGHTLY)
@@ -27,7 +27,7 @@ def test_newer_registration_replaces_the_older() -> None:
 
 
 def test_register_and_unregister() -> None:
-    stage = Stage(Pen(), 1)
+    stage = ReplicaHarness(EventBuilder(), 1)
     effects = stage.handle(RegistrationChanged(1, NIGHTLY))
     assert of(effects, Reply) == [Reply(1, None)]
     assert ViewChanged(None) in effects
@@ -39,7 +39,7 @@ def test_register_and_unregister() -> None:
 
 
 def test_triggered_run_is_owned_by_its_submitter_and_its_registrant() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
     pen.join(4, "work")
@@ -50,13 +50,13 @@ def test_triggered_run_is_owned_by_its_submitter_and_its_registrant() -> None:
     pen.write(1, NIGHTLY)
     one, three = key(1).peer_id, key(3).peer_id
     for allowed, starts in (((one,), False), ((three,), False), ((one, three), True)):
-        stage = Stage(pen, 2, scheduling(policy=Policy(submitters=allowed)), settled=False)
+        stage = ReplicaHarness(pen, 2, scheduling(policy=Policy(submitters=allowed)), settled=False)
         started = [start.owners for start in of(untimed(stage.wait(60.0)), StartTask) if start.run == run]
         assert started == [(one, three)] * starts
 
 
 def test_latest_shared_registration_wins() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3, "work")
     shared = replace(NIGHTLY, shared=True)
@@ -75,7 +75,7 @@ def test_latest_shared_registration_wins() -> None:
 
 
 def test_shared_workflows_do_not_affect_the_digest() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     before = observe(pen).state.digest()
     pen.write(1, replace(NIGHTLY, shared=True))
     assert observe(pen).state.digest() == before

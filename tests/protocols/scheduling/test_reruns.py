@@ -12,8 +12,8 @@ from coterie_protocols.effects import Broadcast, StartTask
 from coterie_protocols.results import expand_with_dependents
 from coterie_protocols.scheduling.reruns import build_rerun_specs, get_next_attempt, select_tasks_to_rerun
 from coterie_protocols.scheduling.run import Run
-from protocols.building import Pen, claim, done, expand, run_of, spec, submit
-from protocols.stage import Stage, broadcasts, of, scheduling, untimed
+from protocols.builders import EventBuilder, claim, done, expand, run_of, spec, submit
+from protocols.replica_harness import ReplicaHarness, broadcasts, of, scheduling, untimed
 
 TASKS = (
     spec("build"),
@@ -33,7 +33,9 @@ ENDS: dict[str, Status] = {
 }
 
 
-def ended_run(pen: Pen, *tasks: TaskSpec, ends: dict[str, Status] = ENDS, worker: int = 2, retries: int = 0) -> RunId:
+def ended_run(
+    pen: EventBuilder, *tasks: TaskSpec, ends: dict[str, Status] = ENDS, worker: int = 2, retries: int = 0
+) -> RunId:
     """Write a run that one worker has finished."""
     run = run_of(pen.write(1, submit(*(tasks or TASKS), retries=retries)))
     for task, status in ends.items():
@@ -44,7 +46,7 @@ def ended_run(pen: Pen, *tasks: TaskSpec, ends: dict[str, Status] = ENDS, worker
     return run
 
 
-def rerun_of(stage: Stage, run: RunId, **which: object) -> tuple[Run, Submit]:
+def rerun_of(stage: ReplicaHarness, run: RunId, **which: object) -> tuple[Run, Submit]:
     """Return the original run and the submission that reruns it."""
     before = stage.replica.state.run(run)
     assert before is not None
@@ -54,9 +56,9 @@ def rerun_of(stage: Stage, run: RunId, **which: object) -> tuple[Run, Submit]:
     return before, replace(before.submission.op, tasks=tasks, rerun=rerun)
 
 
-def coterie(*roles: tuple[Role, ...]) -> Pen:
+def coterie(*roles: tuple[Role, ...]) -> EventBuilder:
     """Build a coterie with a founder and one member for each role set."""
-    pen = Pen()
+    pen = EventBuilder()
     for number, item in enumerate(roles, 2):
         pen.join(number, *item)
     return pen
@@ -85,9 +87,9 @@ def test_dependents_are_included_transitively() -> None:
 )
 def test_selects_tasks_to_rerun(which: dict[str, object], expected: set[str]) -> None:
     pen = coterie(("submit", "work"))
-    stage = Stage(pen, 1, scheduling(slots=0), known=None)
+    stage = ReplicaHarness(pen, 1, scheduling(slots=0), known=None)
     run = ended_run(pen)
-    stage.learn(*pen.events)
+    stage.sync_events(*pen.events)
     before, op = rerun_of(stage, run, **which)
     assert op.rerun is not None
     assert select_tasks_to_rerun(before, op.rerun, stage.replica.state.authority) == expected
@@ -96,7 +98,7 @@ def test_selects_tasks_to_rerun(which: dict[str, object], expected: set[str]) ->
 def test_failed_tasks_rerun_and_others_keep_their_results() -> None:
     pen = coterie(("submit", "work"))
     run = ended_run(pen)
-    stage = Stage(pen, 1, scheduling(slots=10))
+    stage = ReplicaHarness(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, failed=True)[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (a)"}
     run_state = stage.replica.state.run(again)
@@ -113,7 +115,7 @@ def test_failed_tasks_rerun_and_others_keep_their_results() -> None:
 def test_one_matrix_job_reruns_while_its_sibling_stays_failed() -> None:
     pen = coterie(("submit", "work"))
     run = ended_run(pen, retries=2)
-    stage = Stage(pen, 1, scheduling(slots=10))
+    stage = ReplicaHarness(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, job="test (b)")[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (b)"}
     run_state = stage.replica.state.run(again)
@@ -134,7 +136,7 @@ def test_dynamic_matrix_keeps_its_combinations() -> None:
     for task, status in (("test (1)", "failure"), ("test (2)", "success")):
         claim_event = pen.write(2, claim(run, task))
         pen.write(2, done(run, claim_event, status, task=task))  # type: ignore[arg-type]
-    stage = Stage(pen, 1, scheduling(slots=10))
+    stage = ReplicaHarness(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, failed=True)[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"test (1)"}
     run_state = stage.replica.state.run(again)
@@ -151,7 +153,7 @@ def test_rejected_matrix_stays_failed() -> None:
     pen.write(2, expand(run, claim_event, spec("lint"), task="test (...)"), done(run, claim_event, task="test (...)"))
     claim_event = pen.write(2, claim(run, "lint"))
     pen.write(2, done(run, claim_event, task="lint"))
-    stage = Stage(pen, 1, scheduling(slots=10))
+    stage = ReplicaHarness(pen, 1, scheduling(slots=10))
     again, effects = stage.handle_submission(rerun_of(stage, run, job="lint")[1])
     assert started([*effects, *untimed(stage.wait(30.0))]) == {"lint"}
     run_state = stage.replica.state.run(again)
@@ -162,10 +164,10 @@ def test_rejected_matrix_stays_failed() -> None:
 def test_workers_record_reused_results_if_the_submitter_cannot_work() -> None:
     pen = coterie(("submit",), ("submit", "work"))
     run = ended_run(pen, worker=3)
-    author = Stage(pen, 2)
+    author = ReplicaHarness(pen, 2)
     again, effects = author.handle_submission(rerun_of(author, run, failed=True)[1])
     assert not author.written(effects, Claim)
-    worker = Stage(pen, 3, scheduling(slots=2), settled=False)
+    worker = ReplicaHarness(pen, 3, scheduling(slots=2), settled=False)
     assert started(untimed(worker.wait(30.0))) == {"test (a)"}
     run_state = worker.replica.state.run(again)
     assert run_state is not None
@@ -178,7 +180,7 @@ def test_rerun_and_its_reused_results_are_announced_atomically(count: int) -> No
     pen = coterie(("submit", "work"))
     tasks = {f"t{number}": "success" for number in range(count)}
     run = ended_run(pen, *map(spec, [*tasks, "bad"]), ends={**tasks, "bad": "failure"})  # type: ignore[dict-item]
-    stage = Stage(pen, 1, scheduling(slots=0))
+    stage = ReplicaHarness(pen, 1, scheduling(slots=0))
     stage.connect(2)
     stage.wait(5.0)
     _, effects = stage.handle_submission(rerun_of(stage, run, failed=True)[1])
@@ -193,7 +195,7 @@ def test_rerun_and_its_reused_results_are_announced_atomically(count: int) -> No
 def test_attempt_number_increases_across_reruns() -> None:
     pen = coterie(("submit", "work"))
     run = ended_run(pen)
-    stage = Stage(pen, 1, scheduling(slots=0))
+    stage = ReplicaHarness(pen, 1, scheduling(slots=0))
     second, _ = stage.handle_submission(rerun_of(stage, run)[1])
     for repeated, attempt in ((second, 3), (run, 4)):
         op = rerun_of(stage, repeated)[1]

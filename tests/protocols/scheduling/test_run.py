@@ -7,7 +7,7 @@ from coterie_protocols.clock.ops import TASKS_MAX, Status, TaskSpec
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.task import ATTEMPTS_LOST_MAX, TaskView
-from protocols.building import Pen, cancel, claim, done, release, run_of, spec, submit
+from protocols.builders import EventBuilder, cancel, claim, done, release, run_of, spec, submit
 from protocols.histories import Observer
 
 
@@ -15,7 +15,7 @@ class Case:
     """A run submitted by the founder, in which member 2 executes tasks in the order that a test chooses."""
 
     def __init__(self, *tasks: TaskSpec, retries: int = 0) -> None:
-        self.pen = Pen()
+        self.pen = EventBuilder()
         self.pen.join(2)
         self.pen.join(3, "work")
         self.submission = self.pen.write(1, submit(*tasks, retries=retries))
@@ -229,7 +229,7 @@ def test_the_longest_chain_of_needs() -> None:
 
 
 def test_last_task_of_the_longest_chain_can_be_queried_first() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     event = pen.write(1, submit(spec("0"), *(spec(str(i), str(i - 1)) for i in range(1, TASKS_MAX))))
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
@@ -239,7 +239,7 @@ def test_last_task_of_the_longest_chain_can_be_queried_first() -> None:
 
 
 def test_early_claims_are_ranked_once_the_run_arrives() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
     submission = pen.write(1, submit())
@@ -257,7 +257,7 @@ def test_early_claims_are_ranked_once_the_run_arrives() -> None:
 
 
 def test_two_runs_of_one_event() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     event = pen.write(1, submit(), submit(spec("other")))
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)

@@ -5,7 +5,7 @@ from dataclasses import replace
 from coterie_protocols.clock.ops import Rerun, RunFacts
 from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs, to_numeric_id
 from coterie_protocols.workflow.expressions import to_text
-from protocols.building import Pen, run_of, submit
+from protocols.builders import EventBuilder, run_of, submit
 from protocols.histories import Observer
 
 
@@ -17,7 +17,7 @@ def test_numeric_id_prints_exactly_in_expressions() -> None:
 
 
 def test_run_is_found_by_id_prefix_or_numeric_id() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.write(1, submit(), submit(), submit())
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events)
@@ -33,7 +33,7 @@ def test_run_numbers_are_per_workflow_and_exclude_reruns() -> None:
         replace(ci, facts=RunFacts("acme/app", workflow="docs.yml")),
         replace(ci, facts=RunFacts("b/c", workflow="ci.yml")),
     )
-    pen = Pen()
+    pen = EventBuilder()
     first = pen.write(1, ci, ci, *others, submit())
     pen.write(1, replace(ci, rerun=Rerun(run_of(first), 2)))
     observer = Observer(pen.coterie)

@@ -10,14 +10,14 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.merkle_clock import MerkleClock
 from coterie_protocols.scheduling.state import Touched
 from coterie_protocols.scheduling.task import TaskView
-from protocols.building import Pen
-from protocols.histories import RIVALS, History, Move, Observer, moves, random_moves
-from protocols.naive import Naive
+from protocols.builders import EventBuilder
+from protocols.histories import COMPETING_CLAIMS, History, Move, Observer, moves, random_moves
+from protocols.naive import ReferenceState
 
 hard = settings(max_examples=60)
 
 
-def observe(pen: Pen, events: list[Event] | None = None) -> Observer:
+def observe(pen: EventBuilder, events: list[Event] | None = None) -> Observer:
     """Return an observer that has received all events in write order."""
     observer = Observer(pen.coterie)
     observer.receive_all(pen.events if events is None else events)
@@ -74,16 +74,16 @@ def test_long_histories_match_the_naive_model(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_cancel_permissions_match_the_naive_model(seed: int) -> None:
-    pen = History(random_moves(seed, 150 + seed % 2), RIVALS).pen
+    pen = History(random_moves(seed, 150 + seed % 2), COMPETING_CLAIMS).pen
     compare_with_the_model(pen)
     shuffled = Observer(pen.coterie)
     shuffled.receive_all(pen.events, Random(seed))
     assert shuffled.look() == observe(pen).look()
 
 
-def compare_with_the_model(pen: Pen) -> None:
+def compare_with_the_model(pen: EventBuilder) -> None:
     """Compare the members, runs and tasks with the reference implementation."""
-    observer, model = observe(pen), Naive(pen.events)
+    observer, model = observe(pen), ReferenceState(pen.events)
     assert observer.state.digest() == model.digest()
     assert {peer: member.roles for peer, member in observer.state.members.items()} == model.roles
     assert {run.id for run in observer.state.runs} == set(model.runs())

@@ -4,16 +4,16 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ExecutionGuarantee, Status
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ATTEMPTS_LOST_MAX, TaskAttemptState, TaskView
-from protocols.building import Pen, claim, done, key, release, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, key, release, run_of, spec, submit
 from protocols.histories import Observer
-from protocols.naive import Naive
+from protocols.naive import ReferenceState
 
 
 class Case:
     """A run with one task `t` and the workers 2 to 4."""
 
     def __init__(self, retries: int = 0, care: ExecutionGuarantee = "normal") -> None:
-        self.pen = Pen()
+        self.pen = EventBuilder()
         self.workers = [2, 3, 4]
         for worker in self.workers:
             self.pen.join(worker)
@@ -36,7 +36,7 @@ class Case:
 
     def by_rank(self, attempt: int = 1) -> list[int]:
         """Return the workers, nearest first."""
-        naive = Naive(self.pen.events).run(self.run)
+        naive = ReferenceState(self.pen.events).run(self.run)
         return sorted(self.workers, key=lambda worker: naive.order("t", attempt, key(worker).peer_id))
 
     def get_view(self) -> TaskView:

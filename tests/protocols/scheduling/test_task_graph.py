@@ -4,10 +4,10 @@ from coterie_protocols.clock.ops import TASKS_MAX, Done, Expand, TaskSpec
 from coterie_protocols.effects import StartTask
 from coterie_protocols.scheduling.task_graph import expand_tasks
 from coterie_protocols.stimuli import TaskEnded, TaskResult
-from protocols.building import Pen, claim, done, expand, run_of, spec, submit
-from protocols.play import Play
+from protocols.builders import EventBuilder, claim, done, expand, run_of, spec, submit
+from protocols.replica_harness import of
+from protocols.scheduler_scenario import SchedulerScenario
 from protocols.scheduling.test_state import observe
-from protocols.stage import of
 
 DEFERRED = (spec("list"), spec("test", "list", deferred=True), spec("report", "test"))
 
@@ -29,7 +29,7 @@ def test_rejects_too_many_matrix_tasks() -> None:
 
 
 def test_dependents_wait_for_the_matrix_tasks() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     submission = pen.write(1, submit(*DEFERRED))
     run = run_of(submission)
     for task in ("list", "test"):
@@ -49,7 +49,7 @@ def test_dependents_wait_for_the_matrix_tasks() -> None:
 
 
 def test_late_winning_claim_brings_its_own_matrix_tasks() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2)
     pen.join(3)
     submission = pen.write(1, submit(spec("t", deferred=True)))
@@ -70,7 +70,7 @@ def test_late_winning_claim_brings_its_own_matrix_tasks() -> None:
 
 
 def test_expansion_and_result_share_one_event() -> None:
-    play = Play(spec("t", deferred=True), spec("after", "t"), present=())
+    play = SchedulerScenario(spec("t", deferred=True), spec("after", "t"), present=())
     (start,) = of(play.begin(), StartTask)
     combinations: tuple[TaskSpec, ...] = (spec("t (1)", job="t"), spec("t (2)", job="t"))
     effects = play.stage.handle(
@@ -82,7 +82,7 @@ def test_expansion_and_result_share_one_event() -> None:
 
 
 def test_oversized_expansion_fails_the_job_with_a_reason() -> None:
-    play = Play(spec("t", deferred=True), present=())
+    play = SchedulerScenario(spec("t", deferred=True), present=())
     (start,) = of(play.begin(), StartTask)
     combinations = tuple(spec(f"t ({number})", labels=(f"{number}" * 90,)) for number in range(TASKS_MAX))
     effects = play.stage.handle(

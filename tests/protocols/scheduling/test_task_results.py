@@ -8,18 +8,18 @@ from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Claim, Done, Release
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
-from protocols.building import Pen, claim, release, run_of, submit
-from protocols.play import LEASE_S, WORKERS, Play
-from protocols.stage import SCHEDULING, Stage, of, untimed
+from protocols.builders import EventBuilder, claim, release, run_of, submit
+from protocols.replica_harness import SCHEDULING, ReplicaHarness, of, untimed
+from protocols.scheduler_scenario import LEASE_S, WORKERS, SchedulerScenario
 
 
-def stopped(play: Play, number: int, other_claim: Event, *more: Event) -> Event:
+def stopped(play: SchedulerScenario, number: int, other_claim: Event, *more: Event) -> Event:
     """Write a worker's report that its daemon was killed while running the task."""
     op = replace(release(play.run, other_claim), stopped=True)
     return play.pen.write(number, op, parents=[other_claim, *more])
 
 
-def twice_stopped(play: Play, first: int, second: int) -> list[Event]:
+def twice_stopped(play: SchedulerScenario, first: int, second: int) -> list[Event]:
     """Return the events of two attempts, during both of which the worker was killed."""
     one = play.claim_of(first)
     one_stopped = stopped(play, first, one)
@@ -28,9 +28,9 @@ def twice_stopped(play: Play, first: int, second: int) -> list[Event]:
 
 
 def test_task_fails_after_two_members_were_killed_running_it() -> None:
-    play = Play(rank=0, attempt=3)
+    play = SchedulerScenario(rank=0, attempt=3)
     stage = play.stage
-    effects = stage.hear(*twice_stopped(play, *play.others)) + untimed(stage.wait(5.0))
+    effects = stage.deliver_events(*twice_stopped(play, *play.others)) + untimed(stage.wait(5.0))
     assert not of(effects, StartTask)
     ((_, done),) = stage.written(effects, Done)
     assert (done.status, done.attempt) == ("failure", 3)
@@ -41,8 +41,8 @@ def test_task_fails_after_two_members_were_killed_running_it() -> None:
 
 
 def test_retries_do_not_start_a_third_attempt() -> None:
-    play = Play(rank=0, attempt=3, retries=9)
-    effects = play.stage.hear(*twice_stopped(play, *play.others)) + untimed(play.stage.wait(5.0))
+    play = SchedulerScenario(rank=0, attempt=3, retries=9)
+    effects = play.stage.deliver_events(*twice_stopped(play, *play.others)) + untimed(play.stage.wait(5.0))
     assert not of(effects, StartTask)
     assert len(play.stage.written(effects, Done)) == 10
     run = play.stage.replica.state.run(play.run)
@@ -51,45 +51,45 @@ def test_retries_do_not_start_a_third_attempt() -> None:
 
 
 def test_one_member_killed_twice_does_not_fail_the_task() -> None:
-    play = Play(rank=0, attempt=3)
+    play = SchedulerScenario(rank=0, attempt=3)
     other = play.others[0]
-    effects = play.stage.hear(*twice_stopped(play, other, other)) + untimed(play.stage.wait(5.0))
+    effects = play.stage.deliver_events(*twice_stopped(play, other, other)) + untimed(play.stage.wait(5.0))
     assert [start.attempt for start in of(effects, StartTask)] == [3]
 
 
 def test_second_holder_has_a_grace_period_to_report_the_kill() -> None:
-    play = Play(rank=0, attempt=3)
+    play = SchedulerScenario(rank=0, attempt=3)
     stage, (first, second) = play.stage, play.others
     events = twice_stopped(play, first, second)
-    stage.hear(*events[:-1])
+    stage.deliver_events(*events[:-1])
     assert not of(untimed(stage.wait(1.25 * LEASE_S + 59.0)), StartTask)
-    effects = stage.hear(events[-1]) + untimed(stage.wait(0.5))
+    effects = stage.deliver_events(events[-1]) + untimed(stage.wait(0.5))
     assert [done.status for _, done in stage.written(effects, Done)] == ["failure"], "at once"
 
 
 def test_task_is_taken_over_after_the_grace_period() -> None:
-    play = Play(rank=0, attempt=3)
-    play.stage.hear(*twice_stopped(play, *play.others)[:-1])
+    play = SchedulerScenario(rank=0, attempt=3)
+    play.stage.deliver_events(*twice_stopped(play, *play.others)[:-1])
     at, start = play.stage.wait_for(StartTask, 200.0)
     assert (at, start.attempt) == (1.25 * LEASE_S + SCHEDULING.kill_report_timeout_s, 3)
 
 
 def test_kill_report_from_a_non_holder_is_ignored() -> None:
-    play = Play(rank=0, attempt=2)
+    play = SchedulerScenario(rank=0, attempt=2)
     first, second = play.others
     one = play.claim_of(first)
     events = [play.submission, one, stopped(play, first, one), stopped(play, second, one)]
-    effects = play.stage.hear(*events) + untimed(play.stage.wait(5.0))
+    effects = play.stage.deliver_events(*events) + untimed(play.stage.wait(5.0))
     assert [start.attempt for start in of(effects, StartTask)] == [2]
 
 
-def restarted(pen: Pen, *killed_during: Cid, me: int = 1) -> Stage:
+def restarted(pen: EventBuilder, *killed_during: Cid, me: int = 1) -> ReplicaHarness:
     """Return a restarted peer whose previous daemon was killed while holding these claims."""
-    return Stage(pen, me, settled=False, killed_during=killed_during)
+    return ReplicaHarness(pen, me, settled=False, killed_during=killed_during)
 
 
 def test_restarted_daemon_reports_the_kill() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     submission = pen.write(1, submit())
     old = pen.write(1, claim(run_of(submission)))
     stage = restarted(pen, old.cid)
@@ -101,7 +101,7 @@ def test_restarted_daemon_reports_the_kill() -> None:
 
 
 def test_kill_is_reported_even_after_a_takeover() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     for worker in WORKERS:
         pen.join(worker)
     submission = pen.write(1, submit())
@@ -117,7 +117,7 @@ def test_kill_is_reported_even_after_a_takeover() -> None:
 
 
 def test_kill_is_not_reported_for_a_finished_task() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     submission = pen.write(1, submit())
     old = pen.write(1, claim(run_of(submission)))
     pen.write(1, Done(run_of(submission), "t", 1, old.cid, "success", {}, None, 1, 2, ""))
@@ -126,7 +126,7 @@ def test_kill_is_not_reported_for_a_finished_task() -> None:
 
 
 def test_invalid_stopped_field_is_ignored_as_in_older_releases() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     submission = pen.write(1, submit())
     op = replace(release(run_of(submission), submission), stopped=True)
     value = op_to_value(op)

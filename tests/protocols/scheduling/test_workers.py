@@ -17,9 +17,9 @@ from coterie_protocols.scheduling.workers import (
 from coterie_protocols.stimuli import PolicyChanged, TaskEnded, TaskResult, WorkerLeft, WorkerWaiting
 from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, encode_message
 from coterie_protocols.sync.messages import ANNOUNCED_WORKERS_MAX
-from protocols.building import Pen, run_of, submit
-from protocols.play import LEASE_S, WORKERS
-from protocols.stage import SCHEDULING, Stage, broadcasts, of, ranking, scheduling, untimed
+from protocols.builders import EventBuilder, run_of, submit
+from protocols.replica_harness import SCHEDULING, ReplicaHarness, broadcasts, of, ranking, scheduling, untimed
+from protocols.scheduler_scenario import LEASE_S, WORKERS
 
 
 def task(*tags: str, priority: float = 3.0) -> Submit:
@@ -27,7 +27,7 @@ def task(*tags: str, priority: float = 3.0) -> Submit:
     return replace(submit(build_worker_task(tags), priority=priority), event="task")
 
 
-def request_task(stage: Stage, worker: int, *tags: str) -> list[Effect]:
+def request_task(stage: ReplicaHarness, worker: int, *tags: str) -> list[Effect]:
     """Request a task as a worker."""
     return stage.handle(WorkerWaiting(worker, worker, frozenset(tags)))
 
@@ -36,22 +36,22 @@ class WorkerHarness:
     """A founder that only submits, and three members that can have workers, one of which is under test."""
 
     def __init__(self, *tags: str, rank: int = 0) -> None:
-        self.pen = pen = Pen()
+        self.pen = pen = EventBuilder()
         for member in WORKERS:
             pen.join(member)
         before = list(pen.events)
         self.submission = pen.write(1, task(*tags))
         self.run = run_of(self.submission)
         self.ranking = ranking(pen, self.submission, WORKERS, "task")
-        self.stage = Stage(pen, self.ranking[rank], known=before)
+        self.stage = ReplicaHarness(pen, self.ranking[rank], known=before)
         self.others = [member for member in self.ranking if member != self.ranking[rank]]
         self.stage.connect(*self.others)
         self.stage.wait(5.0)
 
 
-def make_single_member(slots: int = 2) -> Stage:
+def make_single_member(slots: int = 2) -> ReplicaHarness:
     """Return the harness for a single-member coterie."""
-    return Stage(Pen(), 1, scheduling(slots=slots))
+    return ReplicaHarness(EventBuilder(), 1, scheduling(slots=slots))
 
 
 def started(effects: list[Effect]) -> list[int | None]:
@@ -121,7 +121,7 @@ def test_only_members_with_a_waiting_worker_are_candidates() -> None:
     harness = WorkerHarness("gpu", rank=2)
     stage = harness.stage
     request_task(stage, 1, "gpu")
-    assert started(stage.hear(harness.submission)) == [1], "nobody nearer has a worker that fits"
+    assert started(stage.deliver_events(harness.submission)) == [1], "nobody nearer has a worker that fits"
 
 
 def test_task_is_left_to_nearer_members_with_waiting_workers() -> None:
@@ -130,7 +130,7 @@ def test_task_is_left_to_nearer_members_with_waiting_workers() -> None:
     request_task(stage, 1, "gpu")
     stage.announce(harness.ranking[0], workers=(("gpu", "linux"),), slots=0)
     stage.announce(harness.ranking[1], workers=(("browser",),))
-    assert not started(stage.hear(harness.submission))
+    assert not started(stage.deliver_events(harness.submission))
     at, start = stage.wait_for(StartTask)
     assert (at, start.worker) == (pytest.approx(SCHEDULING.stagger_s), 1)
 
@@ -140,7 +140,7 @@ def test_members_whose_workers_are_busy_take_different_tasks_from_one_queue() ->
     stage, other = harness.stage, harness.others[0]
     stage.announce(other, busy_workers=((),))
     queue = [harness.submission, *(harness.pen.write(1, task()) for _ in range(12))]
-    stage.hear(*queue)
+    stage.deliver_events(*queue)
     stage.wait(5.0)
     nearest_runs = {
         run_of(submission)
@@ -155,7 +155,7 @@ def test_members_whose_workers_are_busy_take_different_tasks_from_one_queue() ->
 def test_busy_and_waiting_workers_are_announced_separately() -> None:
     harness = WorkerHarness()
     stage = harness.stage
-    stage.hear(harness.submission)
+    stage.deliver_events(harness.submission)
     effects = [*request_task(stage, 1), *request_task(stage, 2, "gpu"), *untimed(stage.wait(1.0))]
     assert (broadcasts(effects)[-1].workers, broadcasts(effects)[-1].busy_workers) == ((("gpu",),), ((),))
 
@@ -172,7 +172,7 @@ def test_unsettled_claim_is_released_when_its_worker_leaves() -> None:
     stage = harness.stage
     request_task(stage, 1)
     stage.disconnect(harness.others[0])  # after a presence change, claims must settle before they start
-    assert not started(stage.hear(harness.submission))
+    assert not started(stage.deliver_events(harness.submission))
     (held,) = stage.replica.scheduler.held.values()
     assert held.worker == 1
     effects = stage.handle(WorkerLeft(1))
@@ -185,7 +185,7 @@ def test_task_of_an_offline_member_goes_to_the_next_worker() -> None:
     harness = WorkerHarness()
     stage, holder = harness.stage, harness.others[0]
     other_claim = harness.pen.write(holder, Claim(harness.run, "task", 1, None, {}), parents=[harness.submission])
-    stage.hear(harness.submission, other_claim)
+    stage.deliver_events(harness.submission, other_claim)
     request_task(stage, 1)
     at, start = stage.wait_for(StartTask)
     assert (round(at, 3), start.attempt, start.worker) == (1.25 * LEASE_S, 2, 1)
@@ -212,7 +212,7 @@ def test_at_most_once_task_fails_with_its_worker(restarted: bool) -> None:
     request_task(stage, 1)
     _, start = stage.wait_for(StartTask)
     if restarted:
-        stage = Stage(stage.pen, 1)
+        stage = ReplicaHarness(stage.pen, 1)
     else:
         stage.handle(TaskEnded(run, "task", start.claim, None, "its worker has ended"))
     assert not of(request_task(stage, 2), StartTask)
@@ -223,9 +223,9 @@ def test_at_most_once_task_fails_with_its_worker(restarted: bool) -> None:
 
 
 def test_workers_require_the_work_role() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "submit")
-    stage = Stage(pen, 2)
+    stage = ReplicaHarness(pen, 2)
     (reply,) = of(request_task(stage, 1), Reply)
     assert isinstance(reply.error, NotAllowed)
     assert not of(stage.handle_submission(task())[1], StartTask)

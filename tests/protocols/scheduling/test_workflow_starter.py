@@ -11,8 +11,8 @@ from coterie_protocols.effects import Effect, Reply, StartWorkflow
 from coterie_protocols.scheduling.assignment import hash_task, rank
 from coterie_protocols.scheduling.workflow_starter import ATTEMPTS_MAX, CATCH_UP_MAX, RETRY_S, SYNC_GRACE_PERIOD_S
 from coterie_protocols.stimuli import RegistrationChanged, RunSubmitted, TriggerFilteredOut
-from protocols.building import PLAN, Pen, claim, done, key, spec, submit
-from protocols.stage import Stage, Timed, of, scheduling, untimed
+from protocols.builders import PLAN, EventBuilder, claim, done, key, spec, submit
+from protocols.replica_harness import ReplicaHarness, Timed, of, scheduling, untimed
 
 MINUTE_MS = 60_000
 EVERY_MINUTE = (("* * * * *", "UTC"),)
@@ -26,13 +26,15 @@ def register(missed: MissedRunPolicy = "latest", overlap: OverlapPolicy = "allow
     return replace(op, **changes)
 
 
-def make_harness(op: Register, *, members: int = 1, me: int = 1, registered_ms: int = T0, wall_ms: int = T0) -> Stage:
+def make_harness(
+    op: Register, *, members: int = 1, me: int = 1, registered_ms: int = T0, wall_ms: int = T0
+) -> ReplicaHarness:
     """Return a peer without slots in a coterie that has a registered workflow."""
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, members + 1):
         pen.join(number)
     pen.write(1, op, time_ms=registered_ms)
-    return Stage(pen, me, scheduling(slots=0), wall_ms=wall_ms)
+    return ReplicaHarness(pen, me, scheduling(slots=0), wall_ms=wall_ms)
 
 
 def starts(happened: Timed) -> list[tuple[float, str]]:
@@ -45,7 +47,7 @@ def run_for(start: StartWorkflow) -> Submit:
     return replace(submit(NOWHERE, workflow="nightly"), event=start.event, trigger_key=start.trigger_key)
 
 
-def launch(stage: Stage, happened: Timed) -> list[Effect]:
+def launch(stage: ReplicaHarness, happened: Timed) -> list[Effect]:
     """Submit a run for each workflow start, as the shell does."""
     effects: list[Effect] = []
     for start in of(untimed(happened), StartWorkflow):
@@ -90,7 +92,7 @@ def test_existing_run_for_a_trigger_prevents_another_start() -> None:
     stage.connect(nearest)
     stage.wait(55.0)
     op = replace(submit(NOWHERE), event="schedule", trigger_key=TriggerKey("nightly", tick(1)))
-    stage.hear(stage.pen.write(nearest, op, time_ms=T0 + MINUTE_MS), by=nearest)
+    stage.deliver_events(stage.pen.write(nearest, op, time_ms=T0 + MINUTE_MS), by=nearest)
     assert starts(stage.wait(50.0)) == []
 
 
@@ -152,7 +154,7 @@ def test_all_catches_up_every_run_in_sequence() -> None:
     assert keys[2:] == [tick(2), tick(3)]
 
 
-def finish(stage: Stage, start: StartWorkflow) -> list[Effect]:
+def finish(stage: ReplicaHarness, start: StartWorkflow) -> list[Effect]:
     """Claim and finish the task of the run for `start`."""
     run = stage.replica.state.get_run_for_trigger(start.trigger_key)
     assert run is not None
@@ -160,7 +162,7 @@ def finish(stage: Stage, start: StartWorkflow) -> list[Effect]:
     taken: Event = stage.pen.write(1, claim(run.id), time_ms=now_ms)
     ended = stage.pen.write(1, done(run.id, taken), time_ms=now_ms)
     stage.saved.update({taken.cid: taken, ended.cid: ended})
-    return stage.hear(taken, ended)
+    return stage.deliver_events(taken, ended)
 
 
 def test_catch_up_is_bounded() -> None:
@@ -250,8 +252,8 @@ def test_workflow_run_triggers_on_each_status_change() -> None:
     run = of(stage.handle(RunSubmitted(1, submit(NOWHERE))), Reply)[0].run
     assert run is not None
     taken = stage.pen.write(1, claim(run), time_ms=stage.instant().wall_ms)
-    begun = stage.hear(taken)
-    ended = stage.hear(stage.pen.write(1, done(run, taken), time_ms=stage.instant().wall_ms))
+    begun = stage.deliver_events(taken)
+    ended = stage.deliver_events(stage.pen.write(1, done(run, taken), time_ms=stage.instant().wall_ms))
     assert [(item.subject, item.action) for item in of([*begun, *ended], StartWorkflow)] == [
         (run, "in_progress"),
         (run, "completed"),
@@ -265,7 +267,7 @@ def test_invalidated_run_triggers_nothing() -> None:
     parents = stage.pen.heads()
     competing = [stage.pen.write(author, op, parents=parents, time_ms=T0 + 9_000) for author in (1, 2)]
     stage.saved[competing[0].cid] = competing[0]
-    effects = stage.learn(*competing, by=2) + untimed(stage.wait(5.0))
+    effects = stage.sync_events(*competing, by=2) + untimed(stage.wait(5.0))
     (valid_run,) = [run.id for run in stage.replica.state.runs if not run.invalidation]
     assert {start.subject for start in of(effects, StartWorkflow)} == {valid_run}
 
@@ -282,10 +284,10 @@ def test_workflow_run_chain_stops_at_depth_three() -> None:
 
 
 def test_an_observer_starts_nothing() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     pen.join(2, "observe")
     pen.write(1, register(), time_ms=T0)
-    assert starts(Stage(pen, 2, scheduling(slots=0), wall_ms=T0).wait(300.0)) == []
+    assert starts(ReplicaHarness(pen, 2, scheduling(slots=0), wall_ms=T0).wait(300.0)) == []
 
 
 def test_shared_workflow_is_started_only_by_its_author() -> None:

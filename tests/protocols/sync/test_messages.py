@@ -46,10 +46,10 @@ from coterie_protocols.sync.requests import (
     decode_request_untrusted,
     encode_request,
 )
-from protocols.building import Pen, key
-from protocols.mangling import EVENT_LINK, cut, flipped, spoilt
+from protocols.builders import EventBuilder, key
+from protocols.mangling import EVENT_LINK, generate_bit_flips, generate_corruptions, generate_truncations
 
-pen = Pen()
+pen = EventBuilder()
 two = pen.join(2)
 HAVE = shorten_frontier({key(1).peer_id: Tip(1, pen.genesis.cid), key(2).peer_id: Tip(1, two.cid)})
 ANNOUNCEMENT = Announcement(
@@ -137,14 +137,14 @@ def encoded(value: object) -> bytes:
 
 @pytest.mark.parametrize(("decode", "data"), ENCODED_SAMPLES)
 def test_rejects_any_truncation(decode: Decode, data: bytes) -> None:
-    for corrupted in cut(data):
+    for corrupted in generate_truncations(data):
         with pytest.raises(BadMessage):
             decode(corrupted)
 
 
 @pytest.mark.parametrize(("decode", "data"), ENCODED_SAMPLES)
 def test_bit_flips_are_rejected_or_round_trip(decode: Decode, data: bytes) -> None:
-    for corrupted in flipped(data):
+    for corrupted in generate_bit_flips(data):
         try:
             decoded = decode(corrupted)
         except BadMessage:
@@ -154,7 +154,7 @@ def test_bit_flips_are_rejected_or_round_trip(decode: Decode, data: bytes) -> No
 
 @pytest.mark.parametrize(("decode", "data"), ENCODED_SAMPLES)
 def test_corrupted_fields_are_rejected_or_round_trip(decode: Decode, data: bytes) -> None:
-    for corrupted in spoilt(decode_value_untrusted(data, FRAME_BYTES_MAX)):
+    for corrupted in generate_corruptions(decode_value_untrusted(data, FRAME_BYTES_MAX)):
         try:
             decoded = decode(encode(corrupted))
         except BadMessage:

@@ -21,8 +21,8 @@ from coterie_protocols.sync.peer_exchange import (
     decode_peer_record_untrusted,
     sign_peer_record,
 )
-from protocols.building import Pen, key
-from protocols.stage import Stage, of, scheduling, sends
+from protocols.builders import EventBuilder, key
+from protocols.replica_harness import ReplicaHarness, of, scheduling, sends
 
 ADDRESS = "/ip4/192.0.2.7/tcp/7411"
 MEMBERS = frozenset(key(number).peer_id for number in range(1, 40))
@@ -123,17 +123,17 @@ def test_rejects_an_invalid_signature() -> None:
         exchange(1).receive_records(PeerRecords((record(2)[:-1] + b"\0",)))
 
 
-def make_harness(count: int) -> Stage:
+def make_harness(count: int) -> ReplicaHarness:
     """Return a harness for a coterie of `count` members, with none connected."""
-    pen = Pen()
+    pen = EventBuilder()
     for number in range(2, count + 1):
         pen.join(number)
-    return Stage(pen, 1, scheduling(slots=0))
+    return ReplicaHarness(pen, 1, scheduling(slots=0))
 
 
-def send_records(stage: Stage, by: int, *records: bytes) -> list[RememberAddresses]:
+def send_records(stage: ReplicaHarness, by: int, *records: bytes) -> list[RememberAddresses]:
     """Deliver peer records and return the addresses that the replica stores for dialing."""
-    effects = stage.tell(by, PeerRecords(records))
+    effects = stage.deliver_message(by, PeerRecords(records))
     assert not of(effects, Disconnect)
     return of(effects, RememberAddresses)
 
@@ -144,7 +144,7 @@ def test_only_members_are_dialed() -> None:
     (remember,) = send_records(stage, 2, record(3), record(9))
     assert remember == RememberAddresses(key(3).peer_id, ("/ip4/192.0.2.3/tcp/1",), record(3))
     entry = stage.pen.join(9)
-    (late,) = of(stage.hear(entry, by=2), RememberAddresses)
+    (late,) = of(stage.deliver_events(entry, by=2), RememberAddresses)
     assert late.peer == key(9).peer_id
 
 
@@ -153,8 +153,10 @@ def test_new_member_is_introduced_to_all_others_once() -> None:
     stage.connect(2, 3, 4)
     sent = Events((stage.pen.entries[4].data,)), PeerRecords((record(4),))
     others = sorted([key(2).peer_id, key(3).peer_id])
-    assert sends(stage.tell(4, PeerRecords((record(4),)))) == [(peer, item) for peer in others for item in sent]
-    assert not sends(stage.tell(4, PeerRecords((record(4, 2),)))), "it announces address changes itself"
+    assert sends(stage.deliver_message(4, PeerRecords((record(4),)))) == [
+        (peer, item) for peer in others for item in sent
+    ]
+    assert not sends(stage.deliver_message(4, PeerRecords((record(4, 2),)))), "it announces address changes itself"
 
 
 def test_announced_address_takes_precedence_over_a_record() -> None:
@@ -168,7 +170,7 @@ def test_announced_address_takes_precedence_over_a_record() -> None:
 def test_forged_record_disconnects_the_sender() -> None:
     stage = make_harness(3)
     stage.connect(2)
-    effects = stage.tell(2, PeerRecords((record(3)[:-1] + b"\0",)))
+    effects = stage.deliver_message(2, PeerRecords((record(3)[:-1] + b"\0",)))
     assert [item.peer for item in of(effects, Disconnect)] == [key(2).peer_id]
     assert not of(effects, RememberAddresses)
 

@@ -6,7 +6,7 @@ from random import Random
 from coterie_protocols.clock.clock import Clock, EmptyEventReader
 from coterie_protocols.clock.event import hash_author, shorten_frontier
 from coterie_protocols.sync.sync import RECOVER_S_MAX, StartupRecovery, SyncScheduler, build_sync_response
-from protocols.building import Pen, key
+from protocols.builders import EventBuilder, key
 
 A, B = key(1).peer_id, key(2).peer_id
 
@@ -67,7 +67,7 @@ def test_chooses_a_peer_without_an_outstanding_request() -> None:
 
 
 def test_response_covers_forked_logs_only_if_fingerprints_differ() -> None:
-    pen = Pen()
+    pen = EventBuilder()
     root = pen.join(2)
     pen.write(2, prev=root, time_ms=1)
     pen.write(2, prev=root, parents=[root], time_ms=2)

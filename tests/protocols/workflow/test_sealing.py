@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, open_sealed_untrusted, seal
-from protocols.building import key
+from protocols.builders import key
 
 RANDOM = bytes(range(RANDOM_BYTES))
 SUBMITTER, WORKER, OTHER, STRANGER = (key(number) for number in range(1, 5))

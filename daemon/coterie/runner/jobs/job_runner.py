@@ -219,8 +219,7 @@ class JobRunner:
         log.handle_line(f"Isolation: {isolation}")
         if isolation.problem:
             log.handle_line(
-                f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: "
-                f"{isolation.remedy}"
+                f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
         repository = request.config.submission.git.get("repository", "")
         env = prepare_job_environment(request.config.workspace, request.config.base_env, isolation.confinement)

@@ -31,8 +31,8 @@ from coterie_protocols.sync.message_encoding import (
     encode_message,
 )
 from coterie_protocols.sync.messages import Announcement, MemberUsage, Message, SyncDone
-from protocols.building import Pen, key
-from protocols.naive import Naive
+from protocols.builders import EventBuilder, key
+from protocols.naive import ReferenceState
 
 T = TypeVar("T", bound=Effect)
 O = TypeVar("O", bound=Op)  # noqa: E741
@@ -50,7 +50,7 @@ def digests_of(events: Iterable[Event], author: PeerId, after: int, until: int) 
     )
 
 
-class Shelf:
+class StagedEventStore:
     """An in-memory store for staged events."""
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class Shelf:
         return digests_of(self.events.values(), author, after, until)
 
 
-class Stage:
+class ReplicaHarness:
     """A started replica that has the pen's events and, by default, has finished startup recovery.
 
     Its own events are appended to the pen, so that other peers can use them as parents. Times are seconds since the
@@ -76,7 +76,7 @@ class Stage:
 
     def __init__(
         self,
-        pen: Pen,
+        pen: EventBuilder,
         me: int,
         scheduling: SchedulerSettings = SCHEDULING,
         *,
@@ -94,7 +94,7 @@ class Stage:
         self.settings = ReplicaSettings(
             f"peer {me}", scheduling, recover_timeout_s=recover_timeout_s, keeps_pruned_runs=keeps_all
         )
-        self.aside = Shelf()
+        self.aside = StagedEventStore()
         self.replica = Replica(key(me), pen.coterie, self, self.settings, Random(0), self.aside)
         self.replica.clock.start_from(forgotten_by)
         events = pen.events if known is None else known
@@ -220,16 +220,16 @@ class Stage:
         )
         return self.handle(GossipReceived(key(peer).peer_id, encode_message(announcement)))
 
-    def hear(self, *events: Event, by: int = 1) -> list[Effect]:
+    def deliver_events(self, *events: Event, by: int = 1) -> list[Effect]:
         """Deliver events from a peer."""
         return self.frame(by, encode_events([event.data for event in events]))
 
-    def learn(self, *events: Event, by: int = 1) -> list[Effect]:
+    def sync_events(self, *events: Event, by: int = 1) -> list[Effect]:
         """Deliver events from a peer, followed by SyncDone."""
-        effects = self.hear(*events, by=by)
-        return effects + self.tell(by, SyncDone((), self.replica.clock.fingerprint, reply_requested=False))
+        effects = self.deliver_events(*events, by=by)
+        return effects + self.deliver_message(by, SyncDone((), self.replica.clock.fingerprint, reply_requested=False))
 
-    def tell(self, peer: int, message: Message) -> list[Effect]:
+    def deliver_message(self, peer: int, message: Message) -> list[Effect]:
         """Deliver a message from a peer."""
         return self.frame(peer, encode_message(message))
 
@@ -272,9 +272,11 @@ def sends(effects: Iterable[Effect]) -> list[tuple[PeerId, Message]]:
     return [(effect.peer, decode_frame_untrusted(effect.data)) for effect in of(effects, Send)]
 
 
-def ranking(pen: Pen, submission: Event, workers: Sequence[int], task: str = "t", attempt: int = 1) -> list[int]:
+def ranking(
+    pen: EventBuilder, submission: Event, workers: Sequence[int], task: str = "t", attempt: int = 1
+) -> list[int]:
     """Return the workers, nearest to the task first."""
-    model = Naive([*pen.events, submission])
+    model = ReferenceState([*pen.events, submission])
     run = model.run(next(id for id, (event, _) in model.runs().items() if event.cid == submission.cid))
     return sorted(workers, key=lambda worker: run.order(task, attempt, key(worker).peer_id))
 

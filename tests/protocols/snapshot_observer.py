@@ -17,7 +17,7 @@ NEVER_CHANGE: Final = (Event, Header, Member, AdminAction, *get_args(Op))
 CLOCK, STATE = -1, -2
 
 
-class KeptObserver:
+class ObserverSnapshot:
     """A snapshot of an observer."""
 
     def __init__(self, observer: Observer) -> None:
@@ -27,7 +27,7 @@ class KeptObserver:
         writer.dump((observer.clock.export_state(), vars(observer.state)))
         self._data, self._shared = file.getvalue(), writer.shared
 
-    def go_on(self) -> Observer:
+    def restore(self) -> Observer:
         """Return a new observer restored from the snapshot."""
         observer = Observer(self._coterie)
         observer.stored = dict(self._stored)

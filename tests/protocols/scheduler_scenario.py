@@ -5,14 +5,14 @@ from coterie_protocols.clock.ops import ExecutionGuarantee, Status, TaskSpec
 from coterie_protocols.effects import Effect, StartTask
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import TaskEnded, TaskResult
-from protocols.building import Pen, claim, run_of, submit
-from protocols.stage import SCHEDULING, Stage, ranking
+from protocols.builders import EventBuilder, claim, run_of, submit
+from protocols.replica_harness import SCHEDULING, ReplicaHarness, ranking
 
 WORKERS = (2, 3, 4)
 LEASE_S = SCHEDULING.lease_s
 
 
-class Play:
+class SchedulerScenario:
     """A founder that only submits, and three workers. The worker under test has the given rank for task `t`."""
 
     def __init__(
@@ -26,26 +26,28 @@ class Play:
         first: str = "t",
         attempt: int = 1,
     ) -> None:
-        self.pen = pen = Pen()
+        self.pen = pen = EventBuilder()
         for worker in WORKERS:
             pen.join(worker)
         before = list(pen.events)
         self.submission = pen.write(1, submit(*tasks, care=care, retries=retries))
         self.run = run_of(self.submission)
         self.ranking = ranking(pen, self.submission, WORKERS, first, attempt)
-        self.stage = Stage(pen, self.ranking[rank], settings, known=before)
+        self.stage = ReplicaHarness(pen, self.ranking[rank], settings, known=before)
         self.others = [worker for at, worker in enumerate(self.ranking) if at != rank]
         self.stage.connect(*(self.ranking[at] for at in present if at != rank))
         self.stage.wait(5.0)
 
     def begin(self) -> list[Effect]:
         """Deliver the submission."""
-        return self.stage.hear(self.submission)
+        return self.stage.deliver_events(self.submission)
 
     def starts(self, seconds: float) -> list[tuple[float, str, int]]:
         """Return (time, task, attempt) for each task that starts within `seconds`."""
         start = self.stage.now
-        timed_effects = [(0.0, effect) for effect in self.stage.hear(self.submission)] + self.stage.wait(seconds)
+        timed_effects = [(0.0, effect) for effect in self.stage.deliver_events(self.submission)] + self.stage.wait(
+            seconds
+        )
         return [
             (round(at - start if at else 0.0, 3), effect.task, effect.attempt)
             for at, effect in timed_effects
@@ -58,7 +60,7 @@ class Play:
         return self.pen.write(peer, claim(self.run, task, attempt, supersedes), parents=parents)
 
 
-def result(play: Stage, start: StartTask, status: Status = "success") -> list[Effect]:
+def report_result(play: ReplicaHarness, start: StartTask, status: Status = "success") -> list[Effect]:
     """Report that the runner finished the task."""
     ended = TaskEnded(start.run, start.task, start.claim, TaskResult(status))
     return play.handle(ended)

@@ -133,20 +133,20 @@ def cancel(run: RunId, task: str = "") -> Cancel:
     return Cancel(run, "enough", task)
 
 
-def _founded_before(founder: SigningKey) -> Event:
+def _make_legacy_genesis(founder: SigningKey) -> Event:
     """Build a genesis event without the `rules` op."""
     ops = (Genesis("home", bytes(16)),)
     return write_event(founder, coterie=None, seq=1, prev=None, parents=(), lamport=1, time_ms=0, ops=ops)
 
 
-class Pen:
+class EventBuilder:
     """A builder for the events of one coterie, stored in causal order. Authors are identified by their key numbers."""
 
     def __init__(self, founder: int = 1, *, rules: bool = True, recovery: int | None = None) -> None:
         """Create a coterie. With `rules=False`, use the genesis format of the first release."""
         recovery_id = None if recovery is None else key(recovery).peer_id
         genesis = create_genesis(key(founder), "home", bytes(16), 0, recovery_id)
-        self.genesis = genesis if rules else _founded_before(key(founder))
+        self.genesis = genesis if rules else _make_legacy_genesis(key(founder))
         self.events = [self.genesis]
         self.last: dict[PeerId, Event] = {key(founder).peer_id: self.genesis}
         self.entries: dict[int, Event] = {founder: self.genesis}
@@ -263,7 +263,7 @@ class Pen:
         """Remove a member. Its events up to `last` (by default, all of them) remain valid."""
         last = last or self.last[key(member).peer_id]
         parent_events = self.heads()[:7] if parents is None else parents
-        op = Remove(key(member).peer_id, last.header.seq, last.cid, "why not", self.kept(keep))
+        op = Remove(key(member).peer_id, last.header.seq, last.cid, "why not", self.get_entry_prefixes(keep))
         return self.write(author, op, parents=[last, *parent_events], prev=prev)
 
     def set_roles(
@@ -280,10 +280,10 @@ class Pen:
         last = last or self.last[key(member).peer_id]
         parent_events = self.heads()[:7] if parents is None else parents
         earlier = tuple(event.cid for event in after)
-        op = SetRoles(key(member).peer_id, roles, last.header.seq, last.cid, earlier, self.kept(keep))
+        op = SetRoles(key(member).peer_id, roles, last.header.seq, last.cid, earlier, self.get_entry_prefixes(keep))
         return self.write(author, op, parents=[last, *parent_events])
 
-    def kept(self, members: Sequence[int]) -> frozenset[bytes]:
+    def get_entry_prefixes(self, members: Sequence[int]) -> frozenset[bytes]:
         """Return the entry prefixes of the given members."""
         return frozenset(get_entry_prefix(self.entries[member].cid) for member in members)
 
@@ -314,7 +314,7 @@ def seal_bytes(signer: SigningKey, signed: bytes, *, domain: bytes = DOMAIN) -> 
     return bytes(((signed[0] + 1) % 256,)) + signed[1:] + TAIL + signer.sign(domain + signed)
 
 
-def write_unknown(pen: Pen, author: int, ops: Sequence[Value]) -> Event:
+def write_unknown(pen: EventBuilder, author: int, ops: Sequence[Value]) -> Event:
     """Write an event with arbitrary op maps that follows all heads."""
     model = pen.write(author)
     data = seal(key(author), {**raw_body(model), "ops": list(ops)})
