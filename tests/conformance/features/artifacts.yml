@@ -1,4 +1,4 @@
-# Files pass from job to job.
+# Artifacts pass files between jobs.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# A step may go on in the background, to be waited for or cancelled.
+# A step can run in the background, and can later be awaited or cancelled.
 on: push
 jobs:
   a:

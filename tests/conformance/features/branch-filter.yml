@@ -1,4 +1,4 @@
-# Filters of branches, tags and paths decide whether a push starts the workflow.
+# Branch, tag and path filters determine whether a push triggers the workflow.
 on: {push: {branches: [release]}}
 jobs:
   a: {runs-on: ubuntu-latest, steps: [{run: "true"}]}

@@ -1,4 +1,4 @@
-# What one run or job saves, later ones restore by key or by its beginning.
+# Later runs and jobs restore a saved cache by exact key or by key prefix.
 on: push
 jobs:
   a:

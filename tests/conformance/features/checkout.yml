@@ -1,4 +1,4 @@
-# The commit as a git repository with its history; what is changed and not committed yet is in place too.
+# The commit is checked out as a git repository with its history, including uncommitted changes.
 on: push
 jobs:
   a:

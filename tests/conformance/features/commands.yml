@@ -1,4 +1,4 @@
-# Commands in the output: masks, groups, errors with file and line, stop-commands.
+# Workflow commands: masks, groups, errors with file and line, stop-commands.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# Composite actions: inputs with defaults, outputs also after a failure, a steps context of their own.
+# Composite actions: inputs with defaults, outputs even after a failure, and a separate steps context.
 on: push
 jobs:
   a:

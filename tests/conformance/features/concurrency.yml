@@ -1,4 +1,4 @@
-# One job of a group runs and one waits; a newer one takes the place of the one that waits.
+# One job per group runs and one is pending; a newer job replaces the pending one.
 # ends: a=success b=cancelled c=success
 # run: cancelled
 on: push

@@ -1,4 +1,4 @@
-# github, runner, job, strategy and the variables that scripts read.
+# The github, runner, job and strategy contexts, and the default environment variables.
 on: push
 jobs:
   a:

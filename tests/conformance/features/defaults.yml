@@ -1,4 +1,4 @@
-# Shell and folder of `run` steps: the workflow's, then the job's, then the step's own.
+# Shell and working directory of `run` steps: the step overrides the job, which overrides the workflow.
 on: push
 defaults: {run: {working-directory: /usr}}
 jobs:

@@ -1,4 +1,4 @@
-# Inputs of workflow_dispatch have types and defaults; `inputs` keeps booleans, github.event.inputs has texts.
+# workflow_dispatch inputs have types and defaults; `inputs` preserves booleans, github.event.inputs has strings.
 # event: workflow_dispatch
 on:
   workflow_dispatch:

@@ -1,4 +1,4 @@
-# The step runs in a container, with `entrypoint` and `args` of its own.
+# The step runs in a container, with its own `entrypoint` and `args`.
 # needs: engine
 on: push
 jobs:

@@ -1,4 +1,4 @@
-# Steps see the variables of workflow, job and step, the nearest first; the `env` context has these alone.
+# Step variables override job variables, which override workflow variables; the `env` context contains only these.
 on: push
 env: {A: workflow, B: workflow, C: workflow}
 jobs:

@@ -1,4 +1,4 @@
-# GITHUB_ENV, GITHUB_OUTPUT and GITHUB_PATH count for the steps that follow; NODE_OPTIONS is refused.
+# GITHUB_ENV, GITHUB_OUTPUT and GITHUB_PATH apply to subsequent steps; NODE_OPTIONS is rejected.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# case() gives the value that follows the first condition that is true.
+# case() returns the value that follows the first true condition.
 on: push
 jobs:
   a: {runs-on: ubuntu-latest, steps: [{run: "[ ${{ case(false, 'a', true, 'b', 'c') }} = b ]"}]}

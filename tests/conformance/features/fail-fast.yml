@@ -1,4 +1,4 @@
-# The first cell that fails cancels the others, unless fail-fast is false.
+# The first matrix job to fail cancels the others, unless fail-fast is false.
 # ends: cell (1)=failure cell (2)=cancelled free (1)=failure free (2)=success
 on: push
 jobs:

@@ -1,4 +1,4 @@
-# hashFiles is the hash of the files' hashes.
+# hashFiles returns the hash of the individual file hashes.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# JavaScript actions: pre, main, post, with state; they run on the node that the machine has.
+# JavaScript actions: pre, main and post, with saved state. They use the machine's installed Node.js.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# The steps of the job run in a container of its own.
+# The job's steps run in a dedicated container.
 # needs: engine
 on: push
 jobs:

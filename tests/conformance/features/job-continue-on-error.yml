@@ -1,4 +1,4 @@
-# The run goes on as if the job had succeeded.
+# The run continues as if the job had succeeded.
 # ends: a=failure b=success
 # run: success
 on: push

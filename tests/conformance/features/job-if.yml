@@ -1,4 +1,4 @@
-# A condition of a job reads github, inputs, vars and needs; without a status function it asks for success() too.
+# A job condition can read github, inputs, vars and needs; without a status function, success() is implied.
 # ends: no=skipped yes=success bad=failure after=skipped
 on: push
 jobs:

@@ -1,4 +1,4 @@
-# Outputs go to the jobs that need the job; those that hold a secret are left out.
+# Outputs are passed to dependent jobs; outputs that contain a secret are omitted.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# A job beyond its time is cancelled; steps with `always()` still run.
+# A job that times out is cancelled; steps with `always()` still run.
 # ends: a=cancelled b=success
 # run: cancelled
 on: push

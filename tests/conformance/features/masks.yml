@@ -1,4 +1,4 @@
-# A secret is hidden whole, by its lines, and as base64.
+# A secret is masked in full, line by line, and in base64 form.
 # options: --secret KEY=hush-hush-hush
 # hides: hush|aHVza
 on: push

@@ -1,4 +1,4 @@
-# Excluded cells match in part, included ones extend all that they do not contradict, else they are cells of their own.
+# `exclude` matches partially; `include` extends every combination it does not conflict with, or else adds a new one.
 on: push
 jobs:
   cells:

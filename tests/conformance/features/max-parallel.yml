@@ -1,4 +1,4 @@
-# No more cells than this run at a time.
+# At most `max-parallel` matrix jobs run at a time.
 on: push
 jobs:
   cell:

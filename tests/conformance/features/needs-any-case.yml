@@ -1,4 +1,4 @@
-# Job ids are compared without regard to case.
+# Job IDs are case-insensitive.
 on: push
 jobs:
   Build: {runs-on: ubuntu-latest, outputs: {X: "1"}, steps: [{run: "true"}]}

@@ -1,4 +1,4 @@
-# A job waits for its own needs and for nothing else.
+# A job waits only for its own needs.
 on: push
 jobs:
   slow: {runs-on: ubuntu-latest, steps: [{run: "for i in $(seq 100); do [ -e $DIR/b ] && exit; sleep 0.1; done; exit 1"}]}

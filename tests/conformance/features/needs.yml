@@ -1,4 +1,4 @@
-# A job starts when its own needs have ended, and is skipped where one failed or was skipped, unless its `if` says more.
+# A job starts when its needs finish. It is skipped if one failed or was skipped, unless its `if` overrides that.
 # ends: broken=failure follower=skipped next=skipped tidy=success alarm=success
 on: push
 jobs:

@@ -1,4 +1,4 @@
-# What needs a container is never run without one.
+# A job or step that requires a container never runs without one.
 # setting: COTERIE_CONTAINER_ENGINE=none
 # ends: a=cancelled, b=cancelled
 # run: failure

@@ -1,4 +1,4 @@
-# What a compiler prints becomes an error with file and line.
+# A problem matcher turns compiler output into an error annotation with file and line.
 # shows: "file": "matcher.json", "line": 1
 on: push
 jobs:

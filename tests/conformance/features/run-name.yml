@@ -1,4 +1,4 @@
-# A run, a job and a step may be named by expressions.
+# Run, job and step names can contain expressions.
 run-name: Push by ${{ github.actor }}
 on: push
 jobs:

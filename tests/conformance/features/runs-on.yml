@@ -1,4 +1,4 @@
-# A job runs where all its labels are served.
+# A job runs on a worker that has all of its labels.
 # ends: here=success elsewhere=cancelled
 on: push
 jobs:

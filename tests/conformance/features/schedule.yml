@@ -1,4 +1,4 @@
-# A schedule may have a time zone; `github.event.schedule` is its text.
+# A schedule can have a time zone; `github.event.schedule` is its cron expression.
 # event: schedule
 on: {schedule: [{cron: "30 5 * * 1-5", timezone: Europe/Berlin}]}
 jobs:

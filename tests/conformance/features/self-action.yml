@@ -1,4 +1,4 @@
-# An action of the same repository is named by its path from the top, and needs no checkout.
+# An action in the same repository is referenced by its path from the root, and needs no checkout.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# Services run beside the job; steps reach their ports at localhost, and those in a container by name.
+# Services run alongside the job; steps reach them at localhost, or by name from inside a container.
 # needs: engine
 on: push
 jobs:

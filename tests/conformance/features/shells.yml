@@ -1,4 +1,4 @@
-# Shells: bash (with pipefail only where it is named), sh, python, pwsh, and any command with {0}.
+# Shells: bash (with pipefail only if specified explicitly), sh, python, pwsh, and any command with {0}.
 on: push
 jobs:
   a:

@@ -1,4 +1,4 @@
-# `outcome` is what happened, `conclusion` what counts; `if` reads both, also of steps that were skipped.
+# `outcome` is the result before continue-on-error, `conclusion` after it; `if` reads both, even for skipped steps.
 on: push
 jobs:
   a:

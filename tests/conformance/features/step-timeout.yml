@@ -1,4 +1,4 @@
-# A step beyond its time fails; the steps after it are for `failure()` and `always()`.
+# A step that times out fails; subsequent steps run only with `failure()` or `always()`.
 # ends: a=failure b=success
 on: push
 jobs:

@@ -1,4 +1,4 @@
-// Section 6: who was removed, or has other roles now, and what of that counts.
+// Section 6: member removals and role changes, and which of them are valid.
 
 import { inOrder, isUpTo } from './clock.js'
 import { cidBytes } from './values.js'
@@ -18,7 +18,7 @@ function recoveryKeysIn (clock) {
     .flatMap((event) => event.ops.filter(({ op }) => op === 'recovery').map((op) => ({ ...op, event })))
 }
 
-/** By second key the member that has it. */
+/** Maps each secondary key to the member that owns it. */
 export function secondKeys (entries, acts) {
   const papers = new Map(acts.filter(({ op, member, certificate }) => op === 'role' && certificate?.invite === member)
     .map(({ member, certificate }) => [certificate.signature.toString('hex'), member]))
@@ -32,7 +32,7 @@ export function secondKeys (entries, acts) {
   return new Map([...owned].filter(([, owner]) => !owned.has(owner)))
 }
 
-/** By peer what was said of it that counts, where anything was; `entries` are the events that count, by their authors. */
+/** The role history of each peer, empty if there are no admin ops; `entries` are the valid entry events, by author. */
 export function standingsOf (entries, owners, acts, clock) {
   if (acts.length === 0) return new Map()
   const found = passThrough(entries, owners, acts, clock)
@@ -45,7 +45,7 @@ export function standingsOf (entries, owners, acts, clock) {
     !(op === 'remove' && member === last.peer && event.author === last.peer)), clock)
 }
 
-/** Goes through the peers by their places. */
+/** Evaluates the peers in order of seniority. */
 function passThrough (entries, owners, acts, clock) {
   const places = placesOf(entries, owners)
   const about = new Map([...places.keys()].map((peer) => [peer, []]))
@@ -78,7 +78,7 @@ function passThrough (entries, owners, acts, clock) {
   return new Map([...places.keys()].map((peer) => [peer, admins.get(peer) ?? standingOf(peer, false)]))
 }
 
-/** Those that came by the recovery keys of a peer that count so far, by its first key first. */
+/** The peers admitted by a peer's currently valid recovery keys, in key order. */
 function recovered (maker, standing, entries, { owners, keys }) {
   const isGuest = (invite) => ({ ops: [{ certificate }] }) => certificate?.invite === invite &&
     certificate.roles.includes('admin') && (owners.get(certificate.issuer) ?? certificate.issuer) === maker
@@ -86,7 +86,7 @@ function recovered (maker, standing, entries, { owners, keys }) {
     .flatMap(({ invite }) => [...entries].filter(([, own]) => own.some(isGuest(invite))).map(([peer]) => peer).sort())
 }
 
-/** What one peer may, at each place of its log. */
+/** The roles of one peer at each position in its log. */
 class Standing {
   constructor (peer, entries, isAdmin, all) {
     this.peer = peer
@@ -116,7 +116,7 @@ class Standing {
   }
 }
 
-/** The acts about a peer that count so far, with those by which it leaves. */
+/** The admin ops accepted so far that target a peer, including its own leave ops. */
 function saidOf (peer, { about, acts, clock }) {
   const removals = about.get(peer).filter(({ op }) => op === 'remove')
   const leaves = acts.filter(({ op, member, event }) => op === 'remove' && member === peer && event.author === peer &&
@@ -124,7 +124,7 @@ function saidOf (peer, { about, acts, clock }) {
   return { removals: [...removals, ...leaves], changes: about.get(peer).filter(({ op }) => op === 'role') }
 }
 
-/** Whether the invitation of an entry counts, and those that led to its issuer, as far as they had no turn yet. */
+/** Whether an entry's invitation is valid, along with those in its issuer chain that have not been evaluated yet. */
 function isKept (entry, all) {
   for (let event = entry; event.ops[0].op !== 'genesis';) {
     const { certificate } = event.ops[0]
@@ -148,7 +148,7 @@ function lastWords (changes) {
   return changes.filter(({ event }) => !replaced.has(event.cid))
 }
 
-/** Whether the member wrote an event before an act concerned it. */
+/** Whether the member wrote an event before an admin op took effect for it. */
 function isBefore (event, act, clock) {
   return isUpTo(clock, event, act.member === act.event.author ? act.event.cid : act.last)
 }
@@ -159,7 +159,7 @@ function isSound ({ member, last, seq, event }, clock) {
   return event.parents.includes(last) && named.author === member && named.seq === seq
 }
 
-/** The peers in the order of their places, each with the entry on which its place hangs. */
+/** The peers in order of seniority, each with the entry event that determines its rank. */
 function placesOf (entries, owners) {
   const places = new Map()
   const guests = []

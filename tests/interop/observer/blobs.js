@@ -1,4 +1,4 @@
-// Section 1: the names of blobs, which are those of files in IPFS.
+// Section 1: blob CIDs, which match IPFS file CIDs.
 
 import { createNode, encode as encodeNode } from '@ipld/dag-pb'
 import { UnixFS } from 'ipfs-unixfs'
@@ -12,7 +12,7 @@ const RAW = 0x55
 const DAG_PB = 0x70
 const SHA2_256 = 0x12
 
-/** The CID of a blob's bytes, as text. */
+/** The CID of a blob's bytes, as a string. */
 export function blobCid (data) {
   let row = []
   for (let start = 0; start === 0 || start < data.length; start += LEAF_BYTES) {
@@ -26,7 +26,7 @@ export function blobCid (data) {
   return row[0].cid.toString()
 }
 
-/** `below` are the bytes of all blocks of its tree, `size` those of the file. */
+/** `below` is the total size of all blocks in the tree; `size` is the file size. */
 function leaf (data) {
   return { cid: named(RAW, data), size: data.length, below: data.length }
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// Checks this implementation against the vectors of SPEC.md: `node check_vectors.js [FOLDER]`.
+// Checks this implementation against the test vectors of SPEC.md: `node check_vectors.js [DIRECTORY]`.
 
 import assert from 'node:assert/strict'
 import { readdirSync, readFileSync } from 'node:fs'
@@ -30,7 +30,7 @@ const bytes = (text) => Buffer.from(text, 'hex')
 const refused = (named, take) => Object.entries(named).map(([why, data]) => () =>
   assert.throws(() => take(bytes(data)), BadMessage, why))
 
-/** By file, what makes its checks: functions that throw where something is not as the file says. */
+/** Check builders by vector file. Each check is a function that throws on a mismatch. */
 const CHECKS = {
   signatures: ({ message, signatures, 'peer ids to refuse': peers }) => [
     ...signatures.map(({ odd, valid, peer, signature }) => () =>
@@ -162,7 +162,7 @@ const CHECKS = {
       clock.heed(known.at(-1))
       assert.deepEqual([clock.fingerprint, digestOf(new State(clock))], [after.set, after.digest])
     },
-    () => { // a newcomer, to whom somebody sends what was not forgotten
+    () => { // a joining peer that receives only the unpruned events
       const known = events.map((event) => decodeEvent(bytes(event)))
       const clock = new Clock(coterie, known.slice(-1))
       const { cut } = clock

@@ -1,4 +1,4 @@
-// Section 3: which events are accepted, and what is said of all of them together.
+// Section 3: event acceptance, and properties of the whole event set.
 
 import { checkpointsOf, Cut, lasts } from './cut.js'
 import { isIssued, isProven } from './invites.js'
@@ -8,19 +8,19 @@ const WAITING_MAX = 100_000
 const MODULUS = 1n << 256n
 const LEAP_MAX = 2 ** 20
 
-/** The accepted events of one coterie, and those that wait for others. */
+/** The accepted events of one coterie, and those waiting for missing dependencies. */
 export class Clock {
   #waiting = new Map()
   #children = new Set()
   #sum = 0n
   #places = new Set() // `author seq` of each event
-  #forked = new Set() // authors of two events with one seq
-  #named = new Map() // events by what a frontier on the wire says of their hashes
+  #forked = new Set() // authors of two events with the same seq
+  #named = new Map() // events by the hash prefix used in wire frontiers
 
   #latest = 0
   #othersForgot = false
 
-  /** With `checkpoints`, which are events, it takes a whole clock in that has forgotten what lies below their cut. */
+  /** With `checkpoints` (events), the clock receives a state transfer that is pruned below their horizon. */
   constructor (coterie, checkpoints = []) {
     this.coterie = coterie
     this.events = new Map() // by CID, parents first
@@ -30,7 +30,7 @@ export class Clock {
     this.#latest = Math.max(0, ...checkpoints.map(({ lamport }) => lamport))
   }
 
-  /** Takes the place of another clock with what that one holds. */
+  /** Replaces the contents of this clock with those of another. */
   become (other) {
     for (const key of ['events', 'cut']) this[key] = other[key]
     this.#waiting = other.#waiting
@@ -43,44 +43,44 @@ export class Clock {
     this.#othersForgot = other.#othersForgot
   }
 
-  /** Forgets by the checkpoints of one event more. */
+  /** Applies the checkpoints of one more event to the pruning horizon. */
   heed (event) {
     this.cut = new Cut([...this.cut.checkpoints, event])
     const counting = [...this.events.values()].filter((each) => this.#counts(each))
     this.#sum = counting.reduce((sum, each) => (sum + numberOf(each)) % MODULUS, 0n)
   }
 
-  /** Whether all has come that must last by the checkpoints with which this clock began. */
+  /** Whether all events that the initial checkpoints require to be retained have arrived. */
   get isWhole () {
     return this.cut.checkpoints.every((event) => this.events.has(event.cid) && checkpointsOf(event).every((op) => this.isRight(op)))
   }
 
-  /** Whether a checkpoint leaves out nothing that lasts. */
+  /** Whether a checkpoint accounts for every event that must be retained. */
   isRight ({ cut, lasting }) {
     const isBelow = ({ author, seq, prev }) => prev !== null && seq <= (cut.get(author) ?? 0)
     const below = [...this.events.values()].filter((event) => isBelow(event) && (lasts(event) || this.isForked(event.author)))
     return below.reduce((sum, each) => (sum + numberOf(each)) % MODULUS, 0n) === BigInt(`0x${lasting.toString('hex')}`)
   }
 
-  /** Whether all that a checkpoint lets go is known. */
+  /** Whether every event that a checkpoint prunes is known. */
   holds ({ cut }) {
     const { frontier } = this
     return [...cut].every(([author, seq]) => (frontier.get(author)?.[0] ?? 0) >= seq)
   }
 
-  /** Whether a peer that says that it has these tips lacks something that is forgotten here. */
+  /** Whether a peer that reports these tips lacks events that are pruned here. */
   isBehind ({ tips }) {
     const told = new Map(tips.map(([author, seq]) => [author, seq]))
     return [...this.cut.seqs].some(([author, seq]) => (told.get(shortTip({ author, seq, cid: this.coterie })[0]) ?? 0) < seq)
   }
 
-  /** Whether an author is known to have written two events with one seq. */
+  /** Whether an author is known to have written two events with the same seq. */
   isForked (author) {
     return this.#forked.has(author)
   }
 
-  /** Takes an event that `decodeEvent` has read; returns those that are accepted now, parents first.
-   *  `isAnswer`: it came as an answer, which leaves out only what its sender has forgotten. */
+  /** Adds an event decoded by `decodeEvent`; returns the newly accepted events, parents first.
+   *  `isAnswer`: the event came in a response, which omits only events that its sender has pruned. */
   insert (event, isAnswer = false) {
     if (this.events.has(event.cid) || this.#waiting.size >= WAITING_MAX) return []
     if (this.cut.covers(event)) return this.takesAll ? [this.#accept(event)] : []
@@ -114,7 +114,7 @@ export class Clock {
     return this.cut.reaches(event.author, event.seq - 1) ? event.parents : before(event)
   }
 
-  /** Whether what an event follows from may be forgotten: its author's event before it is known, or lies below. */
+  /** Whether an event's parents may have been pruned: its author's previous event is known or below the horizon. */
   #goesOn (event) {
     if (event.prev === null) return event.coterie !== null && this.#isJoining(event)
     return this.cut.reaches(event.author, event.seq - 1) || this.events.has(event.prev)
@@ -160,14 +160,14 @@ export class Clock {
     return !this.cut.covers(event) || lasts(event)
   }
 
-  /** CIDs of the events that none names as a parent, newest first. */
+  /** CIDs of the events that are not a parent of any event, newest first. */
   get heads () {
     const ends = [...this.events.values()].filter((event) => !this.#children.has(event.cid))
     const above = ends.filter(({ author, seq }) => !this.cut.reaches(author, seq))
     return (above.length > 0 ? above : ends).sort(newestFirst).map((event) => event.cid)
   }
 
-  /** Of each author the last event, as `Map` of `[seq, cid]`. */
+  /** The latest event of each author, as a `Map` of `[seq, cid]`. */
   get frontier () {
     const tips = new Map()
     for (const { author, seq, cid } of this.events.values()) {
@@ -182,12 +182,12 @@ export class Clock {
     return this.#sum.toString(16).padStart(64, '0')
   }
 
-  /** Whether a peer that says that it has these tips has an event that is unknown here. */
+  /** Whether a peer that reports these tips has an event that is unknown here. */
   lacks ({ tips }) {
     return tips.some(([, , digest]) => !this.#named.has(digest))
   }
 
-  /** The events that a peer lacks, parents first, which says that it has these tips and this fingerprint. */
+  /** The events missing from a peer that reports these tips and this fingerprint, parents first. */
   missing ({ tips, set }) {
     const last = new Map()
     for (const tip of tips) {
@@ -199,7 +199,7 @@ export class Clock {
     return [...this.events.values()].filter((event) => !covers(event))
   }
 
-  /** Whether one event is in the causal past of another; what lies below the cut is in that of all with a greater `lamport`. */
+  /** Whether one event causally precedes another. Events below the horizon precede all with a greater `lamport`. */
   isPast (earlier, later) {
     const least = this.events.get(earlier).lamport
     if (this.cut.covers(this.events.get(earlier))) return least < this.events.get(later).lamport
@@ -218,12 +218,12 @@ export class Clock {
   }
 }
 
-/** An event as a frontier on the wire names it: the first bytes of its author's hash, its seq, those of its own hash. */
+/** An event's wire frontier entry: the prefix of its author's hash, its seq, and the prefix of its own hash. */
 export function shortTip ({ author, seq, cid }) {
   return [sha256(author).toString('hex', 0, 8), seq, Buffer.from(cidBytes(cid)).toString('hex', 4, 20)]
 }
 
-/** Whether an event is `last`, or one that its author wrote before it; `null` is before all. */
+/** Whether an event is `last` or an earlier event by the same author; `null` precedes every event. */
 export function isUpTo (clock, event, last) {
   let each = last === null ? undefined : clock.events.get(last)
   if (each !== undefined && !clock.isForked(event.author)) return event.seq <= each.seq
@@ -239,7 +239,7 @@ function before (event) {
   return event.prev === null ? event.parents : [...event.parents, event.prev]
 }
 
-/** By (`lamport`, CID as text), the least first. */
+/** Orders by (`lamport`, CID string), ascending. */
 export function inOrder (one, other) {
   return one.lamport - other.lamport || compareTexts(one.cid, other.cid)
 }

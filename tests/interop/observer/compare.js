@@ -1,7 +1,7 @@
 #!/usr/bin/env node
-// Tells what this implementation makes of events, for tests that compare it with another: a line of JSON for each that it reads.
-//   {"events": [HEX, …]}                        which of them it takes, each by itself: [true, …]
-//   {"coterie": CID, "events": [HEX, …]}        what a clock comes to that receives them in this order
+// Evaluates events for differential tests against another implementation. Prints one JSON line per input line.
+//   {"events": [HEX, …]}                        whether each event is valid in isolation: [true, …]
+//   {"coterie": CID, "events": [HEX, …]}        the state of a clock that receives the events in this order
 
 import { createInterface } from 'node:readline'
 import { Clock } from './clock.js'

@@ -1,11 +1,11 @@
-// Section 9.1: what a coterie has forgotten, by the checkpoints that are heeded.
+// Section 9.1: the pruning horizon of a coterie, according to the applied checkpoints.
 
 const LASTING = ['rules', 'remove', 'role', 'heir', 'recovery', 'register', 'unregister']
 
-/** The cut of several checkpoints together. */
+/** The combined pruning horizon of several checkpoints. */
 export class Cut {
   constructor (checkpoints) {
-    this.checkpoints = checkpoints // the events that have them
+    this.checkpoints = checkpoints // the events that contain them
     this.seqs = new Map()
     this.lamport = 0
     this.time = 0
@@ -18,17 +18,17 @@ export class Cut {
     }
   }
 
-  /** Whether an author's events up to this one may be forgotten. */
+  /** Whether an author's events up to this one may be pruned. */
   reaches (author, seq) {
     return seq <= (this.seqs.get(author) ?? 0)
   }
 
-  /** Whether an event lies below; an author's first one never does. */
+  /** Whether an event is below the horizon; an author's first event never is. */
   covers ({ author, seq, prev }) {
     return prev !== null && this.reaches(author, seq)
   }
 
-  /** Whether a checkpoint says nothing new. */
+  /** Whether a checkpoint is redundant. */
   includes ({ cut }) {
     return [...cut].every(([author, seq]) => this.reaches(author, seq))
   }
@@ -39,7 +39,7 @@ export function checkpointsOf ({ ops }) {
   return ops.filter(({ op, cut }) => op === 'checkpoint' && cut !== undefined)
 }
 
-/** Whether an event counts below the cut too, since it tells of members or registered workflows. */
+/** Whether an event is retained below the horizon because it affects membership or registered workflows. */
 export function lasts ({ ops }) {
   return ops.some(({ op }) => LASTING.includes(op))
 }

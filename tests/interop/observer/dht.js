@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// A js-libp2p node of a local DHT for tests, told by lines of JSON: `{"dial": ADDRESS}`, `{"provide": CID}`, `{"find": CID}`.
+// A js-libp2p node for a local test DHT. Reads JSON lines: `{"dial": ADDRESS}`, `{"provide": CID}`, `{"find": CID}`.
 // node dht.js SEED
 
 import { createInterface } from 'node:readline'

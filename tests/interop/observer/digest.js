@@ -1,4 +1,4 @@
-// Section 9: one hash of all that peers must agree on.
+// Section 9: a hash of all state that peers must agree on.
 
 import { compareTexts, encode, sha256 } from './values.js'
 
@@ -24,7 +24,7 @@ function summaryOf (run) {
   return [run.id, run.submission?.event.cid ?? null, said, [...cancels].sort()]
 }
 
-/** Lists by their first texts. */
+/** Sorts lists by their first string. */
 function sorted (lists) {
   return lists.sort(([one], [other]) => compareTexts(one, other))
 }

@@ -1,4 +1,4 @@
-// Section 3: events, alone.
+// Section 3: individual events.
 
 import { bytes, eventLink, INTEGER_MAX, integer, list, orNull, peer, record } from './fields.js'
 import { verified } from './identity.js'
@@ -8,7 +8,7 @@ import { decode, encode, eventCid, link, refuse } from './values.js'
 export const EVENT_BYTES_MAX = 65_536
 
 const DOMAIN = 'coterie/event/1\n'
-const TAIL = Buffer.from('697369676e61747572655840', 'hex') // the key `signature`, and the head of 64 bytes
+const TAIL = Buffer.from('697369676e61747572655840', 'hex') // the key `signature` and the header of a 64-byte string
 
 const event = record({
   v: integer(1, 1),
@@ -23,7 +23,7 @@ const event = record({
   signature: bytes
 }, true)
 
-/** An event from its bytes, with its `cid`; throws `BadMessage` where no peer may take it. */
+/** Decodes an event and adds its `cid`; throws `BadMessage` if every peer must reject it. */
 export function decodeEvent (data) {
   if (data.length > EVENT_BYTES_MAX) refuse('an event that is too long')
   const said = event(decode(data, 'signature'))
@@ -43,7 +43,7 @@ function signedPart (data) {
   return body
 }
 
-/** The bytes of a new event: all fields but `author` and `signature`, CIDs as text, signed by `identity`. */
+/** Encodes a new event, signed by `identity`, from all fields except `author` and `signature` (CIDs as strings). */
 export function writeEvent (identity, { coterie, seq, prev, parents, lamport, time, ops }) {
   const linked = (cid) => cid === null ? null : link(cid)
   const body = Buffer.from(encode({

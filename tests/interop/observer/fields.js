@@ -1,4 +1,4 @@
-// Readers of the fields of maps. Each takes a decoded value and returns it checked, or throws `BadMessage`.
+// Validators for map fields. Each takes a decoded value and returns it validated, or throws `BadMessage`.
 
 import { CID } from 'multiformats/cid'
 import { peerKey } from './identity.js'
@@ -9,39 +9,39 @@ export const INTEGER_MAX = 2 ** 53
 const EVENT = /^bafyrei[a-z2-7]{52}$/
 const BLOB = /^baf(kr|yb)ei[a-z2-7]{52}$/
 
-/** An integer of this range. */
+/** An integer in the given range. */
 export const integer = (least, greatest) => (value) => {
   const number = typeof value === 'bigint' && value <= INTEGER_MAX ? Number(value) : value
   if (!Number.isInteger(number) || number < least || number > greatest) refuse(`no integer of ${least} to ${greatest}`)
   return number
 }
 
-/** A number of this range, with a fraction or without. */
+/** An integer or float in the given range. */
 export const number = (least, greatest) => (value) => {
   const plain = value instanceof Float ? value.value : Number(integer(-INTEGER_MAX, INTEGER_MAX)(value))
   if (plain < least || plain > greatest) refuse(`no number of ${least} to ${greatest}`)
   return plain
 }
 
-/** Text of at most so many code points. */
+/** A string with a maximum length in code points. */
 export const text = (most) => (value) => {
   if (typeof value !== 'string' || [...value].length > most) refuse(`no text of at most ${most}`)
   return value
 }
 
-/** Lower-case hex of so many bytes. */
+/** Lowercase hex that encodes the given number of bytes. */
 export const hex = (size) => (value) => {
   if (typeof value !== 'string' || value.length !== 2 * size || !/^[0-9a-f]*$/.test(value)) refuse(`no hex of ${size} bytes`)
   return Buffer.from(value, 'hex')
 }
 
-/** True or false. */
+/** A boolean. */
 export function flag (value) {
   if (typeof value !== 'boolean') refuse('neither true nor false')
   return value
 }
 
-/** One of these texts. */
+/** One of the given strings. */
 export const choice = (...texts) => (value) => {
   if (!texts.includes(value)) refuse(`none of ${texts.join(', ')}`)
   return value
@@ -55,18 +55,18 @@ const cid = (pattern) => (value) => {
   return refuse('no CID')
 }
 
-/** The CID of an event, as text. */
+/** The CID of an event, as a string. */
 export const event = cid(EVENT)
 
-/** The CID of a blob, as text. */
+/** The CID of a blob, as a string. */
 export const blob = cid(BLOB)
 
-/** A link to an event; its CID as text. */
+/** A link to an event; returns its CID as a string. */
 export function eventLink (value) {
   return CID.asCID(value) === null ? refuse('no link') : event(value.toString())
 }
 
-/** A peer id, as text. */
+/** A peer ID, as a string. */
 export function peer (value) {
   peerKey(value)
   return value
@@ -77,31 +77,31 @@ export function bytes (value) {
   return value instanceof Uint8Array ? value : refuse('no byte string')
 }
 
-/** Null, or what `read` reads; null also where it is left out. */
+/** Null, or a value that `read` accepts; a missing field is also null. */
 export const orNull = (read) => optional(null, (value) => value === null ? null : read(value))
 
-/** A list of at most so many. */
+/** A list with a maximum length. */
 export const list = (most, read, least = 0) => (value) => {
   if (!Array.isArray(value) || value.length < least || value.length > most) refuse(`no list of ${least} to ${most}`)
   return value.map(read)
 }
 
-/** A list of exactly these. */
+/** A tuple with exactly these items. */
 export const tuple = (...reads) => (value) => {
   if (!Array.isArray(value) || value.length !== reads.length) refuse(`no list of ${reads.length}`)
   return reads.map((read, index) => read(value[index]))
 }
 
-/** A map of at most so many. */
+/** A map with a maximum size. */
 export const mapOf = (most, readKey, read) => (value) => {
   if (!(value instanceof Map) || value.size > most) refuse(`no map of at most ${most}`)
   return new Map([...value].map(([key, inner]) => [readKey(key), read(inner)]))
 }
 
-/** A field that may be left out. */
+/** An optional field. */
 export const optional = (absent, read) => Object.assign((value) => read(value), { absent })
 
-/** A map with these fields; others are passed over, or with `isExact` refused. */
+/** A map with these fields; unknown fields are ignored, or rejected if `isExact` is set. */
 export const record = (shape, isExact = false) => (value) => {
   if (!(value instanceof Map)) refuse('no map')
   if (isExact && value.size !== Object.keys(shape).length) refuse('a key too many, or one too few')

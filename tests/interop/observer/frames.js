@@ -1,4 +1,4 @@
-// Section 10: what peers say to each other beside events, and how it travels on a stream.
+// Section 10: peer messages other than events, and their framing on a stream.
 
 import { shortTip } from './clock.js'
 import { EVENT_BYTES_MAX } from './events.js'
@@ -47,7 +47,7 @@ const KINDS = {
   })
 }
 
-/** What a peer holds, from the bytes that say so: its fingerprint as `set`, and its `tips` as `shortTip` makes them. */
+/** Decodes a peer's frontier: its fingerprint as `set`, and its `tips` in `shortTip` format. */
 function frontier (value) {
   const data = Buffer.from(bytes(value))
   const count = (data.length - FINGERPRINT_END) / TIP_BYTES
@@ -59,7 +59,7 @@ function frontier (value) {
   return { set: data.toString('hex', 1, FINGERPRINT_END), tips }
 }
 
-/** A frame or an announcement, as `{kind, …}`, with nothing else if it is of another kind; throws `BadMessage`. */
+/** Decodes a frame or an announcement as `{kind, …}`; unknown kinds have no other fields. Throws `BadMessage`. */
 export function decodeFrame (data) {
   if (data.length > FRAME_BYTES_MAX) refuse('a frame that is too long')
   const value = decode(data)
@@ -67,7 +67,7 @@ export function decodeFrame (data) {
   return Object.hasOwn(KINDS, kind) ? { kind, ...KINDS[kind](value) } : { kind }
 }
 
-/** A frame as it travels on a stream: its length, and its bytes. */
+/** Encodes a frame for a stream: its length, followed by its bytes. */
 export function writeFrame (value) {
   const data = encode(value)
   const length = Buffer.alloc(LENGTH_BYTES)
@@ -75,7 +75,7 @@ export function writeFrame (value) {
   return Buffer.concat([length, data])
 }
 
-/** What a clock holds, as a `want` or a `done` tells it; of too many authors those with the most to say. */
+/** A clock's frontier for a `want` or `done` frame; above the author limit, keeps the highest seqs. */
 export function frontierOf ({ frontier, fingerprint }) {
   let all = [...frontier].map(([author, [seq, cid]]) => shortTip({ author, seq, cid }))
   if (all.length > AUTHORS_MAX) all = all.sort(([, one], [, other]) => other - one).slice(0, AUTHORS_MAX)
@@ -83,7 +83,7 @@ export function frontierOf ({ frontier, fingerprint }) {
   return { have: Buffer.from([FRONTIER_HEAD, fingerprint, ...tips].join(''), 'hex') }
 }
 
-/** The `events` frames that take these events, parents first. */
+/** The `events` frames that carry these events, parents first. */
 export function * eventFrames (all) {
   let batch = []
   let size = 0
@@ -99,11 +99,11 @@ export function * eventFrames (all) {
   if (batch.length > 0) yield { kind: 'events', events: batch }
 }
 
-/** Cuts frames out of the chunks of a stream, as bytes; throws `BadMessage` where one is too long. */
+/** Splits stream chunks into raw frames; throws `BadMessage` if a frame is too long. */
 export class FrameReader {
   #left = Buffer.alloc(0)
 
-  /** Takes a chunk; returns the frames that are complete now. */
+  /** Consumes a chunk; returns the frames that it completes. */
   take (chunk) {
     this.#left = Buffer.concat([this.#left, chunk])
     const frames = []

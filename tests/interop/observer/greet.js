@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// A js-libp2p node for tests, told by lines of JSON: `{"dial": ADDRESS}`, `{"publish": TEXT}`. It says what it sees likewise.
+// A js-libp2p test node. Reads JSON lines (`{"dial": ADDRESS}`, `{"publish": TEXT}`) and reports events as JSON lines.
 // node greet.js SEED TOPIC
 
 import { createInterface } from 'node:readline'
@@ -30,7 +30,7 @@ const commands = {
     const connection = await node.dial(multiaddr(address), { signal })
     tell({ ping_ms: await ping.ping(connection.remotePeer, { signal }) })
   },
-  async publish (text) { // again, until there is somebody to hear it
+  async publish (text) { // retries until there is a subscriber
     while ((await pubsub.publish(topic, Buffer.from(text))).recipients.length === 0) await setTimeout(RETRY_MS)
   }
 }

@@ -1,27 +1,27 @@
-// Section 12: the group key, and the names of a coterie and of two members that nobody else can compute.
+// Section 12: the group key, and the secret aliases of a coterie and of a pair of members.
 
 import sodium from 'libsodium-wrappers'
 import { peerKey } from './identity.js'
 import { sha256 } from './values.js'
 
-/** The name of a coterie for those who have this group key. */
+/** The alias of a coterie for holders of this group key. */
 export function aliasOf (coterie, secret) {
   return sha256(['coterie/alias/1', coterie, secret].join('\n')).toString('hex')
 }
 
-/** What a group key has to say that was made without these former members. */
+/** The `without` value of a group key that excludes these former members. */
 export function withoutThese (former) {
   return sha256([...former].sort().join('\n')).toString('hex')
 }
 
-/** The name that two peers share, from the secret key of one and the id of the other. */
+/** The alias that two peers share, derived from the private key of one and the ID of the other. */
 export function pairAlias (identity, peer) {
   const theirs = sodium.crypto_sign_ed25519_pk_to_curve25519(peerKey(peer))
   const own = sodium.crypto_sign_ed25519_sk_to_curve25519(identity.privateKey)
   return sha256('coterie/pair/1\n', Buffer.from(sodium.crypto_box_beforenm(theirs, own))).toString('hex')
 }
 
-/** The name under which to speak: by the best key that members offer, null where that lacks. `offers` are keys by peer. */
+/** The alias for the best key that members offer, or null if there is none. `offers` maps peers to keys. */
 export function aliasToUse (coterie, { members, former }, offers) {
   if (former.length === 0) return coterie
   const without = withoutThese(former)

@@ -1,4 +1,4 @@
-// Section 2: peers and what they sign.
+// Section 2: peer identities and signatures.
 
 import sodium from 'libsodium-wrappers'
 import { base58btc } from 'multiformats/bases/base58'
@@ -9,8 +9,8 @@ await sodium.ready
 const PEER_HEAD = Buffer.from('002408011220', 'hex')
 const PEER_CHARACTERS_MAX = 64
 
-// The points of small order by their y, little-endian; 0 and 1 have a second spelling, beyond the prime. The last byte's
-// highest bit is the sign of x.
+// Small-order points by y coordinate, little-endian; 0 and 1 also have a non-canonical encoding. The high bit of the
+// last byte is the sign of x.
 const SMALL_ORDER = [
   '00'.repeat(32),
   `01${'00'.repeat(31)}`,
@@ -21,7 +21,7 @@ const SMALL_ORDER = [
   '26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05'
 ]
 
-/** The public key in a peer id; throws `BadMessage`. */
+/** The public key in a peer ID; throws `BadMessage`. */
 export function peerKey (peer) {
   if (typeof peer !== 'string' || peer.length > PEER_CHARACTERS_MAX) refuse('no peer id')
   let bytes
@@ -38,7 +38,7 @@ export function peerKey (peer) {
   return key
 }
 
-/** The peer id of a public key. */
+/** The peer ID of a public key. */
 export function peerId (key) {
   return base58btc.baseEncode(Buffer.concat([PEER_HEAD, key]))
 }
@@ -49,14 +49,14 @@ export function verified (peer, signature, ...parts) {
   return signature.length === 64 && sodium.crypto_sign_verify_detached(signature, message, peerKey(peer))
 }
 
-/** What signs for one peer. */
+/** The signing key of one peer. */
 export class Identity {
-  /** From the 32 bytes of its seed. */
+  /** Creates the identity from its 32-byte seed. */
   constructor (seed) {
     const { publicKey, privateKey } = sodium.crypto_sign_seed_keypair(seed)
     this.seed = Buffer.from(seed)
     this.peer = peerId(publicKey)
-    this.privateKey = Buffer.from(privateKey) // the seed and the public key, as libp2p has it too
+    this.privateKey = Buffer.from(privateKey) // the seed followed by the public key, as in libp2p
   }
 
   /** The signature of these parts, the first of which is the domain. */

@@ -1,4 +1,4 @@
-// Section 4: certificates, tokens, and the first event of a newcomer.
+// Section 4: certificates, tokens, and the first event of a joining peer.
 
 import { decodeEvent, writeEvent } from './events.js'
 import { bytes, hex, list, record, text } from './fields.js'
@@ -24,14 +24,14 @@ export function isIssued (said) {
   return verified(said.issuer, said.signature, CERTIFICATE_DOMAIN, said.signed)
 }
 
-/** Whether the first op of a newcomer's first event proves that it holds the invitation. */
+/** Whether the first op of a joining peer's first event proves that it holds the invitation. */
 export function isProven (join, newcomer) {
   return verified(join.certificate.invite, join.proof, JOIN_DOMAIN, `${join.certificate.coterie}\n${newcomer}`)
 }
 
 /**
- * What a token says: `certificate`, `seed`, `addresses`, the `entry` of the issuer as `{cid, lamport}`, and in a long one
- * the `events` that lead to it, the genesis first.
+ * Decodes a token: `certificate`, `seed`, `addresses` and the issuer's `entry` as `{cid, lamport}`. A long token also
+ * has the `events` that lead to that entry, genesis first.
  */
 export function decodeToken (said) {
   const packed = said.replace(/\s/g, '')
@@ -47,7 +47,7 @@ export function decodeToken (said) {
   return { ...read, rawCertificate: value.get('certificate'), events, entry }
 }
 
-/** The bytes of the event by which `identity` joins, as an invitation lets it, at this Unix time in ms. */
+/** Encodes the event with which `identity` joins using an invitation, at the given Unix time in ms. */
 export function writeJoin (identity, invitation, { name, time }) {
   const { entry, certificate: said, rawCertificate, seed } = invitation
   const parents = entry.cid === said.coterie ? [said.coterie] : [entry.cid, said.coterie]

@@ -1,11 +1,11 @@
-// Section 6: who is a member, and what it may.
+// Section 6: membership and roles.
 
 import { actsIn, secondKeys, standingsOf } from './admins.js'
 import { inOrder } from './clock.js'
 
 const FOUNDER = ['admin', 'observe', 'submit', 'work']
 
-/** Who is in the coterie of a clock, and what was said of it since it was let in. `former` were members. */
+/** The members of a clock's coterie and their role histories. `former` lists former members. */
 export class Membership {
   #standings = new Map()
   former = []
@@ -15,7 +15,7 @@ export class Membership {
     const entries = events.filter(({ prev }) => prev === null).sort(inOrder)
     const rules = countingRules(events)
     if (rules.length === 0) {
-      this.members = firstComers(entries) // by peer id: `{entry, roles}`
+      this.members = firstComers(entries) // by peer ID: `{entry, roles}`
       return
     }
     const entered = allInvited(entries, leftOut(entries, rules))
@@ -31,19 +31,19 @@ export class Membership {
     }
   }
 
-  /** The roles that the author of an event had when it wrote that. */
+  /** The roles that the author of an event had when writing it. */
   rolesAt (event) {
     return this.#standings.get(event.author)?.at(event) ?? this.members.get(event.author)?.roles ?? []
   }
 }
 
-/** The least `lamport` of the `rules` that count, null where there is none: what is above it is judged by version 2. */
+/** The lowest `lamport` of a valid `rules` op, or null. Version 2 rules apply to events above it. */
 export function rulesFrom (events) {
   const rules = countingRules(events)
   return rules.length === 0 ? null : Math.min(...rules.map(({ lamport }) => lamport))
 }
 
-/** The events with `rules` by authors that entered as admins. */
+/** The events with a `rules` op whose authors joined as admins. */
 function countingRules (events) {
   const admins = new Set(events.filter(({ prev, ops: [first] }) =>
     prev === null && (first.op === 'genesis' || first.certificate.roles.includes('admin'))).map(({ author }) => author))
@@ -69,7 +69,7 @@ function firstComers (entries) {
   return members
 }
 
-/** The entries that count, by their authors. */
+/** The valid entry events, by author. */
 function allInvited (entries, out) {
   const entered = new Map()
   for (const event of entries) {
@@ -85,7 +85,7 @@ function rolesOf (entries) {
   return [...new Set(roles)].sort()
 }
 
-/** The entries that `void` names, and whose invitation was used up before them. */
+/** The entry events named by a `void` op whose invitation was already used up. */
 function leftOut (entries, rules) {
   if (rules.some(({ coterie }) => coterie === null)) return new Set()
   const named = new Set(rules.flatMap(({ ops }) => ops.filter((each) => each.op === 'rules').flatMap((each) => each.void)))

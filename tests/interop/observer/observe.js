@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// Follows a coterie and says what it holds.
+// Follows a coterie and prints its state.
 
 import { randomBytes } from 'node:crypto'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -25,7 +25,7 @@ as \`coterie clock\` does: now, and whenever they change.
 const QUIET_MS = 100
 const ONCE_TIMEOUT_MS = 60_000
 
-/** Who we are and how we came in: from the state file, or made from a token. */
+/** This peer's identity and admission, loaded from the state file or created from a token. */
 function membership (token, file, name) {
   const saved = token === undefined ? JSON.parse(readFileSync(file, 'utf8')) : null
   const said = saved?.token ?? token
@@ -87,7 +87,7 @@ async function main () {
     printing = setTimeout(() => print(report(clock, identity.peer), values.json), QUIET_MS)
   }
   const refused = Promise.withResolvers()
-  refused.promise.catch(() => {}) // it may come before anybody waits for it
+  refused.promise.catch(() => {}) // it may be rejected before it is awaited
   const onRefusal = (reason) => refused.reject(new Error(`not let in: ${reason}`))
   const { addresses } = invitation
   const session = new Session({ clock, identity, join, addresses, name: values.name, onNews, onRefusal })

@@ -1,4 +1,4 @@
-// Section 5: the ops of events, in the order of its table.
+// Section 5: event ops, in the order of that section's table.
 
 import {
   blob, choice, event, flag, hex, INTEGER_MAX, integer, list, mapOf, number, optional, orNull, peer, record, text, tuple
@@ -21,7 +21,7 @@ const group = record({
 
 const role = choice('admin', 'submit', 'work', 'observe')
 const place = { seq: integer(0, INTEGER_MAX), last: orNull(event), keep: optional([], list(1024, hex(16))) }
-const LATER_KINDS = ['rules', 'remove', 'role', 'heir', 'recovery', 'checkpoint'] // the first release does not read them
+const LATER_KINDS = ['rules', 'remove', 'role', 'heir', 'recovery', 'checkpoint'] // unknown to the first release
 
 const certificateFields = record({
   coterie: event,
@@ -34,7 +34,7 @@ const certificateFields = record({
   signature: hex(64)
 }, true)
 
-/** A certificate, section 4, with the bytes that its issuer `signed`. */
+/** A certificate (section 4), with the bytes that its issuer `signed`. */
 export function certificate (value) {
   const said = certificateFields(value)
   return { ...said, signed: encode(new Map([...value].filter(([key]) => key !== 'signature'))) }
@@ -51,7 +51,7 @@ const OF_A_TASK = {
   group: [null, orNull(group)]
 }
 
-/** Tasks; each without a `job` takes what it does not say from the one before it. */
+/** A list of tasks; a task without a `job` inherits omitted fields from the previous task. */
 const tasks = (least) => (value) => {
   const all = []
   for (const map of list(TASKS_MAX, (each) => each, least)(value)) {
@@ -66,7 +66,7 @@ const tasks = (least) => (value) => {
   return all
 }
 
-/** The tasks of a submission, which needs to be in order. */
+/** The tasks of a submission, which must be well-formed. */
 const orderedTasks = (value) => {
   const all = tasks(1)(value)
   if (new Set(all.map((task) => task.id)).size !== all.length) refuse('a task twice')
@@ -74,7 +74,7 @@ const orderedTasks = (value) => {
   return all
 }
 
-/** The tasks that one of a task's `needs` means, among those before it. */
+/** The earlier tasks that one entry of a task's `needs` refers to. */
 export function needed (need, task, before) {
   const ofJob = need === task.job ? [] : before.filter((other) => other.job === need)
   const found = ofJob.length > 0 ? ofJob : before.filter((other) => other.id === need)
@@ -127,7 +127,7 @@ const OPS = {
   cancel: {
     run: text(32),
     reason: text(512),
-    task: optional('', text(256)), // empty: the run
+    task: optional('', text(256)), // empty means the whole run
     waiting: optional(false, flag)
   },
   register: {
@@ -150,7 +150,7 @@ const OPS = {
   }
 }
 
-/** One op of an event, as `{op, …}`; those of unknown kinds, and spoilt ones of later kinds, have no fields. */
+/** Decodes an op as `{op, …}`. Unknown ops, and malformed ops of a kind in `LATER_KINDS`, have no other fields. */
 export function op (value) {
   const { op: kind } = record({ op: text(32) })(value)
   if (!Object.hasOwn(OPS, kind)) return { op: kind }

@@ -1,9 +1,9 @@
-// Section 11: the tasks with which a plan is submitted.
+// Section 11: the tasks submitted for a plan.
 
 const PENDING_MAX = 100
 const NOTHING = { needs: [], labels: [], if: false, coe: false, fail_fast: false, max_parallel: 0, deferred: false, group: null }
 
-/** The tasks of a run, for its `placement`. */
+/** The tasks of a run, according to its `placement`. */
 export function tasksOf (plan, placement) {
   const jobs = plan.jobs.map((job) => ({ ...plan.bodies[job.body], ...job }))
   if (placement === 'run') return [wholeRun(plan, jobs)]

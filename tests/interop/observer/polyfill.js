@@ -1,4 +1,4 @@
-// js-libp2p 3 is written for Node 22; of what it needs Node 20 lacks only this.
+// js-libp2p 3 targets Node 22; this is the only feature it needs that Node 20 lacks.
 
 Promise.withResolvers ??= function () {
   const parts = {}

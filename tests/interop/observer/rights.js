@@ -1,9 +1,9 @@
-// Section 6: whose word counts about what another member began, where the rules of version 2 hold.
+// Section 6: who may modify another member's runs and registrations under version 2 rules.
 
 import { inOrder } from './clock.js'
 import { compareTexts } from './values.js'
 
-/** Of all `register` and `unregister` ops those that count, by name, the last word at the end. */
+/** The valid `register` and `unregister` ops by name, latest last. */
 export function countingWords (words, state) {
   const counting = new Map()
   for (const op of words.sort((one, other) => inOrder(one.event, other.event) || one.index - other.index)) {
@@ -17,7 +17,7 @@ export function countingWords (words, state) {
   return counting
 }
 
-/** Whether a cancel by a member with the role for it counts; `submission` is that of the run. */
+/** Whether a cancel from a member with the required role is valid; `submission` is the run's submission. */
 export function mayCancel (cancel, submission, state) {
   const { author } = cancel.event
   return isFreeToAll(cancel.event, state) || submission.event.lamport <= state.clock.cut.lamport || author === submission.event.author || author === registrarOf(submission, state) ||
@@ -50,7 +50,7 @@ function givesWay (cancel, submission, state) {
     (cancel.waiting || each.group.cancel) && isRival(each) && isNewer(each) && isKnown(each))
 }
 
-/** The groups that a `submit` or an `expand` names, for the run or for a task of it. */
+/** The groups that a `submit` or an `expand` names, for the run or for one of its tasks. */
 export function entrantsOf (op, run) {
   const tasks = op.tasks.map(({ id, group, needs }) => ({ task: id, group, isFixed: op.op === 'submit' && needs.length === 0 }))
   return [{ task: '', group: op.group ?? null, isFixed: true }, ...tasks]

@@ -1,4 +1,4 @@
-// Sections 6 and 7: what all accepted events together say of members, runs and registered workflows.
+// Sections 6 and 7: the state of members, runs and registered workflows, derived from all accepted events.
 
 import { base32 } from 'multiformats/bases/base32'
 import { Membership, rulesFrom } from './members.js'
@@ -11,7 +11,7 @@ const TASKS_MAX = 1024
 const RUN_CHARACTERS = 26
 const OF_TASKS = { claim: 'claims', release: 'releases', done: 'dones', expand: 'expands' }
 
-/** What stands in a clock now; made anew when events came. */
+/** The current state of a clock; rebuilt when new events arrive. */
 export class State {
   constructor (clock) {
     this.clock = clock
@@ -19,24 +19,24 @@ export class State {
     this.membership = new Membership(clock)
     this.members = this.membership.members
     this.rulesFrom = rulesFrom(events)
-    this.runs = new Map() // by id, in the order in which they were first spoken of
-    this.entrants = [] // all that ever named a concurrency group
+    this.runs = new Map() // by ID, in order of first mention
+    this.entrants = [] // everything that has ever named a concurrency group
     const ops = events.flatMap((event) => event.ops.map((op, index) => ({ ...op, event, index })))
     const { cut } = clock
     this.words = countingWords(ops.filter(({ op }) => op === 'register' || op === 'unregister'), this)
     this.registered = new Map([...this.words].flatMap(([name, words]) => words.slice(-1).map((word) => [name, word])))
     ops.filter((op) => !cut.covers(op.event) || cut.kept.has(runOf(op))).forEach((op) => this.#read(op))
-    for (const [id, run] of this.runs) if (cut.lamport > 0 && run.submission === null) this.runs.delete(id) // it is forgotten
+    for (const [id, run] of this.runs) if (cut.lamport > 0 && run.submission === null) this.runs.delete(id) // pruned
     for (const run of this.runs.values()) run.look(this)
     this.#settleOccasions()
   }
 
-  /** Whether a peer has a role now. */
+  /** Whether a peer currently has a role. */
   may (peer, role) {
     return this.members.get(peer)?.roles.includes(role) ?? false
   }
 
-  /** Whether the author of an event had a role when it wrote that. */
+  /** Whether the author of an event had a role when writing it. */
   allows (event, role) {
     return this.membership.rolesAt(event).includes(role)
   }
@@ -49,7 +49,7 @@ export class State {
     if (op.op === 'submit' || op.op === 'expand') this.entrants.push(...entrantsOf(op, id))
   }
 
-  /** Of the runs that name one occasion all but one are replaced. */
+  /** Among runs with the same trigger key, marks all but one as replaced. */
   #settleOccasions () {
     const first = new Map()
     for (const run of this.runs.values()) {
@@ -65,7 +65,7 @@ export class State {
   }
 }
 
-/** One run: its tasks as they stand now, and what was said of any task, known or not. */
+/** One run: the current state of its tasks, and the ops for every task, including unknown ones. */
 class Run {
   constructor (id) {
     this.id = id
@@ -76,7 +76,7 @@ class Run {
     this.isReplaced = false
   }
 
-  /** Takes an op; of several in one event that speak of the same the last counts. */
+  /** Applies an op; if one event has several ops for the same target, the last one wins. */
   read (op) {
     if (op.op === 'submit') this.submission = op
     else if (op.op === 'cancel') this.cancels.set(`${op.event.cid} ${op.task}`, op)
@@ -86,7 +86,7 @@ class Run {
     }
   }
 
-  /** Works out its tasks, each with its `verdict`, `status` and whether it is `ready`. */
+  /** Computes the tasks, each with its `verdict`, `status` and `ready` flag. */
   look (state) {
     if (this.submission === null) return
     this.tasks = this.#unfolded(state)
@@ -97,13 +97,13 @@ class Run {
     return this.tasks.some((task) => task.status === null)
   }
 
-  /** Another run is done for its occasion. */
+  /** Another run with the same trigger key supersedes this one. */
   replace () {
     this.isReplaced = true
     for (const task of this.tasks) if (task.status === null) Object.assign(task, { status: 'cancelled', ready: false })
   }
 
-  /** The submitted tasks, or in the place of each deferred one its cells. */
+  /** The submitted tasks, with each deferred task replaced by its matrix combinations. */
   #unfolded (state) {
     const { event: submitted, retries, care } = this.submission
     const run = { id: this.id, submitted, retries, isOnce: care === 'at-most-once' }
@@ -145,7 +145,7 @@ class Run {
     task.ready = task.status === null && phase === 'open' && !lost && !isAwaited && hasTurn
   }
 
-  /** The status that a task has whatever its needs are. */
+  /** The status that a task has regardless of its needs. */
   #fateOf (task, state) {
     const { result, lost } = task.verdict
     if (task.isSpoilt) return 'failure'
@@ -186,7 +186,7 @@ function comesBefore (one, other) {
   return (rank || compareTexts(one.id, other.id)) < 0
 }
 
-/** The id of the run that an op is about. */
+/** The ID of the run that an op refers to. */
 export function runOf (op) {
   return op.op === 'submit' ? runId(op.event.cid, op.index) : op.run
 }

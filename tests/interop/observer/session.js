@@ -1,4 +1,4 @@
-// Section 10: a member among others, by js-libp2p. It asks for the log, hears announcements, and makes its own.
+// Section 10: a member's js-libp2p session. It requests the log, and receives and publishes announcements.
 
 import './polyfill.js'
 import { noise } from '@chainsafe/libp2p-noise'
@@ -26,22 +26,22 @@ const ANNOUNCE_INTERVAL_MS = 10_000
 const REDIAL_INTERVAL_MS = 2_000
 const DIAL_TIMEOUT_MS = 10_000
 const NEVER_MS = 2 ** 31 - 1
-const VERSION = 3 // it heeds removals and checkpoints, and uses group keys
+const VERSION = 3 // supports removals, checkpoints and group keys
 const CHECKPOINTS_SHOWN_MAX = 2
 
-/** The gossip topic of a coterie under one of its names. */
+/** The gossip topic of a coterie for one of its aliases. */
 export function topicOf (alias) {
   return sha256('coterie/topic/1\n', alias).toString('hex')
 }
 
-/** What names an announcement; the library's own default is another than that of all others. */
+/** The message ID of an announcement; the library's default differs from that of other implementations. */
 function messageId ({ from, sequenceNumber }) {
   const number = Buffer.alloc(8)
   number.writeBigUInt64BE(sequenceNumber)
   return Buffer.concat([from.toMultihash().bytes, number])
 }
 
-/** A js-libp2p node with what all peers of a coterie speak; `listen` are multiaddrs. */
+/** A js-libp2p node with the protocols that all peers support; `listen` is a list of multiaddrs. */
 export function makeNode (identity, { listen = [], ...rest } = {}) {
   return createLibp2p({
     privateKey: privateKeyFromRaw(identity.privateKey),
@@ -58,14 +58,14 @@ export function makeNode (identity, { listen = [], ...rest } = {}) {
   })
 }
 
-/** Keeps a clock up to date with the peers at some addresses; calls `onNews` when it grew, with true once it is what a peer has. */
+/** Syncs a clock with peers at these addresses. Calls `onNews` when it grows, with true once it matches a peer. */
 export class Session {
   #boot = Date.now()
   #announced = 0
-  #heard = new Map() // by peer, its last announcement's [boot, n]
-  #outbound = new Map() // by peer, the stream to it, or rather the promise of one
-  #taking = null // the clock that a peer hands over, as far as it has come
-  #offers = new Map() // by peer, the group key that it uses
+  #heard = new Map() // [boot, n] of each peer's last announcement
+  #outbound = new Map() // a promise of the outbound stream to each peer
+  #taking = null // the partially received clock of a state transfer
+  #offers = new Map() // the group key that each peer uses
   #timers = []
   #isStopped = false
 
@@ -74,7 +74,7 @@ export class Session {
     this.alias = clock.coterie
   }
 
-  /** Connects for the first time; throws where no address answers. */
+  /** Makes the initial connection; throws if no address responds. */
   async start () {
     this.node = await makeNode(this.identity)
     await this.node.handle(FRAMES_PROTOCOL, (stream, connection) => this.#read(stream, connection))
@@ -85,7 +85,7 @@ export class Session {
     this.#timers.push(setInterval(() => this.#reconnect(), REDIAL_INTERVAL_MS))
   }
 
-  /** Says goodbye and ends. */
+  /** Announces the shutdown and stops. */
   async stop () {
     this.#isStopped = true
     this.#timers.forEach(clearInterval)
@@ -93,7 +93,7 @@ export class Session {
     await this.node.stop()
   }
 
-  /** Tells all members that this one is alive, and what it holds. */
+  /** Publishes a heartbeat with this member's frontier to all members. */
   async announce (leaving = false) {
     const said = this.#announcement(leaving)
     try {
@@ -111,7 +111,7 @@ export class Session {
     return { kind: 'announce', ...about, heads, set: this.clock.fingerprint, events: [], version: VERSION }
   }
 
-  /** Speaks and listens under the name that the members have who remain. */
+  /** Publishes and subscribes under the alias of the remaining members. */
   #rename () {
     const alias = aliasToUse(this.clock.coterie, new Membership(this.clock), this.#offers)
     if (alias === this.alias) return
@@ -144,7 +144,7 @@ export class Session {
     throw new Error(`no peer answers\n${failures.join('\n')}`)
   }
 
-  /** Our entry, and an event by which another saw it: then it does not matter whether the invitation is still good. */
+  /** Our entry event and another peer's event that follows it, so that the invitation need not still be valid. */
   #introduction () {
     const { cid, author } = decodeEvent(this.join)
     const witness = [...this.clock.events.values()].find((event) =>
@@ -154,7 +154,7 @@ export class Session {
 
   async #reconnect () {
     if (this.#isStopped || this.node.getConnections().length > 0) return
-    await this.#connect().catch(() => {}) // the next round tries again
+    await this.#connect().catch(() => {}) // retried in the next round
   }
 
   #ask (peer) {
@@ -218,7 +218,7 @@ export class Session {
     await this.#send(peer, ...frames, { kind: 'done', ...frontierOf(this.clock), reply })
   }
 
-  /** A peer has forgotten what we lack, and hands its whole clock over; to that comes what we have above its cut. */
+  /** Receives a state transfer from a peer that pruned events we lack, then adds our events above its horizon. */
   #beginAnew (giver, checkpoints) {
     if (checkpoints.flatMap(checkpointsOf).length === 0) refuse('forgotten by no checkpoint')
     const clock = new Clock(this.clock.coterie, checkpoints)
@@ -235,7 +235,7 @@ export class Session {
     this.onNews(false)
   }
 
-  /** Forgets by the checkpoints of admins once all below them is known. Daemons also wait until that is a week ago. */
+  /** Applies admin checkpoints once all events below them are known. Daemons also wait a further week. */
   #heed () {
     const { clock } = this
     for (const event of clock.events.values()) {
@@ -257,7 +257,7 @@ export class Session {
     if (accepted.some(({ ops }) => ops.some(({ op }) => op === 'remove' || op === 'role'))) this.#rename()
   }
 
-  /** Whether an announcement is one; only then others hear of it through us. */
+  /** Validates an announcement; only valid announcements are forwarded. */
   #validate ({ data }) {
     try {
       const { kind, events } = decodeFrame(data)
@@ -272,7 +272,7 @@ export class Session {
     this.#heard.set(author, [said.boot, said.n])
     this.#insert(said.events)
     const [peer] = this.node.getPeers()
-    if (peer !== undefined) this.#follow(peer, said).catch(() => {}) // the next announcement asks again
+    if (peer !== undefined) this.#follow(peer, said).catch(() => {}) // retried on the next announcement
   }
 
   async #follow (peer, { heads }) {

@@ -1,4 +1,4 @@
-// Section 7: what became of one task, by its claims, releases and results.
+// Section 7: the state of one task, derived from its claims, releases and results.
 
 import { combinedOf, nearestFirst, nearness } from './assignment.js'
 import { compareTexts } from './values.js'
@@ -6,13 +6,13 @@ import { compareTexts } from './values.js'
 const LOST_ATTEMPTS = 20
 
 /**
- * How far a task is: `{phase, attempt, claim, result, failures, lost}`. `said` has its `claims`, `releases` and `dones`, each
- * a map from the event's CID to the op with its `event`; `run` has `id`, `submitted` (event), `retries` and `isOnce`.
+ * A task's state: `{phase, attempt, claim, result, failures, lost}`. `said` has its `claims`, `releases` and `dones`,
+ * each a map from event CID to the op with its `event`; `run` has `id`, `submitted` (event), `retries` and `isOnce`.
  */
 export function verdictOf (run, task, said, state) {
   const valid = validClaims(said.claims, state)
   let failures = 0
-  let last = null // the claim that held the attempt before
+  let last = null // the claim that held the previous attempt
   for (let attempt = 1; ; attempt += 1) {
     const claims = nearestClaims(run, task, attempt, valid)
     if (claims.length === 0) return { phase: 'open', attempt, claim: last, result: null, failures, lost: false }
@@ -68,7 +68,7 @@ function isReleased (claim, releases, state) {
   return [...releases.values()].some((release) => isAbout(release, claim.event, state))
 }
 
-/** Whether an op speaks of the claim in an event of its own author, which might work then. */
+/** Whether an op refers to this claim and was written by the claim's author while it had the `work` role. */
 export function isAbout (op, claim, state) {
   return op.claim === claim.cid && op.event.author === claim.author && state.allows(op.event, 'work')
 }

@@ -1,4 +1,4 @@
-// Section 4: the short token, which holds a certificate whole.
+// Section 4: the short token, which embeds a complete certificate.
 
 import { multiaddr } from '@multiformats/multiaddr'
 import { varint } from 'multiformats'
@@ -42,7 +42,7 @@ function * fieldsOf (data) {
   }
 }
 
-/** What a short token says, as `decodeToken` tells it. */
+/** Decodes a short token into the format that `decodeToken` returns. */
 export function decodeShortToken (packed) {
   const data = Buffer.from(base58btc.baseDecode(packed.slice(SHORT_HEAD.length)))
   const body = data.subarray(0, -CHECK_BYTES)

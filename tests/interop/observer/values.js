@@ -1,4 +1,4 @@
-// Section 1: DAG-CBOR in its one canonical form, links, and the names of events and blobs.
+// Section 1: canonical DAG-CBOR, links, and the CIDs of events and blobs.
 
 import { createHash } from 'node:crypto'
 import { decodeOptions } from '@ipld/dag-cbor'
@@ -7,25 +7,25 @@ import { CID } from 'multiformats/cid'
 
 const DEPTH_MAX = 32
 const EVENT_CID_HEAD = Buffer.from('01711220', 'hex')
-const EVENT_HEAD = 0xaa // a map of ten
+const EVENT_HEAD = 0xaa // a map with ten entries
 const LINK_TAG = 42
 
-/** What came from outside is not as the specification wants it: it is treated as if it had never come. */
+/** Input that violates the specification. It is treated as if it had never been received. */
 export class BadMessage extends Error {}
 
-/** Refuses what came, saying why. */
+/** Rejects the input with a reason. */
 export function refuse (why) {
   throw new BadMessage(why)
 }
 
-/** A number that travels with a fraction, so that `1.0` stays apart from `1`. */
+/** A number encoded as a float, so that `1.0` remains distinct from `1`. */
 export class Float {
   constructor (value) {
     this.value = value
   }
 }
 
-/** Marks floats, which would else be numbers like all others. */
+/** Marks floats, which would otherwise be indistinguishable from integers. */
 class Reader extends Tokenizer {
   next () {
     const token = super.next()
@@ -48,12 +48,12 @@ const WRITING = {
   }
 }
 
-/** The canonical bytes of a value: maps (or plain objects), lists, text, numbers, `Float`s, links, bytes. */
+/** Encodes a value canonically: maps (or plain objects), lists, strings, numbers, `Float`s, links and bytes. */
 export function encode (value) {
   return encodeCbor(value, WRITING)
 }
 
-/** A value from canonical bytes, its maps as `Map`s; throws `BadMessage`. The bytes of the key `free` may be any. */
+/** Decodes canonical bytes, with maps as `Map`s; throws `BadMessage`. The key `free` may hold arbitrary bytes. */
 export function decode (bytes, free = null) {
   let value
   try {
@@ -84,19 +84,19 @@ function isEventCid (bytes) {
   return bytes.length === 36 && EVENT_CID_HEAD.equals(bytes.subarray(0, 4))
 }
 
-/** Orders texts by code points; JavaScript's own order is by halves of them. */
+/** Orders strings by code point; JavaScript's default order is by UTF-16 code unit. */
 export function compareTexts (one, other) {
   return Buffer.compare(Buffer.from(one), Buffer.from(other))
 }
 
-/** SHA-256 of texts and bytes, one after the other. */
+/** SHA-256 of the concatenated strings and bytes. */
 export function sha256 (...parts) {
   const hash = createHash('sha256')
   for (const part of parts) hash.update(part)
   return hash.digest()
 }
 
-/** The CID of an event's bytes, as text. */
+/** The CID of an event's bytes, as a string. */
 export function eventCid (bytes) {
   return CID.decode(Buffer.concat([EVENT_CID_HEAD, sha256(bytes)])).toString()
 }
@@ -106,7 +106,7 @@ export function cidBytes (text) {
   return CID.parse(text).bytes
 }
 
-/** A link to an event, from its CID as text. */
+/** A link to an event, from its CID string. */
 export function link (text) {
   return CID.parse(text)
 }

@@ -1,13 +1,13 @@
-// Section 10, who is gone: what to do with the probes and vouches of others. We suspect nobody ourselves.
+// Section 10, failure detection: handles other peers' probes and acknowledgements. This peer never starts a probe.
 
 const DOMAIN = 'coterie/vouch/1\n'
 
-/** What a peer signs that vouches for itself. */
+/** The data that a peer signs to acknowledge a probe. */
 export function vouched (coterie, { by, n }) {
   return [DOMAIN, `${coterie}\n${by}\n${n}`]
 }
 
-/** What to send after a `probe` or a `vouch` from `sender`: `[peer, frame]`, or null. `peers` are those that are connected. */
+/** The response to a `probe` or a `vouch` from `sender`: `[peer, frame]`, or null. `peers` are the connected peers. */
 export function passOn (frame, sender, identity, coterie, peers) {
   const { kind, about, by, n } = frame
   const vouch = (signature) => ({ kind: 'vouch', about, by, n, signature: signature?.toString('hex') ?? null })
