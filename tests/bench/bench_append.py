@@ -38,7 +38,7 @@ def time_appends(history: History, path: Path, batch: int) -> float:
         start = time.perf_counter()
         for first in range(0, len(history.events), batch):
             ops = [event.ops for event in history.events[first : first + batch]]
-            store.append([clock.write(history.newcomer, event_ops, START_MS) for event_ops in ops])
+            store.append([clock.write(history.joiner, event_ops, START_MS) for event_ops in ops])
         return time.perf_counter() - start
 
 
@@ -48,7 +48,7 @@ def time_baseline(history: History, path: Path, batch: int) -> float:
 
 
 def _time_signatures(history: History, events: Sequence[Event]) -> float:
-    return time_call(lambda: [history.newcomer.sign(event.data) for event in events])
+    return time_call(lambda: [history.joiner.sign(event.data) for event in events])
 
 
 def measure(effort: Effort) -> Iterator[Figure]:

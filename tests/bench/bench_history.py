@@ -63,7 +63,7 @@ def time_startup(folder: Path, key: SigningKey, coterie: Event) -> float:
 def measure(effort: Effort) -> Iterator[Figure]:
     """Measure memory first, because reuse of freed memory would hide the growth."""
     history = make_history(EVENTS[effort])
-    events, key = [*history.entries, *history.events], history.newcomer
+    events, key = [*history.entries, *history.events], history.joiner
     with tempfile.TemporaryDirectory() as name:
         with closing(SqliteStore(Path(name) / "coterie.db")) as store:
             for at in range(0, len(events), BATCH):

@@ -56,7 +56,7 @@ def time_merge(history: History, path: Path) -> tuple[float, float]:
     """Return the wall-clock and CPU seconds until the joining peer has stored all events."""
     with closing(SqliteStore(path)) as store:
         store.append(history.entries)
-        replica = make_replica(history.newcomer, history.entries, store)
+        replica = make_replica(history.joiner, history.entries, store)
         frames = encode_frames(history.events)
         sender = history.entries[0].header.author
         start, start_cpu = time.perf_counter(), time.process_time()

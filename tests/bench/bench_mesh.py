@@ -69,7 +69,7 @@ class PeerProcess:
         self._process.stdin.write(json.dumps(order) + "\n")
         self._process.stdin.flush()
 
-    def hear(self) -> Any:
+    def receive_from(self) -> Any:
         """Read the response to the previous command."""
         assert self._process.stdout
         return json.loads(self._process.stdout.readline())
@@ -96,7 +96,7 @@ def start_mesh(total: int) -> Generator[tuple[PeerProcess, list[PeerProcess]]]:
             stack.callback(group.end)
             others.append(group)
         for peers in (founder, *others):
-            peers.addresses = peers.hear()
+            peers.addresses = peers.receive_from()
         yield founder, others
 
 
@@ -104,14 +104,14 @@ def time_mesh_formation(founder: PeerProcess, others: Sequence[PeerProcess]) -> 
     """Return the seconds from giving the members the founder's address until the mesh is complete."""
     for group in others:
         group.tell({"dial": {"peer": key(1).peer_id, "address": founder.addresses[0]}})
-    times = [group.hear() for group in others]
+    times = [group.receive_from() for group in others]
     return float(max(ended for _, ended in times) - min(start_time for start_time, _ in times))
 
 
 def time_reconnect(founder: PeerProcess) -> float:
     """Drop all of the founder's connections and return the seconds until it has reconnected."""
     founder.tell({"cut": True})
-    start_time, ended = founder.hear()
+    start_time, ended = founder.receive_from()
     return float(ended - start_time)
 
 
@@ -148,9 +148,9 @@ def run_connected_daemon(connections: int) -> Generator[DaemonProcess]:
             )
         peers = PeerProcess(Cid(status["coterie"]), 1, members)
         stack.callback(peers.end)
-        peers.hear()
+        peers.receive_from()
         peers.tell({"dial": {"peer": status["peer"], "address": status["addresses"][0]}})
-        peers.hear()
+        peers.receive_from()
         yield daemon
 
 

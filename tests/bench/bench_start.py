@@ -48,12 +48,12 @@ class Submission:
     worker: str
     posted_ns: int
     answered_ns: int
-    began_ns: int
+    started_ns: int
 
     @property
     def ms(self) -> float:
         """The time from the POST to the step's first line."""
-        return (self.began_ns - self.posted_ns) / 1e6
+        return (self.started_ns - self.posted_ns) / 1e6
 
 
 def start_one(state: TestnetState, number: int) -> Submission:
@@ -96,7 +96,7 @@ def split_into_phases(start: Submission, stamps: dict[str, list[Stamp]]) -> dict
         "gossip until the worker has it": at(worker, "submit"),
         "until the worker's claim is durable": at(worker, "claim"),
         "until the plan is here and the runner called": at(worker, "run"),
-        "workspace, supervisor, shell, first line": start.began_ns,
+        "workspace, supervisor, shell, first line": start.started_ns,
     }
     before = [start.posted_ns, *times.values()]
     return {name: (at_ns - earlier) / 1e6 for (name, at_ns), earlier in zip(times.items(), before, strict=False)}

@@ -34,7 +34,7 @@ PendingOp = tuple[PeerId, Op]
 class History:
     """A generated history. `entries` holds the genesis and joins; `newcomer` has not received `events`."""
 
-    newcomer: SigningKey
+    joiner: SigningKey
     entries: list[Event]
     events: list[Event]
 
@@ -43,11 +43,11 @@ def make_history(count: int, seed: int = 1) -> History:
     """Generate `count` events after the membership entries, parents first. The result is deterministic."""
     founder = _key(1)
     writer = _EventWriter(Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS)])
-    newcomer = writer.admit(AUTHORS + 1)
+    joiner = writer.admit(AUTHORS + 1)
     workers = [writer.admit(number) for number in range(2, AUTHORS + 1)] + [founder]
     entries = [*writer.events]
     _write_events(writer, workers, count)
-    return History(newcomer, entries, writer.events[len(entries) :])
+    return History(joiner, entries, writer.events[len(entries) :])
 
 
 def make_founder_history(founder: SigningKey, known: Sequence[Event], count: int, start_ms: int) -> list[Event]:

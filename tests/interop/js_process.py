@@ -54,7 +54,7 @@ class JsProcess:
                 return line
             self._passed_over.append(line)
 
-    def has_said(self, key: str) -> bool:
+    def has_reported(self, key: str) -> bool:
         """Return whether a buffered, unconsumed line contains `key`."""
         return any(key in line for line in self._passed_over)
 

@@ -82,7 +82,7 @@ async def test_non_member_gets_identify_and_ping_but_no_gossip(tmp_path: Path) -
         node.say(json.dumps({"dial": local.network.addresses()[0]}))
         assert "/ipfs/ping/1.0.0" in (await read_line_with(node, "protocols"))["protocols"]
         assert (await read_line_with(node, "ping_ms"))["ping_ms"] >= 0
-        assert not node.has_said("subscriber")
+        assert not node.has_reported("subscriber")
         local.non_members.clear()
         local.network.broadcast(b"good evening")
         assert (await read_line_with(node, "subscriber"))["subscriber"] == local.peer

@@ -212,7 +212,7 @@ class EventBuilder:
 
     def join_with(
         self,
-        newcomer: int,
+        joiner: int,
         certificate: Certificate,
         invite: int,
         *,
@@ -225,19 +225,19 @@ class EventBuilder:
         op: Join = build_join_op(
             key(invite),
             certificate,
-            joining_peer=key(newcomer).peer_id,
-            name=f"peer {newcomer}",
+            joining_peer=key(joiner).peer_id,
+            name=f"peer {joiner}",
             labels=labels,
             slots=slots,
         )
-        self.last.pop(key(newcomer).peer_id, None)
-        event = self.write(newcomer, op, parents=[self.genesis] if parents is None else parents, time_ms=time_ms)
-        self.entries[newcomer] = event
+        self.last.pop(key(joiner).peer_id, None)
+        event = self.write(joiner, op, parents=[self.genesis] if parents is None else parents, time_ms=time_ms)
+        self.entries[joiner] = event
         return event
 
     def join(
         self,
-        newcomer: int,
+        joiner: int,
         *roles: Role,
         issuer: int = 1,
         parents: Sequence[Event] | None = None,
@@ -245,10 +245,10 @@ class EventBuilder:
         labels: tuple[str, ...] = (),
     ) -> Event:
         """Join a peer with its own invitation, issued by the founder by default."""
-        invite = 1_000 + newcomer
+        invite = 1_000 + joiner
         certificate = self.certificate(invite, roles or ("submit", "work"), issuer=issuer)
         parent_events = [self.entries[issuer]] if parents is None else parents
-        return self.join_with(newcomer, certificate, invite, parents=parent_events, slots=slots, labels=labels)
+        return self.join_with(joiner, certificate, invite, parents=parent_events, slots=slots, labels=labels)
 
     def remove(
         self,

@@ -19,13 +19,13 @@ def build_history() -> EventBuilder:
     pen.write(3, done(run_of(ended), pen.write(3, claim(run_of(ended)))))
     pen.write(2, register("nightly"))
     long = pen.write(2, submit(occasion=TriggerKey("nightly", "first")))
-    begun = pen.write(3, claim(run_of(long)))
+    started = pen.write(3, claim(run_of(long)))
     pen.write(2, submit())
     pen.write(2, cancel(run_of(pen.events[-1])))
     pen.write(2)
     young = pen.write(2, submit())
     pen.write(3, done(run_of(young), pen.write(3, claim(run_of(young)))))
-    pen.write(3, done(run_of(long), begun))
+    pen.write(3, done(run_of(long), started))
     return pen
 
 

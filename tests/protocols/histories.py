@@ -167,14 +167,14 @@ class History:
     def _join(self, parents: list[Event] | None) -> None:
         if not self.late:
             return
-        newcomer = self.late.pop(0)
-        if newcomer == 7:  # invited by an admin that may itself be displaced
+        joiner = self.late.pop(0)
+        if joiner == 7:  # invited by an admin that may itself be displaced
             admin = self.authors[-1]
             self.pen.join(7, issuer=admin) if admin in (5, 6) else self.pen.join(7)
         else:
             # Two peers share a single-use invitation. The first in (Lamport, CID) order wins, whenever it arrives.
-            self.pen.join_with(newcomer, self.shared, 900, parents=[self.pen.genesis, *(parents or [])][:2])
-        self.authors.append(newcomer)
+            self.pen.join_with(joiner, self.shared, 900, parents=[self.pen.genesis, *(parents or [])][:2])
+        self.authors.append(joiner)
 
     def _work(self, kind: str, author: int, choice: int, parent_choice: int) -> None:
         event, op = self.submitted[choice % len(self.submitted)]

@@ -420,10 +420,10 @@ class ReferenceRun:
 
     def _is_demanded(self, event: Event, cancel: Cancel) -> bool:
         """Return whether a concurrency group or the next run of a schedule justifies the cancellation."""
-        begun = {
+        started = {
             op.trigger_key.workflow for op in event.ops if isinstance(op, Submit) and is_tick(op) and op.trigger_key
         }
-        if is_tick(self.op) and self.op.trigger_key and self.op.trigger_key.workflow in begun:
+        if is_tick(self.op) and self.op.trigger_key and self.op.trigger_key.workflow in started:
             return True
         past = [self.world.events[cid] for cid in self.world.past[event.cid]]
         named = [item for other in {e.cid: e for e in [*past, self.event]}.values() for item in _iter_groups(other)]

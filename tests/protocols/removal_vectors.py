@@ -126,10 +126,10 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     )
 
 
-def recover(pen: EventBuilder, newcomer: int, paper: int = PAPER, issuer: int = FOUNDER) -> Event:
+def recover(pen: EventBuilder, joiner: int, paper: int = PAPER, issuer: int = FOUNDER) -> Event:
     """Join a machine with a recovery key."""
     return pen.join_with(
-        newcomer, pen.certificate(paper, ("admin", "work"), issuer=issuer), paper, parents=[pen.entries[issuer]]
+        joiner, pen.certificate(paper, ("admin", "work"), issuer=issuer), paper, parents=[pen.entries[issuer]]
     )
 
 

@@ -94,8 +94,8 @@ class ReplicaHarness:
         self.settings = ReplicaSettings(
             f"peer {me}", scheduling, recover_timeout_s=recover_timeout_s, keeps_pruned_runs=keeps_all
         )
-        self.aside = StagedEventStore()
-        self.replica = Replica(key(me), pen.coterie, self, self.settings, Random(0), self.aside)
+        self.staged_log = StagedEventStore()
+        self.replica = Replica(key(me), pen.coterie, self, self.settings, Random(0), self.staged_log)
         self.replica.clock.start_from(forgotten_by)
         events = pen.events if known is None else known
         self.replica.load((event.data for event in events), killed_during)
@@ -136,11 +136,11 @@ class ReplicaHarness:
                     self.pen.events.append(effect.event)
                     self.pen.last[self.peer] = effect.event
             elif isinstance(effect, StageEvent):
-                self.aside.events[effect.event.cid] = effect.event
+                self.staged_log.events[effect.event.cid] = effect.event
             elif isinstance(effect, DiscardStagedEvents):
-                self.aside.events.clear()
+                self.staged_log.events.clear()
             elif isinstance(effect, ReplaceLog):
-                self.saved, self.aside.events = self.aside.events, {}
+                self.saved, self.staged_log.events = self.staged_log.events, {}
         for message in [*broadcasts(effects), *(message for _, message in sends(effects))]:
             if isinstance(message, Announcement):
                 assert set(message.heads) <= self.saved.keys(), "announced heads must be saved first"

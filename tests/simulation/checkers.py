@@ -49,7 +49,7 @@ class Checkers:
         self._journal = journal
         self._heads: dict[str, set[Cid]] = {}
         self._parents: dict[str, set[Cid]] = {}  # a joining peer may receive an event after its children
-        self._anew: set[str] = set()  # machines whose log was just replaced
+        self._log_replaced: set[str] = set()  # machines whose log was just replaced
         self._digests: dict[tuple[bytes, frozenset[tuple[PeerId, int]]], str] = {}
         self._accepted: dict[tuple[str, str, str], tuple[int, Order, Cid]] = {}
         self._rounds: dict[str, tuple[float, int]] = {}
@@ -67,11 +67,11 @@ class Checkers:
         """Check one step of a replica, before the peer executes its effects."""
         self.steps += 1
         self._note(machine.name, stimulus, now)
-        if stimulus is None or machine.name in self._anew:
+        if stimulus is None or machine.name in self._log_replaced:
             self._look_for_heads(machine)
-            self._anew.discard(machine.name)
+            self._log_replaced.discard(machine.name)
         if any(isinstance(effect, ReplaceLog) for effect in effects):
-            self._anew.add(machine.name)
+            self._log_replaced.add(machine.name)
             self.forget(machine.name)
         self._not_spinning(machine.name, stimulus, now.monotonic)
         events = [effect.event for effect in effects if isinstance(effect, Save)]

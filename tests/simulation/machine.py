@@ -74,9 +74,9 @@ class WatchedReplica(Replica):
         settings: ReplicaSettings,
         chance: Random,
         watch: Callable[["WatchedReplica", Stimulus | None, Sequence[Effect], Instant], None],
-        aside: EventReader | None = None,
+        staged_log: EventReader | None = None,
     ) -> None:
-        super().__init__(key, coterie, stored, settings, chance, aside)
+        super().__init__(key, coterie, stored, settings, chance, staged_log)
         self._watch = watch
 
     def start(

@@ -17,15 +17,15 @@ class _StagedReader:
         self._store = store
 
     def header(self, cid: Cid) -> Header | None:
-        staged = self._store._held_aside
+        staged = self._store._staged_store
         return None if staged is None else staged.header(cid)
 
     def event(self, cid: Cid) -> Event | None:
-        staged = self._store._held_aside
+        staged = self._store._staged_store
         return None if staged is None else staged.event(cid)
 
     def digests(self, author: PeerId, after: int, until: int) -> Iterator[bytes]:
-        staged = self._store._held_aside
+        staged = self._store._staged_store
         return iter(()) if staged is None else staged.digests(author, after, until)
 
 
@@ -41,7 +41,7 @@ class MemoryStore:
         self._failures: list[StoreFailed] = []
         self._closed = False
         self._excerpt: PartialSnapshot | None = None
-        self._held_aside: MemoryStore | None = None
+        self._staged_store: MemoryStore | None = None
         self.staged = _StagedReader(self)
 
     def append(self, events: Sequence[Event]) -> None:
@@ -126,22 +126,22 @@ class MemoryStore:
 
     def stage(self, events: Sequence[Event]) -> None:
         """Add events to the staging area."""
-        self._held_aside = self._held_aside or MemoryStore()
-        self._held_aside.append(events)
+        self._staged_store = self._staged_store or MemoryStore()
+        self._staged_store.append(events)
 
     def discard_staged(self) -> None:
-        self._held_aside = None
+        self._staged_store = None
 
     def promote_staged(self, checkpoints: Sequence[Cid], excerpt: PartialSnapshot | None = None) -> None:
         """Replace the log with the staged events."""
-        new = self._held_aside or MemoryStore()
+        new = self._staged_store or MemoryStore()
         before = len(self._events)  # positions keep increasing, so a reader in progress misses nothing
         self._events = [*[None] * before, *new._events]
         self._positions = {cid: before + position for cid, position in new._positions.items()}
         self._named, self._tips = new._named, new._tips
         self._notes["checkpoints"] = " ".join(checkpoints)
         self._excerpt = excerpt
-        self._held_aside = None
+        self._staged_store = None
 
     def get_partial_snapshot(self) -> PartialSnapshot | None:
         return self._excerpt
@@ -186,7 +186,7 @@ class MemoryStore:
         """Simulate a restart: keep appended events, and discard staged events and injected failures."""
         self._failures.clear()
         self._closed = False
-        self._held_aside = None
+        self._staged_store = None
 
     def fail_next_append(self, failure: StoreFailed | None = None) -> None:
         """Make the next append raise `failure` (default: a full disk). Repeated calls queue several failures."""

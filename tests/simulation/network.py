@@ -77,11 +77,11 @@ class Medium:
         self.on_frame: Callable[[PeerId, PeerId, bytes], None] = lambda sender, receiver, data: None
         self.gossip_count = 0
         self.on_gossip: Callable[[PeerId, PeerId], None] = lambda author, receiver: None
-        self._began_at = 0.0
+        self._started_at = 0.0
 
     def now(self) -> float:
         """Return the virtual seconds since the start of the swarm."""
-        return trio.current_time() - self._began_at
+        return trio.current_time() - self._started_at
 
     def on_grid(self, at_s: float) -> float:
         """Round a time up to the grid."""
@@ -89,7 +89,7 @@ class Medium:
 
     def begin(self) -> None:
         """Start the fault timeline."""
-        self._began_at = trio.current_time()
+        self._started_at = trio.current_time()
 
     async def run(self) -> None:
         """Close the connections that cross partitions, until cancelled."""
@@ -296,9 +296,9 @@ class MemoryNetwork:
             self._dials[peer] = _Dial(float("-inf"))
             self._redial.set()
 
-    async def dismiss(self, peer: PeerId, farewell: Sequence[bytes]) -> None:
+    async def dismiss(self, peer: PeerId, final_frames: Sequence[bytes]) -> None:
         """Send the removal notice and close the connection."""
-        for data in farewell:
+        for data in final_frames:
             self.post(peer, data)
         await trio.sleep(REMOVAL_NOTICE_S)
         self.drop(peer, "it is no longer a member")

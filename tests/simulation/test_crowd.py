@@ -38,7 +38,7 @@ def test_removal_rotates_the_group_alias_promptly(peers: int) -> None:
         crowd = ReplicaCluster(peers)
         crowd.pass_time(SETTLED_S)
         *others, removed = crowd.peers
-        by_id, events, heard = (
+        by_id, events, received = (
             crowd.aliases[removed].published,
             crowd.peers[others[0]].clock.count,
             crowd.received_counts.copy(),
@@ -48,4 +48,4 @@ def test_removal_rotates_the_group_alias_promptly(peers: int) -> None:
         (aliases,) = {crowd.aliases[peer].published for peer in others}
         assert set(aliases).isdisjoint(by_id)
         assert crowd.peers[others[0]].clock.count == events + 1, "key rotation adds no event to the clock"
-        print("messages per peer", sum((crowd.received_counts - heard).values()) / peers)
+        print("messages per peer", sum((crowd.received_counts - received).values()) / peers)

@@ -74,7 +74,9 @@ class Soak:
         """Execute the planned actions until the time is up."""
         for at_s, action in _plan(self._seconds, min(10.0, self._seconds / (4 * BLOCKS))):
             time.sleep(max(0.0, self._began + at_s - time.monotonic()))
-            {"submit": self._submit, "trouble": self._trouble, "measure": self._measure, "tell": self._tell}[action]()
+            {"submit": self._submit, "trouble": self._trouble, "measure": self._measure, "tell": self._print_progress}[
+                action
+            ]()
             self._bring_back(time.monotonic())
         self._bring_back(float("inf"))
 
@@ -98,7 +100,7 @@ class Soak:
         scheduled = int((time.monotonic() - self._began) / 60)
         self.measured.look(len(self.runs) + scheduled)
 
-    def _tell(self) -> None:
+    def _print_progress(self) -> None:
         print(f"{self.measured}, {len(self.runs)} runs, {self.kills} kills, {self.sleeps} sleeps", flush=True)
 
     def _trouble(self) -> None:

@@ -87,10 +87,10 @@ class FakeNetwork:
     def keep_connected(self, peer: PeerId, addresses: Iterable[str], record: bytes = b"") -> None:
         self.contacts[peer] = tuple(addresses)
 
-    async def dismiss(self, peer: PeerId, farewell: Sequence[bytes]) -> None:
+    async def dismiss(self, peer: PeerId, final_frames: Sequence[bytes]) -> None:
         """Record the removal notice frames and the disconnect."""
         await trio.lowlevel.checkpoint()
-        for data in farewell:
+        for data in final_frames:
             self._record(peer, decode_frame_untrusted(data))
         self.dropped.append((peer, "dismissed"))
 

@@ -33,10 +33,10 @@ TOKEN = LongToken((pen.genesis, entry), CERTIFICATE, key(INVITE).seed, ("/ip4/12
 TEXT = token_to_text(TOKEN)
 
 
-def join(certificate: Certificate = CERTIFICATE, *, invite: int = INVITE, newcomer: int = JOINING_PEER) -> Join:
+def join(certificate: Certificate = CERTIFICATE, *, invite: int = INVITE, joiner: int = JOINING_PEER) -> Join:
     """Build the Join op of a joining peer."""
     return build_join_op(
-        key(invite), certificate, joining_peer=key(newcomer).peer_id, name="two", labels=("big",), slots=3
+        key(invite), certificate, joining_peer=key(joiner).peer_id, name="two", labels=("big",), slots=3
     )
 
 
@@ -50,7 +50,7 @@ def sign_certificate(domain: bytes, signer: SigningKey) -> Certificate:
 
 
 BAD: dict[str, Callable[[], Join]] = {
-    "a proof for another peer": lambda: join(newcomer=3),
+    "a proof for another peer": lambda: join(joiner=3),
     "a proof by another key": lambda: join(invite=10),
     "a certificate for another key": lambda: join(pen.certificate(10)),
     "a certificate of another coterie": lambda: join(pen.certificate(INVITE, coterie=EventBuilder(5).coterie)),

@@ -35,11 +35,11 @@ def _demote(by: int, member: int) -> Move:
     return lambda pen: pen.set_roles(by, member, "work", parents=pen.heads()[:6])
 
 
-def join(newcomer: int, issuer: int) -> Move:
+def join(joiner: int, issuer: int) -> Move:
     def move(pen: EventBuilder) -> Event | None:
-        if newcomer in pen.entries or issuer not in pen.entries:
+        if joiner in pen.entries or issuer not in pen.entries:
             return None
-        return pen.join(newcomer, "admin", "work", issuer=issuer)
+        return pen.join(joiner, "admin", "work", issuer=issuer)
 
     return move
 

@@ -24,16 +24,16 @@ class JoiningPeerHarness:
         self.peer = key(number).peer_id
         op = build_join_op(key(INVITE), certificate, joining_peer=self.peer, name=f"guest {number}", labels=(), slots=1)
         self.entry = create_entry(key(number), pen.coterie, pen.entries[issuer].header, op, 1_000)
-        self.newcomer = JoiningPeer(pen.coterie, self.entry)
+        self.joiner = JoiningPeer(pen.coterie, self.entry)
 
     def handshake(self, member: ReplicaHarness) -> tuple[Event, ...]:
         """Send the join frames to a member and handle its responses."""
         effects = member.handle(PeerConnected(self.peer))
-        for frame in self.newcomer.build_join_frames():
+        for frame in self.joiner.build_join_frames():
             effects += member.handle(FrameReceived(self.peer, frame))
         for data in collect_frames(self.peer, effects, member):
-            self.newcomer.handle_frame(member.peer, data)
-        return self.newcomer.get_entry_chain()
+            self.joiner.handle_frame(member.peer, data)
+        return self.joiner.get_entry_chain()
 
 
 def collect_frames(peer: PeerId, effects: list[Effect], member: ReplicaHarness) -> list[bytes]:
@@ -78,7 +78,7 @@ def test_used_up_invitation_reports_who_used_it() -> None:
     for number in range(7, 17):  # in entry order, some of these would precede the admitted peers
         late = JoiningPeerHarness(pen, number, certificate)
         assert not late.handshake(member)
-        assert "used up: it was already used by guest 5, guest 6" in late.newcomer.rejection_reason
+        assert "used up: it was already used by guest 5, guest 6" in late.joiner.rejection_reason
     assert member.replica.state.digest() == before
 
 
@@ -89,7 +89,7 @@ def test_join_is_retried_if_the_member_lacks_the_issuer_entry() -> None:
     guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE, issuer=3), issuer=3)
     member = ReplicaHarness(pen, 2, known=[pen.genesis, pen.entries[2]])
     assert not guest.handshake(member)
-    assert not guest.newcomer.rejection_reason
+    assert not guest.joiner.rejection_reason
     member.deliver_events(pen.entries[3])
     assert guest.handshake(member)
 
@@ -110,10 +110,10 @@ def test_events_alone_do_not_complete_a_join() -> None:
     """
     pen = EventBuilder()
     guest = JoiningPeerHarness(pen, 5, pen.certificate(INVITE))
-    guest.newcomer.handle_frame(key(1).peer_id, encode_message(Events((pen.genesis.data,))))
-    assert not guest.newcomer.get_entry_chain()
-    guest.newcomer.handle_frame(key(1).peer_id, encode_message(PeerRecords(())))
-    assert guest.newcomer.get_entry_chain() == (pen.genesis, guest.entry)
+    guest.joiner.handle_frame(key(1).peer_id, encode_message(Events((pen.genesis.data,))))
+    assert not guest.joiner.get_entry_chain()
+    guest.joiner.handle_frame(key(1).peer_id, encode_message(PeerRecords(())))
+    assert guest.joiner.get_entry_chain() == (pen.genesis, guest.entry)
 
 
 def test_rejection_of_a_used_up_long_token_is_reported_once() -> None:

@@ -35,7 +35,7 @@ class Peer:
         assert self.presence.disconnect(suspect, NOW.monotonic)
         return self.prober.probe(suspect, self.presence.list_connected(EVERYBODY), NOW)
 
-    def hear(self, sender: "Peer", effects: list[Effect]) -> list[Effect]:
+    def receive_from(self, sender: "Peer", effects: list[Effect]) -> list[Effect]:
         """Handle the frames addressed to this peer and return the resulting effects."""
         responses: list[Effect] = []
         for message in (message for to, message in frames(effects) if to == self.id):
@@ -55,31 +55,33 @@ def test_indirect_probe_clears_a_suspicion() -> None:
     me, witness, suspect = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME, SUSPECT), Peer(SUSPECT, WITNESS)
     probes = me.lose(SUSPECT)
     assert [to for to, _ in frames(probes)] == [witness.id]
-    forwarded = witness.hear(me, probes)
-    proof = suspect.hear(witness, forwarded)
-    back = witness.hear(suspect, proof)
+    forwarded = witness.receive_from(me, probes)
+    proof = suspect.receive_from(witness, forwarded)
+    back = witness.receive_from(suspect, proof)
     assert me.presence.get_liveness(suspect.id) == "suspect"
-    assert me.hear(witness, back) == []
+    assert me.receive_from(witness, back) == []
     assert me.presence.get_liveness(suspect.id) == "alive"
 
 
 def test_connected_suspect_is_probed_directly() -> None:
     me, suspect = Peer(ME, SUSPECT), Peer(SUSPECT, ME)
     assert me.presence.refresh([suspect.id], NOW.monotonic) == [suspect.id]
-    me.hear(suspect, suspect.hear(me, me.prober.probe(suspect.id, me.presence.list_connected(EVERYBODY), NOW)))
+    me.receive_from(
+        suspect, suspect.receive_from(me, me.prober.probe(suspect.id, me.presence.list_connected(EVERYBODY), NOW))
+    )
     assert me.presence.get_liveness(suspect.id) == "alive"
 
 
 def test_witness_confirms_a_suspicion() -> None:
     me, witness = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME)
-    me.hear(witness, witness.hear(me, me.lose(SUSPECT)))
+    me.receive_from(witness, witness.receive_from(me, me.lose(SUSPECT)))
     assert me.presence.suspicions.get_deadline(NOW.monotonic) == 101.0
 
 
 def test_probe_for_the_same_suspect_counts_as_confirmation() -> None:
     me, witness = Peer(ME, WITNESS, SUSPECT), Peer(WITNESS, ME, SUSPECT)
     me.lose(SUSPECT)
-    me.hear(witness, witness.lose(SUSPECT))
+    me.receive_from(witness, witness.lose(SUSPECT))
     assert me.presence.suspicions.get_deadline(NOW.monotonic) == 101.0
 
 

@@ -333,7 +333,7 @@ def test_state_transfer_without_permanent_events_is_discarded() -> None:
     assert [effect.peer for effect in effects if isinstance(effect, Disconnect)] == [key(1).peer_id]
     assert not any(isinstance(effect, ReplaceLog) for effect in effects)
     assert (stage.saved, stage.replica.state.digest()) == before
-    assert not stage.aside.events
+    assert not stage.staged_log.events
 
 
 def test_interrupted_state_transfer_keeps_the_local_log_and_retries() -> None:
@@ -344,10 +344,10 @@ def test_interrupted_state_transfer_keeps_the_local_log_and_retries() -> None:
         1, EventsPruned(tuple(sender.saved[cid].data for cid in sender.replica.state.applied_checkpoints))
     )
     stage.deliver_events(*kept(sender)[:5])
-    assert stage.aside.events
+    assert stage.staged_log.events
     stage.disconnect(1)
     assert (stage.saved, stage.replica.state.digest()) == before
-    assert not stage.aside.events
+    assert not stage.staged_log.events
     effects = stage.connect(1) + [effect for _, effect in stage.wait(60)]
     assert any(isinstance(message, SyncRequest) for _, message in sends(effects))
     transfer_state(stage, sender, kept(sender))

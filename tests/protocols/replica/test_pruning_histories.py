@@ -54,7 +54,7 @@ class Peer(Observer):
         presence = Presence(30.0, SuspicionTracker(1.0, 6.0))
         self.forgetting = Pruner(self.me, self.clock, self.state, presence, self.credentials)
 
-    def hear(self, events: Sequence[Event]) -> None:
+    def receive_events(self, events: Sequence[Event]) -> None:
         """Apply a complete sync response from another peer."""
         for event in events:
             for inserted in self.clock.insert(event, in_response=True):
@@ -116,13 +116,13 @@ def write_checkpoint(admin: Peer, history: History, first: int) -> Checkpoint | 
     return next(op for op in reaction.ops if isinstance(op, Checkpoint))
 
 
-def newcomer(sender: Peer, knows: Sequence[Event], *, like: Peer) -> Peer:
+def make_joining_peer(sender: Peer, knows: Sequence[Event], *, like: Peer) -> Peer:
     """Return a peer that replaces its log with that of another peer."""
     peer, staging = (
         Peer(sender.clock.coterie, 9, keeps_all=like.state.keeps_pruned_runs),
         Observer(sender.clock.coterie),
     )
-    peer.hear(knows)
+    peer.receive_events(knows)
     replacement = LogReplacement(key(9), peer.clock, peer.state, peer.credentials, staging)
     reaction = Reaction(NOW)
     checkpoints = [event for cid in sender.state.applied_checkpoints if (event := sender.event(cid)) is not None]
@@ -168,13 +168,13 @@ def _compare(before: list[Move], after: list[Move], first: int) -> None:
     history = Coterie(before)
     events = history.pen.events
     admin = Peer(events[0].cid, 1)
-    admin.hear(events)
+    admin.receive_events(events)
     authority = admin.state.authority
     ended = {run.id: run.get_status(authority) for run in admin.state.runs if run.has_ended(authority)}
     assume(write_checkpoint(admin, history, min(first, len(events))) is not None)
     at_once, archive = Peer(events[0].cid, 2), Peer(events[0].cid, 3, keeps_all=True)
     for peer in (at_once, archive):
-        peer.hear(events)
+        peer.receive_events(events)
         peer.heed()
         statuses = {run.id: run.get_status(peer.state.authority) for run in peer.state.runs}
         assert statuses.items() >= {id: ended[id] for id in statuses.keys() & ended.keys()}.items(), (
@@ -185,12 +185,12 @@ def _compare(before: list[Move], after: list[Move], first: int) -> None:
         history._play(*move)
     slow = Peer(events[0].cid, 4)
     for peer in (at_once, archive, slow):
-        peer.hear(events)
+        peer.receive_events(events)
         peer.heed()
     expected = at_once.look()
     assert archive.look() == expected
     if not slow.clock.horizon:  # it has a late fork, so it adopts the log that the others agree on
-        slow = newcomer(at_once, [*slow.stored.values()], like=slow)
+        slow = make_joining_peer(at_once, [*slow.stored.values()], like=slow)
     assert slow.look() == expected
-    assert newcomer(at_once, events[:1], like=slow).look() == expected
-    assert newcomer(archive, events[:1], like=slow).look() == expected
+    assert make_joining_peer(at_once, events[:1], like=slow).look() == expected
+    assert make_joining_peer(archive, events[:1], like=slow).look() == expected

@@ -46,11 +46,11 @@ def test_runs_keep_their_results_regardless_of_worker() -> None:
 
 def test_started_runs_reopen_and_cancelled_runs_stay_cancelled() -> None:
     pen = coterie()
-    begun, cancelled = pen.write(1, submit()), pen.write(1, submit())
-    pen.write(1, claim(run_of(begun)))
+    started, cancelled = pen.write(1, submit()), pen.write(1, submit())
+    pen.write(1, claim(run_of(started)))
     pen.write(1, cancel(run_of(cancelled)))
-    observer, replay = replay_lost_events(pen, [begun, cancelled])
-    runs = [observer.state.run(replay.runs[run_of(event)]) for event in (begun, cancelled)]
+    observer, replay = replay_lost_events(pen, [started, cancelled])
+    runs = [observer.state.run(replay.runs[run_of(event)]) for event in (started, cancelled)]
     assert [run and run.get_status(observer.state.authority) for run in runs] == ["queued", "cancelled"]
 
 

@@ -118,8 +118,8 @@ def test_peer_works_from_a_snapshot_and_requests_the_full_clock() -> None:
     assert set(stage.replica.state.registrations) == {"nightly"}
     assert len(stage.replica.state.runs) == 2, "the queued run and the last finished run"
     stage.disconnect(FOUNDER)
-    _, begun = stage.wait_for(StartTask)
-    assert begun.run == run_of(waiting)
+    _, started = stage.wait_for(StartTask)
+    assert started.run == run_of(waiting)
 
 
 def test_full_clock_replaces_the_snapshot_and_keeps_local_events() -> None:
@@ -156,7 +156,7 @@ def test_invalid_snapshot_is_discarded(name: str) -> None:
     effects = send_snapshot(stage, sender, sent, INVALID_SNAPSHOTS[name](sent.snapshot))
     assert [effect.peer for effect in of(effects, Disconnect)] == [key(FOUNDER).peer_id]
     assert not of(effects, ReplaceLog)
-    assert (stage.saved, stage.aside.events) == (before, {})
+    assert (stage.saved, stage.staged_log.events) == (before, {})
 
 
 def test_snapshot_is_not_served_as_the_full_clock() -> None:
@@ -190,7 +190,7 @@ def test_incomplete_clock_does_not_replace_the_snapshot() -> None:
     stage.deliver_message(FOUNDER, ClockChunk(tuple(event.data for event in old), 40))
     assert not of(stage.deliver_message(FOUNDER, ClockChunk((), 40)), ReplaceLog)
     assert stage.replica.state.is_partial
-    assert not stage.aside.events
+    assert not stage.staged_log.events
 
 
 def test_no_checkpoint_is_written_from_a_snapshot() -> None:

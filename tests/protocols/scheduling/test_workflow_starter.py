@@ -144,10 +144,10 @@ def test_all_catches_up_every_run_in_sequence() -> None:
     keys: list[str] = []
     effects = stage.first
     for _ in range(6):
-        begun = of(effects, StartWorkflow)
-        keys += [start.trigger_key.key for start in begun]
+        started = of(effects, StartWorkflow)
+        keys += [start.trigger_key.key for start in started]
         effects = list[Effect]()
-        for start in begun:
+        for start in started:
             stage.handle(RunSubmitted(1, run_for(start)))
             effects += finish(stage, start)
     assert keys[:2] == [tick(1), tick(4)]  # the last one was only slightly late
@@ -252,9 +252,9 @@ def test_workflow_run_triggers_on_each_status_change() -> None:
     run = of(stage.handle(RunSubmitted(1, submit(NOWHERE))), Reply)[0].run
     assert run is not None
     taken = stage.pen.write(1, claim(run), time_ms=stage.instant().wall_ms)
-    begun = stage.deliver_events(taken)
+    started = stage.deliver_events(taken)
     ended = stage.deliver_events(stage.pen.write(1, done(run, taken), time_ms=stage.instant().wall_ms))
-    assert [(item.subject, item.action) for item in of([*begun, *ended], StartWorkflow)] == [
+    assert [(item.subject, item.action) for item in of([*started, *ended], StartWorkflow)] == [
         (run, "in_progress"),
         (run, "completed"),
     ]
