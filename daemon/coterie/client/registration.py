@@ -27,8 +27,9 @@ def register_scheduled(
 ) -> RegistrationDocument:
     """Register a workflow and its source tree, replacing any with the same name. Return coterie.registration/1.
 
-    Without labels it runs on this machine with the current interpreter. With labels it runs on a matching machine with
-    that daemon's interpreter. `schedule.python` overrides both. Raise InvalidWorkflow or another UserError.
+    If the schedule has no labels, the workflow runs on this machine with the current interpreter. Otherwise it runs on
+    a matching machine with the interpreter of that machine's daemon. `schedule.python` overrides the interpreter in
+    both cases. Raise InvalidWorkflow or another UserError.
     """
     from coterie.engine.distributed.scheduled import build_scheduled_workflow
     from coterie.engine.planning.spec_document import spec_from_json

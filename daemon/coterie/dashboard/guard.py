@@ -100,7 +100,7 @@ def is_route_allowed(method: str, path: str) -> bool:
 
 
 def require_same_origin(method: str, headers: Mapping[str, str], hosts: Container[str]) -> None:
-    """Raise RequestRefused for a cross-site request or an unknown Host header."""
+    """Raise RequestRejected for a cross-site request or an unknown Host header."""
     host = headers.get("host", "").lower()
     host_match = _HOST.fullmatch(host)
     if host_match is None or host_match[1] not in hosts:  # Prevents DNS rebinding.
@@ -118,7 +118,7 @@ def require_same_origin(method: str, headers: Mapping[str, str], hosts: Containe
 
 
 def require_session(scope: Scope, headers: Mapping[str, str], sessions: SessionStore) -> None:
-    """Raise RequestRefused unless the request has a valid session."""
+    """Raise RequestRejected unless the request has a valid session."""
     cookie = cookie_parser(headers.get("cookie", "")).get(get_cookie_name(headers), "")
     query = parse_qs(scope["query_string"].decode("latin-1"))
     value = headers.get(SESSION_HEADER) or next(iter(query.get(SESSION_PARAMETER, ())), "")

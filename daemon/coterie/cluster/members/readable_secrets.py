@@ -47,7 +47,9 @@ async def list_sealed_blobs(replica: Replica) -> list[SealedBlob]:
 def find_readable_secrets(
     member: PeerId, sealed_blobs: Iterable[SealedBlob], blobs: Blobs, key: SigningKey, names: dict[PeerId, str]
 ) -> tuple[tuple[ReadableSecretView, ...], int]:
-    """Return the secrets that `member` could read, and the number of its blobs that `key` cannot decrypt."""
+    """Return the secrets that `member` could read, and the number of blobs that are sealed for `member` but that `key`
+    cannot decrypt.
+    """
     authors_by_secret: dict[tuple[str, str], set[str]] = {}
     unnamed = 0
     for sealed_blob in sealed_blobs:

@@ -36,9 +36,9 @@ STEPS_WAIT_S: Final = 1.0
 class _LogKey(NamedTuple):
     """Identifies the log of an attempt.
 
-    If `attempt` is None, the effective attempt is meant, whose number is `latest`. `displayed_job` is the job itself or
-    a job of the reusable workflow that it calls. If the log is shared with other jobs, this job's lines start with
-    `prefix`.
+    An `attempt` of None selects the effective attempt, whose number is `latest`. `displayed_job` is either `job` or a
+    job of the reusable workflow that `job` calls. If the log is shared with other jobs, the displayed job's lines start
+    with `prefix`.
     """
 
     run: str

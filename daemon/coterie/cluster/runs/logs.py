@@ -111,7 +111,8 @@ class RunLogs:
         state = self.replica.runs.get_task_state(run, task)
         if attempt is None and state.claim is not None:
             ran = state.done is None or state.done.op.log is not None
-            superseded = state.claim.op.supersedes  # If the job was abandoned, not retried, this claim has its log.
+            # If the job was abandoned instead of retried, the superseded claim has its log.
+            superseded = state.claim.op.supersedes
             return next((claim for claim in claims if not ran and claim.cid == superseded), state.claim)
         attempt_claims = [claim for claim in claims if claim.op.attempt == attempt]
         if not attempt_claims:

@@ -186,7 +186,7 @@ class RerunPlanner:
         repository_scoped = (
             self.values.secrets.get_repository_scoped_names() if author == self.key.peer_id else frozenset[str]()
         )
-        protected = self.values.environments.get_names()  # Nor does it record the allowed environments.
+        protected = self.values.environments.get_names()  # The plan does not record the allowed environments either.
         stored = {
             scope: {name: values[name] for name in values if name not in repository_scoped}
             for scope, values in stored.items()

@@ -38,8 +38,9 @@ NO_VALUES: Final[ValuesByEnvironment] = {}
 def to_document(kind: ValueKind, stored: Mapping[str, ValuesByEnvironment]) -> Mapping[str, object]:
     """Return the file's JSON document.
 
-    Format 2 is used only if there are repository-scoped values. Releases that support only format 1 would lose those
-    values, so the version makes them reject the file. Without such values, they can still read it.
+    Format 2 is used only if there are repository-scoped values. A release that supports only format 1 would lose those
+    values, so the higher version makes it reject the file. Otherwise format 1 is used, so that older releases can still
+    read the file.
     """
     repository_scoped = {
         repository: _serialize_environments(environments)
