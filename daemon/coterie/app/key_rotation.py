@@ -1,6 +1,7 @@
-"""Replaces this machine's key when another machine has the same one, after cloning a disk or restoring a backup.
+"""Replaces this machine's key when another machine has the same key, after cloning a disk or restoring a backup.
 
-The machine joins as a new member. That needs an invitation from an admin, which an admin's old key can issue itself.
+The machine joins as a new member, which requires an invitation from an admin. If the machine is an admin, its old key
+can issue that invitation.
 """
 
 import secrets

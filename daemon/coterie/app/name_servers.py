@@ -1,7 +1,8 @@
 """Patches dnspython so that it can create a resolver without a name server and with any host name.
 
-py-libp2p creates a resolver on import and one per host, so the patch must be applied first. Queries to a resolver
-without name servers fail like unanswered ones. Each dial creates a new resolver with the current name servers.
+py-libp2p creates one resolver on import and one per host, so the patch must be applied before that import. Queries to a
+resolver without name servers fail as if they were unanswered. Each dial creates a new resolver with the current name
+servers.
 """
 
 import socket

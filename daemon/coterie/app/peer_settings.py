@@ -130,7 +130,7 @@ def resolve_retention_days(settings: Settings, store: SqliteStore, initial_event
     """Return the number of days for which this machine retains finished runs, or None to retain them forever.
 
     Runs that predate an upgrade are retained until `keep` is set explicitly. A new store holds `initial_event_count`
-    events, so any more on the first call were written by an earlier version.
+    events, so any additional events found on the first call were written by an earlier version.
     """
     retention = store.get_metadata(LEGACY_RUNS_KEY)
     if "keep" in settings.model_fields_set:

@@ -51,9 +51,10 @@ class SystemdNotifier:
         self._send(f"STOPPING=1\nSTATUS={_format_status(status)}")
 
     async def watchdog(self, is_healthy: Callable[[], bool]) -> None:
-        """Ping the watchdog whenever `is_healthy()` is true, until cancelled. Return immediately if it is disabled.
+        """Ping the watchdog whenever `is_healthy()` is true, until cancelled.
 
-        A blocked event loop also stops the pings, so systemd restarts the daemon in either case.
+        Return immediately if the watchdog is disabled. A blocked event loop also stops the pings, so systemd restarts a
+        daemon that is either unhealthy or blocked.
         """
         if self.watchdog_s is None:
             return

@@ -1,7 +1,8 @@
 """Saves the replica's derived state to disk, so that startup time does not grow with the history.
 
 The snapshot is written at shutdown. It is authenticated with this peer's key, because unpickling can execute code. A
-snapshot from other code or another store is ignored, and the replica then replays all events.
+snapshot written by a different version of the code or for another store is ignored, and the replica then replays all
+events.
 """
 
 import copyreg

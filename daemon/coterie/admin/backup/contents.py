@@ -90,10 +90,10 @@ def list_databases(data_dir: Path) -> list[str]:
 
 
 def iter_files(data_dir: Path, with_files: bool) -> Iterator[str]:
-    """Yield the other top-level files and, if `with_files` is set, the files in subdirectories.
+    """Yield the top-level files other than databases and, if `with_files` is set, the files in subdirectories.
 
-    Nested databases come last, so data that moves into one during the backup is in either the copied file or the copied
-    database.
+    Nested databases come last, so data that moves from a file into a database during the backup is in either the copied
+    file or the copied database.
     """
     directories: list[str] = []
     for name in sorted(os.listdir(data_dir)):

@@ -31,7 +31,7 @@ def parse_invitation_certificate(token: str) -> Certificate:
 
 
 def is_invitation_used(membership: MembershipRecord, certificate: Certificate) -> bool:
-    """Return whether this machine has already joined the invitation's coterie, or has a pending join with it.
+    """Return whether this machine has already joined the invitation's coterie, or is joining with this invitation.
 
     Raise UserError if the machine belongs to another coterie.
     """

@@ -136,7 +136,7 @@ def _is_hidden_from_service(path: Path) -> bool:
 
 
 def _find_python() -> Path:
-    """Return this installation's interpreter or, if the service cannot access it, the system's of the same version."""
+    """Return this installation's interpreter if the service can access it, else a system Python of that version."""
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     for path in (Path(sys.base_prefix, "bin", version), *(directory / version for directory in _SYSTEM_PATH)):
         if path.exists() and not _is_hidden_from_service(path.resolve()):

@@ -53,7 +53,7 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
     return [
         settings_check,
         *check_data_dir(directory, running=status is not None),
-        # It may be running but failing requests.
+        # The daemon may be running but failing requests.
         *_check_socket(client, running=status is not None or daemon.level == "fail"),
         daemon,
         *([] if status is None else _fetch_daemon_checks(client)),

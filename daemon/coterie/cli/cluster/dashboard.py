@@ -72,9 +72,10 @@ def has_display() -> bool:
 
 @contextmanager
 def create_redirect_file(url: str) -> Generator[Path]:
-    """Yield an HTML file that redirects to `url`, because any local user can read the browser's command line.
+    """Yield an HTML file that redirects to `url`.
 
-    The file is created directly in the home directory, because sandboxed browsers cannot read hidden directories.
+    The file keeps the URL out of the browser's command line, which any local user can read. It is created directly in
+    the home directory, because sandboxed browsers cannot read hidden directories.
     """
     page = f'<!doctype html><meta http-equiv="refresh" content="0; url={escape(url)}"><title>Coterie</title>'
     with NamedTemporaryFile("w", prefix="coterie-page-", suffix=".html", dir=Path.home()) as file:

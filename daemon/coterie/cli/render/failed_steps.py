@@ -43,7 +43,7 @@ def fetch_failed_steps(
 
     Jobs whose log is unavailable are skipped.
     """
-    if "folder" in run:  # A local run has already printed them in its own terminal.
+    if "folder" in run:  # A local run has already printed its failed steps in its own terminal.
         return {}
     from coterie.cluster.diagnosis.failures import diagnose_failure, extract_step_output, find_failed_jobs
     from coterie.cluster.view_parsers import parse_run, parse_steps  # slow to import, and needed only after a failure

@@ -94,7 +94,10 @@ def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> No
 
 
 class LoggedPart(NamedTuple):
-    """A job or a step. `attempt` is its latest attempt, or 0 before the first. Only a `started` one can have a log."""
+    """A job or a step.
+
+    `attempt` is the number of its latest attempt, or 0 before the first. It can have a log only if `started` is true.
+    """
 
     attempt: int
     started: bool

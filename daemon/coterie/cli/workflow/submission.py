@@ -18,7 +18,7 @@ PRIORITIES = {"critical": 1.0, "high": 2.0, "normal": 3.0, "low": 4.0, "backgrou
 
 
 def submit_file(client: Client, file: Path, *, payload: Path | None = None, **options: Any) -> RunDocument:
-    """Submit a run of a workflow file. `options` are passed to `build_submission`, and so are its errors."""
+    """Submit a run of a workflow file. `options` are passed to `build_submission`, whose errors propagate."""
     return client.submit(
         build_submission(client, file, payload={} if payload is None else read_payload(payload), **options)
     )

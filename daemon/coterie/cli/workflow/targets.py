@@ -65,8 +65,8 @@ def find_run_with(client: Client, name: str) -> tuple[Client, RunOrExecutionDocu
 def find_target(client: Client, name: str) -> RunOrExecutionDocument:
     """Return the daemon's run or execution `name`. A workflow name selects that workflow's newest execution.
 
-    `last` is the newest one started from this machine. If nothing matches, raise the daemon's error for runs. Raise
-    UserError if `name` is a local run.
+    `last` selects the newest run or execution started from this machine. If nothing matches, raise the error from the
+    daemon's run lookup. Raise UserError if `name` is a local run.
     """
     try:
         target = _find_in_daemon(client, name)
