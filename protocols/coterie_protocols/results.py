@@ -9,8 +9,9 @@ from coterie_protocols.names import Cid, PeerId, Status
 
 @dataclass(frozen=True, slots=True)
 class LargeOutputRef:
-    """A reference to an output that is too large for the clock. It is in `blob`, the step results of `task`, on
-    `peer`.
+    """A reference to an output that is too large for the clock.
+
+    The output is stored on `peer` in `blob`, which contains the step results of `task`.
     """
 
     blob: Cid

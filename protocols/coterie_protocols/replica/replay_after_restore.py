@@ -57,8 +57,9 @@ class RestoreReplay:
                     self.runs[compute_run_id(event.cid, index)] = compute_run_id(new_event.cid, new_index)
 
     def _translate(self, op: Op, header: Header, *, is_open: bool) -> Op | None:
-        """Rewrite an op to refer to the new events. Return None if it does not apply or other members have their
-        own.
+        """Rewrite an op to refer to the new events.
+
+        Return None if the op does not apply, or if other members have written an equivalent op.
         """
         match op:
             case Submit() if header.cid in self._lost and not op.trigger_key:  # other members saw the same triggers

@@ -21,7 +21,7 @@ FALLBACK_DELAY_S: Final = 10.0
 
 
 class RevokedJoins:
-    """Tracks how long such peers have been awaiting removal. Times are monotonic seconds."""
+    """Tracks how long the peers admitted by a revoked invitation have awaited removal. Times are monotonic seconds."""
 
     def __init__(self, me: PeerId, clock: Clock, state: State, presence: Presence, event_log: EventLog) -> None:
         self._me = me

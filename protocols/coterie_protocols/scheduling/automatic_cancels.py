@@ -149,5 +149,8 @@ class AutomaticCancels:
 
 
 def _are_competitors(reference: _GroupReference, op: Cancel) -> bool:
-    """Return False if the reference is the target itself, or if one is a run and the other is a task of that run."""
+    """Return whether the reference competes with the target of the cancel.
+
+    The target does not compete with itself, and a run does not compete with its own tasks.
+    """
     return reference.run != op.run or ("" not in (reference.task, op.task) and reference.task != op.task)

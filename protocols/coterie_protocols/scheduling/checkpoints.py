@@ -1,5 +1,6 @@
-"""Indexes the checkpoints by which peers prune old runs. They are evaluated against the authority passed to each
-call.
+"""Indexes the checkpoints by which peers prune old runs.
+
+Checkpoints are evaluated against the authority passed to each call.
 """
 
 from collections.abc import Iterable

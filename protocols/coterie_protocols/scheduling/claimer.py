@@ -264,9 +264,7 @@ class Claimer:
         ]
 
     def get_reached_limits(self, peer: PeerId, member: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
-        """Return the limits, out of `limits`, that `member` has reached on the machine `peer`, which may be this
-        one.
-        """
+        """Return the subset of `limits` that `member` has reached on `peer`, which may be the local peer."""
         if peer != self.candidates.me:
             return self.candidates.get_reached_limits(peer, member, *limits)
         return tuple(

@@ -45,8 +45,9 @@ class OpenTask:
     ranked_for: Authority | None = None
     ranking: tuple[PeerId, ...] = field(default=())
     is_nearest: bool = True
-    """Whether this peer is the nearest eligible one, busy or not. This steers peers with a free slot to different
-    tasks.
+    """Whether this peer is the nearest eligible peer, busy or not.
+
+    The flag steers peers that have a free slot to different tasks.
     """
 
 

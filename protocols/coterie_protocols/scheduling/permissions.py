@@ -1,7 +1,7 @@
 """Decides which members may cancel the runs and replace the workflows of other members.
 
-The rules of the first release allow every member with the `submit` role to do so. They still apply to events written
-before the rules were upgraded.
+The rules of the first release allow every member with the `submit` role to do so. Those rules still apply to events
+written before the rules were upgraded.
 """
 
 from collections.abc import Collection

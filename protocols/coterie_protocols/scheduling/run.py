@@ -75,8 +75,9 @@ class Run(RunRecords):
         self._drop_records()
 
     def is_affected_by(self, changed: frozenset[PeerId]) -> bool:
-        """Return whether role changes of these peers can affect the outcome. Cancels depend on other peers' roles
-        too.
+        """Return whether role changes of these peers can affect the outcome.
+
+        A run with cancels always counts as affected, because cancels also depend on the roles of other peers.
         """
         return self._outcome is None or self.has_cancels or not changed.isdisjoint(self._outcome.authors)
 

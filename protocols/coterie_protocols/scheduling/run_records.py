@@ -368,7 +368,7 @@ class RunRecords(DroppableRecords):
         return not (self.deferred or self.groups or self.cancels or has_trigger_key)
 
     def is_valid(self, authority: Authority) -> bool:
-        """Return whether the run was submitted by a member with the `add_submission` role."""
+        """Return whether the run was submitted by a member with the `submit` role."""
         if self._outcome is not None:
             return self._outcome.is_valid
         return self.submission is not None and authority.had_role(self.submission.header, "submit")

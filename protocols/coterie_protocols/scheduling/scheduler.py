@@ -237,7 +237,7 @@ class Scheduler:
                 continue
             is_finished = run.get_view(key[1], self.state.authority).status is not None
             if is_finished or run.submission.op.guarantee != "at-most-once":
-                # If the task has already killed one daemon, give the holder time to restart and report the same.
+                # If the task has already killed a daemon, give the holder time to restart and report a kill too.
                 delay = (
                     self.settings.kill_report_timeout_s if run.get_kill_reports(key[1], self.state.authority) else 0.0
                 )

@@ -93,8 +93,9 @@ class LocalWorkers:
     waiting: dict[int, Tags] = field(default_factory=dict[int, Tags])
     working: dict[int, Tags] = field(default_factory=dict[int, Tags])
     kinds: dict[Tags, float] = field(default_factory=dict[Tags, float])
-    """The recently seen tag sets and their expiry times. They are kept because most workers request another task at
-    once.
+    """The recently seen tag sets and their expiry times.
+
+    Tag sets are remembered because most workers request another task as soon as they finish one.
     """
 
     def refresh(self, held: Container[int | None], now: float) -> None:

@@ -40,7 +40,10 @@ CLOCK_CHECK_S_MAX: Final = 60.0
 TRIGGER_AGE_MS_MAX: Final = 3_600_000
 """A status change of a run that is older than this triggers no workflows."""
 SNAPSHOT_GRACE_PERIOD_MS: Final = 600_000
-"""How long after its partial snapshot a joining peer leaves triggers to other members. It knows all later runs."""
+"""How long after its partial snapshot a joining peer leaves triggers to other members.
+
+The joining peer knows all runs that are newer than the snapshot.
+"""
 CHAIN_MAX: Final = 3
 """The maximum length of a chain of `workflow_run` triggers. Source: docs.github.com, "Events that trigger workflows",
 workflow_run.

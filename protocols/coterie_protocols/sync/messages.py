@@ -92,7 +92,7 @@ class Announcement:
     version: int = 1
     """The newest protocol features that the sender supports (see `VERSION`)."""
     connected_hash: bytes = b""
-    """The connected-members hash (see `hash_connected_members`). Empty if there are none, or if it is not reported."""
+    """The result of `hash_connected_members`. Empty if no member is connected or the sender does not report it."""
     every_s: int = 0
     """The sender's extended announcement interval in a large coterie, or 0 for the default interval."""
     draining: bool = False
@@ -154,7 +154,10 @@ class ClockChunk:
 
 @dataclass(frozen=True, slots=True)
 class PeerRecords:
-    """Signed peer records in their original encoding. A greeting also has the 32-byte `fingerprint` of all others."""
+    """Signed peer records in their original encoding.
+
+    A greeting contains the sender's own record and the 32-byte `fingerprint` of the other members' records.
+    """
 
     records: tuple[bytes, ...]
     fingerprint: bytes | None = None
@@ -174,9 +177,9 @@ class Probe:
 
 @dataclass(frozen=True, slots=True)
 class ProbeAck:
-    """The response to a probe, sent through the probed member.
+    """The response to a probe, sent through the member that forwarded the probe.
 
-    `signature` is by `about`, or None if the probed member cannot reach `about` either.
+    `signature` is made by `about`. It is None if the forwarding member cannot reach `about` either.
     """
 
     about: PeerId

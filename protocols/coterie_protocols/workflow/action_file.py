@@ -45,7 +45,7 @@ class ActionInput:
 
 
 NODE_MIN: Final = 20
-"""The oldest Node.js version that GitHub provides. Actions that specify an older version run on this one."""
+"""The oldest Node.js version that GitHub provides, and the fallback for actions that specify an older version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +146,10 @@ _UNKNOWN_RUNTIME_SHAPE: Final = _build_action_shape(record({"using": NON_EMPTY},
 
 
 def read_action_untrusted(file: str, source: str | bytes) -> ActionFile:
-    """Parse an action file. Raise UnplannableWorkflow with all of its errors; `file` is the name used in them."""
+    """Parse an action file. Raise UnplannableWorkflow with all of the file's errors.
+
+    `file` is the file name that the error messages show.
+    """
     root, problems = read_yaml_untrusted(source)
     diagnostics = Diagnostics(source if isinstance(source, str) else source.decode("utf-8", "replace"))
     for problem in problems:

@@ -88,7 +88,11 @@ def _check_filters(vectors: Mapping[str, list[Json]], include: list[MatrixValues
 
 
 def _check_size(vectors: Mapping[str, list[Json]], include: list[MatrixValues], exclude: list[MatrixValues]) -> None:
-    """Reject a product that is far too large before building it. `exclude` may bring a smaller one under the limit."""
+    """Reject a product that is far too large before building it.
+
+    A product that is only moderately too large is accepted if there is an `exclude`, which may bring it under the
+    limit.
+    """
     product = math.prod(map(len, vectors.values()))
     if (product > COMBINATIONS_MAX and not exclude) or product * (1 + len(include) + len(exclude)) > MATCHES_MAX:
         raise MatrixError(

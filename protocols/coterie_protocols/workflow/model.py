@@ -26,8 +26,8 @@ class Position(NamedTuple):
 class Problem:
     """An error or warning in a file.
 
-    If the problem is in the middle of a value, `value_position` is the start of that value, which is the position that
-    GitHub reports.
+    If the problem is in the middle of a value, `holder` is the start of that value, which is the position that GitHub
+    reports.
     """
 
     message: str

@@ -156,7 +156,7 @@ def choose_default_event(events: Sequence[str], has_inputs: bool) -> str:
 
 
 def resolve_event(file_name: str, workflow: WorkflowFile, event: str | None) -> str:
-    """Return `event`, or if it is None, workflow_dispatch or else the workflow's first event.
+    """Return `event`, which defaults to workflow_dispatch if the workflow has that trigger, or else its first event.
 
     Raise UserError if the workflow has no trigger for the event.
     """

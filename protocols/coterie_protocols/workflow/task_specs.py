@@ -142,8 +142,8 @@ def _build_whole_run_task(plan: Plan) -> TaskSpec:
 def _build_whole_run_group(plan: Plan) -> ConcurrencyGroup | None:
     """Return the job-level concurrency group of a run that executes as a single task.
 
-    The run holds the group from start to finish. A newer run does not cancel or replace it, because that would also
-    affect the jobs that are outside the group.
+    The run holds the group from start to finish. A newer run does not cancel or replace this run, because that would
+    also affect the jobs that are outside the group.
     """
     names = {group.name for job in plan.jobs if (group := build_group(job.concurrency)) is not None}
     run_group = build_group(plan.concurrency)
