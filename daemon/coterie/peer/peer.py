@@ -310,8 +310,9 @@ class Peer:
             log.info("no other machine is using this machine's key any longer; accepting jobs again")
 
     def _drain(self, effect: Drain) -> None:
-        """Start or stop draining, and persist that if requested. Singleton tasks are handed over; jobs run to
-        completion.
+        """Start or stop draining, and persist the drain state if requested.
+
+        Singleton tasks are handed over; jobs run to completion.
         """
         self._store.set_metadata(DRAIN_KEY, "yes" if effect.on and effect.persistent else "")
         description = (
@@ -322,8 +323,9 @@ class Peer:
             self.workers.release_singletons("this machine is draining")
 
     def _end_membership(self, effect: LocalPeerRemoved) -> None:
-        """Signal the daemon to stop after its removal, unless the local user's removal request still awaits its
-        response.
+        """Signal the daemon to stop after this machine is removed.
+
+        Do not signal if the local user requested the removal and a request is still waiting for its response.
         """
         log.warning(effect.message)
         self.removal = effect.message

@@ -124,7 +124,10 @@ class RunningTasks:
         await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible))
 
     def _track_unfinished(self, task: StartTask) -> AbstractContextManager[None]:
-        """Mark a job as running on disk, as a suspect if this daemon is killed. Worker tasks are not marked."""
+        """Record a running job on disk, so that the job is a suspected cause if this daemon is killed.
+
+        Worker tasks are not recorded.
+        """
         if self.unfinished is None or task.worker is not None:
             return nullcontext()
         return self.unfinished.track(task.claim)

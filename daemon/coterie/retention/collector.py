@@ -92,7 +92,10 @@ class BlobCollector:
     wall_ms: Callable[[], int]
     cleaners: Sequence[Callable[[float], None]] = ()
     is_settled: bool = True
-    """Whether the last collection found no recently used blobs and compressed none. If not, another is due soon."""
+    """Whether the last collection found no recently used idle blobs and compressed none.
+
+    If false, another collection is due soon.
+    """
     clock: ClockJumpDetector = field(default_factory=ClockJumpDetector)
     _lock: trio.Lock = field(default_factory=trio.Lock)
 

@@ -57,7 +57,7 @@ class RunPlanCache:
 def decrypt_run_values(submission: Submission, submitter: PeerId, key: SigningKey | None) -> RunValues:
     """Return the run's variables and its secrets, decrypted with `key`.
 
-    Raise BadMessage if the secrets are malformed, or NotSealedForUs if they were encrypted for another key.
+    Raise BadMessage if the secrets are malformed, or NotARecipient if they were encrypted for another key.
     """
     if not submission.secrets:
         return RunValues(variables=submission.variables)

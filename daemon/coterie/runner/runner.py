@@ -87,8 +87,8 @@ class LocalRunner:
     ) -> TaskResult:
         """Run a task and return its result. On cancellation, kill the whole process tree before exiting.
 
-        Errors in the workflow become a failed result with a reason. Raise DiskFailed on disk errors, and NotSealedForUs
-        or NotServed if another peer must run the task.
+        Errors in the workflow become a failed result with a reason. Raise DiskFailed on disk errors, and NotARecipient
+        or DeniedByPolicy if another peer must run the task.
         """
         started_ms = self._wall_ms()
         try:
@@ -118,7 +118,7 @@ class LocalRunner:
         return decrypt_run_values(plan.submission, task.submitter, self._key)
 
     def _enforce_policy(self, task: StartTask, plan: CachedPlan) -> None:
-        """Check the policy against the plan, and raise NotServed if it denies the task.
+        """Check the policy against the plan, and raise DeniedByPolicy if the policy denies the task.
 
         The claim relied on facts that the submitter declared. The submitter is not rechecked, because the clock proves
         its identity.

@@ -1,1 +1,1 @@
-"""Resolves and runs the actions that steps use. Built-in actions are in `load_built_in`."""
+"""Resolves and runs the actions that steps use. Built-in actions are in `coterie.runner.built_in`."""

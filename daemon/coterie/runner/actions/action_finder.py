@@ -75,7 +75,7 @@ class ActionFinder:
         self._file = read_reference(file)
 
     async def prepare(self, steps: Sequence[Step]) -> tuple[StepInstance, ...]:
-        """Resolve the repository actions of `steps`. Raise JobStepFailed or NotServed on failure.
+        """Resolve the repository actions of `steps`. Raise JobStepFailed or DeniedByPolicy on failure.
 
         Local actions are read only when their step starts, because an earlier step may create them.
         """

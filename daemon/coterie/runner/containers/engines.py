@@ -19,7 +19,7 @@ OWNER_LABEL: Final = "coterie.owner"
 ACTION_LABEL: Final = "coterie.action"
 """The label of action images. They are retained so that later builds hit the layer cache."""
 _OLD_IMAGES: Final = ("--filter", f"label={ACTION_LABEL}", "--filter", "until=24h")
-"""Selects superseded images. An image that is being built is also untagged, so the age filter excludes it."""
+"""Selects superseded images. The age filter excludes images that are still being built, which are also untagged."""
 _PREFIX: Final = "coterie-"
 
 

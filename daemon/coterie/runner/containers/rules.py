@@ -42,8 +42,9 @@ class ContainerRules:
     network: bool
 
     def parse_options(self, text: str) -> list[str]:
-        """Split a container's `parse_options` into arguments. Raise JobStepFailed for an option that would break
-        isolation.
+        """Split a container's `options` into arguments.
+
+        Raise JobStepFailed for an option that would break isolation.
         """
         try:
             arguments = shlex.split(text)

@@ -24,7 +24,10 @@ _PROGRAMS: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
 
 
 def format_runner_label(kind: str) -> str:
-    """Return the label of machines that have a forge's runner program. Labels in settings cannot contain its slash."""
+    """Return the label of machines that have a forge's runner program.
+
+    The label contains a slash, which labels in the settings cannot.
+    """
     return f"coterie/{kind}-runner"
 
 
@@ -80,8 +83,9 @@ def _find_program(directory: Path, programs: Mapping[str, tuple[str, ...]]) -> l
 
 
 def _run(command: list[str], work_dir: Path, env: Mapping[str, str]) -> int:
-    """Run the program and return its exit code. It also receives SIGINT, so wait for it to disconnect from its
-    server.
+    """Run the program and return its exit code.
+
+    On SIGINT, which the program also receives, wait for the program to disconnect from its server.
     """
     with subprocess.Popen(command, cwd=work_dir, env=env, stdin=subprocess.DEVNULL) as process:
         try:

@@ -13,7 +13,10 @@ from coterie_protocols.errors import UserError
 
 _ARCHITECTURES: Final = {"x86_64": "x64", "aarch64": "arm64"}
 _NPM_FOR_OLD_NODE: Final = ((12, "6"), (18, "8"))
-"""Pairs of an exclusive upper bound on the Node.js major version and its npm version. Newer ones use the host's npm."""
+"""Pairs of an exclusive upper bound on the Node.js major version and the npm version to install.
+
+Newer Node.js versions use the host's npm.
+"""
 
 
 def fetch_node(range_: str, tools: Path) -> tuple[str, Path]:

@@ -50,7 +50,7 @@ def prepare_job_environment(workspace: Workspace, env: Mapping[str, str], confin
     level = confinement.level
     commands = _create_command_shims(workspace)
     path = env.get("PATH", "")
-    # Setuid programs do not work in a sandbox. Without one, the host's sudo takes precedence if it is installed.
+    # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.
     system_path = f"{path}:{commands}" if level == "host" else f"{commands}:{path}"
     user_path = ":".join(f"{workspace.home}/{directory}" for directory in _USER_BIN_DIRS)
     job_env = {

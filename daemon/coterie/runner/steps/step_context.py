@@ -23,7 +23,10 @@ _UNTITLED = "run"
 
 
 class StepContext:
-    """`step_env` is the `env` of the step itself, and `github` is the step's private copy of the `github` context."""
+    """The context of one stage of a step.
+
+    `step_env` is the `env` of the step itself, and `github` is the step's private copy of the `github` context.
+    """
 
     def __init__(self, job: JobRuntimeState, scope: StepScope, use: StepInstance, stage: Stage) -> None:
         self.job = job

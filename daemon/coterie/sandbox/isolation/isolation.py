@@ -84,9 +84,9 @@ class ResourceLimits:
 class Confinement:
     """The sandbox and limits that a job's supervisor applies to itself: the arguments of `fork_server.confine`.
 
-    `slirp_program` is the path of slirp4netns, an empty string if it is required but not installed, or None if it is
-    not needed. `overlay_dirs` are the directories that get a private writable overlay. `skeleton_dir` holds copies of
-    the system directories that this user owns. `subordinate` holds the subordinate IDs for the job's other users.
+    `gateway` is the path of slirp4netns, an empty string if it is required but not installed, or None if it is not
+    needed. `layered` lists the directories that get a private writable overlay. `owned` is the directory that holds
+    user-owned copies of the system directories. `subordinate` holds the subordinate IDs for the job's other users.
     """
 
     level: Level = "host"
@@ -273,7 +273,10 @@ def _is_below(path: str, directories: Iterable[str]) -> bool:
 
 
 def format_slirp_hint(slirp_program: str | None) -> str:
-    """Return a hint for enabling the sandbox, such as the sysctls to change. For `slirp_program`, see `Confinement`."""
+    """Return a hint for enabling the sandbox, such as the sysctls to change.
+
+    `slirp_program` is the value of `Confinement.gateway`.
+    """
     if slirp_program == "":
         return "apt install slirp4netns"
     return " and ".join(_suggest_sysctl_commands(Path("/proc/sys"))) or (

@@ -33,7 +33,8 @@ SupervisorReply = tuple[Any, ...]
 class SupervisorSocket:
     """The client end of the socket to a supervisor or fork server. Any number of tasks may send concurrently.
 
-    Every process that it starts has `name` in its environment, which is used to find the process as a last resort.
+    Every process started through this socket has `name` in its environment, which is used to find the process as a last
+    resort.
     """
 
     def __init__(self, name: str, sock: socket.socket) -> None:
@@ -49,8 +50,9 @@ class SupervisorSocket:
     async def spawn(
         self, id_: int, roles: str, descriptors: Sequence[int], argv: Sequence[str], env: Mapping[str, str], cwd: Path
     ) -> None:
-        """Request a command, using a memfd if it is too large for one message. `roles` has one letter per
-        descriptor.
+        """Request a command, using a memfd if the request is too large for one message.
+
+        `roles` has one letter per descriptor.
         """
         spec = (tuple(argv), {**env, TRACKING_VARIABLE: f"{self.name}-{id_}"}, str(cwd))
         message = marshal.dumps(("spawn", id_, roles, *spec))
