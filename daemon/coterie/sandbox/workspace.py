@@ -104,7 +104,7 @@ _REPOSITORY_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,100}", re.ASCII)
 
 
 def link_repository_name(workspace: Workspace, repository: str) -> None:
-    """Create a symlink to the workspace that has the repository's name.
+    """Create a symlink, named after the repository, that points to the workspace.
 
     GitHub names the workspace after the repository, so steps of acme/app may refer to it as `../app`. The directory
     itself cannot have that name, because container actions expect it at /github/workspace.

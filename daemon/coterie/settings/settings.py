@@ -81,7 +81,7 @@ IP_SERVICES: Final = (
     "https://icanhazip.com",
     "https://ifconfig.me/ip",
 )
-"""Services with independent operators, except that the first two are the IPv4 and IPv6 endpoints of one."""
+"""Services with independent operators. The first two are the IPv4 and IPv6 endpoints of the same service."""
 NETWORK_KEY_FILE: Final = "swarm.key"
 """The file name that Kubo uses."""
 _LOOPBACK: Final = re.compile(r"/ip4/127\.|/ip6/::1/")

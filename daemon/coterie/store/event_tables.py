@@ -121,8 +121,9 @@ class EventTables:
         return None if row is None else row[0]
 
     def _continue_after_gap(self, header: Header, tips: dict[Cid, _ChainTip]) -> int:
-        """Return the chain for an event whose predecessors were pruned: the author's latest earlier one, or a new
-        one.
+        """Return the chain for an event whose predecessors were pruned.
+
+        This is the author's chain that ends closest before the event, or a new chain if none ends before it.
         """
         author_tips = [(end.seq, cid) for cid, end in tips.items() if end.author == header.author]
         if not author_tips or self._is_stored(cast(Cid, header.prev)):
@@ -194,8 +195,9 @@ class EventTables:
             yield position, data
 
     def _read_after(self, position: int) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield the position, hash and bytes of each event, reading in batches. An open cursor would block WAL
-        resets.
+        """Yield the position, hash and bytes of each event after `position`.
+
+        Events are read in batches, because an open cursor would block WAL resets.
         """
         query = f"SELECT position, digest, chain, data FROM {self._event} WHERE position > ? ORDER BY position LIMIT ?"
         while rows := self._file.fetch_all(query, position, REPLAY_ROWS):

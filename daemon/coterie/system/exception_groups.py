@@ -8,8 +8,9 @@ from coterie_protocols.errors import UserError
 
 
 def find_user_error(error: BaseException) -> UserError | None:
-    """Return the first exception in `error` if all are UserErrors, such as a full disk or a port in use, or else
-    None.
+    """Return the first exception in `error` if all of them are UserErrors. Otherwise, return None.
+
+    Examples of user errors are a full disk and a port in use.
     """
     errors = list(flatten_exceptions(error))
     first = errors[0]

@@ -98,8 +98,8 @@ class Clock:
         this time, and then omit them from their responses.
         """
         self.partial_snapshot: PartialSnapshot | None = None
-        """The partial snapshot, while this peer has only that. Events below it have not been received yet, as opposed
-        to having been pruned.
+        """The partial snapshot, or None once this peer has the full clock. Events below the snapshot have not been
+        received yet, as opposed to having been pruned.
         """
         self.accepts_below_horizon = False
         """Whether events below the horizon are accepted. True only while a member is transferring its full clock."""

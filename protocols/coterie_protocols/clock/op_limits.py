@@ -1,6 +1,6 @@
 """Size limits for the ops that this peer writes.
 
-All peers check these limits. If they rejected one event, they would also reject the rest of this peer's log.
+All peers check these limits. A peer that rejected one event would also reject the rest of this peer's log.
 """
 
 from collections.abc import Iterable, Iterator
@@ -71,8 +71,9 @@ def _replace_with_failure(op: Done, error: str) -> Done:
 
 
 def batch_ops(ops: Iterable[Op]) -> Iterator[tuple[Op, ...]]:
-    """Group ops into as few events as possible. An event has at most one claim, because its CID identifies the
-    claim.
+    """Group ops into as few events as possible.
+
+    An event has at most one claim, because the event's CID identifies the claim.
     """
     batch: list[Op] = []
     size = claims = 0

@@ -144,7 +144,9 @@ class SetSuccessor:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryKey:
-    """An admin's declaration that a peer that joins with its invitation key `invite` ranks directly before it."""
+    """An admin's declaration that a peer that joins with the invitation key `invite` ranks directly before the
+    admin.
+    """
 
     invite: PeerId
 
@@ -232,12 +234,14 @@ OVERLAP_POLICIES: Final[frozenset[str]] = frozenset({"allow", "skip", "cancel"})
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """The registration of a workflow, which is then started automatically. A newer one with the same `name` wins.
+    """The registration of a workflow, which is then started automatically. The newest registration of a `name` wins.
 
     `workflow` is a blob with everything that a run needs (see `workflow.registration`), and `source` is the source
-    tree. `schedules` has (cron expression, time zone) pairs. `missed` determines how scheduled times are handled that
-    passed while no peer was running, and `overlap` what happens if the previous scheduled run is still in progress. A
-    `shared` workflow is managed by one member at a time: only the author of the op starts it, and any member with the
+    tree. `schedules` has (cron expression, time zone) pairs. `missed` determines how to handle scheduled times that
+    passed while no peer was running. `overlap` determines what happens if the previous scheduled run is still in
+    progress.
+
+    A `shared` workflow is managed by one member at a time: only the author of the op starts it, and any member with the
     role `submit` may replace the registration.
     """
 

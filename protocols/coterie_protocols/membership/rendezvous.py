@@ -1,11 +1,11 @@
 """Rendezvous keys, with which members find each other on public networks without revealing who is a member.
 
-Only hashes of the coterie's *alias* are published. The alias is the coterie id, which only members and invited peers
-know, or, after the first removal, a name derived from the group key (see `group_key`). Nobody else can compute the
-hashes. They change daily, so a hash that was observed yesterday is useless today.
+Only hashes of the coterie's *alias* are published. Initially, the alias is the coterie id, which only members and
+invited peers know. After the first removal, it is a name derived from the group key (see `group_key`). Nobody else can
+compute the hashes. They change daily, so a hash that was observed yesterday is useless today.
 
-Each pair of members also has a pairwise alias, derived from their two keys. A member uses it to find the other if it
-was offline while the group key changed and all the addresses that it knows are stale.
+Each pair of members also has a pairwise alias, derived from their two keys. A member that was offline while the group
+key changed uses this alias to find the other member if all known addresses are stale.
 """
 
 import base64

@@ -18,7 +18,9 @@ from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES, Events
 NON_MEMBER_EVENTS_MAX: Final = 8
 """The maximum number of events in a frame from a non-member."""
 PRESENTED_ENTRIES_MAX: Final = 32
-"""The maximum number of entries that a peer presents. Members that know none of them learn of it from other members."""
+"""The maximum number of entries that a peer presents. Members that know none of these entries learn about the peer from
+other members.
+"""
 
 
 CredentialsSnapshot = tuple[dict[Cid, Event], dict[Cid, Event], dict[Cid, Event]]

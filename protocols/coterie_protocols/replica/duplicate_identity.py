@@ -18,7 +18,7 @@ from coterie_protocols.sync.messages import MACHINE_CHARS_MAX, Probe, ProbeAck
 
 PROBE_INTERVAL_S: Final = 10.0
 RECHECK_INTERVAL_S: Final = 3.0
-"""The probe interval while a duplicate exists, so that this machine resumes work soon after it is gone."""
+"""The probe interval while a duplicate exists, so that this machine resumes work soon after the duplicate is gone."""
 PROBE_INTERVAL_S_MIN: Final = 1.0
 """The minimum time between two probes, even if a duplicate is probing us."""
 DETECTION_TTL_S: Final = 10.0

@@ -104,8 +104,9 @@ class EventExchange:
         return self._snapshot_source is not None and self._sync.has_open_request(self._snapshot_source)
 
     def accepts_snapshot_from(self, peer: PeerId) -> bool:
-        """Return whether to accept a partial snapshot from the peer: only from the queried admin, and only while
-        new.
+        """Return whether to accept a partial snapshot from `peer`.
+
+        A snapshot is accepted only from the queried admin, and only while the local peer is new.
         """
         return bool(self._is_new) and peer == self._snapshot_source and self._sync.has_open_request(peer)
 

@@ -49,8 +49,9 @@ class IssuerKey:
         return SigningKey(hashlib.sha256(SECONDARY_KEY_DOMAIN + self.key.seed + self.clock.coterie.encode()).digest())
 
     def issue_secondary_certificate(self, member: PeerId) -> Certificate | None:
-        """Issue an invitation for a member's secondary key. Return None if it needs none or this peer cannot issue
-        it.
+        """Issue an invitation for a member's secondary key.
+
+        Return None if the member needs no secondary key, or if this peer cannot issue invitations.
         """
         key = self.get()
         if key is None or self.clock.entered_as_admin(member):

@@ -141,10 +141,10 @@ class LogReplacement:
         self._concurrent_events += events
 
     def complete(self, reaction: Reaction, *, force: bool = False) -> None:
-        """Replace the local clock with the staging clock. Raise BadMessage if it lacks permanent events.
+        """Replace the local clock with the staging clock. Raise BadMessage if the staging clock lacks permanent events.
 
-        If the staging clock does not cover our partial snapshot, the snapshot is kept, unless `force` is set. In that
-        case, our events that depend on the missing ones are replayed, because no other peer could accept them.
+        If the staging clock does not cover our partial snapshot, the snapshot is kept, unless `force` is set. With
+        `force`, our events that depend on the missing events are replayed, because no other peer could accept them.
         """
         checkpoints = list(iter_checkpoints(self._checkpoints))
         has_checkpoint = bool(checkpoints) or not self._checkpoints
@@ -198,8 +198,9 @@ class LogReplacement:
         return self._clock.has_event(header.cid) and self._state.is_valid_checkpoint(header, op)
 
     def _is_snapshot_complete(self) -> bool:
-        """Return whether the snapshot, if any, has all permanent events, and the tip of every log so that it hides
-        nothing.
+        """Return whether the snapshot, if any, has all permanent events and the tip of every log.
+
+        The tips are required so that the snapshot hides nothing.
         """
         snapshot, frontier = self._clock.partial_snapshot, self._clock.frontier
         return snapshot is None or (

@@ -1,7 +1,8 @@
 """Accounts for a job's shared memory: memfds, shared mappings, System V segments and files in /dev/shm.
 
 Files and segments outlive their processes. If namespaces give the job a private /dev/shm and private segments, all of
-them are counted, and they are freed with the job. Otherwise, only those that polling attributes to the job are counted.
+them are counted, and they are freed with the job. Otherwise, only the files and segments that polling attributes to the
+job are counted.
 """
 
 import fcntl

@@ -92,7 +92,7 @@ def die_with_parent(signal: int) -> None:
 def deny_tracing() -> None:
     """Deny other processes of this user access to this process's memory and descriptors.
 
-    Programs that it starts are not affected. Afterward, root owns its /proc/self.
+    Programs that this process starts are not affected. Afterward, root owns this process's /proc/self.
     """
     _check_result(LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0), "prctl(PR_SET_DUMPABLE)")
 

@@ -156,8 +156,8 @@ def find_process_origin(pid: int) -> Origin:
 def _inspect_ancestors(client: int) -> Origin | None:
     """Return the origin of `client`, or None if an ancestor cannot be read.
 
-    Either the ancestor has exited and its child has been reparented, so a retry can succeed, or it denies tracing, as
-    supervisors do, and /proc hides it on every attempt.
+    There are two possible causes. If the ancestor has exited, its child has been reparented, so a retry can succeed. If
+    the ancestor denies tracing, as supervisors do, /proc hides it on every attempt.
     """
     pid = client
     for _ in range(_ANCESTORS_MAX):

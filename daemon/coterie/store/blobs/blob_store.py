@@ -173,8 +173,9 @@ class BlobStore(FileBlobs):
             return super()._touch(cid)
 
     def remove(self, cid: Cid) -> None:
-        """Remove a blob if it is stored. Readers can continue, and a compressed blob that is open is not removed
-        yet.
+        """Remove a blob if it is stored.
+
+        Readers that have the blob open can continue. A compressed copy that is open is not removed yet.
         """
         super().remove(cid)
         self._compressed.remove(cid)
