@@ -19,7 +19,10 @@ ID_CHARS_MAX: Final = 90
 
 
 def sanitize_id(name: str) -> str:
-    """Return `name` if it is a valid ID, else a sanitized and possibly empty one: "Run all!" becomes `Run-all`."""
+    """Return `name` if it is a valid ID. Otherwise sanitize it: "Run all!" becomes `Run-all`.
+
+    The result may be empty.
+    """
     if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_-]{0,99}", name):
         return name
     letters = unicodedata.normalize("NFKD", name).encode("ascii", "ignore").decode()

@@ -61,8 +61,9 @@ class LocalArtifactStore:
         return ()
 
     def has_artifact(self, name: str) -> bool:
-        """Return whether this attempt has uploaded an artifact with this name. Those of earlier attempts can be
-        replaced.
+        """Return whether this attempt has uploaded an artifact with this name.
+
+        Artifacts from earlier attempts do not count, so they can be replaced.
         """
         return name in self._uploaded_names
 

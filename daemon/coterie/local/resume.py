@@ -28,7 +28,7 @@ class ReusableOutcomes:
         return job.planned.job in self._find_stale_jobs(job.workflow)
 
     def _find_stale_jobs(self, workflow: WorkflowInstance) -> set[str]:
-        """Return the jobs with a dependency that will run again, or that ran more recently than they did."""
+        """Return the jobs that have a dependency that will run again or that ran more recently than the job itself."""
         if workflow.prefix not in self._stale:
             directly_stale = [
                 dependent

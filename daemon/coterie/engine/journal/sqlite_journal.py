@@ -62,7 +62,7 @@ class SqliteJournal:
     def create(self, record: ExecutionRecord, rows: Iterable[StepRow] = (), *, sync: bool = True) -> None:
         """Store a new execution with its initial rows, either started or reused from its origin. Raise KeyTaken.
 
-        Without `sync`, it becomes durable with the next commit of any execution.
+        Without `sync`, the new execution becomes durable with the next commit of any execution.
         """
         file_refs: list[Row] = []
         with self._file.transaction(sync=sync) as connection:

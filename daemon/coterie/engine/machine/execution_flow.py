@@ -45,7 +45,7 @@ class ExecutionFlow(StepGroups):
     # --- starting ---
 
     def decide(self, position: int) -> None:
-        """Offer or skip a pending plan step if the outcomes of its dependencies decide the matter."""
+        """Offer or skip a pending plan step, unless it must still wait for its dependencies."""
         match self.table.evaluate_merge(position):
             case "run" if position in self.waived:
                 self.end(position, WAIVED, self.waived[position])

@@ -109,7 +109,7 @@ class ExecutionMachine(ExecutionReport):
         self._advance()
 
     def wake(self, now_ms: int) -> None:
-        """Make the steps whose retries are due ready."""
+        """Mark steps as ready if their retries are due."""
         self._flow.wake(now_ms)
 
     def next_due_ms(self) -> int | None:

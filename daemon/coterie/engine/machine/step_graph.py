@@ -36,7 +36,7 @@ class StepGroup:
 
 @dataclass(frozen=True, slots=True)
 class ChildSettings:
-    """Settings for a map step's children: their group, whether they are compensable, and those of nested children."""
+    """Settings for a map step's children: their group, whether they are compensable, and nested map settings."""
 
     group: StepGroup = StepGroup()
     compensable: bool = False

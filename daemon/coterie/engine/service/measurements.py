@@ -220,7 +220,7 @@ class Timelines:
         self._journal = journal
 
     async def get_timeline(self, id_: str, start: int) -> TimelineView:
-        """Return about BARS_MAX attempts at most, of the steps from position `start`. Raise NotFound."""
+        """Return up to about BARS_MAX attempts, starting with the step at position `start`. Raise NotFound."""
         record = self._queries.find(id_)
         bars, next_position = await self._load_bars(id_, start)
         views: list[BarView] = []

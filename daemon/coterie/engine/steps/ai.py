@@ -133,7 +133,8 @@ class AiExecutor(StepExecutor[AiConfig]):
     async def execute(self, call: StepCall[AiConfig]) -> Json:
         """Query the model and return the step's result.
 
-        Raise BudgetExhausted, ValidationFailure if no response matches the schema, or StepFailed for a server error.
+        Raise BudgetUsedUp if the budget is exhausted, ValidationFailure if no response matches the schema, or
+        StepFailed for a server error.
         """
         usage = self._get_usage(call.idempotency_key)
         client = await self.services.resources.get(HttpClient)

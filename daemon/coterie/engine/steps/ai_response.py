@@ -251,7 +251,7 @@ class ModelUsage:
         return (self.prompt_tokens * budget.price_per_1k_input + output) / 1000
 
     def check(self, budget: Budget, prompt_chars: int) -> None:
-        """Raise BudgetExhausted if the budget does not allow a request with a prompt of this length."""
+        """Raise BudgetUsedUp if the budget does not allow a request with a prompt of this length."""
         if budget.max_requests is not None and self.requests >= budget.max_requests:
             raise BudgetUsedUp(f"{self.requests} of {budget.max_requests} requests")
         next_tokens = estimate_tokens(prompt_chars)

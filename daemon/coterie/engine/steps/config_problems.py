@@ -122,7 +122,10 @@ def _build_problem(detail: ErrorDetails, path: Path, value: Json, valid_names: C
 
 
 def _format_message(field_path: str, message: str, value: Json) -> str:
-    """Prefix a message from pydantic or a validator with the field's path, as its subject if it is a predicate."""
+    """Prefix a message from pydantic or a validator with the field's path.
+
+    If the message starts with a verb such as "should", the path becomes the subject of the sentence.
+    """
     message = message.removeprefix("Value error, ").removeprefix("Assertion failed, ")
     message = message.replace("Input should have ", "should have ")
     if message.startswith(_SHOULD):

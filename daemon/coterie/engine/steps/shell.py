@@ -194,7 +194,11 @@ class _ScriptOutput:
             raise ValidationFailure(f"stdout is not valid JSON: {error}", detail="") from None
 
     def build_failure(self, exit_: Exit) -> ExitFailed:
-        """Build the error for a failed script. The message has the last line of stderr (or stdout), the detail more."""
+        """Build the error for a failed script.
+
+        The message includes the last line of stderr (or stdout), and the detail holds up to ERROR_LINES_MAX final
+        lines.
+        """
         lines = list(self._last_lines.get(2) or self._last_lines.get(1) or ())
         last = next((line.strip() for line in reversed(lines) if line.strip()), "")
         hint = (

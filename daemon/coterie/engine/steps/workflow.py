@@ -36,7 +36,10 @@ class WorkflowExecutor(StepExecutor[WorkflowConfig]):
     raw_fields: ClassVar[frozenset[str]] = frozenset({"document"})
 
     async def execute(self, call: StepCall[WorkflowConfig]) -> Json:
-        """Run the child. Raise a non-retryable StepFailed if it does not complete, since a retry would reuse it."""
+        """Run the child execution and return its outcome.
+
+        Raise a non-retryable StepFailed if the child does not complete, since a retry would reuse the same child.
+        """
         config = call.config
         workflow = config.document if config.id is None else config.id
         outcome = await self.services.run_workflow(call, workflow, config.inputs)

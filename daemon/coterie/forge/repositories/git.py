@@ -39,7 +39,7 @@ class GitRepository:
             return None
 
     async def read_origin_url(self) -> str:
-        """Return the configured URL of the `read_origin_url` remote, or an empty string if there is none."""
+        """Return the configured URL of the `origin` remote, or an empty string if there is none."""
         return await self._query_config("config", "--get", "remote.origin.url")
 
     async def is_bare(self) -> bool:

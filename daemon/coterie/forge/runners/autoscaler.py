@@ -122,8 +122,9 @@ class RunnerAutoscaler:
                 self._listening = False
 
     async def _receive_update(self) -> QueueUpdate | None:
-        """Return the next update. Retry brief failures in the same session, since a new one may have to wait for its
-        expiry.
+        """Return the next update.
+
+        Retry brief failures in the same session, since a new session may have to wait for the current one to expire.
         """
         while True:
             try:

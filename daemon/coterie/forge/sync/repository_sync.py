@@ -65,7 +65,10 @@ class RepositorySync:
                 await self.registered.unregister(name)
 
     async def record_head(self, repository: RemoteRepository, commit: str) -> None:
-        """Record the head of a repository without tagged workflows, so that the push that adds one triggers a run."""
+        """Record the head of a repository without tagged workflows.
+
+        This ensures that the push that adds the first tagged workflow triggers a run.
+        """
         topic, ref = build_repository_topic(repository.hosted_name), BRANCH + repository.default_branch
         note = self.peer.replica.coterie.get_notes(topic).get(ref)
         if commit and (note is None or note.text != commit):
