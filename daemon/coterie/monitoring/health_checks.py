@@ -87,8 +87,9 @@ class HealthChecks:
             )
 
     def _check_secrets(self, triggers: TriggerServices) -> Iterator[CheckView]:
-        """Warn about secrets that are not bound to a repository, since anyone who can push to a watched one can read
-        them.
+        """Warn about secrets that are not bound to a repository.
+
+        Anyone who can push to a watched repository can read these secrets.
         """
         watched = [item.repository for item in triggers.watcher.list_watched()]
         secrets = [item for item in self.daemon.get_value_store("secrets").list() if not item.repository]

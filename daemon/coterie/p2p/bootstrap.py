@@ -60,7 +60,7 @@ class BootstrapNode:
 class BootstrapSystem:
     """Peer discovery that triggers the daemon's own search and probes custom nodes with limited concurrency.
 
-    Probing only checks that a node is reachable. To make the daemon use it, add it to the `bootstrap` setting.
+    Probing only checks that a node is reachable. To make the daemon use a node, add it to the `bootstrap` setting.
     """
 
     def __init__(self, max_concurrent_attempts: int = 3) -> None:

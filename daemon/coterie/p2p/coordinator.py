@@ -1,4 +1,4 @@
-"""`P2PWorkflowCoordinator`: workflows on a running daemon's coterie, or on a program-local one without a daemon."""
+"""`P2PWorkflowCoordinator`: workflows on the daemon's coterie, or on a program-local coterie if no daemon runs."""
 
 import os
 import warnings

@@ -24,9 +24,9 @@ def _select_latest(artifacts: Iterable[Artifact]) -> tuple[Artifact, ...]:
 class BlobArtifactStore:
     """The artifact store of one attempt: the existing artifacts and caches, plus those that the attempt adds.
 
-    `list_artifacts` returns the current artifacts of a run, and `list_caches` returns all caches, newest first. `fetch`
-    downloads a missing blob or raises UserError; its second argument is whether the job requires the blob.
-    `added_artifacts` and `added_caches` are published when the attempt finishes.
+    `artifacts` returns the current artifacts of a run, and `caches` returns all caches, newest first. `fetch` downloads
+    a missing blob or raises UserError; its second argument is whether the job requires the blob. `added_artifacts` and
+    `added_caches` are published when the attempt finishes.
     """
 
     def __init__(
@@ -79,7 +79,10 @@ class BlobArtifactStore:
                 yield cache
 
     def add_cache(self, cache: Cache) -> None:
-        """Add a cache unless one has the same key, version and scope. Raise UserError if the job has too many."""
+        """Add a cache unless an existing cache has the same key, version and scope.
+
+        Raise UserError if the job has too many caches.
+        """
         if any(is_same_cache(cache, other) for other in self.list_caches()):
             return
         if len(self.added_caches) == CACHES_MAX:

@@ -177,8 +177,9 @@ class DiskQuotas:
     async def report_changes(
         self, deliver: Callable[[DiskQuotaChanged], Awaitable[None]], get_name: Callable[[PeerId], str]
     ) -> None:
-        """Report the members with exhausted quotas to the peer on every change, and log each once. Run until
-        cancelled.
+        """Report the members with exhausted quotas to the peer on every change, until cancelled.
+
+        Each such member is logged only once.
         """
         self._token = trio.lowlevel.current_trio_token()
         reported: tuple[MemberUsage, ...] = ()

@@ -58,7 +58,10 @@ class EventStreams:
         await self._send_done(network, effect)
 
     async def _omit_pruned(self, events: list[bytes]) -> list[bytes]:
-        """Filter out the events that other members have pruned. Only a machine that retains everything has any."""
+        """Filter out the events that other members have pruned.
+
+        Only a machine that retains everything still has such events.
+        """
         if not self._replica.settings.keeps_pruned_runs:
             return events
         await trio.lowlevel.checkpoint()

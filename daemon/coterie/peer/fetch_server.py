@@ -29,7 +29,10 @@ def _find_no_log(request: LogRequest) -> None:
 
 
 def create_fetch_handler(blobs: Blobs, logs: Logs, find_log: FindLogBlob = _find_no_log) -> Serve:
-    """Return a handler for fetch requests. `find_log` returns the blob of a finished log, whose file may be deleted."""
+    """Return a handler for fetch requests.
+
+    `find_log` returns the blob of a finished log, whose file may have been deleted.
+    """
 
     @asynccontextmanager
     async def serve(peer: PeerId, data: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:

@@ -22,7 +22,10 @@ IN_SYNC_KEY: Final = "in-step"
 CHECKPOINTS_KEY: Final = "checkpoints"
 FIRST_CHECK_DELAY_S: Final = 600.0
 UNLIMITED_RETENTION_MARKS_MAX: Final = 200
-"""The maximum number of marks on a machine that retains everything. It needs them if it later limits retention."""
+"""The maximum number of marks on a machine that retains everything.
+
+The marks are needed if retention is limited later.
+"""
 CHECKS_PER_PERIOD: Final = 4
 """The number of checks per day, or per retention period if that is shorter."""
 

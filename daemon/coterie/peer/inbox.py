@@ -15,7 +15,7 @@ STIMULI_PER_COMMIT_MAX: Final = 64
 BULK_BYTES: Final = 32 * 1024
 """A frame of at least this size is part of a bulk sync, so more frames are likely to follow."""
 BULK_FRAMES_MAX: Final = 8
-"""The maximum number of large frames per commit. They block the peer for about 100 ms."""
+"""The maximum number of large frames per commit. Processing this many blocks the peer for about 100 ms."""
 BULK_WAIT_ITERATIONS: Final = 20
 """The event loop iterations to wait for the next large frame. This takes less time than a commit."""
 

@@ -179,7 +179,10 @@ class Notifier:
         return summaries
 
     async def _record(self, notes: Mapping[str, str]) -> None:
-        """Write notes, with retries. If they cannot be written, the next holder sends the notification again."""
+        """Write notes, with retries.
+
+        If writing fails, the next member to hold the singleton task sends the notification again.
+        """
         for _ in range(NOTE_ATTEMPTS_MAX):
             try:
                 await self.write_notes(self.topic, notes)

@@ -123,7 +123,7 @@ class ResultChangeTracker:
 def get_notified_result(
     subject: WorkflowSubject, notes: Mapping[str, NoteValue], runs: RunQueries
 ) -> tuple[RunOrder, Result]:
-    """Return the position and result of the last run of a subject that was notified."""
+    """Return the sort key and result of the subject's last run for which a notification was sent."""
     note = notes.get(subject.key)
     if note is None:
         return _BEFORE_ALL, "fixed"
@@ -134,7 +134,7 @@ def get_notified_result(
 
 
 def is_already_notified(change: ResultChange, notes: Mapping[str, NoteValue], runs: RunQueries) -> bool:
-    """Return whether the notes show that a member has already notified this run or a newer one."""
+    """Return whether the notes show that a member has already sent a notification for this run or a newer one."""
     run = runs.get(change.run)
     return run is None or _get_order(run) <= get_notified_result(change.subject, notes, runs)[0]
 

@@ -45,7 +45,7 @@ def find_unknown_placeholders(address: str) -> list[str]:
 
 
 def build_ping_request(ping: Ping, address: str) -> PingRequest | None:
-    """Build the request for a ping. Return None for a start if the URL cannot express one."""
+    """Build the request for a ping. Return None for a start event if the URL cannot represent start events."""
     workflow = re.sub(r"[^a-z0-9]+", "-", ping.workflow.lower()).strip("-")
     message = ping.message.partition("\n")[0][:PLACEHOLDER_CHARS_MAX]
     replacements = workflow, STATES[ping.event], STATUSES[ping.event], message, ping.id, str(ping.lasted_ms)

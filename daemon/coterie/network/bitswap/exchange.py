@@ -31,7 +31,10 @@ if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
 UNTRUSTED_MESSAGE_BYTES_MAX: Final = 256 * 1024
-"""The message size limit for peers that neither may read blobs nor were sent wants. Longer messages are skipped."""
+"""The message size limit for untrusted peers. Longer messages are skipped.
+
+A peer is trusted if it may read blobs or if blocks were requested from it.
+"""
 STREAMS_MAX: Final = 8
 """The maximum number of inbound streams per peer. The Go implementation uses one for wants and one for blocks."""
 

@@ -89,8 +89,8 @@ class AddressBook:
     ) -> None:
         """Record addresses reported for `peer`.
 
-        Addresses from the peer itself replace those it reported earlier, except any that once worked, since it may
-        return to them. A neighbor that turns out to be a member is promoted.
+        Addresses from the peer itself replace the addresses that it reported earlier. Addresses that once worked are
+        kept, since the peer may use them again. A neighbor that turns out to be a member is promoted.
         """
         previous = self._peers.get(peer) or KnownPeer(peer, kind)
         by_address = {entry.address: entry for entry in previous.addresses}
@@ -171,7 +171,7 @@ def _rank_addresses(addresses: Iterable[KnownAddress], local_networks: LocalNetw
 
 
 def _limit_addresses(addresses: Iterable[KnownAddress]) -> tuple[KnownAddress, ...]:
-    """Keep the best addresses. Drop unverified third-party ones first, so they cannot displace real ones."""
+    """Keep the best addresses. Drop unverified third-party addresses first, so they cannot displace real addresses."""
     ranked = _rank_addresses(addresses, ())
     unverified = [entry for entry in ranked if entry.source == "found" and not entry.worked_ms]
     return tuple([*(entry for entry in ranked if entry not in unverified), *unverified][:ADDRESSES_MAX])

@@ -52,7 +52,7 @@ def get_clock_offset_s() -> float:
 
 
 class NetworkChangeMonitor:
-    """The network component that detects these events and triggers a refresh."""
+    """The network component that refreshes addresses and connections after a network change or resume from sleep."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ class InterfaceWatch:
         self._interfaces = get_interfaces()
 
     async def wait_for_change(self) -> None:
-        """Wait until the interfaces differ from those at the previous return."""
+        """Wait until the interfaces have changed since the previous call, or since construction for the first call."""
         while True:
             with suppress(OSError):  # ENOBUFS: the kernel dropped notifications.
                 await self._netlink.recv(MESSAGE_BYTES_MAX)

@@ -159,7 +159,7 @@ class Reconnector:
                 self._connections.disconnect(state.peer)
 
     def _select_members(self) -> None:
-        """Select the members to dial. Offline members are dialed too, but do not take the slot of an online one."""
+        """Select the members to dial. Offline members are dialed too, but do not take an online member's slot."""
         count = self._settings.members_dialed_max
         members = [state for state in self._states.values() if state.is_member]
         selected = select_ring_peers(self._peer_id, (state.peer for state in members), count)

@@ -177,7 +177,7 @@ class ConnectionTable(INotifee):
         return ""
 
     def _evict_untrusted(self, new_link: Link) -> None:
-        """If there are too many untrusted connections, close the oldest one of the host that has the most."""
+        """If there are too many untrusted connections, close the oldest from the host with the most connections."""
         untrusted = [link for link in self._links.values() if self._is_untrusted(link)]
         if len(untrusted) >= self._settings.untrusted_connections_max:
             hosts = Counter(link.host for link in (*untrusted, new_link))

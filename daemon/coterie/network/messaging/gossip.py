@@ -1,8 +1,8 @@
 """Announcements over gossipsub 1.1: signed by their authors, restricted to members, with one topic per alias.
 
 Membership is checked per message, not per stream, because a joining peer's stream is already open when its `join` is
-accepted. It receives messages from our next announcement onward. Non-members are not sent the topic: all members share
-it, so it would reveal which peers belong to the same coterie.
+accepted. The new member receives messages from our next announcement onward. Non-members are not sent the topic: all
+members share it, so it would reveal which peers belong to the same coterie.
 
 This module works around two py-libp2p bugs. A malformed key or stream crashes the process. And when one of two
 connections to a peer closes, one side may discard the other's subscriptions.
@@ -270,8 +270,8 @@ class Gossip:
     def _has_reached_all_peers(self, message: "Message") -> bool:
         """Return whether `message` is a heartbeat that its author has sent directly to all of our peers.
 
-        This holds if both peers have the same connected members, as in a full mesh. Events and lease renewals are
-        always forwarded, because a connection may have failed undetected.
+        That is the case if the author and this peer have the same connected members, as in a full mesh. Events and
+        lease renewals are always forwarded, because a connection may have failed undetected.
         """
         try:
             announcement = decode_announcement_untrusted(message.data)

@@ -49,7 +49,7 @@ RESPONSE_S_MAX: Final = 20.0
 RESULT_AGE_S_MAX: Final = 3600.0
 RESULTS_MAX: Final = 16
 NON_MEMBERS_MIN: Final = 3
-"""The number of results needed if none comes from a member. One member suffices, because members are trusted."""
+"""The number of results needed if none comes from a member. Members are trusted, so one member's result suffices."""
 
 
 class AutoNat:

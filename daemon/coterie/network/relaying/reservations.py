@@ -76,7 +76,7 @@ class RelayReservations:
             for link in session.links
             if link.peer not in self._reservations
             and self._backoffs.get(link.peer, (0.0, 0.0))[0] <= now
-            and link.connection.direction is Direction.OUTBOUND  # Others can dial a peer that we dialed.
+            and link.connection.direction is Direction.OUTBOUND  # If we could dial the peer, others can too.
             and self._reachability.is_external(link)
         ]
         members = [link for link in links if node.is_member(link.peer)]

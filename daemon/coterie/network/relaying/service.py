@@ -100,7 +100,10 @@ class RelayedConnections:
             self._nursery.start_soon(self._manage, link, circuit)
 
     def _drain_older(self, link: Link) -> None:
-        """Mark older relayed connections in the same direction as draining. Both peers agree only on their order."""
+        """Mark older relayed connections in the same direction as draining.
+
+        The two peers agree on the order of connections only within one direction.
+        """
         session = self._node.connections.get_session(link.peer)
         for other in session.links if session else ():
             same_direction = other.connection.direction is link.connection.direction
@@ -135,7 +138,7 @@ class RelayedConnections:
                     await self._hole_puncher.initiate(link)
 
     async def _dial_directly(self, peer: PeerId) -> None:
-        """Try a plain dial first, since only this peer may be behind a NAT."""
+        """Try a plain dial first, since the remote peer may be reachable even if this peer is behind a NAT."""
         target = ID.from_base58(peer)
         with trio.move_on_after(DIRECT_S_MAX):
             async with trio.open_nursery() as nursery:

@@ -26,7 +26,10 @@ log = structlog.get_logger(__name__)
 BACKLOG: Final = 128
 HANDSHAKE_S_MAX: Final = 15.0
 HANDSHAKES_MAX: Final = 64
-"""The limit on concurrent handshakes. Beyond it, the oldest is cancelled; a genuine one takes 2-3 round trips."""
+"""The limit on concurrent handshakes.
+
+Beyond the limit, the oldest is cancelled. A legitimate handshake takes only 2-3 round trips.
+"""
 REJECTION_DELAY_S: Final = 0.002
 """The delay after each rejection. It limits rejections to a few percent of one CPU; the kernel drops the excess."""
 EXHAUSTION_DELAY_S: Final = 0.1
