@@ -46,8 +46,8 @@ class WorkflowEngine:
 
     At most `max_concurrent_tasks` steps run at once across all executions, and synchronous functions run on up to
     `max_threads` threads. `resources` is the capacity that steps share, for example {"cpu": 4, "memory": 8e9}.
-    Submissions beyond `queue_max` unfinished executions raise QueueFull. `env` is the environment of steps and defaults
-    to `os.environ`. If `settings` is given, it replaces these five arguments.
+    Submissions beyond `queue_max` unfinished executions raise ExecutionQueueFull. `env` is the environment of steps and
+    defaults to `os.environ`. If `settings` is given, it replaces these five arguments.
 
     Use the engine with `async with` to reuse its workers across executions. Otherwise each execution starts its own.
     """
@@ -179,7 +179,8 @@ class WorkflowEngine:
         its stored result. With `retry`, its failed and cancelled steps are retried first. If the workflow has changed
         since, the retry is a new execution that reuses the completed, unchanged steps.
 
-        Raise InvalidWorkflow, QueueFull, KeyTaken or UserError. Step failures are reported in the result, not raised.
+        Raise InvalidWorkflow, ExecutionQueueFull, KeyTaken or UserError. Step failures are reported in the result, not
+        raised.
         """
         async with self._lock_for_execution():
             planned = self.submissions.plans.plan_spec(self.spec(workflow_id))

@@ -163,7 +163,10 @@ def parse_retry_after(text: str, now_s: float | None) -> float | None:
 
 
 def truncate_middle(text: str, characters_max: int) -> str:
-    """Truncate `text` to a head and a tail three times as long, and escape anything that is not valid UTF-8."""
+    """Shorten `text` by cutting out its middle, and escape anything that is not valid UTF-8.
+
+    The tail that is kept is about three times as long as the head.
+    """
     if len(text) > characters_max:
         mark = f"\n... {len(text) - characters_max} characters omitted ...\n"
         head = characters_max // 4

@@ -74,7 +74,7 @@ def reseal_values(
 ) -> RunValues:
     """Return the secrets and variables that `author` registered, resealed for a run that this peer submits.
 
-    Values of environments that the run may not use are omitted. Raise NotSealedForUs if this peer joined after the
+    Values of environments that the run may not use are omitted. Raise NotARecipient if this peer joined after the
     registration, in which case another peer must start the run.
     """
     access = evaluate_access(workflow.environments, request.event, request.payload, request.git)

@@ -71,7 +71,7 @@ class StepAdmission:
     def offer(self, request: StepRequest) -> None:
         """Queue a request.
 
-        Raise RequestExceedsCapacity if it can never be satisfied, or ValueError if it is already queued or running.
+        Raise NeverFits if it can never be satisfied, or ValueError if it is already queued or running.
         """
         ticket = request.ticket
         if ticket in self._waiting or ticket in self._running:

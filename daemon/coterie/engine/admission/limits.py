@@ -47,7 +47,7 @@ class StepAccounts:
         self._sweep_at = IDLE_MAX
 
     def get_lane(self, workflow: str, execution: str, priority: float, requested: Mapping[str, float] | None) -> Lane:
-        """Return the lane for such a request, creating it if necessary."""
+        """Return the execution's lane for this priority and these resources, creating the lane if necessary."""
         class_ = get_priority_class(priority)
         key = (class_, self._get_size_key(class_, requested) if requested else ())
         account = self._executions.get(execution)
@@ -135,7 +135,7 @@ class Capacity:
         self._holder_counts = dict.fromkeys(total, 0)
 
     def check(self, requested: Mapping[str, float]) -> None:
-        """Raise RequestExceedsCapacity if the request can never be satisfied, or UserError if an amount is invalid."""
+        """Raise NeverFits if the request can never be satisfied, or UserError if an amount is invalid."""
         for name, amount in requested.items():
             if not (math.isfinite(amount) and amount >= 0):
                 raise UserError(f"invalid resource request for {name}: {amount!r}", "use a finite, non-negative number")

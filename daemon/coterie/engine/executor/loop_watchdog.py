@@ -107,7 +107,7 @@ class LoopWatchdog:
                 self._call_soon(self._replied.set)
 
     def interrupt(self, frame: FrameType | None) -> None:
-        """Raise BlockingTimeout in a timed-out step that blocks this thread, unless `frame` is event loop code."""
+        """Raise Overdue in a timed-out step that blocks this thread, unless `frame` is event loop code."""
         blocking = self._find_running_step() if self.is_step_frame(frame) else None
         if blocking is not None and self._has_timed_out(blocking[1]):
             raise Overdue(

@@ -109,7 +109,8 @@ class Submissions:
 
         The execution is in the journal when this returns, and becomes durable with its first iteration.
 
-        Raise InvalidWorkflow, QueueFull, UserError for invalid inputs, or KeyTaken if another workflow holds the key.
+        Raise InvalidWorkflow, ExecutionQueueFull, UserError for invalid inputs, or KeyTaken if another workflow holds
+        the key.
         """
         existing = self._find_by_key(request)
         if existing is not None:

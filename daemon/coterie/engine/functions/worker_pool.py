@@ -201,8 +201,8 @@ def _get_worker_key(call: WorkerCall) -> _WorkerKey:
 def _build_argv(python: str) -> tuple[str, ...]:
     """Build the worker's command line.
 
-    Our packages go last on `sys.path`, so that the interpreter's own take precedence, but are imported before user
-    code.
+    Coterie's packages go last on `sys.path`, so that the interpreter's own packages take precedence. They are still
+    imported before any user code.
     """
     package_roots = [str(Path(package.__path__[0]).parent) for package in (coterie, coterie_protocols)]
     paths = [*sys.path, *package_roots] if python == sys.executable else package_roots

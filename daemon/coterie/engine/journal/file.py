@@ -99,7 +99,10 @@ class JournalFile:
 
     @contextmanager
     def transaction(self, *, sync: bool = True) -> Generator[sqlite3.Connection]:
-        """Run an atomic transaction. It is durable on exit or, without `sync`, once the next synced commit is."""
+        """Run an atomic transaction.
+
+        With `sync`, it is durable on exit. Otherwise it becomes durable with the next synced commit.
+        """
         connection = self.connection
         defer_sync = not sync and self.durability == "strict"
         with translate_journal_errors(self.location):
@@ -236,9 +239,10 @@ class JournalFile:
 
 
 def _acquire_lock_file(path: Path) -> int:
-    """Lock a file next to `path` and return its descriptor. The lock lasts until it is closed or the process exits.
+    """Lock a file next to `path` and return its descriptor.
 
-    The database itself is not used, because closing any descriptor to it would drop SQLite's locks.
+    The lock lasts until the descriptor is closed or the process exits. A separate file is used because closing any
+    descriptor of the database would drop SQLite's locks.
     """
     lock_path = path.with_name(f"{path.name}.lock")
     with translate_journal_errors(str(lock_path)):
