@@ -30,8 +30,8 @@ WAIT_S_MAX: Final = 600
 RUNS_SCANNED_MAX: Final = 1000
 JOBS_LISTED_MAX: Final = 20
 
-RunArgument = Annotated[str, Field(description="RunArgument ID, ID prefix, or `last`")]
-JobArgument = Annotated[str, Field(description="JobArgument ID")]
+RunArgument = Annotated[str, Field(description="Run ID, ID prefix, or `last`")]
+JobArgument = Annotated[str, Field(description="Job ID")]
 
 
 def run_workflow(

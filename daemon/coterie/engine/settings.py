@@ -10,7 +10,7 @@ class EngineSettings:
     """The limits and options of an engine. Times are in seconds and sizes in bytes.
 
     `max_concurrent_tasks` limits running steps across all executions, and `threads_max` the threads for synchronous
-    functions. Submissions beyond `queue_max` unfinished executions raise QueueFull. `resources` is the capacity that
+    functions. Submissions beyond `queue_max` unfinished executions are rejected. `resources` is the capacity that
     steps share (see `StepSpec.resources`). Waiting steps gain one priority level per `ageing_s`. `grace_s` is how long
     a process has to exit before it is killed.
 

@@ -76,7 +76,7 @@ class LimitsConfig(BaseModel):
 
 
 class PolicyConfig(BaseModel):
-    """The keys of the `to_policy` setting. `submitters` may contain member names, which the daemon resolves.
+    """The keys of the `policy` setting. `submitters` may contain member names, which the daemon resolves.
 
     `allow` lists the repositories whose workflows are registered automatically. It applies only to this daemon.
     """

@@ -180,7 +180,7 @@ class ExecutionService:
     ) -> ExecutionView:
         """Accept and start an execution. `tree` is a tar file with its source. Both are durable on return.
 
-        Raise InvalidWorkflow, QueueFull, BadSource, DiskFailed, or UserError for invalid inputs.
+        Raise InvalidWorkflow, ExecutionQueueFull, BadSource, DiskFailed, or UserError for invalid inputs.
         """
         source = None if tree is None else await self.directories.store_source(tree)
         planned = await self._plan_document(submission.document)
