@@ -42,7 +42,11 @@ def open_submitter(path: str) -> Generator[Callable[[], None]]:
 
         def submit() -> None:
             daemon.sendall(request)
-            response = daemon.recv(65536)
+            response = b""
+            while not response.endswith(b"}"):  # the headers and the JSON body may arrive separately
+                data = daemon.recv(65536)
+                assert data, response
+                response += data
             assert b'"started_at":"' in response, response
 
         yield submit
