@@ -65,7 +65,7 @@ def _has_settings(environ: Mapping[str, str]) -> bool:
 
 
 _HOSTED_LABEL_PREFIXES: Final = {"linux": "ubuntu-", "darwin": "macos-"}
-"""Label prefixes of GitHub-hosted runners by OS. This machine matches every version with its CPU architecture."""
+"""Label prefixes of GitHub-hosted runners by OS. Any OS version matches if the CPU architecture is the same."""
 
 
 class LocalLabels:

@@ -1,8 +1,8 @@
 """Computes which stored events a peer's frontier covers, in time proportional to the authors, not the history.
 
-A frontier names one event per author. A peer that has an event has its whole `prev` chain, but for a forked author
-possibly nothing else. So an event is covered exactly if it is on the chain of the named event. If the named event is
-not stored locally, there are two cases:
+A frontier names one event per author. A peer that has an event also has its whole `prev` chain, but may lack the other
+branches of a forked author. So an event is covered exactly if it is on the chain of the named event. If the named event
+is not stored locally, there are two cases:
 
 - Its `seq` is higher than any stored for that author. The requester is ahead, and all events are treated as covered. If
   it is ahead on another branch, it will send that branch, after which the main rule applies.
@@ -10,7 +10,7 @@ not stored locally, there are two cases:
   treated as covered.
 
 Two peers that pull from each other alternately therefore have the union of their events after three pulls, including
-forks and lost tails. Later pulls resend only the branches of a forked author that the requester's frontier cannot name.
+forks and lost tails. Later pulls resend only a forked author's other branches, because a frontier names just one.
 
 Frontiers use abbreviated author IDs. If several authors share an abbreviation, the requester is never assumed to be
 ahead of any of them.
@@ -83,6 +83,6 @@ def _mark_ancestors(chains: Mapping[int, Chain], location: EventLocation, ends: 
     current: EventLocation | None = location
     while (
         current is not None and ends.get(current.chain, 0) < current.position
-    ):  # stop where another tip's walk has been
+    ):  # stop at an event already reached from another tip
         ends[current.chain] = current.position
         current = chains[current.chain].base

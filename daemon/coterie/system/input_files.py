@@ -89,7 +89,7 @@ def read_workflow_text(path: Path) -> str:
 def read_workflow_in_tree(directory: Path, name: str) -> str | None:
     """Return the text of a workflow file in a tree, or None if it does not exist. Raise UserError if it is unreadable.
 
-    `name` comes from a workflow and the content is sent with the run, so paths outside the tree return None.
+    Return None for a path outside the tree. Otherwise a workflow could send any local file to other members.
     """
     if name.startswith("/") or ".." in name.split("/"):
         return None

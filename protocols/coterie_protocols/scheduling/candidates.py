@@ -96,7 +96,7 @@ class Candidates:
         return open_task.ranking
 
     def get_labels(self, peer: PeerId) -> frozenset[str]:
-        """Return a peer's labels in lower case, from its announcement or else from its entry."""
+        """Return a peer's labels in lower case, from its announcement or else its membership record."""
         if peer == self.me:
             return self.settings.labels
         announcement = self.presence.get_status(peer).announcement
@@ -153,7 +153,7 @@ class Candidates:
         return tuple(usage for usage in announcement.reached_quotas if usage.member == member and usage.limit in limits)
 
     def get_slots(self, peer: PeerId) -> int:
-        """Return the number of tasks that a peer runs concurrently, from its announcement or else from its entry."""
+        """Return the number of concurrent tasks for a peer, from its announcement or else its membership record."""
         if peer == self.me:
             return 0 if self.paused else self.settings.slots
         announcement = self.presence.get_status(peer).announcement

@@ -40,7 +40,7 @@ CLOCK_CHECK_S_MAX: Final = 60.0
 TRIGGER_AGE_MS_MAX: Final = 3_600_000
 """A status change of a run that is older than this triggers no workflows."""
 SNAPSHOT_GRACE_PERIOD_MS: Final = 600_000
-"""How long after its partial snapshot a joining peer leaves triggers to other members.
+"""How long a joining peer lets other members handle triggers after it has received a partial snapshot.
 
 The joining peer knows all runs that are newer than the snapshot.
 """
@@ -57,7 +57,7 @@ _NEVER: Final = float("inf")
 
 @dataclass(slots=True)
 class _DueTrigger:
-    """A trigger that is due. `at_ms` is its wall time, and a run may be started from `opens_at` (monotonic) on.
+    """A trigger that is due. `at_ms` is its wall time, and `opens_at` is the earliest monotonic start time.
 
     `unblock_delay_s` is None unless the trigger is blocked. It is the delay that applies once the block is lifted.
     """
@@ -114,7 +114,7 @@ class WorkflowStarter:
         return starts
 
     def cancel_superseded(self, submit: Submit) -> Iterator[Cancel]:
-        """Yield cancels for the unfinished scheduled runs that a new one replaces, if `overlap` is `cancel`."""
+        """Yield ops that cancel unfinished scheduled runs that a new one replaces, if `overlap` is `cancel`."""
         registration = self.state.registrations.get(submit.trigger_key.workflow) if submit.trigger_key else None
         if registration is not None and registration.op.overlap == "cancel" and submit.event == SCHEDULE:
             for run in self._get_scheduled_runs(registration.op.name):

@@ -39,7 +39,7 @@ class _JobDisplayState:
     in_header: bool = False
     """True from the start of a step until its output starts, while the runner prints the step's header."""
     between_steps: bool = True
-    """True while no step is running. A group then holds output, such as a service's, rather than a step header."""
+    """True while no step is running. Log groups in that state contain output, such as service logs, not a header."""
     in_group: bool = False
     tail: deque[str] = field(default_factory=lambda: deque[str](maxlen=TAIL_LINES))
 

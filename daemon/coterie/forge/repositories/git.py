@@ -1,4 +1,4 @@
-"""Git queries on a bare or non-bare repository. Its content is read with its configuration disabled."""
+"""Git queries on a bare or non-bare repository. The repository's git config is ignored when reading commits."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

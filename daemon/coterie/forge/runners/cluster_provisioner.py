@@ -1,4 +1,4 @@
-"""Runners on the members of a coterie. Each runner is a single-job run, assigned to a member through the clock."""
+"""Runners on the members of a coterie. Each runner is a single-job run, which the scheduler assigns to a member."""
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -26,7 +26,7 @@ TIMEOUT_MINUTES: Final = 5 * 24 * 60
 """GitHub's maximum job duration of five days."""
 WEEK_MS: Final = 7 * 24 * 3600 * 1000
 PRIORITY: Final = 1.0
-"""Runners are limited in number, so they need not queue behind jobs that have their own share of the slots."""
+"""Runners go ahead of ordinary jobs. Their number is capped, so they cannot starve those jobs."""
 PHASES: Final[Mapping[RunStatus, Phase]] = {
     "queued": "waiting",
     "running": "running",
@@ -108,7 +108,7 @@ class ClusterProvisioner:
         return name_and_phase
 
     def find_stranded(self) -> Sequence[str]:
-        """Return the runners submitted by members that are offline. No other member may have their plans."""
+        """Return the runners submitted by members that are offline. Their plans may be unavailable as a result."""
         live = [run for run in self._iter_recent_runs() if run.id not in self._finished]
         orphaned = [
             run for run in live if run.origin and not self._peer.replica.members.is_online(run.origin.submitter)
@@ -136,7 +136,7 @@ class ClusterProvisioner:
             return
         try:
             await self._peer.cancel(run.id, reason)
-        except NotAllowed:  # another member owns the run; it is harmless because its registration is deleted
+        except NotAllowed:  # another member owns the run; its runner is unregistered and cannot take a job
             self._finished[run.id] = name, "stopped"
 
     async def wait_for_change(self) -> None:

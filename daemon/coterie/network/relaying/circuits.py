@@ -43,7 +43,7 @@ _ID_BYTES_MAX: Final = 64
 
 RESPONSE_S_MAX: Final = 10.0
 INBOUND_PER_S_MAX: Final = 2.0
-"""The rate limit for inbound circuits per relay. Each costs a handshake, and `admission` only covers IP addresses."""
+"""The rate limit for inbound circuits per relay. Each costs a handshake, and the per-IP limits do not apply to it."""
 INBOUND_BURST_MAX: Final = 32.0
 
 
