@@ -109,7 +109,7 @@ def _take_all(before: list[Move], after: list[Move]) -> None:
     for move in after:
         history._play(*move)
     for replica in (sender, peer):
-        replica.receive_from(history.pen.events)
+        replica.receive_events(history.pen.events)
     assert replace_log(peer, sender, None)
     assert peer.look() == sender.look()
 
@@ -119,8 +119,8 @@ def _set_up_peers(before: list[Move]) -> tuple[Coterie, Peer, Peer, list[RunId]]
     history = Coterie(before)
     events = history.pen.events
     sender, peer = Peer(events[0].cid, 1), Peer(events[0].cid, JOINING_PEER)
-    sender.receive_from(events)
-    peer.receive_from([events[0]])
+    sender.receive_events(events)
+    peer.receive_events([events[0]])
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(partial_snapshots, "EVENTS_MIN", 0)
         patch.setattr(partial_snapshots, "SIZE_RATIO_MIN", 0)
