@@ -35,6 +35,13 @@ def test_polling_member_shows_rate_limits_and_schedules(cli: Cli) -> None:
     assert cli("github", "status", "--json").json()["schema"] == "coterie.github/1"
 
 
+def test_schedule_without_a_next_time_is_not_shown_as_due(cli: Cli, triggers: FakeTriggers) -> None:
+    repository = DISCOVERY.repositories[0]
+    schedule = replace(repository.schedules[0], next_at=None)
+    triggers.discovery = replace(DISCOVERY, repositories=(replace(repository, schedules=(schedule,)),))
+    assert cli("github", "status").lines[4].endswith("nightly.yml (no upcoming run)")
+
+
 def test_shows_problems(cli: Cli, triggers: FakeTriggers) -> None:
     owner = replace(DISCOVERY.owners[0], problem="401 Bad credentials")
     triggers.discovery = replace(DISCOVERY, owners=(owner,), repositories=(), webhook=None, allow=())

@@ -10,7 +10,7 @@ from coterie.cli.render.formatting import format_age, map_peer_names, shorten_pe
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import sanitize_document
 from coterie.cli.workflow.registrations import format_time_until
-from coterie.formats.documents import LookedAfterDocument, OwnerDocument, RunnerQueueDocument
+from coterie.formats.documents import DueDocument, LookedAfterDocument, OwnerDocument, RunnerQueueDocument
 
 
 @click.command("status", epilog="Example:  coterie github status --json | jq '.owners[].problem'")
@@ -78,15 +78,18 @@ def _print_repositories(repositories: Sequence[LookedAfterDocument]) -> None:
             repository["repository"],
             repository["default_branch"],
             format_age(repository["looked_at"]) if repository["looked_at"] else "",
-            ", ".join(
-                f"{due['workflow'].rpartition('/')[2]} in {format_time_until(due['next_at'])}"
-                for due in repository["schedules"]
-            ),
+            ", ".join(map(_format_schedule, repository["schedules"])),
             repository["problem"],
         ]
         for repository in repositories
     ]
     print_table(["repository", "branch", "last polled", "next scheduled", "problem"], rows, spare=["branch"])
+
+
+def _format_schedule(schedule: DueDocument) -> str:
+    """Format a schedule as its workflow's file name and the time until its next run."""
+    name, next_at = schedule["workflow"].rpartition("/")[2], schedule["next_at"]
+    return f"{name} in {format_time_until(next_at)}" if next_at else f"{name} (no upcoming run)"
 
 
 def _print_queues(queues: Sequence[RunnerQueueDocument], names: Mapping[str, str]) -> None:

@@ -100,6 +100,6 @@ def format_local_time(timestamp: str) -> str:
     return datetime.fromisoformat(timestamp).astimezone().strftime("%Y-%m-%d %H:%M %z")
 
 
-def format_time_until(timestamp: str | None) -> str:
+def format_time_until(timestamp: str) -> str:
     """Format the time remaining until `timestamp`."""
     return format_duration(-seconds_between(timestamp, None))
