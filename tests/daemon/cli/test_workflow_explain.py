@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coterie.cli.workflow.explain import explain_run
+from coterie.cli.workflow.explain import explain_run, format_history_entry
 from support.cli_runner import Cli, open_cli
 from support.fake_execution_api import (
     EX,
@@ -176,3 +176,9 @@ def test_metrics_as_a_table(cli: Cli, api: FakeExecutionApi) -> None:
     assert rows.index(["load", "3", "2.0", "s", "2.0", "s", "2"]) < rows.index(["fetch", "1.0", "s", "1.0", "s"])
     assert text.endswith("... and 38 more; use --json to see all\n")
     assert cli("workflow", "metrics", EX, "--json").json() == api.metrics
+
+
+def test_history_does_not_repeat_the_default_skip_reason() -> None:
+    entry = {"kind": "skipped", "at": T0, "reason": "skipped by a user"}
+    assert format_history_entry(entry)[0].endswith("  skipped by a user")
+    assert format_history_entry({**entry, "reason": "hangs"})[0].endswith("  skipped by a user: hangs")

@@ -19,6 +19,13 @@ def test_a_step_that_has_not_started_can_be_skipped() -> None:
     assert driver.complete("c") == ["Ended completed"]
 
 
+def test_explanation_does_not_repeat_the_default_reason() -> None:
+    driver = make_driver("a b:a")
+    driver.begin()
+    driver.skip("a")
+    assert driver.explain("a") == "skipped by a user"
+
+
 def test_skip_waits_for_the_dependencies_of_the_step() -> None:
     driver = make_driver("a b:a c:b d e:d")
     driver.begin()

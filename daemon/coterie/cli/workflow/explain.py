@@ -145,7 +145,7 @@ def _make_reason_formatter(verb: str) -> Callable[[Mapping[str, Any]], str]:
 _HISTORY_FORMATTERS: dict[str, Callable[[Mapping[str, Any]], str]] = {
     "failed": _format_failure,
     "lost": lambda note: f"attempt {note.get('attempt', '?')} was interrupted by an engine crash; rerunning",
-    "skipped": _make_reason_formatter("skipped manually"),
+    "skipped": _make_reason_formatter("skipped by a user"),
     "cancelled": _make_reason_formatter("cancelled"),
     "reset": lambda note: "retried manually",
     "asked": lambda note: "waiting for input",

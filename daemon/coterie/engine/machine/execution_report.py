@@ -144,7 +144,8 @@ def explain_state(flow: ExecutionFlow, position: int) -> str:
         case code if code == TOLERATED:
             return _append_detail("failed (tolerated)", detail)
         case code if code == WAIVED:
-            return _append_detail("skipped by a user", detail)
+            summary = "skipped by a user"  # also the stored reason if the user gave none
+            return summary if detail == summary else _append_detail(summary, detail)
         case code if code == SKIPPED:
             return _append_detail("skipped", detail)
         case code if code == FAILED:
