@@ -115,6 +115,12 @@ def test_every_error_exits_with_1(act: Cli, arguments: list[str], message: str) 
     assert (result.code, message in result.err) == (1, True), result.err
 
 
+def test_hint_for_an_unreadable_event_file_names_the_act_option(act: Cli) -> None:
+    stderr = act("-n", "-e", "event.json").err
+    assert "pass a JSON file with --eventpath" in stderr
+    assert "--payload" not in stderr
+
+
 def test_failed_run_can_be_resumed(act: Cli, capsys: pytest.CaptureFixture[str]) -> None:
     Path(".secrets").write_text("GITHUB_KEY=abc\n")
     step = "{run: 'echo ${{ secrets.GITHUB_KEY }} | rev; [ -e go ]'}"

@@ -188,7 +188,8 @@ def read_act_inputs(options: Mapping[str, Any], directory: Path) -> dict[str, st
 
 def read_act_payload(options: Mapping[str, Any], directory: Path) -> dict[str, object]:
     """Read `github.event` from the --eventpath file. Raise UserError if the file is invalid."""
-    return read_payload(directory / Path(options["eventpath"]).expanduser()) if options["eventpath"] else {}
+    path = options["eventpath"]
+    return read_payload(directory / Path(path).expanduser(), "--eventpath") if path else {}
 
 
 def read_git_overrides(options: Mapping[str, Any], directory: Path, env: Mapping[str, str]) -> dict[str, str]:

@@ -180,9 +180,9 @@ def _parse_yaml(path: Path, text: str) -> dict[str, str]:
     return cast(dict[str, str], value)
 
 
-def read_payload(path: Path) -> dict[str, object]:
-    """Read an event payload. Raise UserError unless the file contains a JSON object."""
-    value = parse_json_file(path, read_input_file(path, PAYLOAD_BYTES_MAX, "pass a JSON file with --payload"))
+def read_payload(path: Path, option: str = "--payload") -> dict[str, object]:
+    """Read an event payload from the file passed to `option`. Raise UserError unless it is a JSON object."""
+    value = parse_json_file(path, read_input_file(path, PAYLOAD_BYTES_MAX, f"pass a JSON file with {option}"))
     if not isinstance(value, dict):
         raise UserError(f"{path}: expected a JSON object", "the object is used as github.event")
     return cast("dict[str, object]", value)
