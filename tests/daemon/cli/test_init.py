@@ -29,6 +29,11 @@ def test_explains_network_access_and_how_to_disable_it(init: Cli, tmp_path: Path
     assert str(tmp_path / "coterie" / "coterie.yaml") in stderr
 
 
+def test_network_notice_starts_with_a_complete_sentence(init: Cli) -> None:
+    heading = "the daemon is configured to do the following; to disable an item, use the setting next to it:"
+    assert heading in init().err.splitlines()
+
+
 def test_omits_disabled_network_features(init: Cli, tmp_path: Path) -> None:
     (tmp_path / "coterie").mkdir()
     settings = tmp_path / "coterie" / "coterie.yaml"
@@ -39,7 +44,7 @@ def test_omits_disabled_network_features(init: Cli, tmp_path: Path) -> None:
 
 def test_prints_no_network_notice_for_a_loopback_daemon(init: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COTERIE_LISTEN", "/ip4/127.0.0.1/tcp/0")
-    assert "coterie up` will" not in init().err
+    assert "the daemon is configured to" not in init().err
 
 
 def test_invalid_settings_do_not_prevent_creating_a_coterie(init: Cli, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -66,7 +66,7 @@ def install(as_json: bool, user: bool, token: str | None, name: str, later: bool
         print_json({"schema": "coterie.service-change/1", "done": actions, "next": [command for command, _ in steps]})
         return
     if not has_settings:
-        print_network_exposure(load_settings(paths.settings), "the daemon does", paths.settings)
+        print_network_exposure(load_settings(paths.settings), paths.settings)
     print_message("next:")
     for command, effect in steps:
         print_message(f"  {command}\n      {effect}")

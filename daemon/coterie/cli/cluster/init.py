@@ -55,7 +55,10 @@ def init(as_json: bool, name: str, data_dir: Path | None, config: Path | None) -
 
 
 def _try_load_settings(config: Path | None) -> "Settings | None":
-    """Load the daemon's settings. If the default ones are invalid, print the error and return None."""
+    """Load the daemon's settings.
+
+    If `config` is None and the settings are invalid, print the error and return None.
+    """
     from coterie.settings.settings import load_settings
 
     try:
@@ -189,9 +192,7 @@ def read_token() -> str:
     return sys.stdin.read(TOKEN_CHARS_MAX)
 
 
-def print_network_exposure(
-    settings: "Settings", subject: str = "`coterie up` will do", file: Path | None = None
-) -> None:
+def print_network_exposure(settings: "Settings", file: Path | None = None) -> None:
     """Print how the daemon will use the network, and the setting that disables each behavior."""
     is_open = not all(address.startswith(LOOPBACK) for address in settings.listen)
     behaviors = {
@@ -206,7 +207,7 @@ def print_network_exposure(
     if not enabled:
         return
     width = max(map(len, enabled))
-    print_message(f"{subject} the following; to disable an item, use the setting next to it:")
+    print_message("the daemon is configured to do the following; to disable an item, use the setting next to it:")
     for behavior, opt_out in enabled.items():
         print_message(f"  {behavior.ljust(width)}  {opt_out}")
     print_message(f"settings are read from {file or next(iter(list_default_config_files()))}; see `coterie config`")
