@@ -34,9 +34,10 @@ def list_artifacts(client: Client, run: RunDocument) -> str:
 
 
 def read_artifact(client: Client, run: RunDocument, name: str, file: str) -> str:
-    """List the files in an artifact, or return the text of `file`. An artifact's only file is shown directly.
+    """List the files in an artifact, or return the text of `file`.
 
-    Raise NotFound if the artifact or file does not exist, and UserError if the artifact is too large or corrupt.
+    If the artifact contains only one file, return that file's text. Raise NotFound if the artifact or file does not
+    exist, and UserError if the artifact is too large or corrupt.
     """
     sizes = {artifact["name"]: int(artifact["size_bytes"]) for artifact in client.artifacts(run["run"])["artifacts"]}
     download_hint = f"download it: coterie workflow download {shorten_run_id(run['run'])}"

@@ -13,7 +13,7 @@ QUOTE_PREFIX: Final = "| "
 LINE_CHARS_MAX: Final = 500
 NAME_CHARS_MAX: Final = 120
 QUOTE_CHARS_MAX: Final = 16_000
-"""About 5,000 tokens. An agent that needs more requests the next part."""
+"""The maximum size of a quotation, about 5,000 tokens. An agent that needs more text requests the next part."""
 
 
 def quote_name(name: object) -> str:

@@ -21,7 +21,7 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 BODY_BYTES_MAX = 4 * 1024 * 1024
 BODY_TIMEOUT_S = 10.0
 WARNING_HEADER = b"coterie-warning"
-"""A percent-encoded warning for the user that is independent of the request."""
+"""The header for a percent-encoded warning that concerns the daemon rather than the request."""
 
 log = structlog.get_logger(__name__)
 
@@ -93,7 +93,10 @@ class _ResponseSender:
 
 
 async def _buffer_body(receive: Receive, bytes_max: int) -> Receive:
-    """Read the whole body, and return a `receive` that yields it as one message and then delegates to the original."""
+    """Read the whole body, and return a replacement for `receive`.
+
+    The replacement returns the body as one message, and delegates later calls to `receive`.
+    """
     body = bytearray()
     has_more = True
     with trio.move_on_after(BODY_TIMEOUT_S) as timeout_scope:

@@ -1,4 +1,4 @@
-"""The process ID and user of the client whose control socket connection is being served."""
+"""The process ID and user ID of the control socket client that is currently being served."""
 
 import os
 import pwd

@@ -125,7 +125,8 @@ class ControlServer(HttpServer):
         if rejection is not None:
             log.warning("rejected a control socket client", pid=pid, uid=uid, reason=rejection.message)
             with trio.move_on_after(IDLE_TIMEOUT_S):
-                await connection.receive_some(HEADERS_BYTES_MAX)  # Otherwise the client sees a failed connection.
+                # Closing with the request unread would reset the connection.
+                await connection.receive_some(HEADERS_BYTES_MAX)
             await connection.send_all(_encode_rejection(rejection))
             return
         await super().handle_connection(connection)

@@ -28,7 +28,7 @@ def open_control_socket(path: Path, group: str = "") -> Generator[socket.socket]
     try:
         yield listener
     finally:
-        path.unlink(missing_ok=True)  # Unlink before closing, so that no other daemon can own the path yet.
+        path.unlink(missing_ok=True)  # Unlink first: after the close, another daemon could bind to the path.
         listener.close()
 
 
@@ -48,7 +48,7 @@ def _bind(path: Path, group: str) -> socket.socket:
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700 if group_id is None else 0o755)
         _remove_stale_socket(path)
-        os.fchmod(listener.fileno(), 0o600)  # Linux creates the file with this mode, so it is never more open.
+        os.fchmod(listener.fileno(), 0o600)  # Linux creates the file with this mode, so it is private from the start.
         listener.bind(os.fspath(path))
         os.chmod(path, 0o600)
         if group_id is not None:

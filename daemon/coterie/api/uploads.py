@@ -53,7 +53,10 @@ class Uploads:
 
     @contextmanager
     def consume(self, name: str | None) -> Generator[Path | None]:
-        """Yield the file of an upload and delete it afterward, or yield None if `name` is None. May raise NotFound."""
+        """Yield the file of an upload, and delete the file afterward.
+
+        Yield None if `name` is None. Raise NotFound if there is no such upload.
+        """
         if name is None:
             yield None
             return

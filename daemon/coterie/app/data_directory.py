@@ -29,7 +29,7 @@ IDENTITY_FILE: Final = "identity.key"
 STORE_FILE: Final = "coterie.db"
 MEMBERSHIP_BYTES_MAX: Final = 256 * 1024
 _FORMAT: Final = "coterie.founding/1"
-"""The format of a file without a `format` key. A version that changes the format must add that key."""
+"""The format that is assumed for a file without a `format` key. Any later format must include that key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,8 @@ def read_membership(data_dir: Path, key: SigningKey) -> MembershipRecord:
         require_known_format(path, fields.raw("format"), _FORMAT)
         return _parse_membership(fields, key)
     except BadMessage as error:
-        hint = "restore it from a backup, or join as a new peer with another --data-dir"  # a key has one history
+        # A key must have only one history.
+        hint = "restore it from a backup, or join as a new peer with another --data-dir"
         raise UserError(f"{path} is corrupt: {error}", hint) from None
 
 

@@ -43,9 +43,10 @@ log = structlog.get_logger(__name__)
 
 
 class BlockedLoopWatchdog(trio.abc.Instrument):
-    """A trio instrument that logs tasks that block the event loop, as seen from a background thread.
+    """A trio instrument that uses a background thread to detect and log tasks that block the event loop.
 
-    Enter it as a context manager around `trio.run`, in the same thread. It costs about a microsecond per task step.
+    Enter the watchdog as a context manager around `trio.run`, in the same thread. The overhead is about a microsecond
+    per task step.
     """
 
     def __init__(self) -> None:
@@ -79,7 +80,7 @@ class BlockedLoopWatchdog(trio.abc.Instrument):
             if step is None or step is reported_step or time.monotonic() - step[1] < BLOCKED_S_MAX:
                 continue
             frame = sys._current_frames().get(self._loop_thread_id)
-            if step is self._step:  # still the same step, so the stack belongs to it
+            if step is self._step:  # the task is still in the same step, so the stack belongs to that step
                 reported_step = step
                 log.warning(
                     "a task is blocking the event loop",

@@ -119,7 +119,10 @@ def _is_journal(out: TextIO, environ: Mapping[str, str]) -> bool:
 
 
 def hide_secrets(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    """Redact values with secret key names and invitation tokens in any string, and escape control characters."""
+    """Redact secrets in a log event, and escape control characters.
+
+    The secrets are the values of keys that match SECRET_KEYS, and invitation tokens in any string.
+    """
     for key, value in event.items():
         if (key in SECRET_KEYS or key.rsplit("_", 1)[-1] in SECRET_KEYS) and value is not None:
             event[key] = REDACTED

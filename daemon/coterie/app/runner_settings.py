@@ -24,7 +24,10 @@ from coterie.settings.settings import Settings
 from coterie_protocols.errors import UserError
 
 INTERRUPT_SHARE: Final = 0.75
-"""The fraction of `grace_s` to wait after SIGINT; the rest follows SIGTERM. GitHub's runner waits 7.5 s and 2.5 s."""
+"""The fraction of `grace_s` to wait after SIGINT.
+
+The remainder is the time to wait after SIGTERM. GitHub's runner waits 7.5 s and 2.5 s respectively.
+"""
 
 
 def build_runner_settings(settings: Settings) -> RunnerSettings:

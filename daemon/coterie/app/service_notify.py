@@ -16,7 +16,7 @@ PINGS_PER_PERIOD: Final = 2
 
 
 class SystemdNotifier:
-    """Sends notifications to the service manager. Without one, every method is a no-op.
+    """Sends notifications to the service manager. If there is no service manager, every method does nothing.
 
     Sending never blocks or raises, so a failed service manager cannot take the daemon down.
     """
@@ -31,7 +31,7 @@ class SystemdNotifier:
 
     @classmethod
     def from_environment(cls, environ: MutableMapping[str, str] = os.environ) -> "SystemdNotifier":
-        """Create a notifier from systemd's variables, and remove them so that steps do not inherit them."""
+        """Create a notifier from systemd's environment variables, and unset them so that steps do not inherit them."""
         address = environ.pop("NOTIFY_SOCKET", None)
         microseconds = environ.pop("WATCHDOG_USEC", "")
         watched = environ.pop("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())

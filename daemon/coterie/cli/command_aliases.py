@@ -46,7 +46,7 @@ ADVICE: Final[Mapping[str, str]] = {
 """Hints for commands that do not exist or are ambiguous."""
 
 ADVICE_WITH_ARGUMENT: Final[Mapping[str, str]] = {"start": ADVICE["job"], "stop": "to stop a run: coterie cancel RUN"}
-"""Hints for aliases that control the daemon, but in other tools take an argument and mean something else."""
+"""Hints for `start` and `stop` with an argument. Here they control the daemon, but in other tools they act on a job."""
 
 
 class ResolvedAlias(NamedTuple):

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 Commands = Mapping[str, tuple[str, str]]
-"""Name -> ("module:attribute", one line of help)."""
+"""Maps each command name to ("module:attribute", one-line help)."""
 
 
 class LazyGroup(click.Group):

@@ -25,11 +25,11 @@ def register_scheduled(
     with_source: bool = True,
     on_warning: Callable[[str], None] | None = None,
 ) -> RegistrationDocument:
-    """Register a workflow and its source tree, replacing any with the same name. Return coterie.registration/1.
+    """Register a workflow and its source tree, replacing any registration with the same name.
 
     If the schedule has no labels, the workflow runs on this machine with the current interpreter. Otherwise it runs on
     a matching machine with the interpreter of that machine's daemon. `schedule.python` overrides the interpreter in
-    both cases. Raise InvalidWorkflow or another UserError.
+    both cases. Return a coterie.registration/1 document. Raise InvalidWorkflow or another UserError.
     """
     from coterie.engine.distributed.scheduled import build_scheduled_workflow
     from coterie.engine.planning.spec_document import spec_from_json

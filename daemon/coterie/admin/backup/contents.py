@@ -84,7 +84,10 @@ def parse_manifest(value: object) -> Manifest:
 
 
 def list_databases(data_dir: Path) -> list[str]:
-    """Return the names of the databases. The event store is last, so its copy has every event the others refer to."""
+    """Return the database names in the order in which to copy them.
+
+    The event store is last, so that its copy contains every event that the other databases refer to.
+    """
     names = [name for name in os.listdir(data_dir) if is_database(name) and _is_included(name)]
     return sorted(names, key=lambda name: (name == STORE_FILE, name))
 

@@ -1,4 +1,4 @@
-"""Creates a backup. The daemon may keep running meanwhile."""
+"""Creates a backup, even while the daemon is running."""
 
 import json
 import os

@@ -102,7 +102,7 @@ def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallba
         return None
     if membership is None or (invitation is not None and not is_invitation_used(membership, invitation)):
         if membership is not None and systemd.is_running():
-            systemd.call("stop", UNIT_NAME)  # it is still waiting to join with an older invitation
+            systemd.call("stop", UNIT_NAME)  # the daemon is still waiting to join with an older invitation
         report(create_or_join(command, paths, options.token, options.name))
     if systemd.is_running():
         _start(paths, command, systemd, report)

@@ -81,7 +81,10 @@ def create_account() -> bool:
 
 
 def create_home(home: Path) -> None:
-    """Create the account's private data directory, and chown files that root created, e.g. with `sudo coterie join`."""
+    """Create the account's private data directory.
+
+    Files that root created there, for example with `sudo coterie join`, are reassigned to the account.
+    """
     account = pwd.getpwnam(ACCOUNT)
     home.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(path.lstat().st_uid == 0 for path in (home, *home.iterdir())):

@@ -21,7 +21,7 @@ from coterie_protocols.errors import NotFound, UserError
 
 INSTALL_DIR: Final = Path("/opt/coterie")
 MARKER_FILE: Final = "made-by-coterie-service-install"
-"""Holds the fingerprint of the copied files. A directory without it is managed by someone else and is never removed."""
+"""The file that stores the copy's fingerprint. A directory without this file is never removed."""
 LINK_PATH: Final = Path("/usr/local/bin/coterie")
 _HIDDEN_DIRS: Final = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))
 _PACKAGED_PROGRAMS: Final = (Path("/usr/bin/coterie"), Path("/bin/coterie"))
@@ -82,7 +82,10 @@ def copy_program(install_dir: Path = INSTALL_DIR) -> bool:
 
 
 def _find_bundle_dir() -> Path | None:
-    """Return the extracted `make package` archive that this process runs from, if any. It bundles its own Python."""
+    """Return the directory of the extracted `make package` archive that this process runs from, if any.
+
+    Such an archive bundles its own Python.
+    """
     python = Path(sys.base_prefix)
     return python.parent if python.name == "python" and (python.parent / "bin" / "coterie").exists() else None
 

@@ -22,7 +22,7 @@ _LOG_LINES: Final = 8
 
 
 class Systemd:
-    """The system service manager or, with `user`, the current user's."""
+    """The system's service manager or, with `user`, the current user's service manager."""
 
     def __init__(self, user: bool) -> None:
         self._options = ("--user",) if user else ()
@@ -85,7 +85,10 @@ class Systemd:
             ) from None
 
     def _build_environ(self) -> Mapping[str, str]:
-        """Add XDG_RUNTIME_DIR, which is needed to find the user manager and which `su` and `sudo -u` drop."""
+        """Return the environment for systemd's commands.
+
+        They need XDG_RUNTIME_DIR to find the user's service manager, but `su` and `sudo -u` remove that variable.
+        """
         return {"XDG_RUNTIME_DIR": f"/run/user/{os.geteuid()}", **os.environ} if self._options else os.environ
 
     def _format_hint(self) -> str:

@@ -47,7 +47,7 @@ def start_daemon(peer: PeerState, config: Path) -> PeerState:
             env=build_clean_environment(),
             start_new_session=True,
         )
-    process.returncode = 0  # the daemon outlives this command, so stop Popen from reaping it or warning
+    process.returncode = 0  # the daemon outlives this command, so Popen must not reap it or warn about it
     return replace(peer, pid=process.pid, started=psutil.Process(process.pid).create_time())
 
 

@@ -123,7 +123,10 @@ def _build_request(event: str, directory: Path, options: Mapping[str, Any], valu
 
 
 def _adapt_request(workflow: ActWorkflow, request: RunRequest) -> RunRequest:
-    """Return the request for one workflow. A workflow selected by --job may not be triggered by the event."""
+    """Return the request for one workflow, with another event if the requested event does not trigger it.
+
+    That can happen when --job selected the workflow.
+    """
     event = request.event
     if event not in workflow.events:
         event = DISPATCH if DISPATCH in workflow.events else workflow.events[0]

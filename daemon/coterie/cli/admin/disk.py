@@ -91,9 +91,8 @@ def _print_usage(disk: DiskDocument) -> None:
         print_text(f"pinned runs: {', '.join(map(shorten_run_id, disk['kept_runs']))}")
     if disk["found_bytes"]:
         print_text(
-            f"{format_binary_size(disk['found_bytes'])} from earlier runs is not subject to retention yet; run "
-            f"`coterie "
-            "disk free` to let it expire too"
+            f"{format_binary_size(disk['found_bytes'])} from earlier runs is not subject to retention yet; "
+            "run `coterie disk free` to let it expire too"
         )
 
 

@@ -67,7 +67,7 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
 
 
 def _fetch_daemon_checks(client: Client) -> Iterator[Check]:
-    """Yield the daemon's checks of itself and its coterie. Older daemons have none."""
+    """Yield the results of the daemon's own health checks. Older daemons do not provide these checks."""
     try:
         yield from (Check(**fields) for fields in client.checks()["checks"])
     except RequestRejected as error:

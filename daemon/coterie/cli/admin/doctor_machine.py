@@ -45,7 +45,7 @@ def check_data_dir(data_dir: Path, running: bool) -> Iterator[Check]:
         else:
             yield Check("data directory", "warn", f"{data_dir} does not exist", JOIN_HINT)
         yield from _check_disk(data_dir)
-    elif running:  # This user may use the daemon but not its files.
+    elif running:  # This user can use the daemon but cannot access its files.
         yield Check("data directory", "ok", f"{data_dir} (not accessible to this user)")
     else:
         suggestion = "set XDG_STATE_HOME or --data-dir to a writable directory"

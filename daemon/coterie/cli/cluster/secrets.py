@@ -329,5 +329,8 @@ def list_protected_environments(client: Client) -> list[EnvironmentDocument]:
 
 
 def filter_by_repository(values: Sequence[Scoped], names: Sequence[str]) -> list[Scoped]:
-    """Return the entries visible to the repository with these names. For duplicate names, the last entry wins."""
+    """Return the entries that are visible to the repository identified by `names`.
+
+    Entries for all repositories come first, so that a later, more specific entry can override them.
+    """
     return [entry for name in ("", *names) for entry in values if entry.get("repository", "") == name]

@@ -46,7 +46,7 @@ from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
 SECRETS_FILE, VARIABLES_FILE = ".secrets", ".vars"
-"""Default files in the source tree, read unless other files are specified, as in act."""
+"""The files in the source tree from which secrets and variables are read by default, as in act."""
 RUN_NUMBER_KEY: Final = "run_number"
 RESUME_OPTIONS: Final = frozenset(
     {"secret", "secret_file", "labels", "jobs_max", "quiet", "verbose", "artifacts", "dry_run"}

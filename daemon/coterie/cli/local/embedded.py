@@ -32,11 +32,11 @@ from coterie.system.machine import get_machine_resources
 from coterie.system.wall_clock import unix_ms
 
 LINES_WAITING_MAX = 10_000
-"""The backlog at which further lines are dropped from the display. The logs still have them."""
+"""The queue length at which the display starts to drop lines. Dropped lines are still written to the logs."""
 STOP_S_MAX = 30.0
 
 StartExecution = Callable[[WorkflowEngine], ExecutionRecord]
-"""A callback that accepts a new execution, or finds one to resume."""
+"""A callback that submits a new execution to the engine, or finds an execution to resume."""
 
 EngineEvent = tuple[str, Document] | BaseException | None
 

@@ -42,7 +42,7 @@ def start_run(file: Path, store: Path | None, inputs: Sequence[str], answers: Se
         spec = spec_from_json(prepared.document)
         return engine.submissions.accept(ExecutionRequest(spec, input_values, source=str(prepared.tree)))
 
-    engine = WorkflowEngine()  # No store: it only validates the plan before a directory is created.
+    engine = WorkflowEngine()  # This engine has no store. It only validates the plan, before any directory exists.
     engine.submissions.plans.plan_spec(prepared.spec)
     engine.close()
     return _run(store or create_run_dir(), store, begin, parsed_answers, as_json)

@@ -34,7 +34,7 @@ def get_display_status(execution: ExecutionDocument) -> str:
 
 
 def format_step_duration(step: ExecutionStepDocument) -> str:
-    """Return the duration of the current or last attempt, or "" while the step waits for its next one."""
+    """Return the duration of the current or last attempt, or "" while the step waits for its next attempt."""
     return "" if step["state"] in WAITING else format_run_time(step)
 
 

@@ -13,7 +13,7 @@ EXECUTION_PREFIX = "ex-"
 PEER_CHARS = 8
 DIGEST_CHARS = 12
 PARTIAL_HISTORY: Final = "recent runs only; older runs are still syncing"
-"""The history of a machine that has just joined."""
+"""The text that describes the run history of a machine that has just joined."""
 
 
 def shorten_run_id(run: str) -> str:

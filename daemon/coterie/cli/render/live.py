@@ -49,7 +49,7 @@ JOB_URGENCY = {"failure": 0, "running": 1, "cancelled": 2, "success": 3, "queued
 STEP_URGENCY = {"failed": 0, "running": 1, "cancelled": 2, "ready": 3, "completed": 4, "pending": 5, "skipped": 6}
 URGENT_MAX = 3
 FINAL_ROWS_MAX = 60
-"""The maximum number of steps left on the terminal at the end."""
+"""The maximum number of steps in the final frame, which stays on the terminal."""
 STYLES = {
     name: (symbol, "bright_black" if color == "dim" else color) for name, (symbol, color) in STATUS_STYLES.items()
 }
@@ -262,7 +262,10 @@ def _measure_width(texts: Iterable[str]) -> int:
 def _select_most_urgent(
     rows: Sequence[Row], urgency: Callable[[Row], int], lines: Collection[str], available: int
 ) -> list[Row]:
-    """Select the most urgent rows that fit, in their original order. Rows in `lines` take two lines."""
+    """Select the most urgent rows that fit in `available` lines, and return them in their original order.
+
+    A row whose ID is in `lines` also shows a log line, and therefore takes two lines.
+    """
     selected = set[str]()
     for row in sorted(rows, key=urgency):
         available -= 2 if row["id"] in lines else 1

@@ -9,7 +9,7 @@ GAP: Final = 2
 UNTRUNCATED_WIDTH_MAX: Final = 16
 """Columns up to this width are never truncated, so that IDs stay intact."""
 WRAP_WIDTH_MIN: Final = 24
-"""Text with less width than this is more readable on separate lines."""
+"""The minimum width for wrapped text. If less width remains, the text moves to the next line."""
 CONTINUATION_INDENT: Final = 4
 """The indentation of continuation lines."""
 
@@ -43,7 +43,10 @@ def _total_width(widths: Sequence[int], columns: Sequence[int]) -> int:
 
 
 def _shrink_columns(widths: list[int], columns: Sequence[int], max_width: int) -> None:
-    """Shrink the widest columns until all fit. If they cannot, restore the widths: rows then span several lines."""
+    """Shrink the widest columns until all columns fit.
+
+    If that is impossible, restore the widths. Each row then spans several lines.
+    """
     original = [min(width, max_width - CONTINUATION_INDENT) for width in widths]
     while (excess := _total_width(widths, columns) - max_width) > 0:
         widest, second, *_ = [*sorted({widths[column] for column in columns}, reverse=True), UNTRUNCATED_WIDTH_MAX]

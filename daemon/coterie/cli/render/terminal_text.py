@@ -16,7 +16,7 @@ _CONTROL: Final = r"[\x00-\x08\x0b-\x1f\x7f-\x9f]"
 """The characters that start a control sequence; much faster to search for than whole sequences."""
 _BREAK: Final = r"[\t\n\u2028\u2029]+"
 _NARROW: Final = r"[ -~\xa0-\u02ff‐-‧■●○✓✗]*"
-"""Characters that are one column wide. Most text has no others, and needs no width table."""
+"""Characters that are one column wide. Text that contains only these can be measured without a width table."""
 _ASCII_FALLBACKS: Final = {
     "✓": "+",
     "✗": "x",

@@ -108,7 +108,8 @@ def _find_run_awaiting_approval(client: Client) -> str:
             "no run is waiting for this machine's approval", "to see runs waiting for other approvers: coterie list"
         )
     if len(runs) > 1:
-        names = " or ".join(map(shorten_run_id, runs))  # No commands to copy: a user who meant to reject might approve.
+        # The hint omits the approve command, which a user who meant to reject might copy.
+        names = " or ".join(map(shorten_run_id, runs))
         raise UserError(
             f"{len(runs)} runs are waiting for this machine's approval",
             f"specify one: {names}; to inspect a run: coterie status RUN",

@@ -73,8 +73,8 @@ def process_triggered_workflows(
 def group_jobs_by_file(files: Collection[Path], requested: Collection[str]) -> dict[Path, tuple[str, ...]]:
     """Map each file to the requested jobs that it contains, omitting files that contain none.
 
-    If a job is not found, assume that it is in one of the unreadable files. Raise UserError if there is no such
-    file.
+    A job that is not found is assumed to be in one of the unreadable files. Raise UserError if a job is not found and
+    every file is readable.
     """
     keys_by_file = {file: _read_job_keys(file) for file in files}
     all_keys = {name for names in keys_by_file.values() for name in names or ()}

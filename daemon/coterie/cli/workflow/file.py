@@ -78,7 +78,7 @@ def read_workflow(
 
 
 def _choose_default_event(content: bytes, has_inputs: bool) -> str:
-    """Return the default event. For an unparsable file any event will do, because planning reports the error."""
+    """Return the default event. For an unparsable file the choice is irrelevant, because planning fails."""
     workflow, _ = parse_workflow_untrusted(content)
     events = [trigger.event for trigger in workflow.triggers] if workflow else []
     return choose_default_event(events or [DISPATCH], has_inputs)

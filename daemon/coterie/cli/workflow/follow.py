@@ -32,7 +32,7 @@ class ChangeCounter:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # Not a Condition: Ctrl-C during its wait can leave the lock released, so exiting the `with` block fails.
+        # threading.Condition is unsafe here: Ctrl-C during wait() can leave its lock released, which breaks `with`.
         self._waiting: list[queue.SimpleQueue[None]] = []
         self._version = 1
         self._error: UserError | None = None
@@ -160,7 +160,7 @@ class DaemonSource:
 
 
 def collect_new_input_requests(execution: ExecutionDocument, seen_steps: set[str]) -> list[AskDocument]:
-    """Return the input requests whose steps are not in `seen_steps`, and update that set."""
+    """Return the input requests whose steps are not in `seen_steps`, and update `seen_steps`."""
     new = [ask for ask in execution["asks"] if ask["step"] not in seen_steps]
     seen_steps.clear()
     seen_steps.update(ask["step"] for ask in execution["asks"])

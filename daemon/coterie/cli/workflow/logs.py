@@ -235,7 +235,7 @@ def _follow_blocks(logs: LogSource, part: str) -> Iterator[str]:
         seen, parts, finished = logs.wait_for_change(seen, RETRY_S)
         current = parts.get(part)
         if current is None:
-            if finished:  # untracked or nonexistent: let the daemon decide
+            if finished:  # the job or step is untracked or does not exist; the daemon can tell which
                 yield from (block for _, block in split_blocks(logs.read(part, None, False)))
                 return
             continue
@@ -281,7 +281,7 @@ def _follow_all(logs: LogSource, show: LogPrinter) -> None:
 
 
 def _print_all(logs: LogSource, parts: LoggedParts, show: LogPrinter) -> None:
-    """Print all logs. Report unavailable ones immediately, and through the exit code."""
+    """Print all logs. If a log is unavailable, print the error, continue, and finally exit with that error's code."""
     exit_code = 0
     for name, part in parts.items():
         if not part.started or not part.attempt:

@@ -19,7 +19,7 @@ MISSING_EXIT_CODES = (NOT_FOUND, DaemonNotRunning.exit_code)
 HTTP_NOT_FOUND = 404
 LAST = "last"
 SEARCH_LIMITS = (20, 1000)
-"""How many of the newest runs to search for one submitted by this machine: a few first, then many."""
+"""The successive limits on the number of recent runs to search for a run that this machine submitted."""
 
 
 class ExecutionRequired(UserError):

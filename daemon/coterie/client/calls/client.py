@@ -333,7 +333,10 @@ class Client(ExecutionCalls, TaskCalls):
 
 
 def find_client(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> Client:
-    """Return a client for the socket `explicit`, else COTERIE_SOCKET, else the user or system service."""
+    """Return a client for the first applicable socket: `explicit`, COTERIE_SOCKET, or the default sockets.
+
+    The default sockets are those of the user's daemon and of the system service.
+    """
     tried = list_client_sockets(explicit, environ)
     path = next((path for path in tried if may_exist(path)), tried[0])
     return Client(path, tried)
