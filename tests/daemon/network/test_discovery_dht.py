@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import pairwise
 from random import Random
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
@@ -248,3 +249,46 @@ async def test_search_for_an_offline_member_backs_off(autojump_clock: MockClock)
             await discovery.find_peers()
         assert discovery.rounds == 2, "a manual search or a network change must start a round"
         nursery.cancel_scope.cancel()
+
+
+class ScriptedDiscovery(DhtDiscovery):
+    """A discovery whose rounds have predefined outcomes. It records when each round starts."""
+
+    def __init__(self, outcomes: Sequence[bool]) -> None:
+        node = SimpleNamespace(
+            peer_id=make_node_key(1).peer_id,
+            settings=replace(SETTINGS, public=True),
+            aliases=SimpleNamespace(current=Aliases((), ())),
+            addresses=SimpleNamespace(get_multiaddrs=tuple),
+            neighbors=Neighbors(),
+            reporters=Reporters(),
+            rng=SimpleNamespace(uniform=max),  # Disables jitter.
+        )
+        super().__init__(cast(Any, node), cast(Any, None))
+        self._outcomes = list(outcomes)
+        self.start_times: list[float] = []
+        self.scope = trio.CancelScope()
+
+    async def _run_round(self) -> bool:
+        self.start_times.append(trio.current_time())
+        if not self._outcomes:
+            self.scope.cancel()
+        await trio.lowlevel.checkpoint()
+        return self._outcomes.pop(0)
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "delays_s"),
+    [
+        pytest.param([True, False, False], [3600, 10, 20], id="failure-after-success"),
+        pytest.param([False, False, True, False], [10, 20, 3600, 10], id="success-resets-backoff"),
+        pytest.param([False] * 8, [10, 20, 40, 80, 160, 320, 600, 600], id="backoff-is-capped"),
+    ],
+)
+async def test_failed_rounds_back_off_from_the_base_delay(
+    autojump_clock: MockClock, outcomes: list[bool], delays_s: list[int]
+) -> None:
+    discovery = ScriptedDiscovery(outcomes)
+    with discovery.scope:
+        await discovery.run()
+    assert [later - earlier for earlier, later in pairwise(discovery.start_times)] == pytest.approx(delays_s)

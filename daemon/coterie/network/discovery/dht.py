@@ -46,8 +46,9 @@ RETRY_BASE_S, RETRY_CAP_S = 10.0, 600.0
 CHECK_INTERVAL_S: Final = 15.0
 HANDSHAKES_MAX: Final = 8
 PAIR_LOOKUPS_MAX: Final = 8
-"""How many members an isolated peer looks up under their pairwise rendezvous keys. Three of the online members publish
-under those keys (`WAITING` in the core).
+"""The maximum number of members whose pairwise rendezvous keys an isolated peer looks up.
+
+While a peer is absent, three of the online members publish under the pairwise keys that they share with it.
 """
 
 
@@ -76,8 +77,9 @@ class DhtDiscovery:
     async def find_peers(self) -> list[PeerInfo]:
         """Look up providers, returning as soon as one is verified as a member or the round ends.
 
-        The returned peers are already being dialed. Cancelling this call does not stop the round. While a member stays
-        offline, rounds back off and the result is empty, because a returning member does its own lookup.
+        The returned peers are already being dialed. Cancelling this call does not stop the round. Repeated calls start
+        rounds less and less often, and return an empty list in between. This is safe because an offline member does its
+        own lookup when it returns.
         """
         if not self._searching and not self._reset_event.is_set() and trio.current_time() < self._cooldown_until:
             return []
@@ -95,7 +97,7 @@ class DhtDiscovery:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        pause_s, due, advertised = RETRY_BASE_S, trio.current_time(), self._get_advertised_state()
+        backoff_s, due, advertised = 0.0, trio.current_time(), self._get_advertised_state()
         while True:
             if self._requested.is_set() or trio.current_time() >= due or advertised != self._get_advertised_state():
                 requested = self._requested.is_set()
@@ -105,7 +107,8 @@ class DhtDiscovery:
                 if requested and reached:
                     self._start_cooldown()
                 self._notify_progress()
-                pause_s = ROUND_INTERVAL_S if reached else increase_backoff(pause_s, RETRY_BASE_S, RETRY_CAP_S)
+                backoff_s = 0.0 if reached else increase_backoff(backoff_s, RETRY_BASE_S, RETRY_CAP_S)
+                pause_s = ROUND_INTERVAL_S if reached else backoff_s
                 due = trio.current_time() + pause_s * self._node.rng.uniform(0.75, 1.0)
             with trio.move_on_after(min(CHECK_INTERVAL_S, max(0.0, due - trio.current_time()))):
                 await self._requested.wait()
@@ -152,8 +155,8 @@ class DhtDiscovery:
     async def _publish_for_absent_members(self, nodes: LookupConnections, on_response: ResponseCallback) -> None:
         """Publish under pairwise keys for absent members that know neither our aliases nor our addresses.
 
-        Members on an older release use only the coterie ID. That key is looked up but not published under, because
-        former members know it too.
+        Members on an older release use only the key derived from the coterie ID. This peer looks up that key but does
+        not publish under it, because former members also know it.
         """
         awaited, coterie_id = self._node.awaited(), self._node.settings.coterie
         for key in self._get_rendezvous_keys(map(self._node.pair_alias, awaited)):
@@ -165,8 +168,9 @@ class DhtDiscovery:
                 await self._lookups.find_closest(KadMessage(KadKind.GET_PROVIDERS, key), nodes, on_response)
 
     async def _look_up_pair_keys(self, nodes: LookupConnections, on_response: ResponseCallback) -> None:
-        """Look up the pairwise keys until a member connects. The aliases may have rotated while this peer was
-        offline.
+        """Look up the pairwise keys until a member connects.
+
+        These keys work even if the aliases rotated while this peer was offline.
         """
         node = self._node
         for key in self._get_rendezvous_keys(
@@ -183,11 +187,11 @@ class DhtDiscovery:
         nursery: trio.Nursery,
         handshakes: trio.CapacityLimiter,
     ) -> None:
-        """Dial new providers. Records outlive their publishers, so some will not respond."""
+        """Dial new providers. Some will not respond, because provider records outlive their publishers."""
 
         async def connect(info: PeerInfo) -> None:
             async with handshakes:
-                if not info.addresses:  # Expired, or relay addresses, which public nodes do not forward.
+                if not info.addresses:  # The addresses expired, or were relay addresses, which public nodes omit.
                     info = self._providers[info.peer] = await self._lookups.find_peer(info.peer, nodes)
                 if await self._handshake.connect_and_verify(info, METHOD):
                     self._notify_progress()
