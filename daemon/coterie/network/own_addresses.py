@@ -53,7 +53,10 @@ class OwnAddresses:
         self.changed = trio.Event()
 
     def get_entries(self) -> tuple[OwnAddress, ...]:
-        """Return up to `ADDRESSES_MAX` addresses. Relayed ones have reserved slots, as they may be the only way in."""
+        """Return up to `ADDRESSES_MAX` addresses.
+
+        Relayed addresses have reserved slots, because they may be the only way to reach this peer.
+        """
         relayed = self._by_source.get("relayed", ())[: ADDRESSES_MAX // 2]
         direct: dict[str, OwnAddress] = {}
         for source in ORDER:

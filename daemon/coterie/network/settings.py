@@ -45,7 +45,7 @@ class NetworkSettings:
 
     connections_max: int = 256
     connections_per_peer_max: int = 8
-    """More than one, because both sides may dial simultaneously and dead connections take time to detect."""
+    """The limit exceeds one because both sides may dial simultaneously and dead connections take time to detect."""
     untrusted_connections_max: int = 32
     """The connection limit for peers that are neither members nor neighbors."""
     untrusted_s_max: float = 30.0
@@ -84,7 +84,7 @@ class NetworkSettings:
     gossip_bytes_max: int = 16 * 1024
     gossip_queued_max: int = 64
     announcements_per_s_max: float = 20.0
-    """The rate limit per author, with a burst of twice as many."""
+    """The announcement rate limit per author. The burst allowance is twice this value."""
     forwarded_per_s_max: float = 400.0
     """The rate limit per forwarding peer, applied before signature verification."""
 
@@ -127,7 +127,7 @@ class NetworkSettings:
     """The minimum lifetime for a connection to reset the reconnect backoff."""
 
     relay_for: Literal["members", "anyone", "nobody"] = "members"
-    """The peers that may use this one as a relay, provided that it is reachable."""
+    """The peers that may use this peer as a relay. Relaying also requires this peer to be reachable."""
     reservations_max: int = 256
     reservation_s: float = 3600.0
     circuits_max: int = 128
@@ -148,7 +148,10 @@ class NetworkSettings:
     map_port: bool = True
     """Whether to request a port mapping from the gateway."""
     mapping_lifetime_s: int = 600
-    """The mapping is renewed at half its lifetime. If the daemon is killed, the port stays open at most this long."""
+    """The lifetime of a port mapping, which is renewed at half its lifetime.
+
+    If the daemon is killed, the port stays open for at most this long.
+    """
     mapping_removal_s: float = 1.0
     """The timeout for deleting the mapping at shutdown."""
     gateway_timeout_s: float = 4.0

@@ -60,7 +60,7 @@ def _find_public_address(report: NetworkReport) -> OwnAddress | None:
     """Return the best direct address that is globally routable."""
     for entry in report.addresses:
         ip = extract_ip(entry.address)
-        if entry.source != "relayed" and (ip is None or is_global(ip)):  # A DNS name was configured by the user.
+        if entry.source != "relayed" and (ip is None or is_global(ip)):  # Only the user configures DNS names.
             return entry
     return None
 

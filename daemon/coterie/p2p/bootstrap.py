@@ -95,8 +95,9 @@ class BootstrapSystem:
         }
 
     def get_bootstrap_history(self) -> list[dict[str, Any]]:
-        """Return all attempts, each with `multiaddr`, `status` (success, failed or timeout), `duration` in seconds and
-        `error`.
+        """Return all attempts.
+
+        Each has `multiaddr`, `status` (success, failed or timeout), `duration` in seconds and `error`.
         """
         return [dict(attempt) for attempt in self._attempts]
 

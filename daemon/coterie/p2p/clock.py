@@ -122,7 +122,7 @@ class MerkleClock:
     update = merge
 
     def compare(self, other: "MerkleClock") -> int:
-        """Return -1 if `other` is strictly ahead, 1 if this clock is, and 0 if they are equal or concurrent."""
+        """Return -1 if `other` is strictly ahead, 1 if this clock is strictly ahead, and 0 otherwise."""
         local_hashes, other_hashes = ({node.hash for node in clock.nodes} for clock in (self, other))
         return (local_hashes > other_hashes) - (local_hashes < other_hashes)
 

@@ -115,7 +115,7 @@ class SharedTasks:
         return self._to_worker_task(document) if name in (document["task"], document["key"]) else None
 
     def list_tasks(self, tag: str, with_data: bool = True) -> list[WorkerTask]:
-        """Return the latest tasks with this tag, oldest first. Without `with_data` this takes a single request."""
+        """Return the latest tasks with this tag, oldest first. If `with_data` is false, only one request is made."""
         documents = self._client.tasks(LISTED_MAX)["tasks"]
         tagged = [document for document in reversed(documents) if tag in document["tags"]]
         return [self._to_worker_task(self._load_data(document) if with_data else document) for document in tagged]

@@ -25,8 +25,8 @@ class BlobArtifactStore:
     """The artifact store of one attempt: the existing artifacts and caches, plus those that the attempt adds.
 
     `artifacts` returns the current artifacts of a run, and `caches` returns all caches, newest first. `fetch` downloads
-    a missing blob or raises UserError; its second argument is whether the job requires the blob. `added_artifacts` and
-    `added_caches` are published when the attempt finishes.
+    a missing blob or raises UserError; its second argument indicates whether the job requires the blob.
+    `added_artifacts` and `added_caches` are published when the attempt finishes.
     """
 
     def __init__(

@@ -19,7 +19,7 @@ from coterie_protocols.sync.requests import BlobRequest, encode_request
 QUEUED_FETCHES_MAX: Final = 4096
 CONCURRENT_FETCHES_MAX: Final = 4
 STALL_TIMEOUT_S: Final = 120.0
-"""How long a fetch may go without progress. There is no total limit, since large blobs on slow links take long."""
+"""How long a fetch may go without progress. There is no total limit, because large transfers can be slow."""
 REJOIN_S_MAX: Final = 10.0
 """How long to wait for a source that is online but disconnected, for example because its relay failed."""
 CONNECTION_POLL_S: Final = 0.5
@@ -31,9 +31,11 @@ log = structlog.get_logger(__name__)
 
 
 class BlobFetcher:
-    """A fetcher of blobs. `members` lists the peers to query, and `is_alive` is whether a peer is considered online.
+    """Fetches blobs from other peers.
 
-    A blob fetched on behalf of a `member` is charged to its quota. Without a `member`, it is for the local user.
+    `members` lists the peers to query, and `is_alive` returns whether a peer is considered online. A blob fetched on
+    behalf of a `member` is charged to that member's quota. A blob fetched without a `member` is for the local user and
+    is not charged.
     """
 
     def __init__(
@@ -73,8 +75,8 @@ class BlobFetcher:
     ) -> None:
         """Wait until all the blobs are stored locally.
 
-        Wait up to `return_s` seconds for disconnected members, since one that is restarting may have the only copy.
-        Sources that are online always get at least REJOIN_S_MAX to reconnect.
+        Wait up to `return_s` seconds for disconnected members, because a member that is restarting may have the only
+        copy. Sources that are online always get at least REJOIN_S_MAX to reconnect.
 
         Raise TryLater if no reachable peer has a blob or the transfer stalls, QuotaExceeded if the member's quota is
         used up, and UserError on a disk error.
@@ -102,7 +104,7 @@ class BlobFetcher:
             )
 
     async def _wait_for_reconnect(self, sources: Sequence[PeerId], started_at: float, return_s: float) -> bool:
-        """Wait for a disconnected peer to reconnect. Return False on timeout or if there is none to wait for."""
+        """Wait for a disconnected peer to reconnect. Return False on timeout or if there is no peer to wait for."""
         disconnected = self._find_disconnected(self._members()) if return_s else set[PeerId]()
         rejoining = {peer for peer in self._find_disconnected(sources) if self._is_alive(peer)}
         awaited = disconnected | rejoining
@@ -191,7 +193,7 @@ def format_removal(removal: BlobRemoval) -> str:
 async def stream_remote_blob(network: Network, peer: PeerId, cid: Cid) -> AsyncGenerator[bytes]:
     """Yield a blob's chunks from `peer`, resuming interrupted transfers. Raise Unreachable on failure.
 
-    Public relays limit the data per connection, so every large transfer through one is interrupted.
+    Public relays limit the data per connection, so they interrupt every large transfer.
     """
     offset, pauses_s = 0, iter(RESUME_DELAYS_S)
     while True:

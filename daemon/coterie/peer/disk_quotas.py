@@ -124,7 +124,7 @@ class DiskQuotas:
             self._reserved[member] += size
 
     def settle(self, member: PeerId, size: int, name: str | None) -> None:
-        """Release a reservation, and charge it as the blob `name`. `name` is None if the data was discarded."""
+        """Release a reservation and charge its size to the blob `name`. `name` is None if the data was discarded."""
         with self._lock:
             self._reserved[member] -= size
             if name is not None:

@@ -1,6 +1,4 @@
-"""History retention: reports the age of stored events to the replica, and deletes the events that the coterie
-prunes.
-"""
+"""History retention: reports the age of stored events to the replica, and deletes pruned events."""
 
 import json
 from collections.abc import Awaitable, Callable, Sequence
@@ -38,7 +36,10 @@ class HistoryMark(NamedTuple):
 
 
 def _find_mark_by_age(marks: Sequence[HistoryMark], age_ms: float, gap_ms_max: float) -> HistoryMark:
-    """Return the newest mark that is at least `age_ms` old. Gaps are capped at `gap_ms_max`, since time may jump."""
+    """Return the newest mark that is at least `age_ms` old.
+
+    The gap between two marks counts as at most `gap_ms_max`, because the system time may jump.
+    """
     age = 0.0
     for later, mark in pairwise(reversed(marks)):
         age += min(later.ms - mark.ms, gap_ms_max)
@@ -80,7 +81,7 @@ class HistoryRetention:
         return min(1.0, self.known_days, self.days or 1.0) * DAY_MS / CHECKS_PER_PERIOD
 
     def record_mark(self) -> RetentionUpdated:
-        """Record a mark, and return which events were already stored at the relevant earlier marks."""
+        """Record a mark, and report which events are older than the retention period and the minimum storage time."""
         self.store.set_metadata(IN_SYNC_KEY, json.dumps(self.replica.persistence.last_in_sync))
         now, days = self.wall_ms(), float("inf") if self.days is None else self.days
         marks: list[HistoryMark] = [
@@ -107,7 +108,7 @@ class HistoryRetention:
         return RetentionUpdated(known_seqs, known_mark.ms, seqs, lamport, retention_mark.ms, frozenset(branches))
 
     def reset(self) -> None:
-        """Clear the marks when the log is replaced, since none of the new log has been stored for long."""
+        """Clear the marks when the log is replaced, because all events in the new log were stored only recently."""
         self.store.set_metadata(MARKS_KEY, "")
 
     async def prune(self) -> None:
@@ -119,7 +120,7 @@ class HistoryRetention:
         """Delete the events below the pruning horizon in small batches, and return their number.
 
         The checkpoints are saved first, because the remaining events cannot be read without them. Nothing is deleted if
-        this machine retains everything, or from a partial snapshot, which is temporary.
+        this machine retains everything or holds only a partial snapshot, which is temporary.
         """
         if self.replica.log.is_partial:
             return 0

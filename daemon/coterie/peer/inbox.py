@@ -15,9 +15,9 @@ STIMULI_PER_COMMIT_MAX: Final = 64
 BULK_BYTES: Final = 32 * 1024
 """A frame of at least this size is part of a bulk sync, so more frames are likely to follow."""
 BULK_FRAMES_MAX: Final = 8
-"""The maximum number of large frames per commit. Processing this many blocks the peer for about 100 ms."""
+"""The maximum number of large frames per commit. Processing this many frames blocks the peer for about 100 ms."""
 BULK_WAIT_ITERATIONS: Final = 20
-"""The event loop iterations to wait for the next large frame. This takes less time than a commit."""
+"""How many event loop iterations to wait for the next large frame. The wait is shorter than a commit."""
 
 
 class Inbox:
@@ -48,7 +48,7 @@ class Inbox:
         stimuli: list[Stimulus] = []
         with trio.move_on_at(deadline):
             stimuli.append(await self._receive_channel.receive())
-        self._drain_into(stimuli)  # even after the deadline, which must not starve the inbox
+        self._drain_into(stimuli)  # also after the deadline, so that deadlines cannot starve the inbox
         if any(map(is_bulk, stimuli)):
             await self._read_ahead()
             if self.depth() < BULK_FRAMES_MAX:  # the bulk sync is ending, so the rest fits in this commit

@@ -32,8 +32,9 @@ class JobMetrics:
         )
 
     def record_start(self, task: StartTask, runs: RunQueries, now_ms: int) -> None:
-        """Record the start of a job. Only the first attempt counts, since later ones waited for the previous
-        attempt.
+        """Record the start of a job.
+
+        Only the first attempt counts, because a later attempt's wait time includes the previous attempts.
         """
         run = runs.get(task.run)
         if _is_job(task) and task.attempt == 1 and run is not None and task.task in run.specs:

@@ -158,7 +158,7 @@ class _NetworkCollector(Collector):
 
 
 class ReachabilityMetrics(Collector):
-    """Metrics on whether other peers can reach this one. Alert on them to detect router changes."""
+    """Metrics on whether other peers can reach this peer. Alert on these metrics to detect router changes."""
 
     def __init__(self, report: Callable[[], NetworkReport]) -> None:
         self._report = report

@@ -206,9 +206,9 @@ class Peer:
         self._execute(effects)
 
     def _record_boot_time(self) -> int:
-        """Save and return this daemon's start time, which is always later than the previous one.
+        """Save and return this daemon's start time, which is always later than the previous start time.
 
-        If the system time was set back, other peers would otherwise ignore its announcements as outdated.
+        Otherwise, after the system time was set back, other peers would ignore this daemon's announcements as outdated.
         """
         earlier = self._store.get_metadata(BOOT_TIME_KEY)
         boot_ms = max(self._wall_ms(), 0 if earlier is None else int(earlier) + 1)
@@ -387,7 +387,7 @@ class Peer:
         await self._requests.request(lambda request_id: RoleChangeRequested(request_id, member, roles))
 
     async def set_successor(self, member: PeerId) -> None:
-        """Make `member` the admin that ranks directly after this one. Raise UserError on failure."""
+        """Make `member` the admin that ranks directly after this machine. Raise UserError on failure."""
         await self._requests.request(lambda request_id: SuccessorChosen(request_id, member))
 
     async def create_recovery_key(self, invite: PeerId) -> None:
@@ -404,8 +404,9 @@ class Peer:
     # -- shutdown --
 
     async def stop(self, finish: bool) -> None:
-        """Release the running tasks and announce the shutdown. If `finish` is true, first give them
-        `finish_timeout_s`.
+        """Release the running tasks and announce the shutdown.
+
+        If `finish` is true, first wait up to `finish_timeout_s` for the tasks to finish.
         """
         self._tasks.prepare_shutdown()
         with trio.move_on_after(self._settings.stop_timeout_s):

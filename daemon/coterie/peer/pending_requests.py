@@ -51,7 +51,7 @@ class PendingRequests:
         return response.run
 
     def resolve(self, response: Reply) -> None:
-        """Pass a response to its request, if that is still waiting."""
+        """Pass a response to its request, if the request is still waiting."""
         pending = self._pending.get(response.request)
         if pending is not None:
             pending.response = response

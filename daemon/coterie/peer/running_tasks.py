@@ -32,7 +32,11 @@ from coterie_protocols.workflow.sealed_secrets import NotARecipient
 RETURN_S_MAX: Final = 30.0
 """How long to wait for disconnected members, one of which may have an artifact that a job needs."""
 INTERNAL_ERROR_MESSAGE: Final = "internal error in the peer ({}); see its log for details"
-"""Only the exception type is included: the result is replicated permanently, and a message may contain anything."""
+"""The failure reason for an internal error.
+
+It includes only the exception type, because the result is replicated permanently and an exception message may contain
+anything.
+"""
 
 log = structlog.get_logger(__name__)
 
@@ -100,7 +104,7 @@ class RunningTasks:
         except* Exception as errors:  # includes errors raised during cleanup after a cancellation
             user_error = find_user_error(errors)
             if user_error is None:
-                # A bug that one job triggers must not crash this peer, and then every peer that retries the job.
+                # A bug triggered by one job must not crash this peer and every other peer that retries the job.
                 log.exception("task failed with an internal error", run=task.run, task=task.task)
                 result = TaskResult(
                     "failure", reason=INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(errors)).__name__)

@@ -92,5 +92,5 @@ def _get_kind(task: StartTask) -> str:
 
 
 def _is_singleton(task: StartTask) -> bool:
-    """Return whether this is a singleton task. `cluster/singleton_tasks.py` logs those itself."""
+    """Return whether `task` is a singleton task. `cluster/singleton_tasks.py` logs singleton tasks separately."""
     return task.worker is not None and task.workflow.startswith(SINGLETON_RUN_PREFIX)

@@ -14,8 +14,8 @@ BOOT_ID_FILE: Final = Path("/proc/sys/kernel/random/boot_id")
 class UnfinishedTasks:
     """A directory with an empty file `<boot ID>.<claim>` for each running task.
 
-    Only files from the current boot count, and only a killed process leaves those behind. After a power failure the
-    boot ID differs and no job is suspected, so the files need no fsync.
+    Only files from the current boot count, and such files remain only if the process was killed. After a power failure,
+    the boot ID differs and no job is suspected, so the files need no fsync.
     """
 
     def __init__(self, directory: Path, boot: str | None = None) -> None:
@@ -24,7 +24,7 @@ class UnfinishedTasks:
         make_private_dir(directory)
 
     def find_interrupted(self) -> frozenset[Cid]:
-        """Return the claims whose tasks were running when a daemon was killed, since the last clean shutdown."""
+        """Return the claims of the tasks that were interrupted by a killed daemon since the last clean shutdown."""
         names = [file.name.split(".", 1) for file in self._directory.iterdir()]
         return frozenset(Cid(claim) for boot, claim in names if boot == self._boot)
 

@@ -34,8 +34,9 @@ WorkerLifetime = WatchedProcess | float | None
 class AssignedTask:
     """A task that is assigned to a worker.
 
-    `finished` is set once the worker no longer holds the task, and `lost_reason` explains why if the worker did not
-    complete it. `scope` is then cancelled, which stops any daemon component that works on the task inside it.
+    `finished` is set when the worker no longer holds the task. If the worker did not complete the task, `lost_reason`
+    explains why. `scope` is then cancelled, which stops any daemon component that is working on the task within that
+    scope.
     """
 
     start: StartTask
@@ -119,9 +120,9 @@ class WorkerTasks:
         )
 
     async def acquire(self, tags: Tags, wait_s: float, lifetime: WorkerLifetime = None) -> AssignedTask | None:
-        """Wait up to `wait_s` for a task that matches `tags`, and return it or None.
+        """Wait up to `wait_s` for a task that matches `tags`. Return the task, or None on timeout.
 
-        The caller holds the task until it completes it or `lifetime` ends. Raise UserError on failure.
+        The caller holds the task until the task is completed or `lifetime` ends. Raise UserError on failure.
         """
         if lifetime is not None and len(self._waiting) + len(self._assigned) >= WORKERS_MAX:
             _close(lifetime)

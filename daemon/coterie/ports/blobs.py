@@ -22,8 +22,9 @@ class BlobRemoval:
 
 
 class StoredBlob(NamedTuple):
-    """A stored blob: its size on disk, its last use in Unix milliseconds, and whether it is a plain file or
-    compressed.
+    """A stored blob, with its size on disk and its last use in Unix milliseconds.
+
+    `is_file` is true for a plain file and false for a compressed blob.
     """
 
     cid: Cid
@@ -84,7 +85,7 @@ class Blobs(Protocol):
         ...
 
     def get_removal(self, cid: Cid) -> BlobRemoval | None:
-        """Return when and why a blob was evicted, or None if it was not or has been fetched again."""
+        """Return when and why a blob was evicted, or None if it was never evicted or has been fetched again."""
         ...
 
 

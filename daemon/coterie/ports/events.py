@@ -52,13 +52,14 @@ class Store(Protocol):
         """Return about `bytes_max` bytes of the next events that `have` does not cover, in insertion order.
 
         The result is (position to continue from, events), and an empty list marks the end. A tip in `have` covers the
-        `prev` chain that ends in it. A tip that is not stored covers all of its author's events if it is beyond them
-        (the requester is ahead), and none of them otherwise (there is a fork, or a tail was lost).
+        `prev` chain that ends at that tip. If a tip is not stored but is ahead of all of its author's stored events,
+        the requester is ahead and the tip covers all of those events. Any other unknown tip covers no events, because
+        it indicates a fork or a lost tail.
         """
         ...
 
     def select(self, events: Iterable[Cid]) -> list[bytes]:
-        """Return those of `events` that are stored, in insertion order."""
+        """Return the stored events whose CIDs are in `events`, in insertion order."""
         ...
 
     def count(self) -> int:
@@ -110,8 +111,9 @@ class Store(Protocol):
         ...
 
     def prune(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
-        """Delete each author's events up to a sequence number, except those that `lasts` accepts. Yield small
-        batches.
+        """Delete each author's events up to its sequence number in `seqs`, and yield them in small batches.
+
+        Events for which `lasts` returns true are retained.
         """
         ...
 

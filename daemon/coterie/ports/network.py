@@ -99,8 +99,9 @@ class Network(Protocol):
         ...
 
     async def send_on_all_connections(self, peer: PeerId, data: bytes) -> None:
-        """Send one frame on every connection to `peer` if there are several, since they may lead to different
-        machines.
+        """Send one frame on every connection to `peer`, if there are several.
+
+        The connections may lead to different machines that use the same key.
         """
         ...
 
@@ -109,8 +110,9 @@ class Network(Protocol):
         ...
 
     def fetch(self, peer: PeerId, request: bytes) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Open a stream of chunks from `peer`'s `Serve` handler. Raise `Unreachable` on failure, also while
-        iterating.
+        """Open a stream of chunks from `peer`'s `Serve` handler.
+
+        Raise `Unreachable` on failure. Iterating over the stream may also raise it.
         """
         ...
 

@@ -27,7 +27,7 @@ class ArtifactStore(Protocol):
         ...
 
     def has_artifact(self, name: str) -> bool:
-        """Return whether the run has an artifact with this name, which may be overwritten only on request."""
+        """Return whether the run has an artifact with this name. Replacing it requires an explicit overwrite."""
         ...
 
     def add_artifact(self, artifact: Artifact) -> None:
@@ -43,8 +43,9 @@ class ArtifactStore(Protocol):
         ...
 
     def add_cache(self, cache: Cache) -> None:
-        """Add a cache unless one has the same key, version and scope. Other jobs see it once the attempt has
-        finished.
+        """Add a cache unless an existing cache has the same key, version and scope.
+
+        Other jobs see the cache once the attempt has finished.
         """
         ...
 
@@ -109,7 +110,8 @@ class Logs(Protocol):
         ...
 
     def read(self, run: RunId, task: str, attempt: int, offset: int, follow: bool) -> AsyncIterator[bytes]:
-        """Yield a log from `offset`; with `follow`, continue until it is closed. Raise NotFound if it does not
-        exist.
+        """Yield a log from `offset`. With `follow`, continue until the log is closed.
+
+        Raise NotFound if the log does not exist.
         """
         ...

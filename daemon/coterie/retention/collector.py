@@ -92,7 +92,7 @@ class BlobCollector:
     wall_ms: Callable[[], int]
     cleaners: Sequence[Callable[[float], None]] = ()
     is_settled: bool = True
-    """Whether the last collection found no recently used idle blobs and compressed none.
+    """Whether the last collection left no work: no idle blob was in its grace period, and none was compressed.
 
     If false, another collection is due soon.
     """
@@ -216,7 +216,7 @@ class BlobCollector:
         return evicted
 
     def _compress(self, blobs: Iterable[StoredBlob]) -> list[StoredBlob]:
-        """Compress blobs, sleeping for as long as each one took, so that jobs get CPU time.
+        """Compress blobs. After each blob, sleep for as long as its compression took, so that jobs get CPU time.
 
         Stop after COMPRESSION_S_MAX and leave the remainder to the next collection, because there may be many gigabytes
         after an upgrade.

@@ -20,7 +20,10 @@ REMEDY: Final = (
     "run `coterie disk free` to apply the retention limits to them, or set `keep: all` to keep everything indefinitely"
 )
 LEGACY_RUNS_KEY: Final = "found-runs"
-"""The metadata key for runs from before an upgrade. It is RETAIN until the owner opts in to retention, then PRUNE."""
+"""The metadata key that records how to treat runs from before an upgrade.
+
+Its value is RETAIN until the owner opts in to retention, and PRUNE afterward.
+"""
 RETAIN: Final = "stay"
 PRUNE: Final = "go"
 

@@ -71,8 +71,9 @@ async def is_cache_available(store: ArtifactStore, target: Cache) -> bool:
 def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
     """Return the cache scopes that a run may read, all within its repository.
 
-    These are the run's ref, which is also where it saves, then the base branch, then the default branch. The event
-    payload determines the repository, because a fork's branch may have the same name as an upstream branch.
+    In order, the scopes are the run's ref, the base branch and the default branch. The run saves caches in the first
+    scope. The event payload determines the repository, because a fork's branch may have the same name as an upstream
+    branch.
     """
     git = merge_git_metadata(submission.event, submission.payload, submission.git)
     branches = [git.get(name, "") for name in ("base_ref", "default_branch")]
@@ -94,7 +95,10 @@ def _format_scope(repository: str, ref: str) -> str:
 
 
 def is_same_cache(first: Cache, second: Cache) -> bool:
-    """Return whether both caches have the same key, version and scope. Content is not compared: the first one wins."""
+    """Return whether both caches have the same key, version and scope.
+
+    Content is not compared, because the first cache saved under a key is never replaced.
+    """
     return (first.key, first.version, first.scope) == (second.key, second.version, second.scope)
 
 

@@ -94,7 +94,11 @@ class NetworkChangeMonitor:
                 self.refresh()
 
     async def _watch_sleep(self) -> None:
-        """Check the clock offset every `TICK_S`. The timer expires immediately on wake-up; see `BootClock`."""
+        """Check the clock offset every `TICK_S`.
+
+        The daemon's clock (`BootClock`) counts time spent asleep, so an overdue check runs as soon as the machine wakes
+        up.
+        """
         offset_s = self._clock_offset_s()
         while True:
             await trio.sleep(TICK_S)

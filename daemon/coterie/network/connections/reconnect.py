@@ -39,9 +39,9 @@ DEFERRALS_MAX: Final = 5
 class _MemberState:
     """The reconnect state of one member.
 
-    `selected`: this peer dials the member. `offline`: the backoff has reached its cap. `on_demand`: the member is
-    connected only for fetches, of which `active_fetches` are in progress. `disconnected_since`: when it was last
-    connected or first tracked, on trio's clock.
+    `selected` is true if this peer dials the member, and `offline` if the backoff has reached its cap. `on_demand` is
+    true if the member is connected only for fetches; `active_fetches` counts the fetches in progress.
+    `disconnected_since` is when the member was last connected or first tracked, on trio's clock.
     """
 
     peer: PeerId
@@ -159,7 +159,7 @@ class Reconnector:
                 self._connections.disconnect(state.peer)
 
     def _select_members(self) -> None:
-        """Select the members to dial. Offline members are dialed too, but do not take an online member's slot."""
+        """Select the members to dial. Offline members are also dialed, without taking an online member's slot."""
         count = self._settings.members_dialed_max
         members = [state for state in self._states.values() if state.is_member]
         selected = select_ring_peers(self._peer_id, (state.peer for state in members), count)

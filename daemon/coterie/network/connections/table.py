@@ -177,7 +177,7 @@ class ConnectionTable(INotifee):
         return ""
 
     def _evict_untrusted(self, new_link: Link) -> None:
-        """If there are too many untrusted connections, close the oldest from the host with the most connections."""
+        """If there are too many untrusted connections, close the oldest connection of the host that has the most."""
         untrusted = [link for link in self._links.values() if self._is_untrusted(link)]
         if len(untrusted) >= self._settings.untrusted_connections_max:
             hosts = Counter(link.host for link in (*untrusted, new_link))
@@ -208,7 +208,7 @@ class ConnectionTable(INotifee):
             session.closed.set()
 
     async def _deliver_session_events(self, session: PeerSession) -> None:
-        """Deliver the connect and disconnect events, after those of the peer's previous session."""
+        """Deliver this session's connect and disconnect events, after the events of the peer's previous session."""
         if session.previous:
             await session.previous.events_delivered.wait()
             session.previous = None

@@ -68,10 +68,10 @@ class DialTargets:
         return tuple(dialable)
 
     def _is_allowed(self, address: str, source: AddressSource) -> bool:
-        """Prevent other peers from directing dials at local services.
+        """Return whether `address` may be dialed. This prevents other peers from directing dials at local services.
 
-        Loopback is allowed only if the user configured the address, or if this peer listens only on loopback and all of
-        its peers are therefore local.
+        A loopback address is allowed only if the user configured it, or if this peer listens only on loopback and all
+        of its peers are therefore local.
         """
         return source == "given" or not is_loopback(address) or all(map(is_loopback, self._listen_addresses()))
 

@@ -51,7 +51,7 @@ CONNECTIONS_MAX: Final = 24
 """The maximum number of nodes connected per lookup. The oldest connections are released first."""
 ADDRESSES_TRIED_MAX: Final = 2
 DIAL_TIMEOUT_S: Final = 3.0
-"""Kept short because half of the reported nodes are offline, and dials to members take priority."""
+"""The dial timeout. It is short because half of the reported nodes are offline, and member dials take priority."""
 RESPONSE_TIMEOUT_S: Final = 5.0
 
 CONCURRENT_QUERIES_MAX: Final = 6
@@ -226,6 +226,9 @@ def is_lan_dht(settings: NetworkSettings) -> bool:
 
 
 def _get_seed_nodes(settings: NetworkSettings) -> tuple[PeerInfo, ...]:
-    """Return the bootstrap nodes configured by IP address. Those with DNS names are used once they are connected."""
+    """Return the bootstrap nodes configured by IP address.
+
+    Nodes configured by DNS name are used in lookups only after they have connected.
+    """
     parsed = (text.rpartition("/p2p/") for text in settings.ipfs_nodes if extract_ip(text) is not None)
     return tuple(PeerInfo(PeerId(peer), (address,)) for address, _, peer in parsed)

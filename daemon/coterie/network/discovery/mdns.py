@@ -49,7 +49,7 @@ STARTUP_QUERIES: Final = 2
 """The number of queries after the first one, which is sent before the service is registered."""
 QUERY_INTERVAL_S: Final = 1.0
 CHECK_INTERVAL_S: Final = 30.0
-"""The interval for checking for interface or name changes and querying for missing members."""
+"""The interval at which to check for interface or name changes and to query for missing members."""
 RESPONSE_WAIT_S: Final = 1.0
 """How long to wait for responses. RFC 6762, section 6, allows a delay of half a second."""
 CLOSE_TIMEOUT_S: Final = 1.0
@@ -109,8 +109,9 @@ class MdnsDiscovery:
                     await self._wait_for_change()
 
     async def _query_until_changed(self, records: _LocalRecords) -> None:
-        """Send the startup queries, then query periodically while members are missing. Return when the records
-        change.
+        """Send the startup queries, then query periodically while members are missing.
+
+        Return when the local records change.
         """
         for _ in range(STARTUP_QUERIES):
             self._query()
@@ -179,8 +180,8 @@ class MdnsDiscovery:
     def _parse_member_untrusted(self, name: str, text: bytes) -> PeerInfo | None:
         """Return the advertised peer if it is a known member or uses a name that only members can compute.
 
-        Accepting known members under any name finds those that were offline when the aliases rotated. Forged addresses
-        only cost a few failed dials, because the handshake authenticates the peer.
+        Known members are accepted under any name, because a member that was offline when the aliases rotated still uses
+        an old name. Forged addresses only cost a few failed dials, because the handshake authenticates the peer.
         """
         try:
             info = decode_txt_record_untrusted(text)

@@ -62,7 +62,10 @@ class MembershipHandshake:
         return node.is_member(info.peer)
 
     async def _has_greeted(self, peer: PeerId) -> bool:
-        """Wait briefly for a known member's greeting, which makes the handshake unnecessary."""
+        """Wait briefly for a frame from a known member, and return whether one arrived.
+
+        Such a frame makes the handshake unnecessary.
+        """
         session = self._node.connections.get_session(peer)
         if session is None or not self._node.is_member(peer):
             return False

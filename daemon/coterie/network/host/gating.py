@@ -67,7 +67,7 @@ def is_allowed(protocol: str, trust: Trust) -> bool:
 def is_advertised(protocol: str, peer: PeerId, trust: Trust, settings: NetworkSettings) -> bool:
     """Return whether identify lists `protocol` for `peer`.
 
-    Peers act on the list immediately, so it includes only services that they would be granted.
+    Peers act on the list immediately, so the list includes only the services that `peer` is allowed to use.
     """
     if trust is Trust.MEMBER:
         return protocol in REQUIRED_TRUST

@@ -178,7 +178,7 @@ def _build_connection_config(settings: NetworkSettings) -> ConnectionConfig:
 def _disable_auto_connector(swarm: Swarm) -> None:
     connector = cast(Any, swarm.auto_connector)
     connector.maybe_connect = _async_noop
-    connector.record_disconnect = _noop  # The original never discards its entries.
+    connector.record_disconnect = _noop  # py-libp2p's callback records entries and never discards them.
 
 
 def _noop(_: ID) -> None:
@@ -206,7 +206,7 @@ def _replace_streams(host: BasicHost, swarm: Swarm, settings: NetworkSettings, p
                 swarm.peerstore.clear_peerdata(peer)
 
     on_disconnected = patched._on_notifee_disconnected
-    # Components query new peers themselves. Doing it here too would add 10% to the cost of a connection.
+    # Our components query new peers. If py-libp2p also did, each connection would cost 10% more.
     patched._on_notifee_connected, patched._on_notifee_disconnected = _async_noop, clear_peer_data
     # These unused notifications would spawn eight tasks per stream.
     cast(Any, swarm).notify_opened_stream = cast(Any, swarm).notify_closed_stream = _async_noop
@@ -221,7 +221,7 @@ def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPo
         return await add(muxed_conn, direction)
 
     async def accept(closer: "ReadWriteCloser", listener: Multiaddr) -> None:
-        """Wait until the connection ends. py-libp2p's handler waits until the swarm stops."""
+        """Upgrade an inbound connection and wait until it ends. py-libp2p's handler waits until the swarm stops."""
         raw = RawConnection(closer, initiator=False)
         try:
             await swarm.upgrade_inbound_raw_conn(raw, listener)

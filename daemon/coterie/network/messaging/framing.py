@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 LENGTH_BYTES: Final = 4
 READ_BYTES: Final = 64 * 1024
 WRITE_BYTES: Final = yamux.MAX_MESSAGE_SIZE - yamux.HEADER_SIZE
-"""The payload of one muxer frame. A connection that accepts this much per write timeout is slow but alive."""
+"""The payload size of one muxer frame. A connection that accepts this much per write timeout is slow but alive."""
 WINDOW_POLL_S: Final = 0.01
 RESET_TIMEOUT_S: Final = 1.0
 

@@ -211,7 +211,7 @@ class Gossip:
                 self._withheld_peers.add(peer)
 
         async def on_subscribed(peer: ID, topic: str) -> None:
-            """Handle a subscriber. A peer that knows a publish topic is joining and is about to become a member."""
+            """Handle a new subscriber. A peer that knows one of our publish topics is about to become a member."""
             await (send_subscriptions if topic in self.get_publish_topics() else send_to_member)(peer)
             await graft(peer, topic)
 

@@ -30,7 +30,7 @@ SUBSCRIPTION_QUEUED_MAX: Final = 4096
 PEER_QUEUED_MAX: Final = 256
 RPC_BYTES_MAX: Final = 256 * 1024
 TOPICS_PER_PEER_MAX: Final = 8
-"""The subscription limit per peer. A peer may learn of new topics before this one does."""
+"""The subscription limit per peer. It leaves room for new topics that this peer has not learned of yet."""
 GOSSIP_INTERVAL_HEARTBEATS: Final = 3
 """The number of heartbeats between IHAVE messages, from which peers detect the messages they missed."""
 _PROTOCOLS: Final = ("/meshsub/1.1.0", "/meshsub/1.0.0")

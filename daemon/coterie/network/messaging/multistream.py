@@ -1,7 +1,7 @@
 """Protocol negotiation in one round trip: https://github.com/multiformats/multistream-select
 
-The header cannot be rejected, so the first proposal is sent with it, as in go-libp2p. py-libp2p waits for a response to
-each, which takes four round trips per connection and two per stream.
+The header cannot be rejected, so the first proposal is sent with it, as in go-libp2p. py-libp2p waits for separate
+responses to the header and the proposal, which takes four round trips per connection and two per stream.
 """
 
 from collections.abc import Sequence

@@ -34,7 +34,7 @@ PROBE_INTERVAL_S: Final = 900.0
 UNREACHABLE_PROBE_INTERVAL_S: Final = 60.0
 """The probe interval while unreachable. It is short because the user may be setting up port forwarding."""
 RETRY_S: Final = 15.0
-"""The delay before retrying a peer that gave no result. It may have been busy or not have known us yet."""
+"""The delay before retrying a peer that gave no result. The peer may have been busy, or may not know us yet."""
 OBSERVED_MAX: Final = 3
 CONCURRENT_PROBES_MAX: Final = 3
 
@@ -70,7 +70,7 @@ class ReachabilityMonitor:
 
     @property
     def reachable(self) -> Reachable:
-        """Whether external peers can dial this one."""
+        """Whether external peers can dial this peer."""
         return self._dial_backs.get_reachability()
 
     @property
@@ -177,7 +177,10 @@ class ReachabilityMonitor:
         return frozenset(int(split_multiaddr(str(address))[3]) for address in self._node.host.get_transport_addrs())
 
     def _is_observer(self, link: Link) -> bool:
-        """Return whether the peer's observation is valid for others, which requires a dial from the listening port."""
+        """Return whether the address that the remote peer observes on `link` is also usable by other peers.
+
+        That is the case only if the connection was dialed from the listening port.
+        """
         is_outbound = link.connection.direction is Direction.OUTBOUND
         return is_outbound and self.is_external(link) and _get_local_port(link.connection) in self._get_listen_ports()
 

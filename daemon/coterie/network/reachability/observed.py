@@ -34,7 +34,10 @@ log = structlog.get_logger(__name__)
 OBSERVATION_AGE_S_MAX: Final = 3600.0
 OBSERVATIONS_MAX: Final = 64
 OBSERVERS_MIN: Final = 2
-"""The number of observers that must agree before an address is advertised. One could be wrong or malicious."""
+"""The number of observers that must agree before an address is advertised.
+
+A single observer could be wrong or malicious.
+"""
 
 RESPONSE_S_MAX: Final = 10.0
 QUERIES_MAX: Final = 3

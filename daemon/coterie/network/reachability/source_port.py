@@ -41,10 +41,10 @@ class PortReuseDialer:
         self._swarm = swarm
 
     async def __call__(self, address: Multiaddr, peer: "ID") -> object:
-        """Dial from the listening port, falling back to an ephemeral port, as the port pair may already be in use.
+        """Dial from the listening port. Fall back to an ephemeral port, because the port pair may already be in use.
 
         If two peers dial each other simultaneously from their listening ports, they get a single connection on which
-        both act as initiator. That handshake fails, but the fallback is not affected.
+        both act as initiator. The handshake on that connection fails, but the fallback dial still works.
         """
         if source := self.get_source(address):
             try:
@@ -54,7 +54,10 @@ class PortReuseDialer:
         return await self._swarm.dial_addr(address, peer)
 
     def get_source(self, address: Multiaddr) -> SourceAddress | None:
-        """Return the source address for dialing `address`, or None if it is local or no listener matches its family."""
+        """Return the source address for dialing `address`.
+
+        Return None if `address` is on a local network or no listener has the same address family.
+        """
         kind, host, transport, *suffix = split_multiaddr(str(address))
         if (
             not kind.startswith("ip")

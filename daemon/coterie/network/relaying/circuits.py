@@ -43,7 +43,10 @@ _ID_BYTES_MAX: Final = 64
 
 RESPONSE_S_MAX: Final = 10.0
 INBOUND_PER_S_MAX: Final = 2.0
-"""The rate limit for inbound circuits per relay. Each costs a handshake, and the per-IP limits do not apply to it."""
+"""The rate limit for inbound circuits per relay.
+
+Each circuit costs a handshake, and the per-IP handshake limits do not apply to circuits.
+"""
 INBOUND_BURST_MAX: Final = 32.0
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 RELAYS_MAX: Final = 2
-"""The number of relays used. With two, one can fail without affecting the peers connected through the other."""
+"""The number of relays used. If one of the two fails, the peers connected through the other are not affected."""
 ADDRESSES_PER_RELAY_MAX: Final = 2
 ADDRESSES_READ_MAX: Final = 16
 POLL_INTERVAL_S: Final = 1.0

@@ -112,7 +112,7 @@ class RelayServer:
     """Handles the hop protocol. Any peer may request a circuit; `relay_for` determines who may make a reservation."""
 
     def __init__(self, node: Node, is_unreachable: Callable[[], bool]) -> None:
-        """Reservations are rejected while `is_unreachable()` is true, since such a peer is useless as a relay."""
+        """Reject reservations while `is_unreachable()` is true, because an unreachable peer cannot act as a relay."""
         settings = node.settings
         self._node = node
         self._wall_ms = node.wall_ms

@@ -32,9 +32,9 @@ from coterie_protocols.identity import PeerId
 log = structlog.get_logger(__name__)
 
 SETTLE_S: Final = 1.0
-"""The connection age by which the peers have exchanged their addresses."""
+"""The minimum connection age before an upgrade, so that the peers have exchanged their addresses."""
 RETRIES_S: Final = (5.0, 10.0, 30.0, 120.0, 600.0)
-"""The delays between attempts at a direct connection. The last one repeats."""
+"""The delays between attempts to connect directly. The last delay repeats."""
 DIRECT_S_MAX: Final = 3.0
 POLL_INTERVAL_S: Final = 1.0
 GRACE_S: Final = 5.0
@@ -155,7 +155,7 @@ class RelayedConnections:
             done.cancel()
 
     async def _renew(self, peer: PeerId, circuit: Circuit) -> None:
-        """Open a new circuit through the same relay. Frames migrate in order, and no disconnect is reported."""
+        """Open a new circuit through the same relay. Frames move to it in order, and no disconnect is reported."""
         try:
             with trio.fail_after(self._node.settings.relayed_dial_timeout_s):
                 await self._client.dial(circuit.address, ID.from_base58(peer))

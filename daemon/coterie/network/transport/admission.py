@@ -62,8 +62,9 @@ class Denylist:
     """A short list of blocked IP addresses, IP ranges and peers."""
 
     def __init__(self, entries: Iterable[str]) -> None:
-        """Each entry is an address, a range such as 192.0.2.0/24, or a peer ID. Raise ValueError for an invalid
-        range.
+        """Parse the entries: addresses, ranges such as 192.0.2.0/24, or peer IDs.
+
+        Raise ValueError for an invalid range.
         """
         self._networks: list[IPv4Network | IPv6Network] = []
         self._peers: set[str] = set()
@@ -74,7 +75,7 @@ class Denylist:
                 self._peers.add(entry)
 
     def has_host(self, host: str) -> bool:
-        """Return whether the IP address is blocked. An empty `host` never is."""
+        """Return whether the IP address is blocked. An empty `host` is never blocked."""
         return bool(self._networks and host) and any(parse_unmapped_ip(host) in network for network in self._networks)
 
     def has_peer(self, peer: PeerId) -> bool:

@@ -51,10 +51,11 @@ class TcpListener(IListener):
         counters: LiveCounters,
         suffix: str = "",
     ) -> None:
-        """`handler` runs the handshake and returns when it is done. An exception from it is a bug and ends `nursery`.
+        """Create a listener.
 
-        `wrap` layers the transport over a TCP connection and may raise ConnectionClosedError. `suffix` is appended to
-        the listen addresses.
+        `handler` runs the handshake and returns when the handshake is done. An exception from `handler` is a bug and
+        ends `nursery`. `wrap` layers the transport over a TCP connection and may raise ConnectionClosedError. `suffix`
+        is appended to the listen addresses.
         """
         self._handler = handler
         self._wrap = wrap

@@ -34,8 +34,8 @@ def patch_flow_control() -> None:
     """Reduce the maximum window and batch window updates, for all connections.
 
     Together with `YamuxConnection`, the smaller window bounds the memory that a peer can consume. py-libp2p sends a
-    window update, costing a frame and a system call, for every read, and reads length prefixes byte by byte. These
-    updates made up three quarters of all frames on an idle gossip connection.
+    window update for every read, and it reads length prefixes byte by byte. Each update costs a frame and a system
+    call. Without batching, updates make up three quarters of all frames on an idle gossip connection.
     """
     yamux.MAX_WINDOW_SIZE = WINDOW_BYTES_MAX
     cast(Any, yamux.YamuxStream)._auto_tune_and_send_window_update = _send_batched_window_update

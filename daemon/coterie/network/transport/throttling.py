@@ -34,7 +34,7 @@ presented its invitation.
 NEIGHBORS_MAX: Final = 256
 
 HANDSHAKE_BYTES_MAX: Final = 16 * 1024
-"""About ten times the size of the handshake and negotiations."""
+"""The byte limit during the handshake: about ten times what the handshake and negotiations need."""
 READ_AHEAD_BYTES_MAX: Final = 16 * 1024
 """The size of the read-ahead buffer."""
 MULTISTREAM_PREAMBLE: Final = b"\x13/multistream/1.0.0\n"
@@ -102,7 +102,10 @@ class HandshakeLimit:
     """Limits the bytes read from a raw connection until its handshake is complete."""
 
     def __init__(self, raw: IRawConnection, expected: bytes = MULTISTREAM_PREAMBLE) -> None:
-        """The peer must start with `expected`. In a private network, this is checked after decryption instead."""
+        """Require the peer to send `expected` first.
+
+        In a private network, `PrivateConnection` does this check instead, after decryption.
+        """
         self._raw = raw
         self._expected = expected
         self._remaining_bytes: float = HANDSHAKE_BYTES_MAX

@@ -36,9 +36,10 @@ READ_BYTES: Final = 16 * 1024
 PINGS_MAX: Final = 64
 """The maximum number of consecutive pings without any data."""
 MESSAGE_BYTES_MIN: Final = 12
-"""The minimum average message size after `SMALL_MESSAGES_MAX` messages.
+"""The minimum average message size, enforced after `SMALL_MESSAGES_MAX` messages.
 
-Each message costs as much as several kilobytes of data, and no muxer frame is smaller.
+Processing a message costs as much CPU time as processing several kilobytes of data. No muxer frame is smaller than this
+size.
 """
 SMALL_MESSAGES_MAX: Final = 64
 CLOSE_TIMEOUT_S: Final = 1.0
@@ -167,8 +168,9 @@ async def _start_tls(stream: trio.SocketStream, host: str) -> trio.SSLStream[tri
 
 
 class WebSocketTransport(ITransport):
-    """The transport for `/ip4/192.0.2.7/tcp/80/ws` and, with TLS, `/dns4/ci.example.com/tcp/443/wss` or
-    `.../tls/ws`.
+    """The transport for WebSocket addresses such as `/ip4/192.0.2.7/tcp/80/ws`.
+
+    Addresses with TLS have the form `/dns4/ci.example.com/tcp/443/wss` or `.../tls/ws`.
     """
 
     def __init__(self, listener: ListenerFactory) -> None:

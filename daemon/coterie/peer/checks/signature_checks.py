@@ -25,8 +25,8 @@ RETRY_S: Final = 30.0
 FRAMES_BEFORE_START: Final = 16
 """The number of large frames that must arrive before the verifier is started.
 
-Starting it costs as much as verifying about 30 frames, which would delay a reconnecting peer that missed only one or
-two.
+Starting the verifier costs as much as verifying about 30 frames. That would delay a reconnecting peer that missed only
+one or two frames.
 """
 
 log = structlog.get_logger(__name__)

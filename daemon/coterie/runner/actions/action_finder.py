@@ -44,7 +44,10 @@ _DOCKERFILES: Final = ("Dockerfile", "dockerfile")
 
 
 class _ActionUnavailable(JobStepFailed):
-    """The network is unavailable. The job continues, because the step may be skipped or come last (coverage upload)."""
+    """The action cannot be downloaded because the network is unavailable.
+
+    The job continues, because the step may be skipped or may be a final step such as a coverage upload.
+    """
 
 
 class ActionFinder:

@@ -27,7 +27,7 @@ from coterie_protocols.workflow.action_reference import RepositoryAction
 QUERY_S_MAX: Final = 30.0
 FETCH_S_MAX: Final = 300.0
 RETENTION_S: Final = 30 * 24 * 3600.0
-"""How long an unused commit is retained. Checked when another commit of the same repository is fetched."""
+"""How long an unused commit is retained. Pruning runs when another commit of the same repository is fetched."""
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 _SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
 _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]+", re.ASCII)
@@ -240,7 +240,7 @@ async def _resolve_remote_ref(url: str, action: RepositoryAction) -> str:
 
 
 async def _fetch(url: str, commit: str, git_dir: Path) -> None:
-    """Create `git_dir` atomically. If several processes do so concurrently, the first to finish wins."""
+    """Fetch `commit` into a new `git_dir` atomically. If several processes race, the first to finish wins."""
     with _stage_directory(git_dir) as staging_dir:
         await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX)
         await git("--git-dir", str(staging_dir), "fetch", "--quiet", "--depth=1", url, commit, timeout_s=FETCH_S_MAX)

@@ -16,7 +16,7 @@ from coterie.system.locations import get_home_dir
 async def find_node(step: StepContext, major: int, env: Mapping[str, str]) -> str:
     """Return the first Node.js whose major version is at least `major`. Raise JobStepFailed if none is installed.
 
-    If all are older, return the first and log a warning, because most actions still work.
+    If all installed versions are older, return the first one and log a warning, because most actions still work.
     """
     selected = step.job.nodes
     if major not in selected:

@@ -106,7 +106,7 @@ def get_boolean_input(call: ActionCall, name: str, default: bool = False) -> boo
 
 
 def get_lenient_boolean_input(call: ActionCall, name: str, default: bool = False) -> bool:
-    """Parse a boolean input for the actions that treat every value except `true` as false."""
+    """Parse a boolean input, treating every value except `true` as false, as some actions do."""
     value = get_input(call, name)
     return value.lower() == "true" if value else default
 

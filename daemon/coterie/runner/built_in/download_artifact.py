@@ -57,8 +57,9 @@ async def _download(call: ActionCall) -> None:
 
 
 def _is_before_v5(ref: str) -> bool:
-    """Return whether `ref` is v4 or older, where even a single artifact gets a subdirectory unless requested by
-    name.
+    """Return whether `ref` is v4 or older.
+
+    In those versions, even a single artifact gets a subdirectory unless it is requested by name.
     """
     return _REFS_BEFORE_V5.fullmatch(ref) is not None
 

@@ -1,5 +1,6 @@
-"""Runs the helpers in `coterie.runner.job_helpers` as job processes, so that they access files with the job's
-privileges.
+"""Runs the helpers in `coterie.runner.job_helpers`.
+
+They run as job processes, so that they access files with the job's privileges.
 """
 
 import json

@@ -1,8 +1,7 @@
-"""`coterie/runner`: acts as a self-hosted runner for one GitHub, Gitea or Forgejo job, using the forge's runner
-program.
+"""`coterie/runner`: acts as a self-hosted runner for one GitHub, Gitea or Forgejo job.
 
-Only the daemon that polls the forge's job queue submits this action; user workflows do not. `secret` is a single-use
-runner registration.
+The action runs the forge's own runner program. Only the daemon that polls the forge's job queue submits this action;
+user workflows do not. The `secret` input is a single-use runner registration.
 """
 
 from typing import Final

@@ -18,7 +18,8 @@ T = TypeVar("T")
 async def set_up_tool(call: ActionCall, tool: str, *ranges: str) -> list[tuple[str, str]]:
     """Return the version and directory of the installation that matches each range. Raise ActionFailed on failure.
 
-    Executables are in the directory's `bin`. The last range comes first in the PATH of later steps.
+    Executables are in the directory's `bin`. The installation for the last range comes first in the PATH of later
+    steps.
     """
     installations = await _find_installations(call, tool, ranges, may_fetch=False)
     if not all(version for version, _ in installations):

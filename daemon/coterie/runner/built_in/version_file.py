@@ -46,10 +46,9 @@ def parse_tool_version(content: str, tool: str) -> str:
 
 
 def parse_node_version(content: str) -> str:
-    """Return the Node.js version in a `package.json`, `mise.toml`, `.nvmrc` or `.tool-versions`, or "" if there is
-    none.
+    """Return the Node.js version in a `package.json`, `mise.toml`, `.nvmrc` or `.tool-versions` file.
 
-    Source: actions/setup-node, src/util.ts.
+    Return "" if the file specifies no version. Source: actions/setup-node, src/util.ts.
     """
     if content.lstrip().startswith("{"):
         return _get_package_node_version(_parse_document(json.loads, content))

@@ -24,7 +24,7 @@ from coterie.sandbox.untrusted_files import remove_tree
 _REFERENCE: Final = re.compile(
     r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII
 )
-"""A valid image reference. Excludes options and local files, which Podman would also accept."""
+"""Matches a valid image reference. It excludes options and local files, which Podman would otherwise accept."""
 _HUB: Final = "docker.io"
 _HUB_KEY: Final = "https://index.docker.io/v1/"
 
@@ -76,9 +76,7 @@ class ContainerFactory:
             raise JobStepFailed(f"{client.engine}: {error}") from None
 
     def build_enforced_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
-        """Return the options for every container of the job. They go last, so that no other option can override
-        them.
-        """
+        """Return the options for every container of the job. Pass them last, so that no option can override them."""
         return [*self.rules.build_enforced_options(workflow_options), "--label", f"{OWNER_LABEL}={self.rules.owner}"]
 
     async def ensure_image(self, spec: ContainerSpec) -> str:

@@ -74,7 +74,10 @@ class JobContainers:
         self._services: ServiceContainers | None = None
 
     async def open(self) -> "ContainerFactory":
-        """Detect the engine and make the job's directories writable by any container user. Raise JobStepFailed."""
+        """Detect the engine and make the job's directories writable by any container user.
+
+        Raise JobStepFailed on failure.
+        """
         if self._factory is None:
             from coterie.runner.containers.factory import ContainerFactory
             from coterie.runner.containers.rules import ContainerRules
@@ -183,7 +186,7 @@ def make_world_writable(workspace: Workspace) -> None:
 
 
 async def restore_ownership(factory: "ContainerFactory") -> None:
-    """Change the owner of the job's files to the current user, so that files of container users can be deleted."""
+    """Make the current user the owner of the job's files, so that it can delete the files of container users."""
     engine, root = factory.client.engine, factory.rules.workspace.root
     if not os.geteuid():
         return

@@ -60,7 +60,7 @@ class ContainerRules:
                         f"container option '{name}' is not allowed because jobs are isolated ({self.level}). The "
                         "machine's owner can allow it with `isolation: host`."
                     )
-            # Container names are global, so two jobs could collide. A network alias is just as reachable.
+            # Container names are global, so two jobs could collide. A network alias gives the same hostname.
             return [re.sub("^--name(?==|$)", "--network-alias", argument) for argument in arguments]
         return arguments
 

@@ -102,9 +102,10 @@ class ExchangeDirectory:
 
     @contextmanager
     def consume(self, name: str) -> Generator[Path]:
-        """Yield a path that is pinned to the file a step left at `name`, and delete the file on exit.
+        """Yield a path to the file that a step left at `name`, and delete the file on exit.
 
-        Raise UnexpectedFile if it is not a regular file.
+        The path refers to the same file even if a step replaces `name`. Raise UnexpectedFile if the file is not a
+        regular file.
         """
         try:
             descriptor = os.open(name, _READ_FLAGS, dir_fd=self._dir_fd)

@@ -50,8 +50,9 @@ class FileHashes:
         return self._cache[key]
 
     async def evaluate(self, read: Callable[[], T]) -> T:
-        """Call `read`, computing the hashes that it needs. The cache is cleared first, because files may have
-        changed.
+        """Call `read`, computing the hashes that it needs.
+
+        The cache is cleared first, because files may have changed.
         """
         self._cache.clear()
         for _ in range(HASHES_MAX):

@@ -1,9 +1,9 @@
 """Emulates `sudo`, `apt-get` and `apt` in steps. GitHub's runners give steps root access, but this machine is shared.
 
 If the job has a writable overlay mount of the host, the commands work as usual. An unprivileged job becomes root in a
-user namespace, which has further users if the host user has subordinate IDs. Without an overlay, `sudo` runs the
-command as the job's user, who owns all of the job's files, and `apt-get install` only checks that the packages are
-installed.
+user namespace. That namespace has users other than root only if the host user has subordinate IDs. Without an overlay,
+`sudo` runs the command as the job's user, who owns all of the job's files, and `apt-get install` only checks that the
+packages are installed.
 
 This script is started by path and may use only the standard library.
 """
@@ -227,7 +227,10 @@ def strip_apt_options(arguments: list[str]) -> list[str]:
 
 
 def find_missing_packages(requested: list[str], installed: set[str]) -> list[str]:
-    """Return the packages in `requested` (in apt syntax) that are not installed. Package files are always included."""
+    """Return the packages in `requested` (in apt syntax) that are not installed.
+
+    Paths to package files always count as missing.
+    """
     return [
         package for package in requested if package.partition("=")[0].partition(":")[0].split("/")[0] not in installed
     ]

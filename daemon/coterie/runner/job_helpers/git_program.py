@@ -57,7 +57,7 @@ def to_ssh_url(url: str, user: str) -> str:
 
 
 def configure_ssh_key(git: Git, hosts: str, strict: bool, persist: bool) -> None:
-    """Configure git to use the SSH key, if any, and with `persist` also in later steps.
+    """Configure git to use the SSH key, if one was supplied. With `persist`, later steps also use the key.
 
     `hosts` holds additional known_hosts lines.
     """

@@ -69,7 +69,11 @@ class ActiveMapping:
 
 
 class PortMappingService:
-    """The network component for port mapping. Uses the first protocol that works, and retries all when it fails."""
+    """The network component for port mapping.
+
+    It uses the first protocol that works. If that protocol later fails, it tries the remaining protocols and then
+    starts over.
+    """
 
     def __init__(
         self,

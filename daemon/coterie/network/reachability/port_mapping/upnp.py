@@ -88,9 +88,8 @@ def _map_first_free_port(gateway: UPnP, port: int, external_ports: Sequence[int]
     for external_port in external_ports:
         error_name = _try_add_mapping(gateway, port, external_port, lifetime_s)
         if error_name == _ONLY_PERMANENT or error_name in _GENERIC_ERRORS:
-            error_name = _try_add_mapping(
-                gateway, port, external_port, 0
-            )  # Renewed and deleted like any other mapping.
+            # Request a permanent mapping instead. It is renewed and deleted like any other mapping.
+            error_name = _try_add_mapping(gateway, port, external_port, 0)
         if not error_name:
             return PortMapping(port, host, external_port, lifetime_s)
         if error_name not in _CONFLICT_ERRORS | _GENERIC_ERRORS:
