@@ -206,11 +206,7 @@ class FrameProtocol:
             self._connections.close_for_violation(link, str(error))
 
     def _admit_frame(self, link: Link, data: bytes) -> bool:
-        """Return whether to accept a frame.
-
-        A non-member may send a few frames, enough to present an invitation. If it sends more, it is disconnected and
-        temporarily banned.
-        """
+        """Allow a non-member a few frames, enough to present an invitation, and drop it if it sends more."""
         if self._is_member(link.peer):
             return True
         link.frames += 1
@@ -220,7 +216,7 @@ class FrameProtocol:
             and link.frame_bytes <= self._settings.non_member_bytes_max
         ):
             return True
-        self._counters.dropped["non-member frame limit exceeded"] += 1
+        self._counters.dropped["too much from a stranger"] += 1
         self._connections.drop(link.peer)
         return False
 
