@@ -65,13 +65,13 @@ ip_services:
   - https://checkip.amazonaws.com
   - https://icanhazip.com
   - https://ifconfig.me/ip
-# DNS server that resolves the hostnames in these addresses, such as 192.0.2.53. null: the system's resolver.
+# DNS server that resolves the hostnames in the addresses above. Example: 192.0.2.53. null: the system's resolver.
 dns_server: null
 
 # Jobs that this machine accepts
 
-# Additional `runs-on` labels of this machine. It always has self-hosted, its operating system (linux) and its CPU
-# architecture (x64 or arm64).
+# Additional `runs-on` labels of this machine. Every machine already has the label self-hosted and labels for its
+# operating system (linux) and CPU architecture (x64 or arm64).
 labels: []
 # Labels of GitHub-hosted runners whose jobs this machine also accepts. Remove them if steps written for those runners
 # would not work here. If the list contains ubuntu-24.04, a machine with an ARM CPU also accepts ubuntu-24.04-arm.
@@ -98,10 +98,10 @@ slots: null
 #     disk: 20GiB     # space for the member's events, source trees, plans, logs, artifacts and caches. Default: half of
 #                     # the available space (free at startup, plus what members already use), which leaves the other
 #                     # half for this machine and the other members
-#     queued: 2000    # tasks queued here at a time. The default is more than people submit, but still quick to sort
-#     running: 4      # tasks running at a time. Default: all slots, because other members' tasks go first anyway
+#     queued: 2000    # tasks queued here at a time. The default exceeds normal use but keeps sorting fast
+#     running: 4      # tasks running at a time. Default: all slots, as members with fewer running tasks go first
 # `allow` lists the repositories whose tagged workflows this daemon registers automatically when it finds them (see the
-# `github` setting). Default: none. An entry without @ and a branch or tag matches only the default branch.
+# `github` setting). Default: none. An entry that has no @BRANCH or @TAG suffix matches only the default branch.
 #   allow: [acme/app, acme/*@main, git.example.org/team/tool@*]
 policy: {}
 
@@ -138,10 +138,11 @@ grace_s: 10.0
 # bwrap: each job runs in its own namespaces, as with bubblewrap. Home directories and this daemon's data are hidden,
 #   and /tmp and the process list are private. Changes outside the workspace, such as those made by
 #   `sudo apt-get install`, are visible only to that job.
-# landlock: Landlock denies access to the same files. Other processes are visible. /tmp is not writable, but $TMPDIR is.
+# landlock: Landlock denies access to the files that bwrap hides. Other processes are visible. /tmp is not writable,
+#   but $TMPDIR is.
 # host: no sandbox. Each job has its own workspace, HOME and TMPDIR, and has all the privileges of the daemon's user.
-# walled: require a sandbox, either bwrap or otherwise landlock. If neither works, this machine accepts no jobs but
-#   otherwise operates normally. The log, `coterie status` and `coterie doctor` explain how to fix it.
+# walled: require a sandbox. Use bwrap, or fall back to landlock. If neither works, this machine accepts no jobs but
+#   otherwise operates normally. The log, `coterie status` and `coterie doctor` explain how to enable a sandbox.
 # This setting does not apply to `coterie: 1` files that `coterie workflow submit` sends directly to this daemon. Their
 # steps run as the daemon's user, because anyone who can submit them already has that user's privileges. With
 # --placement, their steps run as ordinary jobs and are isolated.
@@ -181,7 +182,7 @@ container_engine: auto
 # Minimum number of seconds between announcements (status messages to the other members). Changes within this interval
 # are batched into one announcement.
 announce_interval_s: 0.1
-# Seconds between synchronizations with a random member, which recover events that gossip did not deliver.
+# Seconds between synchronizations with a random member. Synchronization recovers events that gossip did not deliver.
 anti_entropy_interval_s: 30.0
 
 # IPFS
@@ -197,7 +198,7 @@ blob_readers: []
 repository_interval_s: 5.0
 
 # Integration with GitHub, Gitea and Forgejo (docs/github.md). One machine polls the repositories for the whole coterie.
-# Their tagged workflows run only if `allow` in `policy` lists the repository. The access token comes from GH_TOKEN or
+# A tagged workflow runs only if `allow` in `policy` lists its repository. The access token comes from GH_TOKEN or
 # `gh auth token`, and is never stored.
 #   owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
 #   interval_s: 60                                 # seconds between polls
@@ -256,13 +257,13 @@ engine_queue_max: 1000
 # Total resources that running steps can reserve, such as {cpu: 4, memory: 8GiB}. Other names define custom resources.
 # null: this machine's CPUs and memory.
 engine_resources: null
-# strict: results that were reported as complete survive a power failure. relaxed: they survive a daemon crash, but a
-# power failure may lose the last few steps, which then run again.
+# Durability of step results. strict: results that were reported as complete survive a power failure. relaxed: results
+# survive a daemon crash, but a power failure may lose the results of the last few steps, which then run again.
 engine_durability: strict
 # Number of days after which finished executions are deleted.
 engine_keep_days: 30.0
 # Maximum disk space in bytes for executions (4 GiB). Above the limit, the executions that finished earliest are
-# deleted. Their logs have a separate limit of the same size, above which the oldest logs are emptied.
+# deleted. Execution logs have a separate limit of the same size. Above that limit, the oldest logs are emptied.
 engine_keep_bytes: 4294967296
 # Endpoint for exporting traces with OTLP over HTTP, such as http://127.0.0.1:4318. Requires
 # `pip install 'coterie[otel]'`. An empty value disables the export.
