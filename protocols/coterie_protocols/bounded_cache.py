@@ -20,7 +20,7 @@ class BoundedCache(Generic[K, V]):
         self._max_entries = max_entries
         self._max_weight = max_weight
         self._lru = lru
-        self._entries: OrderedDict[K, V] = OrderedDict()  # next to be evicted first
+        self._entries: OrderedDict[K, V] = OrderedDict()  # in eviction order
         self._weights: dict[K, int] = {}  # only nonzero weights
         self.weight = 0
         """The total weight of all entries."""

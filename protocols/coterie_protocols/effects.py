@@ -94,7 +94,7 @@ class SaveGroupKey:
 class Aliases(NamedTuple):
     """The aliases of the coterie (see `membership.group_key`) that a peer uses.
 
-    It publishes and advertises itself under `published`, and listens under `subscribed`.
+    The peer publishes and advertises itself under `published`, and listens under `subscribed`.
     """
 
     published: tuple[str, ...]
@@ -238,7 +238,7 @@ class MembershipRejected:
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """Stop accepting new work (`on`) or resume, at the request of the member `by`.
+    """Stop accepting new work if `on` is true, or resume otherwise, at the request of the member `by`.
 
     If `persistent` is set, the setting survives a restart.
     """

@@ -8,8 +8,9 @@ class BadMessage(Exception):
 
 
 class UnknownKind(BadMessage):
-    """A message of a kind that only newer releases support. This is not a protocol violation; the message is
-    ignored.
+    """A message of a kind that only newer releases support.
+
+    The message is ignored and does not count as a protocol violation.
     """
 
 

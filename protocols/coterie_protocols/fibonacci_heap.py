@@ -22,8 +22,9 @@ V = TypeVar("V")
 
 
 class _Membership:
-    """A union-find element that identifies the heap that a node belongs to, so that a merge need not visit all
-    nodes.
+    """A union-find element that identifies the heap that a node belongs to.
+
+    The indirection lets two heaps merge without visiting every node.
     """
 
     __slots__ = ("merged_into",)
@@ -115,8 +116,9 @@ class FibonacciHeap(Generic[K, V]):
         self._remove_root(handle)
 
     def merge(self, other: "FibonacciHeap[K, V]") -> None:
-        """Move all items of `other` into this heap. Their handles stay valid. Raise ValueError if `other` is this
-        heap.
+        """Move all items of `other` into this heap. Their handles stay valid.
+
+        Raise ValueError if `other` is this heap.
         """
         if other is self:
             raise ValueError("cannot merge a heap with itself")

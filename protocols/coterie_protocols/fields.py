@@ -105,8 +105,9 @@ class Fields:
         return item
 
     def mapping(self, name: str, count_max: int, read: Callable[[object], T]) -> dict[str, T]:
-        """Return a map of at most `count_max` entries, each value converted by `read`. An absent field is an empty
-        map.
+        """Return a map of at most `count_max` entries, each value converted by `read`.
+
+        An absent field is an empty map.
         """
         value = self._map.get(name, {})
         if not isinstance(value, dict) or len(cast(dict[str, object], value)) > count_max:

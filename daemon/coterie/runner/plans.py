@@ -19,7 +19,7 @@ from coterie_protocols.workflow.task_specs import build_run_facts
 
 CACHED_MAX: Final = 16
 CACHED_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The maximum total serialized size of the cached plans. They take several times as much memory."""
+"""The maximum total serialized size of the cached plans. Decoded plans use several times as much memory."""
 
 
 @dataclass(slots=True)

@@ -109,8 +109,9 @@ class LocalRunner:
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
 
     def _load_values(self, task: StartTask, plan: CachedPlan) -> RunValues:
-        """Check the policy and return the task's secrets and variables. A gate task skips the policy and the
-        secrets.
+        """Check the policy and return the task's secrets and variables.
+
+        A gate task, which represents a job that is waiting for approval, skips the policy check and gets no secrets.
         """
         if task.gate:
             return RunValues(variables=plan.submission.variables)
@@ -120,8 +121,8 @@ class LocalRunner:
     def _enforce_policy(self, task: StartTask, plan: CachedPlan) -> None:
         """Check the policy against the plan, and raise DeniedByPolicy if the policy denies the task.
 
-        The claim relied on facts that the submitter declared. The submitter is not rechecked, because the clock proves
-        its identity.
+        This second check is needed because the claim relied on facts that the submitter declared. The submitter is not
+        rechecked, because the clock proves its identity.
         """
         plan_facts = plan.get_facts(task.placement)
         actions = (plan_facts.actions or {}).get(task.job, ())
@@ -162,7 +163,7 @@ class LocalRunner:
         [job] = workflow.jobs
         status, reason = job.outcome.status, job.outcome.reason
         if job.outcome.tolerated and isinstance(job.planned.continue_on_error, Expr):
-            # The coterie only sees a literal `continue-on-error`, so an expression is applied here.
+            # Other peers only see a literal `continue-on-error`, so an expression must be applied here.
             status, reason = "success", f"failure allowed by continue-on-error: {reason}"
         if len(job.outcome.outputs) > OUTPUTS_MAX:
             problem = (
@@ -176,7 +177,10 @@ class LocalRunner:
     def _expand(
         self, task: StartTask, workflow: WorkflowInstance, planned: Sequence[PlannedJob], observer: "_TaskObserver"
     ) -> TaskResult:
-        """Expand a deferred task's matrix. The result holds the matrix jobs that replace it, or why there are none."""
+        """Expand a deferred task's matrix.
+
+        The result holds the matrix jobs that replace the task, or the reason why there are none.
+        """
         placeholder, matrix_jobs = planned[0], tuple(planned)
         outcome = evaluate_job_condition(
             self._jobs.build_config(JobAttempt.from_task(task), workflow.submission), placeholder
@@ -290,7 +294,7 @@ class _TaskObserver:
         self.records.record(job.id, result)
 
     def on_job_finished(self, job: MatrixJob) -> None:
-        """Record the job's outcome for the clock."""
+        """Record the job's outcome, to be published in the Merkle clock."""
         outcome, now_ms = job.outcome, self._wall_ms()
         if outcome.status == "skipped":
             self.open_log(job).handle_line(f"Skipped: {outcome.reason}")
@@ -316,7 +320,7 @@ class _TaskObserver:
 
 
 def _select_represented_jobs(task: StartTask, planned: Sequence[PlannedJob]) -> Sequence[PlannedJob]:
-    """Return the matrix jobs that a placeholder task represents: all of them, or the one awaiting approval."""
+    """Return the matrix jobs that a placeholder task represents: the whole matrix, or the job awaiting approval."""
     if task.task == (planned[0].id if planned[0].deferred else format_placeholder_id(task.job)):
         return planned
     return [job for job in planned if task.task == format_placeholder_id(job.id)]

@@ -58,7 +58,7 @@ class OutputReader:
         self.is_closed = False
 
     async def read(self) -> None:
-        """Deliver lines until EOF. After a cancellation, it can be called again without losing any line."""
+        """Deliver lines until EOF. After a cancellation, this method can be called again without losing any line."""
         while not self.is_closed:
             try:
                 data = os.read(self._descriptor, READ_BYTES)

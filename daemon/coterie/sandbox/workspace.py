@@ -18,7 +18,10 @@ from coterie.system.disk import translate_disk_errors
 
 @dataclass(frozen=True, slots=True)
 class Workspace:
-    """The directories of one attempt. `files` holds scripts, environment files and the event; steps own the others."""
+    """The directories of one attempt.
+
+    `files` holds scripts, environment files and the event payload. The other directories belong to the steps.
+    """
 
     root: Path
 
@@ -29,7 +32,7 @@ class Workspace:
 
     @property
     def home(self) -> Path:
-        """HOME. It keeps a step's dotfiles temporary and separate from the user's."""
+        """HOME. A separate directory keeps a step's dotfiles temporary and apart from the user's dotfiles."""
         return self.root / "home"
 
     @property
@@ -62,7 +65,7 @@ class Workspaces:
     """An allocator of workspaces under `work_dir`, named 1, 2 and so on.
 
     Names are reused so that a job usually gets the same path as before, because tools key their caches by absolute
-    paths under HOME. They are short because the path of a socket under TMPDIR is limited to 107 bytes.
+    paths under HOME. The names are short because the path of a socket under TMPDIR is limited to 107 bytes.
     """
 
     def __init__(self, work_dir: Path) -> None:
@@ -120,9 +123,9 @@ TRASH_DIR: Final = "removed"
 
 
 class WorkspaceCleaner:
-    """A remover of workspaces. Large ones are removed in the background, if enabled, so that jobs need not wait.
+    """Removes workspaces. Within `run_in_background`, jobs do not wait for large workspaces to be removed.
 
-    With `leaves_large`, large workspaces are left in TRASH_DIR for a later process to remove.
+    If `leaves_large` is true, large workspaces are left in TRASH_DIR for a later process to remove.
     """
 
     def __init__(self, work_dir: Path, leaves_large: bool = False) -> None:
@@ -132,8 +135,9 @@ class WorkspaceCleaner:
 
     @asynccontextmanager
     async def run_in_background(self) -> AsyncGenerator[None]:
-        """Remove large workspaces in the background while the context is open, starting with those already in the
-        trash.
+        """Remove large workspaces in the background while the context is open.
+
+        Workspaces that are already in the trash are removed too.
         """
         async with trio.open_nursery() as nursery:
             self._background = nursery

@@ -64,7 +64,7 @@ from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX
 from coterie_protocols.workflow.tags import TAGS, strip_routing_tags
 
 SLOTS_MAX: Final = ANNOUNCED_CLAIMS_MAX
-"""The limit exists because each heartbeat lists the claims that it renews."""
+"""The maximum number of slots. It is limited because each heartbeat lists the claims that it renews."""
 ENGINE_STEPS_MAX: Final = 4096
 IPFS_NODES: Final = (
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN",
@@ -81,7 +81,10 @@ IP_SERVICES: Final = (
     "https://icanhazip.com",
     "https://ifconfig.me/ip",
 )
-"""Services with independent operators. The first two are the IPv4 and IPv6 endpoints of the same service."""
+"""Services that report this machine's public IP address, run by independent operators.
+
+The first two are the IPv4 and IPv6 endpoints of the same service.
+"""
 NETWORK_KEY_FILE: Final = "swarm.key"
 """The file name that Kubo uses."""
 _LOOPBACK: Final = re.compile(r"/ip4/127\.|/ip6/::1/")
@@ -201,7 +204,10 @@ class Settings(BaseSettings):
         return self.name if "name" in self.model_fields_set else None
 
     def list_offered_labels(self) -> tuple[str, ...]:
-        """Return the `runs-on` labels that this machine matches: its own, `stands_in_for`, `labels` and policy tags."""
+        """Return the `runs-on` labels that this machine matches.
+
+        These are the default labels, the `stands_in_for` and `labels` settings, and the policy's tags.
+        """
         tags = strip_routing_tags(tag for tag in self.policy.tags or () if tag in TAGS)
         # GitHub's ARM runners have separate labels.
         arm_labels = (f"{label}-arm" for label in self.stands_in_for if re.fullmatch(r"ubuntu-[\d.]+", label))
@@ -217,7 +223,7 @@ class Settings(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Use only arguments. `load_settings` merges the sources itself, so that errors can name their source."""
+        """Use only constructor arguments. `load_settings` merges the sources, so that errors can name their source."""
         return (init_settings,)
 
 
@@ -237,7 +243,10 @@ def load_settings(config: Path | None = None, overrides: Mapping[str, object] | 
 
 
 def find_setting_origins(config: Path | None = None) -> dict[str, str]:
-    """Return the variable, or file and line, that sets each non-default value. May raise UserError."""
+    """Return the origin of each non-default value: an environment variable, or a file and line.
+
+    Raise UserError if the settings file is unreadable or invalid.
+    """
     file = _load_settings_file(config)
     variables = {key: ENVIRONMENT_PREFIX + key.upper() for key in EnvSettingsSource(Settings)()}
     return {**{key: file.locate((key,)) for key in file.values}, **variables}

@@ -71,8 +71,9 @@ class HistoryFacts:
 
 @dataclass(frozen=True, slots=True)
 class AppendedHistory:
-    """The result of `append_history`: whether the pack includes the tree's files, and the paths skipped, with
-    reasons.
+    """The result of `append_history`.
+
+    `has_files` is true if the pack includes the tree's files. `skipped` lists the skipped paths, with reasons.
     """
 
     has_files: bool

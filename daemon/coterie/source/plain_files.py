@@ -1,4 +1,7 @@
-"""Adds a recorded tree's files to its tar file. They are read from git's object store, which has better locality."""
+"""Adds a recorded tree's files to its tar file.
+
+The files are read from git's object store, which has better locality than the work tree.
+"""
 
 import os
 import tarfile
@@ -26,8 +29,9 @@ _CONVERTED_PATHSPECS: Final = (LFS_PATHSPEC, ":(attr:eol=crlf)")
 
 
 class _File(NamedTuple):
-    """A file or symlink, named by its path in the top-level tree. `disk_path` is set if git's blob has other
-    content.
+    """A file or symlink, named by its path in the top-level tree.
+
+    `disk_path` is set if the content on disk differs from git's blob.
     """
 
     name: str

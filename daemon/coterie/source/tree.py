@@ -39,9 +39,9 @@ class PackResult:
 def pack_for_run(root: Path, out: Path, workflows: str, for_others: bool) -> tuple[str, ...]:
     """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
 
-    `workflows` is the source of the run's workflows. Content that git has is normally stored only in the git pack. With
-    `for_others`, or if actions are referenced as `$/path`, it is also stored as plain files, the only form that older
-    releases read. Raise UserError on failure.
+    `workflows` is the source of the run's workflows. Content that git has is normally stored only in the git pack. If
+    `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, the only
+    form that older releases read. Raise UserError on failure.
     """
     sources = [*collect_workflow_sources(root, workflows)]
     steps_fetch = has_fetch_steps(sources)
@@ -155,7 +155,8 @@ def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
 def list_source_files(root: Path) -> Iterator[str]:
     """Yield the paths of a source tree's files. In a git work tree, skip ignored files.
 
-    Outside git, yield the directory of a Python virtual environment but not its files, because it cannot be relocated.
+    Outside git, yield the directory of a Python virtual environment but not its files, because a virtual environment
+    cannot be relocated.
     """
     if run_git_if_repository(root, "rev-parse", "--is-inside-work-tree") is not None:
         yield from _list_git_files(root, "", SUBMODULE_DEPTH_MAX)

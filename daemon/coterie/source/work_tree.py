@@ -55,8 +55,9 @@ class WorkTreeRecorder:
         return {"GIT_OBJECT_DIRECTORY": str(self._staging_dir), "GIT_ALTERNATE_OBJECT_DIRECTORIES": stores}
 
     def record(self, directory: Path, commit: str, prefix: str = "", depth_max: int = SUBMODULE_DEPTH_MAX) -> WorkTree:
-        """Record the work tree in `directory`, whose path in the top-level tree is `prefix`. Raise UserError on
-        failure.
+        """Record the work tree in `directory`, whose path in the top-level tree is `prefix`.
+
+        Raise UserError on failure.
         """
         self._object_dirs.append(_resolve_git_path(directory, "objects"))
         self._indexes += 1
@@ -80,8 +81,9 @@ class WorkTreeRecorder:
         )
 
     def _list_changed(self, directory: Path, environment: Mapping[str, str], prefix: str) -> Iterator[str]:
-        """Yield the paths that differ from the index. Unreadable paths are skipped, so their indexed version is
-        used.
+        """Yield the paths that differ from the index.
+
+        Unreadable paths are skipped, so their indexed version is used.
         """
         changed = query_work_tree(
             directory, environment, "diff-files", "--name-only", "--ignore-submodules=dirty", "-z"
@@ -136,7 +138,7 @@ def parse_gitlinks(output: str) -> Iterator[str]:
 
 
 def _inspect_path(path: Path) -> tuple[str, int]:
-    """Return the reason why git cannot add `path`, or an empty string, and its size."""
+    """Return the reason why git cannot add `path` (empty if git can add it), and the file's size."""
     try:
         status = path.lstat()
     except (FileNotFoundError, NotADirectoryError):

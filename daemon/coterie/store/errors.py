@@ -19,8 +19,9 @@ class StoreFailed(UserError):
 
 @contextmanager
 def translate_store_errors(path: Path) -> Generator[None, None, None]:
-    """Convert errors caused by the disk, the file or another program to StoreFailed. Let programming errors
-    propagate.
+    """Convert errors caused by the disk, the file or another program to StoreFailed.
+
+    Programming errors propagate unchanged.
     """
     try:
         yield

@@ -1,7 +1,7 @@
-"""Compresses stored events with a preset dictionary. Half of an event is common keys, the author and the coterie ID.
+"""Compresses stored events with a preset dictionary.
 
-An event can only be decompressed with exactly the same dictionary, so the dictionary must never change. A new one would
-need a new marker byte.
+About half of an event consists of common keys, the author and the coterie ID. An event can only be decompressed with
+exactly the same dictionary, so the dictionary must never change. A new dictionary would need a new marker byte.
 """
 
 import zlib

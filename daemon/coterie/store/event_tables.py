@@ -19,7 +19,7 @@ from coterie_protocols.encoding import Cid, event_cid_from_digest, get_event_dig
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 
-HEADERS_MAX: Final = 1_024  # cached headers, the most recently stored or read; about 1 KB each
+HEADERS_MAX: Final = 1_024  # the most recently stored or read headers are cached; about 1 KB each
 REPLAY_ROWS: Final = 256
 _LAST_DIGEST: Final = b"\xff" * 32
 
@@ -123,7 +123,8 @@ class EventTables:
     def _continue_after_gap(self, header: Header, tips: dict[Cid, _ChainTip]) -> int:
         """Return the chain for an event whose predecessors were pruned.
 
-        This is the author's chain that ends closest before the event, or a new chain if none ends before it.
+        Use the author's chain whose last event most closely precedes this event. If no chain ends before this event,
+        create a new chain.
         """
         author_tips = [(end.seq, cid) for cid, end in tips.items() if end.author == header.author]
         if not author_tips or self._is_stored(cast(Cid, header.prev)):
@@ -205,10 +206,11 @@ class EventTables:
                 yield position, digest, self._decompress(chain, data)
 
     def read_missing(self, have: ShortFrontier, after: int, bytes_max: int) -> tuple[int, list[bytes]]:
-        """Return the position to resume from and the next events that `have` does not cover, or no events at the end.
+        """Return the position to resume from, and the next batch of events that `have` does not cover.
 
-        The batch has at most `bytes_max` bytes, but at least one event if any remains. For the rules, see
-        `coterie.store.coverage`. The time is O(chains + result), regardless of how many events are stored or covered.
+        The batch is empty if no such events remain. Otherwise it has at least one event and, if it has several, at most
+        `bytes_max` bytes. For the rules, see `coterie.store.coverage`. The time is O(chains + result), regardless of
+        how many events are stored or covered.
         """
         with translate_store_errors(self._file.path), ExitStack() as cursors:
             chains = self._load_chains()

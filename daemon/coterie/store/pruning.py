@@ -48,7 +48,7 @@ class PrunableEventTables(EventTables):
     def prune(self, seqs: Mapping[PeerId, int], lasts: Callable[[Event], bool]) -> Iterator[list[Event]]:
         """Delete each author's events up to the sequence number in `seqs`.
 
-        Chain tips, fork points, and events for which the predicate returns True are retained. Each step is one short
+        Chain tips, fork points, and events for which `lasts` returns True are retained. Each step is one short
         transaction and yields the deleted events. The iteration stops if the log is replaced.
         """
         generation = self._generation

@@ -19,8 +19,9 @@ PROBLEMS_MAX: Final = 20
 CHECKPOINTS_KEY: Final = "checkpoints"
 PARTIAL_SNAPSHOT_KEY: Final = "excerpt"
 STAGING_BUFFER_BYTES_MAX: Final = 1_000_000
-"""The staged bytes per commit: about 2,000 events, or 100 ms. Batching helps because a commit rewrites most of the
-index.
+"""The number of staged bytes per commit: about 2,000 events, or 100 ms of work.
+
+Batching helps because each commit rewrites most of the index.
 """
 _STAGING_PREFIX: Final = "aside_"
 _CREATE_STAGING_TABLES: Final = f"""
@@ -41,9 +42,9 @@ CREATE TABLE {_STAGING_PREFIX}event (
 """
 """The same schema as in the migrations. The index is unnamed, so that the tables can be renamed into place."""
 _POSITION_GAP: Final = 1_000_000
-"""The gap between the last live position and the first staged one.
+"""The gap between the last live position and the first staged position.
 
-It exceeds the number of events that can arrive during a log replacement, so a reader that resumes from a position
+The gap exceeds the number of events that can arrive during a log replacement, so a reader that resumes from a position
 misses nothing.
 """
 

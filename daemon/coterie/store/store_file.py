@@ -24,7 +24,8 @@ class StoreFile:
         self.connection = open_database(path)
         self.connection.execute("PRAGMA secure_delete = FAST")  # ON would write every deleted page again
         if self.fetch_int("PRAGMA auto_vacuum") != _INCREMENTAL and self._count_free_pages() > FULL_VACUUM_PAGES_MIN:
-            self.connection.executescript("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # from an older release
+            # The file was created by an older release.
+            self.connection.executescript("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")
 
     def fetch_all(self, sql: str, *values: object) -> list[tuple[Any, ...]]:
         with translate_store_errors(self.path):
@@ -56,7 +57,7 @@ class StoreFile:
 
     @contextmanager
     def without_fsync(self) -> Generator[None]:
-        """Skip the fsync on commits. A power failure can undo them until a later normal commit makes them durable."""
+        """Skip the fsync on commits. A power failure can undo these commits until a later commit is fsynced."""
         self.connection.execute("PRAGMA synchronous = NORMAL")
         try:
             yield

@@ -1,4 +1,7 @@
-"""Change notifications. Repeated changes are coalesced, so a slow watcher blocks no one and still sees the latest."""
+"""Change notifications.
+
+Repeated changes are coalesced, so a slow watcher never blocks the sender and still sees the latest changes.
+"""
 
 from collections.abc import AsyncIterator, Generator, Iterable
 from contextlib import contextmanager

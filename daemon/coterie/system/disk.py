@@ -98,8 +98,9 @@ def make_private_dir(path: Path) -> None:
 
 
 def write_file_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Write a file atomically: write and fsync a temporary file, rename it, and fsync the directory. Raise
-    DiskFailed.
+    """Write a file atomically: write and fsync a temporary file, rename it, and fsync the directory.
+
+    Raise DiskFailed on failure.
     """
     temp_path = path.with_name(f".{path.name}.{os.getpid()}")
     with translate_disk_errors(path):
@@ -130,7 +131,7 @@ class NewerFormat(UserError):
 
 
 def record_version(data_dir: Path) -> None:
-    """Record that this version uses the data directory and could read all of it. Raise DiskFailed on failure."""
+    """Record that this version of Coterie has successfully opened the data directory. Raise DiskFailed on failure."""
     if _read_recorded_version(data_dir) != (installed := _get_installed_version()):
         write_file_durably(data_dir / VERSION_FILE, f"{installed}\n".encode())
 

@@ -63,8 +63,8 @@ def get_user_socket(environ: Mapping[str, str] = os.environ) -> Path:
 def list_client_sockets(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
     """Return the sockets that a client should try, in order.
 
-    This is only `explicit` or COTERIE_SOCKET if either is set. Otherwise it is the socket from the settings file,
-    followed by the defaults.
+    If `explicit` or COTERIE_SOCKET is set, return only that socket. Otherwise, return the socket from the settings
+    file, followed by the defaults.
     """
     if explicit is not None:
         return (explicit,)

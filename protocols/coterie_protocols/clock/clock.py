@@ -1,9 +1,11 @@
 """The Merkle clock: all accepted events in causal order.
 
 All code that modifies the clock is in this module. An event is pending until its parents and its author's previous
-event have been inserted. This module also decides who may write events at all, because that depends only on an event
-and its ancestors: an author's first event (its entry) must be the genesis, or contain a `join` whose certificate was
-signed by a peer that one of the event's parents made an admin.
+event have been inserted.
+
+This module also decides who may write events at all, because that depends only on an event and its ancestors. An
+author's first event is called its entry. An entry must be the genesis or contain a `join`. The certificate of the
+`join` must be signed by an admin, and the entry that made the signer an admin must be a parent of the new entry.
 """
 
 from collections import Counter
@@ -34,8 +36,10 @@ from coterie_protocols.identity import PeerId, SigningKey
 
 RECENT_MAX: Final = 8192
 LAMPORT_GAP_MAX: Final = 2**20
-"""The maximum by which an event may exceed the greatest known Lamport time if its parents may have been pruned. This
-prevents a peer from exhausting the range of Lamport times.
+"""The maximum amount by which an event's Lamport time may exceed the greatest known Lamport time.
+
+The limit applies if the event's parents may have been pruned. It prevents a peer from exhausting the range of Lamport
+times.
 """
 _FINGERPRINT_MODULUS: Final = 2**256
 
@@ -80,7 +84,7 @@ class Clock:
         self.count = 0
         self.bytes_by_author: Counter[PeerId] = Counter()
         self.forks: dict[PeerId, int] = {}
-        self.entries: dict[PeerId, dict[Cid, bool]] = {}  # author -> entry CID -> whether it made an admin
+        self.entries: dict[PeerId, dict[Cid, bool]] = {}  # author -> entry CID -> whether it grants the admin role
         self._branches: dict[Cid, list[Cid]] = {}  # tip -> the forked part of its log, newest first
         self._store = store
         self._recent: dict[Cid, Header] = {}
@@ -94,12 +98,14 @@ class Clock:
         """A predicate that is true for events that have no effect because their author had been removed."""
         self.horizon = Horizon()
         self.checkpoint_lamport = 0
-        """The greatest Lamport time below the horizon of any known checkpoint. Other peers may have pruned events up to
-        this time, and then omit them from their responses.
+        """The greatest Lamport time below the horizon of any known checkpoint.
+
+        Other peers may have pruned the events up to this time, in which case their responses omit those events.
         """
         self.partial_snapshot: PartialSnapshot | None = None
-        """The partial snapshot, or None once this peer has the full clock. Events below the snapshot have not been
-        received yet, as opposed to having been pruned.
+        """The partial snapshot, or None once this peer has the full clock.
+
+        Events below the snapshot were not pruned: this peer has not received them yet.
         """
         self.accepts_below_horizon = False
         """Whether events below the horizon are accepted. True only while a member is transferring its full clock."""
@@ -108,8 +114,9 @@ class Clock:
         self._greatest_lamport = 0
         self._missing_parents: set[Cid] = set()
         self.order_changed = False
-        """Whether an event arrived that was assumed to be pruned. If so, the causal order of other events may have
-        changed.
+        """Whether an event arrived after it was assumed to be pruned.
+
+        If so, the causal order of other events may have changed.
         """
 
     @property
@@ -119,8 +126,9 @@ class Clock:
 
     @property
     def eligible_heads(self) -> tuple[Header, ...]:
-        """The heads to use as parents of new events. Events that an author wrote after its removal are excluded, unless
-        there are no other heads.
+        """The heads to use as parents of new events.
+
+        Events that an author wrote after being removed are excluded, unless there are no other heads.
         """
         heads = self.heads
         return tuple(head for head in heads if not self.is_after_removal(head)) or heads
@@ -246,7 +254,7 @@ class Clock:
     def _find_heads_above_horizon(self) -> dict[Cid, Header]:
         """Return the heads above the horizon.
 
-        If there are none, a branch below the horizon descends from the real heads, so search among its ancestors.
+        If all current heads are below the horizon, they descend from the real heads, so search their ancestors.
         """
         heads = self._heads
         while heads:
@@ -502,8 +510,10 @@ class Clock:
         )
 
     def precedes(self, older: Header, newer: Header) -> bool:
-        """Like `is_ancestor`, except that an event below the horizon precedes all events with a greater Lamport
-        time.
+        """Return whether `older` precedes `newer`.
+
+        The result is that of `is_ancestor`, except that an event below the horizon precedes all events with a greater
+        Lamport time.
         """
         if self.horizon.covers(older):
             return older.lamport < newer.lamport

@@ -25,7 +25,10 @@ from coterie_protocols.identity import PeerId
 
 
 def has_permanent_op(ops: Iterable[Op]) -> bool:
-    """Return whether any op affects membership or a non-shared registered workflow. Such events are never pruned."""
+    """Return whether any op affects membership or a non-shared registered workflow.
+
+    Events that contain such an op are never pruned.
+    """
     return any(
         isinstance(op, Rules | Remove | SetRoles | SetSuccessor | RecoveryKey)
         or (isinstance(op, Register | Unregister) and not op.shared)
@@ -67,7 +70,9 @@ class Horizon:
         return seq <= self.seqs.get(author, 0)
 
     def covers(self, event: Header) -> bool:
-        """Return whether an event is below the horizon. An entry never is, because it establishes membership."""
+        """Return whether an event is below the horizon. Entries are never below it, because they establish
+        membership.
+        """
         return event.prev is not None and self.covers_seq(event.author, event.seq)
 
     def includes(self, checkpoint: Checkpoint) -> bool:
@@ -77,7 +82,8 @@ class Horizon:
     def is_ahead_of(self, have: ShortFrontier) -> bool:
         """Return whether a peer with the frontier `have` lacks events below the horizon.
 
-        A frontier of the maximum size omits the authors with the fewest events, so those are assumed to be complete.
+        A frontier of the maximum size omits the authors with the fewest events. The peer is assumed to have all events
+        of the omitted authors.
         """
         remote_seqs = {tip.author: tip.seq for tip in have}
         omitted_seq = SEQ_MAX if len(have) == AUTHORS_MAX else 0

@@ -1,7 +1,8 @@
-"""Splitting of a checkpoint's horizon that has too many authors (including former members) for one event.
+"""Splits a checkpoint's horizon into parts if it has too many authors (including former members) for one event.
 
 Each part is written as a separate op, and the checkpoint that follows lists the parts by hash. The parts are in the
-checkpoint's causal past, so every peer that has the checkpoint has all of them. A partial horizon is never applied.
+checkpoint's causal past, so every peer that has the checkpoint also has all its parts. A partial horizon is never
+applied.
 """
 
 import hashlib

@@ -1,6 +1,7 @@
 """Size limits for the ops that this peer writes.
 
-All peers check these limits. A peer that rejected one event would also reject the rest of this peer's log.
+All peers check these limits. If another peer rejected one of this peer's events, it would also reject all later events
+in this peer's log.
 """
 
 from collections.abc import Iterable, Iterator
@@ -35,8 +36,8 @@ def find_op_error(op: Op) -> str:
 def fit_to_limits(op: Op) -> Op:
     """Shorten an op until it fits. A result that cannot fit is replaced by a failure that explains why.
 
-    If the result of a whole run has too many jobs, report only the unsuccessful jobs, or none if those do not fit
-    either. If the `consumed` map of a claim does not fit, omit it.
+    If the result of a whole run has too many job reports, keep only the reports of unsuccessful jobs. If the result is
+    still too large, drop all job reports. If the `consumed` map of a claim does not fit, omit the map.
     """
     match op:
         case Release() | Cancel():

@@ -137,15 +137,16 @@ class SetRoles:
 
 @dataclass(frozen=True, slots=True)
 class SetSuccessor:
-    """An admin's choice of the member that ranks directly after it."""
+    """An admin's choice of the member that ranks directly after that admin."""
 
     member: PeerId
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryKey:
-    """An admin's declaration that a peer that joins with the invitation key `invite` ranks directly before the
-    admin.
+    """An admin's declaration of a recovery key.
+
+    A peer that joins with the invitation key `invite` ranks directly before the admin.
     """
 
     invite: PeerId

@@ -61,8 +61,9 @@ class TriggerKey:
 class Rerun:
     """A reference to the run that a submission repeats. `attempt` counts from the first run of the series.
 
-    With `failed`, only unsuccessful tasks are executed again. With `job` (a job key or a task id), only that job is. In
-    both cases their dependents are included. All other tasks keep their results (see `reruns`).
+    If `failed` is set, only unsuccessful tasks are executed again. If `job` is set to a job key or a task id, only that
+    job is executed again. In both cases, dependent tasks are executed again too. All other tasks keep their results
+    (see `reruns`).
     """
 
     run: RunId
@@ -89,8 +90,9 @@ class RunFacts:
 
 @dataclass(frozen=True, slots=True)
 class Submit:
-    """The submission of a run. `plan` and `source` are blobs. `priority` ranges from 1.0 (critical) to 6.0 and
-    above.
+    """The submission of a run.
+
+    `plan` and `source` are blobs. `priority` ranges from 1.0 (critical) to 6.0 and above.
     """
 
     workflow: str

@@ -109,7 +109,10 @@ class _AdminEvaluator:
         return {peer: self._admins.get(peer) or self._compute_history(peer) for peer in self._ranking}
 
     def _evaluate_in_order(self, peer: PeerId) -> None:
-        """Evaluate the peers that joined with `peer`'s recovery keys, then `peer`, each followed by its successor."""
+        """Evaluate the peers that joined with the recovery keys of `peer`, and then `peer` itself.
+
+        Each evaluated peer is immediately followed by its successor, if it has one.
+        """
         stack, expanded = [peer], set[PeerId]()
         while stack:
             current = stack[-1]

@@ -36,7 +36,7 @@ def list_program_dirs(extra_globs: Iterable[str], home: str) -> list[str]:
 
 
 def query_program(*command: str) -> str:
-    """Return a program's stdout and stderr, or "" if it fails, as a shim without an installed version does."""
+    """Return a program's stdout and stderr, or "" if it fails (for example, a shim with no installed version)."""
     try:
         process = subprocess.run(command, capture_output=True, text=True, timeout=QUERY_S_MAX, check=False)
     except (OSError, subprocess.TimeoutExpired):

@@ -26,10 +26,10 @@ DOWNLOADED_PYTHONS_DIR: Final = "fetched-pythons"
 def set_up_python(
     ranges: list[str], home: str, tools: str, pip: str, packages: str, may_fetch: bool = True
 ) -> dict[str, object]:
-    """Create an environment for the newest Python in each range. The last one comes first in PATH.
+    """Create an environment for the newest Python in each range. The last environment comes first in PATH.
 
-    The last environment gets the requested `pip` version and `packages`, which are arguments for `pip install`. Return
-    an empty response if a download is needed and `may_fetch` is false.
+    The requested `pip` version and `packages` (arguments for `pip install`) are installed in the last environment.
+    Return an empty response if a download is needed and `may_fetch` is false.
     """
     programs = find_local_pythons(home)
     local_matches = [_find_newest(programs, range_) for range_ in ranges]
@@ -137,7 +137,7 @@ def fetch_python(range_: str, tools: Path) -> str:
 def set_up_uv(range_: str, home: str, tools: str, venv: str) -> dict[str, str]:
     """Set up uv. Return its `version`, its installation directory, and a directory of links to the local `pythons`.
 
-    If `venv` is not empty, create a virtual environment there.
+    If `venv` is not empty, create a virtual environment at that path.
     """
     links = Path(tools, "pythons")
     links.mkdir(exist_ok=True)

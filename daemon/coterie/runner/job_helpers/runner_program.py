@@ -20,13 +20,16 @@ _PROGRAMS: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     "gitea": {"gitea-runner": ("daemon",), "act_runner": ("daemon",)},
     "forgejo": {"forgejo-runner": ("one-job", "--wait")},
 }
-"""The other forges' programs and their arguments for running one job. Gitea's registration sets that mode."""
+"""The runner programs of Gitea and Forgejo, and the arguments that make them run a single job.
+
+For Gitea, the registration selects single-job mode.
+"""
 
 
 def format_runner_label(kind: str) -> str:
     """Return the label of machines that have a forge's runner program.
 
-    The label contains a slash, which labels in the settings cannot.
+    The label contains a slash, which is not allowed in user-configured labels.
     """
     return f"coterie/{kind}-runner"
 

@@ -40,7 +40,7 @@ def import_pack(git: Git, pack: Path, shallow: Iterable[str]) -> None:
 
 
 def import_refs(git: Git, commit: str, refs: Mapping[str, str], shallow: Iterable[str], depth: int) -> None:
-    """Create the refs. If `depth` is not 0, limit their history and that of `commit` to that many commits."""
+    """Create the refs. If `depth` is not 0, limit the history of the refs and of `commit` to `depth` commits."""
     lines = "".join(f"create {name} {id_}\n" for name, id_ in refs.items())
     git.run("update-ref", "--stdin", stdin=lines)
     if depth:
@@ -124,7 +124,10 @@ def check_out_submodules(git: Git, refs: Mapping[str, str], shallow: Iterable[st
 
 
 def update_submodules(git: Git, names: Iterable[str], depth: int, mode: str) -> None:
-    """Fetch the named submodules, or all, from their URLs in `.gitmodules`. Raise UserError on failure."""
+    """Fetch submodules from their URLs in `.gitmodules`. An empty `names` selects all submodules.
+
+    Raise UserError on failure.
+    """
     recursive = ["--recursive"] if mode == "recursive" else []
     shallow = [f"--depth={depth}"] if depth else []
     git.run("submodule", "sync", *recursive)

@@ -20,8 +20,9 @@ Newer Node.js versions use the host's npm.
 
 
 def fetch_node(range_: str, tools: Path) -> tuple[str, Path]:
-    """Download Node.js and return its version and directory, in the layout of nodejs.org. Raise UserError on
-    failure.
+    """Download Node.js and return its version and directory. The directory has the layout of a nodejs.org release.
+
+    Raise UserError on failure.
     """
     name = f"node-linux-{_ARCHITECTURES.get(platform.machine(), platform.machine())}"
     tools.mkdir(parents=True, exist_ok=True)

@@ -114,8 +114,8 @@ _STATUS_PHRASES: Final[Mapping[Status, str]] = {
 class JobRunner:
     """Runs jobs under `work_dir`.
 
-    With `leaves_large`, large workspaces are left for a later process to remove. `probe_cache` stores the result of the
-    isolation probe.
+    If `leaves_large` is true, large workspaces are left for a later process to remove. `probe_cache` stores the result
+    of the isolation probe.
     """
 
     def __init__(
@@ -153,7 +153,7 @@ class JobRunner:
                 nursery.cancel_scope.cancel()
 
     async def clean(self) -> None:
-        """Remove the files that jobs of an earlier process left behind. Large ones are removed during `prepare`."""
+        """Remove the files that jobs of an earlier process left behind. Large trees are removed during `prepare`."""
         for leftover in self._work_dir.iterdir():
             await self._removal.remove_leftover(leftover)
 
@@ -301,8 +301,8 @@ def _open_toolkit_service(
 ) -> "AbstractAsyncContextManager[ToolkitService | None]":
     """Return the context manager of the toolkit service, or a null context if no action can use the service.
 
-    Its directory is next to the workspace, so the job can write to it only through the service. Uploads have a separate
-    quota equal to the job's disk limit.
+    The service's directory is next to the workspace, so the job can write to it only through the service. Uploads have
+    a separate quota equal to the job's disk limit.
     """
     if not any(step.uses and may_use_toolkit(step.uses, settings.actions) for step in request.job.steps):
         return nullcontext()

@@ -68,7 +68,10 @@ class FileLogs:
         return [f"{run}/{path.name}"]
 
     def forget_old(self, since_s: float, until_s: float) -> list[str]:
-        """Delete the logs last modified between two Unix times and return their relative paths. Raise DiskFailed."""
+        """Delete the logs last modified between two Unix times and return their relative paths.
+
+        Raise DiskFailed on failure.
+        """
         removed: list[str] = []
         with translate_disk_errors(self._directory):
             for directory in map(self._directory.joinpath, self.runs()):
@@ -95,7 +98,7 @@ class FileLogs:
         with path.open("rb", buffering=0) as file:
             file.seek(resolve_log_offset(path.stat().st_size, offset))
             while True:
-                # Get the event before reading, so that any later write sets it.
+                # Get the event before reading, so that any later write sets the event.
                 changed = live.changed if live is not None else None
                 closed = live is None or live.closed
                 if live is not None:

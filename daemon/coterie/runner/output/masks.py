@@ -20,7 +20,10 @@ from coterie.ports.tasks import LogWriter
 from coterie.runner.output.secret_encodings import Margin, iter_encodings
 
 MASKS_MAX: Final = 200_000
-"""The maximum number of encodings; a 50-line private key has about 500. Beyond this, all output is masked."""
+"""The maximum number of encodings. If it is exceeded, all output is masked.
+
+For comparison, a 50-line private key has about 500 encodings.
+"""
 PREFIX_CHARS: Final = 16
 """The length of the prefixes in the automaton. Indexing whole values would make it as large as the secrets."""
 COMPARED_CHARS_MAX: Final = 64 * 1024 * 1024
@@ -169,7 +172,11 @@ class Masker:
         self._lookahead = max(self._lookahead, len(text) + sum(margin))
 
     def _add_finder(self, prefixes: list[str]) -> None:
-        """Add an automaton, merging smaller ones into it so that there are few and each is rarely rebuilt."""
+        """Add an automaton for `prefixes`.
+
+        Smaller automata are merged into the new one, which keeps both the number of automata and the number of rebuilds
+        low.
+        """
         finders = list(self._finders)
         while finders and len(finders[-1].prefixes) <= min(2 * len(prefixes), PREFIXES_MAX - len(prefixes)):
             prefixes = [*finders.pop().prefixes, *prefixes]
@@ -238,7 +245,7 @@ def _merge_all(ranges: Iterable[Range]) -> list[Range]:
 
 
 def _merge(ranges: list[Range], start: int, end: int) -> None:
-    """Add a range. Because of its margin, it may start before the last ranges."""
+    """Add a range and merge any overlaps. Because of its margin, the new range may start before earlier ranges."""
     while ranges and start <= ranges[-1][1]:
         last = ranges.pop()
         start, end = min(start, last[0]), max(end, last[1])

@@ -16,10 +16,10 @@ from coterie_protocols.scheduling.step_records import LEVELS, Annotation
 
 MATCHERS_MAX: Final = 100
 MATCH_S_MAX: Final = 0.1
-"""The time budget for all matchers on one line. A failure is counted against the matcher that is running when the
-budget expires.
+"""The time budget for all matchers on one line.
 
-No further matcher starts after half of the budget, so that none is penalized for the time that others used.
+When the budget expires, a failure is counted against the matcher that is running. No matcher starts after half of the
+budget is used, so a matcher is not penalized for the time that other matchers used.
 """
 _MATCH_S_MIN: Final = 0.001
 FAILURES_MAX: Final = 3

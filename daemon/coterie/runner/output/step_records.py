@@ -1,7 +1,7 @@
 """Annotations (errors, warnings and notices) and the step records that outlive the log.
 
-`status`, `summary` and tools read the records. Source: actions/runner, src/Runner.Worker/ExecutionContext.cs (AddIssue)
-and ActionCommandManager.cs (ValidateLinesAndColumns).
+The `status` and `summary` commands and other tools read the records. Source: actions/runner,
+src/Runner.Worker/ExecutionContext.cs (AddIssue) and ActionCommandManager.cs (ValidateLinesAndColumns).
 """
 
 from collections.abc import Callable, Mapping
@@ -129,7 +129,10 @@ class StepOutput:
 
 
 SUMMARIES_CHARS_MAX: Final = 12 * 1024 * 1024
-"""The maximum total length of a task's summaries, which bounds the document's size. GitHub shows 20 per job."""
+"""The maximum total length of a task's summaries, which bounds the size of its serialized step records.
+
+For comparison, GitHub shows 20 summaries per job.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +173,7 @@ class StepRecords:
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.long_outputs: dict[str, Mapping[str, str]] = {}
-        """The outputs that are too long for the clock, by job."""
+        """The outputs that are too long to store in the Merkle clock, by job."""
         self._wall_ms = wall_ms
         self._jobs: dict[str, list[StepRecord]] = {}
         self._pending: dict[str, _PendingRecord] = {}

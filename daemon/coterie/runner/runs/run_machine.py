@@ -24,7 +24,7 @@ CALL_DEPTH_MAX: Final = 10
 
 
 class JobDriver(Protocol):
-    """The operations that the state machine delegates. They must not call back into it before returning."""
+    """The operations that the state machine delegates. They must not call the state machine before they return."""
 
     def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
         """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
@@ -43,11 +43,11 @@ class JobDriver(Protocol):
         ...
 
     def start(self, job: MatrixJob) -> None:
-        """Start the job. The driver must call `RunMachine.finish_job` when it finishes."""
+        """Start the job. The driver must call `RunMachine.finish_job` when the job finishes."""
         ...
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:
-        """Cancel a running job. The driver must call `RunMachine.finish_job` after its `always()` steps."""
+        """Cancel a running job. The driver must call `RunMachine.finish_job` after the job's `always()` steps."""
         ...
 
     def on_job_finished(self, job: MatrixJob) -> None:

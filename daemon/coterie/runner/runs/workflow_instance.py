@@ -15,7 +15,7 @@ from coterie_protocols.workflow.secret_usage import ScopedValues, resolve_for_en
 NAME_SEPARATOR = " / "
 
 Order = tuple[int, ...]
-"""A job's sort key within its run. Jobs start in file order, also within called workflows."""
+"""A job's sort key within its run. Jobs start in file order, including the jobs of called workflows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +84,9 @@ class WorkflowInstance:
         return "" if self.caller is None else self.caller.name + NAME_SEPARATOR
 
     def restrict_to_job(self, key: str, needs: Mapping[str, NeedResult], ancestors: Mapping[str, Status]) -> None:
-        """Mark all other jobs as finished, so that only `key` runs. Jobs that it does not depend on count as
-        skipped.
+        """Mark all other jobs as finished, so that only the job `key` runs.
+
+        Jobs that are not among its dependencies count as skipped.
         """
         for other in self.planned:
             if other != key:
@@ -166,7 +167,10 @@ class MatrixJob:
 
 
 def select_jobs(submission: Submission, keys: frozenset[str]) -> Submission:
-    """Return the submission restricted to the jobs in `keys` and their dependencies. `keys` are as in the file."""
+    """Return the submission restricted to the jobs in `keys` and their dependencies.
+
+    `keys` holds job keys as written in the workflow file.
+    """
     plan = submission.plan
     needs = {job.job: job.needs_jobs for job in plan.jobs}
     selected, pending = set[str](), list(keys)
@@ -191,7 +195,7 @@ class ConcurrencyGroups:
         self._groups: dict[str, _Group] = {}
 
     def enter(self, job: MatrixJob, concurrency: Concurrency) -> tuple[bool, list[MatrixJob]]:
-        """Request the group. Return whether `job` acquired it, and the jobs to cancel in its favor."""
+        """Request the group. Return whether `job` acquired it, and the superseded jobs that must be cancelled."""
         group = self._groups.get(concurrency.group.lower())
         if group is None:
             self._groups[concurrency.group.lower()] = _Group(job)

@@ -50,8 +50,8 @@ class RunObserver(Protocol):
 class RunExecutionRequest:
     """The inputs of a `WorkflowRun`.
 
-    `task` holds what all jobs share, and `source` is the tar file of the submitted tree. `preset_outcome` and
-    `is_selected` are passed to `RunMachine`. `adapt` may modify a job before it runs.
+    `task` holds the attempt data that all jobs share, and `source` is the tar file of the submitted tree.
+    `preset_outcome` and `is_selected` are passed to `RunMachine`. `adapt` may modify a job before it runs.
     """
 
     task: JobAttempt
@@ -77,8 +77,9 @@ class WorkflowRun:
         )
 
     async def run(self) -> None:
-        """Run all jobs. On cancellation, kill running jobs before exiting. DiskFailed is raised in an exception
-        group.
+        """Run all jobs. On cancellation, kill the running jobs before exiting.
+
+        Disk errors raise DiskFailed, wrapped in an exception group.
         """
         async with self._jobs.supervisors.hold(), trio.open_nursery() as self._nursery:
             self.machine.start()

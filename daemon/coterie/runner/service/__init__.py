@@ -1,6 +1,6 @@
 """Serves artifacts and caches to actions that use GitHub's toolkit.
 
-Each job has a separate server with a separate token, on loopback. It starts when an action first needs it.
+Each job has its own loopback server and token. The server starts when an action first needs it.
 """
 
 from coterie.runner.service.service import ToolkitService, reachable_address

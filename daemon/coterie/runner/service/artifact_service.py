@@ -85,8 +85,8 @@ class ArtifactService:
     async def _describe(self, artifact: Artifact, needs_digest: bool) -> dict[str, Any]:
         """Describe an artifact for the client.
 
-        Computing a missing digest requires fetching the artifact, so this is done only with `needs_digest`, when the
-        client is about to download it anyway.
+        Computing a missing digest requires fetching the artifact, so the digest is computed only if `needs_digest` is
+        true. In that case, the client is about to download the artifact anyway.
         """
         description = {**self._ids, "database_id": str(compute_artifact_id(artifact)), "name": artifact.name}
         description["size"] = str(artifact.size_bytes)

@@ -50,7 +50,10 @@ class Pack:
         self._size += part.length
 
     def finish(self, used: Mapping[Cache, FilePart]) -> None:
-        """Add the entries that the job `used` from earlier packs, as far as they fit, and write the index. Blocks."""
+        """Add the entries that the job `used` from earlier packs, as many as fit, and write the index.
+
+        This call blocks.
+        """
         for cache, part in used.items():
             if cache not in self.entries and self.has_capacity(part.length):
                 self.add(cache, part)

@@ -30,9 +30,9 @@ _Key = tuple[str, str]
 
 SMALL_MAX: Final = 8
 LARGE_MAX: Final = 16
-"""The numbers of small and large caches per job that are stored individually. The others go into a pack.
+"""The maximum numbers of small and large caches that a job stores individually. Other caches go into a pack.
 
-Their sum leaves capacity for the caches of the built-in actions.
+The sum of the two limits leaves capacity for the caches of the built-in actions.
 """
 
 
@@ -66,8 +66,8 @@ class CacheService:
     async def finish(self) -> None:
         """Store the small caches. Raise UserError on failure.
 
-        The most recent ones are always stored individually. Clients write their index last and look it up by key
-        prefix, which packs do not support.
+        The most recent caches are always stored individually, because clients write their index last and look it up by
+        key prefix. Packs do not support prefix lookups.
         """
         individual = list(self._pack.entries.items())[-SMALL_MAX:]
         if len(self._pack.entries) > SMALL_MAX:
@@ -195,7 +195,7 @@ class CacheService:
     async def _find_first_match(
         self, keys: Sequence[str], version: str, caches: Iterable[Cache]
     ) -> tuple[Cache, str] | None:
-        """Return the best match among this job's caches and the individually stored ones."""
+        """Return the best match among this job's caches and the individually stored caches."""
         job_entries = self._pack.entries
         for cache in find_matching_caches((*reversed(job_entries), *caches), keys, version, self._scopes):
             try:

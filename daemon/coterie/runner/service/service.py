@@ -36,7 +36,10 @@ CLOCK_SKEW_S_MAX: Final = 3600
 """The tolerated clock skew. A builder may run in a virtual machine with a different clock."""
 _READ, _WRITE = 1, 2
 _CLOSE_HEADER: Final = {"connection": "close"}
-"""actions/cache v2 and v3 leave responses unread, and would hang on the open connections after saving."""
+"""Closes the connection after a response.
+
+actions/cache v2 and v3 leave responses unread, and would otherwise hang on the open connections after saving.
+"""
 _Call = Callable[[dict[str, Any]], Awaitable[dict[str, Any]]]
 
 
@@ -57,9 +60,9 @@ def reachable_address(level: str) -> str:
 class ToolkitService:
     """Serves GitHub's toolkit for one job, from the first call of `get_variables` until the `open` context exits.
 
-    `directory` is private to the service. `scopes` lists the cache scopes that the job may read, its own first. Uploads
-    are limited to `bytes_max`. Cache keys for which `is_secret` is true are rejected. `open_port` makes a host loopback
-    port reachable from the job. For `address`, see `reachable_address`.
+    `directory` is private to the service. `scopes` lists the cache scopes that the job may read, starting with the
+    job's own scope. Uploads are limited to `bytes_max`. Cache keys for which `is_secret` is true are rejected.
+    `open_port` makes a host loopback port reachable from the job. For `address`, see `reachable_address`.
     """
 
     def __init__(
@@ -90,7 +93,7 @@ class ToolkitService:
 
     @asynccontextmanager
     async def open(self) -> AsyncGenerator[Self]:
-        """Allow the service to start within this context. On exit, stop it and remove its files."""
+        """Allow the service to start within this context. On exit, stop the service and remove its files."""
         async with trio.open_nursery() as self._nursery:
             try:
                 yield self

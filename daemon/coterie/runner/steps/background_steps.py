@@ -13,7 +13,7 @@ import trio
 from coterie.runner.steps.step_use import JobStepFailed, StepInstance
 
 CONCURRENT_MAX: Final = 10
-"""The maximum number of concurrent background steps. Further ones are queued."""
+"""The maximum number of concurrent background steps. Additional steps are queued."""
 
 
 @dataclass(slots=True)
@@ -55,7 +55,10 @@ class BackgroundSteps:
         started.finished.set()
 
     async def wait(self, ids: Collection[str] = ()) -> None:
-        """Wait for the steps in `ids`, or for all that have not been waited for. Raise JobStepFailed if one failed."""
+        """Wait for the steps in `ids`. If `ids` is empty, wait for all steps that have not been waited for yet.
+
+        Raise JobStepFailed if any of the steps failed.
+        """
         named = [self._started[id_.lower()] for id_ in ids if id_.lower() in self._started]
         waited = named if ids else [entry for entry in self._started.values() if not entry.is_waited_for]
         for entry in waited:
@@ -79,7 +82,7 @@ class BackgroundSteps:
 
 
 def _collect(started: _BackgroundStep) -> bool:
-    """Publish a step's results. Return whether the step should fail the step that waits for it."""
+    """Publish a background step's results. Return whether the waiting step should fail as a result."""
     use = started.use
     if not started.is_waited_for:
         started.is_waited_for = True

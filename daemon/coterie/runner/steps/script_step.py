@@ -129,8 +129,9 @@ def build_shell_command(
 
 
 def build_script_file(shell: str | None, text: str, name: str) -> tuple[str, bytes]:
-    """Return the script's file name, with the extension that its shell needs, and its content as UTF-8 without a
-    BOM.
+    """Return the script's file name and content.
+
+    The name has the extension that the shell needs. The content is UTF-8 without a BOM.
     """
     program = (shell or "sh").strip().partition(" ")[0]
     if program in ("pwsh", "powershell"):

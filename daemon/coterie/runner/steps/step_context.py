@@ -54,7 +54,10 @@ class StepContext:
         }
 
     def set_env(self, templates: Mapping[str, str]) -> None:
-        """Evaluate the step's `env` and overlay it on the inherited one. Its entries cannot refer to each other."""
+        """Evaluate the step's `env` and overlay it on the inherited environment.
+
+        Entries of the step's `env` cannot refer to each other.
+        """
         self.step_env = self.render_all(templates)
         self.env.update(self.step_env)
 

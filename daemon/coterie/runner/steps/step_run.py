@@ -26,7 +26,9 @@ MINUTES_MAX: Final = 7 * 24 * 60.0
 
 @dataclass(slots=True)
 class _StageState:
-    """`has_started` is False if the step's `env` or `if` cannot be evaluated. `continue-on-error` then has no
+    """The progress of one stage.
+
+    `has_started` is False if the step's `env` or `if` cannot be evaluated. In that case, `continue-on-error` has no
     effect.
     """
 
@@ -147,7 +149,10 @@ async def _run_action(step: StepContext, action: ResolvedAction) -> None:
 
 
 def _conclude(step: StepContext, state: _StageState) -> Status:
-    """Determine the step's conclusion and publish its results. A background step publishes them when waited for."""
+    """Determine the step's conclusion and publish its results.
+
+    The results of a background step are published later, when another step waits for it.
+    """
     conclusion = state.outcome
     if conclusion == "failure" and state.has_started and _should_continue_on_error(step):
         conclusion = "success"
@@ -210,7 +215,10 @@ def evaluate_boolean(step: StepContext, source_value: bool | Expr) -> bool:
 
 
 def evaluate_timeout_minutes(step: StepContext, timeout: float | Expr | None, default: float = 0.0) -> float:
-    """Evaluate a timeout. Return `default` if it is unset or not positive. Raise ExpressionError or JobStepFailed."""
+    """Evaluate a timeout. Return `default` if the timeout is unset or not positive.
+
+    Raise ExpressionError or JobStepFailed if it is invalid.
+    """
     value = step.evaluate_expression(timeout.source) if isinstance(timeout, Expr) else timeout
     if value is None:
         return default

@@ -46,7 +46,7 @@ class ResolvedAction:
     def get_condition(self, stage: str) -> str:
         """Return the condition of the action's `pre` or `post` stage."""
         if isinstance(self.definition, BuiltInAction):
-            return "success()"  # their post stages only save caches
+            return "success()"  # the post stages of built-in actions only save caches
         runs = self.definition.runs
         if isinstance(runs, Composite):
             return "always()"
@@ -85,11 +85,11 @@ class StepEffects:
 
 @dataclass(slots=True)
 class StepScope:
-    """The values that the steps of a job, or of one invocation of a composite action, share.
+    """The values shared by the steps of a job, or by the steps of one invocation of a composite action.
 
-    `caller_env` is the `env` of the enclosing steps, which overrides the job's inside an action. `status` is the
-    composite action's status, or None for top-level steps, which use the job's. `is_broken` is set when an `if` cannot
-    be evaluated. `path` holds the IDs of the enclosing steps.
+    `caller_env` is the `env` of the enclosing steps, which overrides the job's `env` inside an action. `status` is the
+    composite action's status, or None for top-level steps, which use the job's status. `is_broken` is set when an `if`
+    cannot be evaluated. `path` holds the IDs of the enclosing steps.
     """
 
     github: Mapping[str, Json]
@@ -138,7 +138,7 @@ class StepInstance:
 
     @property
     def has_post(self) -> bool:
-        """Whether the action has started and it or a nested action has a `post` stage."""
+        """Whether the action has started and has a `post` stage, either itself or in a nested action."""
         if self.action is None or not self.post_due:
             return False
         return self.action.has_post or any(use.has_post for use in self.inner)

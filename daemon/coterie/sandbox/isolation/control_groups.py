@@ -90,7 +90,10 @@ def _build_limit_settings(
 
 
 def find_control_groups(root: Path = _ROOT, cgroup_file: Path = Path("/proc/self/cgroup")) -> ControlGroups:
-    """Return a factory that creates cgroups under this process's own. It creates none if that is not permitted."""
+    """Return a factory that creates cgroups under this process's cgroup.
+
+    If this process is not permitted to create cgroups, the factory creates none.
+    """
     paths: dict[str, str] = {}
     with suppress(OSError):
         for line in cgroup_file.read_text().splitlines():

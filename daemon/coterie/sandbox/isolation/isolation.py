@@ -140,8 +140,8 @@ class IsolationSettings:
 class Isolation:
     """The isolation level in effect. `rejected` maps each stronger level to the reason why it is unavailable.
 
-    If `walled` was requested and no sandbox is available, `accepts_jobs` is False. The machine's other roles are not
-    affected.
+    If the configured level is `walled` and no sandbox is available, `accepts_jobs` is False. The machine's other roles
+    are not affected.
     """
 
     confinement: Confinement

@@ -35,9 +35,10 @@ async def find_isolation(
     work_dir: Path,
     probe_cache: ProbeCache | None = None,
 ) -> Isolation:
-    """Return the configured level, or the strongest that works. Raise IsolationFailed if the configured one fails.
+    """Return the configured level, or the strongest level that works.
 
-    A result in `probe_cache` is only used for the first candidate.
+    Raise IsolationFailed if the configured level does not work. A result in `probe_cache` is only used for the first
+    candidate.
     """
     rejected: dict[Level, str] = {}
     for candidate in _list_candidates(confinement, settings.level):

@@ -1,9 +1,9 @@
 """Lets an unprivileged user's jobs install packages, using a skeleton copy of the system directories.
 
-In an overlay mount, a user can only modify what that user owns, and the system directories belong to root. So a
-user-owned skeleton is stacked between them and the job's upper layer. It contains every directory, empty, and the few
-files that are modified in place. Packages can create files in these directories without extra privileges. The skeleton
-is created when a job first needs root, and is reused afterward.
+In an overlay mount, users can only modify the files that they own, and the system directories belong to root. A
+user-owned skeleton is therefore stacked between the system directories and the job's upper layer. The skeleton contains
+an empty copy of every directory, and the few files that are modified in place. Packages can create files in these
+directories without extra privileges. The skeleton is created when a job first needs root, and is reused afterward.
 """
 
 import os
@@ -32,8 +32,9 @@ _EMPTY_FILES: Final = (
 )
 _DPKG_STATUS: Final = Path("/var/lib/dpkg/status")
 _SHALLOW_DIR: Final = "/opt"
-"""A directory whose content is not copied: new programs create their own subdirectories, and existing ones are
-large.
+"""A directory whose content is not copied.
+
+New programs create their own subdirectories in it, and the existing subdirectories are large.
 """
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _STAMP: Final = "made-for"
@@ -72,8 +73,9 @@ class RootlessOverlay:
         return _add_subordinate_ids(overlaid, self._subordinate) if self._is_usable else isolation
 
     async def _probe(self, isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> bool:
-        """Return whether the overlay works. Prefer subordinate IDs, because some packages, such as servers, add
-        users.
+        """Return whether the overlay works.
+
+        Try it with subordinate IDs first, because some packages, such as servers, add users.
         """
         for self._subordinate in dict.fromkeys((read_subordinate_ids(), ())):
             if await probe_isolation(_add_subordinate_ids(isolation, self._subordinate), supervisors, work_dir) is None:

@@ -17,7 +17,10 @@ from coterie.sandbox.processes.connection import (
 from coterie.sandbox.processes.tracking import kill_tracked, new_spawner_id
 
 EXIT_S_MAX: Final = 8.0
-"""The grace period for a supervisor to exit after its socket is closed. The wait after a kill is half as long."""
+"""The grace period for a supervisor to exit after its socket is closed.
+
+If the supervisor must be killed, the runner waits for half of this period again.
+"""
 
 
 class Supervisors:
@@ -47,7 +50,7 @@ class Supervisors:
 
     @asynccontextmanager
     async def open_supervisor(self, confinement: Confinement) -> AsyncGenerator[SupervisorSocket]:
-        """Start a supervisor. It and all its descendants are dead once the context has exited."""
+        """Start a supervisor. When the context has exited, the supervisor and all its descendants are dead."""
         async with self.hold():
             self._count += 1
             id_, name, fork_server = self._count, new_spawner_id(self._prefix), self._fork_server

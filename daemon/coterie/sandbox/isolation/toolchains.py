@@ -1,8 +1,8 @@
 """Finds the toolchains that version managers install in a user's home, so that steps can use them.
 
-Each job has a private HOME. It is given the directories listed here, and the environment variables that version
-managers use to locate them. Directories that also contain tokens or keys are never listed, so only parts of `~/.cargo`,
-`~/.cabal` and `~/.dotnet` are exposed.
+Each job has a private HOME. A job is given the directories listed in this module, and the environment variables that
+version managers use to locate them. Directories that also contain tokens or keys are never listed, so only parts of
+`~/.cargo`, `~/.cabal` and `~/.dotnet` are exposed.
 """
 
 import os
@@ -96,7 +96,7 @@ def find_toolchains(homes: Iterable[str], environ: Mapping[str, str] = os.enviro
 
 
 def find_toolchain_dirs(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> tuple[list[str], list[str]]:
-    """Return the version managers' root directories, which they write to, and the extra paths, which are read-only."""
+    """Return two lists: the writable root directories of version managers, and their read-only extra paths."""
     homes = tuple(homes)
     roots: list[str] = []
     read_only_paths: list[str] = []

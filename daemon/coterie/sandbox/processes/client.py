@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 STEP_NICENESS: Final = 10
 """The nice(2) increment for steps. Their lower priority lets the daemon send its heartbeats on time."""
 KILL_REPLY_S_MAX: Final = 2 * KILL_S_MAX
-"""The timeout for the reply to a kill request. The supervisor gives up after half of it."""
+"""The timeout for the reply to a kill request. The supervisor stops trying to kill after half of this time."""
 KILLED_DRAIN_S: Final = 0.2
 """The timeout for reading the output of killed processes, which is already in the pipe."""
 FIRST_READ_DELAY_S: Final = 0.01

@@ -102,7 +102,7 @@ def create_memfd(data: bytes) -> int:
 def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, SupervisorSocket]:
     """Run `main` from a module of this package in a bare interpreter. Return its PID and a socket connected to it.
 
-    The interpreter and its descendants are nicer than this process by `niceness`. Raise UserError if this Python lacks
+    `niceness` is the nice(2) increment for the interpreter and its descendants. Raise UserError if this Python lacks
     the required system calls.
     """
     if not hasattr(os, "pidfd_open") or not hasattr(os, "memfd_create"):

@@ -9,7 +9,10 @@ from coterie.sandbox.processes.shared_memory import SharedMemory, get_shm_identi
 
 POLL_INTERVAL_S = 0.5
 SPARE_PROCESSES = 8
-"""Extra processes that the kernel allows, for the supervising processes and to detect that the limit was reached."""
+"""The number of processes that the kernel allows beyond the job's limit.
+
+The margin covers the supervising processes, and makes it possible to detect that the limit was reached.
+"""
 _SIGXFSZ = 25
 _SCAN_INTERVAL_FACTOR = 20  # scanning the job's directories may use at most 1/20 of the time
 _SCAN_INTERVAL_S_MIN = 1.0
@@ -134,7 +137,7 @@ class LimitEnforcer:
 
         Rescan periodically, or as soon as the file system's use has grown by more than the job's remaining quota.
         """
-        now, file_system_used = time.monotonic(), _taken(self._directories)
+        now, file_system_used = time.monotonic(), _measure_file_system_use(self._directories)
         if (
             now >= self._next_scan_at
             or file_system_used - self._file_system_used > self._disk_allowed - self._disk_used
@@ -167,7 +170,7 @@ def _get_kernel_version() -> tuple[int, int]:
     return int(major), int("".join(character for character in minor if character.isdigit()) or 0)
 
 
-def _taken(directories: list[str]) -> int:
+def _measure_file_system_use(directories: list[str]) -> int:
     """Return the total bytes in use on the file systems that contain `directories`."""
     states = {state.f_fsid: (state.f_blocks - state.f_bfree) * state.f_frsize for state in map(os.statvfs, directories)}
     return sum(states.values())

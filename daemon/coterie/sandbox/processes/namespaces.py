@@ -1,9 +1,9 @@
 """The namespace sandbox of a supervisor and its job. It is equivalent to bubblewrap's, at a tenth of the cost.
 
 The forked supervisor sandboxes itself in about two milliseconds, whereas bubblewrap would have to start a new
-interpreter. The root is read-only, and hidden directories are covered by empty ones. Only the job's directories are
-writable, at the same paths as on the host. Some other directories get private overlay mounts, and if these include
-system directories, the job also gets a private root. /tmp, /dev, /proc, PIDs, IPC and the hostname are private.
+interpreter. The root is read-only, and hidden directories are covered by empty directories. Only the job's directories
+are writable, at the same paths as on the host. Some other directories get private overlay mounts. If any system
+directory has an overlay, the job also gets a private root. /tmp, /dev, /proc, PIDs, IPC and the hostname are private.
 
 When the supervisor or its parent outside the sandbox exits, the kernel kills every process inside.
 """
@@ -52,7 +52,7 @@ _DEV_SYMLINKS = {"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stde
 _HOST_PROC_ENTRIES = ("sys", "sysrq-trigger", "irq", "bus")
 _RESOLV_CONF = "/etc/resolv.conf"
 _RUN_DIR = "/run"
-"""The directory for servers' sockets. It stays writable if the job has system overlays and so can install servers."""
+"""The directory for server sockets. It stays writable for jobs with system overlays, which can install servers."""
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
 
 
@@ -187,8 +187,9 @@ def _populate_dev(shared_memory: str) -> None:
 
 
 def _replace_resolv_conf() -> None:
-    """Bind-mount the job's resolv.conf, using a temporary file in the new /dev, the only suitable writable
-    directory.
+    """Bind-mount the job's resolv.conf.
+
+    The source is a temporary file in the new /dev, which is the only suitable writable directory.
     """
     with open(_RESOLV_CONF, errors="surrogateescape") as file:
         text = build_resolv_conf(file.read())

@@ -5,7 +5,7 @@ proxies connections to ports on the host's 127.0.0.1, for service containers and
 to the job. Both processes are in the job's cgroups and exit with the supervisor.
 
 The supervisor first sends descriptors for its user and network namespaces. The reply is `connected` or an error
-message. It then sends sockets that listen in the job's network, each with the host port to forward to.
+message. The supervisor then sends sockets that listen in the job's network, each with the host port to forward to.
 """
 
 import marshal
@@ -20,7 +20,10 @@ from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_PRIVATE, MS_R
 
 READY_S_MAX = 10
 CONNECTIONS_MAX = 400
-"""The limit on concurrent connections; further ones wait. Each uses two of the process's 1024 file descriptors."""
+"""The limit on concurrent connections. Additional connections wait.
+
+Each connection uses two of the process's 1024 file descriptors.
+"""
 _TUN_DEVICE = "/dev/net/tun"
 _MESSAGE_BYTES_MAX = 4096
 _CHUNK_BYTES = 256 * 1024
@@ -66,14 +69,14 @@ def _start_slirp(program: str, namespaces: list[int], shown: list[str], hidden: 
         stdout=subprocess.DEVNULL,
         stderr=errors_writer,
         pass_fds=inherited,
-        restore_signals=False,  # it may write to stderr after the pipe is closed
+        restore_signals=False,  # slirp4netns may write to stderr after the pipe is closed
     )
     for descriptor in (*inherited, errors_writer):
         os.close(descriptor)
     if not select.select([ready], [], [], READY_S_MAX)[0]:
         return False, f"not ready after {READY_S_MAX} s"
     if os.read(ready, 1):
-        os.close(errors)  # otherwise it would block when the pipe is full
+        os.close(errors)  # otherwise slirp4netns would block when the pipe is full
         return True, "connected"
     lines = os.read(errors, _MESSAGE_BYTES_MAX).decode("utf-8", "replace").splitlines()
     return False, "; ".join(
@@ -88,7 +91,7 @@ def _unshare_mounts() -> None:
 
 
 def _hide_files(shown: list[str], hidden: list[str]) -> None:
-    """Restrict slirp4netns to the files that steps can see, because it handles their traffic as this user."""
+    """Restrict slirp4netns to the files that steps can see, because it runs as this user and handles job traffic."""
     try:
         apply_landlock([_TUN_DEVICE], shown, hidden)
     except OSError:

@@ -10,7 +10,7 @@ import sys
 from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX
 
 NAME_SERVER = "10.0.2.3"
-"""The address at which slirp4netns forwards DNS queries to the host's resolver, even one on the loopback interface."""
+"""The address at which slirp4netns forwards DNS queries to the host's resolver, even a loopback resolver."""
 _MESSAGE_BYTES_MAX = 4096
 _FIRST_NONSTANDARD_FD = 3
 _UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"

@@ -1,8 +1,8 @@
 """Accounts for a job's shared memory: memfds, shared mappings, System V segments and files in /dev/shm.
 
-Files and segments outlive their processes. If namespaces give the job a private /dev/shm and private segments, all of
-them are counted, and they are freed with the job. Otherwise, only the files and segments that polling attributes to the
-job are counted.
+Files and segments outlive their processes. If namespaces give the job a private /dev/shm and private segments, all
+files and segments are counted and are freed with the job. Otherwise, only the files and segments that polling
+attributes to the job are counted.
 """
 
 import fcntl
@@ -30,10 +30,10 @@ _BLOCK_BYTES = 512
 
 
 def isolate_shared_memory(memory: int) -> None:
-    """Give a job that runs as root a private /dev/shm and IPC namespace, if permitted. `memory` is its memory limit.
+    """Give a job that runs as root a private /dev/shm and IPC namespace, if permitted.
 
-    Other users would need a user namespace, in which root's files appear to belong to `nobody`, and ssh rejects such
-    files.
+    `memory` is the job's memory limit. Jobs of other users are not isolated, because they would need a user namespace.
+    In a user namespace, root's files appear to belong to `nobody`, and ssh rejects such files.
     """
     if os.geteuid() != 0 or not os.path.ismount(SHM_DIR):
         return
@@ -146,28 +146,30 @@ def read_segment_sizes() -> dict[int, int]:
 class HostMemoryTracker:
     """A tracker for the files and System V segments of a job that shares the host's /dev/shm.
 
-    The kernel does not record which process created a file. So each poll attributes a new file to the job if one of its
-    processes can write to it at that moment. Directories, and files that are created and closed between two polls, are
-    missed.
+    The kernel does not record which process created a file. Each poll therefore attributes a new file to the job if one
+    of the job's processes can write to the file at that moment. The tracker misses directories, and files that are
+    created and closed between two polls.
     """
 
     def __init__(self) -> None:
-        self._list_shm_files = _names()
-        self._ids = set(_read_segments())
+        self._known_names = _list_shm_names()
+        self._known_segments = set(_read_segments())
         self._files: dict[str, tuple[int, int]] = {}
         """The device and inode of each path, because a path can later refer to a different file."""
         self._job_segments: set[int] = set()
 
     def poll(self, processes: list[int]) -> None:
         """Attribute the files and segments created since the last poll to the job if they belong to `processes`."""
-        names, segments = _names(), _read_segments()
-        if new_names := names - self._list_shm_files:
+        names, segments = _list_shm_names(), _read_segments()
+        if new_names := names - self._known_names:
             writable = {path for pid in processes for path in list_writable_paths(pid)}
             self._files |= {
                 path: _get_file_identity(path) for path in writable & {f"{SHM_DIR}/{name}" for name in new_names}
             }
-        self._job_segments |= {id_ for id_ in segments.keys() - self._ids if segments[id_][_CREATOR] in processes}
-        self._list_shm_files, self._ids = names, set(segments)
+        self._job_segments |= {
+            id_ for id_ in segments.keys() - self._known_segments if segments[id_][_CREATOR] in processes
+        }
+        self._known_names, self._known_segments = names, set(segments)
 
     def measure(self, anonymous_device: int) -> dict[tuple[int, int], int]:
         """Return the resident bytes by device and inode. `anonymous_device` is the device of System V segments."""
@@ -187,7 +189,7 @@ class HostMemoryTracker:
                 remove_segment(id_)
 
 
-def _names() -> set[str]:
+def _list_shm_names() -> set[str]:
     return set(os.listdir(SHM_DIR)) if os.path.isdir(SHM_DIR) else set()
 
 

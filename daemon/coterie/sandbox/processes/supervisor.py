@@ -233,7 +233,7 @@ class Supervisor:
                 self._untrack(id_)
 
     def _untrack(self, id_: int) -> None:
-        """Stop tracking a command. After the last command, kill the orphans that could not be attributed to any."""
+        """Stop tracking a command. If it was the last command, kill the orphans whose origin is unknown."""
         if self._pids.pop(id_, None) is not None and not self._pids and UNKNOWN in self._orphans.values():
             self._killing[UNKNOWN] = time.monotonic() + KILL_S_MAX, set()
 
@@ -244,7 +244,10 @@ class Supervisor:
                 self._orphans[pid] = self._find_origin(pid)
 
     def _find_origin(self, pid: int) -> int:
-        """Return the command that started a process, based on its session or environment, or the only command."""
+        """Return the ID of the command that started a process, based on the process's session or environment.
+
+        If neither identifies a command, return the only tracked command, or UNKNOWN if there is not exactly one.
+        """
         state = read_process_state(pid)
         session = 0 if state is None else state[1]
         for id_, leader in self._pids.items():

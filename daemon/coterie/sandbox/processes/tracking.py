@@ -1,7 +1,7 @@
 """Identifies the processes of jobs and engines by their environment or command line.
 
-This finds leftover processes when the process tree can no longer be used. It is the fallback for an engine whose
-supervisor was killed too. It cannot find a process that has lost its supervisor and hides its environment from proc(5).
+This module finds leftover processes when the process tree can no longer be used, because both an engine and its
+supervisor were killed. A process cannot be found if it has lost its supervisor and hides its environment from proc(5).
 """
 
 import hashlib
@@ -57,7 +57,7 @@ def kill_tracked(spawner: str) -> int:
 async def kill_orphans(prefix: str) -> int:
     """Kill the processes left behind by dead engines, and return their number.
 
-    Their supervisors get SUPERVISORS_S_MAX seconds to clean up first. Running engines are not affected.
+    The supervisors of those engines get SUPERVISORS_S_MAX seconds to clean up first. Running engines are not affected.
     """
     with anyio.move_on_after(SUPERVISORS_S_MAX):
         for pid, value in list(_find_by_variable(SUPERVISOR_VARIABLE, prefix)):

@@ -1,8 +1,9 @@
 """User namespaces for the jobs of an unprivileged user. With subordinate IDs, a job can also act as other users.
 
-Steps run as the user. Packages that create their own users, such as servers, need more IDs. So the job's namespace also
-maps the user's subordinate IDs, and a nested namespace is prepared in which the user is root and the subordinate IDs
-are all other users. `sudo` enters it through ROOT_NAMESPACE_FILE. None of this grants privileges outside the job.
+Steps run as the unprivileged user. Packages that create their own users, such as servers, need more IDs, so the job's
+namespace also maps the user's subordinate IDs. In a nested namespace, the user is root and the subordinate IDs
+represent all other users. `sudo` enters the nested namespace through ROOT_NAMESPACE_FILE. Neither namespace grants
+privileges outside the job.
 
 See subuid(5) and user_namespaces(7). This module may only import the standard library; see supervisor.py.
 """

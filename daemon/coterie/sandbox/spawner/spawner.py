@@ -57,7 +57,10 @@ class Dispatcher:
         self.was_used = False
 
     async def start(self, command: SpawnedCommand, on_output: OnOutput) -> Process:
-        """Request that a command be started. Raise SupervisorLost; `Process.wait` reports a failure to start."""
+        """Request that a command be started. Raise SupervisorLost if the supervisor has exited.
+
+        A failure to start the command is reported later, by `Process.wait`.
+        """
         if not self.client.is_connected:
             raise SupervisorLost(_LOST_MESSAGE)
         self.was_used = True
@@ -187,7 +190,10 @@ class Spawner:
             raise RuntimeError("the engine's supervisor process exited before it received any command")
 
     async def start(self, command: SpawnedCommand, on_output: OnOutput) -> Process:
-        """Start a command. Raise SupervisorLost; CannotStart is raised later by `Process.wait`."""
+        """Start a command. Raise SupervisorLost if the supervisor has exited.
+
+        If the command cannot be started, `Process.wait` raises CannotStart.
+        """
         if self._dispatcher is None:
             raise RuntimeError("the spawner is not running")
         if not self._ready.is_set():

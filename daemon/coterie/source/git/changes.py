@@ -35,10 +35,10 @@ def parse_commit(text: str) -> dict[str, Json]:
 
 
 def build_push_payload(directory: Path, workflows: Iterable[str]) -> dict[str, Json]:
-    """Return the payload for a push of the unpushed commits, or at least of HEAD.
+    """Return the payload for a push of the unpushed commits, or of HEAD if all commits are pushed.
 
-    The payload is empty outside a repository. It is also empty if the text of the workflows shows that they cannot use
-    it.
+    The payload is empty outside a repository, or if the source of the workflows shows that they cannot use the
+    payload.
     """
     if not any(word in text for text in workflows for word in _PAYLOAD_KEYWORDS):
         return {}

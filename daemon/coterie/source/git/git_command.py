@@ -24,7 +24,10 @@ _NON_INTERACTIVE_ENV: Final = {
     "LC_ALL": "C.UTF-8",
 }
 _SAFE_CONFIG: Final = ("safe.directory=*", "core.hooksPath=/dev/null", "core.fsmonitor=false", "core.quotePath=false")
-"""Trust a repository regardless of its owner, since the daemon's operator configured it, but never run its programs."""
+"""Settings that make git accept a repository of any owner, but never run the repository's programs.
+
+The ownership check is unnecessary because the daemon's operator configured the repository.
+"""
 _REPOSITORY_VARIABLES: Final = frozenset(
     ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_COMMON_DIR", "GIT_PREFIX")
 )
@@ -86,7 +89,10 @@ def run_git(
     out: IO[bytes] | None = None,
     environment: Mapping[str, str] = _EMPTY_ENV,
 ) -> str:
-    """Run git in a user's directory and return its output, or write it to `out`. Blocks. Raise GitFailed on failure."""
+    """Run git in a user's directory and return its output, or write the output to `out`.
+
+    This call blocks. Raise GitFailed on failure.
+    """
     try:
         result = subprocess.run(
             ["git", "-C", str(directory), *arguments],

@@ -59,7 +59,10 @@ class BlobStore(FileBlobs):
             return is_compressed
 
     def get_path(self, cid: Cid) -> Path:
-        """Return the path of the blob's file, decompressing it if necessary, and mark it as used. Raise KeyError."""
+        """Return the path of the blob's file, decompressing the blob if necessary, and mark the blob as used.
+
+        Raise KeyError if the blob is not stored.
+        """
         if not self._touch(cid):
             self._materialize(cid)
         return super().get_path(cid)
@@ -83,8 +86,9 @@ class BlobStore(FileBlobs):
             return file.seek(0, os.SEEK_END)
 
     def _materialize(self, cid: Cid) -> None:
-        """Write a compressed blob to a plain file. The compressed copy remains, so the file can be deleted at any
-        time.
+        """Write a compressed blob to a plain file.
+
+        The compressed copy remains, so the plain file can be deleted at any time.
         """
         with (
             translate_disk_errors(self._directory),
@@ -121,9 +125,10 @@ class BlobStore(FileBlobs):
                         )
 
     def compress(self, blob: StoredBlob, checkpoint: Callable[[], None] = lambda: None) -> StoredBlob | None:
-        """Compress a blob, remove its file if it has not been used since it was listed, and return its new disk usage.
+        """Compress a blob and return its new disk usage.
 
-        Return None if compression would not save space. `checkpoint` is called periodically and may raise to abort.
+        The plain file is removed unless the blob was used after it was listed. Return None if compression would not
+        save space. `checkpoint` is called periodically and may raise to abort.
         """
         if blob.cid in self._incompressible or not super().has(blob.cid):
             return None  # incompressible, or removed or compressed in the meantime
@@ -186,7 +191,7 @@ class BlobStore(FileBlobs):
             pass
 
     def get_removal(self, cid: Cid) -> BlobRemoval | None:
-        """Return when and why a blob was evicted, or None if it was not or has been fetched again."""
+        """Return when and why a blob was evicted. Return None if it was never evicted or has been fetched again."""
         rows = self._database.fetch_all("SELECT at_ms, why FROM removed WHERE blob = ?", (cid,))
         return BlobRemoval(*rows[0]) if rows and not self.has(cid) else None
 
@@ -202,16 +207,16 @@ class BlobStore(FileBlobs):
         return frozenset(cid for (cid,) in self._database.fetch_all("SELECT blob FROM given"))
 
     def get_legacy_cutoff_ms(self) -> int | None:
-        """Return the cutoff for legacy blobs: those last used before it are retained until the owner decides.
+        """Return the cutoff time for legacy blobs, which predate the first version with eviction.
 
-        Legacy blobs predate the first version with eviction. Return 0 if there are none, and None if no cutoff is
-        recorded.
+        Blobs that were last used before the cutoff are retained until the machine's owner decides whether to keep them.
+        Return 0 if there are no legacy blobs, and None if no cutoff is recorded.
         """
         rows = self._database.fetch_all("SELECT until_ms FROM found")
         return int(rows[0][0]) if rows else None
 
     def set_legacy_cutoff(self, until_ms: int) -> None:
-        """Record the cutoff for legacy blobs. It is stored with the blobs, so it survives a change of coterie."""
+        """Record the cutoff for legacy blobs. It is stored with the blobs, so it survives joining another coterie."""
         with self._database.transaction() as connection:
             connection.execute("INSERT OR REPLACE INTO found VALUES (1, ?)", (until_ms,))
 

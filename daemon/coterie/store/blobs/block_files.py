@@ -27,7 +27,7 @@ CREATE TABLE IF NOT EXISTS block (digest BLOB PRIMARY KEY, blob TEXT NOT NULL, l
 """
 
 BLOCK_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The block size limit of IPFS nodes. Only a blob that is addressed by the hash of its whole content can exceed it."""
+"""The block size limit of IPFS nodes. Only a blob that is addressed by one hash of its whole content can be larger."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,9 @@ class BlockIndex:
         return _open_in_memory()
 
     def _fall_back_to_memory(self, error: sqlite3.Error) -> None:
-        """Switch to an in-memory index. The components that depend on the disk report its failure."""
+        """Switch to an in-memory index. Reporting the disk failure is left to the components that depend on the
+        disk.
+        """
         log.warning("falling back to an in-memory block index", reason=str(error))
         self._connection.close()
         self._connection = _open_in_memory()

@@ -1,8 +1,8 @@
 """Content-defined chunking, so that similar source trees share most of their chunks.
 
 A candidate boundary is a tar header, or a byte pair that is rare in text and common in compressed data. A hash of the
-bytes at the candidate decides whether it is used. The decision depends only on those bytes, so a change in one place
-does not move boundaries elsewhere.
+bytes at the candidate decides whether the candidate becomes a boundary. The decision depends only on those bytes, so a
+change in one place does not move boundaries elsewhere.
 """
 
 import re

@@ -115,8 +115,9 @@ class CompressedBlobs:
         return True
 
     def list_blobs(self) -> list[StoredBlob]:
-        """Return all compressed blobs. The database size is divided among them in proportion to the bytes each
-        added.
+        """Return all compressed blobs.
+
+        The database size is divided among the blobs in proportion to the bytes that each blob added.
         """
         rows = self._database.fetch_all(
             "SELECT blob, added + ?, used_ms FROM packed WHERE size IS NOT NULL", (_ROW_BYTES,)
@@ -160,6 +161,6 @@ def _reference_chunk(
         connection.execute("UPDATE piece SET uses = uses + 1 WHERE id = ?", (id_,))
         return id_
     id_ = connection.execute("INSERT INTO piece (digest, uses) VALUES (?, 1)", (digest,)).lastrowid or 0
-    data = compressed.get(digest) or zlib.compress(chunk, COMPRESSION_LEVEL)  # removed since the lookup
+    data = compressed.get(digest) or zlib.compress(chunk, COMPRESSION_LEVEL)  # the chunk was removed after the lookup
     connection.execute("INSERT INTO content VALUES (?, ?)", (id_, data))
     return id_

@@ -1,4 +1,4 @@
-"""Stores blobs as files named `blobs/ab/<cid>`, where `ab` is the end of the CID (all CIDs start alike).
+"""Stores blobs as files named `blobs/ab/<cid>`, where `ab` is the end of the CID (all CIDs have a similar prefix).
 
 A blob is fsynced and then renamed into place, so a file with its final name is always complete.
 """
@@ -104,7 +104,9 @@ class FileBlobs:
         return await trio.to_thread.run_sync(self._adopt, path)
 
     async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
-        """Store a stream that must hash to `cid`. Raise BadMessage if it does not or exceeds the size limit."""
+        """Store a stream that must hash to `cid`. Raise BadMessage if the hash differs or the size limit is
+        exceeded.
+        """
         if not self.has(cid):
             await self._store_stream(chunks, create_hasher_for(cid), cid)
 
