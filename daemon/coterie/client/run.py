@@ -23,7 +23,7 @@ class RunFailed(Exception):
 
 
 class Run:
-    """A handle to a run. Its properties are cached; `refresh()` and commands update them.
+    """A handle to a run. Its properties are cached; `refresh()` and `cancel()` update them.
 
     `document` is the daemon's coterie.run/1 document. `notes` lists the ways in which the run deviates from the
     workflow's definition. `spec` is None for a run of a GitHub Actions file.

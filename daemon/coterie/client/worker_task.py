@@ -123,8 +123,9 @@ class WorkerTask:
     # --- worker methods ---
 
     def heartbeat(self) -> None:
-        """Renew the lease. Raise RequestRejected if this worker no longer holds the task; the worker should then
-        stop.
+        """Renew the lease.
+
+        Raise RequestRejected if this worker no longer holds the task. The worker should then stop.
         """
         self._calls.heartbeat_task(self.id)
 

@@ -1,4 +1,4 @@
-"""An audit log of the jobs that ran on this machine, including their secrets' names, which the clock omits."""
+"""An audit log of the jobs that ran on this machine. Unlike the clock, it records the names of their secrets."""
 
 import json
 from collections.abc import Callable, Iterator

@@ -64,8 +64,9 @@ INVITE_VALID_S_MAX: Final = 366 * 24 * 3600.0
 
 @dataclass(slots=True)
 class DaemonService:
-    """Implements `interface.Daemon` with the components that `coterie.app` assembles. The protocol documents the
-    methods.
+    """Implements `interface.Daemon` with the components that `coterie.app` assembles.
+
+    See that protocol for the documentation of the methods.
     """
 
     key: SigningKey
@@ -86,8 +87,9 @@ class DaemonService:
     """Looks up a peer in the address book."""
     isolation: IsolationView | None = None
     get_legacy_bytes: Callable[[], int] = lambda: 0
-    """Returns the size of the data left by an earlier release, which is retained until the owner opts in to
-    retention.
+    """Returns the size of the data left by an earlier release.
+
+    That data is not deleted until the machine's owner enables retention limits for it.
     """
     get_dashboard_address: Callable[[], str] = lambda: ""
 
@@ -307,8 +309,9 @@ class DaemonService:
     def invite(
         self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, invitee: str = ""
     ) -> InviteView:
-        """Create an invitation, optionally for the machine named `invitee`. Raise NotAllowed if this peer is not an
-        admin.
+        """Create an invitation, optionally for the machine named `invitee`.
+
+        Raise NotAllowed if this peer is not an admin.
         """
         if not self._replica.local.may("admin"):
             raise NotAllowed("only an admin can create invitations", "ask an admin to run: coterie invite")

@@ -107,8 +107,8 @@ class SharedBlobs:
     async def _download_from_member(self, cid: Cid, exit_stack: AsyncExitStack) -> Download | None:
         """Download from the first member that has the blob.
 
-        Members that lack it respond immediately. Connected members are tried first, because in a large coterie the
-        others must be dialed.
+        Members that lack the blob respond immediately. Connected members are tried first, because in a large coterie
+        the other members must be dialed.
         """
         connected = self._network.connected()
         deadline = trio.current_time() + SEARCH_S_MAX

@@ -32,7 +32,7 @@ from coterie_protocols.scheduling.workers import SINGLETON_TAG_PREFIX, TASK_EVEN
 from coterie_protocols.stimuli import TaskResult
 
 STAGGER_S: Final = 0.5
-"""The delay per higher-ranked member before a member submits the task, which avoids duplicate submissions."""
+"""Before submitting the task, a member waits this long for each higher-ranked member, which avoids duplicates."""
 RETRY_S: Final = 10.0
 """The minimum interval between two acquisitions on one machine, because the clock records each of them.
 
@@ -40,7 +40,10 @@ It is also the delay before retrying a request that the peer was too busy to han
 """
 REJECTIONS_MAX: Final = 3
 STEP_DOWN_S: Final = 600.0
-"""How long a holder leaves the task to other members after REJECTIONS_MAX consecutive rejections by the service."""
+"""How long a holder leaves the task to other members.
+
+A holder steps down after the external service rejects REJECTIONS_MAX consecutive requests.
+"""
 
 log = structlog.get_logger(__name__)
 
@@ -84,8 +87,8 @@ def find_holder(name: str, runs: RunQueries) -> PeerId | None:
 class ClusterSingletonTasks:
     """Implements each singleton task as a worker task that stays unfinished while a member holds it.
 
-    The clock has one open task per name. When the holder finishes it, the waiting members submit the next one. They use
-    the next sequence number as the trigger key, so only one submission takes effect.
+    The clock has one open task per name. When the holder finishes that task, the waiting members submit the next one.
+    They use the next sequence number as the trigger key, so only one submission takes effect.
     """
 
     peer: Peer
@@ -118,7 +121,7 @@ class ClusterSingletonTasks:
                 nursery.cancel_scope.cancel()
         except BaseException:
             if task is not None:
-                task.release("the daemon no longer wants the task")
+                task.release("the daemon stopped waiting for the task")
             raise
         return task
 

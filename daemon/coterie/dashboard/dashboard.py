@@ -69,7 +69,7 @@ class Dashboard:
         return not timeout_scope.cancelled_caught
 
     async def run(self, api: Application) -> None:
-        """Wait until the dashboard is requested, then serve it until cancelled. `api` requires a session."""
+        """Wait until the dashboard is requested, then serve it until cancelled. Requests to `api` need a session."""
         await self._requested.wait()
         try:
             listeners = await self._listen()

@@ -130,7 +130,7 @@ def rerun(submissions: Submissions, id_: str, *, failed: bool, step: str | None)
 
 
 def renew(submissions: Submissions, old: ExecutionRecord, request: ExecutionRequest) -> ExecutionRecord:
-    """Replace a failed execution with a new one of the updated workflow, which inherits its key.
+    """Replace a failed execution with a new execution of the updated workflow. The new execution inherits the key.
 
     A completed step is reused if the step, its dependencies and the inputs are all unchanged.
     """

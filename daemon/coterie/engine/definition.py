@@ -126,8 +126,9 @@ class Task(TaskOptions):
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A placeholder for the current item in the arguments of a mapped task, or for the item's element at index
-    `part`.
+    """A placeholder for the current item in the arguments of a mapped task.
+
+    If `part` is set, the placeholder stands for the item's element at that index.
     """
 
     part: int | None = None
@@ -237,7 +238,7 @@ class Workflow:
         """Return the workflow as a WorkflowSpec.
 
         With `stays_here`, the spec is valid only in this process and argument objects are passed by reference.
-        Otherwise they are pickled; raise UserError if that fails.
+        Otherwise the objects are pickled. Raise UserError if pickling fails.
         """
         steps = self._specs if stays_here or not self.objects else map(_make_step_portable, self._specs)
         return replace(self._head, steps=tuple(steps))

@@ -179,8 +179,8 @@ class WorkflowEngine:
         its stored result. With `retry`, its failed and cancelled steps are retried first. If the workflow has changed
         since, the retry is a new execution that reuses the completed, unchanged steps.
 
-        Raise InvalidWorkflow, ExecutionQueueFull, KeyTaken or UserError. Step failures are reported in the result, not
-        raised.
+        Raise InvalidWorkflow, ExecutionQueueFull, DuplicateKey or UserError. Step failures are reported in the result,
+        not raised.
         """
         async with self._lock_for_execution():
             planned = self.submissions.plans.plan_spec(self.spec(workflow_id))
@@ -209,7 +209,7 @@ class WorkflowEngine:
     async def execute_built(
         self, workflow: Workflow, *, key: ExecutionKey | None = None, retry: bool = False
     ) -> WorkflowResult:
-        """Register and run a workflow. Safe even if other threads do so concurrently with the same workflow ID."""
+        """Register and run a workflow. Several threads may call this concurrently, even with the same workflow ID."""
         async with self._lock_for_execution():
             return await self.execute_workflow(self.add_workflow(workflow).id, key=key, retry=retry)
 
@@ -245,8 +245,9 @@ class WorkflowEngine:
 
     @asynccontextmanager
     async def _lock_for_execution(self) -> AsyncGenerator[None]:
-        """Hold the engine's thread lock. Other threads wait, or get an error if the engine is open with `async
-        with`.
+        """Hold the engine's thread lock.
+
+        Other threads wait for the lock, or get an error if the engine was opened with `async with`.
         """
         check_not_importing()
         if self._closed:

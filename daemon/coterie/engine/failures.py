@@ -70,8 +70,8 @@ _WORST_FIRST: Final[tuple[ErrorClass, ...]] = (
 )
 
 # Matched by qualified name against the exception's MRO, so that these libraries need not be imported.
-# FileNotFoundError, ValueError and similar are omitted on purpose: requested retries happen unless they certainly
-# cannot help.
+# FileNotFoundError, ValueError and similar are omitted on purpose: if the user asks for retries, an error is retried
+# unless a retry certainly cannot help.
 _TYPES: Final[Mapping[str, ErrorClass]] = {
     "builtins.ConnectionError": "connection",
     "builtins.ImportError": "configuration",
@@ -130,8 +130,9 @@ class Failure:
 
     @property
     def summary(self) -> str:
-        """The message, prefixed with the exception type where needed. A bare KeyError message, for example, is
-        unclear.
+        """The message, prefixed with the exception type unless that is one of the engine's own types.
+
+        The message of a KeyError, for example, is unclear without the type.
         """
         plain = self.type_name in ENGINE_ERROR_TYPES or not self.type_name
         return self.message if plain else f"{self.type_name}: {self.message}".removesuffix(": ")
@@ -260,8 +261,9 @@ def _classify_user_error(error: UserError) -> ErrorClass:
 
 
 def _get_http_response(error: BaseException) -> tuple[int, Any] | None:
-    """Return the status and headers of an httpx or requests (`.response`), aiohttp (`.status`) or urllib (`.code`)
-    error.
+    """Return the status and headers of an HTTP error.
+
+    Supports the errors of httpx and requests (`.response`), aiohttp (`.status`) and urllib (`.code`).
     """
     response = getattr(error, "response", None)
     if response is None:  # not `or`: requests makes error responses falsy

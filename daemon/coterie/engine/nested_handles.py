@@ -13,15 +13,16 @@ from typing import Any, Final
 from coterie.engine.handle import Handle
 
 OBJECTS_MAX: Final = 100_000
-"""The breadth-first search of an object stops after the level at which it exceeds this many objects."""
+"""The size limit of the breadth-first search of an object. The search finishes its current level, then stops."""
 
 _OPAQUE_TYPES: Final = (Handle, type, ModuleType, FrameType, GeneratorType, CoroutineType, AsyncGeneratorType)
 """Types that are not searched, because they reference the whole program, including the workflow function's locals."""
 
 
 def find_handles(value: object, seen: set[int] | None = None) -> list[Handle]:
-    """Return the handles inside an object. Objects whose IDs are in `seen` are skipped; visited ones are added to
-    it.
+    """Return the handles inside an object.
+
+    Objects whose IDs are in `seen` are skipped. The IDs of visited objects are added to `seen`.
     """
     seen = set() if seen is None else seen
     handles: list[Handle] = []

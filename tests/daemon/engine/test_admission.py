@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from coterie.engine.admission.admission import RESERVE_AFTER_S, NeverFits, StepAdmission, StepRequest
+from coterie.engine.admission.admission import RESERVE_AFTER_S, InsufficientCapacity, StepAdmission, StepRequest
 from coterie.engine.admission.limits import EXACT_POOLS_MAX, IDLE_MAX
 from coterie_protocols.errors import UserError
 
@@ -304,7 +304,7 @@ def test_fractional_amounts_have_no_rounding_error() -> None:
 )
 def test_rejects_requests_that_exceed_total_resources(resources: Mapping[str, float], message: str, hint: str) -> None:
     admission = StepAdmission(10, {"cpu": 4.0, "disk": 2.0**29})
-    with pytest.raises(NeverFits, match=message) as caught:
+    with pytest.raises(InsufficientCapacity, match=message) as caught:
         offer(admission, "a1", **resources)
     assert hint in caught.value.hint
     assert admission.waiting == 0
@@ -321,7 +321,7 @@ def test_rejects_invalid_amounts(amount: float) -> None:
 
 
 def test_hint_explains_that_engine_has_no_resources() -> None:
-    with pytest.raises(NeverFits) as caught:
+    with pytest.raises(InsufficientCapacity) as caught:
         offer(StepAdmission(1), "a1", cpu=1.0)
     assert caught.value.hint.startswith("available resources: none; see EngineSettings(resources=...)")
     offer(StepAdmission(1), "a1", cpu=0.0)

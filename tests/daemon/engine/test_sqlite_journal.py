@@ -9,7 +9,7 @@ import pytest
 
 from coterie.engine.journal import executions as journal_executions
 from coterie.engine.journal import file as journal_file
-from coterie.engine.journal.errors import JournalDamaged, KeyTaken
+from coterie.engine.journal.errors import DuplicateKey, JournalDamaged
 from coterie.engine.journal.port import ExecutionChange, Journal, JournalNote, NoteKind
 from coterie.engine.journal.sqlite_journal import RESULT_ROWS, SqliteJournal
 from coterie.engine.journal.timeline import AttemptRecord, Totals
@@ -133,7 +133,7 @@ def test_close_checkpoints_the_wal_and_releases_the_lock(path: Path) -> None:
 
 def test_keys_are_unique(journal: SqliteJournal) -> None:
     journal.create(make_execution_record(1, key="release-42"))
-    with pytest.raises(KeyTaken, match="ex-00000001") as caught:
+    with pytest.raises(DuplicateKey, match="ex-00000001") as caught:
         journal.create(make_execution_record(2, key="release-42"), [make_completed_row(0)])
     assert (caught.value.execution, caught.value.key, caught.value.code) == ("ex-00000001", "release-42", "key-taken")
     assert [record.id for record in journal.executions(5)] == ["ex-00000001"]

@@ -101,7 +101,7 @@ class MembershipService:
         )
 
     async def name_successor(self, name: str) -> HeirView:
-        """Rank another admin directly after this one. May raise UserError."""
+        """Make another admin the successor, which ranks directly after this peer. May raise UserError."""
         member = self._find_member(name)
         await self.peer.set_successor(member)
         return HeirView(member, self._replica.members.get_name(member))

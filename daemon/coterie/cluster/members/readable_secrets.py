@@ -1,4 +1,4 @@
-"""Finds the secrets that a member could read, because a run or registered workflow sealed them for it.
+"""Finds the secrets that a member could read, because a run or registered workflow sealed them for that member.
 
 Names are encrypted along with the values, so a secret can be named only if this machine is also a recipient.
 """
@@ -47,8 +47,9 @@ async def list_sealed_blobs(replica: Replica) -> list[SealedBlob]:
 def find_readable_secrets(
     member: PeerId, sealed_blobs: Iterable[SealedBlob], blobs: Blobs, key: SigningKey, names: dict[PeerId, str]
 ) -> tuple[tuple[ReadableSecretView, ...], int]:
-    """Return the secrets that `member` could read, and the number of blobs that are sealed for `member` but that `key`
-    cannot decrypt.
+    """Return the secrets that `member` could read, and a count of the blobs whose secrets cannot be listed.
+
+    The counted blobs are sealed for `member`, but `key` cannot decrypt them.
     """
     authors_by_secret: dict[tuple[str, str], set[str]] = {}
     unnamed = 0

@@ -1,6 +1,6 @@
 """Reseals the secrets of this machine's registered workflows after one of their recipients leaves or is removed.
 
-The former member still knows any secrets that it has already read. Only the user can rotate those.
+The former member still knows any secrets that it has already read. Only the user can rotate those secrets.
 """
 
 import secrets

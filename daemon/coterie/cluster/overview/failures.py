@@ -18,7 +18,7 @@ from coterie_protocols.errors import UserError
 CACHED_MAX: Final = 1024
 MESSAGE_CHARS_MAX: Final = 300
 WAIT_S: Final = 0.5
-"""The timeout for data from other machines. After it, the list is returned without that data."""
+"""The timeout for data from other machines. When it expires, the run list is returned without that data."""
 RETRY_S: Final = 2.0
 RETRY_S_MAX: Final = 16.0
 """The maximum delay between lookups. The delay doubles after each unsuccessful lookup."""

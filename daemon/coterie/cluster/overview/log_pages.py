@@ -30,7 +30,10 @@ PART_BYTES_MAX: Final = 4 * 1024 * 1024
 FOLDS_MAX: Final = 2_000
 MATCHES_MAX: Final = 1_000
 STEPS_WAIT_S: Final = 1.0
-"""The timeout for fetching a job's step records from another machine. After it, the log is returned without them."""
+"""The timeout for fetching a job's step records from another machine.
+
+When it expires, the log is returned without the records.
+"""
 
 
 class _LogKey(NamedTuple):
@@ -77,8 +80,9 @@ class LogPages:
         self._cache = BoundedCache[_LogKey, _CachedLog](INDEXES_MAX, lru=False)
 
     async def read_lines(self, run: str, job: str, attempt: int | None, first: int, count: int) -> LogLinesView:
-        """Return `count` lines from line `first`, which counts from the end if negative. May raise NotFound or
-        TryLater.
+        """Return `count` lines, starting at line `first`. A negative `first` counts from the end of the log.
+
+        May raise NotFound or TryLater.
         """
         key, view = self._resolve(run, job, attempt)
         cached = await self._update_index(key, view)

@@ -33,13 +33,16 @@ ONLINE_STATES: Final = frozenset({"self", "alive"})
 RUNS_INSPECTED_MAX: Final = 300
 """The maximum number of unfinished runs to inspect. Each additional run is counted as one waiting job."""
 IDLE_RATIO: Final = 4
-"""The ratio of idle time to snapshot build time. It limits snapshots to a fifth of the time in a busy coterie."""
+"""The ratio of idle time to snapshot build time. A busy daemon spends at most a fifth of its time on snapshots."""
 SNAPSHOT_TTL_S: Final = 2.0
-"""The snapshot is rebuilt after every change, and otherwise at this age to update its heartbeat times."""
+"""The maximum age of a snapshot. It is rebuilt at this age even if nothing changed, to update heartbeat times."""
 PLANS_PER_CHECKPOINT: Final = 20
 """The number of plans that a search reads (in a few milliseconds) before yielding to other tasks."""
 COMMITS_SEARCHED_MAX: Final = 1_000
-"""The number of recent runs that can be searched by commit, which requires their plans. Older runs match by name."""
+"""The number of recent runs that can be searched by commit.
+
+A search by commit must read each run's plan, so older runs match only by name.
+"""
 
 
 class OverviewQueries(Protocol):

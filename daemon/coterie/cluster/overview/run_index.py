@@ -77,7 +77,7 @@ class IndexEntry:
 
 
 class RunIndex:
-    """Indexes the runs in `queries`. It subscribes to `changes` on the first refresh and applies them lazily."""
+    """Indexes the runs in `queries`. The index subscribes to `changes` on the first refresh and applies them lazily."""
 
     def __init__(self, queries: RunQueries, changes: ChangeNotifier[RunId | None]) -> None:
         self._queries = queries
@@ -151,7 +151,7 @@ class _IndexData(NamedTuple):
 
 
 class _LatestChanges(Watcher[RunId | None]):
-    """Buffers a bounded number of changes and only flags an overflow, since the index may go unused for months."""
+    """Buffers a bounded number of changes, since the index may go unused for months. An overflow sets `has_missed`."""
 
     has_missed = True
 

@@ -63,8 +63,9 @@ def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
 
 
 def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:
-    """Return the tasks of a run, or of one job, that wait for this peer's approval. Raise UserError if there are
-    none.
+    """Return the tasks of a run, or of one job, that are waiting for this peer's approval.
+
+    Raise UserError if there are none.
     """
     selected_ids = None if job is None else {spec.id for spec in find_task_specs(run, job)}
     waiting = [

@@ -152,8 +152,9 @@ class RerunPlanner:
     # -- secrets --------------------------------------------------------------------------------------------------
 
     def _reseal_secrets(self, submission: Submission, author: PeerId, request: RerunRequest) -> str:
-        """Return the run's secrets, with the request's overrides, sealed for the current members with the `work`
-        role.
+        """Apply the request's overrides to the run's secrets, and seal the result for the current workers.
+
+        The workers are the members with the `work` role.
         """
         used = find_secret_usage(submission.files.values())
         workers = self.replica.members.find_with_role("work")

@@ -18,7 +18,7 @@ from coterie_protocols.scheduling.task import DoneRecord
 
 CONCURRENT_FETCHES_MAX: Final = 8
 WAIT_S: Final = 5.0
-"""The timeout for fetching records from other peers. After it, the run is returned without them."""
+"""The timeout for fetching records from other peers. When it expires, the run is returned without those records."""
 
 
 async def fetch_run_steps(

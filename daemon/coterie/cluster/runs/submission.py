@@ -174,7 +174,10 @@ def plan_submission(
 
 
 def attach_facts(op: Submit, submission: Submission) -> Submit:
-    """Attach the facts that policies evaluate, dropping actions and then tags if the op would exceed its limits."""
+    """Attach the facts that policies evaluate.
+
+    If the op would exceed its limits, omit the actions from the facts, and then the tags too.
+    """
     facts = limit_run_facts(build_run_facts(submission, op.placement))
     without_actions = replace(facts, actions=None)
     candidates = (

@@ -47,7 +47,7 @@ class EnvironmentStore:
         )
 
     def get_rules(self, repositories: Iterable[str] = ()) -> Rules:
-        """Return the rules for a repository with the given names.
+        """Return the rules for a repository, whose alternative names are `repositories`.
 
         Repository rules override the rules for all repositories, and later names override earlier ones.
         """

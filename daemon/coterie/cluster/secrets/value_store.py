@@ -61,7 +61,7 @@ class ValueStore:
         )
 
     def get_values(self, repositories: Iterable[str] = ()) -> ScopedValues:
-        """Return the values for a repository with the given names, by environment.
+        """Return the values by environment for a repository, whose alternative names are `repositories`.
 
         Repository values override the values for all repositories, and later names override earlier ones.
         """

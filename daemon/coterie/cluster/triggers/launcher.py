@@ -40,11 +40,12 @@ class WorkflowLauncher:
         self._key = key
         self._listeners = ListenerCache(blobs)
         self._last_plan: tuple[Cid, Mapping[str, str]] | None = None
-        """The last plan that was read and its git metadata. All workflows that one run triggers need the same plan."""
+        """The most recently read plan and its git metadata, cached because one run can trigger several workflows."""
 
     def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
-        """Return the op to submit, or None if the workflow's filters do not match. May raise UserError or
-        BadMessage.
+        """Return the op to submit, or None if the workflow's filters do not match.
+
+        May raise UserError or BadMessage.
         """
         payload = self._build_payload(start, replica)
         decision = decide(self._listeners.read(start.register.workflow).triggers, start.event, payload, None)

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from operator import itemgetter
 from typing import Final
 
-from coterie.engine.admission.limits import Capacity, KeyLock, NeverFits, StepAccounts, format_amount
+from coterie.engine.admission.limits import Capacity, InsufficientCapacity, KeyLock, StepAccounts, format_amount
 from coterie.engine.admission.queues import Pool, StepRequest, Ticket
 
-__all__ = ["RESERVE_AFTER_S", "NeverFits", "StepAdmission", "StepRequest", "Ticket"]
+__all__ = ["RESERVE_AFTER_S", "InsufficientCapacity", "StepAdmission", "StepRequest", "Ticket"]
 
 RESERVE_AFTER_S: Final = 30.0
 """How long a request can be blocked on resources before they are reserved for it."""
@@ -71,7 +71,7 @@ class StepAdmission:
     def offer(self, request: StepRequest) -> None:
         """Queue a request.
 
-        Raise NeverFits if it can never be satisfied, or ValueError if it is already queued or running.
+        Raise InsufficientCapacity if it can never be satisfied, or ValueError if it is already queued or running.
         """
         ticket = request.ticket
         if ticket in self._waiting or ticket in self._running:

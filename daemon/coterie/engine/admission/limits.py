@@ -25,7 +25,7 @@ EXACT_POOLS_MAX: Final = 32
 IDLE_MAX: Final = 64
 """How far the number of cached idle executions may exceed the number of active ones.
 
-Idle executions are cached because most submit another step immediately.
+Idle executions are cached because most of them submit another step immediately.
 """
 
 ROUNDING_TOLERANCE: Final = 1e-9
@@ -115,7 +115,7 @@ class StepAccounts:
         self._sweep_at = 2 * len(self._executions) + IDLE_MAX
 
 
-class NeverFits(UserError):
+class InsufficientCapacity(UserError):
     """A step requests more of a resource than the engine has, so it can never start."""
 
     code = "never-fits"
@@ -135,20 +135,20 @@ class Capacity:
         self._holder_counts = dict.fromkeys(total, 0)
 
     def check(self, requested: Mapping[str, float]) -> None:
-        """Raise NeverFits if the request can never be satisfied, or UserError if an amount is invalid."""
+        """Raise InsufficientCapacity if the request can never be satisfied, or UserError if an amount is invalid."""
         for name, amount in requested.items():
             if not (math.isfinite(amount) and amount >= 0):
                 raise UserError(f"invalid resource request for {name}: {amount!r}", "use a finite, non-negative number")
             total = self.total.get(name)
             if total is None and amount > 0:
                 available = ", ".join(sorted(self.total)) or "none"
-                raise NeverFits(
+                raise InsufficientCapacity(
                     f"a step requests {name}, which this engine does not have",
                     f"available resources: {available}; see EngineSettings(resources=...) or the daemon's "
                     "engine_resources setting",
                 )
             if total is not None and amount > total:
-                raise NeverFits(
+                raise InsufficientCapacity(
                     f"a step requests {format_amount(name, amount)} of {name}, but this engine has only "
                     f"{format_amount(name, total)}",
                     "request less, or increase the engine's resources",

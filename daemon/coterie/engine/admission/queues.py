@@ -109,7 +109,7 @@ def get_priority_class(priority: float) -> int:
 
 
 class Pool:
-    """Requests with the same priority class and resources. If the first cannot start, none can.
+    """Requests with the same priority class and resources. If the first request cannot start, none can.
 
     `served_s` is when a request last started, or when the first one arrived. `blocked_s` is when the pool became
     blocked on resources. `reserved_for` is the request for which those resources are reserved, if any.

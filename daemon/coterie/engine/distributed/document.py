@@ -49,7 +49,10 @@ ALWAYS: Final = "always()"
 """Makes a job eligible once its dependencies have finished with any result. Further terms restrict this."""
 
 CONDITION_NEEDS_MAX: Final = 32
-"""Maximum number of dependencies in a job's condition. Each uses as many as 550 of the 21,000 allowed characters."""
+"""The maximum number of dependencies in a job's condition.
+
+Each dependency uses up to 550 of the 21,000 characters that a condition may have.
+"""
 
 _UNSUCCESSFUL_RESULTS: Final = ("failure", "cancelled")
 

@@ -19,10 +19,11 @@ def monotonic_ms() -> int:
 
 
 class ExecutionClock:
-    """Unix time at which the execution started or resumed, plus the monotonic time elapsed since then.
+    """A clock that adds the elapsed monotonic time to the Unix time at which the execution started or resumed.
 
     An execution's timestamps therefore stay consistent when the system time changes. `latest_ms` is the latest
-    timestamp in its journal. If the system time is earlier than that after a restart, the clock continues from there.
+    timestamp in its journal. If the system time is earlier than `latest_ms` after a restart, the clock continues from
+    `latest_ms`.
     """
 
     __slots__ = ("_zero_ms",)

@@ -36,7 +36,10 @@ from coterie.engine.model import RUN_ENDED, RunState, StepSpec, WorkflowSpec
 from coterie_protocols.errors import UserError
 
 LOST_ATTEMPTS_MAX: Final = 10
-"""Number of engine crashes during a step after which the step is not restarted, since it may be causing them."""
+"""The maximum number of engine crashes during one step.
+
+At this limit the step is not restarted, since it may be causing the crashes.
+"""
 
 
 def is_cancelled() -> bool:
@@ -102,7 +105,7 @@ class LiveExecution(ExecutionState):
         return self._finished
 
     def start(self, prepare: "Callable[[LiveExecution, int], None] | None" = None, *, is_new: bool = False) -> None:
-        """Commit the first iteration, whose effects `run` applies. `prepare` is an optional initial command.
+        """Commit the first iteration. `run` then applies its effects. `prepare` is an optional initial command.
 
         If `is_new` is true, the same commit adds the execution to the journal. Raise DiskFailed if the commit fails.
         """

@@ -13,7 +13,7 @@ from coterie.engine import templates
 from coterie.engine.context import CONTEXT, ExecutionContext
 from coterie.engine.executor.clock import MS
 from coterie.engine.executor.execution import LiveExecution, is_cancelled
-from coterie.engine.executor.loop_watchdog import LoopWatchdog, Overdue
+from coterie.engine.executor.loop_watchdog import BlockingStepTimeout, LoopWatchdog
 from coterie.engine.executor.results import DependencyResults
 from coterie.engine.executor.state import (
     AttemptExpanded,
@@ -238,7 +238,7 @@ class ExecutionHost:
             return await executor.execute(call)
         except Exception:
             raise
-        except Overdue as error:
+        except BlockingStepTimeout as error:
             raise StepFailed(str(error), "timeout", detail="") from None
         except BaseException as error:
             # A cancelled step may fail during cleanup. Trio raises both exceptions as a group, and the error that

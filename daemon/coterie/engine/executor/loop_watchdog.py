@@ -1,9 +1,9 @@
 """A watchdog that warns about async steps that block the event loop, and interrupts them when they time out.
 
 A blocked loop cannot do this itself. A background thread therefore pings each loop and, if there is no reply, checks
-which step is running. A step that has timed out is sent a signal whose handler raises `Overdue`, just as Ctrl+C
-raises KeyboardInterrupt. Python handles signals only in the main thread and only between bytecode instructions. A step
-in another thread, or in a C function that does not return, is reported but keeps running.
+which step is running. A step that has timed out is sent a signal whose handler raises `BlockingStepTimeout`, just as
+Ctrl+C raises KeyboardInterrupt. Python handles signals only in the main thread and only between bytecode instructions.
+A step in another thread, or in a C function that does not return, is reported but keeps running.
 """
 
 import os
@@ -40,7 +40,7 @@ _PROTECTED_PACKAGES: Final = frozenset({"anyio", "asyncio", "trio", "bdb", "pyde
 Call = Coroutine[Any, Any, Any]
 
 
-class Overdue(BaseException):
+class BlockingStepTimeout(BaseException):
     """Raised in a step that blocks past its timeout.
 
     It is not an `Exception`, so that it also ends a step that catches errors and retries.
@@ -107,13 +107,12 @@ class LoopWatchdog:
                 self._call_soon(self._replied.set)
 
     def interrupt(self, frame: FrameType | None) -> None:
-        """Raise Overdue in a timed-out step that blocks this thread, unless `frame` is event loop code."""
+        """Raise BlockingStepTimeout in a timed-out step that blocks this thread, unless `frame` is event loop code."""
         blocking = self._find_running_step() if self.is_step_frame(frame) else None
         if blocking is not None and self._has_timed_out(blocking[1]):
-            raise Overdue(
-                f"{blocking[1].describe_timeout()} and blocked all other steps{_format_location(frame)}; make "
-                f"it a regular "
-                "(non-async) function"
+            raise BlockingStepTimeout(
+                f"{blocking[1].describe_timeout()} and blocked all other steps{_format_location(frame)}; "
+                "make it a regular (non-async) function"
             )
 
     def is_step_frame(self, frame: FrameType | None) -> bool:

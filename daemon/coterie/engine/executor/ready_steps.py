@@ -13,9 +13,9 @@ from coterie.engine.model import PRIORITY_NORMAL, StepSpec
 from coterie_protocols.errors import UserError
 
 OFFERED_MAX: Final = 1000
-"""Maximum number of one execution's ready steps in the admission queue.
+"""The maximum number of one execution's ready steps in the admission queue.
 
-An entry takes 340 bytes there, but only 44 bytes in the local backlog.
+An entry takes 340 bytes in that queue, but only 44 bytes in the execution's own backlog.
 """
 
 POSITION_BITS: Final = 32

@@ -101,7 +101,8 @@ class ResultStore:
     def get(self, position: int) -> Any:
         """Return a step's result, or None if it returned nothing. Raise ConfigurationFailure if it cannot be decoded.
 
-        With a store, each caller gets a copy, because a function may mutate the value and a restart would undo that.
+        With a store, each caller gets its own copy. Otherwise a function could mutate the shared value, and other steps
+        would see that mutation only until the next restart.
         """
         if position in self.objects:
             return self.objects[position]
@@ -126,8 +127,9 @@ class ResultStore:
         self._shared.pop(map_step, None)
 
     def get_for_display(self, position: int) -> Any:
-        """Return a result for callers other than steps. Results of functions in other processes are returned as
-        JSON.
+        """Return a result for callers other than steps.
+
+        Results of functions that ran in other processes are returned as JSON.
         """
         value = self.get(position)
         return to_json_or_document(value) if self._mode == "documents" else value

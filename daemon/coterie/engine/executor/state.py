@@ -179,8 +179,9 @@ class ExecutionState:
         return self.first_attempt_ms.get(position, self.running[position].started_ms)
 
     def add_note(self, kind: NoteKind, position: int | None, body: dict[str, Json], now_ms: int) -> None:
-        """Add a journal note, such as a failure or a signal, to this iteration's transaction. Call within an
-        iteration.
+        """Add a journal note, such as a failure or a signal, to this iteration's transaction.
+
+        Call this only within an iteration.
         """
         self.notes.append(JournalNote(now_ms, kind, position, body))
 

@@ -15,7 +15,7 @@ from coterie.engine.executor.execution import LiveExecution
 from coterie.engine.executor.plan_cache import PlanCache, PlannedWorkflow
 from coterie.engine.executor.results import ResultStore
 from coterie.engine.executor.state import EngineCore, StepRunner
-from coterie.engine.journal.errors import KeyTaken
+from coterie.engine.journal.errors import DuplicateKey
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
 from coterie.engine.log import log
 from coterie.engine.machine.execution_machine import ExecutionMachine
@@ -92,7 +92,8 @@ class Submissions:
     def start(self, request: ExecutionRequest, runner: StepRunner) -> ExecutionRecord:
         """Accept a request, as `accept` does, and commit its first iteration. Call `run` to continue.
 
-        Both are durable when this returns. Raise the same errors as `accept`, or DiskFailed.
+        The execution and that iteration are durable when this returns. Raise the same errors as `accept`, or
+        DiskFailed.
         """
         existing = self._find_by_key(request)
         if existing is not None:
@@ -109,8 +110,8 @@ class Submissions:
 
         The execution is in the journal when this returns, and becomes durable with its first iteration.
 
-        Raise InvalidWorkflow, ExecutionQueueFull, UserError for invalid inputs, or KeyTaken if another workflow holds
-        the key.
+        Raise InvalidWorkflow, ExecutionQueueFull, UserError for invalid inputs, or DuplicateKey if another workflow
+        holds the key.
         """
         existing = self._find_by_key(request)
         if existing is not None:
@@ -121,12 +122,12 @@ class Submissions:
         return record
 
     def _find_by_key(self, request: ExecutionRequest) -> ExecutionRecord | None:
-        """Return the execution submitted with the same key. Raise KeyTaken if it belongs to another workflow."""
+        """Return the execution submitted with the same key. Raise DuplicateKey if it belongs to another workflow."""
         existing = None if request.key is None else self.core.journal.by_key(request.key)
         if existing is None or existing.id == request.origin:
             return None
         if existing.workflow != request.spec.id:
-            raise KeyTaken(str(request.key), existing.id, existing.workflow)
+            raise DuplicateKey(str(request.key), existing.id, existing.workflow)
         return existing
 
     def _build_record(self, request: ExecutionRequest) -> tuple[ExecutionRecord, PlannedWorkflow]:

@@ -60,8 +60,9 @@ class FileText:
         return node
 
     def find_expression_error(self, path: Path, otherwise: Position) -> Position:
-        """Return the position of the first invalid template or `if` expression at `path`, or `otherwise` if there is
-        none.
+        """Return the position of the first invalid template or `if` expression at `path`.
+
+        Return `otherwise` if all of them are valid.
         """
         node, condition = self.find_node(path), path[-1] == "if"
         if not isinstance(node, Scalar) or not (condition or OPEN in node.text):
@@ -83,8 +84,9 @@ class FileText:
         return error_positions[0] if error_positions else otherwise
 
     def get_key_positions(self, path: Path) -> dict[str, Position]:
-        """Return the positions of the keys of the mapping at `path`. Empty for JSON, which is parsed without
-        positions.
+        """Return the positions of the keys of the mapping at `path`.
+
+        The result is empty for JSON, which is parsed without positions.
         """
         node = self.find_node(path) if self._root is not None else None
         return {entry.key.text: entry.key.position for entry in node.entries} if isinstance(node, Mapping) else {}

@@ -139,8 +139,10 @@ def _get_resource_amounts(file: ResourcesFile | None) -> dict[str, float]:
 
 @dataclass(frozen=True, slots=True)
 class ThenEntry:
-    """An entry in a `then` list: the conditional step, the branch's index and name, the entry's index, and the
-    target.
+    """An entry in a `then` list.
+
+    `conditional` is the ID of the conditional step, and `branch` is the index of its branch `branch_name`. `index` is
+    the entry's index in the list, and `step` is the ID that the entry names.
     """
 
     conditional: str

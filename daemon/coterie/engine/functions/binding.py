@@ -16,7 +16,10 @@ from coterie.engine.functions.values import decode_value, is_marked
 
 SIGNATURES_MAX: Final = 4096
 PART_OF_ITEM: Final = "$python:item"
-"""Uses the marker for non-JSON values, so that older peers reject it instead of passing a wrong value."""
+"""Refers to one element of a map item.
+
+The key has the prefix of non-JSON values, so that older peers reject it instead of passing a wrong value.
+"""
 
 Lookup = Callable[[str], Any]
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
@@ -87,7 +90,8 @@ def bind_arguments(parameters: Parameters | None, results: Mapping[str, Any], it
 
     A parameter named after a step receives that step's result. The map item and then the other results fill the
     remaining required parameters in order, or all remaining parameters if there is `*args`. The item fills the first
-    one even if it is optional. Leftover values go to `*args`, or else to `**kwargs` by name, or are dropped.
+    remaining parameter even if that parameter is optional. Leftover values go to `*args`, or else to `**kwargs` by
+    name, or are dropped.
 
     Raise ConfigurationFailure listing any required parameters that remain unfilled.
     """

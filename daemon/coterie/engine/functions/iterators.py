@@ -58,8 +58,9 @@ def _materialize_entries(entries: Sequence[Any], ancestor_ids: tuple[int, ...]) 
 
 
 def _is_for_writing(value: object) -> bool:
-    """Return whether `value` is a writable file or a database cursor without rows. Iterating either would yield
-    nothing.
+    """Return whether `value` is a writable file or a database cursor without rows.
+
+    Iterating over either would yield nothing.
     """
     if hasattr(value, "execute"):
         return getattr(value, "description", "") is None

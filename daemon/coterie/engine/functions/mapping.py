@@ -38,7 +38,10 @@ def together(names: Sequence[str], *lists: Iterable[Any]) -> list[tuple[Any, ...
 
 
 def get_parameter_names(function: Callable[..., Any], count: int, passed: int) -> list[str]:
-    """Return the names of `count` parameters after the first `passed`. Those in `*args` are numbered."""
+    """Return the names of the `count` parameters that follow the first `passed` parameters.
+
+    A position that falls in `*args` gets a name such as "argument 2".
+    """
     parameters = get_parameters(function)
     names = [] if parameters is None else [name for name, _ in parameters.positional][passed:]
     return [names[index] if index < len(names) else f"argument {index + 1}" for index in range(count)]

@@ -11,7 +11,7 @@ from coterie_protocols.errors import UserError
 _CORRUPTION_MESSAGES = ("Could not decode to UTF-8", "malformed JSON")  # SQLite has no error codes for these
 
 
-class KeyTaken(UserError):
+class DuplicateKey(UserError):
     """The key is already used by another execution, whose ID is `execution`."""
 
     code = "key-taken"

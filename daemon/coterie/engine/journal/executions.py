@@ -4,7 +4,7 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from coterie.engine.journal.errors import KeyTaken, build_corruption_error
+from coterie.engine.journal.errors import DuplicateKey, build_corruption_error
 from coterie.engine.journal.file import JournalFile, Row
 from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.journal.rows import EXECUTIONS, PUT_EXECUTION, PUT_SUBMISSION, decode_execution, encode_execution
@@ -49,12 +49,12 @@ class ExecutionRecords:
     def add(self, record: ExecutionRecord) -> int:
         """Insert an execution and return its number. Must be called in a transaction.
 
-        A rerun takes over the key of its origin. Raise KeyTaken if any other execution has the key.
+        A rerun takes over the key of its origin. Raise DuplicateKey if any other execution has the key.
         """
         if record.key is not None:
             key_owner = self._file.fetch_one("SELECT id FROM execution WHERE key = ?", (record.key,))
             if key_owner is not None and key_owner[0] != record.origin:
-                raise KeyTaken(record.key, str(key_owner[0]))
+                raise DuplicateKey(record.key, str(key_owner[0]))
             self._file.connection.execute("UPDATE execution SET key = NULL WHERE key = ?", (record.key,))
         connection = self._file.connection
         number = connection.execute(PUT_EXECUTION, encode_execution(record, self._store_plan(record))).lastrowid
@@ -76,8 +76,9 @@ class ExecutionRecords:
         return self._fetch_one(EXECUTIONS + "WHERE e.id = ?", id_)
 
     def find(self, prefix: str) -> ExecutionRecord:
-        """Return the execution that matches a unique ID prefix, `@last` or `@last-failed`. Raise NotFound or
-        UserError.
+        """Return the execution that matches a unique ID prefix, `@last` or `@last-failed`.
+
+        Raise NotFound or UserError if the lookup fails.
         """
         if prefix in _LAST:
             rows = self._file.fetch_all(_LAST[prefix])

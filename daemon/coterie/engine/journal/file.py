@@ -78,8 +78,9 @@ class JournalFile:
             raise
 
     def fetch_all(self, sql: str, values: Sequence[object] = ()) -> list[Row]:
-        """Return all rows of a query, leaving no read transaction open. Also works after `close`, for reading
-        results.
+        """Return all rows of a query, leaving no read transaction open.
+
+        This also works after `close`, so that step results can still be read.
         """
         with self._read_lock, translate_journal_errors(self.location):
             if not self._closed or self.path is None:

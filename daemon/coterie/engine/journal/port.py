@@ -118,10 +118,10 @@ class Journal(Protocol):
     """Storage for executions. Writes are durable on return, to the degree that the durability setting promises."""
 
     def create(self, record: ExecutionRecord, rows: Iterable[StepRow] = (), *, sync: bool = True) -> None:
-        """Store a new execution with its initial rows, either started or reused from its origin. Raise KeyTaken.
+        """Store a new execution with its initial rows, which are for steps that were started or reused from its origin.
 
-        Without `sync`, it becomes durable with the next commit of any execution, which must precede any
-        acknowledgement.
+        Raise DuplicateKey if another execution has the key. Without `sync`, the execution becomes durable with the next
+        commit of any execution, so do not acknowledge it before that commit.
         """
         ...
 

@@ -60,9 +60,10 @@ class SqliteJournal:
         self._retention = Retention(self._file, self._executions, self._results)
 
     def create(self, record: ExecutionRecord, rows: Iterable[StepRow] = (), *, sync: bool = True) -> None:
-        """Store a new execution with its initial rows, either started or reused from its origin. Raise KeyTaken.
+        """Store a new execution with its initial rows, which are for steps that were started or reused from its origin.
 
-        Without `sync`, the new execution becomes durable with the next commit of any execution.
+        Raise DuplicateKey if another execution has the key. Without `sync`, the execution becomes durable with the next
+        commit of any execution.
         """
         file_refs: list[Row] = []
         with self._file.transaction(sync=sync) as connection:

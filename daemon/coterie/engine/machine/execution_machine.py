@@ -217,7 +217,7 @@ class ExecutionMachine(ExecutionReport):
         """Make a failed, cancelled or unfinished step count as completed, without a result.
 
         A step with unfinished dependencies stays pending until they finish. Steps that were skipped or cancelled
-        because of its failure become pending again. Raise UserError, without changing anything, if it cannot be
+        because this step failed become pending again. Raise UserError, without changing anything, if the step cannot be
         skipped.
         """
         self._check_not_compensated()

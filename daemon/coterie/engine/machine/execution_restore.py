@@ -19,9 +19,10 @@ from coterie.engine.machine.execution_undo import CompensationTracker
 def restore(
     flow: ExecutionFlow, undo: CompensationTracker, rows: Iterable[StepRow], expansions: Mapping[int, tuple[int, int]]
 ) -> None:
-    """Populate a new flow. Running steps become lost and due immediately; steps that were being stopped are ended.
+    """Populate a new flow from stored rows.
 
-    Raise ValueError if the expansions are not contiguous.
+    A step that was running counts a lost attempt and is due for a retry immediately. A step that was being stopped is
+    ended. Raise ValueError if the expansions are not contiguous.
     """
     for owner, (first, count) in sorted(expansions.items(), key=lambda expansion: expansion[1]):
         if first != len(flow.table.code):
@@ -72,7 +73,10 @@ def _restore_row(flow: ExecutionFlow, undo: CompensationTracker, row: StepRow) -
 
 
 def _restore_running_row(flow: ExecutionFlow, row: StepRow) -> None:
-    """Restore a running step. A reason means that it was being stopped, and `tolerated` that a user skipped it."""
+    """Restore a running step.
+
+    If the row has a `reason`, the step was being stopped. If it is also `tolerated`, a user skipped the step.
+    """
     table, position = flow.table, row.position
     if row.reason:
         table.set_code(position, WAIVED if row.tolerated else CANCELLED)

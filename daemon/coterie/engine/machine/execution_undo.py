@@ -41,8 +41,9 @@ class CompensationTracker:
             self._completed.append((ended_ms, position))
 
     def start_next(self) -> int:
-        """Start the next compensation and return its position. This is irreversible. Raise IndexError if none
-        remain.
+        """Start the next compensation, which is irreversible, and return its position.
+
+        Raise IndexError if no compensations remain.
         """
         if self._plan is None:
             self._plan = self._sort_remaining()

@@ -84,7 +84,8 @@ def retry(flow: ExecutionFlow, position: int | None) -> None:
 def reopen(flow: ExecutionFlow, seeds: Sequence[int], waived: StepEnding | None = None) -> None:
     """Reset finished steps to pending, along with their skipped and cancelled dependents.
 
-    If `waived` is given, the first seed gets that ending instead, and its dependents are evaluated against it.
+    If `waived` is given, the first step in `seeds` ends with that state and reason instead of running again. Its
+    dependents are then evaluated against that outcome.
     """
     reopened = _find_steps_to_reopen(flow, seeds, waived is None)
     for position in reopened:

@@ -126,8 +126,9 @@ class StepGraph:
         return order
 
     def _connect(self, needs: Iterable[Sequence[str]]) -> bool:
-        """Populate `needs` and `dependents`. Return whether the steps are already in topological order, hence
-        acyclic.
+        """Populate `needs` and `dependents`.
+
+        Return whether the steps are already in topological order, which proves that the graph is acyclic.
         """
         position, dependents, all_needs = self.position, self.dependents, self.needs
         in_order = True
@@ -166,7 +167,7 @@ class StepGraph:
             raise InvalidStepGraph(f"{self.ids[index]} has the unknown merge rule {self.merge[index]}")
         if self.group_of is not None:
             if len(self.group_of) != count:
-                raise InvalidStepGraph(f"{count} steps, but {len(self.group_of)} groups of steps")
+                raise InvalidStepGraph(f"{count} steps, but {len(self.group_of)} group assignments")
             for index, group in enumerate(self.group_of):
                 if not -1 <= group < len(self.groups):
                     raise InvalidStepGraph(f"{self.ids[index]} belongs to the unknown group {group}")

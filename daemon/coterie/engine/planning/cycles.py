@@ -5,17 +5,19 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 SEARCH_EDGES_MAX: Final = 2_000_000
-"""Number of edges to visit per component in the search for shorter cycles before settling for the best so far."""
+"""The number of edges per component that the search for shorter cycles visits before it returns its best cycle."""
 
 Needs = Mapping[int, Sequence[int]]
 
 
 def find_cycles(needs: Needs) -> list[tuple[int, ...]]:
-    """Return a shortest cycle of each strongly connected component, sorted, as (a, b, c, a) from its smallest node.
+    """Return a shortest cycle of each strongly connected component, in sorted order.
 
-    Edges to nodes that are not keys of `needs` are ignored. A cycle may not be the shortest if the search exceeds
-    SEARCH_EDGES_MAX. Runs in O(nodes + edges), plus that search. Components are found with an iterative version of R.
-    Tarjan, "Depth-first search and linear graph algorithms", 1972.
+    Each cycle has the form (a, b, c, a) and starts at its smallest node. Edges to nodes that are not keys of `needs`
+    are ignored. A cycle may not be the shortest if the search exceeds SEARCH_EDGES_MAX. The cost is O(nodes + edges),
+    plus that search.
+
+    Components are found with an iterative version of R. Tarjan, "Depth-first search and linear graph algorithms", 1972.
     """
     shortest_cycles = [
         _normalize_cycle(_find_shortest_cycle(component, needs)) for component in find_cyclic_components(needs)

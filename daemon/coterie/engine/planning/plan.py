@@ -31,8 +31,8 @@ class Edges:
 def build_edges(needs: Sequence[Collection[str]], ids: Iterable[str]) -> Edges:
     """Build the edges between steps from parallel lists of needs and IDs. Raise KeyError for an unknown need.
 
-    Name lookups dominate the cost of planning, so each name is looked up only once: the lists are built by name, and
-    the order of the dict then gives their positions. Duplicate IDs share one list.
+    Name lookups dominate the cost of planning, so each name is looked up only once. The lists of dependents are
+    collected in a dict by ID, whose insertion order then gives the positions. Duplicate IDs share one list.
     """
     dependents: dict[str, list[int]] = {id_: [] for id_ in ids}
     for step, names in enumerate(needs):
